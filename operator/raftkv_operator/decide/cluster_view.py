@@ -186,9 +186,27 @@ class ClusterView:
             return frozenset()
         return frozenset[int]().union(recorded.voters if recorded is not None else (), *reported)
 
+    def is_held_by_dispute(self, member: MemberView) -> bool:
+        """Returns whether a member must stay, because it may hold the only correct data (J19).
+
+        Its peers report the dispute while it is down. A member that was not compared may be correct too.
+        """
+        if not self.observed.is_disputed or member.state is None or named(self.spec, member):
+            return False
+        chosen = self.observed.chosen_members
+        if not chosen:
+            return True
+        has_source = any(other.active for other in self.present if other.name in chosen)
+        return member.name in chosen and (member.active or not has_source)
+
     @cached_property
     def leaving(self) -> tuple[MemberView, ...]:
-        """The members to remove now: surplus members, and members being replaced that are no longer needed."""
+        """The members to remove now."""
+        return tuple(m for m in self.unneeded if not self.is_held_by_dispute(m))
+
+    @cached_property
+    def unneeded(self) -> tuple[MemberView, ...]:
+        """The surplus members, and the members being replaced that are no longer needed."""
         conf = self.configuration
         if conf is None:
             return ()
@@ -210,7 +228,7 @@ class ClusterView:
         """The settings that the Raft configuration should have now. None if the configuration is unknown.
 
         A larger ``replicas`` is set only after all new members have been added, so that the leader fills vacancies with
-        members that exist. A smaller value is set immediately.
+        members that exist. A smaller value is set immediately, unless a dispute postpones a removal.
         """
         conf = self.configuration
         if conf is None:
@@ -218,6 +236,8 @@ class ClusterView:
         replicas = self.spec.replicas
         if replicas > conf.settings.replicas and any(m.state is None for m in self.staying):
             replicas = conf.settings.replicas
+        if any(map(self.is_held_by_dispute, self.unneeded)):
+            replicas = max(replicas, conf.settings.replicas)
         # An adopted identity is Opened even if its members have never served a client (M3).
         stays_closed = self.auth_requires_upgrade or (
             self.sets_up_auth_while_closed and not self.observed.auth.enforced

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from raftkv_operator.decide.actions.admin import ResolveDispute
 from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.decide.decisions import Wait
 
 
 def resolve(view: ClusterView) -> Iterator[ResolveDispute]:
@@ -17,3 +18,14 @@ def resolve(view: ClusterView) -> Iterator[ResolveDispute]:
         dispute = member.node.integrity.dispute
         if dispute is not None and dispute.id == dispute_id and name in dispute.compared - dispute.kept:
             yield ResolveDispute(member.number, name, member.address, dispute_id, member.node.member_id)
+
+
+def postponed_removals(view: ClusterView) -> Wait | None:
+    """Explains why a replacement or a scale-in does not finish (J19)."""
+    pending = {*view.replaced, *(member.number for member in view.unneeded)}
+    members = (m for m in view.present if m.number in pending or m.entry.replacement_reason)
+    names = [member.name for member in members if view.is_held_by_dispute(member)]
+    if not names:
+        return None
+    text = f"waiting for the end of the dispute before removing {', '.join(names)}, which may hold the correct data"
+    return Wait("RemoveMember", text, names[0], awaits_member=False)

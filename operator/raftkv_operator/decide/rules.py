@@ -57,6 +57,7 @@ RULES: Final[tuple[Rule, ...]] = (
     tls_modes.certificates,
     disruption_budget.hold,
     dispute.resolve,
+    dispute.postponed_removals,
     users.revocations,
     surviving_disks.reclaim,
     deletion_protection.sync,

@@ -190,6 +190,17 @@ class Observed:
         """The numbers of the members that would not survive the end of their pods (J8, J16)."""
         return frozenset(self.restart_risks).union(claim.number for claim in self.deleted_claims)
 
+    @property
+    def is_disputed(self) -> bool:
+        """Whether any member reports that the members hold different data (D22)."""
+        return any(report.divergence or report.dispute for report in self.integrity.values())
+
+    @property
+    def chosen_members(self) -> frozenset[str]:
+        """The names of the members whose data a person has chosen (D31). Empty until all reports agree on them."""
+        choices = {report.dispute.kept for report in self.integrity.values() if report.dispute is not None}
+        return choices.pop() if len(choices) == 1 else frozenset()
+
     def is_out_of_space(self, number: int) -> bool:
         """Returns whether a member has paused or exited for lack of space. A full volume alone does not stop it."""
         node, pod = self.nodes.get(number), self.pods.get(number)

@@ -70,7 +70,7 @@ def _deleted_claims(observed: Observed) -> Incident | None:
         name for name, raw in volumes.items() if not raw or raw["spec"].get("persistentVolumeReclaimPolicy") != "Retain"
     ]
     remedy = add_node(observed) if observed.configuration is not None else None
-    if unprotected and quorum_needs(observed, [claim.number for claim in claims]):
+    if unprotected and (observed.is_disputed or quorum_needs(observed, [claim.number for claim in claims])):
         patch = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}, separators=(",", ":"))
         instruction = "Retain their volumes"
         if not all(volumes.values()):
@@ -128,7 +128,7 @@ def _cannot_restart(spec: ClusterSpec, observed: Observed) -> Incident | None:
     reports = {number: report for number, report in observed.integrity.items() if number in risks}
     # A member repairs its database and saves deleted files by itself, but it cannot repair its log.
     stuck = {n for n, r in reports.items() if (r.repair_error if r.damage else not r.missing_files)}
-    if not stuck or conf is None or any(report.divergence for report in observed.integrity.values()):
+    if not stuck or conf is None or observed.is_disputed:
         return incident
     if absent := _absent(observed):
         return replace(incident, remedy=start_members(observed, absent))

@@ -102,6 +102,7 @@ def _best_disk(observed: Observed, remaining: Sequence[RecoveryMemberStatus]) ->
     if any(pod.preparation_error for pod in observed.pods.values()):
         return None  # a recovery is failing on the only disk of the new cluster
     usable = [item for item in remaining if item["disk"] == "there" and _number(item) not in observed.disk_problems]
+    usable = [item for item in usable if item["name"] in observed.chosen_members] or usable
     # The last reported position of a member includes the entries in its log buffer, which may now be out of reach.
     return max(
         [item for item in usable if not observed.lost_buffer_host(_number(item))] or usable,
@@ -148,6 +149,8 @@ def _last_resort(
         loss = "Its log buffer was lost, so the newest acknowledged writes may be missing"
     if host := observed.lost_buffer_host(_number(best)):
         loss = f"Its log buffer is on host {host}, so the newest acknowledged writes may be lost"
+    if observed.is_disputed:
+        loss = f"The members hold different data, and only this member's data is kept. {loss}".rstrip(". ")
     instruction = f"If the failure is permanent, re-create the cluster from the data of {best['name']} ({position})"
     return Remedy("Recover", instruction, command, loss)
 

@@ -1,0 +1,114 @@
+"""The operator does not decide a dispute by removing a member (J19)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import hex_id
+from raftkv_operator.observe.admin_types import Dispute, Integrity
+from raftkv_operator.observe.interfaces import CLAIMS
+
+from tests.support.operator.fakes import FakeMembers
+from tests.support.operator.log_buffers import run
+from tests.support.operator.member_faults import claim_uid
+from tests.support.operator.world import World, settled
+
+
+def members(world: World) -> list[int]:
+    """Returns the numbers in the committed configuration, which changes long before the status does."""
+    (raft,) = world.clusters.values()
+    return sorted(member[0].number for member in raft.members.values())
+
+
+def edit(world: World, **fields: object) -> None:
+    world.cluster["spec"].update(fields)
+    world.cluster["metadata"]["generation"] += 1
+
+
+def scale_in(world: World) -> None:
+    world.scale(1)
+
+
+def change_storage_class(world: World) -> None:
+    edit(world, storage={**world.cluster["spec"].get("storage", {}), "storageClassName": "other"})
+
+
+def lose_log_buffer(world: World) -> None:
+    world.refusals[claim_uid(world, 3)] = (constants.EXIT_PROVEN_LOST, "lost")
+
+
+def stay_absent(world: World) -> None:
+    edit(world, nodeLossPolicy={"replaceAfter": "1m"})
+    world.refusals[claim_uid(world, 3)] = (constants.EXIT_ABSENT, "absent")
+
+
+def delete_claim(world: World) -> None:
+    world.get(CLAIMS, "data-demo-3")["metadata"]["deletionTimestamp"] = f"{world.now:%Y-%m-%dT%H:%M:%SZ}"
+
+
+def disputed() -> World:
+    world = settled(3)
+    world.running()[3].diverged = True
+    return world
+
+
+@pytest.mark.parametrize("change", [scale_in, change_storage_class, lose_log_buffer, stay_absent, delete_claim])
+def test_j19_no_member_is_removed_until_a_person_has_chosen(change: Callable[[World], None]) -> None:
+    world = disputed()
+    disk = world.running()[3]
+    change(world)
+    run(world, 100 if change is stay_absent else 40)
+    assert members(world)[:3] == [1, 2, 3] and disk.identity is not None
+    if change is delete_claim:
+        assert world.status["remedy"]["action"] == "RetainVolumes"
+    else:
+        assert "end of the dispute" in world.status["message"]
+
+    world.cluster["metadata"]["annotations"] = {constants.ANNOTATION_RESOLVE_DISPUTE: "demo-3/demo-1"}
+    run(world, 80 if change is change_storage_class else 30)
+    assert 3 not in members(world)
+
+
+@pytest.mark.parametrize(
+    ("kept", "change", "stays"),
+    [
+        ({"demo-3"}, scale_in, True),
+        ({"demo-3"}, lose_log_buffer, True),
+        ({"demo-1", "demo-3"}, lose_log_buffer, False),
+        ({"demo-1"}, lose_log_buffer, False),
+    ],
+)
+def test_j19_the_chosen_data_stays_until_it_is_copied(
+    monkeypatch: pytest.MonkeyPatch, kept: set[str], change: Callable[[World], None], stays: bool
+) -> None:
+    world = settled(3)
+    dispute = Dispute("5d1c09be", frozenset({"demo-1", "demo-2", "demo-3"}), frozenset(kept))
+    monkeypatch.setattr(FakeMembers, "_dispute", lambda _: dispute)
+    change(world)
+    run(world, 30)
+    assert (3 in members(world)) == stays
+
+
+def test_j19_members_of_0_4_0_are_removed_only_if_named() -> None:
+    world = settled(3)
+    world.running()[1].integrity = Integrity(divergence="the digests differ")
+    member_id = world.running()[3].identity.member_id
+    lose_log_buffer(world)
+    run(world, 30)
+    assert 3 in members(world)
+    edit(world, replaceMembers=[hex_id(member_id)])
+    run(world, 30)
+    assert members(world) == [1, 2, 4]
+
+
+@pytest.mark.parametrize("kept", [set(), {"demo-3"}])
+def test_a_recovery_is_not_offered_as_if_all_disks_agreed(monkeypatch: pytest.MonkeyPatch, kept: set[str]) -> None:
+    world = settled(3)
+    dispute = Dispute("5d1c09be", frozenset({"demo-1", "demo-2", "demo-3"}), frozenset(kept))
+    monkeypatch.setattr(FakeMembers, "_dispute", lambda _: dispute)
+    world.refusals |= {claim_uid(world, number): (constants.EXIT_PROVEN_LOST, "lost") for number in (2, 3)}
+    run(world, 90)
+    assert "members hold different data" in world.status["recovery"]["message"]
+    assert world.status["recovery"]["member"] == min(kept, default="demo-1")
