@@ -49,7 +49,7 @@ def test_a_verdict_distinguishes_the_target_from_two_thirds_of_it(row: Row, valu
     assert row.verdict(value) == verdict
 
 
-def test_a_ratio_is_of_medians_and_times_are_in_the_unit_of_the_row() -> None:
+def test_ratios_use_medians_and_times_use_the_unit_of_the_row() -> None:
     results = Results()
     for etcd, adr in ((10.0, 30.0), (1.0, 1000.0), (20.0, 40.0)):
         results.add("writes", "etcd", {"puts-1000": etcd, "one-client": etcd / 1000})
@@ -176,7 +176,7 @@ def test_the_baseline_rows_require_a_build_that_runs(baseline: Path | None, text
         compare_with_etcd.baseline_version(baseline)
 
 
-def test_a_row_is_judged_without_etcd_without_fsync() -> None:
+def test_a_row_gets_a_verdict_without_results_for_etcd_with_fsync_off() -> None:
     row = replace(chosen("puts-1000")[0], target=3.0)
     results = Results()
     results.add("writes", "etcd", {"puts-1000": 1.0})
@@ -199,7 +199,7 @@ def test_the_legend_shows_the_detected_durability_levels(monkeypatch: pytest.Mon
     assert "- etcd: etcd; durability level: power\n" in text
 
 
-def test_the_level_of_members_is_read_from_them(member: RaftKVCluster) -> None:
+def test_the_durability_level_is_read_from_the_members(member: RaftKVCluster) -> None:
     assert member.durability_levels() == {COLUMNS["adr"].durability}
 
 
@@ -244,7 +244,7 @@ class _Busy:
         (1e9, 0.1, stages.IDLE_DEADLINE_SECONDS / 10),
     ],
 )
-def test_members_are_waited_for_until_they_rest(
+def test_a_measurement_waits_until_members_are_idle(
     idle: float,
     loads: float,
     until: float,
@@ -297,7 +297,7 @@ class _Noted:
         self.events.append("fast")
 
 
-def test_one_client_alone_and_memory_are_measured_at_rest(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_single_client_latency_and_memory_are_measured_on_idle_members(monkeypatch: pytest.MonkeyPatch) -> None:
     noted = _Noted(monkeypatch)
     stages.slow_flushes(noted, 5)(None, Wanted(frozenset()))  # type: ignore[arg-type]
     assert noted.events == ["fill 20000", "slow", "puts 100 20000", "fast", "settle", "slow", "puts 1 400", "fast"]
@@ -346,7 +346,7 @@ def test_rows_are_chosen_by_name() -> None:
         chosen("puts-9")
 
 
-def test_rows_name_stages_and_columns_that_are_there() -> None:
+def test_rows_refer_to_existing_stages_and_columns() -> None:
     assert len({row.name for row in ROWS}) == len(ROWS)
     for row in ROWS:
         assert row.stage in STAGES
@@ -393,7 +393,7 @@ def test_every_stage_is_measured_by_a_test() -> None:
 
 
 @pytest.mark.parametrize("stage", _MEASURED)
-def test_a_stage_measures_the_figures_of_its_rows(
+def test_each_stage_measures_every_value_that_the_report_needs(
     stage: str, member: RaftKVCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stages, "_SAMPLE_SECONDS", 0.02)  # whether members rest is of no account here
@@ -405,7 +405,7 @@ def test_a_stage_measures_the_figures_of_its_rows(
     assert min(maybe_none) >= 0 and all(value > 0 for value in found.values())
 
 
-def test_stages_on_a_slow_disk_measure_the_figures_of_their_rows(
+def test_slow_disk_stages_measure_every_value_that_the_report_needs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stages, "_SAMPLE_SECONDS", 0.02)

@@ -31,7 +31,7 @@ def _stat(**options: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("path", _DASHBOARDS, ids=lambda path: path.stem)
-def test_every_panel_can_be_drawn_and_stands_in_its_place(path: Path) -> None:
+def test_every_panel_is_drawn_within_the_image(path: Path) -> None:
     dashboard = json.loads(path.read_text())
     data = {
         panel["id"]: [Series("a <b>", [(0, 1.0), (5, 2.0)]), Series("c", [(0, 0.0)])] for panel in dashboard["panels"]
@@ -50,7 +50,7 @@ def test_every_panel_can_be_drawn_and_stands_in_its_place(path: Path) -> None:
     assert _texts(ElementTree.fromstring(image.draw({}))).count("No data") == len(panels)
 
 
-def test_no_single_value_is_red_for_grafanas_default() -> None:
+def test_every_stat_panel_overrides_grafanas_default_thresholds() -> None:
     """It would be above 80."""
     for path in _DASHBOARDS:
         for panel in json.loads(path.read_text())["panels"]:
@@ -64,7 +64,7 @@ def test_values_are_written_with_their_units() -> None:
         shown(1, "furlongs")
 
 
-def test_a_single_value_has_no_name_unless_it_is_asked_for() -> None:
+def test_a_stat_panel_with_one_series_shows_its_name_only_if_configured() -> None:
     one, other = Series("demo-1-0", [(0, 1.0)]), Series("demo-2-0", [(0, 2.0)])
     assert _texts(_drawn(_stat(), one))[-1:] == ["1 wr/s"]
     assert _texts(_drawn(_stat(), one, other))[-4:] == ["demo-1-0", "1 wr/s", "demo-2-0", "2 wr/s"]
@@ -78,7 +78,7 @@ def test_a_value_above_80_is_red_where_no_threshold_is_set() -> None:
     assert colours == ["#73bf69", "#f2495c"]
 
 
-def test_a_gap_is_no_line() -> None:
+def test_a_gap_in_the_samples_breaks_the_line() -> None:
     options = {"legend": {"placement": "bottom"}}
     panel = {"type": "timeseries", "fieldConfig": {"defaults": {"unit": "s", "custom": {}}}, "options": options}
     points = [(0, 1.0), (5, 1.0), (10, math.nan), (15, 1.0), (20, 1.0), (40, 1.0), (45, 1.0)]

@@ -146,7 +146,7 @@ def member() -> Iterator[Counted]:
         pytest.param(workloads.cas(), 1000, 5_000, RENEWAL_OF_MANY, id="renewals"),
     ],
 )
-def test_a_write_costs_a_member_no_more_instructions_than_it_did(
+def test_the_instruction_count_per_write_does_not_regress(
     member: Counted, plan: LoadPlan, in_flight: int, calls: int, recorded: int
 ) -> None:
     counted = min(member.instructions(plan, in_flight, calls) for _ in range(3))

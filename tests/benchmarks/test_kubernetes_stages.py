@@ -36,7 +36,7 @@ def members() -> Iterator[RaftKVCluster]:
 
 
 @pytest.mark.parametrize("stage", NODE_STAGES)
-def test_a_stage_measures_the_figures_of_its_rows(
+def test_each_stage_measures_every_value_that_the_report_needs(
     stage: str, members: RaftKVCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(kubernetes_stages, "_FEW_SECONDS", 0.4)

@@ -56,7 +56,7 @@ def test_the_size_of_a_data_directory_excludes_the_log_that_a_member_writes(clus
 
 
 @pytest.mark.parametrize("stage", [name for name, stage in LARGE_STAGES.items() if stage.measure])
-def test_a_stage_measures_the_figures_of_its_rows(
+def test_each_stage_measures_every_value_that_the_report_needs(
     stage: str, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stages, "_SAMPLE_SECONDS", 0.02)

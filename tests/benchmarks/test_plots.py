@@ -27,7 +27,7 @@ _POSITIVE = st.floats(0.001, 1e9)
     points=st.lists(st.tuples(_POSITIVE, _POSITIVE), min_size=1, max_size=8),
     logarithmic=st.tuples(st.booleans(), st.booleans()),
 )
-def test_every_point_lies_in_the_frame_and_higher_values_lie_higher(
+def test_points_are_inside_the_frame_and_larger_values_are_drawn_higher(
     points: list[tuple[float, float]], logarithmic: tuple[bool, bool]
 ) -> None:
     text = chart("t", Axis("x", logarithmic[0]), Axis("y", logarithmic[1]), [Line("l", points)])
@@ -47,7 +47,7 @@ def test_names_are_escaped() -> None:
     assert root.find(f"{_SVG}title").text == 'a <b> & "c"'  # type: ignore[union-attr]
 
 
-def test_a_logarithmic_axis_refuses_what_it_cannot_show() -> None:
+def test_a_chart_rejects_empty_data_and_zero_on_a_logarithmic_axis() -> None:
     with pytest.raises(ValueError, match="logarithmic"):
         chart("t", Axis("x"), Axis("y", logarithmic=True), [Line("l", [(1, 0)])])
     with pytest.raises(ValueError, match="nothing to draw"):
@@ -85,7 +85,7 @@ def test_the_plots_are_the_same_for_the_same_samples_and_show_each_column() -> N
             assert plots.COLUMNS[column].title in text
 
 
-def test_a_time_line_shows_the_intervals_in_which_something_was_answered() -> None:
+def test_the_stall_plot_has_a_point_for_each_interval_with_responses() -> None:
     text = plots.draw_stall(
         {"etcd-slow": [(0.1, 2.0), (2.2, 2000.0)], "adr-slow": [(0.1, 1.0), (0.2, 1.5), (2.2, 3.0)]}
     )

@@ -84,7 +84,7 @@ def instructions(group: turn_cost.Group, together: int, times: int) -> float:
 
 @pytest.mark.skipif(sys.implementation.name != "cpython", reason="counts CPython's instructions")
 @pytest.mark.parametrize(("together", "times", "measured"), [(1, 40, LONE_PUT), (1000, 4, PUT_OF_MANY)])
-def test_a_put_costs_no_more_instructions_than_it_did(
+def test_the_instruction_count_per_put_does_not_regress(
     group: turn_cost.Group, together: int, times: int, measured: int
 ) -> None:
     counted = instructions(group, together, times)
