@@ -51,7 +51,7 @@ SEEDS = random.SystemRandom() if os.environ.get("FRESH") else random.Random(1)
 
 
 @pytest.mark.slow
-def test_chaos_for_a_minute_loses_nothing_and_lies_never() -> None:
+def test_a_minute_of_faults_causes_no_data_loss_or_inconsistency() -> None:
     seed = SEEDS.randrange(1 << 32)
     checks = ("--initial-corrupt-check=true", "--corrupt-check-time=7s")
     members = (
@@ -119,7 +119,7 @@ FOUND_BY = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(PLANTS))
-def test_chaos_finds_the_planted_bug(name: str) -> None:
+def test_chaos_finds_the_injected_bug(name: str) -> None:
     only = frozenset({Kind.KILL_ONE, Kind.KILL_ALL, Kind.STOP_LEADER, Kind.STOP_FOLLOWERS, Kind.LINK_SLOW})
     if name == "skips-what-piled-up":
         only = frozenset({Kind.WATCHERS_STOPPED})
@@ -155,7 +155,7 @@ def test_response_counters_may_differ_only_by_the_calls_without_a_response() -> 
 # -- the plan --------------------------------------------------------------------------------------------------------
 
 
-def test_a_seed_gives_the_same_schedule_and_all_kinds_come_up() -> None:
+def test_a_schedule_is_reproducible_and_includes_every_kind_of_fault() -> None:
     kinds = usable_kinds(Epoch(tls=True, archive=True), frozenset(), True)
     assert set(kinds) == set(Kind) == set(SECONDS)
 
@@ -169,14 +169,14 @@ def test_a_seed_gives_the_same_schedule_and_all_kinds_come_up() -> None:
     assert counts == [3] * len(Kind)
 
 
-def test_nothing_is_done_to_what_is_not_there() -> None:
+def test_faults_that_do_not_apply_to_the_configuration_are_excluded() -> None:
     assert {Kind.RING_LOST, Kind.CERTIFICATES}.isdisjoint(
         usable_kinds(Epoch((MemberSetup(Medium.DISK),)), frozenset(), True)
     )
     assert not {kind for kind in usable_kinds(Epoch(), frozenset(), False) if "flush" in kind or "disk" in kind}
 
 
-def test_a_seed_draws_the_same_configurations_and_soon_uses_every_feature() -> None:
+def test_random_configurations_are_reproducible_and_cover_every_feature() -> None:
     epochs = [draw_epoch(1, number, True) for number in range(6)]
     assert epochs[3] == draw_epoch(1, 3, True) != draw_epoch(2, 3, True)
     assert {name for epoch in epochs for name, used in epoch.features().items() if used} == set(Epoch().features())
@@ -262,7 +262,7 @@ def silent(end: socket.socket) -> bool:
         end.settimeout(PATIENCE_SECONDS)
 
 
-def test_a_cut_direction_holds_its_bytes_and_the_other_goes_on() -> None:
+def test_a_one_way_partition_holds_back_data_in_that_direction_only() -> None:
     with linked() as (links, one, two):
         one.sendall(b"before")
         assert two.recv(100) == b"before"
@@ -275,7 +275,7 @@ def test_a_cut_direction_holds_its_bytes_and_the_other_goes_on() -> None:
         assert two.recv(100) == b"held"
 
 
-def test_a_reset_ends_connections_and_refuses_new_ones() -> None:
+def test_a_link_reset_closes_connections_and_rejects_new_ones() -> None:
     with linked() as (links, one, two):
         links.set([(2, 1)], Rule(reset=True))
         for end in (one, two):
@@ -289,7 +289,7 @@ def test_a_reset_ends_connections_and_refuses_new_ones() -> None:
                 raise ConnectionResetError
 
 
-def test_a_slow_link_delays_and_narrows() -> None:
+def test_a_slow_link_adds_latency_and_limits_bandwidth() -> None:
     with linked() as (links, one, two):
         links.set([(1, 2)], Rule(delay_ms=300))
         sent = time.monotonic()
@@ -305,7 +305,7 @@ def test_a_slow_link_delays_and_narrows() -> None:
         assert time.monotonic() - sent >= 0.9
 
 
-def test_rules_of_several_faults_stand_together() -> None:
+def test_link_rules_of_concurrent_faults_are_combined() -> None:
     assert together([]) == FREE
     both = together([Rule(delay_ms=5, bytes_per_second=10), Rule(cut=True, delay_ms=7, loss=0.5)])
     assert both == Rule(cut=True, delay_ms=12, loss=0.5, bytes_per_second=10)
@@ -314,7 +314,7 @@ def test_rules_of_several_faults_stand_together() -> None:
 # -- clocks ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_shifted_clock_is_the_wall_clock_alone_and_jumps_while_running(tmp_path: Path) -> None:
+def test_a_clock_shift_changes_only_the_wall_clock_of_a_running_process(tmp_path: Path) -> None:
     shift = tmp_path / "shift"
     shift.write_bytes((0).to_bytes(8, sys.byteorder, signed=True))
     program = "import time\nwhile input() == '': print(time.time(), time.monotonic(), flush=True)"
@@ -344,7 +344,7 @@ def test_a_shifted_clock_is_the_wall_clock_alone_and_jumps_while_running(tmp_pat
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_closed_files_are_closed_to_members_and_then_as_before(tmp_path: Path, seed: int) -> None:
+def test_a_permission_fault_denies_file_access_and_then_restores_it(tmp_path: Path, seed: int) -> None:
     inside = tmp_path / "data" / "wal"
     inside.mkdir(parents=True, mode=0o750)
     file = inside / "segment"
@@ -358,7 +358,7 @@ def test_closed_files_are_closed_to_members_and_then_as_before(tmp_path: Path, s
     assert before == [(one.stat().st_mode, one.stat().st_uid) for one in (tmp_path / "data", inside, file)]
 
 
-def test_large_values_are_recorded_by_digests_that_tell_them_apart() -> None:
+def test_large_values_are_recorded_as_distinct_digests() -> None:
     def event(value: bytes) -> rpc_pb2.WatchResponse:
         response = rpc_pb2.WatchResponse()
         response.events.add().kv.value = value
@@ -385,7 +385,7 @@ def disk(tmp_path: Path) -> Iterator[Disk]:
     made.stop()
 
 
-def test_slowfs_delays_each_flush_by_what_it_was_told(disk: Disk) -> None:
+def test_slowfs_delays_each_flush_by_the_configured_time(disk: Disk) -> None:
     with (disk.mount / "file").open("wb", buffering=0) as file, disk.trouble(Trouble(flush_ms=50)):
         time.sleep(0.1)
         began = time.monotonic()
@@ -395,7 +395,7 @@ def test_slowfs_delays_each_flush_by_what_it_was_told(disk: Disk) -> None:
         assert time.monotonic() - began >= 0.5
 
 
-def test_slowfs_fails_flushes_and_then_no_more(disk: Disk) -> None:
+def test_slowfs_fails_only_the_configured_number_of_flushes(disk: Disk) -> None:
     with (disk.mount / "file").open("wb", buffering=0) as file, disk.trouble(Trouble(fail_flushes=2)):
         time.sleep(0.1)
         for _ in range(2):
@@ -404,7 +404,7 @@ def test_slowfs_fails_flushes_and_then_no_more(disk: Disk) -> None:
         os.fsync(file.fileno())
 
 
-def test_slowfs_is_full_after_so_many_bytes(disk: Disk) -> None:
+def test_slowfs_returns_enospc_beyond_the_configured_free_space(disk: Disk) -> None:
     with (disk.mount / "file").open("wb", buffering=0) as file:
         with disk.trouble(Trouble(room_bytes=5000)):
             time.sleep(0.1)
@@ -431,7 +431,7 @@ def test_slowfs_stalls_flushes_and_nothing_else(disk: Disk) -> None:
         assert not flushing.is_alive()
 
 
-def test_slowfs_serves_files_as_a_disk_does(disk: Disk) -> None:
+def test_slowfs_supports_renames_links_and_mmap(disk: Disk) -> None:
     """Renames under open files, links, shared maps."""
     folder = disk.mount / "a"
     (folder / "b").mkdir(parents=True)
