@@ -141,7 +141,7 @@ def _case(changes: dict[str, str], fires: str) -> dict[str, Any]:
     }
 
 
-def test_each_alert_fires_for_its_own_trouble_alone(tmp_path: Path) -> None:
+def test_each_alert_fires_only_for_its_own_condition(tmp_path: Path) -> None:
     promtool = unpacked(("promtool",)) / "promtool"
     assert sorted(_ILL) == sorted(rule["alert"] for rule in _rules())
     cases = [_case({}, ""), *(_case(changes, name) for name, changes in _ILL.items())]
@@ -167,7 +167,7 @@ def test_each_alert_fires_for_its_own_trouble_alone(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_the_operator_tells_what_the_rules_ask_of_it() -> None:
+def test_the_operator_exports_every_operator_metric_that_alerts_use() -> None:
     """`make alerts` shows it of members, archives and followers."""
     told = {family.name + "_total" * (family.type == "counter") for family in metrics.REGISTRY.collect()}
     asked = {name for rule in _rules() for name in re.findall(r"raftkv_operator_\w+", rule["expr"])}

@@ -28,11 +28,11 @@ def _pod(release: Release) -> dict[str, Any]:
     return template
 
 
-def test_helm_finds_nothing_to_mend() -> None:
+def test_strict_helm_lint_passes() -> None:
     assert "0 chart(s) failed" in helm("lint", "--strict", str(CHART))
 
 
-def test_the_chart_renders_what_the_plain_manifests_hold() -> None:
+def test_the_default_chart_matches_the_plain_manifests() -> None:
     release = _render()
     plain = yaml.safe_load((ROOT / "deploy" / "crd.yaml").read_text())
     crds = {one["metadata"]["name"]: one for one in release.of("CustomResourceDefinition")}
@@ -53,7 +53,7 @@ def test_the_chart_renders_what_the_plain_manifests_hold() -> None:
     assert "kubectl" in release.notes
 
 
-def test_every_value_has_its_place() -> None:
+def test_custom_values_appear_in_the_rendered_objects() -> None:
     release = _render(**EVERYTHING)
     kinds = {one["kind"] for one in release.objects}
     assert {"PodMonitor", "PrometheusRule", "ConfigMap", "NetworkPolicy"} <= kinds
@@ -113,7 +113,7 @@ def test_an_upgrade_may_reuse_the_values_of_release_0_1_0() -> None:
     assert _pod(release)["spec"]["containers"] == _pod(_render())["spec"]["containers"]
 
 
-def test_several_operators_share_a_lease_and_one_stays() -> None:
+def test_operator_replicas_share_a_lease_and_have_a_disruption_budget() -> None:
     release = _render()
     (deployment,) = release.of("Deployment")
     assert deployment["spec"]["replicas"] == 2
@@ -127,7 +127,7 @@ def test_several_operators_share_a_lease_and_one_stays() -> None:
     assert not _render(podDisruptionBudget={"enabled": False}).of("PodDisruptionBudget")
 
 
-def test_monitoring_holds_the_repositorys_dashboards_and_alerts() -> None:
+def test_the_chart_includes_the_repositorys_dashboards_and_alerts() -> None:
     release = _render(**EVERYTHING)
     (rule,) = release.of("PrometheusRule")
     assert rule["spec"] == yaml.safe_load((ROOT / "deploy" / "prometheus" / "alerts.yaml").read_text())
@@ -146,7 +146,7 @@ def test_each_alert_links_to_its_runbook_under_the_base_url(base: str) -> None:
         assert alert["annotations"]["runbook_url"] == expected
 
 
-def test_namespaces_narrow_the_rights() -> None:
+def test_the_namespaces_value_restricts_rbac_to_those_namespaces() -> None:
     release = _render(namespaces=["shop", "bank"], podMonitor={"enabled": True})
     assert sorted(one["metadata"]["namespace"] for one in release.of("Role")) == ["bank", "raftkv-system", "shop"]
     own = next(one for one in release.of("Role") if one["metadata"]["namespace"] == "raftkv-system")
@@ -156,7 +156,7 @@ def test_namespaces_narrow_the_rights() -> None:
     assert release.of("PodMonitor")[1]["spec"]["namespaceSelector"] == {"matchNames": ["shop", "bank"]}
 
 
-def test_whoever_may_edit_a_namespace_may_edit_its_clusters() -> None:
+def test_cluster_roles_aggregate_to_admin_edit_and_view() -> None:
     roles = {
         label.removeprefix("rbac.authorization.k8s.io/aggregate-to-"): role["rules"]
         for role in _render().of("ClusterRole")
@@ -182,7 +182,7 @@ def test_whoever_may_edit_a_namespace_may_edit_its_clusters() -> None:
         ({}, (OPENSHIFT,), None),
     ],
 )
-def test_the_operators_user_can_be_left_to_the_platform(
+def test_run_as_user_can_be_left_to_the_platform(
     given: dict[str, Any], apis: tuple[str, ...], user: int | None
 ) -> None:
     security = _pod(render("raftkv", "raftkv-system", given, apis=apis))["spec"]["securityContext"]
@@ -190,7 +190,7 @@ def test_the_operators_user_can_be_left_to_the_platform(
     assert security["runAsNonRoot"]
 
 
-def test_the_test_pod_is_not_taken_for_the_operator() -> None:
+def test_the_helm_test_pod_does_not_match_the_operators_selector() -> None:
     release = _render()
     (pod,) = [one for one in release.hooks if one["kind"] == "Pod"]
     assert (
@@ -209,6 +209,6 @@ def test_the_test_pod_is_not_taken_for_the_operator() -> None:
         {"logLevel": "loud"},
     ],
 )
-def test_values_that_mean_nothing_are_refused(wrong: dict[str, Any]) -> None:
+def test_invalid_values_are_rejected_by_the_schema(wrong: dict[str, Any]) -> None:
     with pytest.raises(RenderError, match="values don't meet the specifications of the schema"):
         _render(**wrong)
