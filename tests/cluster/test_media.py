@@ -76,7 +76,7 @@ def test_local_disks_lose_nothing_when_all_hosts_crash(
     trial.check_nobody_given_up()
 
 
-def test_a_crashed_host_costs_only_its_member_with_a_buffer_in_memory(
+def test_a_member_with_a_buffer_in_memory_is_replaced_after_a_host_crash(
     kubectl: Kubectl, new_cluster: NewCluster
 ) -> None:
     _restrict(kubectl)
@@ -87,7 +87,7 @@ def test_a_crashed_host_costs_only_its_member_with_a_buffer_in_memory(
         wait_for_replacement(trial, leader)
 
 
-def test_a_drained_host_costs_no_member_with_a_buffer_in_memory(kubectl: Kubectl, new_cluster: NewCluster) -> None:
+def test_a_member_with_a_buffer_in_memory_survives_a_node_drain(kubectl: Kubectl, new_cluster: NewCluster) -> None:
     trial = new_cluster("evicted", logBuffer=MEMORY, storage={"storageClassName": "standard"})
     with trial.under_writes():
         pod = trial.leader()

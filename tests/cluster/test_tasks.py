@@ -315,7 +315,7 @@ def test_the_procedure_moves_from_a_running_etcd(installed: Trial, kubectl: Kube
     check_writes(member_pods(kubectl), history)
 
 
-def test_the_procedure_leaves_a_host_and_replaces_a_broken_one(demo: Trial) -> None:
+def test_the_procedure_evacuates_a_host_and_replaces_a_broken_one(demo: Trial) -> None:
     (leave,) = procedures.LEAVE_HOST.steps()
     replace, delete_node = procedures.REPLACE_HOST.steps()
     with _writes(demo):
