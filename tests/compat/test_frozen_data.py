@@ -41,7 +41,7 @@ def name(archive: Path) -> str:
     return f"{archive.parent.name}-{state(archive)}"
 
 
-def test_each_release_left_a_member_in_each_state() -> None:
+def test_each_release_has_a_saved_data_directory_for_each_state() -> None:
     releases = {path.parent.name for path in ARCHIVES}
     assert releases == set(RELEASES)
     assert len(ARCHIVES) == len(releases) * len({state(path) for path in ARCHIVES})
@@ -86,7 +86,7 @@ def held(store: Store) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=name)
-def test_a_frozen_member_is_opened_whole(archive: Path, tmp_path: Path) -> None:
+def test_a_data_directory_of_a_release_opens_with_all_its_data(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     expected = json.loads((tmp_path / "expected.json").read_text())
     del expected["keys"]  # the hash covers them
@@ -109,7 +109,7 @@ def test_a_frozen_member_is_opened_whole(archive: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=name)
-def test_salvage_keeps_every_key_of_a_frozen_member(archive: Path, tmp_path: Path) -> None:
+def test_salvage_keeps_every_key_in_a_data_directory_of_a_release(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     salvage(tmp_path / "data", tmp_path / "salvaged.db", adr_path=tmp_path / "ring", accept_data_loss=True)
     found = keys_of(tmp_path / "salvaged.db")
@@ -118,7 +118,7 @@ def test_salvage_keeps_every_key_of_a_frozen_member(archive: Path, tmp_path: Pat
     assert not list(tmp_path.glob("*.root-password"))
 
 
-def test_what_a_frozen_member_knows_of_others_is_read(tmp_path: Path) -> None:
+def test_peer_records_in_a_data_directory_of_a_release_are_readable(tmp_path: Path) -> None:
     for archive in (one for one in ARCHIVES if state(one) == "disk-of-three"):
         folder = tmp_path / archive.parent.name
         unpack(archive, folder)
@@ -139,7 +139,7 @@ class Resumed(NodeProcess):
     [path for path in ARCHIVES if state(path) in ("ring-killed", "ring-installing", "disk-killed")],
     ids=name,
 )
-def test_a_frozen_member_goes_on(archive: Path, tmp_path: Path) -> None:
+def test_a_member_serves_and_restarts_on_a_data_directory_of_a_release(archive: Path, tmp_path: Path) -> None:
     """Serves what it had, takes more, and is closed clean."""
     unpack(archive, tmp_path)
     node = Resumed("m1", tmp_path, *free_ports(2), arguments=flags(tmp_path)[2:])

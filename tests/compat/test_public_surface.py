@@ -31,7 +31,7 @@ def today() -> Surface:
 
 
 @pytest.mark.parametrize("release", FROZEN, ids=lambda path: path.stem)
-def test_nothing_has_gone_or_means_something_else(release: Path, today: Surface) -> None:
+def test_no_released_name_is_removed_or_changed_incompatibly(release: Path, today: Surface) -> None:
     frozen = json.loads(release.read_text())
     assert len(frozen) == (8 if release.stem == "0.1.0" else len(today)) and all(frozen.values())
     found = [sentence for part, names in frozen.items() for sentence in broken(part, names, today[part])]
@@ -63,7 +63,7 @@ OLD: dict[str, Any] = {
         ({**OLD, "--c": {"required": True}}, "flag --c is new, and must be given"),
     ],
 )
-def test_what_is_said_of_a_change(new: Surface, says: str | None) -> None:
+def test_only_incompatible_changes_are_reported(new: Surface, says: str | None) -> None:
     assert list(broken("flag", OLD, new)) == ([says] if says else [])
 
 
@@ -71,6 +71,6 @@ def test_a_required_name_may_become_optional() -> None:
     assert not list(broken("flag", {"--a": {"required": True}}, {"--a": {}}))
 
 
-def test_labels_that_no_sample_has_shown_are_no_change() -> None:
+def test_unknown_metric_labels_do_not_count_as_a_change() -> None:
     unseen, seen = {"m": {"labels": None}}, {"m": {"labels": ["cluster"]}}
     assert not [*broken("metric", unseen, seen), *broken("metric", seen, unseen)]
