@@ -16,17 +16,17 @@ from tests.conformance.etcd.shrinking import fewest
 
 @pytest.mark.slow
 @pytest.mark.parametrize("operations", [1500, pytest.param(5000, marks=pytest.mark.long)])
-def test_the_same_operations_are_answered_alike(tmp_path: Path, operations: int) -> None:
+def test_random_operations_get_the_same_responses_as_from_etcd(tmp_path: Path, operations: int) -> None:
     with pair(tmp_path) as both:
         assert not compare(both, seed=1, operations=operations)
 
 
-def test_what_is_answered_otherwise_is_told_by_its_field() -> None:
+def test_a_differing_response_is_reported_with_its_field_path() -> None:
     answers = [Answer([rpc_pb2.RangeResponse(kvs=[{"key": b"k", "version": version}], count=1)]) for version in (1, 2)]
     assert differences(*answers) == [("answer[0].kvs[0].version", 1, 2)]
     assert explanation(Met(rpc_pb2.RangeRequest(key=b"k"), *answers, differences(*answers))) is None
 
 
-def test_the_fewest_operations_that_show_it_are_left() -> None:
+def test_shrinking_keeps_only_the_operations_that_reproduce_a_difference() -> None:
     assert fewest(range(100), lambda tried: {3, 50, 99} <= set(tried)) == [3, 50, 99]
     assert fewest([7], lambda _: True) == [7]

@@ -93,7 +93,7 @@ def test_errors_have_etcds_codes_and_texts(kv: Any, method: str, request_: Any, 
     assert refused(lambda: getattr(kv, method)(request_, timeout=10)) == (code, text)
 
 
-def test_what_is_no_message_is_refused(connection: grpc.Channel) -> None:
+def test_a_malformed_request_is_rejected(connection: grpc.Channel) -> None:
     call = connection.unary_unary("/etcdserverpb.KV/Put")
     assert refused(lambda: call(b"\xff\xff\xff", timeout=10)) == (Code.INTERNAL, "grpc: error unmarshalling request")
 
@@ -108,14 +108,14 @@ def _not_served() -> list[str]:
 
 
 @pytest.mark.parametrize("path", _not_served())
-def test_what_is_not_served_is_unimplemented(connection: grpc.Channel, path: str) -> None:
+def test_unsupported_methods_return_unimplemented(connection: grpc.Channel, path: str) -> None:
     """One empty message, or a stream with one, gets the same answer."""
     assert refused(lambda: connection.unary_unary(path)(b"", timeout=10))[0] == Code.UNIMPLEMENTED
     stream = connection.stream_stream(path)
     assert refused(lambda: list(stream(iter([b""]), timeout=10)))[0] == Code.UNIMPLEMENTED
 
 
-def test_the_hash_of_all_that_a_member_holds_changes_with_it(kv: Any, connection: grpc.Channel) -> None:
+def test_the_hash_is_stable_and_changes_with_each_write(kv: Any, connection: grpc.Channel) -> None:
     maintenance = rpc_pb2_grpc.MaintenanceStub(connection)
     hashes = set()
     for number in range(3):
@@ -138,7 +138,7 @@ def test_headers_name_cluster_member_revision_and_term(kv: Any, connection: grpc
     assert (major, minor) >= (3, 6)
 
 
-def test_every_write_of_many_at_once_is_answered_with_its_own_revision(kv: Any) -> None:
+def test_concurrent_writes_each_get_their_own_revision(kv: Any) -> None:
     """Batching must be invisible: as many revisions as writes, and each write is there."""
     number = 500
     calls = [kv.Put.future(Put(key=b"many/%04d" % one, value=b"%d" % one), timeout=30) for one in range(number)]
@@ -150,7 +150,7 @@ def test_every_write_of_many_at_once_is_answered_with_its_own_revision(kv: Any) 
     assert {one.mod_revision for one in found.kvs} == set(revisions)
 
 
-def test_a_large_range_and_a_large_value_come_whole(kv: Any) -> None:
+def test_a_large_range_of_large_values_is_returned_completely(kv: Any) -> None:
     value = bytes(range(256)) * 300
     for number in range(40):
         kv.Put(Put(key=b"large/%02d" % number, value=value), timeout=10)
@@ -159,7 +159,7 @@ def test_a_large_range_and_a_large_value_come_whole(kv: Any) -> None:
     assert all(one.value == value for one in found.kvs)
 
 
-def test_a_transaction_of_reads_is_answered_without_a_revision(kv: Any) -> None:
+def test_a_read_only_transaction_does_not_advance_the_revision(kv: Any) -> None:
     revision = kv.Put(Put(key=b"read", value=b"1"), timeout=10).header.revision
     for serializable in (False, True):
         op = Op(request_range=Range(key=b"read", serializable=serializable))
@@ -169,11 +169,11 @@ def test_a_transaction_of_reads_is_answered_without_a_revision(kv: Any) -> None:
         assert answer.header.revision == revision
 
 
-def test_who_asks_for_a_leader_is_served_while_there_is_one(kv: Any) -> None:
+def test_a_require_leader_request_succeeds_while_there_is_a_leader(kv: Any) -> None:
     kv.Range(Range(key=b"k"), timeout=10, metadata=(("hasleader", "true"),))
 
 
-def test_members_leaders_and_alarms(connection: grpc.Channel) -> None:
+def test_invalid_member_and_move_leader_requests_return_etcds_errors(connection: grpc.Channel) -> None:
     members = rpc_pb2_grpc.ClusterStub(connection)
     maintenance = rpc_pb2_grpc.MaintenanceStub(connection)
     own = members.MemberList(rpc_pb2.MemberListRequest(linearizable=True), timeout=10).members[0].ID
@@ -197,7 +197,7 @@ def test_members_leaders_and_alarms(connection: grpc.Channel) -> None:
     assert not maintenance.Alarm(rpc_pb2.AlarmRequest(), timeout=10).alarms
 
 
-def test_health_by_grpc(connection: grpc.Channel) -> None:
+def test_the_grpc_health_service_reports_serving(connection: grpc.Channel) -> None:
     health = health_pb2_grpc.HealthStub(connection)
     serving = health_pb2.HealthCheckResponse.SERVING
     assert health.Check(health_pb2.HealthCheckRequest(), timeout=10).status == serving
@@ -206,7 +206,7 @@ def test_health_by_grpc(connection: grpc.Channel) -> None:
     stream.cancel()
 
 
-def test_health_is_that_of_the_whole_server(connection: grpc.Channel) -> None:
+def test_a_health_check_of_a_named_service_reports_it_as_unknown(connection: grpc.Channel) -> None:
     """Of a service by name nothing is known, as with etcd."""
     health = health_pb2_grpc.HealthStub(connection)
     named = health_pb2.HealthCheckRequest(service="etcdserverpb.KV")
@@ -217,7 +217,7 @@ def test_health_is_that_of_the_whole_server(connection: grpc.Channel) -> None:
 
 
 @pytest.mark.parametrize("target", ["//[", "//[::1", "http://[", "/%zz", "//\u2100/", "/health?%", "*"])
-def test_no_http_target_ends_the_node(alone: Cluster, target: str) -> None:
+def test_an_unusual_http_request_target_does_not_crash_the_member(alone: Cluster, target: str) -> None:
     member = alone.members[0]
     with socket.create_connection(("127.0.0.1", member.client_port), timeout=20) as sock:
         sock.sendall(f"GET {target} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
@@ -274,7 +274,7 @@ def watching(connection: grpc.Channel) -> Iterator[Watching]:
     made.close()
 
 
-def test_a_watch_is_created_told_and_cancelled(kv: Any, watching: Watching) -> None:
+def test_a_watch_is_created_receives_events_and_is_cancelled(kv: Any, watching: Watching) -> None:
     created = watching.create(key=b"w/", range_end=b"w0", prev_kv=True)
     assert created.created
     assert not created.canceled
@@ -291,7 +291,7 @@ def test_a_watch_is_created_told_and_cancelled(kv: Any, watching: Watching) -> N
     assert canceled.watch_id == created.watch_id
 
 
-def test_a_watch_from_the_past_sees_everything_once_in_order(kv: Any, watching: Watching) -> None:
+def test_a_watch_from_an_old_revision_receives_each_event_once_in_order(kv: Any, watching: Watching) -> None:
     start = kv.Put(Put(key=b"past/0", value=b"0"), timeout=10).header.revision
     for number in range(1, 50):
         kv.Put(Put(key=b"past/%d" % (number % 7), value=b"%d" % number), timeout=10)
@@ -312,7 +312,7 @@ def test_the_events_of_a_transaction_come_in_one_response(kv: Any, watching: Wat
     assert len({event.kv.mod_revision for event in response.events}) == 1
 
 
-def test_progress_is_told_when_asked_for(kv: Any, watching: Watching) -> None:
+def test_a_watch_progress_request_returns_the_current_revision(kv: Any, watching: Watching) -> None:
     watching.create(key=b"p")
     revision = kv.Put(Put(key=b"unrelated", value=b"x"), timeout=10).header.revision
     answer = watching.progress()
@@ -327,7 +327,7 @@ def test_defragment_responds_without_a_header_and_logs_its_result(alone: Cluster
     wait_until("log line", lambda: "defragmented the database file_bytes=" in alone.members[0].log_text())
 
 
-def test_a_new_cluster_has_no_release_to_go_back_to(connection: grpc.Channel) -> None:
+def test_a_new_cluster_rejects_downgrade_requests(connection: grpc.Channel) -> None:
     downgrade = rpc_pb2_grpc.MaintenanceStub(connection).Downgrade
     request = rpc_pb2.DowngradeRequest
 
@@ -341,7 +341,7 @@ def test_a_new_cluster_has_no_release_to_go_back_to(connection: grpc.Channel) ->
     assert answer(request.CANCEL) == (Code.FAILED_PRECONDITION, "etcdserver: no inflight downgrade job")
 
 
-def test_progress_is_told_by_itself_as_often_as_the_flag_says(kv: Any, watching: Watching) -> None:
+def test_an_idle_watch_receives_periodic_progress_notifications(kv: Any, watching: Watching) -> None:
     watching.create(key=b"quiet", progress_notify=True)
     watching.next()
     revision = kv.Put(Put(key=b"unrelated", value=b"y"), timeout=10).header.revision
@@ -350,11 +350,11 @@ def test_progress_is_told_by_itself_as_often_as_the_flag_says(kv: Any, watching:
     assert not any(answer.events or answer.watch_id < 0 for answer in answers)
 
 
-def test_a_flag_without_effect_is_said_in_the_log(alone: Cluster) -> None:
+def test_an_ignored_flag_is_logged(alone: Cluster) -> None:
     assert "a setting has no effect setting=--snapshot-count" in alone.members[0].log_text()
 
 
-def test_watches_that_cannot_be(kv: Any, watching: Watching) -> None:
+def test_watches_on_an_empty_range_or_a_compacted_revision_are_cancelled(kv: Any, watching: Watching) -> None:
     backwards = watching.create(key=b"b", range_end=b"a")
     assert (backwards.created, backwards.canceled, backwards.watch_id) == (True, True, -1)
     assert backwards.cancel_reason == "mvcc: watcher range is empty"
@@ -372,7 +372,7 @@ def test_watches_that_cannot_be(kv: Any, watching: Watching) -> None:
     )  # fmt: skip
 
 
-def test_a_learner_serves_serializable_reads_and_survives_nonsense(tmp_path: Path) -> None:
+def test_a_learner_serves_serializable_reads_and_rejects_malformed_ones(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk") as made:
         first = made.members[0]
         learner = NodeProcess("n2", tmp_path / "n2", *free_ports(2))
@@ -403,7 +403,7 @@ def test_a_learner_serves_serializable_reads_and_survives_nonsense(tmp_path: Pat
             assert has_it()
 
 
-def test_without_a_quorum_nothing_is_promised(tmp_path: Path) -> None:
+def test_only_serializable_reads_succeed_without_a_quorum(tmp_path: Path) -> None:
     """Two of three are gone: only serializable reads go on, everything else ends with etcd's errors."""
     with cluster(tmp_path, 3, "adr", ("--election-timeout", "500")) as made:
         left, *gone = made.members

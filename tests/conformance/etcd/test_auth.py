@@ -36,7 +36,7 @@ def refused(call: Any, request: Any) -> tuple[grpc.StatusCode, str]:
     return raised.value.code(), raised.value.details()
 
 
-def test_who_logs_in_while_nobody_has_to_is_told_so(auth: Any) -> None:
+def test_authenticate_fails_while_auth_is_disabled(auth: Any) -> None:
     """Clients that are given a user take this answer for leave to go on."""
     request = rpc_pb2.AuthenticateRequest(name="root", password="any")
     assert refused(auth.Authenticate, request) == (
@@ -45,7 +45,7 @@ def test_who_logs_in_while_nobody_has_to_is_told_so(auth: Any) -> None:
     )
 
 
-def test_what_one_member_has_answered_all_know(three: Cluster, auth: Any) -> None:
+def test_an_added_user_is_immediately_visible_on_every_member(three: Cluster, auth: Any) -> None:
     before = auth.AuthStatus(rpc_pb2.AuthStatusRequest()).authRevision
     auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="everywhere", password="secret"))
     for member in three.members:
@@ -57,7 +57,7 @@ def test_what_one_member_has_answered_all_know(three: Cluster, auth: Any) -> Non
     auth.UserDelete(rpc_pb2.AuthUserDeleteRequest(name="everywhere"))
 
 
-def test_a_password_that_bcrypt_cannot_take_is_refused(auth: Any) -> None:
+def test_a_password_longer_than_72_bytes_is_rejected(auth: Any) -> None:
     request = rpc_pb2.AuthUserAddRequest(name="long", password="é" * 36 + "x")
     assert refused(auth.UserAdd, request) == (Code.UNKNOWN, "bcrypt: password length exceeds 72 bytes")
     auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="long", password="\0" + "x" * 71))
@@ -65,14 +65,14 @@ def test_a_password_that_bcrypt_cannot_take_is_refused(auth: Any) -> None:
     auth.UserDelete(rpc_pb2.AuthUserDeleteRequest(name="long"))
 
 
-def test_a_refusal_of_the_log_has_etcds_code_and_text_and_is_counted(three: Cluster, auth: Any) -> None:
+def test_deleting_an_unknown_user_returns_etcds_error_and_is_counted(three: Cluster, auth: Any) -> None:
     request = rpc_pb2.AuthUserDeleteRequest(name="nobody")
     assert refused(auth.UserDelete, request) == (Code.FAILED_PRECONDITION, "etcdserver: user name not found")
     line = 'grpc_code="FailedPrecondition",grpc_method="UserDelete"'
     wait_until("counted refusal", lambda: line in three.members[0].get("/metrics")[1])
 
 
-def test_the_role_root_may_do_everything(auth: Any) -> None:
+def test_the_root_role_has_read_write_permission_on_all_keys(auth: Any) -> None:
     auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name="root"))
     (granted,) = auth.RoleGet(rpc_pb2.AuthRoleGetRequest(role="root")).perm
     assert (granted.permType, granted.key, granted.range_end) == (auth_pb2.Permission.READWRITE, b"", b"\0")
@@ -112,6 +112,6 @@ def test_etcdctl_manages_users_and_roles(three: Cluster) -> None:
 
 
 @pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")
-def test_etcdctl_works_with_a_user_while_nobody_has_to_log_in(three: Cluster) -> None:
+def test_etcdctl_works_with_credentials_while_auth_is_disabled(three: Cluster) -> None:
     assert run(three, "--user", "root:pw", "put", "x", "1").startswith("OK\n")
     assert run(three, "--user", "root:pw", "get", "x").startswith("x\n1\n")

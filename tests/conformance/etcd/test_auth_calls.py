@@ -49,7 +49,7 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
-def test_every_caller_is_answered_as_by_etcd(three: Cluster) -> None:
+def test_responses_for_every_caller_match_those_recorded_from_etcd(three: Cluster) -> None:
     wanted = {}
     for line in RECORDED.read_text().splitlines():
         name = next((one for one in DIFFERS if line.startswith(f"{one}: ")), "")
@@ -73,7 +73,7 @@ def run(under_test: Cluster, user: str, *arguments: str) -> str:
 
 
 @pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")
-def test_etcdctl_turns_logging_in_on_and_off(three: Cluster) -> None:
+def test_etcdctl_enables_and_disables_auth(three: Cluster) -> None:
     root, ann = "root:secret", "ann:pw"
     assert "root user does not exist" in run(three, "", "auth", "enable")
     assert run(three, "", "user", "add", root) == "User root created\n"
@@ -97,7 +97,7 @@ def test_etcdctl_turns_logging_in_on_and_off(three: Cluster) -> None:
 
 
 @pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")
-def test_the_manual_does_what_it_says(tmp_path: Path) -> None:
+def test_the_examples_in_the_auth_guide_work(tmp_path: Path) -> None:
     """Its examples as they stand, but for the address."""
     (tmp_path / "token").write_text("TOKEN")
     flags = ("--bcrypt-cost", "4", "--admin-token-file", str(tmp_path / "token"))

@@ -60,7 +60,7 @@ def test_put_and_get(three: Cluster) -> None:
     assert run(three, "get", "pets/cat", "--consistency=s", endpoints=three.members[0].endpoint).startswith("pets/cat")
 
 
-def test_every_member_takes_writes_and_answers_for_all(three: Cluster) -> None:
+def test_a_write_to_any_member_is_readable_from_every_member(three: Cluster) -> None:
     for member in three.members:
         assert run(three, "put", "from", member.name, endpoints=member.endpoint) == "OK\n"
         for other in three.members:
@@ -75,7 +75,7 @@ def test_delete(three: Cluster) -> None:
     assert run(three, "get", "--prefix", "gone/") == ""
 
 
-def test_a_transaction_takes_the_branch_that_its_comparison_says(three: Cluster) -> None:
+def test_a_transaction_runs_the_branch_that_its_comparison_selects(three: Cluster) -> None:
     run(three, "put", "guard", "open")
     text = 'value("guard") = "open"\n\nput guard closed\nget guard\n\nput guard broken\n\n'
     assert run(three, "txn", stdin=text) == "SUCCESS\n\nOK\n\nguard\nclosed\n"
@@ -85,7 +85,7 @@ def test_a_transaction_takes_the_branch_that_its_comparison_says(three: Cluster)
     assert run(three, "txn", stdin=absent) == "SUCCESS\n\nguard\nbroken\n"
 
 
-def test_watch_sees_history_and_what_comes(three: Cluster) -> None:
+def test_watch_prints_past_and_new_events(three: Cluster) -> None:
     start = as_json(three, "put", "seen/1", "a")["header"]["revision"]
     assert ETCDCTL is not None
     target = three.members[1].endpoint
@@ -154,7 +154,7 @@ def test_an_alarm_that_was_raised_is_listed_and_disarmed(three: Cluster) -> None
     assert run(three, "put", "alarmed", "2") == "OK\n"
 
 
-def test_the_lead_can_be_moved_and_only_by_the_leader(three: Cluster) -> None:
+def test_move_leader_works_only_through_the_leaders_endpoint(three: Cluster) -> None:
     statuses = as_json(three, "endpoint", "status")
     leader = statuses[0]["Status"]["leader"]
     by_id = {one["Status"]["header"]["member_id"]: one["Endpoint"] for one in statuses}
@@ -183,7 +183,7 @@ def test_leases_hold_keys_and_can_be_kept_alive(three: Cluster) -> None:
     assert "requested lease not found" in run(three, "lease", "revoke", lease, check=False)
 
 
-def test_a_lock_is_held_by_one_at_a_time(three: Cluster) -> None:
+def test_a_lock_provides_mutual_exclusion(three: Cluster) -> None:
     """etcdctl makes locks by itself, out of a lease, transactions and watches."""
     script = "get count --print-value-only"
     counted = f"v=$({ETCDCTL} --endpoints={three.members[0].endpoint} {script}); "
@@ -197,7 +197,7 @@ def test_a_lock_is_held_by_one_at_a_time(three: Cluster) -> None:
     assert run(three, "get", "count", "--print-value-only") == "4\n"
 
 
-def test_a_script_under_a_lock_writes_behind_its_fence(three: Cluster) -> None:
+def test_a_write_guarded_by_a_lock_key_succeeds_only_for_the_holder(three: Cluster) -> None:
     """The comparison that docs/locks.md names."""
     txn = f"{ETCDCTL} --endpoints={three.members[0].endpoint} txn"
     script = f"""printf 'create("%s") > "0"\\n\\nput fenced %s\\n\\n\\n\\n' "$KEY" yes | {txn}"""
@@ -205,7 +205,7 @@ def test_a_script_under_a_lock_writes_behind_its_fence(three: Cluster) -> None:
     assert "FAILURE" in run(three, "lock", "mine", "--", "sh", "-c", f"KEY=mine/of-another-session; {script}")
 
 
-def test_the_next_one_leads_when_the_leader_resigns(three: Cluster) -> None:
+def test_the_next_candidate_is_elected_when_the_leader_resigns(three: Cluster) -> None:
     """etcdctl elects by itself; its leader is the Election service's, too."""
     assert ETCDCTL is not None
     target = f"--endpoints={three.members[1].endpoint}"
@@ -233,7 +233,7 @@ def test_the_next_one_leads_when_the_leader_resigns(three: Cluster) -> None:
             one.wait()
 
 
-def test_a_snapshot(three: Cluster, tmp_path: Path) -> None:
+def test_snapshot_save_and_status(three: Cluster, tmp_path: Path) -> None:
     run(three, "put", "saved", "x")
     path = str(tmp_path / "db")
     assert f"Snapshot saved at {path}" in run(three, "snapshot", "save", path, endpoints=three.members[0].endpoint)
@@ -290,7 +290,7 @@ def _promote(made: Cluster) -> None:
     wait_until("promotion", promoted)
 
 
-def test_a_voter_added_by_hand_votes_once_it_has_caught_up(tmp_path: Path) -> None:
+def test_a_member_added_as_a_voter_votes_once_it_has_caught_up(tmp_path: Path) -> None:
     """etcd would count it at once; here nobody votes before having the log, so the quorum is never at risk."""
     with cluster(tmp_path, 1, "disk", ("--minimum-durability", "process")) as made:
         first = made.members[0]

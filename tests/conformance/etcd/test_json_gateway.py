@@ -121,7 +121,7 @@ def first_put(all_answers: Any) -> int:
 
 
 @pytest.mark.parametrize("exchange", RECORDED, ids=lambda exchange: exchange.name[:60])
-def test_what_etcd_was_recorded_to_answer(
+def test_responses_match_those_recorded_from_etcd(
     answers: dict[str, tuple[int, dict[str, str], str]], exchange: Exchange
 ) -> None:
     status, headers, body = answers[exchange.name]
@@ -148,7 +148,7 @@ def b64(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-def test_a_leader_key_as_patroni_keeps_it(member: str) -> None:
+def test_patronis_leader_key_workflow_succeeds(member: str) -> None:
     call = Gateway(member)
     key, name = b64("/service/demo/leader"), b64("one")
     revision = int(call("kv/range", key=key, serializable=False)["header"]["revision"])
@@ -184,7 +184,7 @@ def test_a_leader_key_as_patroni_keeps_it(member: str) -> None:
     watch.close()
 
 
-def test_members_and_health_are_told_in_etcds_words(member: str) -> None:
+def test_member_list_and_status_use_etcds_field_names(member: str) -> None:
     call = Gateway(member)
     (one,) = call("cluster/member/list")["members"]
     assert one["clientURLs"] == [f"http://{member}"]
@@ -193,7 +193,7 @@ def test_members_and_health_are_told_in_etcds_words(member: str) -> None:
     assert int(status["dbSize"]) > 0
 
 
-def test_a_value_of_the_largest_size_comes_and_goes(member: str) -> None:
+def test_a_value_near_the_size_limit_round_trips_and_a_larger_one_fails(member: str) -> None:
     call = Gateway(member)
     value = base64.b64encode(bytes(range(256)) * 5800).decode()
     assert "status" not in call("kv/put", key=b64("large"), value=value)
@@ -228,7 +228,7 @@ def test_users_log_in_by_json(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(which("curl") is None, reason="needs curl (Debian curl)")
-def test_the_manuals_example(tmp_path: Path) -> None:
+def test_the_documented_curl_example_works(tmp_path: Path) -> None:
     page = (Path(__file__).parents[3] / "docs" / "reference" / "compatibility.md").read_text()
     example = next(block for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL) if "/v3/" in block)
     with cluster(tmp_path, 1, "adr") as made:

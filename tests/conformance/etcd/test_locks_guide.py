@@ -32,11 +32,11 @@ def run(name: str, under_test: Cluster, folder: Path) -> str:
     return done.stdout
 
 
-def test_a_program_leads_and_resigns(one: Cluster, tmp_path: Path) -> None:
+def test_the_leader_election_example_works(one: Cluster, tmp_path: Path) -> None:
     assert re.fullmatch(r"leads since revision \d+\nhost-1, ready\n", run("lead.py", one, tmp_path))
 
 
-def test_a_paused_holder_does_harm_without_a_fence_and_none_with_it(one: Cluster, tmp_path: Path) -> None:
+def test_fencing_prevents_a_stale_write_by_a_paused_lock_holder(one: Cluster, tmp_path: Path) -> None:
     printed = run("stock.py", one, tmp_path)
     assert f"```\n{printed}```" in GUIDE
     assert printed.split("\n")[:2] == ["put: Ann sold: True, left: 7", "put_fenced: Ann sold: False, left: 9"]

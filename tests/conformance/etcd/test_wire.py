@@ -77,7 +77,7 @@ def grpc_frames(server: NodeProcess, changes: dict[str, str | None], body: bytes
 
 
 @pytest.mark.parametrize("authority", AUTHORITIES)
-def test_every_authority_is_served(etcd, raftkv, authority):
+def test_any_authority_or_host_header_is_accepted(etcd, raftkv, authority):
     for changes in ({":authority": authority}, {":authority": None, "host": authority}):
         assert grpc_frames(raftkv, changes) == grpc_frames(etcd, changes) == SERVED
 

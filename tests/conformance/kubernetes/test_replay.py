@@ -32,7 +32,7 @@ def test_the_server_answers_like_the_recorded_one() -> None:
     assert done.returncode == 0, done.stdout[-20_000:] + done.stderr[-5_000:]
 
 
-def test_what_must_differ_is_not_compared() -> None:
+def test_uids_timestamps_and_resource_versions_are_not_compared() -> None:
     recorded = {
         "metadata": {
             "uid": "a10d3c9c-730e-4903-8618-103550428614",
@@ -57,7 +57,7 @@ def test_what_must_differ_is_not_compared() -> None:
     assert list(normal.differences(normal.answer(recorded), normal.answer(own))) == []
 
 
-def test_what_should_be_equal_is_compared() -> None:
+def test_changed_missing_and_extra_fields_are_reported() -> None:
     recorded = {"spec": {"replicas": 3, "list": [1, 2]}, "status": None, "flag": True}
     own = {"spec": {"replicas": 4, "list": [1]}, "flag": 1, "more": 0}
     found = {path for path, _, _ in normal.differences(normal.answer(recorded), normal.answer(own))}
@@ -67,14 +67,14 @@ def test_what_should_be_equal_is_compared() -> None:
     assert made_up == "00000000-0000-0000-0000-000000000000"
 
 
-def test_a_listed_difference_covers_its_place_only() -> None:
+def test_a_known_difference_covers_only_its_request_and_field() -> None:
     known = Known("pod *", "body.items[*].a", "because")
     assert known.covers(Difference("pod get", "body.items[3].a", 1, 2))
     assert not known.covers(Difference("sts get", "body.items[3].a", 1, 2))
     assert not known.covers(Difference("pod get", "body.b", 1, 2))
 
 
-def test_nothing_may_be_listed_for_custom_resources() -> None:
+def test_requests_for_custom_resources_allow_no_known_differences() -> None:
     requests = [
         {"label": "cr get", "path": "/apis/example.dev/v1/namespaces/conf/widgets/a"},
         {"label": "openapi", "path": "/openapi/v3/apis/example.dev/v1"},
