@@ -35,14 +35,14 @@ def disk(tmp_path: Path) -> Iterator[Disk]:
     made.close()
 
 
-def test_what_was_not_flushed_is_lost_in_a_cut(disk: Disk) -> None:
+def test_an_unflushed_write_is_lost_in_a_power_cut(disk: Disk) -> None:
     disk.write(0, NEW)
     assert disk.read(0, SECTOR) == NEW
     assert disk.cut(Everything()) == Loss(1, 1)
     assert disk.read(0, SECTOR) == OLD
 
 
-def test_what_was_flushed_is_there_after_a_cut(disk: Disk) -> None:
+def test_a_flushed_write_survives_a_power_cut(disk: Disk) -> None:
     disk.write(0, NEW)
     disk.flush()
     disk.write(SECTOR, NEW)
@@ -50,14 +50,14 @@ def test_what_was_flushed_is_there_after_a_cut(disk: Disk) -> None:
     assert disk.read(0, 2 * SECTOR) == NEW + OLD
 
 
-def test_a_write_with_fua_is_durable_alone(disk: Disk) -> None:
+def test_a_fua_write_is_durable_without_flushing_other_writes(disk: Disk) -> None:
     disk.write(0, NEW)
     disk.write(SECTOR, NEW, through=True)
     disk.cut(Everything())
     assert disk.read(0, 2 * SECTOR) == OLD + NEW
 
 
-def test_every_content_since_the_flush_may_survive_each_sector_for_itself(disk: Disk) -> None:
+def test_each_sector_may_keep_any_version_written_since_the_last_flush(disk: Disk) -> None:
     chance, seen = random.Random(1), set()
     for _ in range(300):
         disk.write(0, OLD * 2)
@@ -70,7 +70,7 @@ def test_every_content_since_the_flush_may_survive_each_sector_for_itself(disk: 
     assert seen == {(a, b) for a in (b"o", b"n", b"N") for b in (b"o", b"n", b"N")}
 
 
-def test_a_lying_disk_forgets_what_it_was_told_to_flush(disk: Disk) -> None:
+def test_a_disk_that_ignores_flushes_loses_flushed_writes(disk: Disk) -> None:
     disk.flushes = Flushes.IGNORED
     disk.write(0, NEW)
     disk.flush()
@@ -80,7 +80,7 @@ def test_a_lying_disk_forgets_what_it_was_told_to_flush(disk: Disk) -> None:
 
 
 @pytest.mark.parametrize(("offset", "length"), [(1, SECTOR), (0, 100), (64 * SECTOR, SECTOR)])
-def test_a_part_of_a_sector_and_what_lies_outside_are_refused(disk: Disk, offset: int, length: int) -> None:
+def test_unaligned_and_out_of_range_writes_are_rejected(disk: Disk, offset: int, length: int) -> None:
     with pytest.raises(ValueError, match="whole sectors"):
         disk.write(offset, bytes(length))
 
@@ -111,7 +111,7 @@ class Client:
         return error, self.file.read(length) if command == 0 and not error else b""
 
 
-def test_the_server_speaks_nbd_and_forgets(tmp_path: Path) -> None:
+def test_the_nbd_server_loses_unflushed_writes_in_a_power_cut(tmp_path: Path) -> None:
     image = tmp_path / "disk"
     image.write_bytes(OLD * 64)
     server = DiskServer(Disk(image), tmp_path / "socket")
@@ -136,7 +136,7 @@ def test_the_server_speaks_nbd_and_forgets(tmp_path: Path) -> None:
     assert server.failure is None
 
 
-def test_a_flush_that_comes_with_the_cut_does_not_count(tmp_path: Path) -> None:
+def test_a_flush_that_arrives_during_a_power_cut_has_no_effect(tmp_path: Path) -> None:
     image = tmp_path / "disk"
     image.write_bytes(OLD * 64)
     server = DiskServer(Disk(image), tmp_path / "socket")
@@ -154,7 +154,7 @@ def test_a_flush_that_comes_with_the_cut_does_not_count(tmp_path: Path) -> None:
     assert server.failure is None
 
 
-def test_what_counts_as_lost_as_rolled_back_and_as_never_written() -> None:
+def test_the_history_check_detects_lost_and_phantom_writes() -> None:
     history = History(
         acknowledged={"a": "1", "b": "2"},
         maybe={"m": "3"},
