@@ -103,7 +103,7 @@ def _answers(address: str) -> bool:
     return True
 
 
-def test_a_backup_while_the_cluster_grows_has_every_write_that_was_acknowledged(
+def test_a_backup_during_scale_out_contains_all_earlier_acknowledged_writes(
     cluster_with_claim: Kubectl, tmp_path: Path
 ) -> None:
     kubectl = cluster_with_claim
@@ -132,7 +132,7 @@ def test_a_backup_while_the_cluster_grows_has_every_write_that_was_acknowledged(
     assert not _files(kubectl), "its file goes with it"
 
 
-def test_a_schedule_makes_the_first_at_once_and_an_archive(cluster_with_claim: Kubectl) -> None:
+def test_a_schedule_creates_an_immediate_backup_and_an_archive(cluster_with_claim: Kubectl) -> None:
     kubectl = cluster_with_claim
     schedule = {"schedule": "0 2 * * *", "immediate": True, "archive": {"every": "1s"}}
 

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 NewCluster = Callable[..., Trial]
 
 
-def test_a_cluster_is_made_again_over_the_disks_that_it_left(new_cluster: NewCluster) -> None:
+def test_a_recreated_cluster_adopts_its_retained_disks(new_cluster: NewCluster) -> None:
     keep = {"retentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Delete"}}
     trial = new_cluster("again", logBuffer=DISK, storage=keep)
     with trial.under_writes() as load:
@@ -51,7 +51,7 @@ def test_disks_that_cannot_grow_are_replaced_member_by_member(new_cluster: NewCl
     trial.kubectl.run("delete", "storageclass", "rigid")
 
 
-def test_of_eleven_members_the_newest_goes(new_cluster: NewCluster) -> None:
+def test_scale_in_from_eleven_removes_the_newest_member_unless_it_leads(new_cluster: NewCluster) -> None:
     trial = new_cluster("many", replicas=11, logBuffer=DISK)
     with trial.under_writes():
         leads = trial.leader() == "many-11-0"
@@ -60,7 +60,7 @@ def test_of_eleven_members_the_newest_goes(new_cluster: NewCluster) -> None:
         assert ("data-many-11" in trial.claims()) == leads
 
 
-def test_the_unhealthy_member_goes_first(new_cluster: NewCluster, own_processes: Kubectl) -> None:
+def test_scale_in_removes_the_unhealthy_member_first(new_cluster: NewCluster, own_processes: Kubectl) -> None:
     trial = new_cluster("sick", replicas=4, logBuffer=DISK)
     with trial.under_writes():
         sick = trial.followers()[0]
@@ -84,7 +84,7 @@ def _go_on(trial: Trial, pod: str) -> None:
         trial.signal(pod, signal.SIGCONT)
 
 
-def test_broken_clusters_starve_none(new_cluster: NewCluster) -> None:
+def test_broken_clusters_do_not_block_reconciling_a_healthy_one(new_cluster: NewCluster) -> None:
     """A healthy one is made and changed beside them as ever."""
     wrong: tuple[dict[str, Any], ...] = (
         {"image": {"repository": "raftvk"}},
@@ -101,7 +101,7 @@ def test_broken_clusters_starve_none(new_cluster: NewCluster) -> None:
     assert not any(one.as_wished() for one in broken)
 
 
-def test_two_clusters_of_one_name_live_in_two_namespaces(new_cluster: NewCluster, kubectl: Kubectl) -> None:
+def test_same_named_clusters_in_two_namespaces_are_independent(new_cluster: NewCluster, kubectl: Kubectl) -> None:
     there = Kubectl(kubectl.kubeconfig, "next-door")
     kubectl.run("create", "namespace", there.namespace)
     here = new_cluster("twin", replicas=1, logBuffer=DISK)

@@ -161,7 +161,7 @@ FAILURES: tuple[Failure, ...] = (
 
 
 @pytest.mark.parametrize("failure", FAILURES, ids=lambda failure: failure.__name__)
-def test_the_cluster_serves_and_the_wish_comes_true_when(failure: Failure, led: Kubectl) -> None:
+def test_the_cluster_serves_and_converges_despite_a_control_plane_failure(failure: Failure, led: Kubectl) -> None:
     trial = Trial(led, f"led-{FAILURES.index(failure)}", logBuffer=DISK)
     with trial.under_writes():
         failure(trial)

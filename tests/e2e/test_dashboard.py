@@ -172,12 +172,14 @@ def _queries() -> list[tuple[str, str, str]]:
     return [(panel["title"], t["legendFormat"], t["expr"]) for panel in panels for t in panel.get("targets", [])]
 
 
-def test_it_is_known_what_each_query_is_to_show() -> None:
+def test_every_dashboard_query_has_an_expected_result() -> None:
     assert {(panel, legend) for panel, legend, _ in _queries()} == set(SHOWN)
 
 
 @pytest.mark.parametrize(("panel", "legend", "expression"), _queries(), ids=lambda value: value[:40])
-def test_every_panel_shows_what_was_done(scraped: Scraped, panel: str, legend: str, expression: str) -> None:
+def test_every_panel_shows_the_expected_values_for_a_known_workload(
+    scraped: Scraped, panel: str, legend: str, expression: str
+) -> None:
     wished = SHOWN[panel, legend]
     values = scraped.shown(expression, legend, wished.peak)
     assert values, f"{panel} shows nothing"
@@ -186,7 +188,7 @@ def test_every_panel_shows_what_was_done(scraped: Scraped, panel: str, legend: s
     assert not wrong, f"{panel}, after {scraped.work}"
 
 
-def test_calls_and_commits_are_counted_by_their_kind(scraped: Scraped) -> None:
+def test_panels_break_down_rpcs_by_method_and_outcome_and_commits_by_member(scraped: Scraped) -> None:
     expressions = {panel: (expression, legend) for panel, legend, expression in _queries()}
     by_method = scraped.shown(*expressions["RPC rate"])
     assert _count(ALL_PUTS + MEMBERS * REFUSED)(scraped.work, by_method["Put"])
@@ -198,7 +200,7 @@ def test_calls_and_commits_are_counted_by_their_kind(scraped: Scraped) -> None:
     assert _count(PUTS, ALL_PUTS)(scraped.work, sum(by_member.values())), "one to three puts are committed together"
 
 
-def test_what_was_made_for_etcd_finds_each_cluster_as_a_job(scraped: Scraped) -> None:
+def test_etcd_metrics_have_the_job_label_that_the_etcd_mixin_expects(scraped: Scraped) -> None:
     """Its mixin takes jobs with etcd in their name, and adds up over ``instance`` alone."""
     members = scraped.prometheus.series('up{job=~".*etcd.*"}')
     assert len(members) == MEMBERS

@@ -132,7 +132,7 @@ def running(
 
 @pytest.mark.long
 @pytest.mark.parametrize("trial", TRIALS, ids=lambda trial: trial.__name__)
-def test_no_healthy_disk_is_given_up(
+def test_no_member_with_a_healthy_disk_is_replaced(
     trial: Callable[[Kubectl], None], running: dict[str, Future[Noted]], request: pytest.FixtureRequest
 ) -> None:
     request.node.user_properties += running[trial.__name__].result()

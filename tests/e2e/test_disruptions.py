@@ -282,10 +282,12 @@ def _run(harm: Harm, running: Trial) -> None:
 
 
 @pytest.mark.parametrize("harm", ANYWHERE, ids=lambda harm: harm.__name__)
-def test_it_serves_when(harm: Harm, running: Trial) -> None:
+def test_the_cluster_survives_disruptions_through_the_kubernetes_api(harm: Harm, running: Trial) -> None:
     _run(harm, running)
 
 
 @pytest.mark.parametrize("harm", TO_PROCESSES, ids=lambda harm: harm.__name__)
-def test_it_serves_when_processes_suffer(harm: Harm, running: Trial, own_processes: Kubectl) -> None:
+def test_the_cluster_survives_disruptions_of_member_processes(
+    harm: Harm, running: Trial, own_processes: Kubectl
+) -> None:
     _run(harm, running)

@@ -34,7 +34,7 @@ def etcd(tmp_path: Path) -> Iterator[EtcdProcess]:
 
 
 @pytest.mark.parametrize("more", [{}, {"tls": {}}], ids=["plain", "to-members-with-tls"])
-def test_an_etcd_moves_in_under_writes(
+def test_migration_from_etcd_under_load_loses_no_write(
     own_processes: Kubectl, etcd: EtcdProcess, new_cluster: Callable[..., Trial], more: dict[str, Any]
 ) -> None:
     follow: dict[str, Any] = {"endpoints": [f"http://{etcd.endpoint}"]}

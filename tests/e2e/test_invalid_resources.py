@@ -53,7 +53,7 @@ def test_refused_by_the_api_server(clean: Kubectl, changes: dict[str, Any], word
     assert not clean.run("get", "rkv", _NAME, "--ignore-not-found", "-o", "name")
 
 
-def test_power_without_persistent_memory_is_a_condition_that_says_so(clean: Kubectl) -> None:
+def test_power_durability_without_persistent_memory_is_reported_in_a_condition(clean: Kubectl) -> None:
     clean.apply(_resource(logBuffer__minimumDurability="power", replicas=1))
 
     def condition() -> dict[str, str]:

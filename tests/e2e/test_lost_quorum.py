@@ -52,7 +52,7 @@ def written(kubectl: Kubectl, name: str) -> History:
     return writer.stop()
 
 
-def test_a_new_cluster_goes_on_with_what_one_member_has(hosts: Kubectl) -> None:
+def test_a_cluster_is_recovered_from_one_surviving_member(hosts: Kubectl) -> None:
     trial = Trial(hosts, "lost", "for-lost")
     hosts.apply(trial.resource)
     trial.wait("members", trial.as_wished)
@@ -92,7 +92,7 @@ def test_a_new_cluster_goes_on_with_what_one_member_has(hosts: Kubectl) -> None:
     assert set(trial.claims()) == {"data-lost-1", "data-lost-2"}, "until a person deletes them"
 
 
-def test_a_new_cluster_goes_on_with_a_backup_while_clients_write(hosts: Kubectl) -> None:
+def test_a_cluster_is_recovered_from_a_backup_while_clients_write(hosts: Kubectl) -> None:
     """They are away for as long as there is no quorum, and come back by themselves."""
     trial = Trial(hosts, "burnt", "for-lost", logBuffer=DISK)
     hosts.apply(trial.resource)
@@ -127,7 +127,7 @@ def _is_ready(kubectl: Kubectl, host: str) -> bool:
     return any(one["type"] == "Ready" and one["status"] == "True" for one in conditions)
 
 
-def test_disks_that_were_copied_to_another_namespace_become_a_cluster_of_their_own(hosts: Kubectl) -> None:
+def test_disks_copied_to_another_namespace_become_a_separate_cluster(hosts: Kubectl) -> None:
     """As Velero restores them: the custom resource without its status, claims with their annotations, and volumes."""
     original = Trial(hosts, "twin", "for-lost", replicas=3, logBuffer=DISK)
     hosts.apply(original.resource)
@@ -154,7 +154,7 @@ def test_disks_that_were_copied_to_another_namespace_become_a_cluster_of_their_o
     hosts.run("delete", "namespace", inside.namespace, "--wait=false")
 
 
-def test_a_disk_that_was_copied_under_another_name_founds_a_cluster_beside_the_original(hosts: Kubectl) -> None:
+def test_a_disk_copied_under_another_name_bootstraps_a_separate_cluster(hosts: Kubectl) -> None:
     """As docs/backup.md says it: one claim with the new name in its own and in its labels, and the word in the copy."""
     original = Trial(hosts, "first", "for-lost", logBuffer=DISK)
     original.found()

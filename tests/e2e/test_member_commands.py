@@ -23,7 +23,7 @@ def _ask(trial: Trial, command: str, member: str) -> None:
     assert member in json.loads(done.stdout)["outlook"]
 
 
-def test_a_member_is_given_the_lead_and_then_replaced_while_it_runs(new_cluster: Callable[..., Trial]) -> None:
+def test_move_leader_and_replace_work_on_a_running_member(new_cluster: Callable[..., Trial]) -> None:
     trial = new_cluster("suspect", logBuffer=DISK)
     with trial.under_writes():
         pod = trial.followers()[0]

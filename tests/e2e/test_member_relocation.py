@@ -38,7 +38,7 @@ def _has_moved(trial: Trial, pod: str, home: str) -> bool:
     return pod in trial.pods() and trial.host_of(pod) != home and trial.as_wished()
 
 
-def test_a_member_of_a_drained_host_goes_on_elsewhere_with_its_disk(placed: Trial) -> None:
+def test_a_member_moves_off_a_drained_node_with_its_disk(placed: Trial) -> None:
     """Its log buffer was copied to the disk when it ended, so nothing is missed, and nothing copied anew."""
     pod = placed.leader()
     home = placed.host_of(pod)
@@ -49,7 +49,7 @@ def test_a_member_of_a_drained_host_goes_on_elsewhere_with_its_disk(placed: Tria
         placed.kubectl.run("uncordon", home)
 
 
-def test_a_host_that_an_edit_names_is_left(placed: Trial) -> None:
+def test_a_member_moves_off_a_host_listed_in_leave_hosts(placed: Trial) -> None:
     pod = placed.followers()[0]
     home = placed.host_of(pod)
     with placed.under_more_writes(prefix=_load()):

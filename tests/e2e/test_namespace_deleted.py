@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 _SPACE = "shortlived"
 
 
-def test_a_namespace_goes_with_its_cluster(kubectl: Kubectl) -> None:
+def test_deleting_a_namespace_that_contains_a_cluster_completes(kubectl: Kubectl) -> None:
     kubectl.run("create", "namespace", _SPACE)
     inside = Kubectl(kubectl.kubeconfig, _SPACE)
     resource = yaml.safe_load(SAMPLE.read_text())
@@ -29,7 +29,9 @@ def test_a_namespace_goes_with_its_cluster(kubectl: Kubectl) -> None:
 
 
 @pytest.mark.long
-def test_a_cluster_of_the_same_name_next_door_serves_on(kubectl: Kubectl, new_cluster: Callable[..., Trial]) -> None:
+def test_a_same_named_cluster_in_another_namespace_is_unaffected(
+    kubectl: Kubectl, new_cluster: Callable[..., Trial]
+) -> None:
     """Names and labels of both are the same: only the namespace tells whose pods and disks are to go."""
     space = f"{_SPACE}-neighbour"
     kubectl.run("create", "namespace", space)

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 @pytest.mark.skipif(EXISTING is not None, reason="changes operators, which only a playground of its own lets")
 @pytest.mark.skipif(not is_known(OLDEST), reason="this clone's history does not go back to the first release")
-def test_the_operator_changes_its_release_at_work(tmp_path: Path) -> None:
+def test_changing_the_operator_version_during_scaling_restarts_no_member(tmp_path: Path) -> None:
     """What one has begun the other one ends, and no member restarts for it."""
     image = f"raftkv:{OLDEST}={shlex.join(program(OLDEST))}"
     with playground(tmp_path, "--no-operator", "--image", image, ready=("get", "nodes")) as kubectl:

@@ -59,12 +59,12 @@ async def _hurt_and_look(address: str, folder: Path) -> None:
             await tab.picture(Path(picture))
 
 
-def test_what_the_page_kills_comes_back_and_nothing_acknowledged_is_lost(live_cluster: Kubectl, tmp_path: Path) -> None:
+def test_members_killed_from_the_page_recover_without_losing_writes(live_cluster: Kubectl, tmp_path: Path) -> None:
     address = (live_cluster.folder / "state" / "page").read_text().strip()
     asyncio.run(_hurt_and_look(address, tmp_path))
 
 
-def test_another_site_cannot_press_the_buttons(live_cluster: Kubectl) -> None:
+def test_cross_site_requests_are_rejected(live_cluster: Kubectl) -> None:
     address = (live_cluster.folder / "state" / "page").read_text().strip()
     for headers in ({}, {"X-Playground": "guessed"}, {"Host": "elsewhere.example"}):
         request = urllib.request.Request(f"{address}do/kill-all", method="POST", headers=headers)

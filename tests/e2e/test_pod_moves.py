@@ -164,7 +164,7 @@ def mover(kubectl: Kubectl) -> Iterator[_Mover]:
     kubectl.run("delete", "pvc", _POD)
 
 
-def test_a_clean_member_moves_and_a_dirty_one_refuses(mover: _Mover) -> None:
+def test_a_member_starts_on_another_node_only_after_a_clean_shutdown(mover: _Mover) -> None:
     home, second, third = mover.nodes[:3]
     mover.delete()  # SIGTERM: drained, marked clean
     mover.start_on(second)

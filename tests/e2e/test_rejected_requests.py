@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 REFUSAL = "must be less than or equal to ephemeral-storage limit"
 
 
-def test_a_refused_quantity_is_told_and_scaling_goes_on(live_cluster: Kubectl) -> None:
+def test_a_rejected_resource_quantity_is_reported_and_does_not_block_scaling(live_cluster: Kubectl) -> None:
     kubectl = live_cluster
 
     def patch(spec: dict[str, object]) -> None:

@@ -44,7 +44,7 @@ def _volume(kubectl: Kubectl) -> None:
     claim_volume(kubectl)
 
 
-def test_a_healthy_cluster_goes_back_to_a_backup(new_cluster: Callable[..., Trial]) -> None:
+def test_a_healthy_cluster_is_restored_in_place_from_a_backup(new_cluster: Callable[..., Trial]) -> None:
     trial = new_cluster("regret", logBuffer=DISK)
     trial.found()
     old, disks = trial.status()["clusterID"], trial.claims()
@@ -67,7 +67,9 @@ def test_a_healthy_cluster_goes_back_to_a_backup(new_cluster: Callable[..., Tria
 
 
 @pytest.mark.skipif(FOREIGN, reason="reads the volume, which is not on this machine")
-def test_a_healthy_cluster_goes_back_to_a_moment(kubectl: Kubectl, new_cluster: Callable[..., Trial]) -> None:
+def test_a_healthy_cluster_is_restored_in_place_to_a_point_in_time(
+    kubectl: Kubectl, new_cluster: Callable[..., Trial]
+) -> None:
     trial = new_cluster("earlier", replicas=1, logBuffer=DISK)
     trial.found()
     old = trial.status()["clusterID"]

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
     [(1,), (3,), (5,), (7,), (3, 5, 1), (1, 3, 7, 3, 1), (1, 7), (2, 4, 3)],
     ids=lambda sizes: "-".join(map(str, sizes)),
 )
-def test_size(new_cluster: Callable[..., Trial], sizes: Sequence[int]) -> None:
+def test_scaling_under_load_loses_no_write(new_cluster: Callable[..., Trial], sizes: Sequence[int]) -> None:
     trial = new_cluster("size-" + "-".join(map(str, sizes)), replicas=sizes[0], logBuffer=DISK)
     with trial.under_writes():
         for size in sizes[1:]:

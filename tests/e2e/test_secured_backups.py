@@ -62,7 +62,9 @@ def _revision(kubectl: Kubectl, name: str) -> int:
 
 
 @pytest.mark.parametrize("guard", GUARDS)
-def test_a_cluster_that_asks_for(guard: str, kubectl: Kubectl, claim: str, new_cluster: Callable[..., Trial]) -> None:
+def test_a_secured_cluster_is_backed_up_archived_and_restored(
+    guard: str, kubectl: Kubectl, claim: str, new_cluster: Callable[..., Trial]
+) -> None:
     """...is saved, archived and restored, and what was restored asks for the same."""
     spec = {"logBuffer": DISK, **GUARDS[guard]}
     trial = new_cluster(f"asks-{guard}", **spec)

@@ -27,7 +27,9 @@ def _has(trial: Trial, side: str, mode: str) -> Callable[[], bool]:
     return lambda: (trial.status().get("tls") or {}).get(side) == mode and trial.as_wished()
 
 
-def test_on_another_authority_and_off_while_clients_write(kubectl: Kubectl, new_cluster: Callable[..., Trial]) -> None:
+def test_enabling_tls_rotating_the_ca_and_disabling_tls_lose_no_write(
+    kubectl: Kubectl, new_cluster: Callable[..., Trial]
+) -> None:
     trial = new_cluster("moves")
     with trial.under_writes() as load:
         trial.patch({"tls": {}})
@@ -66,7 +68,7 @@ def _check(service: str, acknowledged: dict[str, str]) -> None:
     assert {key: found.get(key) for key in acknowledged} == acknowledged
 
 
-def test_a_new_cluster_takes_nobody_without_tls(kubectl: Kubectl, new_cluster: Callable[..., Trial]) -> None:
+def test_a_new_tls_cluster_rejects_plaintext_clients(kubectl: Kubectl, new_cluster: Callable[..., Trial]) -> None:
     trial = new_cluster("secure", tls={"clientCertAuth": True})
     trial.make()
     trial.wait("members", _has(trial, "clients", "Required"))

@@ -28,7 +28,7 @@ def _leader(kubectl: Kubectl) -> str:
     return str(cluster(kubectl)["status"].get("leader", ""))
 
 
-def test_the_leader_moves_to_the_zone_that_is_preferred_and_on_to_the_next(live_cluster: Kubectl) -> None:
+def test_leadership_follows_changes_of_the_preferred_zone(live_cluster: Kubectl) -> None:
     kubectl = live_cluster
     wait_until("leader", lambda: bool(_leader(kubectl)), _MOVE_SECONDS)
     zones = _zones(kubectl)
