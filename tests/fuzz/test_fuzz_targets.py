@@ -19,7 +19,7 @@ PATIENCE_SECONDS = 20.0
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_any_bytes_do_no_harm(name: str) -> None:
+def test_mutated_inputs_cause_no_unexpected_exception(name: str) -> None:
     seed = choose_seed()
     rng = random.Random(seed)
     for data in (*TARGETS[name].seeds, b"", bytes(100), b"\xff" * 100):
@@ -33,7 +33,7 @@ def test_any_bytes_do_no_harm(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_an_input_takes_no_more_than_its_share_of_memory_and_time(name: str) -> None:
+def test_large_malformed_inputs_stay_within_memory_and_time_limits(name: str) -> None:
     """Long inputs that promise more than they hold: counts and lengths at their highest, and deep nesting."""
     target = TARGETS[name]
     for seed in target.seeds:
@@ -53,7 +53,7 @@ def spend(target: Target, data: bytes) -> None:
     assert time.monotonic() - began < PATIENCE_SECONDS
 
 
-def test_a_target_that_trusts_a_count_is_found() -> None:
+def test_a_target_that_allocates_from_an_unchecked_length_is_detected() -> None:
     def trusting(data: bytes) -> None:
         assert len([0] * (int.from_bytes(data[:4], "big") >> 12)) >= 0
 

@@ -12,7 +12,7 @@ from tests.support.fixed_seeds import choose_seed
 SECONDS = 4.0
 
 
-def test_whatever_a_client_does_the_next_call_is_answered() -> None:
+def test_the_engine_keeps_serving_after_clients_misbehave() -> None:
     # In a process of its own: the peak of memory that it is held to would else be that of any test before.
     command = [
         sys.executable,
