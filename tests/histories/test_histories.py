@@ -36,7 +36,7 @@ def test_legal_histories_without_watches_and_with_many_unknown_writes_are_accept
 
 
 @pytest.mark.parametrize("plant", PLANTS, ids=lambda one: one.__name__)
-def test_each_lie_is_found(plant: Plant) -> None:
+def test_each_injected_anomaly_is_detected(plant: Plant) -> None:
     planted = 0
     for seed in range(40):
         history = Generator(seed, failed=0.15, compactions=0).make()
@@ -114,7 +114,7 @@ def test_an_explanation_names_both_sides_of_a_stale_read() -> None:
     assert found.value.operations == tuple(history.operations)
 
 
-def test_a_serializable_read_may_be_stale_but_no_session_goes_back() -> None:
+def test_serializable_reads_may_be_stale_but_are_monotonic_per_session() -> None:
     read = _get(b"b", 3, 4, 1, serializable=True)
     again = _get(b"b", 5, 6, 2, serializable=True)
     back = _get(b"b", 7, 8, 1, serializable=True)
@@ -124,7 +124,7 @@ def test_a_serializable_read_may_be_stale_but_no_session_goes_back() -> None:
         check(History([_put(b"a", b"1", 1, 2, 2), read, again, back]))
 
 
-def test_what_a_serializable_read_has_seen_a_linearizable_one_must_see() -> None:
+def test_a_linearizable_read_cannot_be_older_than_an_earlier_serializable_read() -> None:
     unknown = Operation("c", rpc_pb2.PutRequest(key=b"a", value=b"1"), 1)
     seen = _get(b"b", 2, 3, 2, serializable=True)
     check(History([unknown, seen]))
@@ -142,7 +142,7 @@ def test_an_unknown_write_may_take_effect_late_and_only_once() -> None:
         check(History([unknown, _put(b"b", b"2", 2, 3, 2), late, _get(b"c", 7, 8, 4)]))
 
 
-def test_the_search_goes_back_when_a_later_answer_contradicts() -> None:
+def test_the_search_backtracks_when_a_later_response_contradicts_it() -> None:
     first = Operation("c", rpc_pb2.PutRequest(key=b"a", value=b"1"), 1)
     second = Operation("d", rpc_pb2.PutRequest(key=b"b", value=b"2"), 1)
     # Revision 2 could be either's; only the version that is read at revision 3 tells which.
@@ -153,7 +153,7 @@ def test_the_search_goes_back_when_a_later_answer_contradicts() -> None:
     assert check(History([first, second, third, read])).unknown_took_effect == 1
 
 
-def test_of_unknown_writes_the_one_is_taken_that_did_no_more_than_watches_were_told() -> None:
+def test_watch_events_determine_which_indeterminate_write_took_effect() -> None:
     """A transaction that may have deleted the key, too, but has put another one besides, did not make the revision."""
     transaction = rpc_pb2.TxnRequest()
     transaction.success.add().request_put.CopyFrom(rpc_pb2.PutRequest(key=b"a", value=b"2"))
@@ -191,7 +191,7 @@ def test_compaction_errors_are_neither_too_early_nor_too_late() -> None:
         check(History([*writes, compaction, late]))
 
 
-def test_a_watch_that_was_cancelled_as_compacted_had_not_been_told_further() -> None:
+def test_a_watch_may_be_cancelled_as_compacted_only_below_the_compact_revision() -> None:
     writes = [_put(b"a", b"%d" % n, n, n + 0.5, n + 1) for n in range(1, 5)]
     response = rpc_pb2.CompactionResponse(header=rpc_pb2.ResponseHeader(revision=5))
     compaction = Operation("c", rpc_pb2.CompactionRequest(revision=4), 10, 11, Outcome.OK, response)
