@@ -44,7 +44,7 @@ def test_three_images_are_built_on_the_given_base_and_pushed(tmp_path: Path) -> 
         ('[ "$1" != buildx ]', {"PLATFORMS": "linux/arm64", "PUSH": "registry.example"}, "buildx"),
     ],
 )
-def test_what_is_missing_is_said_before_anything_is_built(
+def test_a_missing_prerequisite_is_reported_before_any_build(
     tmp_path: Path, docker: str, variables: dict[str, str], says: str
 ) -> None:
     done, calls = _made(tmp_path, docker, **variables)

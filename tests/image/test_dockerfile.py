@@ -74,7 +74,7 @@ def test_a_member_serves_from_the_image(image: str) -> None:
     assert '"health":"true"' in done.stdout
 
 
-def test_bad_arguments_get_a_sentence_and_a_code(image: str) -> None:
+def test_an_unknown_flag_is_reported_with_exit_code_64(image: str) -> None:
     done = _docker("run", "--rm", image, "node", "--no-such-flag")
     assert done.returncode == 64
     assert "--no-such-flag" in done.stderr
@@ -90,13 +90,13 @@ def test_a_member_needs_no_kubernetes_client(image: str, node_image: str) -> Non
     assert _size(node_image) < _size(image) - 150_000_000
 
 
-def test_the_operators_image_has_what_works_on_clusters(operator_image: str) -> None:
+def test_the_operator_image_has_the_operator_status_and_snapshot_commands(operator_image: str) -> None:
     for words in (("operator", "--help"), ("status", "--help"), ("snapshot", "--help")):
         done = _docker("run", "--rm", operator_image, *words)
         assert done.returncode == 0, done.stderr
 
 
-def test_each_image_lists_its_parts(image: str, node_image: str) -> None:
+def test_each_image_contains_an_sbom(image: str, node_image: str) -> None:
     for one in (image, node_image):
         assert {"pkg:pypi/lmdb", "pkg:pypi/raftkv", "pkg:cargo/mio"} <= _parts(one)
     assert "pkg:pypi/kubernetes" not in _parts(node_image)
