@@ -103,7 +103,7 @@ def _api_server(host: Host) -> Iterator[Kubectl]:
         yield kubectl
 
 
-def test_it_runs_in_the_place_of_etcd(tmp_path: Path) -> None:
+def test_raftkv_replaces_etcd_in_kubeadms_static_pod(tmp_path: Path) -> None:
     host = Host(tmp_path / "host", 0, {"local": {"dataDir": str(tmp_path / "data")}})
     host.kubeadm("certs", "etcd-ca")
     host.kubeadm("certs", "etcd-server")
@@ -120,7 +120,7 @@ def test_it_runs_in_the_place_of_etcd(tmp_path: Path) -> None:
             assert kubectl.get("configmap", "it")["data"] == {"stands": "here"}
 
 
-def test_three_hosts_are_an_external_etcd(tmp_path: Path) -> None:
+def test_three_members_serve_as_kubeadms_external_etcd(tmp_path: Path) -> None:
     """Uses the systemd unit's configuration file, with certificates that kubeadm issues from one CA."""
     members: list[tuple[Host, Process]] = []
     for number, address in enumerate(HOSTS):

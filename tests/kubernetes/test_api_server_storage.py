@@ -40,7 +40,7 @@ def _get(api: ApiServer, path: str) -> Any:
     return answer
 
 
-def test_a_person_makes_changes_and_deletes_things(api: ApiServer) -> None:
+def test_kubectl_creates_patches_and_deletes_an_object(api: ApiServer) -> None:
     kubectl = api.kubectl
     kubectl.run("create", "configmap", "mine", "--from-literal=colour=red")
     old = kubectl.get("configmap", "mine")
@@ -52,7 +52,7 @@ def test_a_person_makes_changes_and_deletes_things(api: ApiServer) -> None:
     assert "mine" not in kubectl.run("get", "configmaps")
 
 
-def test_a_list_in_pages_shows_one_moment(api: ApiServer) -> None:
+def test_a_paginated_list_is_a_consistent_snapshot(api: ApiServer) -> None:
     for number in range(OBJECTS):
         assert api.call("POST", MAPS, _map(f"p{number:03}"))[0] == 201
     path = f"{MAPS}?labelSelector=of%3Dtest&limit={PAGE}"
@@ -71,7 +71,7 @@ def test_a_list_in_pages_shows_one_moment(api: ApiServer) -> None:
     assert _get(api, path)["items"] == []
 
 
-def test_a_watch_tells_all_changes_in_their_order(api: ApiServer) -> None:
+def test_a_watch_delivers_all_changes_in_order(api: ApiServer) -> None:
     version = _get(api, MAPS)["metadata"]["resourceVersion"]
     for name in ("w1", "w2"):
         assert api.call("POST", MAPS, _map(name))[0] == 201
@@ -158,7 +158,7 @@ def test_members_and_the_api_server_are_killed_under_load(api: ApiServer, store:
     assert set(written) <= there
 
 
-def test_events_end_with_their_leases(api: ApiServer) -> None:
+def test_events_expire_with_their_leases(api: ApiServer) -> None:
     event = {"apiVersion": "v1", "kind": "Event", "metadata": {"name": "once"}, "reason": "Tried", "type": "Normal"}
     about = {"kind": "Namespace", "name": "default", "apiVersion": "v1", "namespace": "default"}
     path = "/api/v1/namespaces/default/events"
@@ -167,7 +167,7 @@ def test_events_end_with_their_leases(api: ApiServer) -> None:
     wait_until("its end", lambda: api.call("GET", f"{path}/once")[0] == 404, EVENT_SECONDS + _SECONDS)
 
 
-def test_history_that_was_compacted_is_gone(api: ApiServer) -> None:
+def test_a_continue_token_expires_after_compaction(api: ApiServer) -> None:
     """The API server compacts, by a transaction on a key of its own, what is older than two of its intervals."""
     path = "/apis/rbac.authorization.k8s.io/v1/clusterroles?limit=1"
     page = f"{path}&continue={quote(_get(api, path)['metadata']['continue'])}"
@@ -180,7 +180,7 @@ def test_history_that_was_compacted_is_gone(api: ApiServer) -> None:
     wait_until("end of the history", expired, COMPACTION_SECONDS * 4 + _SECONDS)
 
 
-def test_the_store_gave_the_api_server_no_other_errors_than_etcd(api: ApiServer) -> None:
+def test_the_api_server_logs_no_unexpected_storage_errors(api: ApiServer) -> None:
     assert not [line for line in api.complaints() if not any(text in line for text in _PASSING)]
 
 

@@ -60,7 +60,7 @@ def served(api: ApiServer) -> Iterator[ApiServer]:
     api.kubectl.run("delete", "-f", str(ROOT / "deploy" / "crd.yaml"), "--wait=false")
 
 
-def test_its_schema_and_rules_mean_there_what_the_tests_say(served: ApiServer) -> None:
+def test_a_real_api_server_enforces_the_crds_schema_and_validation_rules(served: ApiServer) -> None:
     def said(spec: dict[str, Any], name: str = "demo") -> str:
         path = f"{CLUSTERS}?dryRun=All&fieldValidation=Strict"
         return _refusal(served.call("POST", path, _cluster(spec, name)))
@@ -100,7 +100,7 @@ def test_pod_settings_and_the_network_policy_are_accepted_and_stored_as_written(
     assert stored["spec"] == policy["spec"], "or the operator would rewrite it for ever"
 
 
-def test_what_cannot_be_changed_is_refused(served: ApiServer) -> None:
+def test_forbidden_spec_changes_are_rejected(served: ApiServer) -> None:
     for number, (old, new, message) in enumerate(FORBIDDEN_CHANGES):
         name = f"it-{number}"
         status, made = served.call("POST", CLUSTERS, _cluster({"replicas": 3, **old}, name))
@@ -111,7 +111,7 @@ def test_what_cannot_be_changed_is_refused(served: ApiServer) -> None:
         assert served.call("DELETE", f"{CLUSTERS}/{name}")[0] == 200
 
 
-def test_manifests_and_samples_are_taken_without_a_warning(served: ApiServer) -> None:
+def test_manifests_and_samples_are_accepted_without_a_warning(served: ApiServer) -> None:
     tried = ("apply", "--server-side", "--dry-run=server", "--warnings-as-errors", "-f")
     served.in_namespace("raftkv-system").run(*tried, str(ROOT / "deploy" / "operator.yaml"))
     served.kubectl.run(*tried, str(ROOT / "deploy" / "samples"))
@@ -123,7 +123,9 @@ def test_manifests_and_samples_are_taken_without_a_warning(served: ApiServer) ->
     [{}, {**EVERYTHING, "deletionProtection": {"enabled": True}}, {"namespaces": ["default"]}],
     ids=["plain", "all", "one"],
 )
-def test_what_the_chart_renders_is_taken(served: ApiServer, values: dict[str, Any], tmp_path: Path) -> None:
+def test_the_rendered_chart_is_accepted_without_a_warning(
+    served: ApiServer, values: dict[str, Any], tmp_path: Path
+) -> None:
     release = render("raftkv", "raftkv-system", values)
     # The test's pod needs its account, which a dry run does not make.
     objects = [one for one in (*release.objects, *release.hooks) if one["kind"] not in (*_NOT_THERE, "Pod")]
@@ -137,7 +139,7 @@ def test_what_the_chart_renders_is_taken(served: ApiServer, values: dict[str, An
         served.in_namespace(namespace).run(*tried)
 
 
-def test_backups_and_schedules_are_taken_or_refused_with_their_sentence(served: ApiServer) -> None:
+def test_backups_and_schedules_are_validated_with_the_expected_messages(served: ApiServer) -> None:
     group = CLUSTERS.rpartition("/")[0]
     to = {"volume": {"claimName": "backups", "path": "prod"}}
 

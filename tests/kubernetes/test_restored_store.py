@@ -13,7 +13,7 @@ MAPS = "/api/v1/namespaces/default/configmaps"
 BUMP = 1_000_000_000_000
 
 
-def test_watchers_begin_anew_after_a_restore(tmp_path: Path) -> None:
+def test_watchers_must_resync_after_a_restore(tmp_path: Path) -> None:
     programs()
 
     def snapshot(*arguments: str) -> None:
