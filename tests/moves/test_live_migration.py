@@ -54,7 +54,7 @@ def here(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
-def test_from_etcd_under_a_writer_and_a_watcher(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
+def test_migration_from_etcd_loses_no_write_or_watch_event(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
     source, target = Client(etcd.members[0].endpoint), Client(here.members[0].endpoint)
     fill(source, 1, KEYS)
     source.compact(KEYS // 3)
@@ -103,7 +103,7 @@ def test_from_etcd_under_a_writer_and_a_watcher(etcd: Cluster, here: Cluster, tm
 
 
 @long
-def test_after_a_gap_it_takes_another_snapshot(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
+def test_follow_takes_a_new_snapshot_after_a_gap_in_the_history(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
     """And a revision that is longer than a step; and users that came meanwhile."""
     source, target = Client(etcd.members[0].endpoint), Client(here.members[0].endpoint)
     fill(source, 2, KEYS)
@@ -136,7 +136,7 @@ def test_after_a_gap_it_takes_another_snapshot(etcd: Cluster, here: Cluster, tmp
 
 
 @long
-def test_it_logs_in_at_both_once_users_have_come_over(etcd: Cluster, tmp_path: Path) -> None:
+def test_follow_authenticates_to_both_clusters_once_users_are_copied(etcd: Cluster, tmp_path: Path) -> None:
     """As the operator has it: with the members' token, and with the user who counts here only from the snapshot on."""
     source, member = Client(etcd.members[0].endpoint), etcd.members[0]
     fill(source, 8, KEYS)
@@ -180,7 +180,7 @@ def follower_of(etcd: Cluster, target: Target, buffer: Path) -> Replicator:
 
 
 @pytest.mark.parametrize(("moment", "fence_seconds"), [("compare_keys", 60.0), ("lift_fence", 0.0)])
-def test_a_cutover_that_fails_leaves_the_fence_of_another_one(
+def test_a_failed_cutover_keeps_the_write_fence_of_a_concurrent_cutover(
     etcd: Cluster, here: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, moment: str, fence_seconds: float
 ) -> None:
     """Else clients would write at the source, too, when the cluster is open already. The other one does all of it at
@@ -204,7 +204,7 @@ def test_a_cutover_that_fails_leaves_the_fence_of_another_one(
         source.put(b"slipped")
 
 
-def test_a_cutover_that_fails_lifts_the_fence_of_one_that_was_killed(
+def test_a_failed_cutover_lifts_the_write_fence_of_a_killed_cutover(
     etcd: Cluster, here: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = Client(etcd.members[0].endpoint)
@@ -223,7 +223,7 @@ def test_a_cutover_that_fails_lifts_the_fence_of_one_that_was_killed(
 
 
 @long
-def test_killed_at_any_moment_it_goes_on(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
+def test_a_migration_resumes_after_kills_at_random_times(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
     """The command again and again, and a member; and the cutover, while nobody can write."""
     source, target = Client(etcd.members[0].endpoint), Client(here.members[0].endpoint)
     rng = random.Random(6)
@@ -253,7 +253,7 @@ def test_killed_at_any_moment_it_goes_on(etcd: Cluster, here: Cluster, tmp_path:
     assert target.put(b"k") == source.range().header.revision + 1
 
 
-def test_users_of_the_source_count_from_the_snapshot_on(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
+def test_the_sources_users_apply_once_its_snapshot_is_loaded(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
     source, target = Client(etcd.members[0].endpoint), Client(here.members[0].endpoint)
     source.put(b"k")
     source.auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="root", password="secret"), timeout=20)
@@ -278,7 +278,7 @@ def test_users_of_the_source_count_from_the_snapshot_on(etcd: Cluster, here: Clu
 
 
 @long
-def test_a_standby_takes_over_when_its_source_is_gone(here: Cluster, tmp_path: Path) -> None:
+def test_a_replica_cluster_is_promoted_after_its_source_is_lost(here: Cluster, tmp_path: Path) -> None:
     with cluster(tmp_path / "first", SIZE, "adr") as first:
         source, target = Client(first.members[0].endpoint), Client(here.members[0].endpoint)
         fill(source, 4, KEYS)
@@ -304,7 +304,9 @@ def test_a_standby_takes_over_when_its_source_is_gone(here: Cluster, tmp_path: P
 
 
 @long
-def test_a_snapshot_that_was_being_taken_in_is_enough(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
+def test_a_promotion_finishes_loading_a_downloaded_snapshot_without_the_source(
+    etcd: Cluster, here: Cluster, tmp_path: Path
+) -> None:
     """The command dies in the middle, and then the source."""
 
     class Dying(Target):
@@ -333,7 +335,7 @@ def test_a_snapshot_that_was_being_taken_in_is_enough(etcd: Cluster, here: Clust
     assert list(target.range().kvs) == list(kvs)
 
 
-def test_from_raftkv_and_back_to_etcd(here: Cluster, tmp_path: Path) -> None:
+def test_migration_between_raftkv_clusters_and_back_to_etcd_keeps_all_data(here: Cluster, tmp_path: Path) -> None:
     """Back by a snapshot: writes pause from the fence until etcd serves."""
     with cluster(tmp_path / "first", SIZE, "adr") as first:
         source, target = Client(first.members[0].endpoint), Client(here.members[0].endpoint)
