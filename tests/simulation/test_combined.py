@@ -65,7 +65,9 @@ def test_the_table_of_interned_strings_does_not_count_as_memory_of_a_job() -> No
 
 @pytest.mark.long
 @pytest.mark.parametrize("method", [Method.WATCH, Method.LOCK], ids=lambda method: method.rpc)
-def test_a_lost_call_is_found_although_it_may_wait(method: Method, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_dropped_request_is_detected_even_for_a_blocking_method(
+    method: Method, monkeypatch: pytest.MonkeyPatch
+) -> None:
     begin = LoopEngine.begin
 
     def begin_or_lose(engine, call, token):

@@ -38,7 +38,7 @@ FEW_FAULTS = 6
 """A failure that needs one or two faults is shrunk to so many at most."""
 
 
-def test_hard_seeds_break_no_rule_and_everything_happens_in_them() -> None:
+def test_fixed_seeds_violate_no_invariant_and_cover_every_event() -> None:
     counts: Counter[str] = Counter()
     for seed in range(100, 140):
         outcome = play(run_of(seed))
@@ -49,27 +49,27 @@ def test_hard_seeds_break_no_rule_and_everything_happens_in_them() -> None:
 
 
 @pytest.mark.skipif(not FRESH_SECONDS, reason="FRESH=1 tries new seeds")
-def test_hard_fresh_seeds_break_no_rule() -> None:
+def test_fresh_seeds_violate_no_invariant() -> None:
     for run in soak.Supply(soak.seeds_of(""), time.monotonic() + FRESH_SECONDS, 1 << 30):
         outcome = play(run)
         assert not outcome.rule, f"make soak REPLAY='{outcome.run.line()}'\n{outcome.text}"
 
 
 @pytest.mark.parametrize("seed", [82524067481, 82524067490])
-def test_an_introduction_ends_with_the_life_that_made_it(seed: int) -> None:
+def test_a_peer_handshake_is_not_reused_after_its_sender_restarts(seed: int) -> None:
     """A member introduced itself and died; what it had said arrived all the same, and the leader took it for the next
     life's word: it sent to a member that knew of no connection, for ever. On a connection that cannot be."""
     outcome = play(run_of(seed))
     assert not outcome.rule, outcome.text
 
 
-def test_a_value_before_tells_which_write_of_unknown_outcome_took_effect() -> None:
+def test_prev_kv_determines_which_indeterminate_write_took_effect() -> None:
     """The checker chose another one that fitted all answers, and then called what a watch said of it wrong."""
     outcome = play(run_of(250871188133))
     assert not outcome.rule, outcome.text
 
 
-def test_a_hard_run_replays_to_the_letter_from_its_line() -> None:
+def test_a_run_is_reproduced_exactly_from_its_replay_line() -> None:
     run = run_of(7)
     again = Run.parse(run.line())
     assert again == run
@@ -191,7 +191,7 @@ def test_injected_bugs_of_the_hardware_are_found(shape: Any, injected: Any, rule
     raise AssertionError(f"not found within {MAX_SEEDS} seeds")
 
 
-def test_a_drain_that_passes_what_is_fenced_is_a_violation(tmp_path: Path) -> None:
+def test_draining_the_log_buffer_past_its_durable_position_is_a_violation(tmp_path: Path) -> None:
     place = Place(tmp_path / "member", lambda _: None, random.Random(1))
     place.mapped("ring", (), 1000)
     place.copied(1000)
@@ -199,7 +199,7 @@ def test_a_drain_that_passes_what_is_fenced_is_a_violation(tmp_path: Path) -> No
         place.copied(1001)
 
 
-def test_a_vote_that_is_given_again_after_a_ring_was_lost_has_a_name_of_its_own() -> None:
+def test_a_double_vote_after_log_buffer_loss_is_a_distinct_violation() -> None:
     checks = Checks()
     checks.ringless.add(1)
     checks.vote(1, 7, 2)
@@ -208,7 +208,7 @@ def test_a_vote_that_is_given_again_after_a_ring_was_lost_has_a_name_of_its_own(
 
 
 @pytest.mark.interpreted("plants a bug")
-def test_a_failure_is_shrunk_to_less_that_breaks_the_same_rule(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failure_shrinks_to_a_smaller_run_with_the_same_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     class InjectedBug(HardWorld):
         def __init__(self, seed: int, setup: Any) -> None:
             super().__init__(seed, setup, injected={scan: {"decide": starts_without_its_ring}})

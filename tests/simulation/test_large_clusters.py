@@ -128,7 +128,7 @@ def test_m7_m9_voters_are_replaced_until_the_last_five_members() -> None:
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_large_clusters_survive_everything_at_once(seed: int) -> None:
+def test_large_clusters_survive_combined_zone_process_and_network_faults(seed: int) -> None:
     """Zones come and go, processes die, the network loses and splits, members are added and removed."""
     faults = Faults(
         lose=0.02, double=0.02, late=0.03, crash=0.0002, partition=0.1, sleep=0.1, change=0.2, transfer=0.1,

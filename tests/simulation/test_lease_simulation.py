@@ -36,7 +36,7 @@ def run(seed: int) -> LeaseWorld:
     return world
 
 
-def test_e1_e2_e3_e6_no_lease_ends_early_whatever_happens() -> None:
+def test_e1_e2_e3_e6_no_lease_expires_early_under_faults() -> None:
     worlds = [run(seed) for seed in range(FIRST, LAST)]
     if not SEEDS:
         assert sum(world.kept_alive for world in worlds) > 500
@@ -51,7 +51,7 @@ def test_a_seed_always_produces_the_same_run() -> None:
 
 
 @pytest.mark.skipif(not FRESH, reason="FRESH=1 tries new seeds")
-def test_fresh_seeds_of_leases() -> None:
+def test_fresh_seeds_violate_no_lease_invariant() -> None:
     for _ in range(FRESH):
         run(random.SystemRandom().randrange(1000, 1 << 32))
 

@@ -38,17 +38,17 @@ def run(seed: int) -> MemberWorld:
 
 
 @pytest.mark.parametrize("seed", range(FIRST, LAST))
-def test_member_seed(seed: int) -> None:
+def test_a_fixed_seed_violates_no_member_invariant(seed: int) -> None:
     assert run(seed).acknowledged, "nothing was ever acknowledged"
 
 
 @pytest.mark.skipif(not FRESH, reason="FRESH=1 tries new seeds")
-def test_member_fresh_seeds() -> None:
+def test_fresh_seeds_violate_no_member_invariant() -> None:
     for _ in range(FRESH):
         run(random.SystemRandom().randrange(1000, 1 << 32))
 
 
-def test_a_member_seed_replays_to_the_letter() -> None:
+def test_a_member_simulation_is_deterministic_for_a_seed() -> None:
     first, second = run(3), run(3)
     assert first.trace == second.trace
     assert first.points == second.points
@@ -56,7 +56,7 @@ def test_a_member_seed_replays_to_the_letter() -> None:
     assert first.checks.counts == second.checks.counts
 
 
-def test_the_members_world_is_bad_enough() -> None:
+def test_seeds_cover_every_crash_point_and_kind_of_recovery() -> None:
     """Over a few seeds all must have happened: deaths at each point of persistence, power cuts, torn tails,
     recoveries in every form, old reads and refusals."""
     died_at: set[str] = set()
@@ -103,7 +103,7 @@ def test_no_rule_is_broken_if_entries_overflow_the_log_buffer(monkeypatch: pytes
     assert sum(world.checks.counts.get("ring full", 0) for world in worlds) > 10
 
 
-def test_members_die_at_every_step_of_a_snapshot() -> None:
+def test_seeds_cover_a_crash_at_every_step_of_a_snapshot() -> None:
     """Sooner or later all of it has happened: snapshots sent, given up and installed, and a death at each point."""
     died_at: set[str] = set()
     counts = dict.fromkeys(("snapshots sent", "snapshots given up", "snapshots installed"), 0)
@@ -141,7 +141,7 @@ def test_a_stale_read_is_found_by_the_history_of_the_clients_alone() -> None:
     pytest.fail(f"not found in {MAX_SEEDS} seeds")
 
 
-def test_the_history_of_the_clients_holds_all_kinds_of_calls_and_what_watches_were_told() -> None:
+def test_the_client_history_includes_all_request_types_and_watch_events() -> None:
     worlds = [run(seed) for seed in range(1, 6)]
     world = worlds[0]
     kinds = {type(one.request).__name__ for one in world.history.operations if one.response is not None}

@@ -31,19 +31,19 @@ def run(seed: int) -> World:
 
 
 @pytest.mark.parametrize("seed", range(FIRST, LAST))
-def test_seed(seed: int) -> None:
+def test_a_fixed_seed_violates_no_raft_invariant(seed: int) -> None:
     world = run(seed)
     assert world.checks.committed, "nothing was ever committed"
 
 
-def test_a_seed_replays_to_the_letter() -> None:
+def test_a_raft_simulation_is_deterministic_for_a_seed() -> None:
     first, second = run(2), run(2)
     assert first.trace == second.trace
     assert first.points == second.points
     assert first.checks.committed == second.checks.committed
 
 
-def test_the_world_is_bad_enough() -> None:
+def test_seeds_cover_crash_points_membership_changes_and_reads() -> None:
     """Over a few seeds everything must have happened: crashes at each point of a turn, changes, reads, refusals."""
     points: dict[str, int] = {}
     crashed_at: set[str] = set()

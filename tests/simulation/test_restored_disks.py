@@ -136,7 +136,7 @@ def run(world: RestoringWorld) -> RestoringWorld:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_m5_a_restored_clean_disk_is_found_out_before_it_promises_anything(seed: int) -> None:
+def test_m5_a_disk_restored_from_an_old_copy_is_detected_before_the_member_votes(seed: int) -> None:
     world = run(RestoringWorld(seed))
     node: Any = world.nodes[world.victim]
     assert node.restored, "the disk was never restored"
@@ -153,7 +153,7 @@ BLIND = {
 
 
 @pytest.mark.interpreted("plants a bug")
-def test_m5_injected_a_clean_old_disk_voting_again_is_found() -> None:
+def test_m5_an_injected_bug_that_lets_an_outdated_disk_vote_is_found() -> None:
     rules = set()
     for seed in PLANTED_SEEDS:
         try:

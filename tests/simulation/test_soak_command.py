@@ -19,7 +19,7 @@ def record(commit: str, seeds: range, **counts: int) -> Record:
     return Record(Counter(counts), (commit,), ranges_of(seeds))
 
 
-def test_a_record_adds_up_and_keeps_commit_and_seeds(tmp_path: Path) -> None:
+def test_merged_records_sum_their_counts_and_keep_commit_and_seeds(tmp_path: Path) -> None:
     first, second = record("abc", range(10, 20), elections=3), record("abc", range(20, 25), elections=4, deaths=1)
     first.check(second)
     first.plus(second).write(tmp_path / "soak.json")
@@ -33,12 +33,12 @@ def test_a_record_adds_up_and_keeps_commit_and_seeds(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("other", "why"), [(record("def", range(20, 25)), "it is of abc"), (record("abc", range(15, 25)), "15 to 19")]
 )
-def test_a_record_refuses_another_commit_and_seeds_that_it_has(other: Record, why: str) -> None:
+def test_a_record_rejects_another_commit_and_duplicate_seeds(other: Record, why: str) -> None:
     with pytest.raises(NotAdded, match=why):
         record("abc", range(10, 20)).check(other)
 
 
-def test_a_record_that_was_mixed_says_so() -> None:
+def test_a_merged_record_reports_mixed_commits_and_repeated_seeds() -> None:
     mixed = record("abc", range(10, 20)).plus(record("def", range(15, 25)))
     assert "commit abc, def; seeds 10 to 24\nplayed more than once: seeds 15 to 19" in mixed.table()
 
@@ -51,7 +51,7 @@ def test_a_table_counts_the_violations_of_all_its_parts() -> None:
     ]
 
 
-def test_ranges() -> None:
+def test_seed_ranges_are_built_intersected_and_merged() -> None:
     assert ranges_of([5, 1, 2, 3, 9, 8]) == ((1, 3), (5, 5), (8, 9))
     assert both(((1, 5), (9, 12)), ((4, 10),)) == ((4, 5), (9, 10))
     assert joined(((1, 5), (9, 12)), ((6, 6), (11, 20))) == ((1, 6), (9, 20))
@@ -63,7 +63,7 @@ def ends_its_process(run: Run) -> Outcome:
     return Outcome(run, Counter(events=1), 0.0)
 
 
-def test_a_run_that_ends_its_process_is_a_failure_with_its_line(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_run_whose_process_dies_is_reported_as_a_failure_with_its_seed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(soak, "play_in_time", ends_its_process)
     counts, played, failures = soak.soak(range(5), 3600.0, 1, patience_seconds=5.0)
     assert counts["events"] == 4
@@ -71,7 +71,7 @@ def test_a_run_that_ends_its_process_is_a_failure_with_its_line(monkeypatch: pyt
     assert sorted(played) == [0, 1, 2, 3, 4]
 
 
-def test_no_more_runs_wait_than_processes_and_one() -> None:
+def test_pending_runs_are_limited_to_the_process_count_plus_one() -> None:
     supply = soak.Supply(range(100), time.monotonic() + 3600, 2)
     runs = iter(supply)
     assert [next(runs).seed for _ in range(3)] == [0, 1, 2]
