@@ -69,7 +69,7 @@ def _is_refused(trial: Trial, version: str) -> None:
 
 
 @pytest.mark.parametrize("released", TESTED_RELEASES)
-def test_an_operator_of_another_release_restarts_nobody(tmp_path: Path, released: str) -> None:
+def test_an_operator_upgrade_or_rollback_restarts_no_member(tmp_path: Path, released: str) -> None:
     """Upgrades and rolls back the operator, each time with its own CRD, while members run the earlier release."""
     all_nodes = ("get", "nodes", "node-1", "node-2", "node-3")  # a node that registered later would lack the label
     with playground(tmp_path, "--no-operator", *_released_image(released), ready=all_nodes) as kubectl:

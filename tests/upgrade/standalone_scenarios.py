@@ -27,7 +27,7 @@ KINDS = [(3, "adr")] if "SHORT" in os.environ else [(3, "adr"), (3, "disk"), (5,
 
 @pytest.mark.parametrize("released", TESTED_RELEASES)
 @pytest.mark.parametrize(("size", "mode"), KINDS)
-def test_an_upgrade_can_be_taken_back_until_it_is_final_and_loses_nothing(
+def test_an_upgrade_can_be_rolled_back_without_data_loss_until_finalized(
     tmp_path: Path, size: int, mode: str, released: str
 ) -> None:
     seed = os.environ.get("SEED") or str(choose_seed())
