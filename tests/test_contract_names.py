@@ -48,15 +48,15 @@ def shown() -> set[str]:
 
 
 @pytest.mark.parametrize("rule", [*_RULES, *_ROWS])
-def test_each_rule_and_row_has_a_test_of_its_number(rule: str, shown: set[str]) -> None:
+def test_each_contract_rule_and_table_row_has_a_test_named_after_it(rule: str, shown: set[str]) -> None:
     assert rule in shown, f"no test is named test_{rule}_..."
 
 
-def test_no_test_is_named_after_a_rule_that_there_is_not(shown: set[str]) -> None:
+def test_no_test_is_named_after_a_nonexistent_rule(shown: set[str]) -> None:
     assert shown <= {*_RULES, *_ROWS}
 
 
-def test_what_a_name_carries() -> None:
+def test_rule_numbers_are_parsed_from_test_names() -> None:
     assert carried("test_m1_m12_d3_x") == {"m1", "m12", "d3"}
     assert carried("test_row_1_x") == {"row_1"}
     assert carried("test_m1x_m2") == carried("test_a_row_1_d2") == set()

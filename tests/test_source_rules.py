@@ -24,13 +24,13 @@ def _code(path: Path) -> str:
 
 
 @pytest.mark.parametrize("path", _rust_sources(), ids=lambda p: str(p.relative_to(_NATIVE)))
-def test_engine_names_nothing_of_etcd_or_raft(path: Path) -> None:
+def test_the_native_engine_does_not_refer_to_etcd_or_raft(path: Path) -> None:
     code = re.sub(r"raftkv", "", _code(path), flags=re.IGNORECASE)
     assert not re.search(r"etcd|(?<!d)raft", code, flags=re.IGNORECASE)  # a "draft" is a draft
 
 
 @pytest.mark.parametrize("path", _rust_sources(), ids=lambda p: str(p.relative_to(_NATIVE)))
-def test_unsafe_stays_in_the_persistent_memory_room_and_around_the_wrapped_c_library(path: Path) -> None:
+def test_unsafe_rust_is_limited_to_pmem_and_the_c_library_wrappers(path: Path) -> None:
     wrappers = [_NATIVE / "transport" / "h2.rs", _NATIVE / "transport" / "h2" / "hpack.rs"]
     allowed = path.is_relative_to(_NATIVE / "pmem") or path in wrappers
     if not allowed:
@@ -47,7 +47,7 @@ def test_every_unsafe_block_says_why_it_is_sound(path: Path) -> None:
 
 
 @pytest.mark.parametrize("folder", ["node/raftkv_node/raft", "operator", "playground"])
-def test_the_engine_is_out_of_reach(folder: str) -> None:
+def test_restricted_packages_do_not_import_the_native_engine(folder: str) -> None:
     sources = sorted((_ROOT / folder).rglob("*.py"))
     assert sources
     for path in sources:
@@ -69,7 +69,7 @@ def _compiled() -> dict[str, str]:
     return {name: (_ROOT / "node" / "raftkv_node" / f"{name}.py").read_text() for name in names}
 
 
-def test_what_other_threads_run_and_the_log_are_not_compiled() -> None:
+def test_mypyc_compiles_neither_threaded_modules_nor_the_log() -> None:
     """Compiled code gives way to nobody. A module that must not be compiled says so in its text."""
     compiled = _compiled()
     assert {name.partition("/")[0] for name in compiled} == {"raft", "store", "server", "api"}
@@ -78,7 +78,7 @@ def test_what_other_threads_run_and_the_log_are_not_compiled() -> None:
         assert "Thread(" not in text, name
 
 
-def test_no_field_of_a_compiled_module_becomes_a_word_of_c() -> None:
+def test_no_attribute_in_a_compiled_module_collides_with_a_c_keyword() -> None:
     """mypyc puts an underscore before it, and gcc knows `__signed`."""
     words = (
         "alignof asm attribute complex const extension imag inline label real restrict signed thread typeof volatile"
@@ -87,7 +87,7 @@ def test_no_field_of_a_compiled_module_becomes_a_word_of_c() -> None:
         assert not re.search(rf"\bself\._({'|'.join(words.split())})\b", text), name
 
 
-def test_no_error_is_raised_from_a_constant() -> None:
+def test_no_shared_exception_instance_is_raised() -> None:
     """It would keep its traceback, and what the frames of each request held, for ever (`EtcdError.fresh`)."""
     for path in sorted((_ROOT / "node" / "raftkv_node").rglob("*.py")):
         assert not re.search(r"^\s*raise [A-Z][A-Z_]+( from .*)?$", path.read_text(), flags=re.MULTILINE), path
