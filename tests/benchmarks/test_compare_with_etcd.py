@@ -115,7 +115,7 @@ class _FakeCluster:
 
 
 def _stand_in(monkeypatch: pytest.MonkeyPatch, levels: dict[str, set[str]], measured: list[str]) -> None:
-    """Each column gets a cluster that is none, and every figure of the first is 1, of the second 2, ..."""
+    """Gives each column a fake cluster. All values of the first are 1, those of the second are 2, and so on."""
 
     def makes(cluster: Any) -> Callable[[Setup], Any]:
         return lambda setup: cluster
@@ -203,8 +203,8 @@ def test_the_durability_level_is_read_from_the_members(member: RaftKVCluster) ->
     assert member.durability_levels() == {COLUMNS["adr"].durability}
 
 
-class _Time:
-    """In place of the module: time that passes when somebody sleeps."""
+class _FakeTime:
+    """A fake `time` module whose clock advances only on sleep."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -222,14 +222,14 @@ class _Busy:
     kind = "busy"
     idle_cpus: float | None = None
 
-    def __init__(self, clock: _Time, idle: float, loads: float, until: float) -> None:
+    def __init__(self, clock: _FakeTime, idle: float, loads: float, until: float) -> None:
         self._clock, self._idle, self._load, self._until = clock, idle, loads, until
 
     def target(self, *, leader_only: bool) -> None:
         pass
 
     def cpu_seconds(self) -> float:
-        given = self._clock.now - stages._BASELINE_SAMPLES  # it is given its load when it has been looked at
+        given = self._clock.now - stages._BASELINE_SAMPLES  # the load starts after the baseline is sampled
         return self._idle * self._clock.now + self._load * max(0.0, min(given, self._until))
 
 
@@ -253,7 +253,7 @@ def test_a_measurement_waits_until_members_are_idle(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    clock = _Time()
+    clock = _FakeTime()
     monkeypatch.setattr(stages, "time", clock)
     cluster: Any = _Busy(clock, idle, loads, until)
     stages.record_idle_cpus(cluster)
@@ -268,13 +268,13 @@ def test_a_measurement_waits_until_members_are_idle(
 
 
 def test_waiting_until_idle_requires_a_recorded_idle_usage(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster: Any = _Busy(_Time(), 0.0, 0.0, 0.0)
+    cluster: Any = _Busy(_FakeTime(), 0.0, 0.0, 0.0)
     with pytest.raises(RuntimeError, match="call record_idle_cpus first"):
         stages.wait_until_idle(cluster)
 
 
-class _Noted:
-    """In place of a slow disk, and of what a session does: what happens, in order."""
+class _CallRecorder:
+    """A fake slow disk and session that records the calls in order."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.events: list[str] = []
@@ -298,7 +298,7 @@ class _Noted:
 
 
 def test_single_client_latency_and_memory_are_measured_on_idle_members(monkeypatch: pytest.MonkeyPatch) -> None:
-    noted = _Noted(monkeypatch)
+    noted = _CallRecorder(monkeypatch)
     stages.slow_flushes(noted, 5)(None, Wanted(frozenset()))  # type: ignore[arg-type]
     assert noted.events == ["fill 20000", "slow", "puts 100 20000", "fast", "settle", "slow", "puts 1 400", "fast"]
     noted.events.clear()
@@ -396,11 +396,11 @@ def test_every_stage_is_measured_by_a_test() -> None:
 def test_each_stage_measures_every_value_that_the_report_needs(
     stage: str, member: RaftKVCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stages, "_SAMPLE_SECONDS", 0.02)  # whether members rest is of no account here
+    monkeypatch.setattr(stages, "_SAMPLE_SECONDS", 0.02)  # this test does not need idle members
     wanted = frozenset(row.figure for row in ROWS if row.stage == stage)
     found = _MEASURED[stage](member, Wanted(wanted, 0.002))
     assert wanted <= set(found)
-    # A member may have had the memory for a short stream before, and a thread's time is told in hundredths of a second.
+    # These may be zero. A short stream may reuse allocated memory, and thread CPU time has a resolution of 10 ms.
     maybe_none = [found.pop(name, 0.0) for name in ("range-stream-memory", "renewal-leader")]
     assert min(maybe_none) >= 0 and all(value > 0 for value in found.values())
 
@@ -461,7 +461,7 @@ def test_a_benchmark_stops_its_members_on_sigterm() -> None:
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as bench:
         assert bench.stdout is not None
         member = int(bench.stdout.readline())
-        os.kill(member, 0)  # it is there
+        os.kill(member, 0)  # raises if the process has exited
         bench.terminate()
         assert bench.wait(30) != 0
     with pytest.raises(ProcessLookupError):

@@ -51,7 +51,7 @@ def test_every_panel_is_drawn_within_the_image(path: Path) -> None:
 
 
 def test_every_stat_panel_overrides_grafanas_default_thresholds() -> None:
-    """It would be above 80."""
+    """By default, Grafana shows values above 80 in red."""
     for path in _DASHBOARDS:
         for panel in json.loads(path.read_text())["panels"]:
             assert panel["type"] != "stat" or "thresholds" in panel["fieldConfig"]["defaults"], panel["title"]

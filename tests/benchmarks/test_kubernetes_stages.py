@@ -44,7 +44,7 @@ def test_each_stage_measures_every_value_that_the_report_needs(
     monkeypatch.setattr(stages, "_SAMPLE_SECONDS", 0.02)
     wanted = frozenset(row.figure for row in NODE_ROWS if row.stage == stage)
     found = _MEASURED[stage](members, Wanted(wanted, 0.001))
-    # What is the difference of two costs may be lost in the noise of so short a trial.
+    # A difference between two costs may be lost in the noise of such a short run.
     assert wanted - {"watcher", "watcher-full", "watcher-growth", "member-cost"} <= set(found)
     assert found.pop("full-waits", 0.0) == 0
     assert all(0 < value < math.inf for value in found.values())

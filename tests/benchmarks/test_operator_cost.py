@@ -1,6 +1,6 @@
-"""What the operator asks the API server for, counted there: numbers that repeat on any machine, unlike times.
+"""Counts the operator's requests at the API server. Unlike timings, the counts are the same on every machine.
 
-Where a limit is passed on purpose, `make bench-operator` says what it costs; then write the new number here.
+If a change exceeds a limit deliberately, measure its cost with `make bench-operator` and update the limit here.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from benchmarks.operator_cost import Size, bench, edits, marginal, measure_idle,
 CLUSTERS = 3
 EDITS = 6
 REQUESTS_PER_EDIT = 24
-"""Two fresh reads of ten requests each, before and after the one action; the status; Events."""
+"""Two uncached reads of ten requests each (before and after the action), plus the status and Events."""
 REQUESTS_AT_REST = 7
-"""By the whole operator while nothing happens: at most one new connection for each of kopf's watches."""
+"""The limit for the whole idle operator, which allows one reconnect for each of kopf's watches."""
 REST_SECONDS = 25.0
 """Two resyncs of each cluster."""
 

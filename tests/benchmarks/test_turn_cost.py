@@ -1,8 +1,8 @@
-"""What a put costs the turns of five nodes, in bytecode instructions: a number that repeats, on any machine.
+"""Counts the bytecode instructions that a put costs five members. The count is the same on every machine.
 
-A test that takes time cannot fail on a loss of a fifth without failing for nothing now and then; this one can. It sees
-what Python executes, not what the engine or a C function does beneath one instruction. Where a limit is passed on
-purpose, measure with `python -m benchmarks.turn_cost` what it costs, and write the new number here.
+A timing test cannot detect a 20% regression without being flaky, but this test can. It counts only Python instructions,
+not work in the engine or in C functions. If a change exceeds a limit deliberately, measure its cost with `python -m
+benchmarks.turn_cost` and update the limit here.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from raftkv_node.server.node import node
 from benchmarks import turn_cost
 
 LOSS = 1.2
-"""A fifth more than measured fails."""
+"""The factor by which a count may exceed the recorded one."""
 LONE_PUT = 32_100
-"""Instructions of all five nodes for a put that is alone (CPython 3.11; later ones need fewer)."""
+"""Instructions of all five members for an unbatched put (CPython 3.11; later versions need fewer)."""
 PUT_OF_MANY = 2_550
-"""The same for each of a thousand that arrive together."""
+"""Instructions per put in a batch of a thousand."""
 
 
 @pytest.fixture(scope="module")
@@ -40,7 +40,7 @@ def group() -> Iterator[turn_cost.Group]:
         with turn_cost.Group() as group:
             stopped_at = time.monotonic()
             turn_cost.puts(group, 500, 1)
-            turn_cost.puts(group, 2 * turn_cost.KEYS, 1000)  # all keys are there and in order
+            turn_cost.puts(group, 2 * turn_cost.KEYS, 1000)  # all keys exist and are sorted
             yield group
 
 
@@ -72,7 +72,7 @@ def instructions(group: turn_cost.Group, together: int, times: int) -> float:
     """Returns the count per put of the cheapest pair of batches. Followers apply part of a batch with the next one."""
     leader = group.leader
     messages = turn_cost.requests(together * times)
-    turn_cost.puts(group, 4 * together, together)  # nothing is left of what others have put
+    turn_cost.puts(group, 4 * together, together)  # finishes work left by earlier puts
     counts = []
     for at in range(0, len(messages), 2 * together):
         with Counter() as counter:
