@@ -107,12 +107,12 @@ def test_single_member_survives_faults() -> None:
 
 
 FOUND_BY = {
-    # a revision made up, a counter below what was acknowledged, an answer out of its time
+    # an invented revision, a counter below its acknowledged value, or a response that violates real-time order
     "takes-silence-for-yes": "lost stale watch",
     "reads-without-asking": "stale",
     "loses-events": "watch",
     "skips-what-piled-up": "watch",
-    # contents gone, revisions made twice, or a watch that was told other events
+    # lost data, reused revisions, or a watch that received different events
     "disks-fall-back": "lost stale watch",
 }
 
@@ -234,7 +234,7 @@ def test_a_storage_error_requires_an_earlier_fault_on_the_same_member(message, k
 
 @contextmanager
 def linked() -> Iterator[tuple[Links, socket.socket, socket.socket]]:
-    """Members 1 and 2 with a connection that 1 has made: the proxy, 1's end, 2's end."""
+    """Connects member 1 to member 2. Yields the proxy and the sockets of members 1 and 2."""
     port = free_peer_port()
     links = Links(port, 1)
     with socket.create_server((listen_host(2), port)) as server:
