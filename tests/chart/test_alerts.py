@@ -79,8 +79,8 @@ _WELL = {
     f"raftkv_follows_silent_seconds{{{_MEMBER}}}": "4+0x60",
     f"raftkv_follow_lag_seconds{{{_FOLLOW}}}": "0+0x60",
 }
-# What is changed in it, by the beginnings of the series' names, for each alert alone.
-_ILL = {
+# The changes that trigger each alert and no other, keyed by the prefix of the series name.
+_TRIGGERS = {
     "RaftKVNoLeader": {f"etcd_server_has_leader{{{_MEMBER}": "0+0x60"},
     "RaftKVQuorumLost": {"raftkv_operator_cluster_quorum_margin": "-1+0x60"},
     "RaftKVQuorumAtRisk": {"raftkv_operator_cluster_quorum_margin": "0+0x60"},
@@ -143,16 +143,16 @@ def _case(changes: dict[str, str], fires: str) -> dict[str, Any]:
 
 def test_each_alert_fires_only_for_its_own_condition(tmp_path: Path) -> None:
     promtool = unpacked(("promtool",)) / "promtool"
-    assert sorted(_ILL) == sorted(rule["alert"] for rule in _rules())
-    cases = [_case({}, ""), *(_case(changes, name) for name, changes in _ILL.items())]
-    cases.append(_case({f"up{{{_MEMBER}": "0+0x60"}, ""))  # the operator tells of pods
-    cases.append(_case({"raftkv_operator_leader": "1+0x30 0+0x30"}, "RaftKVOperatorMissing"))  # it waits for ever
+    assert sorted(_TRIGGERS) == sorted(rule["alert"] for rule in _rules())
+    cases = [_case({}, ""), *(_case(changes, name) for name, changes in _TRIGGERS.items())]
+    cases.append(_case({f"up{{{_MEMBER}": "0+0x60"}, ""))  # the operator reports on pods
+    cases.append(_case({"raftkv_operator_leader": "1+0x30 0+0x30"}, "RaftKVOperatorMissing"))  # never leads
     cases.append(_case({"raftkv_operator_certificate": "86400+0x120"}, "RaftKVCertificateExpires"))
     cases.append(_case({"raftkv_quota_used_keys": "9+0x60"}, "RaftKVPrefixQuotaNearlyFull"))
     cases.append(_case({"raftkv_database_damaged": "1+0x60"}, "RaftKVDataDamaged"))
     cases.append(_case({"raftkv_memory_limit_bytes": "0+0x60"}, ""))
     for alert in ("RaftKVNoLeader", "RaftKVQuorumLost", "RaftKVDurabilityTooWeak"):
-        cases.append(_case({**_ILL[alert], "raftkv_operator_cluster_quorum_expected": "0+0x60"}, ""))
+        cases.append(_case({**_TRIGGERS[alert], "raftkv_operator_cluster_quorum_expected": "0+0x60"}, ""))
     unreachable = {f"up{{{_BY_HAND}": "1+0x56 0+0x3", 'etcd_server_has_leader{job="mine"': "1+0x56 stale"}
     cases.append(_case(unreachable, "RaftKVNoLeader"))
     # The operator's gauges keep their last values while it cannot reach the API server or parse the spec.
@@ -168,7 +168,7 @@ def test_each_alert_fires_only_for_its_own_condition(tmp_path: Path) -> None:
 
 
 def test_the_operator_exports_every_operator_metric_that_alerts_use() -> None:
-    """`make alerts` shows it of members, archives and followers."""
+    """`make alerts` checks the same for members, `raftkv archive` and `raftkv follow`."""
     told = {family.name + "_total" * (family.type == "counter") for family in metrics.REGISTRY.collect()}
     asked = {name for rule in _rules() for name in re.findall(r"raftkv_operator_\w+", rule["expr"])}
     assert len(asked) > 5

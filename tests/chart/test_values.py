@@ -105,7 +105,7 @@ def test_tag_and_digest_have_their_own_values(more: str) -> None:
 
 
 def test_an_upgrade_may_reuse_the_values_of_release_0_1_0() -> None:
-    """`helm upgrade --reuse-values` gives the chart nothing that was not there then."""
+    """`helm upgrade --reuse-values` omits the values that were added after that release."""
     then = "image imagePullSecrets namespaces crds serviceAccount logLevel logFormat port podAnnotations resources"
     then += " nodeSelector tolerations affinity"
     values = yaml.safe_load((CHART / "values.yaml").read_text())
