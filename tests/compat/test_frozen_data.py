@@ -54,7 +54,7 @@ def flags(folder: Path) -> list[str]:
 
 
 def opened(folder: Path) -> tuple[Log, Recovered, Store]:
-    """Everything that a start reads, in its order, and the log applied: what a member that votes alone comes to."""
+    """Opens the files in startup order and applies the log, as a sole voter would."""
     config = parse_arguments(flags(folder))
     identity = load_or_format(config.data_dir, 0, "")
     assert identity.issued and identity.begun
@@ -80,7 +80,7 @@ def apply(store: Store, one: Entry) -> None:
 
 
 def held(store: Store) -> dict[str, Any]:
-    """As `contents` tells it of a member that runs."""
+    """Returns the store's data in the format that `contents` returns for a running member."""
     digest = rpc_pb2.HashKVResponse.FromString(store.start_hash().run())
     return {"revision": store.revision, "compact_revision": digest.compact_revision, "hash": digest.hash}
 
@@ -128,7 +128,7 @@ def test_peer_records_in_a_data_directory_of_a_release_are_readable(tmp_path: Pa
 
 
 class Resumed(NodeProcess):
-    """A frozen member as a process that takes this machine for the one that it remembers."""
+    """A member process on saved data, which treats this machine as the recorded host."""
 
     def command(self) -> list[str]:
         return [sys.executable, "-m", "tests.compat.recorded_host", str(self.folder), *super().command()[1:]]
@@ -140,7 +140,7 @@ class Resumed(NodeProcess):
     ids=name,
 )
 def test_a_member_serves_and_restarts_on_a_data_directory_of_a_release(archive: Path, tmp_path: Path) -> None:
-    """Serves what it had, takes more, and is closed clean."""
+    """The member serves its old data, accepts new writes, and shuts down cleanly."""
     unpack(archive, tmp_path)
     node = Resumed("m1", tmp_path, *free_ports(2), arguments=flags(tmp_path)[2:])
     try:

@@ -16,8 +16,10 @@ CHOSEN_WHEN_MADE = frozenset(
     f"custom resource spec .{field} has gone"
     for field in ("image .repository default", "storage .size default", "storage default size")
 )
-"""What a new cluster has where its user says nothing is fixed by the operator (``status.identity.defaults``). Clusters
-that are there were stored with the defaults of their time."""
+"""Fields whose defaults the operator records when it creates a cluster (``status.identity.defaults``).
+
+Existing clusters were stored with the defaults of their release.
+"""
 DEFAULT_STATUS = frozenset(
     f"{resource} status had no default and has {{'observedGeneration': -1}}"
     for resource in ("custom resource", "backup resource RaftKVBackup", "backup resource RaftKVBackupSchedule")
