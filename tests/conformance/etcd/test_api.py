@@ -40,7 +40,7 @@ def kv(connection: grpc.Channel) -> Any:
 
 
 def refused(call: Callable[[], Any]) -> tuple[grpc.StatusCode, str]:
-    """Code and text of the error that a call ends with."""
+    """Returns the status code and message of a call that must fail."""
     with pytest.raises(grpc.RpcError) as raised:
         call()
     return raised.value.code(), raised.value.details()
@@ -139,7 +139,7 @@ def test_headers_name_cluster_member_revision_and_term(kv: Any, connection: grpc
 
 
 def test_concurrent_writes_each_get_their_own_revision(kv: Any) -> None:
-    """Batching must be invisible: as many revisions as writes, and each write is there."""
+    """Batching must be invisible. Each write is stored and creates one revision."""
     number = 500
     calls = [kv.Put.future(Put(key=b"many/%04d" % one, value=b"%d" % one), timeout=30) for one in range(number)]
     revisions = [call.result().header.revision for call in calls]
@@ -207,7 +207,7 @@ def test_the_grpc_health_service_reports_serving(connection: grpc.Channel) -> No
 
 
 def test_a_health_check_of_a_named_service_reports_it_as_unknown(connection: grpc.Channel) -> None:
-    """Of a service by name nothing is known, as with etcd."""
+    """As in etcd, only the server as a whole has a health status."""
     health = health_pb2_grpc.HealthStub(connection)
     named = health_pb2.HealthCheckRequest(service="etcdserverpb.KV")
     assert refused(lambda: health.Check(named, timeout=10)) == (Code.NOT_FOUND, "unknown service")
@@ -404,7 +404,7 @@ def test_a_learner_serves_serializable_reads_and_rejects_malformed_ones(tmp_path
 
 
 def test_only_serializable_reads_succeed_without_a_quorum(tmp_path: Path) -> None:
-    """Two of three are gone: only serializable reads go on, everything else ends with etcd's errors."""
+    """With two of three members down, all other requests fail with etcd's errors."""
     with cluster(tmp_path, 3, "adr", ("--election-timeout", "500")) as made:
         left, *gone = made.members
         with channel(left.endpoint) as connection:

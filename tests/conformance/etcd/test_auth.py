@@ -30,14 +30,14 @@ def auth(three: Cluster) -> Iterator[Any]:
 
 
 def refused(call: Any, request: Any) -> tuple[grpc.StatusCode, str]:
-    """Code and text of the error that a call ends with."""
+    """Returns the status code and message of a call that must fail."""
     with pytest.raises(grpc.RpcError) as raised:
         call(request)
     return raised.value.code(), raised.value.details()
 
 
 def test_authenticate_fails_while_auth_is_disabled(auth: Any) -> None:
-    """Clients that are given a user take this answer for leave to go on."""
+    """Clients that are configured with a user continue without a token after this error."""
     request = rpc_pb2.AuthenticateRequest(name="root", password="any")
     assert refused(auth.Authenticate, request) == (
         Code.FAILED_PRECONDITION,
@@ -80,7 +80,7 @@ def test_the_root_role_has_read_write_permission_on_all_keys(auth: Any) -> None:
 
 
 def run(under_test: Cluster, *arguments: str, stdin: str = "") -> str:
-    """One etcdctl command; what it says."""
+    """Runs an etcdctl command and returns its output."""
     assert ETCDCTL is not None
     targets = ",".join(one.endpoint for one in under_test.members)
     result = subprocess.run(

@@ -19,18 +19,18 @@ RECORDED = Path(__file__).with_name("auth-etcd-3.5.30.txt")
 DENIED = "PERMISSION_DENIED etcdserver: permission denied"
 REASON = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
 DIFFERS = {
-    # A permission to read one key was taken for one to read all that follow (GHSA-xg4h-6gfc-h4m8).
+    # etcd treated read permission on one key as permission on all following keys (GHSA-xg4h-6gfc-h4m8).
     "both: watch m..": f"ok {REASON}",
-    # Whoever has logged in may ask for it, as with etcd from 3.6.12 on.
+    # Any authenticated user may request the status, as in etcd 3.6.12 and later.
     **{f"{user}: status": "ok" for user in ("none", "reader", "writer", "both", "open")},
-    # etcd ends such a stream as if all had been said.
+    # etcd closes such a stream without an error.
     "nobody: observe n": "UNKNOWN etcdserver: user name is empty",
     "void: observe n": "UNAUTHENTICATED etcdserver: invalid auth token",
     **{
         f"{user}: observe n": "UNKNOWN etcdserver: permission denied"
         for user in ("none", "reader", "writer", "both", "open")
     },
-    # Whose token is void is told so before it comes to the lock.
+    # An invalid token is rejected before the request reaches the lock.
     **{
         f"void: {call} {lock}": "UNAUTHENTICATED etcdserver: invalid auth token"
         for call in ("lock", "unlock", "campaign for", "leader of", "resign")
@@ -58,7 +58,7 @@ def test_responses_for_every_caller_match_those_recorded_from_etcd(three: Cluste
 
 
 def run(under_test: Cluster, user: str, *arguments: str) -> str:
-    """One etcdctl command; what it says."""
+    """Runs an etcdctl command and returns its output."""
     assert ETCDCTL is not None
     targets = ",".join(one.endpoint for one in under_test.members)
     login = [f"--user={user}"] if user else []
@@ -98,7 +98,7 @@ def test_etcdctl_enables_and_disables_auth(three: Cluster) -> None:
 
 @pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")
 def test_the_examples_in_the_auth_guide_work(tmp_path: Path) -> None:
-    """Its examples as they stand, but for the address."""
+    """Runs the examples verbatim, except for the address."""
     (tmp_path / "token").write_text("TOKEN")
     flags = ("--bcrypt-cost", "4", "--admin-token-file", str(tmp_path / "token"))
     with cluster(tmp_path, 1, "adr", flags) as one:

@@ -29,7 +29,7 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def run(under_test: Cluster, *arguments: str, stdin: str = "", check: bool = True, endpoints: str = "") -> str:
-    """One etcdctl command; its output."""
+    """Runs an etcdctl command and returns its output."""
     assert ETCDCTL is not None
     targets = endpoints or ",".join(one.endpoint for one in under_test.members)
     result = subprocess.run(
@@ -184,7 +184,7 @@ def test_leases_hold_keys_and_can_be_kept_alive(three: Cluster) -> None:
 
 
 def test_a_lock_provides_mutual_exclusion(three: Cluster) -> None:
-    """etcdctl makes locks by itself, out of a lease, transactions and watches."""
+    """etcdctl implements locks on the client side, with a lease, transactions and watches."""
     script = "get count --print-value-only"
     counted = f"v=$({ETCDCTL} --endpoints={three.members[0].endpoint} {script}); "
     counted += f"{ETCDCTL} --endpoints={three.members[1].endpoint} put count $((v + 1))"
@@ -206,7 +206,7 @@ def test_a_write_guarded_by_a_lock_key_succeeds_only_for_the_holder(three: Clust
 
 
 def test_the_next_candidate_is_elected_when_the_leader_resigns(three: Cluster) -> None:
-    """etcdctl elects by itself; its leader is the Election service's, too."""
+    """etcdctl implements elections on the client side. The Election service reports the same leader."""
     assert ETCDCTL is not None
     target = f"--endpoints={three.members[1].endpoint}"
     commands = (["-l", "office"], ["office", "ann"], ["office", "bob"])
@@ -241,7 +241,7 @@ def test_snapshot_save_and_status(three: Cluster, tmp_path: Path) -> None:
 
 
 def test_a_member_is_added_started_promoted_and_removed(tmp_path: Path) -> None:
-    """By hand, as with etcd: member add --learner, start with existing, promote, remove."""
+    """The manual procedure, as with etcd: member add --learner, start with state "existing", promote, remove."""
     with cluster(tmp_path, 1, "adr") as made:
         first = made.members[0]
         ports = free_ports(2)
@@ -279,7 +279,7 @@ def test_a_member_is_added_started_promoted_and_removed(tmp_path: Path) -> None:
 
 
 def _promote(made: Cluster) -> None:
-    """Promotes the learner once it is in sync; until then etcd's refusals are answered."""
+    """Tries to promote the learner. Until it is in sync, the request fails with etcd's errors."""
     members = as_json(made, "member", "list")["members"]
     learner = next(one for one in members if one.get("isLearner"))
 
@@ -291,7 +291,7 @@ def _promote(made: Cluster) -> None:
 
 
 def test_a_member_added_as_a_voter_votes_once_it_has_caught_up(tmp_path: Path) -> None:
-    """etcd would count it at once; here nobody votes before having the log, so the quorum is never at risk."""
+    """etcd counts the new voter at once. RaftKV waits until it has the log, so the quorum is never at risk."""
     with cluster(tmp_path, 1, "disk", ("--minimum-durability", "process")) as made:
         first = made.members[0]
         joiner = NodeProcess("n2", tmp_path / "n2", *free_ports(2))

@@ -25,7 +25,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.support.server.processes import Cluster, channel, cluster
 
 HEADERS = ("Access-Control-Allow-Origin", "Content-Type", "Transfer-Encoding", "X-Content-Type-Options")
-"""Those that the recording tells."""
+"""The headers that the recording includes."""
 OWN_NUMBERS = re.compile(
     r'"(cluster_id|member_id|raft_term|compact_revision)":"\d+"|"(ID|lease)":"\d{5,}"|"(key)":"YS8[^"]*"'
 )
@@ -34,7 +34,7 @@ REVISIONS = re.compile(r'"(revision|create_revision|mod_revision)":"(\d+)"')
 DIFFERENCES = {
     "Access-Control-Allow-Origin": "any page that somebody visits could read the store by their browser",
 }
-"""Headers of etcd's that are not sent, and why."""
+"""Headers that only etcd sends, each with the reason."""
 
 
 @dataclass(frozen=True)
@@ -72,7 +72,7 @@ RECORDED = recorded()
 def ask(
     member: str, method: str, path: str, body: str, lines: int = 0, sent: dict[str, str] | None = None
 ) -> tuple[int, dict[str, str], str]:
-    """The answer to a request with these headers; of a stream that goes on, so many lines."""
+    """Returns the response to a request with these headers. Reads only the given number of lines of an open stream."""
     connection = http.client.HTTPConnection(member, timeout=20)
     connection.request(method, path, body, sent or {})
     answer = connection.getresponse()
@@ -95,8 +95,8 @@ def member(alone: Cluster) -> str:
 
 @pytest.fixture(scope="module")
 def answers(member: str) -> dict[str, tuple[int, dict[str, str], str]]:
-    """What the member says to all requests of the recording."""
-    with channel(member) as connection:  # revision 1 is compacted, as it was there
+    """The member's responses to all recorded requests."""
+    with channel(member) as connection:  # compacts revision 1, as in the recording
         kv = rpc_pb2_grpc.KVStub(connection)
         for _ in range(3):
             latest = kv.Put(rpc_pb2.PutRequest(key=b"before")).header.revision
@@ -109,8 +109,8 @@ def answers(member: str) -> dict[str, tuple[int, dict[str, str], str]]:
 
 
 def comparable(text: str, first: int) -> str:
-    """An answer without numbers that are its cluster's own."""
-    text = text.replace("\xa0", " ")  # Go writes either one, by chance
+    """Returns a response without its cluster-specific numbers."""
+    text = text.replace("\xa0", " ")  # Go randomly writes either kind of space
     text = REVISIONS.sub(lambda found: f'"{found[1]}":+{int(found[2]) - first}', text)
     return OWN_NUMBERS.sub(lambda found: f'"{found[1] or found[2] or found[3]}":...', text)
 
@@ -133,7 +133,7 @@ def test_responses_match_those_recorded_from_etcd(
 
 
 class Gateway:
-    """A client as Patroni and etcd3gw are: it posts JSON, and reads numbers from strings."""
+    """A client that posts JSON and parses numbers from strings, like Patroni and etcd3gw."""
 
     def __init__(self, member: str) -> None:
         self._member = member

@@ -22,7 +22,7 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def run(name: str, under_test: Cluster, folder: Path) -> str:
-    """A block of the guide as a program; its output."""
+    """Runs a code block of the guide and returns its output."""
     found = re.search(rf"as {name}[^\n]*-->\n```python\n(.*?)```", GUIDE, re.DOTALL)
     assert found is not None
     (folder / name).write_text(found[1])

@@ -62,7 +62,7 @@ def test_changed_missing_and_extra_fields_are_reported() -> None:
     own = {"spec": {"replicas": 4, "list": [1]}, "flag": 1, "more": 0}
     found = {path for path, _, _ in normal.differences(normal.answer(recorded), normal.answer(own))}
     assert found == {"spec.replicas", "spec.list[1]", "status", "flag", "more"}
-    # A uid that a request made up is a value like any other.
+    # A UID that a request supplied is compared like any other value.
     made_up = normal.text("00000000-0000-0000-0000-000000000000")
     assert made_up == "00000000-0000-0000-0000-000000000000"
 
