@@ -250,7 +250,7 @@ class Trial:
         before = self.history.answers
         deadline = time.monotonic() + START_SECONDS
         while self.history.answers < before + FEWEST_ANSWERS // 2:
-            assert time.monotonic() < deadline, "the load stands still"
+            assert time.monotonic() < deadline, "the load makes no progress"
             time.sleep(0.01)
         return copy
 

@@ -20,7 +20,7 @@ OLD, NEW, NEWER = b"o" * SECTOR, b"n" * SECTOR, b"N" * SECTOR
 
 
 class Everything(random.Random):
-    """Chance at its worst: everything that was not flushed goes back to its durable contents."""
+    """A worst-case random source that reverts every unflushed sector to its durable contents."""
 
     def choice(self, choices: Sequence[T]) -> T:  # type: ignore[override]
         return choices[0]
@@ -86,7 +86,7 @@ def test_unaligned_and_out_of_range_writes_are_rejected(disk: Disk, offset: int,
 
 
 class Client:
-    """The client's side of NBD, as far as the test goes."""
+    """A minimal NBD client."""
 
     def __init__(self, path: Path) -> None:
         self.socket = socket.socket(socket.AF_UNIX)
@@ -116,7 +116,7 @@ def test_the_nbd_server_loses_unflushed_writes_in_a_power_cut(tmp_path: Path) ->
     image.write_bytes(OLD * 64)
     server = DiskServer(Disk(image), tmp_path / "socket")
     client = Client(server.path)
-    assert client.option(8) == [((1 << 31) + 1, b"")]  # structured replies: not known here
+    assert client.option(8) == [((1 << 31) + 1, b"")]  # structured replies are unsupported
     (info, export), (acknowledged, _) = client.option(7, struct.pack(">IH", 0, 0))
     assert (info, acknowledged) == (3, 1)
     assert struct.unpack(">HQH", export) == (0, 64 * SECTOR, 13)
