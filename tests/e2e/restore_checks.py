@@ -78,7 +78,7 @@ def check_kept(trial: Trial, history: History, old: str, revision: int) -> None:
     new = trial.status()["clusterID"]
     kept = {**history.of_cluster(old, revision), **history.of_cluster(new)}
     assert history.of_cluster(old, revision) and history.of_cluster(new)
-    assert len(history.of_cluster(old)) > len(history.of_cluster(old, revision)), "nothing was to be given up"
+    assert len(history.of_cluster(old)) > len(history.of_cluster(old, revision)), "no write followed the backup"
     check_writes(member_pods(trial.kubectl, trial.name), History(kept, history.maybe, prefix=history.prefix))
 
 

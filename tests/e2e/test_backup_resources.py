@@ -43,7 +43,7 @@ def _resource(kind: str, name: str, **spec: Any) -> dict[str, Any]:
 
 @pytest.fixture(scope="module")
 def cluster_with_claim(live_cluster: Kubectl) -> Iterator[Kubectl]:
-    """The cluster that all tests share; they find it again as it was."""
+    """The shared cluster with a claim for backups. Later tests find the cluster unchanged."""
     live_cluster.apply(
         {
             "apiVersion": "v1",
@@ -58,7 +58,7 @@ def cluster_with_claim(live_cluster: Kubectl) -> Iterator[Kubectl]:
 
 
 def _files(kubectl: Kubectl) -> list[Path]:
-    """What is in the volume."""
+    """Returns the files in the backup volume."""
     return sorted(path for path in (kubectl.folder / "state" / "volumes").glob(f"*/prod/{NAME}/*") if path.is_file())
 
 
@@ -70,7 +70,7 @@ def _raftkv(*words: str | Path) -> str:
 
 @contextmanager
 def _restored(file: Path, folder: Path) -> Iterator[str]:
-    """The address of a cluster of one that was made of a backup."""
+    """Restores a backup to a single-member cluster and yields its address."""
     with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
         client, peer = (f"http://127.0.0.1:{given.getsockname()[1]}" for given in (one, other))
     flags = [
@@ -118,7 +118,7 @@ def test_a_backup_during_scale_out_contains_all_earlier_acknowledged_writes(
     (file,) = _files(kubectl)
     assert status["place"] == f"{_CLAIM}:prod/{NAME}/{file.name}"
     assert status["sizeBytes"] == file.stat().st_size and status["keys"] >= len(before.acknowledged)
-    # What the file holds is what a member has at that revision.
+    # The file's contents match a member's data at that revision.
     told = json.loads(_raftkv("snapshot", "verify", file, "--json"))
     host = next(iter(member_pods(kubectl).values()))
     with grpc.insecure_channel(f"{host}:{CLIENT_PORT}") as channel:
@@ -127,9 +127,9 @@ def test_a_backup_during_scale_out_contains_all_earlier_acknowledged_writes(
     before.maybe = {**history.acknowledged, **history.maybe}
     with _restored(file, tmp_path / "member") as address:
         assert missing_writes(address, before, serializable=False) == []
-    assert not kubectl.pods("raftkv.dev/backup=growing"), "the pod is taken away"
+    assert not kubectl.pods("raftkv.dev/backup=growing"), "the backup pod is deleted"
     kubectl.run("delete", "rkvb", "growing", "--timeout=120s")
-    assert not _files(kubectl), "its file goes with it"
+    assert not _files(kubectl), "the file is deleted with the backup"
 
 
 def test_a_schedule_creates_an_immediate_backup_and_an_archive(cluster_with_claim: Kubectl) -> None:
@@ -150,4 +150,4 @@ def test_a_schedule_creates_an_immediate_backup_and_an_archive(cluster_with_clai
     kubectl.run("delete", "rkvbs", "nightly")
     assert kubectl.get("rkvb", name)["status"]["phase"] == "Completed", "backups outlive their schedule"
     kubectl.run("delete", "rkvb", name)
-    assert len(_files(kubectl)) == 1, "and files their backup, if nobody says otherwise"
+    assert len(_files(kubectl)) == 1, "by default, a file outlives its backup"

@@ -29,7 +29,7 @@ def _certificates(trial: Trial) -> set[str]:
 
 
 def _look_now(trial: Trial, time: str) -> None:
-    """At rest the operator reads Certificates every ten minutes, and whenever it has something to do."""
+    """Triggers a reconciliation, because an idle operator reads Certificates only every ten minutes."""
     trial.patch({"service": {"annotations": {"example.com/look": time}}})
 
 
@@ -59,6 +59,6 @@ def test_cert_manager_issues_renews_and_fails(
         issuing.renew("certified-tls")
         _look_now(trial, "second")
         trial.wait("why nothing is renewed", lambda: trial.says("NotRenewed", issuing.out_of_order))
-        assert trial.as_wished(), "the cluster goes on"
-    assert trial.pods() == pods, "nobody restarts"
+        assert trial.as_wished(), "the cluster stays healthy"
+    assert trial.pods() == pods, "no member restarts"
     assert len(member_pods(kubectl, trial.name)) == 3

@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(why_not() is not None, reason
 
 @pytest.fixture(scope="module")
 def bare(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
-    """The cluster of E2E_KUBECONFIG if nothing of RaftKV is there, or a playground."""
+    """The cluster of E2E_KUBECONFIG if RaftKV is not installed on it, or a playground."""
     if EXISTING:
         require_disposable_cluster()
         if Kubectl(EXISTING).run("get", "crd", "raftkvclusters.raftkv.dev", "--ignore-not-found"):

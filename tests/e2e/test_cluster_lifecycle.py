@@ -70,7 +70,7 @@ def test_scale_in_removes_the_unhealthy_member_first(new_cluster: NewCluster, ow
             trial.scale(3)
             trial.wait("its removal", lambda: _is_removed(trial, sick.removesuffix("-0")))
         finally:
-            _go_on(trial, sick)
+            _resume(trial, sick)
         trial.wait("three members", trial.as_wished)
 
 
@@ -79,13 +79,13 @@ def _is_removed(trial: Trial, member: str) -> bool:
     return roles.get(member, "Removed") == "Removed"
 
 
-def _go_on(trial: Trial, pod: str) -> None:
+def _resume(trial: Trial, pod: str) -> None:
     if pod in trial.pods():
         trial.signal(pod, signal.SIGCONT)
 
 
 def test_broken_clusters_do_not_block_reconciling_a_healthy_one(new_cluster: NewCluster) -> None:
-    """A healthy one is made and changed beside them as ever."""
+    """A healthy cluster is created and scaled normally next to the broken ones."""
     wrong: tuple[dict[str, Any], ...] = (
         {"image": {"repository": "raftvk"}},
         {"scheduling": {"nodeSelector": {"no-such": "host"}}},

@@ -20,9 +20,9 @@ from tests.e2e.trials import DISK, Trial
 from tests.support.machine import free_ports
 
 AWAY_SECONDS = float(os.environ.get("AWAY_SECONDS", "30"))
-"""How long API server and operator are away; AWAY_SECONDS=600 is the long form."""
+"""The duration of an API server or operator outage. AWAY_SECONDS=600 is the long form."""
 TAKEOVER_SECONDS = 120.0
-"""It tells "hangs" from "works" on a busy machine; tests/operator measures."""
+"""A timeout that only detects hangs. tests/operator measures the takeover time."""
 LEASE = ("raftkv-system", "raftkv-operator")
 _FLAG = f"--lease={'/'.join(LEASE)}"
 _OPERATOR = r"raftkv operator "
@@ -42,8 +42,8 @@ def led(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
 
 
 @contextmanager
-def _another(kubectl: Kubectl) -> Iterator[subprocess.Popen[bytes]]:
-    """One more operator, which stands by."""
+def _standby_operator(kubectl: Kubectl) -> Iterator[subprocess.Popen[bytes]]:
+    """Runs an additional operator as a standby."""
     config, address = kubectl.folder / "state" / "operator.kubeconfig", f"127.0.0.1:{free_ports(1)[0]}"
     command = [str(Path(sys.executable).with_name("raftkv")), "operator", f"--kubeconfig={config}", _FLAG]
     process = subprocess.Popen([*command, f"--listen={address}"])
@@ -69,8 +69,8 @@ def _holder(kubectl: Kubectl) -> str:
 
 
 @contextmanager
-def _away(kubectl: Kubectl, program: str, only: int | None = None) -> Iterator[None]:
-    """All processes of this program stand still, or so many of the oldest."""
+def _suspended(kubectl: Kubectl, program: str, only: int | None = None) -> Iterator[None]:
+    """Suspends all processes of a binary, or only the given number of the oldest."""
     pids = sorted(processes(program, kubectl.folder))[:only]
     if not pids:
         raise ScenarioError(f"no process of {program}")
@@ -83,13 +83,13 @@ def _away(kubectl: Kubectl, program: str, only: int | None = None) -> Iterator[N
             os.kill(pid, signal.SIGCONT)
 
 
-def the_one_that_acts_freezes(trial: Trial) -> None:
-    """Another one takes over and finishes its work; the first one wakes up and changes nothing."""
+def the_active_operator_freezes(trial: Trial) -> None:
+    """A standby operator takes over and finishes the work. The first operator changes nothing when it resumes."""
     before = _holder(trial.kubectl)
-    with ExitStack() as frozen, _another(trial.kubectl):
+    with ExitStack() as frozen, _standby_operator(trial.kubectl):
         trial.scale(5)
         trial.wait("more members", lambda: len(trial.pods()) > 3)
-        frozen.enter_context(_away(trial.kubectl, _OPERATOR, only=1))
+        frozen.enter_context(_suspended(trial.kubectl, _OPERATOR, only=1))
         trial.wait("another operator", lambda: _holder(trial.kubectl) not in ("", before), TAKEOVER_SECONDS)
         trial.wait("five members", trial.as_wished)
         frozen.close()
@@ -100,12 +100,15 @@ def the_one_that_acts_freezes(trial: Trial) -> None:
     trial.wait("the first one again", lambda: _holder(trial.kubectl) == before)
 
 
-def the_one_that_acts_is_killed_beside_one_that_stands_by(trial: Trial) -> None:
-    """It gives no Lease back, and the other one finishes its work. The one that dies is the scenario's own: the
-    playground would start its operator again, which might then take the Lease itself."""
+def the_active_operator_is_killed_and_a_standby_takes_over(trial: Trial) -> None:
+    """The killed operator does not release its Lease, and the standby finishes the work.
+
+    The scenario kills an operator that it started itself. The playground would restart its own operator, which might
+    then acquire the Lease again.
+    """
     first = _holder(trial.kubectl)
-    with _another(trial.kubectl) as doomed:
-        with _away(trial.kubectl, _OPERATOR, only=1):
+    with _standby_operator(trial.kubectl) as doomed:
+        with _suspended(trial.kubectl, _OPERATOR, only=1):
             trial.wait("another operator", lambda: _holder(trial.kubectl) not in ("", first), TAKEOVER_SECONDS)
         trial.scale(5)
         trial.wait("more members", lambda: len(trial.pods()) > 3)
@@ -116,8 +119,8 @@ def the_one_that_acts_is_killed_beside_one_that_stands_by(trial: Trial) -> None:
     trial.scale(3)
 
 
-def it_is_killed_at_work(trial: Trial) -> None:
-    """The playground starts it again, as Kubernetes would."""
+def the_operator_is_killed_during_an_operation(trial: Trial) -> None:
+    """The playground restarts the operator, as Kubernetes would."""
     trial.scale(5)
     trial.wait("more members", lambda: len(trial.pods()) > 3)
     for pid in processes(_OPERATOR, trial.kubectl.folder):
@@ -126,8 +129,8 @@ def it_is_killed_at_work(trial: Trial) -> None:
     trial.scale(3)
 
 
-def it_is_away_while_a_pod_is_lost_and_another_size_is_wished(trial: Trial) -> None:
-    with _away(trial.kubectl, _OPERATOR):
+def the_operator_is_down_during_pod_loss_and_scaling(trial: Trial) -> None:
+    with _suspended(trial.kubectl, _OPERATOR):
         trial.kubectl.run("delete", "pod", trial.leader())
         trial.scale(4)
         time.sleep(AWAY_SECONDS)
@@ -136,10 +139,10 @@ def it_is_away_while_a_pod_is_lost_and_another_size_is_wished(trial: Trial) -> N
     trial.scale(3)
 
 
-def the_api_server_is_away(trial: Trial) -> None:
-    """Nobody is restarted or replaced for it."""
+def the_api_server_is_down(trial: Trial) -> None:
+    """The outage causes no restart or replacement of a member."""
     before = trial.pods()
-    with _away(trial.kubectl, _API_SERVER):
+    with _suspended(trial.kubectl, _API_SERVER):
         end = time.monotonic() + AWAY_SECONDS
         while time.monotonic() < end:
             trial.wait_for_writes()
@@ -152,11 +155,11 @@ def the_api_server_is_away(trial: Trial) -> None:
 
 Failure = Callable[[Trial], None]
 FAILURES: tuple[Failure, ...] = (
-    the_one_that_acts_freezes,
-    the_one_that_acts_is_killed_beside_one_that_stands_by,
-    it_is_killed_at_work,
-    it_is_away_while_a_pod_is_lost_and_another_size_is_wished,
-    the_api_server_is_away,
+    the_active_operator_freezes,
+    the_active_operator_is_killed_and_a_standby_takes_over,
+    the_operator_is_killed_during_an_operation,
+    the_operator_is_down_during_pod_loss_and_scaling,
+    the_api_server_is_down,
 )
 
 

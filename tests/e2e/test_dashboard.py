@@ -32,19 +32,21 @@ Right = Callable[[Work, float], bool]
 
 @dataclass(frozen=True)
 class Shown:
-    """What a query shows after the known work."""
+    """The expected result of a query after the known workload."""
 
     right: Right
-    """Whether the value of a series is."""
+    """Returns whether the value of a series is correct."""
     names: Callable[[Work], set[str]] = lambda _: set()
-    """The series by their legends; empty: it does not matter which."""
+    """The expected legends of the series. If empty, any legends are accepted."""
     peak: bool = False
-    """Look at the highest value of the hour: it falls back when the work is done."""
+    """Whether to check the hour's maximum, for values that drop when the workload finishes."""
 
 
 def _count(wished: float, most: float = 0.0) -> Right:
-    """So many events; up to ``most`` where others add to them. Prometheus extrapolates by half a scrape at each end:
-    the fewer scrapes a busy machine has had, the more."""
+    """Expects a number of events, or up to ``most`` if other activity adds to it.
+
+    Prometheus extrapolates by half a scrape interval at each end, so the error grows if a busy machine misses scrapes.
+    """
     return lambda _, rate: 0.95 * wished <= rate * _HOUR <= 1.3 * max(wished, most)
 
 
@@ -53,7 +55,7 @@ def _between(least: float, most: float) -> Right:
 
 
 def _part_of_a_put(work: Work, seconds: float) -> bool:
-    """None can take longer than the slowest put did, up to the next limit of a bucket."""
+    """A stage of a put takes no longer than the slowest put, rounded up to the next bucket boundary."""
     return 0 < seconds <= 2.5 * work.slowest_seconds
 
 
@@ -107,7 +109,7 @@ SHOWN: dict[tuple[str, str], Shown] = {
     ("Backend commit, p99", "{{member}}"): Shown(_between(1e-6, 60), _pods()),
     ("Memory", "{{member}}"): Shown(_between(16 << 20, 2 << 30), _pods()),
     ("CPU", "{{member}}"): Shown(_between(1e-6, 1), _pods()),
-    # of all clusters, here of one
+    # counts all clusters, and the test has one
     ("Clusters", "clusters"): Shown(_between(1, 1)),
     ("Clusters without a leader", "clusters"): Shown(_between(0, 0)),
     ("Members without a leader", "members"): Shown(_between(0, 0)),
@@ -127,20 +129,20 @@ SHOWN: dict[tuple[str, str], Shown] = {
 
 @dataclass(frozen=True)
 class Scraped:
-    """The known work, and the Prometheus that looked on."""
+    """The known workload, and the Prometheus that scraped it."""
 
     work: Work
     prometheus: Prometheus
     namespace: str
 
     def shown(self, expression: str, legend: str, peak: bool = False) -> dict[str, float]:
-        """What a panel's query shows: values by their legends."""
+        """Returns the values of a panel's query, by legend."""
         expression = filled(expression, {"namespace": self.namespace, "cluster": NAME, "__rate_interval": "1h"})
         found = self.prometheus.series(f"max_over_time(({expression})[1h:1s])" if peak else expression)
         return {named(legend, one["metric"]): float(one["value"][1]) for one in found}
 
     def saw_all(self) -> bool:
-        """Whether the end of the work was scraped, and members have measured their ways to each other."""
+        """Whether the end of the workload was scraped, and the members have measured their round-trip times."""
         leaders = self.prometheus.series("etcd_server_is_leader{job='raftkv'} == 1")
         trips = "increase(etcd_network_peer_round_trip_time_seconds_count{job='raftkv'}[1h]) > 0"
         return [one["metric"]["pod"] for one in leaders] == [self.work.leader] and (
@@ -150,12 +152,12 @@ class Scraped:
 
 @pytest.fixture(scope="module")
 def scraped(live_cluster: Kubectl, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scraped]:
-    """Known work on the live cluster, while a Prometheus scrapes it by the shipped job."""
+    """Runs the known workload on the live cluster while Prometheus scrapes it with the shipped job."""
     with ExitStack() as stack:
         prometheus = stack.enter_context(scraping(live_cluster, tmp_path_factory.mktemp("prometheus"), 1))
         result = Scraped(Work(member_pods(live_cluster)), prometheus, live_cluster.namespace)
         result.work.begin()
-        twice = "count_over_time(etcd_server_has_leader{job='raftkv'}[1h]) > 1"  # a rate needs a beginning
+        twice = "count_over_time(etcd_server_has_leader{job='raftkv'}[1h]) > 1"  # a rate needs two samples
         wait_until("all members are scraped", lambda: len(prometheus.series(twice)) == MEMBERS, _DATA_SECONDS)
         result.work.do()
         wait_until("all that was done is scraped", result.saw_all, _DATA_SECONDS)
@@ -201,7 +203,7 @@ def test_panels_break_down_rpcs_by_method_and_outcome_and_commits_by_member(scra
 
 
 def test_etcd_metrics_have_the_job_label_that_the_etcd_mixin_expects(scraped: Scraped) -> None:
-    """Its mixin takes jobs with etcd in their name, and adds up over ``instance`` alone."""
+    """The mixin selects jobs with "etcd" in their name, and aggregates only over ``instance``."""
     members = scraped.prometheus.series('up{job=~".*etcd.*"}')
     assert len(members) == MEMBERS
     for one in members:

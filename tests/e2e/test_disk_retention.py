@@ -20,11 +20,11 @@ from tests.e2e.trials import DISK, Trial
 pytestmark = pytest.mark.slow
 
 HOSTS = {"for-drained": (1, 2, 3), "for-bereft": (4, 5, 6), "for-others": (7, 8, 9)}
-"""Nodes by their label. Nobody touches the last ones."""
+"""Node numbers by label. No trial disrupts the last group."""
 
 
 def host_drained(kubectl: Kubectl) -> None:
-    """Its disk could go anywhere, but there is no other host for the member: it waits for one."""
+    """The disk can attach anywhere, but no other host is available, so the member waits for one."""
     trial = Trial(kubectl, "drained", "for-drained", logBuffer=DISK)
     with trial.under_writes():
         host = trial.host_of("drained-3-0")
@@ -36,7 +36,7 @@ def host_drained(kubectl: Kubectl) -> None:
 
 
 def image_misspelt(kubectl: Kubectl) -> None:
-    """The first member that is restarted waits for the image, the others go on with theirs."""
+    """The first restarted member waits for the image. The others keep running the old image."""
     trial = Trial(kubectl, "misspelt", "for-others")
     with trial.under_writes():
         trial.patch({"image": {"repository": "raftvk"}})
@@ -47,7 +47,7 @@ def image_misspelt(kubectl: Kubectl) -> None:
 
 
 def setting_refused(kubectl: Kubectl) -> None:
-    """A member refuses what its hosts cannot give, and is stopped until the setting is put right."""
+    """A member rejects a setting that its host cannot satisfy, and stays down until the setting is corrected."""
     trial = Trial(kubectl, "refused", "for-others")
     with trial.under_writes():
         trial.patch({"logBuffer": {"minimumDurability": "power"}})
@@ -58,7 +58,7 @@ def setting_refused(kubectl: Kubectl) -> None:
 
 
 def stopped_by_hand(kubectl: Kubectl) -> None:
-    """Maintenance of one member, with the operator told to keep still."""
+    """Manual maintenance of one member while the operator is paused."""
     trial = Trial(kubectl, "paused", "for-others")
     with trial.under_writes():
         trial.patch({"paused": True})
@@ -70,7 +70,7 @@ def stopped_by_hand(kubectl: Kubectl) -> None:
 
 
 def only_disk_deleted(kubectl: Kubectl) -> None:
-    """The claim goes when its pod does. So the pod stays, whatever is edited, until another member has everything."""
+    """The claim is deleted with its pod, so the pod is kept, despite edits, until another member has all data."""
     trial = Trial(kubectl, "single", "for-others", replicas=1)
     with trial.under_writes():
         kubectl.run("delete", "pvc", "data-single-1", "--wait=false")
@@ -78,7 +78,7 @@ def only_disk_deleted(kubectl: Kubectl) -> None:
 
 
 def quorum_lost_and_back(kubectl: Kubectl) -> None:
-    """One host is away for so long that its member is to be replaced, a second one for ever; then the first is back."""
+    """One host is down until its member is due for replacement, and a second is lost. Then the first returns."""
     trial = Trial(kubectl, "bereft", "for-bereft", storage={"storageClassName": "local"})
     with trial.under_writes():
         away, lost = trial.host_of("bereft-1-0"), trial.host_of("bereft-2-0")
@@ -90,7 +90,7 @@ def quorum_lost_and_back(kubectl: Kubectl) -> None:
         switch_on(kubectl, away)
         trial.wait_for_writes()
         trial.check_kept(1, 3)
-        kubectl.run("label", "node", "node-9", "for-bereft=yes")  # a host in the place of the lost one
+        kubectl.run("label", "node", "node-9", "for-bereft=yes")  # replaces the lost host
     trial.check_kept(1, 3)
 
 
@@ -98,7 +98,7 @@ Noted = list[tuple[str, object]]
 
 
 def _noting(trial: Callable[[Kubectl], None], kubectl: Kubectl) -> Noted:
-    """Runs the trial in a thread of its own; what it notes for its report."""
+    """Runs the trial in its own thread, and returns the properties for its report."""
     noted: Noted = []
     NOTED.set(noted)
     trial(kubectl)
@@ -119,7 +119,7 @@ TRIALS: tuple[Callable[[Kubectl], None], ...] = (
 def running(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[dict[str, Future[Noted]]]:
-    """All trials that were asked for, under way."""
+    """Starts all selected trials."""
     asked = [item.callspec.params["trial"] for item in request.session.items if item.path == request.path]
     if FOREIGN:
         pytest.skip("needs nine nodes, node-1 to node-9, whose power can be switched")

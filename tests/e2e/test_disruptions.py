@@ -17,7 +17,7 @@ from tests.e2e.trials import Trial
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 FROZEN_SECONDS = 12.0
-"""Longer than an election takes, shorter than the patience of a liveness probe."""
+"""Longer than an election, but too short for the liveness probe to restart the container."""
 _loads = itertools.count()
 
 
@@ -31,14 +31,14 @@ def running(kubectl: Kubectl) -> Iterator[Trial]:
     trial.remove()
 
 
-def _made_anew(trial: Trial, *pods: str) -> Callable[[], bool]:
-    """Tells whether these pods have been replaced since."""
+def _recreated(trial: Trial, *pods: str) -> Callable[[], bool]:
+    """Returns a function that reports whether these pods have been re-created since this call."""
     before = trial.pods()
     return lambda: all(trial.pods().get(pod, before[pod]) != before[pod] for pod in pods)
 
 
 def _delete_pods(trial: Trial, *pods: str) -> None:
-    anew = _made_anew(trial, *pods)
+    anew = _recreated(trial, *pods)
     trial.kubectl.run("delete", "pod", *pods)
     trial.wait("other pods", anew)
 
@@ -60,7 +60,7 @@ def all_pods_are_deleted(trial: Trial) -> None:
 
 def a_pod_is_deleted_by_force(trial: Trial) -> None:
     pod = trial.leader()
-    anew = _made_anew(trial, pod)
+    anew = _recreated(trial, pod)
     trial.kubectl.run("delete", "pod", pod, "--force", "--grace-period=0")
     trial.wait("another pod", anew)
 
@@ -69,7 +69,7 @@ def the_leader_is_killed(trial: Trial) -> None:
     trial.signal(trial.leader(), signal.SIGKILL)
 
 
-def all_are_killed(trial: Trial) -> None:
+def all_members_are_killed(trial: Trial) -> None:
     for pod in trial.pods():
         trial.signal(pod, signal.SIGKILL)
 
@@ -78,7 +78,7 @@ def the_leader_freezes(trial: Trial) -> None:
     leader = trial.leader()
     trial.signal(leader, signal.SIGSTOP)
     try:
-        trial.wait_for_writes()  # another one leads
+        trial.wait_for_writes()  # another member is the leader
         time.sleep(FROZEN_SECONDS)
     finally:
         trial.signal(leader, signal.SIGCONT)
@@ -124,15 +124,15 @@ def the_disruption_budget_is_deleted(trial: Trial) -> None:
     _comes_back(trial, "poddisruptionbudget", trial.name)
 
 
-def a_stateful_set_is_scaled_by_hand(trial: Trial) -> None:
+def a_stateful_set_is_scaled_manually(trial: Trial) -> None:
     pod = trial.followers()[0]
-    anew = _made_anew(trial, pod)
+    anew = _recreated(trial, pod)
     trial.kubectl.run("scale", "statefulset", pod.removesuffix("-0"), "--replicas=0")
     trial.wait("another pod", anew)
 
 
 def a_claim_is_deleted(trial: Trial) -> None:
-    """The disk goes with the pod; so another member has everything before that."""
+    """The disk is deleted with the pod, so another member must have all data first."""
     claim = f"data-{trial.followers()[0].removesuffix('-0')}"
     trial.kubectl.run("delete", "pvc", claim, "--wait=false")
     trial.wait("another member", lambda: claim not in trial.claims() and trial.as_wished())
@@ -142,10 +142,10 @@ def a_claim_is_deleted(trial: Trial) -> None:
 
 
 def a_disk_is_corrupt(trial: Trial) -> None:
-    """Its member says so, another one takes its place, and the files are kept until a person deletes them."""
+    """The member reports the corruption and is replaced. Its files are kept until a user deletes them."""
     pod = trial.followers()[0]
     member = pod.removesuffix("-0")
-    trial.signal(pod, signal.SIGKILL)  # first: it replaces files all the time
+    trial.signal(pod, signal.SIGKILL)  # first, because a running member keeps replacing files
     files = [path for path in trial.volume_of(pod).rglob("*") if path.is_file()]
     assert files
     for path in files:
@@ -160,7 +160,7 @@ def a_disk_is_corrupt(trial: Trial) -> None:
 # --- edits ---
 
 
-def it_sleeps_and_wakes(trial: Trial) -> None:
+def the_cluster_scales_to_zero_and_back(trial: Trial) -> None:
     before = trial.claims()
     trial.kubectl.run("scale", f"rkv/{trial.name}", "--replicas=0")
     trial.wait("sleep", lambda: trial.status()["phase"] == "Hibernated" and not trial.pods())
@@ -169,7 +169,7 @@ def it_sleeps_and_wakes(trial: Trial) -> None:
     assert trial.claims() == before
 
 
-def a_pod_is_lost_while_it_is_paused(trial: Trial) -> None:
+def a_pod_is_lost_while_reconciliation_is_paused(trial: Trial) -> None:
     trial.patch({"paused": True})
     trial.wait("pause", lambda: trial.status()["phase"] == "Paused")
     trial.kubectl.run("delete", "pod", trial.followers()[0])
@@ -192,21 +192,21 @@ def the_leader_is_killed_while_members_restart(trial: Trial) -> None:
     trial.wait("all pods anew", lambda: not set(before.values()) & set(trial.pods().values()) and trial.as_wished())
 
 
-def scaling_out_is_taken_back(trial: Trial) -> None:
+def a_scale_out_is_reverted(trial: Trial) -> None:
     trial.kubectl.run("scale", f"rkv/{trial.name}", "--replicas=5")
     trial.wait("more members", lambda: len(trial.pods()) > 3)
     trial.kubectl.run("scale", f"rkv/{trial.name}", "--replicas=3")
     trial.wait("three members", lambda: len(trial.pods()) == 3 and trial.as_wished())
 
 
-def it_shrinks_to_one_and_grows(trial: Trial) -> None:
-    """Whoever stays has taken over the leadership before."""
+def the_cluster_scales_to_one_and_back(trial: Trial) -> None:
+    """The remaining member becomes the leader before the others are removed."""
     for size in (1, 3):
         trial.scale(size)
         trial.wait(f"{size} members", trial.as_wished)
 
 
-def its_disks_grow(trial: Trial) -> None:
+def the_disks_are_expanded(trial: Trial) -> None:
     if not default_class(trial.kubectl).get("allowVolumeExpansion"):
         pytest.skip("the default storage class lets no disk grow")
     pods, size = trial.pods(), f"{next(_loads) + 2}Gi"
@@ -217,11 +217,11 @@ def its_disks_grow(trial: Trial) -> None:
         return {one["status"]["capacity"]["storage"] for one in items if one["metadata"]["name"] in trial.claims()}
 
     trial.wait("larger disks", lambda: sizes() == {size})
-    assert trial.pods() == pods, "nobody restarts"
+    assert trial.pods() == pods, "no member restarts"
 
 
 def bad_edits_are_refused(trial: Trial) -> None:
-    """Each with a sentence about the field, and nothing changes."""
+    """Each error names the field, and the cluster is unchanged."""
     before, spec = trial.pods(), trial.kubectl.get("rkv", trial.name)["spec"]
     for path, value in BAD_EDITS:
         patch: object = value
@@ -255,20 +255,20 @@ ANYWHERE = (
     a_stateful_set_is_deleted,
     the_peers_service_is_deleted,
     the_disruption_budget_is_deleted,
-    a_stateful_set_is_scaled_by_hand,
+    a_stateful_set_is_scaled_manually,
     a_claim_is_deleted,
-    it_sleeps_and_wakes,
-    a_pod_is_lost_while_it_is_paused,
+    the_cluster_scales_to_zero_and_back,
+    a_pod_is_lost_while_reconciliation_is_paused,
     members_restart_for_an_edit,
     the_leader_is_killed_while_members_restart,
-    scaling_out_is_taken_back,
-    it_shrinks_to_one_and_grows,
-    its_disks_grow,
+    a_scale_out_is_reverted,
+    the_cluster_scales_to_one_and_back,
+    the_disks_are_expanded,
     bad_edits_are_refused,
 )
 TO_PROCESSES = (
     the_leader_is_killed,
-    all_are_killed,
+    all_members_are_killed,
     the_leader_freezes,
     a_follower_freezes,
     a_disk_is_corrupt,

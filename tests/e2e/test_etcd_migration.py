@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 @pytest.fixture
 def etcd(tmp_path: Path) -> Iterator[EtcdProcess]:
-    """One of a single member."""
+    """A single-member etcd."""
     source = EtcdProcess("etcd", tmp_path / "etcd", *free_ports(2))
     source.arguments = ["--initial-cluster", f"etcd={source.peer_url}", "--unsafe-no-fsync"]
     source.start()
@@ -54,7 +54,7 @@ def test_migration_from_etcd_under_load_loses_no_write(
         assert "close its client ports" in trial.status()["message"]
     finally:
         history = before.stop()
-    assert any("corrupt cluster" in error for error in history.errors), "etcd went on taking writes"
+    assert any("corrupt cluster" in error for error in history.errors), "etcd kept accepting writes"
     connect = client_of(own_processes, trial.name)
     with trial.under_more_writes(prefix="/behind/", connect=connect):
         etcd.kill()

@@ -15,7 +15,7 @@ from tests.support.server.processes import cluster
 
 
 class _Kubectl:
-    """A Service and a pod, both on the loopback; who connects is led to the member's port."""
+    """Fakes a Service and a pod on loopback. Connections are redirected to the member's port."""
 
     def get(self, *_: str) -> dict[str, Any]:
         return {"spec": {"clusterIP": "127.0.0.1"}}

@@ -28,7 +28,7 @@ HOSTS = 6
 
 @pytest.fixture(scope="module")
 def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
-    """A cluster with hosts to spare, whose power can be switched."""
+    """A cluster with spare hosts that can be powered off and on."""
     if FOREIGN:
         pytest.skip("needs hosts whose power can be switched")
     with own_hosts(tmp_path_factory.mktemp("playground"), HOSTS, f"--node-grace={NODE_GRACE_SECONDS}") as kubectl:
@@ -37,14 +37,14 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
 
 
 def revision_of(address: str) -> int:
-    """What a member has, by itself."""
+    """Returns a member's local revision."""
     with grpc.insecure_channel(f"{address}:{CLIENT_PORT}") as channel:
         request = rpc_pb2.RangeRequest(key=b"x", serializable=True)
         return int(rpc_pb2_grpc.KVStub(channel).Range(request, timeout=10).header.revision)
 
 
 def written(kubectl: Kubectl, name: str) -> History:
-    """Some writes, all of which have an end."""
+    """Writes some keys, and returns the history once no write is in flight."""
     service = kubectl.get("service", name)["spec"]["clusterIP"]
     writer = Writer(f"{service}:{CLIENT_PORT}", threads=2, pause_seconds=0.05)
     writer.start()
@@ -80,20 +80,20 @@ def test_a_cluster_is_recovered_from_one_surviving_member(hosts: Kubectl) -> Non
     check_writes(pods, history)
     assert revision_of(pods["lost-3-0"]) > newest + 1_000_000
     told = told_after_resuming(pods["lost-4-0"], newest + 1)
-    assert told.canceled and told.compact_revision > newest, "silence would be a lie"
+    assert told.canceled and told.compact_revision > newest, "the resumed watch must be cancelled"
     with under_load(hosts, "lost"):
         for host in off:
             switch_on(hosts, host)
         wait_until("hosts that are back", lambda: all(_is_ready(hosts, host) for host in off), 10 * NODE_GRACE_SECONDS)
-    assert set(member_pods(hosts, "lost")) == set(pods), "nobody of the old cluster runs"
+    assert set(member_pods(hosts, "lost")) == set(pods), "no member of the old cluster runs"
     assert len(trial.claims()) == 5, "all disks are kept"
     assert settled(hosts, 3, "lost")
     trial.remove()
-    assert set(trial.claims()) == {"data-lost-1", "data-lost-2"}, "until a person deletes them"
+    assert set(trial.claims()) == {"data-lost-1", "data-lost-2"}, "the lost members' disks are retained"
 
 
 def test_a_cluster_is_recovered_from_a_backup_while_clients_write(hosts: Kubectl) -> None:
-    """They are away for as long as there is no quorum, and come back by themselves."""
+    """Clients fail while there is no quorum, and then reconnect automatically."""
     trial = Trial(hosts, "burnt", "for-lost", logBuffer=DISK)
     hosts.apply(trial.resource)
     trial.wait("members", trial.as_wished)
@@ -105,7 +105,7 @@ def test_a_cluster_is_recovered_from_a_backup_while_clients_write(hosts: Kubectl
         wait_for_more(writer)
         for host in off:
             switch_off(hosts, host)
-        trial.wait("the loss", lambda: "command" in trial.status()["recovery"])  # before, the word would be declined
+        trial.wait("the loss", lambda: "command" in trial.status()["recovery"])  # a prerequisite for recovery
         restore = {"restore": {"backup": backup, "bumpRevision": 1}}
         trial.patch({"bootstrap": restore, "recovery": {"clusterID": old, "switchedOff": off}})
         wait_for_another(trial, old)
@@ -115,7 +115,7 @@ def test_a_cluster_is_recovered_from_a_backup_while_clients_write(hosts: Kubectl
     assert disks.items() <= trial.claims().items(), "all disks are kept"
     served = max(at for cluster, at in history.served.values() if f"{cluster:016x}" == old)
     told = told_after_resuming(next(iter(member_pods(hosts, trial.name).values())), served + 1)
-    assert told.canceled and told.compact_revision > served, "silence would be a lie"
+    assert told.canceled and told.compact_revision > served, "the resumed watch must be cancelled"
     for host in off:
         switch_on(hosts, host)
     wait_until("hosts that are back", lambda: all(_is_ready(hosts, host) for host in off), 10 * NODE_GRACE_SECONDS)
@@ -128,7 +128,7 @@ def _is_ready(kubectl: Kubectl, host: str) -> bool:
 
 
 def test_disks_copied_to_another_namespace_become_a_separate_cluster(hosts: Kubectl) -> None:
-    """As Velero restores them: the custom resource without its status, claims with their annotations, and volumes."""
+    """Mimics a Velero restore: the custom resource without its status, claims with their annotations, and volumes."""
     original = Trial(hosts, "twin", "for-lost", replicas=3, logBuffer=DISK)
     hosts.apply(original.resource)
     original.wait("members", original.as_wished)
@@ -155,12 +155,12 @@ def test_disks_copied_to_another_namespace_become_a_separate_cluster(hosts: Kube
 
 
 def test_a_disk_copied_under_another_name_bootstraps_a_separate_cluster(hosts: Kubectl) -> None:
-    """As docs/backup.md says it: one claim with the new name in its own and in its labels, and the word in the copy."""
+    """Follows docs/backup.md: one claim is copied with a new name and labels, and the copy's spec requests recovery."""
     original = Trial(hosts, "first", "for-lost", logBuffer=DISK)
     original.found()
     history, old = written(hosts, "first"), original.status()["clusterID"]
     check_writes(member_pods(hosts, "first"), history)
-    original.scale(0)  # cp takes no snapshot: the files must stand still
+    original.scale(0)  # cp is not atomic, so the files must not change
     original.wait("sleep", lambda: not hosts.pods("raftkv.dev/cluster=first"))
     claim = hosts.get("pvc", "data-first-3")
     claim["metadata"]["name"] = "data-second-3"

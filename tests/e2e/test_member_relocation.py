@@ -20,7 +20,7 @@ _loads = itertools.count()
 
 @pytest.fixture(scope="module")
 def placed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trial]:
-    """Three members with log buffers, each on a host of its own, and a host to spare for each."""
+    """Three members with log buffers on separate hosts, and one spare host for each."""
     if FOREIGN:
         pytest.skip("drains hosts, and takes files away on one")
     with own_hosts(tmp_path_factory.mktemp("playground"), 6) as kubectl:
@@ -39,7 +39,7 @@ def _has_moved(trial: Trial, pod: str, home: str) -> bool:
 
 
 def test_a_member_moves_off_a_drained_node_with_its_disk(placed: Trial) -> None:
-    """Its log buffer was copied to the disk when it ended, so nothing is missed, and nothing copied anew."""
+    """The member drains its log buffer to disk at shutdown, so it loses nothing and needs no snapshot."""
     pod = placed.leader()
     home = placed.host_of(pod)
     with placed.under_more_writes(prefix=_load()):
@@ -57,7 +57,7 @@ def test_a_member_moves_off_a_host_listed_in_leave_hosts(placed: Trial) -> None:
         placed.patch({"scheduling": {"leaveHosts": [home]}})
         placed.wait("the move", lambda: _has_moved(placed, pod, home))
         placed.check_nobody_given_up()
-        assert others.items() <= placed.pods().items(), "nobody else restarts"
+        assert others.items() <= placed.pods().items(), "no other member restarts"
     placed.patch({"scheduling": {"leaveHosts": None}})
 
 
@@ -76,7 +76,7 @@ def test_members_get_disks_of_another_storage_class(placed: Trial) -> None:
 
 
 def test_a_member_without_its_log_buffer_never_votes_again(placed: Trial) -> None:
-    """It has acknowledged what its disk may lack. So it says what it misses, and another one takes its place."""
+    """The disk may lack acknowledged entries, so the member reports the missing log buffer and is replaced."""
     pod = placed.followers()[0]
     member, rootfs = pod.removesuffix("-0"), placed.kubectl.folder / "state" / "nodes" / placed.host_of(pod) / "rootfs"
     (buffer,) = (rootfs / "mnt/pmem0/raftkv").glob(f"{placed.status()['clusterID']}/{member.rpartition('-')[2]}")

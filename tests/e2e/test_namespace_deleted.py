@@ -32,7 +32,7 @@ def test_deleting_a_namespace_that_contains_a_cluster_completes(kubectl: Kubectl
 def test_a_same_named_cluster_in_another_namespace_is_unaffected(
     kubectl: Kubectl, new_cluster: Callable[..., Trial]
 ) -> None:
-    """Names and labels of both are the same: only the namespace tells whose pods and disks are to go."""
+    """Both clusters have the same names and labels. Only the namespace identifies the pods and disks to delete."""
     space = f"{_SPACE}-neighbour"
     kubectl.run("create", "namespace", space)
     doomed = Trial(Kubectl(kubectl.kubeconfig, space), "namesake", logBuffer=DISK)
@@ -43,5 +43,5 @@ def test_a_same_named_cluster_in_another_namespace_is_unaffected(
         before = neighbour.pods()
         kubectl.run("delete", "namespace", space, f"--timeout={START_SECONDS:.0f}s")
         neighbour.check_nobody_given_up()
-        assert neighbour.pods() == before, "nobody restarts"
+        assert neighbour.pods() == before, "no member restarts"
     assert not kubectl.run("get", "namespace", space, "--ignore-not-found")

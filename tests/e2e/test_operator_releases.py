@@ -16,7 +16,7 @@ from tools.releases import RELEASES, is_known, program
 
 OLDEST = next(iter(RELEASES))
 _STEPS = ((PRESENT, 5), (OLDEST, 3), (PRESENT, 4))
-"""Who takes over, and the size on the way to which he does."""
+"""The operator version that takes over, and the size to which the cluster is scaling at that time."""
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 @pytest.mark.skipif(EXISTING is not None, reason="changes operators, which only a playground of its own lets")
 @pytest.mark.skipif(not is_known(OLDEST), reason="this clone's history does not go back to the first release")
 def test_changing_the_operator_version_during_scaling_restarts_no_member(tmp_path: Path) -> None:
-    """What one has begun the other one ends, and no member restarts for it."""
+    """Each operator finishes the operation that the previous one started."""
     image = f"raftkv:{OLDEST}={shlex.join(program(OLDEST))}"
     with playground(tmp_path, "--no-operator", "--image", image, ready=("get", "nodes")) as kubectl:
         trial = Trial(kubectl, "handed", logBuffer=DISK, version=OLDEST)

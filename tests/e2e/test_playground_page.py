@@ -32,27 +32,27 @@ def _number(name: str) -> str:
     return _NUMBER.format(name)
 
 
-async def _goes_on(tab: Tab) -> None:
-    """All members are there, and writes are acknowledged anew and read back."""
+async def _wait_until_serving(tab: Tab) -> None:
+    """Waits until all members are running, and new writes are acknowledged and read back."""
     await tab.until(f"{_MEMBERS.format('')} == 3 && {_MEMBERS.format('.gone')} == 0", SECONDS)
     before, rounds = await tab.ask(_number("acknowledged")), await tab.ask("lastChecked")
     await tab.until(f"{_number('acknowledged')} > {before + 100} && lastChecked > {rounds + 1}", SECONDS)
 
 
-async def _hurt_and_look(address: str, folder: Path) -> None:
+async def _inject_faults_and_check(address: str, folder: Path) -> None:
     async with browser(folder) as tab:
         await tab.open(address)
-        await _goes_on(tab)
+        await _wait_until_serving(tab)
         await tab.ask("document.querySelector('.member.leads button').click()")
         await tab.until(_MEMBERS.format(".gone"), SECONDS)
-        await _goes_on(tab)
+        await _wait_until_serving(tab)
         await tab.ask("document.getElementById('stall').click()")
         await tab.until("document.getElementById('stall').className == 'on'", SECONDS)
-        await _goes_on(tab)  # the log buffers take what the disks do not
+        await _wait_until_serving(tab)  # the log buffers absorb the writes meanwhile
         await tab.ask("document.getElementById('stall').click()")
         await tab.ask("document.getElementById('kill-all').click()")
         await tab.until(_MEMBERS.format(".gone"), SECONDS)
-        await _goes_on(tab)
+        await _wait_until_serving(tab)
         assert await tab.ask("document.getElementById('lost').textContent") == "0"
         if picture := os.environ.get("PICTURE"):
             await asyncio.sleep(20)
@@ -61,7 +61,7 @@ async def _hurt_and_look(address: str, folder: Path) -> None:
 
 def test_members_killed_from_the_page_recover_without_losing_writes(live_cluster: Kubectl, tmp_path: Path) -> None:
     address = (live_cluster.folder / "state" / "page").read_text().strip()
-    asyncio.run(_hurt_and_look(address, tmp_path))
+    asyncio.run(_inject_faults_and_check(address, tmp_path))
 
 
 def test_cross_site_requests_are_rejected(live_cluster: Kubectl) -> None:

@@ -87,7 +87,7 @@ def _pod(node: str) -> dict[str, Any]:
 
 
 class _Mover:
-    """The pod, wherever it is."""
+    """A member's pod that can be started on any node."""
 
     def __init__(self, kubectl: Kubectl) -> None:
         self._kubectl = kubectl
@@ -133,7 +133,7 @@ class _Mover:
         wait_until("the pod to be gone", lambda: not self._kubectl.run("get", "pods", "-o", "name").count(_POD), 60)
 
     def kill(self) -> None:
-        """SIGKILL, and the pod is not started again: the ring may hold what the disk does not."""
+        """Sends SIGKILL without restarting the pod. The log buffer may hold entries that the disk lacks."""
         pids = pod_processes(self._kubectl, _POD, r"raftkv node .*--name=mover")
         assert pids, "no process of the member found"
         for pid in pids:
@@ -142,7 +142,7 @@ class _Mover:
         self.delete()
 
     def refusal(self) -> dict[str, Any] | None:
-        """How the container ended, if it has."""
+        """Returns the container's termination state, if it has exited."""
         container = self.status()["containerStatuses"][0]
         for state in (container.get("state", {}), container.get("lastState", {})):
             if "terminated" in state:
@@ -181,6 +181,6 @@ def test_a_member_starts_on_another_node_only_after_a_clean_shutdown(mover: _Mov
     assert second in refusal["message"], f"the message must name the host of the ring: {refusal['message']}"
 
     mover.delete()
-    mover.start_on(second)  # home again: nothing is lost
+    mover.start_on(second)  # back on the log buffer's host, so nothing is lost
     mover.wait_serving()
     assert (mover.get("first"), mover.get("second")) == ("1", "2")

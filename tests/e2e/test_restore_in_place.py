@@ -36,7 +36,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 _RAFTKV = str(Path(sys.executable).with_name("raftkv"))
 _PAUSE_SECONDS = 3.0
-"""Around the moment that is gone back to: a restore is a second at most before what was asked for."""
+"""The pause around the restore time. A restore may stop up to one second before the requested time."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -61,7 +61,7 @@ def test_a_healthy_cluster_is_restored_in_place_from_a_backup(new_cluster: Calla
     served = trial.status()["identity"]["lastRevision"]
     assert max(at for cluster, at in history.served.values() if f"{cluster:016x}" == old) <= served
     told = told_after_resuming(next(iter(member_pods(trial.kubectl, trial.name).values())), served + 1)
-    assert told.canceled and told.compact_revision > served, "silence would be a lie"
+    assert told.canceled and told.compact_revision > served, "the resumed watch must be cancelled"
     assert disks.items() <= trial.claims().items(), "all disks are kept"
     check_saved(trial, old, history)
 

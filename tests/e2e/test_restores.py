@@ -40,7 +40,7 @@ def elsewhere(kubectl: Kubectl) -> Iterator[Kubectl]:
 
 
 def save(inside: Kubectl, file: str, endpoint: str) -> None:
-    """Saves whatever answers there into the volume, as a pod of its user would."""
+    """Saves a snapshot of the endpoint to the volume, as a user's pod would."""
     name = f"save-{file.partition('.')[0]}"
     container = {
         "name": "save",
@@ -52,11 +52,11 @@ def save(inside: Kubectl, file: str, endpoint: str) -> None:
     spec = {"restartPolicy": "OnFailure", "securityContext": _USER, "containers": [container], "volumes": [volume]}
     inside.apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec})
     wait_until(f"{name} to end", lambda: inside.get("pod", name)["status"]["phase"] == "Succeeded", START_SECONDS)
-    inside.run("delete", "pod", name)  # a volume for one host is free at the latest then
+    inside.run("delete", "pod", name)  # releases a volume that attaches to only one host
 
 
-def made_of(file: str, replicas: int, **more: Any) -> dict[str, Any]:
-    """The spec of a cluster that begins with a file of the volume."""
+def restore_spec(file: str, replicas: int, **more: Any) -> dict[str, Any]:
+    """The spec of a cluster that is bootstrapped from a file in the volume."""
     place = {"volume": {"claimName": _CLAIM, "path": file}}
     return {
         "replicas": replicas,
@@ -78,13 +78,13 @@ def test_a_cluster_under_writes_is_restored_under_another_name_and_namespace(
     with source.under_writes() as load:
         acknowledged = dict(load.writer.history.acknowledged)
         save(elsewhere, "saved.db", f"saved.{kubectl.namespace}.svc:2379")
-        apply(elsewhere, "again", made_of("svaed.db", 3, bumpRevision=1_000_000_000_000))
+        apply(elsewhere, "again", restore_spec("svaed.db", 3, bumpRevision=1_000_000_000_000))
         wait_until(
             "the word on a wrong path",
             lambda: "svaed.db: No such file" in cluster(elsewhere, "again")["status"]["message"],
             START_SECONDS,
         )
-        apply(elsewhere, "again", made_of("saved.db", 3, bumpRevision=1_000_000_000_000))
+        apply(elsewhere, "again", restore_spec("saved.db", 3, bumpRevision=1_000_000_000_000))
         wait_until("three members with the backup", lambda: settled(elsewhere, 3, "again"), 2 * START_SECONDS)
         written = {**load.writer.history.acknowledged, **load.writer.history.maybe}
     later = {key: value for key, value in written.items() if key not in acknowledged}
@@ -94,9 +94,7 @@ def test_a_cluster_under_writes_is_restored_under_another_name_and_namespace(
     assert "saved.db" in status["identity"]["origin"]
 
 
-def test_a_cluster_begins_with_a_snapshot_of_etcd(
-    own_processes: Kubectl, elsewhere: Kubectl, tmp_path: Path
-) -> None:
+def test_a_cluster_begins_with_a_snapshot_of_etcd(own_processes: Kubectl, elsewhere: Kubectl, tmp_path: Path) -> None:
     source = EtcdProcess("etcd", tmp_path / "etcd", *free_ports(2))
     source.arguments = ["--initial-cluster", f"etcd={source.peer_url}", "--unsafe-no-fsync"]
     keys = {f"/numbered/{number:08d}": f"value-{number}" for number in range(20)}
@@ -108,6 +106,6 @@ def test_a_cluster_begins_with_a_snapshot_of_etcd(
         save(elsewhere, "etcd.db", source.endpoint)
     finally:
         source.kill()
-    apply(elsewhere, "moved", made_of("etcd.db", 1))
+    apply(elsewhere, "moved", restore_spec("etcd.db", 1))
     wait_until("a member with etcd's keys", lambda: settled(elsewhere, 1, "moved"), START_SECONDS)
     check_writes(member_pods(elsewhere, "moved"), History(keys))

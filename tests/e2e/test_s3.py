@@ -20,7 +20,7 @@ _NAME = "to-s3"
 
 @pytest.fixture
 def bucket(own_processes: Kubectl, tmp_path: Path) -> Iterator[dict[str, Any]]:
-    """As a custom resource names it. The server is on the loopback, which only pods that are processes here reach."""
+    """The bucket in a custom resource's format. Its server is on loopback, so pods must be local processes."""
     keys = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
     with s3_server(tmp_path / "s3") as server:
         own_processes.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": _NAME}, "stringData": keys})

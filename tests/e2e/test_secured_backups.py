@@ -47,7 +47,7 @@ def _apply(kubectl: Kubectl, kind: str, cluster: str, **spec: Any) -> None:
 
 
 def _archived(kubectl: Kubectl, schedule: str) -> int:
-    """The newest revision in the schedule's archive, as its metrics say."""
+    """The newest revision in the schedule's archive, according to its metrics."""
     (pod,) = kubectl.pods(f"raftkv.dev/schedule={schedule}")
     with urllib.request.urlopen(f"http://{pod['status']['podIP']}:{_METRICS_PORT}/metrics", timeout=10) as answer:
         found = re.search(r"^raftkv_archive_revision (\S+)$", answer.read().decode(), flags=re.MULTILINE)
@@ -65,7 +65,7 @@ def _revision(kubectl: Kubectl, name: str) -> int:
 def test_a_secured_cluster_is_backed_up_archived_and_restored(
     guard: str, kubectl: Kubectl, claim: str, new_cluster: Callable[..., Trial]
 ) -> None:
-    """...is saved, archived and restored, and what was restored asks for the same."""
+    """The restored cluster requires the same kinds of credentials."""
     spec = {"logBuffer": DISK, **GUARDS[guard]}
     trial = new_cluster(f"asks-{guard}", **spec)
     trial.found()

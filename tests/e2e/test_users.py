@@ -27,17 +27,17 @@ def test_an_application_connects_with_its_secret(kubectl: Kubectl, new_cluster: 
     trial.found()
     with trial.under_more_writes(connect=client_of(kubectl, "users")):
         password = _connect_with_nothing_but_the_secret(kubectl)
-        # The operator itself goes on: it hands over the lead and restarts members of a cluster that asks for logins.
+        # The operator can still transfer leadership and restart members when authentication is enabled.
         trial.patch({"options": {"maxTxnOperations": 200}})
         trial.wait("restarts", trial.as_wished)
     assert password not in str(kubectl.get("rkv", "users"))
 
 
 def _connect_with_nothing_but_the_secret(kubectl: Kubectl) -> str:
-    """The password that it has."""
+    """Connects with only the contents of the Secret, and returns its password."""
     data = {k: base64.b64decode(v).decode() for k, v in kubectl.get("secret", "users-user-shop")["data"].items()}
     assert data["host"] == f"users.{kubectl.namespace}.svc"
-    service = kubectl.get("service", "users")["spec"]["clusterIP"]  # what that name stands for
+    service = kubectl.get("service", "users")["spec"]["clusterIP"]  # the address behind that name
     with grpc.insecure_channel(f"{service}:{data['port']}") as channel:
         login = rpc_pb2.AuthenticateRequest(name=data["username"], password=data["password"])
         token = [("token", rpc_pb2_grpc.AuthStub(channel).Authenticate(login).token)]

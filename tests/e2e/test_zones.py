@@ -11,13 +11,13 @@ from tests.e2e.load import under_load
 
 ZONE = "topology.kubernetes.io/zone"
 _MOVE_SECONDS = 180.0
-"""A leader leads ten election timeouts before it moves."""
+"""A leader keeps leadership for at least ten election timeouts before transferring it."""
 
 pytestmark = pytest.mark.slow
 
 
 def _zones(kubectl: Kubectl) -> dict[str, str]:
-    """Member to the zone of its pod's node, where it has one."""
+    """Maps each member to the zone of its node, if the node has a zone."""
     nodes = {node["metadata"]["name"]: node["metadata"]["labels"].get(ZONE) for node in kubectl.get("nodes")["items"]}
     pods = kubectl.pods(f"raftkv.dev/cluster={NAME}")
     found = {pod["metadata"]["name"].removesuffix("-0"): nodes.get(pod["spec"].get("nodeName")) for pod in pods}
@@ -43,4 +43,4 @@ def test_leadership_follows_changes_of_the_preferred_zone(live_cluster: Kubectl)
             wait_until(f"leader in {wished}", lambda wished=wished: zones[_leader(kubectl)] == wished, _MOVE_SECONDS)  # type: ignore[misc]
     kubectl.run("patch", "rkv", NAME, "--type=merge", "-p", '{"spec": {"consensus": {"leaderPreference": []}}}')
     wait_until("rest", lambda: settled(kubectl, 3), _MOVE_SECONDS)
-    assert {pod["metadata"]["uid"] for pod in kubectl.pods(f"raftkv.dev/cluster={NAME}")} == pods, "nobody restarts"
+    assert {pod["metadata"]["uid"] for pod in kubectl.pods(f"raftkv.dev/cluster={NAME}")} == pods, "no pod restarts"
