@@ -34,7 +34,7 @@ def test_mutated_inputs_cause_no_unexpected_exception(name: str) -> None:
 
 @pytest.mark.parametrize("name", TARGETS)
 def test_large_malformed_inputs_stay_within_memory_and_time_limits(name: str) -> None:
-    """Long inputs that promise more than they hold: counts and lengths at their highest, and deep nesting."""
+    """Uses long inputs with maximal counts, lengths that exceed the data, and deep nesting."""
     target = TARGETS[name]
     for seed in target.seeds:
         for filler in (b"\xff", b"\0", seed[-40:] or b"x", b"\x0a\x80"):

@@ -13,7 +13,7 @@ SECONDS = 4.0
 
 
 def test_the_engine_keeps_serving_after_clients_misbehave() -> None:
-    # In a process of its own: the peak of memory that it is held to would else be that of any test before.
+    # Use a separate process, so that earlier tests do not count towards the peak memory.
     command = [
         sys.executable,
         *("-m", "tests.fuzz.live_engine"),
