@@ -1,4 +1,4 @@
-"""The checker of histories: legal ones pass, each lie is found, and small ones agree with a search over all orders."""
+"""The history checker accepts valid histories, detects anomalies, and agrees with a brute-force search."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_small_legal_histories_are_explained_by_some_order(seed: int) -> None:
 
 
 def _disturb(history: History, rng: random.Random) -> None:
-    """Changes times, revisions or fates at random: legal or not, nobody knows before."""
+    """Changes times, revisions or outcomes at random. The result may or may not be valid."""
     for _ in range(rng.randrange(1, 3)):
         operation = rng.choice(history.operations)
         kind = rng.randrange(4)
@@ -145,7 +145,7 @@ def test_an_unknown_write_may_take_effect_late_and_only_once() -> None:
 def test_the_search_backtracks_when_a_later_response_contradicts_it() -> None:
     first = Operation("c", rpc_pb2.PutRequest(key=b"a", value=b"1"), 1)
     second = Operation("d", rpc_pb2.PutRequest(key=b"b", value=b"2"), 1)
-    # Revision 2 could be either's; only the version that is read at revision 3 tells which.
+    # Either write could have created revision 2. Only the version that is read at revision 3 decides it.
     third = _put(b"b", b"3", 2, 3, 3)
     kv = {"key": b"b", "value": b"3", "create_revision": 2, "mod_revision": 3, "version": 2}
     read = _get(b"b", 4, 5, 3)
@@ -154,7 +154,7 @@ def test_the_search_backtracks_when_a_later_response_contradicts_it() -> None:
 
 
 def test_watch_events_determine_which_indeterminate_write_took_effect() -> None:
-    """A transaction that may have deleted the key, too, but has put another one besides, did not make the revision."""
+    """The transaction also deletes the key, but the watch did not see its put, so it did not create the revision."""
     transaction = rpc_pb2.TxnRequest()
     transaction.success.add().request_put.CopyFrom(rpc_pb2.PutRequest(key=b"a", value=b"2"))
     transaction.success.add().request_delete_range.CopyFrom(rpc_pb2.DeleteRangeRequest(key=b"b"))
