@@ -13,8 +13,8 @@ _ROOT = Path(__file__).parents[2]
 _VERSION = re.findall(r'^version = "(.*)"', (_ROOT / "pyproject.toml").read_text(), flags=re.MULTILINE)[0]
 
 
-def _made(folder: Path, docker: str, **variables: str) -> tuple[subprocess.CompletedProcess[str], list[str]]:
-    """The run of `make image` with a docker that notes its arguments and does what is said, and these arguments."""
+def _make_image(folder: Path, docker: str, **variables: str) -> tuple[subprocess.CompletedProcess[str], list[str]]:
+    """Runs `make image` with a scripted fake docker. Returns the result and the arguments of the docker calls."""
     program, notes = folder / "docker", folder / "notes"
     program.write_text(f'#!/bin/sh\necho "$*" >> {notes}\n{docker}\n')
     program.chmod(0o755)
@@ -26,7 +26,7 @@ def _made(folder: Path, docker: str, **variables: str) -> tuple[subprocess.Compl
 
 
 def test_three_images_are_built_on_the_given_base_and_pushed(tmp_path: Path) -> None:
-    done, calls = _made(tmp_path, "exit 0", PUSH="registry.example/team/", BASE="my-debian")
+    done, calls = _make_image(tmp_path, "exit 0", PUSH="registry.example/team/", BASE="my-debian")
     assert done.returncode == 0, done.stderr
     names = [f"registry.example/team/{name}:{_VERSION}" for name in ("raftkv", "raftkv-node", "raftkv-operator")]
     assert [call.split()[-1] for call in calls if call.startswith("push")] == names
@@ -47,6 +47,6 @@ def test_three_images_are_built_on_the_given_base_and_pushed(tmp_path: Path) -> 
 def test_a_missing_prerequisite_is_reported_before_any_build(
     tmp_path: Path, docker: str, variables: dict[str, str], says: str
 ) -> None:
-    done, calls = _made(tmp_path, docker, **variables)
+    done, calls = _make_image(tmp_path, docker, **variables)
     assert done.returncode != 0 and says in done.stderr
     assert not [call for call in calls if "--tag" in call]
