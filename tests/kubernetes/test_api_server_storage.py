@@ -21,13 +21,13 @@ MAPS = "/api/v1/namespaces/default/configmaps"
 OBJECTS = 53
 PAGE = 10
 _SECONDS = 60.0
-_PASSING = (
+_EXPECTED_ERRORS = (
     "etcdserver: leader changed",
     "etcdserver: request timed out",
     "etcdserver: no leader",
     "etcdserver: mvcc: required revision has been compacted",
 )
-"""What etcd tells an API server, too, while a leader is chosen, and of history that it has compacted itself."""
+"""Errors that etcd also returns during an election, or for revisions that the API server has compacted."""
 
 
 def _map(name: str, **data: str) -> dict[str, Any]:
@@ -58,7 +58,7 @@ def test_a_paginated_list_is_a_consistent_snapshot(api: ApiServer) -> None:
     path = f"{MAPS}?labelSelector=of%3Dtest&limit={PAGE}"
     page = _get(api, path)
     version = page["metadata"]["resourceVersion"]
-    assert api.call("DELETE", f"{MAPS}/p{OBJECTS - 1:03}")[0] == 200  # the pages go on showing it
+    assert api.call("DELETE", f"{MAPS}/p{OBJECTS - 1:03}")[0] == 200  # later pages still list it
     seen = []
     while True:
         seen += [item["metadata"]["name"] for item in page["items"]]
@@ -114,7 +114,7 @@ def test_objects_may_be_as_large_as_on_etcd(api: ApiServer) -> None:
 
 
 def test_members_and_the_api_server_are_killed_under_load(api: ApiServer, store: Cluster) -> None:
-    """Nothing that was acknowledged is lost, and it goes on with two of three."""
+    """No acknowledged write is lost, and two of three members keep serving."""
     written: list[str] = []
     enough = threading.Event()
 
@@ -125,8 +125,8 @@ def test_members_and_the_api_server_are_killed_under_load(api: ApiServer, store:
             try:
                 status, answer = api.call("POST", MAPS, _map(name))
             except (OSError, http.client.HTTPException):
-                continue  # the API server is away
-            if status in (201, 409):  # 409: an earlier try was done, though nobody heard of it
+                continue  # the API server is down
+            if status in (201, 409):  # 409: an earlier attempt succeeded, but its response was lost
                 written.append(name)
                 number += 1
             else:
@@ -168,7 +168,7 @@ def test_events_expire_with_their_leases(api: ApiServer) -> None:
 
 
 def test_a_continue_token_expires_after_compaction(api: ApiServer) -> None:
-    """The API server compacts, by a transaction on a key of its own, what is older than two of its intervals."""
+    """The API server compacts history that is older than two intervals, using a transaction on its own key."""
     path = "/apis/rbac.authorization.k8s.io/v1/clusterroles?limit=1"
     page = f"{path}&continue={quote(_get(api, path)['metadata']['continue'])}"
 
@@ -181,7 +181,7 @@ def test_a_continue_token_expires_after_compaction(api: ApiServer) -> None:
 
 
 def test_the_api_server_logs_no_unexpected_storage_errors(api: ApiServer) -> None:
-    assert not [line for line in api.complaints() if not any(text in line for text in _PASSING)]
+    assert not [line for line in api.complaints() if not any(text in line for text in _EXPECTED_ERRORS)]
 
 
 def test_the_api_server_decodes_the_pods_that_benchmarks_write(api: ApiServer, store: Cluster) -> None:

@@ -31,8 +31,8 @@ pytestmark = pytest.mark.slow
 
 CLUSTERS = "/apis/raftkv.dev/v1alpha1/namespaces/default/raftkvclusters"
 _SECONDS = 60.0
-_NOT_THERE = ("PodMonitor", "PrometheusRule", "CustomResourceDefinition")
-"""Kinds of the Prometheus operator, and what the tests have applied themselves."""
+_SKIPPED_KINDS = ("PodMonitor", "PrometheusRule", "CustomResourceDefinition")
+"""The Prometheus operator's kinds, and kinds that the tests have already applied."""
 
 
 def _cluster(spec: dict[str, Any], name: str = "demo") -> dict[str, Any]:
@@ -97,7 +97,7 @@ def test_pod_settings_and_the_network_policy_are_accepted_and_stored_as_written(
     operator = network_policy.operator_peer("raftkv-system/app.kubernetes.io/name=raftkv-operator")
     policy = network_policy.network_policy(OWNER, parsed.network_policy, operator)
     _, stored = created("/apis/networking.k8s.io/v1/namespaces/default/networkpolicies", policy)
-    assert stored["spec"] == policy["spec"], "or the operator would rewrite it for ever"
+    assert stored["spec"] == policy["spec"], "otherwise the operator would keep rewriting it"
 
 
 def test_forbidden_spec_changes_are_rejected(served: ApiServer) -> None:
@@ -127,8 +127,8 @@ def test_the_rendered_chart_is_accepted_without_a_warning(
     served: ApiServer, values: dict[str, Any], tmp_path: Path
 ) -> None:
     release = render("raftkv", "raftkv-system", values)
-    # The test's pod needs its account, which a dry run does not make.
-    objects = [one for one in (*release.objects, *release.hooks) if one["kind"] not in (*_NOT_THERE, "Pod")]
+    # The test pod requires its service account, which a dry run does not create.
+    objects = [one for one in (*release.objects, *release.hooks) if one["kind"] not in (*_SKIPPED_KINDS, "Pod")]
     by_namespace: dict[str, list[Any]] = {}
     for one in objects:
         by_namespace.setdefault(one["metadata"].get("namespace", "default"), []).append(one)

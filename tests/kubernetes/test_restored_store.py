@@ -31,7 +31,7 @@ def test_watchers_must_resync_after_a_restore(tmp_path: Path) -> None:
                 return int(answer["metadata"]["resourceVersion"])
 
             def listed() -> set[str]:
-                """From the API server's own memory, which lives by watches; nothing while it begins anew."""
+                """Lists from the API server's watch cache. Returns nothing while the cache is being rebuilt."""
                 status, answer = api.call("GET", f"{MAPS}?resourceVersion=0")
                 return {one["metadata"]["name"] for one in answer["items"]} if status == 200 else set()
 
