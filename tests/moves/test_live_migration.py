@@ -104,7 +104,7 @@ def test_migration_from_etcd_loses_no_write_or_watch_event(etcd: Cluster, here: 
 
 @long
 def test_follow_takes_a_new_snapshot_after_a_gap_in_the_history(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
-    """And a revision that is longer than a step; and users that came meanwhile."""
+    """Also covers a revision that is larger than one step, and users that were added meanwhile."""
     source, target = Client(etcd.members[0].endpoint), Client(here.members[0].endpoint)
     fill(source, 2, KEYS)
     source.put(b"gone", b"x")
@@ -137,7 +137,7 @@ def test_follow_takes_a_new_snapshot_after_a_gap_in_the_history(etcd: Cluster, h
 
 @long
 def test_follow_authenticates_to_both_clusters_once_users_are_copied(etcd: Cluster, tmp_path: Path) -> None:
-    """As the operator has it: with the members' token, and with the user who counts here only from the snapshot on."""
+    """Uses the operator's setup: the admin token, and a user that the replica has only after the snapshot."""
     source, member = Client(etcd.members[0].endpoint), etcd.members[0]
     fill(source, 8, KEYS)
     assert isinstance(member, EtcdProcess)
@@ -174,7 +174,7 @@ def _compacted(client: Client, revision: int) -> bool:
 
 
 def follower_of(etcd: Cluster, target: Target, buffer: Path) -> Replicator:
-    """One in this process."""
+    """Returns a follower that runs in this process."""
     remote = Remote(Access("source", Access.urls(urls(etcd))))
     return Replicator(Source(remote, Rate(0)), target, buffer, 1 << 20, Progress())
 
@@ -183,8 +183,10 @@ def follower_of(etcd: Cluster, target: Target, buffer: Path) -> Replicator:
 def test_a_failed_cutover_keeps_the_write_fence_of_a_concurrent_cutover(
     etcd: Cluster, here: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, moment: str, fence_seconds: float
 ) -> None:
-    """Else clients would write at the source, too, when the cluster is open already. The other one does all of it at
-    the moment before this one compares the keys, or lifts its fence."""
+    """Otherwise clients could write to the source after the new cluster has opened.
+
+    The other cutover runs just before this one compares the keys or lifts its fence.
+    """
     source = Client(etcd.members[0].endpoint)
     source.put(b"k")
     go_on, other = getattr(cutover, moment), list[Follow]()
@@ -224,7 +226,7 @@ def test_a_failed_cutover_lifts_the_write_fence_of_a_killed_cutover(
 
 @long
 def test_a_migration_resumes_after_kills_at_random_times(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
-    """The command again and again, and a member; and the cutover, while nobody can write."""
+    """Repeatedly kills `raftkv follow` and a member, and then kills the cutover while writes are fenced."""
     source, target = Client(etcd.members[0].endpoint), Client(here.members[0].endpoint)
     rng = random.Random(6)
     fill(source, 6, KEYS)
@@ -307,7 +309,7 @@ def test_a_replica_cluster_is_promoted_after_its_source_is_lost(here: Cluster, t
 def test_a_promotion_finishes_loading_a_downloaded_snapshot_without_the_source(
     etcd: Cluster, here: Cluster, tmp_path: Path
 ) -> None:
-    """The command dies in the middle, and then the source."""
+    """The command dies while loading the snapshot, and then the source is lost."""
 
     class Dying(Target):
         def step(self, phase: int, records: Any = None, **more: Any) -> None:
@@ -336,7 +338,7 @@ def test_a_promotion_finishes_loading_a_downloaded_snapshot_without_the_source(
 
 
 def test_migration_between_raftkv_clusters_and_back_to_etcd_keeps_all_data(here: Cluster, tmp_path: Path) -> None:
-    """Back by a snapshot: writes pause from the fence until etcd serves."""
+    """The return to etcd uses a snapshot. Writes pause from the fence until etcd serves."""
     with cluster(tmp_path / "first", SIZE, "adr") as first:
         source, target = Client(first.members[0].endpoint), Client(here.members[0].endpoint)
         fill(source, 5, KEYS)
