@@ -1,7 +1,7 @@
-"""What must hold for the cluster as a whole, checked at every step. Names are those of `raftkv_node.raft.Invariant`,
-and of the rules of the contracts.
+"""Cluster-wide invariants, checked at every step.
 
-The checks know more than any member: every log, every disk, every vote that was ever sent.
+Their names are those of `raftkv_node.raft.Invariant` and of the contracts' rules. Unlike a member, the checks see every
+log, every disk and every vote that was sent.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Violation(Exception):
 
 
 class Seen(NamedTuple):
-    """An entry that exists, and the term of the one before it: by induction the whole log up to it."""
+    """An observed entry and the term of its predecessor. By induction, they identify the log up to that entry."""
 
     previous_term: int
     type: int
@@ -33,7 +33,7 @@ class Seen(NamedTuple):
 
 
 class Marks(NamedTuple):
-    """How far a member had come when it was last looked at."""
+    """A member's progress when it was last checked."""
 
     incarnation: int = 0
     commit: int = 0
@@ -42,7 +42,7 @@ class Marks(NamedTuple):
 
 
 class Checks:
-    """Knows everything that ever happened."""
+    """Records the whole run and checks its invariants."""
 
     def __init__(self) -> None:
         self.leaders: dict[int, int] = {}
@@ -60,7 +60,7 @@ class Checks:
         self.steps = 0
 
     def count(self, what: str, times: int = 1) -> None:
-        """Something happened that a table is to tell of."""
+        """Counts an event for the report."""
         self.counts[what] = self.counts.get(what, 0) + times
 
     def demand(self, rule: str, condition: bool, detail: str) -> None:
@@ -70,7 +70,7 @@ class Checks:
     # -- a turn's output -------------------------------------------------------------------------------------
 
     def turn(self, node: SimNode, ready: Ready, nodes: dict[int, SimNode]) -> None:
-        """Look at a member after its turn."""
+        """Checks a member after its turn."""
         self.steps += 1
         raft = node.raft
         self.entries_match(node, ready.entries)
@@ -95,7 +95,7 @@ class Checks:
             self.demand("ELECTION_SAFETY", known == node.id, f"term {raft.term}: {known} and {node.id}")
 
     def entries_match(self, node: SimNode, entries: Iterable[Entry]) -> None:
-        """The same (term, index) is the same entry after the same log."""
+        """Entries with the same term and index are identical and follow identical logs."""
         for entry in entries:
             previous = node.raft.term_at(entry.index - 1)
             seen = Seen(previous, entry.type, entry.data)
@@ -114,7 +114,7 @@ class Checks:
                 self.demand("OWN_TERM_BEFORE_CHANGE", bool(own), detail)
 
     def committed_entries(self, node: SimNode, nodes: dict[int, SimNode]) -> None:
-        """What one member calls committed nobody calls otherwise; what a leader commits is durable on a quorum."""
+        """Members agree on committed entries, and an entry that a leader commits is durable on a quorum."""
         raft = node.raft
         for index in range(
             max(raft.window_base_index + 1, self.marks.get(node.id, Marks()).commit), raft.commit_index + 1
@@ -148,7 +148,7 @@ class Checks:
         return has_majority(configuration.voters, holders) and has_majority(configuration.voters_outgoing, holders)
 
     def monotonic(self, node: SimNode) -> None:
-        """Term, commit and applied index of one incarnation never go back, and stand in their order."""
+        """Within an incarnation, term, commit index and applied index never decrease and stay correctly ordered."""
         raft = node.raft
         now = Marks(node.incarnation, raft.commit_index, raft.term, raft.applied_index)
         before = self.marks.get(node.id, Marks())
@@ -162,13 +162,13 @@ class Checks:
         self.marks[node.id] = now
 
     def started(self, node: SimNode) -> None:
-        """A member has recovered: look at all it calls committed again."""
+        """Rechecks all committed entries of a member after its recovery."""
         self.marks.pop(node.id, None)
 
     # -- messages --------------------------------------------------------------------------------------------
 
     def sent(self, message: Message) -> None:
-        """A member votes once in a term, whatever happens to it."""
+        """A member votes at most once per term, even across crashes."""
         if message.type == MessageType.VOTE:
             self.vote(message.sender, message.term, message.sender)
         elif message.type == MessageType.VOTE_RESPONSE and not message.reject:

@@ -1,11 +1,11 @@
-"""Clients of the simulated members: calls and watches, and the history of all that they saw.
+"""Clients of the simulated members, with their calls, watches and history.
 
-Clients write unique values and remember the highest revision that anybody was answered. What is answered must be what
-the model says at that place in the log, and its revision must not be below what was known when the call began: no
-acknowledged write is lost, no linearizable read is stale. What was refused for certain must never be applied.
+Clients write unique values and track the highest revision in any response. Each response must match the model at that
+log position, and its revision must not be below the highest one known when the call began. So no acknowledged write is
+lost, and no linearizable read is stale. A write that was definitely rejected must never be applied.
 
-That is checked at each answer, with knowledge that no client has. Besides, the clients' history alone (calls, times,
-answers, and what watches were told) goes in the end to the checker that judges real clusters (`tests/histories`).
+These checks run on each response and use knowledge that no client has. At the end, the client history (calls, times,
+responses and watch events) is also passed to the checker for real clusters (`tests/histories`).
 """
 
 from __future__ import annotations
@@ -34,21 +34,21 @@ KIND_OF_METHOD = {
     Method.COMPACT: commands.COMPACT,
 }
 CERTAIN_REFUSALS = {error.message for error in (answers.LEADER_CHANGED, answers.NO_LEADER, etcd.TOO_MANY_REQUESTS)}
-"""Errors that say that a write is not, and never will be, in the log (M16)."""
+"""Errors that guarantee that a write is not, and never will be, in the log (M16)."""
 RESPONSES: dict[Method, Any] = {
     Method.RANGE: rpc_pb2.RangeResponse,
     **{method: REQUESTS[kind][1] for method, kind in KIND_OF_METHOD.items()},
 }
 TRUE_ERRORS = (COMPACTED, FUTURE)
-"""Errors that are an answer."""
+"""Errors that are valid results of a request."""
 KEYS = [b"k%d" % number for number in range(8)]
 MAX_OPERATIONS = 12_000
 """A history that is longer is not checked: the time would be better spent on another seed."""
 MAX_ATTEMPTS = 20_000
-"""Where watches were told too little to tell which of many unknown writes took effect, it is left undecided."""
+"""The search limit. A history stays undecided if watches saw too little to identify the writes that took effect."""
 WATCHERS = 2
 COMPLETE_AFTER = 300
-"""In the liveness phase a watch has been told everything so many units after the last write."""
+"""In the liveness phase, a watch must have all events this many time units after the last write."""
 
 
 @dataclass(frozen=True)
@@ -59,17 +59,17 @@ class Call:
     method: int
     payload: bytes
     floor: int
-    """The highest revision that anybody had been answered when the call began."""
+    """The highest revision in any response when the call began."""
     operation: Operation
 
 
 @dataclass
 class Watcher:
-    """A client that watches all keys, at one member after the other."""
+    """A client that watches all keys, and moves from member to member."""
 
     name: str
     node: int = 0
-    """Where its present watch is; 0: it has none."""
+    """The member that serves the current watch, or 0 if there is no watch."""
     next_revision: int = 0
     watch: Watch | None = None
 
@@ -93,14 +93,14 @@ class ClientWorld(World):
         return node
 
     def moment(self) -> float:
-        """A time that is another one at each look."""
+        """Returns a timestamp that differs on every call."""
         self.moments += 1
         return float(self.moments)
 
     # -- clients -------------------------------------------------------------------------------------------------------
 
     def client(self, client: int) -> None:
-        """A client calls somewhere, and comes back later."""
+        """Sends a client's call to some member, and schedules the client's next call."""
         self.at(self.rng.randint(5, 60), self.client, client)
         node = self.nodes[self.rng.choice(sorted(self.nodes))]
         if not node.up or self.member(node).member.is_learner:
@@ -110,7 +110,7 @@ class ClientWorld(World):
         self.call(node, [self.request() for _ in range(self.rng.choice((1, 1, 2, 5)))], f"c{client}")
 
     def request(self) -> tuple[int, Any]:
-        """Some request."""
+        """Returns a random request."""
         rng = self.rng
         kind = rng.random()
         key = rng.choice(KEYS)
@@ -159,7 +159,7 @@ class ClientWorld(World):
         self.act(node, self.member(node).call, calls)
 
     def replied(self, node: MemberNode, call_id: int, message: bytes) -> None:
-        """An answer: it is the model's, and knows all that was known when the call began."""
+        """Checks that a response matches the model and is not stale."""
         call = self.calls.pop(call_id)
         operation, kind = call.operation, RESPONSES[Method(call.method)]
         operation.returned, operation.outcome, operation.response = self.moment(), Outcome.OK, kind.FromString(message)
@@ -212,7 +212,7 @@ class ClientWorld(World):
                 self.checks.demand("M16_REJECTED", known, f"{call.payload!r} is refused, but is in the log")
 
     def forgotten(self, node: Any) -> None:
-        """The process is gone, and with it what it has not answered; who watched there goes elsewhere."""
+        """Drops the pending calls of a process that has exited. Its watchers move to other members."""
         self.calls = {number: call for number, call in self.calls.items() if call.node != node.id}
         for number, watcher in list(self.streams.items()):
             if watcher.node == node.id:
@@ -221,7 +221,7 @@ class ClientWorld(World):
     # -- watches -------------------------------------------------------------------------------------------------------
 
     def watch(self, node: Any) -> None:
-        """Who watches nothing begins here, where it was; who watches asks how far it has come."""
+        """Resumes a watch on this member, or requests progress if the watch is already open."""
         for number, watcher in list(self.streams.items()):
             if number in self.streams and self.rng.random() < 0.3:
                 request = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
@@ -242,14 +242,14 @@ class ClientWorld(World):
                 return
 
     def watched(self, number: int, message: bytes) -> None:
-        """A watch is told something."""
+        """Handles a watch response."""
         watcher = self.streams.get(number)
         if watcher is None or watcher.watch is None:
             return
         response = rpc_pb2.WatchResponse.FromString(message)
         watcher.watch.responses.append((self.moment(), response))
         if response.canceled:
-            # What it was to see is compacted: it begins anew.
+            # The next revision is compacted, so the watcher starts over.
             watcher.next_revision = 0
             self.stream_ended(number)
         elif response.events:
@@ -258,7 +258,7 @@ class ClientWorld(World):
             watcher.next_revision = max(watcher.next_revision, response.header.revision + 1)
 
     def stream_ended(self, number: int) -> None:
-        """A member ends a stream, or a client leaves it; whichever is second finds nothing any more."""
+        """Handles the closing of a stream by the member or the client. A second call has no effect."""
         watcher = self.streams.pop(number, None)
         if watcher is not None:
             watcher.node, watcher.watch = 0, None
@@ -266,7 +266,7 @@ class ClientWorld(World):
     # -- the history ---------------------------------------------------------------------------------------------------
 
     def check_history(self) -> None:
-        """What the clients saw is linearizable, and watches kept their promises."""
+        """Checks that the client history is linearizable and that watches met their guarantees."""
         if len(self.history.operations) > MAX_OPERATIONS:
             self.checks.count("histories too long to be checked")
             return

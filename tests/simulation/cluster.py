@@ -49,7 +49,7 @@ INSTALLING = frozenset(
         "after swap",
     )
 )
-"""Points while a snapshot is taken in and installed: rare, so that a death there is made likely."""
+"""Crash points while a snapshot is received and installed. They are rare, so they get a higher crash probability."""
 INSTALLING_DEATHS = 0.2
 
 
@@ -83,7 +83,7 @@ class MemberWorld(ClientWorld):
         self.next_id = setup.members + 1
 
     def run(self) -> MemberWorld:
-        """Both phases; the files are gone afterwards."""
+        """Runs both phases, and then deletes the files."""
         try:
             with installed(self):
                 self._run()
@@ -104,7 +104,7 @@ class MemberWorld(ClientWorld):
         self.check_history()
 
     def founding(self) -> Configuration:
-        """All vote; where roles are the leader's to change, one does, and the leader makes the others voters."""
+        """All members start as voters. If the leader manages roles, only one does, and it promotes the others."""
         members = {one: self.attributes_of(one) for one in range(1, self.setup.members + 1)}
         if not self.setup.operated:
             return initial_configuration(members, self.settings)
@@ -114,13 +114,13 @@ class MemberWorld(ClientWorld):
         )
 
     def attributes_of(self, member: int) -> bytes:
-        """What the configuration knows of a member."""
+        """A member's attributes in the configuration."""
         if not self.setup.zones:
             return b""
         return encode_attributes(admin_pb2.Identity(member_id=member, number=member, zone=self.zone_of(member)))
 
     def desired_settings(self, **changed: Any) -> bytes:
-        """The replicated settings that the operator wishes."""
+        """The operator's desired replicated settings."""
         setup = self.setup
         fields: dict[str, Any] = {"max_voters": setup.max_voters, "opened": True}
         if setup.leader_preference:
@@ -135,7 +135,7 @@ class MemberWorld(ClientWorld):
         return self.now * self.setup.unit_milliseconds / 1000
 
     def reach(self, node: Any, point: str) -> None:
-        """A point where the process may die: most of all where something is half written, and then by a power cut."""
+        """A crash point. Crashes, especially power cuts, are more likely in the middle of a write."""
         self.points[point] = self.points.get(point, 0) + 1
         faults = self.setup.faults
         fragile = point in FRAGILE or point in INSTALLING
@@ -149,7 +149,7 @@ class MemberWorld(ClientWorld):
             raise CrashError(point)
 
     def post(self, sender: int, to: int, what: str, *arguments: Any) -> None:
-        """Hand something to the network that is not Raft's: late, or lost."""
+        """Sends a non-Raft message, which may be delayed or lost."""
         if self.faulty and self.rng.random() < self.setup.faults.lose:
             self.checks.count("messages lost")
             return
@@ -157,8 +157,11 @@ class MemberWorld(ClientWorld):
         self.at(self.delay(sender, to), self.posted, sender, life, to, what, arguments)
 
     def posted(self, sender: int, life: int, to: int, what: str, arguments: tuple[Any, ...]) -> None:
-        """It comes on a connection, which ends with the process that has sent it: what an earlier life has said of
-        itself must not make its receiver believe that it is connected with the present one."""
+        """Models delivery on a connection that closes when the sending process exits.
+
+        A handshake from an earlier incarnation must not make the receiver believe that it is connected to the current
+        one.
+        """
         node = self.nodes.get(to)
         if self.nodes[sender].incarnation != life:
             return
@@ -214,11 +217,11 @@ class MemberWorld(ClientWorld):
                 node.crash()
 
     def in_zone(self, zone: str) -> list[int]:
-        """The members that stand there."""
+        """Returns the members in a zone."""
         return [one for one in sorted(self.nodes) if self.zone_of(one) == zone]
 
     def lose_zone(self, zone: str, for_good: bool = False) -> None:
-        """A whole zone loses its power; its members come back one by one, or never."""
+        """Cuts the power of a zone. Its members return one by one, or never."""
         self.note(f"{zone} is lost")
         self.zone_losses += 1
         self.cut_power(self.in_zone(zone))
@@ -255,7 +258,7 @@ class MemberWorld(ClientWorld):
 
 
 def storms(rng: random.Random) -> Setup:
-    """Processes die and machines lose their power at every corner; the network is good."""
+    """Frequent crashes and power cuts on a reliable network."""
     faults = Faults(
         lose=0.0, double=0.0, late=0.0, crash=0.012, partition=0.0, change=0.0, sleep=0.05, restart=60,
         power=0.7, blackout=0.3,
@@ -271,7 +274,7 @@ def storms(rng: random.Random) -> Setup:
 
 
 def everything(rng: random.Random) -> Setup:
-    """A bit of all: bad network, splits, sleeps, changes of members, deaths, power cuts."""
+    """A mix of network faults, partitions, pauses, membership changes, crashes and power cuts."""
     faults = Faults(
         lose=rng.choice((0.0, 0.05)),
         double=rng.choice((0.0, 0.1)),
@@ -295,7 +298,7 @@ def torrents(rng: random.Random) -> Setup:
 
 
 def absences(rng: random.Random) -> Setup:
-    """Members are away for so long that the log does not reach back to where they were: snapshots, in all weathers."""
+    """Members stay down until the log is compacted past their position, which forces snapshots under faults."""
     faults = Faults(
         lose=rng.choice((0.0, 0.02, 0.1)),
         double=rng.choice((0.0, 0.1)),

@@ -1,16 +1,16 @@
-"""A member's disk and persistent memory in the simulation: real files, and beside them what a power cut may leave.
+"""A member's simulated disk and persistent memory: real files, and a model of their state after a power cut.
 
-The log's production code works on real files below one folder. Each operation of its `Files` and each append to its
-ring is a point where the process may die. Then one of two things happens:
+The log's production code works on real files under one directory. Each operation of its `Files` and each append to its
+log buffer is a crash point. There are two kinds of crash:
 
-- **The process dies.** Files stay as they are. If it died inside a ring operation, the ring holds what had been stored
-  by then. Nothing becomes certain by that: unsynced writes and unfenced words may still be lost at a later power cut.
-- **The power is cut.** Every unsynced write, name and length of a file, and every unfenced word of a ring, of this
-  opening's or an earlier one's, survives or not, each for itself; the files are laid out anew as one possible result.
+- **The process dies.** Files are unchanged. After a crash inside a ring operation, the ring holds the stores made so
+  far. Nothing becomes durable, so a later power cut may still lose unsynced writes and unfenced words.
+- **The power is cut.** Each unsynced write, file name and file length, and each unfenced word of a ring, survives or is
+  lost independently. This includes earlier generations. The files are rewritten as one possible result.
 
-The models (a disk that loses unsynced sectors and names, and the recorder beneath the ring's stores, flushes and
-fences) are those of the log's own crash tests. The store's folder and snapshots' are left out: LMDB syncs within its
-commit (D13), so that between two calls of the simulation there is nothing in it to lose.
+The models come from the log's own crash tests: a disk that loses unsynced sectors and names, and a recorder of the
+ring's stores, flushes and fences. The store and snapshot directories are excluded. LMDB syncs within its commit (D13),
+so it has no unsynced data between two calls of the simulation.
 """
 
 from __future__ import annotations
@@ -49,14 +49,14 @@ def _is_backend(name: str) -> bool:
 
 
 class SimFiles(Traced):
-    """The log's file operations of one opening; each is a point where the process may die."""
+    """The log's file operations in one generation. Each operation is a crash point."""
 
     def __init__(self, place: Place) -> None:
         self._place = place
         self._segments: dict[int, int] = {}
-        """Start LSNs of the segments that are open, whole ones and those that are made beside a suspect one."""
+        """Start LSNs of the open segments, including those that are being written next to a suspect segment."""
         self._records_to: dict[int, int] = {}
-        """Offsets up to which records, not zeros, were written to those."""
+        """The end offset of the records in each open segment, excluding zero padding."""
         super().__init__(place.folder, place.disk, Trace())
 
     def _done(self, what: str) -> None:
@@ -98,7 +98,7 @@ class SimFiles(Traced):
 
     def fsync(self, fd: int) -> None:
         if fd in self._segments:
-            # the size says it only of a file that nothing is written to any more: zeros are ahead of records
+            # The size gives the end only for a finished file, because zeros are written ahead of the records.
             end = self._segments[fd] + self._records_to.get(fd, os.fstat(fd).st_size) - SEGMENT_HEADER_BYTES
             self._place.synced_lsn = max(self._place.synced_lsn, end)
         super().fsync(fd)
@@ -134,17 +134,17 @@ class SimRing:
 
 
 class Batch(NamedTuple):
-    """The last batch that was fenced in a ring: each of its records says that all before it is durable."""
+    """The last batch that was fenced in a ring. Each of its records implies that everything before it is durable."""
 
     ring: str
     start_lsn: int
     end_lsn: int
     data_bytes: int
-    """Of the ring."""
+    """The size of the ring's data area."""
 
 
 class Place:
-    """One member's folder over all of its lives."""
+    """One member's directory, across restarts."""
 
     def __init__(self, folder: Path, reach: Callable[[str], None], rng: random.Random) -> None:
         self.folder = folder
@@ -158,7 +158,7 @@ class Place:
         self._mapped: tuple[str, Any] | None = None
         self._cut_at: int | None = None
         self.durable_lsn: int | None = None
-        """Everything below was fenced in the ring of this opening; None: it has mapped none yet."""
+        """The LSN below which this generation's ring is fenced, or None if no ring is mapped yet."""
         self.synced_lsn = 0
         """Everything below is in segments that were synced."""
         self.last_batch: Batch | None = None
@@ -166,7 +166,7 @@ class Place:
         """Bits that have flipped in rings, by offset and mask: a power cut does not flip them back."""
 
     def all_certain(self) -> Disk:
-        """What lies in the folder now, as if all of it were synced."""
+        """The directory's current contents, treated as fully synced."""
         disk = Disk.of(self.folder)
         for names in (disk.current, disk.certain):
             for name in [name for name in names if _is_backend(name)]:
@@ -176,19 +176,19 @@ class Place:
     # -- while it lives ------------------------------------------------------------------------------------------------
 
     def mapped(self, name: str, recording: Any, lsn: int) -> None:
-        """An opening has mapped its ring, which begins at an LSN."""
+        """Records that a generation has mapped its ring, which starts at the given LSN."""
         self._mapped = (name, recording)
         self.durable_lsn, self.last_batch = lsn, None
 
     def copied(self, end_lsn: int) -> None:
-        """Records up to an LSN are written to a segment: none that is not fenced in the ring (D6)."""
+        """Checks that only records that are fenced in the ring are copied to a segment (D6)."""
         if self.durable_lsn is not None and end_lsn > self.durable_lsn:
             raise Violation(
                 DRAIN_NEVER_PASSES_DURABLE, f"a segment is written up to LSN {end_lsn}, durable is {self.durable_lsn}"
             )
 
     def drained(self, drained_lsn: int) -> None:
-        """A manifest says up to where segments have everything: they are synced up to there."""
+        """Segments must be synced up to the drained position that a manifest records."""
         if drained_lsn > self.synced_lsn:
             raise Violation(
                 DRAIN_NEVER_PASSES_DURABLE,
@@ -196,7 +196,7 @@ class Place:
             )
 
     def reach_in_ring(self, point: str, before: int) -> None:
-        """Something was done to the ring; the process may have died in the middle of it."""
+        """A crash point inside a ring operation."""
         try:
             self.reach(point)
         except CrashError:
@@ -216,7 +216,7 @@ class Place:
         (self.folder / place).mkdir()
 
     def restored(self, place: str) -> None:
-        """Other files lie in a file system now, all of them certain."""
+        """Records that a file system's files were replaced. All new files are durable."""
         here = Disk.of(self.folder / place)
         for name, number in here.current.items():
             if not _is_backend(f"{place}/{name}"):
@@ -227,14 +227,14 @@ class Place:
                 self.disk.current[f"{place}/{name}"] = self.disk.certain[f"{place}/{name}"] = new
 
     def flip(self, path: Path, offset: int, mask: int) -> None:
-        """A bit is another one from now on, whatever of the file is certain."""
+        """Flips a bit in both the durable and the unsynced contents of a file."""
         data = bytearray(path.read_bytes())
         data[offset] ^= mask
         self.rewrite(path, bytes(data))
         self._flips.setdefault(str(path.relative_to(self.folder)), []).append((offset, mask))
 
     def rewrite(self, path: Path, data: bytes) -> None:
-        """The medium gives other bytes from now on."""
+        """Changes the bytes that the medium returns."""
         path.write_bytes(data)
         number = self.disk.current.get(str(path.relative_to(self.folder)))
         if number is not None:
@@ -243,7 +243,7 @@ class Place:
     # -- its ends ------------------------------------------------------------------------------------------------------
 
     def died(self, power: bool) -> None:
-        """The process is gone (its log closed without a mark); with `power`, so is what was not certain."""
+        """Handles a crash, which closes the log without a clean mark. With `power`, unsynced data may be lost."""
         if self._mapped is not None:
             name, recording = self._mapped
             at = len(recording) if self._cut_at is None else self._cut_at
@@ -264,7 +264,7 @@ class Place:
             return oldest
         if style < 0.2:
             return newest
-        # often all but a few: a hole with whole records behind it is the interesting picture
+        # Often keep nearly everything, because a hole followed by complete records is the interesting case.
         keep = rng.choice((0.2, 0.5, 0.9, 0.97, 0.99))
         return lambda count: rng.randint(1, count) if rng.random() < keep else 0
 

@@ -35,7 +35,7 @@ class Observed:
         return getattr(self._raft, name)
 
     def __setattr__(self, name: str, value: Any) -> None:
-        """What the member sets is the core's, or a compiled core would act out other runs than an interpreted one."""
+        """Forwards assignments to the core. Otherwise, compiled and interpreted cores would produce different runs."""
         setattr(self._raft, name, value)
 
 

@@ -1,4 +1,4 @@
-"""The pieces around a simulated member: links to peers, the engine that answers, workers, store and snapshot sink."""
+"""Fakes for a simulated member's peer links, engine, workers, store and snapshot sink."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ if TYPE_CHECKING:
 
 
 STALL_PROBABILITY = 0.05
-"""For so many of the messages on streams."""
+"""The probability that a client stalls, per stream message."""
 OVER_QUEUE_LIMIT = 1 << 30
 
 
 class SimPeers:
-    """Links to the other members: messages go to the world's network as bytes.
+    """Peer links that send messages as bytes through the simulated network.
 
-    Introductions travel like messages, too, and are made again after each start of either end: hello, answer, and what
-    both have stored of the members' disks. As on a connection, Raft's messages come after them, and are heard only from
-    who was judged.
+    Handshakes also travel as messages, and are repeated after either side restarts. They consist of the hello, its
+    response, and both sides' records of the members' disks. As on a real connection, Raft messages follow the handshake
+    and are accepted only from admitted peers.
     """
 
     def __init__(self, node: MemberNode) -> None:
@@ -34,7 +34,7 @@ class SimPeers:
         self.responses: list[Any] = []
         self.dropped: set[int] = set()
         self.judged: set[int] = set()
-        """Who has introduced itself to this life of the member, and was not refused."""
+        """Peers whose handshake this incarnation of the member has accepted."""
 
     @property
     def connected(self) -> frozenset[int]:
@@ -58,7 +58,7 @@ class SimPeers:
         return True
 
     def respond(self, connection: tuple[int, int], request_id: int, status: int, message: bytes) -> None:
-        """Answer it; a connection is here the member that has asked, and which of its lives that was."""
+        """Sends a response. A connection is identified by the requesting member and its incarnation."""
         member, life = connection
         self._node.world.post(self._node.id, member, "answered", life, request_id, status, message)
 
@@ -66,11 +66,11 @@ class SimPeers:
     def refuse_removed(self, removed: Any) -> None: ...
 
     def disconnect(self, members: Iterable[int]) -> None:
-        """These are not heard any more, until they have introduced themselves anew."""
+        """Ignores these peers until they repeat the handshake."""
         self.judged.difference_update(members)
 
     def tick(self, now: float) -> None:
-        """Introduce this member to those that it is not connected with."""
+        """Sends a handshake to each peer that is not connected."""
         member = self._node.member
         for other in sorted(member.configuration.ids - {self._node.id} - self.judged):
             self._node.world.post(
@@ -82,7 +82,7 @@ class SimPeers:
 
 
 class SimEngine:
-    """The part of the engine that answers."""
+    """The part of the engine that sends responses."""
 
     def __init__(self, node: MemberNode) -> None:
         self._node = node
@@ -99,7 +99,7 @@ class SimEngine:
         return [self._queued(call_id) for call_id, _ in messages]
 
     def _queued(self, call_id: int) -> int:
-        """Now and then a client stands still, and its stream gets nothing more for a while."""
+        """Occasionally stalls a client, so that its stream receives nothing for a while."""
         node = self._node
         if node.rng.random() >= STALL_PROBABILITY:
             return 0
@@ -123,7 +123,7 @@ class SimEngine:
         """The simulation schedules a turn after each flush of the log."""
 
     def flush(self) -> None:
-        """Messages are on their way when they are sent here."""
+        """Has no effect, because simulated messages are sent immediately."""
 
     def reply_errors(self, errors: Sequence[tuple[int, int, str]]) -> None:
         for call_id, code, text in errors:
@@ -136,14 +136,14 @@ class SimWorkers:
     def __init__(self, node: MemberNode) -> None:
         self._node = node
         self.done: deque[Callable[[], None]] = deque()
-        """What jobs want to be done in the turn."""
+        """Callbacks that jobs have queued for the event loop."""
 
     def submit(self, job: Callable[[], None]) -> None:
         self._node.world.later(self._node, 1, 10, self._node.work, job)
 
 
 class SimStore(Store):
-    """The production store; what it applies is compared with the model at once."""
+    """The production store. Each applied entry is immediately compared with the model."""
 
     node: MemberNode
 
@@ -193,7 +193,7 @@ class SimSink(SnapshotSink):
 
 
 class StoreView:
-    """What the world asks of a store."""
+    """The store interface that the simulation uses."""
 
     def __init__(self, node: MemberNode) -> None:
         self._node = node

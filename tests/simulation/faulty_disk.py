@@ -1,24 +1,23 @@
-"""A disk that fails now and then, and which of its errors a member may end by.
+"""A disk that fails intermittently, and the errors for which a member may exit.
 
-`FailingFiles` gives errors in place of operations. After a failed sync the kernel counts the pages as written: a later
-sync of that file succeeds, also in a later life of the process, and does not bring them to disk (`Inode.after_sync`).
-To try it within the same opening is a violation at once (D15).
+`FailingFiles` injects errors into file operations. After a failed sync, the kernel marks the pages as clean. A later
+sync of that file succeeds without writing them, even after a restart of the process (`Inode.after_sync`). Retrying the
+sync within the same generation is therefore a violation (D15).
 
-`DiskErrors` remembers each error that was given to one life of a member, as the object that it is. An exception that
-ends the member is excused only if such an object is among its causes, and only if docs/internals/durability-rules.md
-says that the member may end by it:
+`DiskErrors` records each exception object that was injected into one incarnation of a member. A fatal exception is
+accepted only if such an object is among its causes, and docs/internals/durability-rules.md allows the exit:
 
-| when | which error | may end the member |
+| phase | error | may the member exit? |
 | --- | --- | --- |
-| at a start, or at a clean stop | any | yes: it starts again |
-| while it drains (ring) | no room to write | never: it goes on degraded, and its alarm says so |
-| | a failed write, rename or unlink, or sync of a file | when three passes in a row have failed so |
-| | a failed sync of a folder | yes |
-| while it flushes (no ring) | no room to write | never |
+| startup or clean shutdown | any | yes, and it restarts |
+| draining the log buffer | disk full | no, it continues in degraded mode and raises an alarm |
+| | a failed write, rename, unlink or file sync | after three consecutive failed passes |
+| | a failed directory sync | yes |
+| flushing in disk mode | disk full | no |
 | | any other | yes |
-| while it writes a log buffer on a local disk | any | yes |
-| while it notes openings of others | any | never: it is tried again |
-| while it puts a snapshot in its place | any | yes |
+| writing a log buffer on a local disk | any | yes |
+| recording peers' generations | any | no, it retries |
+| installing a snapshot | any | yes |
 """
 
 from __future__ import annotations
@@ -37,14 +36,14 @@ from tests.simulation.checks import Violation
 from tests.simulation.disk import Place, SimFiles
 
 PASSES = 3
-"""So many drains in a row may fail until the member ends."""
+"""The number of consecutive failed drains after which the member exits."""
 NO_ROOM = (ENOSPC, EDQUOT)
 RARE = 0.2
-"""How much rarer names and folders fail than data: most of those errors end a member at once."""
+"""The failure rate of name and directory operations relative to data operations. Most such errors are fatal."""
 
 
 class Phase(Enum):
-    """What a member does with its disk."""
+    """The kind of disk activity that a member is performing."""
 
     START = auto()
     BACKGROUND = auto()
@@ -55,7 +54,7 @@ class Phase(Enum):
 
 @dataclass(frozen=True)
 class DiskError:
-    """One error that was given."""
+    """An injected error."""
 
     error: OSError
     what: str
@@ -64,7 +63,7 @@ class DiskError:
 
     @property
     def no_room(self) -> bool:
-        """Whether nothing is unknown after it: there was no room, and no sync found it out."""
+        """Whether the disk was full and no sync failed, so that the file's state is still known."""
         return self.error.errno in NO_ROOM and not isinstance(self.error, SyncFailed)
 
     @property
@@ -77,16 +76,16 @@ class DiskError:
 
 @dataclass
 class DiskErrors:
-    """The errors of one life of a member."""
+    """The errors injected into one incarnation of a member."""
 
     ring: bool
     given: list[DiskError] = field(default_factory=list)
     phase: Phase = Phase.START
     failed_passes: int = 0
-    """Passes in a row that an error has ended which is not of room."""
+    """Consecutive passes that failed for a reason other than a full disk."""
 
     def tied(self, error: BaseException | None) -> DiskError | None:
-        """The given error that an exception has come from; None: it has come from somewhere else."""
+        """Returns the injected error that caused an exception, or None if it had another cause."""
         for cause in causes(error):
             for one in self.given:
                 if one.error is cause:
@@ -101,7 +100,7 @@ class DiskErrors:
             self.failed_passes += 1
 
     def may_end(self, error: DiskError) -> bool:
-        """Whether this error may end the member (the table above)."""
+        """Whether the member may exit because of this error, according to the table above."""
         if error.phase in (Phase.START, Phase.STOP):
             return True
         if error.path.suffix == RING_SUFFIX:
@@ -116,18 +115,18 @@ class DiskErrors:
 
 
 def causes(error: BaseException | None) -> Iterator[BaseException]:
-    """An exception, what it was raised from, and so on."""
+    """An exception and its chain of causes."""
     while error is not None:
         yield error
         error = error.__cause__
 
 
 Failing = Callable[[str, Path, float], int]
-"""Operation, path, how much rarer than data: the error number with which it fails; 0: it does not."""
+"""Maps an operation, a path and a relative failure rate to an errno, or to 0 for success."""
 
 
 class FailingFiles(SimFiles):
-    """The log's file operations on a disk that fails now and then, and never forgives a failed sync."""
+    """The log's file operations on a disk that fails intermittently. A later sync does not repair a failed one."""
 
     def __init__(self, place: Place, errors: DiskErrors, fails: Failing, who: int) -> None:
         self._errors, self._fails, self._who = errors, fails, who

@@ -1,19 +1,18 @@
-"""Clusters on hardware that fails, with an operator that replaces what is lost: the world of the long soaks.
+"""Clusters on failing hardware, with an operator that replaces lost members. The long soaks use this world.
 
-To what `MemberWorld` does to its members, `HardWorld` adds rings that are lost for ever, pods that come up on a host
-without their ring, bytes that rot, disks that fail and stall, and clocks that jump. What must follow is known
-beforehand, without the decision table:
+`HardWorld` adds these faults to those of `MemberWorld`: permanently lost log buffers, pods that start on a host without
+their log buffer, bit rot, failing and stalling disks, and clock jumps. The expected outcomes are derived without the
+decision table:
 
-- A member whose manifest said *dirty* when it died does not come up without its ring (NO_VOTE_TWICE_AFTER_RING_LOSS);
-  it refuses as absent, and comes up on the host where the ring is.
-- A member ends by an error of its disk only if that very error is the cause, and only by one that it may end by
-  (`faulty_disk.py`).
-- A member whose bytes rotted refuses as corrupt, or the bytes did not matter: then it has all that was durable
-  (ACKNOWLEDGED_IMPLIES_DURABLE), as every start is checked.
-- No other start is ever refused.
+- A member whose manifest was *dirty* when it died does not start without its log buffer
+  (NO_VOTE_TWICE_AFTER_RING_LOSS). It reports the buffer as absent, and starts on the buffer's host.
+- A member exits for a disk error only if that same error is the cause and `faulty_disk.py` allows the exit.
+- A member with bit rot either refuses to start as corrupt, or has all durable data because the damaged bytes were not
+  needed. Every start checks this (ACKNOWLEDGED_IMPLIES_DURABLE).
+- No other start is refused.
 
-What refused for good is gone; the operator adds a new member under a new id, the leader gives it the vote of the one
-that is silent, and the old id is removed. Only as many are lost as every configuration in force can bear.
+A member that permanently refuses to start is lost. The operator adds a member with a new ID, the leader transfers the
+lost member's vote to it, and the old ID is removed. Losses never exceed what every active configuration tolerates.
 """
 
 from __future__ import annotations
@@ -39,11 +38,11 @@ CORRUPTION_REFUSALS = {
     "ring": (Refusal.CORRUPT,),
     "header": (Refusal.CORRUPT, Refusal.ABSENT),
 }
-"""How a member must refuse when it does not come up. A ring without a header (the other copy was torn) is none."""
+"""The allowed refusals for each kind of damage. A ring without a header (the other copy was torn) counts as missing."""
 
 
 class HardWorld(MemberWorld):
-    """See the module's text."""
+    """A `MemberWorld` with hardware faults and an operator that replaces lost members."""
 
     def __init__(self, seed: int, setup: Setup, **classes: Any) -> None:
         super().__init__(seed, setup, **{"node_class": HardNode, **classes})
@@ -65,12 +64,12 @@ class HardWorld(MemberWorld):
             hard.was_dirty = hard.needs_its_ring
         super().start(node)
         if ringless and not hard.was_dirty:
-            # It was not refused: it needed none, and makes, or has half made, a new one.
+            # The member did not need the old log buffer, and is creating a new one.
             self.checks.count("started without a ring that was not needed")
             hard.loss = Loss.NOTHING
 
     def guard(self, node: Any, action: Any, *arguments: Any) -> None:
-        """A refusal that had to come is none of the product's faults; one that had not is."""
+        """Accepts an expected refusal to start, and treats an unexpected one as a violation."""
         hard = self.hard(node)
         try:
             super().guard(node, action, *arguments)
@@ -90,7 +89,7 @@ class HardWorld(MemberWorld):
                 hard.half_moved_to = hard.host
 
     def ended(self, node: HardNode, violation: Violation) -> None:
-        """It has ended by itself: one of its disk's errors is the cause, and is one that it may end by."""
+        """Checks that a member's exit was caused by an injected disk error that allows an exit."""
         cause = violation.__cause__
         error = node.errors.tied(cause)
         if error is None or not isinstance(cause, LogError | Failure | OSError):
@@ -102,7 +101,7 @@ class HardWorld(MemberWorld):
         self.crash(node, self.rng.randint(20, 200))
 
     def came_up(self, node: HardNode) -> None:
-        """It runs: then it had all that it needs, and what rotted did not matter. The opening has read all of it."""
+        """Records a successful start. Recovery has read all required data, so any bit rot was harmless."""
         if node.loss is Loss.RING:
             self.checks.demand(
                 NO_VOTE_TWICE_AFTER_RING_LOSS,
@@ -132,7 +131,7 @@ class HardWorld(MemberWorld):
             raise violation
 
     def lost(self, node: HardNode, what: str) -> None:
-        """Gone for ever: the operator is to replace it."""
+        """Marks a member as permanently lost, so that the operator replaces it."""
         self.checks.count(what)
         self.note(f"{node.id} is lost: {what}")
         node.crash()
@@ -213,7 +212,7 @@ class HardWorld(MemberWorld):
         self.checks.count("clock jumps")
 
     def end(self, node: HardNode, well: bool = False) -> None:
-        """The process ends, and starts again some time later."""
+        """Stops the process and schedules its restart."""
         if node.id in self.gone:
             return
         if well and node.up and self.asleep.get(node.id, 0) <= self.now:
@@ -226,7 +225,7 @@ class HardWorld(MemberWorld):
             self.crash(node)
 
     def tolerates_loss_of(self, *members: int) -> bool:
-        """Whether every configuration that any member knows keeps a quorum of members that are whole."""
+        """Whether every configuration that any member knows keeps a quorum of undamaged members."""
         broken = self.gone | {n.id for n in map(self.hard, self.nodes.values()) if n.loss is not Loss.NOTHING}
         if broken.issuperset(members):
             return False
@@ -243,7 +242,7 @@ class HardWorld(MemberWorld):
     # -- the operator --------------------------------------------------------------------------------------------------
 
     def repair(self) -> None:
-        """Add a member for each that is gone; remove those that are gone and have no vote any more."""
+        """Adds a replacement for each lost member, and removes lost members that are no longer voters."""
         self.at(REPAIR_EVERY, self.repair)
         for node in self.leaders():
             index, configuration = node.raft.committed_configuration
@@ -263,7 +262,7 @@ class HardWorld(MemberWorld):
         return ConfigurationChange(remove=frozenset(useless[:1])) if useless else None
 
     def settled(self) -> bool:
-        """In the end what is gone has been replaced, too: nobody's vote is with the dead."""
+        """Also requires that lost members have been replaced, so that none of them is a voter."""
         if not super().settled():
             return False
         return not self.leaders()[0].raft.configuration.voters & self.gone
@@ -273,7 +272,7 @@ class HardWorld(MemberWorld):
 
 
 def losses(rng: random.Random) -> Setup:
-    """Rings are lost and bytes rot; the leader gives votes away, the operator replaces; the power fails everywhere."""
+    """Lost log buffers, bit rot and cluster-wide power cuts, with automatic promotion and member replacement."""
     faults = Faults(
         lose=rng.choice((0.0, 0.03)), double=0.0, late=rng.choice((0.0, 0.05)), partition=rng.choice((0.0, 0.2)),
         crash=0.0015, sleep=0.05, change=0.0, transfer=0.05, power=0.6, blackout=0.25, restart=80, fault_every=60,

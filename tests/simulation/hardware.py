@@ -1,9 +1,9 @@
-"""Members whose hardware fails: rings that are lost, pods that move, disks that fail, stall and rot, clocks that jump.
+"""Members with hardware faults: lost log buffers, moved pods, disk errors and stalls, bit rot, and clock jumps.
 
-`HardNode` is a `MemberNode` on a machine that can be changed. A member that may not start, since ring and disk do not
-prove that they belong together, refuses: the world looks at which refusal it is (`HardWorld`), and an operator replaces
-what is lost for ever. Nothing here knows the decision table: what is *expected* follows from what was done to the
-member, and from what its manifest said when it died.
+`HardNode` is a `MemberNode` whose machine can change. A member refuses to start unless its log buffer and disk provably
+belong together. `HardWorld` checks the kind of refusal, and an operator replaces permanently lost members. This module
+does not use the decision table. The *expected* outcome follows from the injected fault and from the member's manifest
+when it died.
 """
 
 from __future__ import annotations
@@ -28,23 +28,23 @@ from tests.simulation.member import MemberNode, SimulatedWorld
 from tests.support.adr.harness import Machine
 
 HOSTS = {"a": "pmem", "b": "pmem-b"}
-"""The hosts that a member may stand on, and the folder that is persistent memory there."""
+"""The hosts on which a member may run, each with its persistent memory directory."""
 
 
 RARE_AT_START = 0.1
-"""Most operations are those of a start, which may end by any error: what matters more comes while a member runs."""
+"""Reduces faults during startup, which has most operations and may fail on any error. Later faults matter more."""
 
 
 class Loss(Enum):
-    """What was done to a member while it was down."""
+    """The fault that was injected while a member was down."""
 
     NOTHING = auto()
     RING = auto()
-    """Its ring is gone for ever."""
+    """The log buffer is permanently lost."""
     ROT = auto()
-    """Bytes that must be valid are not."""
+    """Required data is corrupt."""
     OLD_DISK = auto()
-    """Its disk is a copy from before it went on and promised more."""
+    """The disk is a copy that predates later votes or acknowledgements."""
 
 
 class HardNode(MemberNode):
@@ -52,9 +52,9 @@ class HardNode(MemberNode):
 
     def __init__(self, member_id: int, world: SimulatedWorld, folder: Path, founding: Any, rng: random.Random) -> None:
         self.host = self.home = "a"
+        """The host of the next start, and the host that has the ring."""
         self.half_moved_to = ""
-        """Where a first start was cut short: only the member knows whether its ring was there by then."""
-        """Where it comes up next, and where its ring is."""
+        """The host on which a first start was interrupted. Only the member knows whether its ring existed by then."""
         self.loss = Loss.NOTHING
         self.stalled_until = self.full_until = self.broken_until = 0
         self.clock_offset = 0.0
@@ -84,7 +84,7 @@ class HardNode(MemberNode):
         self.errors.phase = Phase.OTHER
 
     def _disk_error(self, what: str, path: Path, rare: float) -> int:
-        """The error number with which this operation fails now; 0: it does not."""
+        """Returns the errno with which this operation fails, or 0 if it succeeds."""
         world: Any = self.world
         faults = world.setup.faults
         if not world.faulty or not (faults.disk_error or faults.full or faults.broken):
@@ -143,7 +143,7 @@ class HardNode(MemberNode):
     # -- what happens to it while it is down ---------------------------------------------------------------------------
 
     def manifest(self) -> Manifest | None:
-        """What its disk says now."""
+        """The manifest that is currently on the member's disk."""
         try:
             return read_manifest(self.place.folder / "data")
         except (OSError, ManifestInvalid):
@@ -151,7 +151,7 @@ class HardNode(MemberNode):
 
     @property
     def needs_its_ring(self) -> bool:
-        """Whether the ring may hold promises that the disk does not: only then it must not start without."""
+        """Whether the ring may hold acknowledged data that the disk lacks. Only then is it required for a start."""
         manifest = self.manifest()
         return not self._disk_mode and manifest is not None and manifest.state == State.DIRTY
 
@@ -166,15 +166,15 @@ class HardNode(MemberNode):
             self._must_go_on(log, self._complaint)
 
     def disk_complained(self, error: Exception) -> None:
-        """An error of the disk is the log's to get over; anything else is a bug."""
+        """The log must handle injected disk errors. Any other error is a bug."""
         self._complaint = self.errors.tied(error) if isinstance(error, OSError) else None
         if self._complaint is None:
             raise error
 
     def _must_go_on(self, log: Any, error: DiskError) -> None:
-        """After an error that a member must survive it goes on degraded, and says so."""
+        """Checks that the member continues in degraded mode after a survivable error, and reports it."""
         if log.failed is not None:
-            return  # the member's next turn ends it, and it is judged then
+            return  # the member exits in its next turn, and is checked then
         wanted = ALARM_NO_SPACE if error.no_room else ALARM_FAILING
         if wanted not in log.alarms():
             raise Violation("DISK_ERROR_IS_TOLD", f"{self.id}: {error}, but its alarms are {sorted(log.alarms())}")
@@ -196,7 +196,7 @@ class HardNode(MemberNode):
 
     @property
     def stalled(self) -> bool:
-        """Whether its disk does nothing now."""
+        """Whether the disk is stalled."""
         world: Any = self.world
         return bool(world.faulty and world.now < self.stalled_until)
 
@@ -206,7 +206,7 @@ class HardNode(MemberNode):
         return next((host for host in (self.home, self.half_moved_to) if host not in (self.host, "")), "")
 
     def move(self, host: str) -> None:
-        """The pod comes up on another host next time, where another persistent memory is mounted."""
+        """Starts the pod on another host next time, where different persistent memory is mounted."""
         self.host = host
         self._config = self._configs[host]
         self.machine = dataclasses.replace(self.machine, name=f"host-{host}", file_system=f"uuid:pmem-{host}")
@@ -219,7 +219,7 @@ class HardNode(MemberNode):
         self.loss = Loss.RING
 
     def rot(self) -> bool:
-        """Flip a bit; whether there was one to flip."""
+        """Flips a bit. Returns false if there was no data to corrupt."""
         self.rotten = "records"
         if self._disk_mode or self.rng.random() < 0.5:
             flipped = self._rot_disk()
@@ -230,10 +230,10 @@ class HardNode(MemberNode):
         return flipped
 
     def _rot_ring(self) -> bool:
-        """In the ring: where records are needed, in a header, or where nothing is.
+        """Corrupts the ring in required records, in a header, or in unused space.
 
-        The last batch is spared. Nothing tells its damage from a power cut in the middle of it (D2): no later record
-        says that it was durable.
+        The last batch is spared. No later record proves that it was durable, so damage to it is indistinguishable from
+        a torn write (D2).
         """
         last, manifest, rng = self.place.last_batch, self.manifest(), self.rng
         if last is None or manifest is None or not (self.place.folder / last.ring).exists():
@@ -254,7 +254,7 @@ class HardNode(MemberNode):
         return True
 
     def _rot_disk(self) -> bool:
-        """Where bytes must be valid: in a segment that is not the newest, or in the manifest."""
+        """Corrupts required data in an older segment or in the manifest."""
         rng, folder = self.rng, self.place.folder
         segments = sorted((folder / "data" / "wal").glob(f"*{SEGMENT_SUFFIX}"))[:-1]
         chosen = rng.choice([*segments, folder / "data" / MANIFEST_FILE])
@@ -278,12 +278,12 @@ class HardNode(MemberNode):
 
     @property
     def advanced_since_copy(self) -> bool:
-        """Whether it may have promised anything since its disk was copied."""
+        """Whether the member may have voted or acknowledged entries since its disk was copied."""
         manifest = self.manifest()
         return self.copy is not None and manifest is not None and manifest.generation > self._copied_generation
 
     def restore_disk(self) -> None:
-        """The copy takes the place of its disk. (Its ring stays: it shows that the disk is an old one.)"""
+        """Replaces the disk with the copy. The ring is kept, and reveals that the disk is outdated."""
         assert self.copy is not None
         self.place.forget("data")
         shutil.rmtree(self.place.folder / "data")

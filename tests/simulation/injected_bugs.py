@@ -1,6 +1,6 @@
-"""Bugs that others have made, planted one at a time: a simulation that does not find them proves nothing.
+"""Known bugs of other implementations, injected one at a time to show that the simulation detects them.
 
-Each is a small change of a small method of the production core, of the turn, or of the log.
+Each bug is a small change to one method of the production core, the turn or the log.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class ChangeWithoutOwnTermCommit(Raft):
 
 
 class TwoChangesInFlight(Raft):
-    """A change is taken on top of one that is not committed, whatever it was decided on (raft issue 80)."""
+    """A configuration change is accepted while an earlier one is uncommitted (raft issue 80)."""
 
     def propose_configuration(self, change: ConfigurationChange, decided_at_index: int) -> ProposalRef:
         return super().propose_configuration(change, self.configuration_index)
@@ -94,7 +94,7 @@ class ResentForward(Raft):
 
 
 class AcknowledgeBeforeFence(SimNode):
-    """Votes and acknowledgements leave before what they promise is durable."""
+    """Votes and acknowledgements are sent before their state is durable."""
 
     def persist(self, ready: Ready) -> None:
         self.send(ready.messages_after_persist)
@@ -103,7 +103,7 @@ class AcknowledgeBeforeFence(SimNode):
 
 
 class VoteBeforeFence(SimNode):
-    """Only votes and vote requests leave too early."""
+    """Only votes and vote requests are sent before they are durable."""
 
     def persist(self, ready: Ready) -> None:
         votes = (MessageType.VOTE, MessageType.VOTE_RESPONSE)
@@ -134,7 +134,7 @@ class LostHardState(ModelLog):
 
 @dataclass(frozen=True)
 class InjectedBug:
-    """One bug, where it sits, and the rules that may tell of it."""
+    """A bug, its location, and the rules that may detect it."""
 
     name: str
     found_by: frozenset[str]

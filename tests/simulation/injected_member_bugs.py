@@ -39,7 +39,7 @@ from tests.support.adr.harness import last_lsn
 
 
 class AcknowledgeBeforeFence(Replica):
-    """Votes and acknowledgements leave before what they promise is durable."""
+    """Votes and acknowledgements are sent before their state is durable."""
 
     def _persist(self, ready: Ready) -> bool:
         self._send(ready.messages_after_persist)
@@ -48,7 +48,7 @@ class AcknowledgeBeforeFence(Replica):
 
 
 class DurableWhenWritten(Replica):
-    """Disk mode: what was handed to the log counts as durable before its flush."""
+    """In disk mode, appended records count as durable before they are flushed."""
 
     def _after(self, ready: Ready, lsn: int = 0) -> None:
         self._durable(ready.number, ready.messages_after_persist)
@@ -63,14 +63,14 @@ class LostHardState(MemberNode):
 
 
 class DurableIndexNeverBack(SimStore):
-    """D14: the backend's bound stays where a dropped tail once was."""
+    """D14: the backend's durable index is not lowered when the log's tail is dropped."""
 
     def set_durable_index(self, index: int) -> None:
         super().set_durable_index(max(self.backend.durable_index, index))
 
 
 class CommitsWhatIsApplied(SimStore):
-    """D14: the backend does not ask what is durable in the log."""
+    """D14: the backend commits without checking the log's durable position."""
 
     def set_durable_index(self, index: int) -> None:
         super().set_durable_index(1 << 62)
@@ -88,12 +88,12 @@ _READ_WHOLE: Callable[..., Any] = Segments._read_segment
 
 
 def read_to_the_last_byte(self: Segments, path: Path, start: int, end: int, index: Any) -> Any:
-    """Segments are read past what was recovered of them."""
+    """Segments are read past their recovered end."""
     return _READ_WHOLE(self, path, start, max(end, last_lsn(path, start)), index)
 
 
 def keep_the_file(self: Segments, segment: Any) -> None:
-    """What was found behind the drained LSN is synced where it lies, with all that follows it."""
+    """Records after the drained LSN are synced in place, together with the rest of the file."""
     fd = self._files.open(segment.path)
     self._files.fsync(fd)
     self._files.close(fd)
@@ -110,7 +110,7 @@ class AcknowledgeBeforeMark(Replica):
 
 
 class InstallsOverANewerLog(Raft):
-    """A snapshot is installed whatever the log holds."""
+    """A snapshot is installed regardless of the log's contents."""
 
     def _handle_snapshot(self, message: Message) -> None:
         self._snapshot_messages.append(message)
@@ -124,17 +124,17 @@ class InstallsOverANewerLog(Raft):
 
 
 def releases_what_is_applied(self: LogRetention) -> None:
-    """D14: the log is released up to what is applied, committed or not."""
+    """D14: the log is released up to the applied index, even if the backend has not committed it."""
     self._log.release(self._store.applied_index + 1)
 
 
 def steps_before_admission(self: Member, messages: Sequence[Message]) -> None:
-    """M5: messages reach the core though nobody has stored this opening yet."""
+    """M5: messages reach the core before any peer has stored this generation."""
     self.replica.step(messages)
 
 
 def not_made_durable(files: Any, data_dir: Path) -> Path:
-    """The snapshot is used as it was written, without its name."""
+    """The snapshot is used without being made durable under its final name."""
     return data_dir / install.PARTIAL
 
 
@@ -147,7 +147,7 @@ _FINISH: Callable[..., Any] = SnapshotSink.finish
 
 
 def forget_the_removed(self: SnapshotSink) -> Snapshot:
-    """The removed set does not travel in snapshots."""
+    """Snapshots omit the set of removed members."""
     assert self.head is not None
     snapshot = self.head.snapshot
     configuration = dataclasses.replace(snapshot.configuration, removed=frozenset())
@@ -162,7 +162,7 @@ ONE_PIECE = {
     sending_module: {"CHUNK_BYTES": 1 << 16, "WINDOW_BYTES": 1 << 18},
     receiving_module: {"CHUNK_BYTES": 1 << 16, "QUEUE_BYTES": 1 << 18},
 }
-"""No bug: a whole snapshot in a message, so that copies of it come again when it is installed."""
+"""Not a bug. A snapshot fits in one message, so that duplicates arrive after it is installed."""
 
 MARK_BEFORE_SNAPSHOT = {install: {"complete": not_made_durable, "swap": swap_what_was_written}}
 """The log's mark is written before the snapshot is durable under its name."""
@@ -172,16 +172,16 @@ STALE_RECORDS = {
     SimFiles: {"truncate": lambda self, fd, size_bytes: None},
     Segments: {"_read_segment": read_to_the_last_byte, "_replace": keep_the_file},
 }
-"""What lies behind a dropped tail is not cut off, and is read again."""
+"""Records after a dropped tail are not truncated, and are read again."""
 
 
 def on_disk(rng: random.Random) -> Setup:
-    """Storms over slow disks: much is under way when the power goes."""
+    """Heavy faults on slow disks, so that many writes are in flight at a power cut."""
     return replace(storms(rng), slow_disks=True, flush=100, clients=12)
 
 
 def divided(rng: random.Random) -> Setup:
-    """Slow disks and a network that splits: leaders append what no quorum will have."""
+    """Slow disks and network partitions, so that leaders append entries that never reach a quorum."""
     faults = replace(everything(rng).faults, lose=0.05, partition=0.8, crash=0.0, blackout=0.0)
     return replace(everything(rng), slow_disks=True, flush=100, faults=replace(faults, fault_every=80), clients=12)
 
@@ -198,7 +198,7 @@ def figure_8(rng: random.Random) -> Setup:
 
 @dataclass(frozen=True)
 class InjectedBug:
-    """One bug, where it sits, and the rules that may tell of it."""
+    """A bug, its location, and the rules that may detect it."""
 
     name: str
     found_by: frozenset[str]

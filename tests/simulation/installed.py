@@ -41,7 +41,7 @@ SMALL_TRANSFERS = {
     "RETRY_MAXIMUM_SECONDS": 1.0,
 }
 CLOCK_STEP_SECONDS = 0.0001
-"""Each look at the clock takes so long: the budgets of a turn are used up by work, and the same in every run."""
+"""Each clock read advances time by this much, so that work uses up a turn's budgets deterministically."""
 
 
 @contextlib.contextmanager
@@ -80,7 +80,7 @@ def installed(world: SimulatedWorld) -> Iterator[None]:
 
 
 class Clock:
-    """The world's time; each look at it takes a moment."""
+    """The simulated clock, which advances slightly on each read."""
 
     def __init__(self, world: SimulatedWorld) -> None:
         self._world = world

@@ -1,9 +1,9 @@
-"""Leases in the simulated clusters: clients grant them, put keys with them, keep them alive at any member, and go away.
+"""Leases in simulated clusters. Clients grant them, attach keys, renew them at any member, and abandon them.
 
-- E1: no lease ends before its time since the last grant or keep-alive that was answered, counted from when it was sent.
-- E2: who is told that a lease is gone finds no key of it.
-- What members hold is the model's, which ends a lease where the log does (E3).
-- Sooner or later all leases end that nobody keeps alive.
+- E1: no lease expires before its TTL has passed since the last acknowledged grant or keep-alive was sent.
+- E2: after a lease is reported as expired, a client finds none of its keys.
+- E3: members match the model, which deletes a lease at the same log position.
+- Every lease that is not renewed eventually expires.
 """
 
 from __future__ import annotations
@@ -30,18 +30,18 @@ from tests.simulation.member_checks import MemberChecks
 from tests.simulation.setup import Faults, Setup
 
 ABANDON_PROBABILITY = 0.08
-"""How likely a client turns to another lease, each time that it comes."""
+"""The probability per step that a client abandons its lease for another."""
 RARELY = 0.1
-"""How often every other client does anything about its lease: so that much of it has passed when it is kept alive."""
+"""The probability that every second client acts on its lease. It is low, so that renewals come late in the TTL."""
 EARLY_CHECKPOINTS = {lessor_module: {"CHECKPOINT_SECONDS": 1}}
-"""What is left of a lease is told after a second, so that short ones have it, too (E6)."""
+"""Checkpoints the remaining TTL after one second, so that short leases also get checkpoints (E6)."""
 
 
 class LeaseNode(MemberNode):
     """A member whose clients keep leases alive."""
 
     def keep_alive(self, call_id: int, lease: int) -> None:
-        """A client opens a stream, says this much, and half-closes it."""
+        """Opens a keep-alive stream, sends the requests, and half-closes the stream."""
         keep_alives = self.frontend.keep_alives
         keep_alives.open(call_id, False)
         keep_alives.receive(call_id, rpc_pb2.LeaseKeepAliveRequest(ID=lease).SerializeToString())
@@ -49,14 +49,14 @@ class LeaseNode(MemberNode):
         self.turn()
 
     def asked(self, sender: int, life: int, request_id: int, method: int, message: bytes, user: str) -> None:
-        """Another member believes that this one leads."""
+        """Handles a request from a peer that considers this member the leader."""
         connection: Any = (sender, life)
         call = PeerCall(connection, request_id, method, self.member.peers, user)
         self.frontend.keep_alives.renew_forwarded(call, message, self.now_seconds())
         self.turn()
 
     def answered(self, life: int, request_id: int, status: int, message: bytes) -> None:
-        """It has answered; what an earlier life has asked came on a connection that is gone."""
+        """Handles a peer's response. A response to an earlier incarnation is lost with its connection."""
         if life == self.incarnation:
             self.member.peers.responses.append(ForwardedResponse(request_id, status, message))
             self.member.pending_requests.deliver_responses()
@@ -64,7 +64,7 @@ class LeaseNode(MemberNode):
 
 
 class LeaseChecks(MemberChecks):
-    """The model has leases, too, and tells when one ends because its time is over."""
+    """Adds leases to the model, and reports when one expires."""
 
     def __init__(self, ended: Callable[[int], None]) -> None:
         super().__init__()
@@ -96,15 +96,15 @@ class LeaseChecks(MemberChecks):
 
 
 class LeaseWorld(MemberWorld):
-    """Each client has a lease, beside all that clients do."""
+    """A world in which each client also holds a lease."""
 
     def __init__(self, seed: int, setup: Setup, injected: Mapping[Any, Mapping[str, Any]] = EARLY_CHECKPOINTS) -> None:
         self.held: dict[int, int] = {}
-        """By client its lease."""
+        """Maps clients to their leases."""
         self.asked: dict[int, tuple[int, int, float]] = {}
-        """By call its client, the lease (0: it asks for one), and when it was sent."""
+        """Maps calls to the client, the lease (0 for a grant), and the time of sending."""
         self.promised: dict[int, float] = {}
-        """By lease the moment before which it must not end."""
+        """The earliest permitted expiry of each lease."""
         self.ended: dict[int, float] = {}
         self.kept_alive = 0
         super().__init__(seed, setup, node_class=LeaseNode, injected=injected)
@@ -170,12 +170,12 @@ class LeaseWorld(MemberWorld):
             self.held[client] = 0
 
     def promise(self, lease: int, until: float) -> None:
-        """The client has reason to believe that the lease lives until then."""
+        """Records the time until which the client may rely on the lease."""
         self.promised[lease] = max(until, self.promised.get(lease, 0.0))
         self.judge(lease)
 
     def lease_ended(self, lease: int) -> None:
-        """The log has ended a lease, because its time was over."""
+        """Checks the expiry of a lease in the log."""
         self.ended[lease] = self.seconds()
         self.judge(lease)
 
@@ -197,11 +197,11 @@ class LeaseWorld(MemberWorld):
                 self.checks.demand("STATE_MACHINE_SAFETY", not any(left), f"{node.id} has {left}")
 
     def check_history(self) -> None:
-        """Keys go with their leases, and no client's call says so: here the model alone judges."""
+        """Relies on the model alone, because lease expiry deletes keys without a client call."""
 
 
 def troubles(rng: random.Random) -> Setup:
-    """What may make a leader wrong about time: it sleeps, is cut off, dies, hands over, and lags."""
+    """Faults that can distort a leader's timing: pauses, partitions, crashes, leadership transfers and lag."""
     faults = Faults(
         lose=rng.choice((0.0, 0.05)),
         late=rng.choice((0.0, 0.1)),

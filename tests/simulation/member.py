@@ -58,7 +58,7 @@ ZERO_AHEAD_BYTES = 1 << 10
 
 
 class SimulatedWorld(Protocol):
-    """What a member needs of its world."""
+    """The interface that a member requires of the simulation."""
 
     setup: Any
     checks: Any
@@ -86,10 +86,10 @@ class SimulatedWorld(Protocol):
         """Call an action of another node, as a message would: late, or never."""
 
     def later(self, node: Any, low: int, high: int, action: Callable[..., None], *arguments: Any) -> None:
-        """Call an action of the node some time from now, if it lives so long."""
+        """Schedules an action, which runs only if the process is still alive."""
 
     def observe(self, node: Any, ready: Ready) -> None:
-        """Look at what the core has given, before any of it is worked off."""
+        """Inspects the core's output before it is processed."""
 
     def replied(self, node: Any, call_id: int, message: bytes) -> None:
         """A call is answered."""
@@ -98,17 +98,17 @@ class SimulatedWorld(Protocol):
         """A call is answered with an error."""
 
     def watched(self, number: int, message: bytes) -> None:
-        """A watch is told something."""
+        """Handles a watch response."""
 
     def stream_ended(self, number: int) -> None:
         """A stream of watches is over."""
 
     def forgotten(self, node: Any) -> None:
-        """The process is gone, and with it all calls that it has not answered."""
+        """Drops the pending calls of a process that has exited."""
 
 
 class MemberNode:
-    """One member over all of its lives. Has what the world asks of a `SimNode`."""
+    """One member, across restarts. It has the same interface as `SimNode`."""
 
     def __init__(
         self, member_id: int, world: SimulatedWorld, folder: Path, founding: Configuration, rng: random.Random
@@ -154,7 +154,7 @@ class MemberNode:
         return issued
 
     def make_files(self) -> SimFiles:
-        """The file operations of the next opening."""
+        """Returns the file operations for the next generation of the log."""
         return SimFiles(self.place)
 
     def now_seconds(self) -> float:
@@ -171,7 +171,7 @@ class MemberNode:
     # -- life ----------------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Open log and store, and join in: what a node does at its start."""
+        """Opens the log and the store and joins the cluster, as a real member does at startup."""
         self.incarnation += 1
         self._flush_due = False
         self._promotions = 0
@@ -210,7 +210,7 @@ class MemberNode:
         return LOCAL_DISK_BYTES if options.on_local_disk else RING_BYTES
 
     def open_log(self, options: adr.LogOptions) -> tuple[adr.Log, adr.Recovered]:
-        """The production opening, on the simulated disk."""
+        """Opens the log with production code on the simulated disk."""
         log, found = adr.Log.open(
             dataclasses.replace(
                 options,
@@ -247,7 +247,7 @@ class MemberNode:
         return log, found
 
     def open_store(self, path: Path, **options: Any) -> Store:
-        """The production opening, without its thread."""
+        """Opens the store with production code, without its thread."""
         store = self.world.store_class.open(path, **{**options, "start_thread": False})
         assert isinstance(store, SimStore)
         store.node = self
@@ -255,7 +255,7 @@ class MemberNode:
         return store
 
     def crash(self) -> None:
-        """The process dies, or the machine's power is cut; nothing is said good-bye to."""
+        """Kills the process or cuts the machine's power, without a clean shutdown."""
         self.up = False
         for close in self._open:
             close()
@@ -268,7 +268,7 @@ class MemberNode:
     # -- the turn ------------------------------------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """What the node does between two looks at the engine."""
+        """Runs one iteration of the event loop."""
         self.frontend.scheduler.queues.turn += 1
         more = self.frontend.advance(self.now_seconds())
         self.answers.flush()
@@ -289,7 +289,7 @@ class MemberNode:
             self.world.later(self, 1, self.world.setup.flush, self.sync)
 
     def _watch_snapshots(self) -> None:
-        """Points around what the member does with a snapshot, and counts."""
+        """Adds crash points and counters around the member's snapshot handling."""
         member, world = self.member, self.world
         open_sink, sent = member.storage.open_sink, member.metrics.snapshots.count
 
@@ -311,7 +311,7 @@ class MemberNode:
         member.metrics.snapshots.count = count  # type: ignore[method-assign]
 
     def _count_promotions(self) -> None:
-        """Changes of voters that the leader has made by itself, and that are committed."""
+        """Counts committed voter changes that the leader initiated itself."""
         promotions = self.member.changes.promotions
         number = sum(promotions.values())
         for _ in range(number - self._promotions):
@@ -319,17 +319,17 @@ class MemberNode:
         self._promotions = number
 
     def receive(self, message: Message) -> None:
-        """A message has come."""
+        """Handles an incoming message."""
         if message.sender in self._peers.judged:
             self.member.step((message,))
         self.turn()
 
     def introduced(self, sender: int, hello: bytes, first: bool) -> None:
-        """A member says who it is: it is judged, and answered with what this one has stored, or with the reason."""
+        """Checks a peer's handshake, and responds with the stored records or the reason for rejecting it."""
         said = Hello.decode(hello)
         if not self.world.member(self.world.nodes[sender]).lives_on(said.generation):
-            return  # the connection has ended with the life that said it
-        self.world.starting = self  # what is written now is written to this disk
+            return  # the connection closed when the sending process exited
+        self.world.starting = self  # attributes the following writes to this disk
         reason = self.member.admission.refusal(said)
         if reason is not None:
             self.world.post(self.id, sender, "refused", self.id, reason, said.generation)
@@ -340,21 +340,21 @@ class MemberNode:
         self._peers.send_generations(sender, self.member.admission.encode_generations())
 
     def lives_on(self, generation: int) -> bool:
-        """Whether this member runs, on that opening of its log."""
+        """Whether this member is still running with that generation of its log."""
         return self.up and self.member.log.generation == generation
 
     def refused(self, by: int, reason: str, generation: int) -> None:
-        """A member does not hear this one. What an earlier life is told comes on its connection, which is gone."""
+        """Handles a peer's rejection. A rejection of an earlier incarnation is lost with its connection."""
         if self.lives_on(generation):
             self.world.starting = self
             self.member.admission.rejected(by, reason)
 
     def hung_up(self, other: int) -> None:
-        """The connection to a member is gone, as it is when its process ends."""
+        """Handles a closed peer connection, for example after the peer's process has exited."""
         self._peers.judged.discard(other)
 
     def handle_generations(self, by: int, openings: bytes) -> None:
-        """A member says what it has stored."""
+        """Handles a peer's report of the generations that it has stored."""
         if by in self._peers.judged:
             self.world.starting = self
             self.member.admission.handle_generations(by, openings)
@@ -367,25 +367,25 @@ class MemberNode:
         return peers
 
     def watch(self, call_id: int, payload: bytes, first: bool) -> None:
-        """A client opens a stream, or says something on one."""
+        """Opens a client's watch stream, or sends a request on it."""
         if first:
             self.frontend.watches.open(call_id, False, self.now_seconds())
         self.frontend.watches.receive(call_id, payload)
         self.turn()
 
     def drained(self, call_id: int) -> None:
-        """A client reads again."""
+        """Resumes the stream of a stalled client."""
         self.frontend.watches.drained(call_id)
         self.turn()
 
     def call(self, calls: Sequence[tuple[int, int, bytes]]) -> None:
-        """Calls of clients have come: method, id, request."""
+        """Handles client calls, each given as method, ID and request."""
         for method, call_id, payload in calls:
             self.frontend.kv.handle(Calls(method, [call_id], [payload], self.now_seconds()))
         self.turn()
 
     def work(self, job: Callable[[], None]) -> None:
-        """A worker's job; old entries that are gone are nobody's failure."""
+        """Runs a worker's job. Missing old entries are not a failure."""
         self.world.starting = self  # it may open a snapshot
         with contextlib.suppress(EntriesUnavailable):
             job()
@@ -394,7 +394,7 @@ class MemberNode:
         self.turn()
 
     def tick(self) -> None:
-        """A heartbeat interval has passed; and what the node's threads do beside the turn."""
+        """Advances one heartbeat interval, and does the work of the member's background threads."""
         self.frontend.scheduler.queues.tick(self.now_seconds())
         self.frontend.tick(self.now_seconds())
         log, rng = self.member.log, self.rng
@@ -417,13 +417,13 @@ class MemberNode:
             raise
 
     def _pass(self, log: DrainedLog[Any] | DiskLog) -> None:
-        """What goes wrong on a disk that does not fail is a bug."""
+        """Runs a background pass. On a fault-free disk, any error is a bug."""
         error = log.background_pass()
         if error is not None:
             self.disk_complained(error)
 
     def disk_complained(self, error: Exception) -> None:
-        """The log could not do what it wanted: here no disk ever fails, so that it is the log's own fault."""
+        """Handles a failed log operation. Disks never fail in this world, so the failure is a bug in the log."""
         raise error
 
     def flush(self) -> None:

@@ -1,8 +1,9 @@
-"""What must hold for production members, against an obvious model of the key space, at every step.
+"""Invariants of production members, checked at every step against a simple model of the key space.
 
-- The committed log is one sequence. The model applies each entry once, when the first member calls it committed. Every
-  member's results, revisions and, where they have applied the same, hashes of the key space must be the model's.
-- What a message promises is durable when it leaves; what a backend has committed is durable in the member's own log.
+- The committed log is one sequence. The model applies each entry once, when the first member reports it as committed.
+  Every member's results, revisions and hashes must match the model's at the same applied index.
+- The state that a message acknowledges is durable when the message is sent. Entries that a backend has committed are
+  durable in the member's own log.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ REQUESTS: dict[int, tuple[Any, Any]] = {
 
 
 def plain(answer: Any) -> Any:
-    """An answer without what depends on who gives it."""
+    """Returns a response without its member-specific fields."""
     if hasattr(answer, "header"):
         copy = type(answer)()
         copy.CopyFrom(answer)
@@ -38,7 +39,7 @@ def plain(answer: Any) -> Any:
 
 
 class MemberChecks(Checks):
-    """What must hold for production members, beyond what must hold for any."""
+    """Additional invariants that apply only to production members."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -46,15 +47,15 @@ class MemberChecks(Checks):
         self.data: list[bytes] = [b""]
         """The committed entries' data, by index."""
         self.expected: list[list[Any]] = [[]]
-        """What each request of an entry is answered, by index."""
+        """The expected response to each request of an entry, by index."""
         self.revisions: list[tuple[int, int]] = [(1, -1)]
         """Revision and compaction after each entry."""
         self.configurations: list[tuple[int, bytes]] = []
         """The committed configurations, by index."""
         self.answers: dict[bytes, Any] = {}
-        """The answer to each request that stands in the log, by its (unique) bytes."""
+        """The response to each request in the log, keyed by its unique bytes."""
         self.seen: dict[int, tuple[int, int, int]] = {}
-        """Each member's incarnation, and the revision and compaction that it had come to."""
+        """Each member's incarnation, and its last observed revision and compact revision."""
         self.batches: dict[tuple[int, int], int] = {}
         self.refused: set[bytes] = set()
         self.hashes: dict[int, bytes] = {}
@@ -66,7 +67,7 @@ class MemberChecks(Checks):
         super().turn(node, ready, nodes)
         member = node.member
         store, log = member.store, member.log
-        if not member.replica.installing:  # then the state is about to be replaced, and what is durable is ahead of it
+        if not member.replica.installing:  # during an install, the durable state is ahead of the applied state
             ends = (log.first_index - 1, store.committed_index, store.applied_index, node.raft.commit_index)
             detail = f"{node.id}: released, in the backend, applied, committed are {ends}"
             self.demand("INDEXES_IN_ORDER", list(ends) == sorted(ends), detail)
@@ -114,7 +115,7 @@ class MemberChecks(Checks):
         self.revisions.append((self.model.revision, self.model.compacted))
 
     def _reconfigured(self, configuration: Configuration) -> None:
-        """A configuration is committed: a change of the membership is one that ends with other members or roles."""
+        """Records a committed configuration. It is a membership change if the resulting members or roles differ."""
         members = (configuration.voters, configuration.learners, configuration.standbys)
         if not configuration.joint and members != self.members:
             self.members = members
@@ -133,7 +134,7 @@ class MemberChecks(Checks):
     # -- store ---------------------------------------------------------------------------------------------------------
 
     def was_applied(self, node: MemberNode, index: int, term: int, batch: Batch, result: ApplyResult) -> None:
-        """A member has applied an entry: its answers and revision are the model's."""
+        """Checks a member's responses and revision against the model after it applies an entry."""
         known = index < len(self.data) and self.chains[index] == term
         self.demand("STATE_MACHINE_SAFETY", known, f"{node.id} applies ({term},{index}), which is not committed")
         revision, compacted = self.revisions[index]
@@ -151,8 +152,11 @@ class MemberChecks(Checks):
                 self.demand("STATE_MACHINE_SAFETY", answer == expected, f"{node.id} at {index}: {answer}")
 
     def installed(self, node: MemberNode) -> None:
-        """A member has put a snapshot into the place of its state: the state is the model's, and what it was told of
-        the membership is all that was committed up to there, whoever was removed included (M4)."""
+        """Checks an installed snapshot.
+
+        The state must match the model, and the membership must reflect all changes committed up to that index,
+        including removals (M4).
+        """
         self.state(node)
         index = node.member.store.applied_index
         known = [data for at, data in self.configurations if at <= index]
@@ -164,7 +168,7 @@ class MemberChecks(Checks):
         self.count("snapshots installed")
 
     def state(self, node: MemberNode) -> None:
-        """A member's whole state is the model's, and so is, between members, its hash."""
+        """Checks that a member's state matches the model, and that members' hashes agree."""
         store = node.member.store
         index = store.applied_index
         read = store.start_range(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0"))
@@ -176,7 +180,7 @@ class MemberChecks(Checks):
         self.count("states compared")
 
     def contents(self, who: str, found: rpc_pb2.RangeResponse, revision: int, key: bytes, end: bytes) -> None:
-        """What was read is what the model has at that revision."""
+        """Checks that a read matches the model at its revision."""
         there = revision < len(self.model.history) and found.header.revision == revision
         self.demand("STATE_MACHINE_SAFETY", there, f"{who} shows revision {found.header.revision}, not {revision}")
         state = self.model.history[revision]
@@ -198,7 +202,7 @@ class MemberChecks(Checks):
             self.count("backend commits")
 
     def opened(self, node: MemberNode) -> None:
-        """D13, D15: at every start."""
+        """Checks D13 and D15 at every start."""
         store, log = node.member.store, node.member.log
         flags = store.backend.env.flags()
         self.demand("D13_SYNCED", bool(flags["sync"] and flags["metasync"]), f"{flags}")
@@ -216,7 +220,7 @@ class MemberChecks(Checks):
     # -- messages ------------------------------------------------------------------------------------------------------
 
     def promised(self, node: MemberNode, message: Message) -> None:
-        """D4: what a vote or acknowledgement promises is durable when it leaves. M5: who takes no part has none."""
+        """D4: a vote or acknowledgement is durable before it is sent. M5: a member that is not admitted sends none."""
         if message.term != node.raft.term or message.reject:
             return
         if message.type in (MessageType.VOTE, MessageType.VOTE_RESPONSE, MessageType.APPEND_RESPONSE):

@@ -1,8 +1,8 @@
-"""A simulated member: the production Raft core between a log and a store, and the turn that ties them together.
+"""A simulated member: the production Raft core, a log, a store, and the turn that connects them.
 
-The turn is that of `docs/internals/raft.md`. A node persists within the turn (the ring) or, with `slow_disk`, has one
-flush under way at a time while turns go on (disk mode). At every point where a real process can die, `reach(point)`
-lets the world kill it.
+The turn is that of `docs/internals/raft.md`. A member persists within the turn (log buffer mode) or, with `slow_disk`,
+has one flush in progress at a time while turns continue (disk mode). At every point where a real process can die,
+`reach(point)` lets the world kill it.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Timing:
 
 
 class Environment(Protocol):
-    """What a node needs of its world."""
+    """The interface that a member requires of the simulation."""
 
     def reach(self, node: SimNode, point: str) -> None:
         """A point where the process may die (raises `CrashError`)."""
@@ -58,7 +58,7 @@ class Environment(Protocol):
         """Call `node.fetch_done` some time later."""
 
     def observe(self, node: SimNode, ready: Ready) -> None:
-        """Look at what a turn has given, before any of it is worked off."""
+        """Inspects a turn's output before it is processed."""
 
     def answered(self, node: SimNode, request: str) -> None:
         """A write is acknowledged to its client."""
@@ -99,7 +99,7 @@ class SimNode:
     # -- life ------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Open log and store, and join in."""
+        """Opens the log and the store, and joins the cluster."""
         self.incarnation += 1
         initial = self.log.recover(self.store.applied, self.rng)
         config = Config(
@@ -117,7 +117,7 @@ class SimNode:
         self.up = True
 
     def crash(self) -> None:
-        """The process dies; what was not durable may be gone."""
+        """Kills the process. Data that is not durable may be lost."""
         self.up = False
         self.waiting, self.flushing, self.unwritten = [], [], None
         self.own_requests, self.reads, self.batch = set(), [], []
@@ -127,11 +127,11 @@ class SimNode:
     # -- requests --------------------------------------------------------------------------------------------
 
     def put(self, request: str) -> None:
-        """A client's write; those of one turn go as one entry."""
+        """Queues a client's write. The writes of one turn form one entry."""
         self.batch.append(request)
 
     def propose_batch(self) -> None:
-        """Propose what has come in, or forward it."""
+        """Proposes the pending requests, or forwards them."""
         batch, self.batch = self.batch, []
         if not batch:
             return
@@ -153,7 +153,7 @@ class SimNode:
     # -- the turn --------------------------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """Work off everything there is to do."""
+        """Processes all pending work."""
         self.propose_batch()
         while self.raft.has_ready():
             ready = self.raft.ready()
@@ -185,7 +185,7 @@ class SimNode:
         self.complete([ready])
 
     def hard_state_in_front(self, ready: Ready) -> HardState | None:
-        """What is written in front of the entries, any of which may be lost; the rest waits for the next batch."""
+        """The hard state to write before the entries, any of which may be lost. The rest waits for the next batch."""
         state = self.unwritten = ready.hard_state or self.unwritten
         if state is None:
             return None
@@ -201,7 +201,7 @@ class SimNode:
             self.world.start_flush(self)
 
     def flush_done(self) -> None:
-        """The flush has ended. In this model it also covers what was written since; only what it promised counts."""
+        """Completes a flush. It also covers later writes in this model, but only the earlier ones count as durable."""
         self.log.fence()
         self.world.reach(self, "after flush")
         done, self.flushing = self.flushing, []
@@ -210,7 +210,7 @@ class SimNode:
         self.turn()
 
     def complete(self, readys: list[Ready]) -> None:
-        """Readys are durable: say so, then send what waited for it."""
+        """Reports `Ready` values as durable, and then sends the messages that waited for them."""
         self.raft.persisted(readys[-1].number)
         for ready in readys:
             self.send(ready.messages_after_persist)

@@ -1,4 +1,4 @@
-"""Runs that a test leads through a story, in place of a seed's faults; every step is checked all the same."""
+"""Runs that follow a test's script instead of random faults. Every step is still checked."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.simulation.cluster import MemberWorld
 from tests.simulation.setup import Faults
 
 CALM = Faults(lose=0.0, double=0.0, late=0.0, crash=0.0, partition=0.0, sleep=0.0, change=0.0, transfer=0.0)
-"""Nothing goes wrong but what the test does."""
+"""No faults except those that the test injects."""
 
 
 class ScriptedWorld(MemberWorld):
@@ -31,7 +31,7 @@ class ScriptedWorld(MemberWorld):
         self.check_history()
 
     def story(self) -> None:
-        """What the test does."""
+        """Runs the test's script."""
 
     def configuration(self) -> Configuration:
         """The committed configuration, as the leader has it."""
@@ -42,6 +42,6 @@ class ScriptedWorld(MemberWorld):
         return sorted(Counter(self.zone_of(one) for one in self.configuration().voters).values(), reverse=True)
 
     def leader_is(self, *members: int) -> bool:
-        """Whether one of these leads, alone."""
+        """Whether one of these members is the only leader."""
         leaders = self.leaders()
         return len(leaders) == 1 and leaders[0].id in members

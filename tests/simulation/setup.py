@@ -1,4 +1,4 @@
-"""What a run consists of, and how bad its world is: settings, and shapes of runs chosen by a seed."""
+"""The settings and fault rates of a run, and the shapes of runs from which a seed chooses."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.simulation.node import Timing
 
 @dataclass(frozen=True)
 class Faults:
-    """How bad the world is; probabilities per message, per point of a turn, or per fault event."""
+    """Fault probabilities per message, per crash point, or per fault event."""
 
     lose: float = 0.03
     double: float = 0.03
@@ -25,27 +25,27 @@ class Faults:
     transfer: float = 0.1
     freeze: float = 0.0
     power: float = 0.4
-    """How many deaths of a process are power cuts of its machine (where there is a disk to lose)."""
+    """The fraction of crashes that are power cuts, in worlds that model disks."""
     away: float = 0.0
-    """A member is gone for long, when all others are there."""
+    """A member is down for a long time while all others are running."""
     blackout: float = 0.0
-    """The power of all machines at once."""
+    """All machines lose power at once."""
     zone_loss: float = 0.0
-    """The power of all machines of one zone at once (where there are zones)."""
+    """All machines of one zone lose power at once. Requires zones."""
     zone_gone: float = 0.0
-    """A zone is lost for good, at most once in a run, if all quorums can bear it (in a `HardWorld`)."""
+    """A zone is permanently lost, at most once per run, if all quorums tolerate it (in a `HardWorld`)."""
     ring_loss: float = 0.0
-    """A member's persistent memory is gone for ever (these and the next: per fault event, in a `HardWorld`)."""
+    """A member's log buffer is lost. This and the following rates are per fault event, in a `HardWorld`."""
     rot: float = 0.0
     """A bit flips in the files or the ring of a member that is down."""
     restore: float = 0.0
     """A member's volume is copied after a clean stop, or restored from the copy."""
     move: float = 0.0
-    """A pod comes up on another host, and back."""
+    """A pod moves to another host and back."""
     stop: float = 0.0
-    """A member is stopped well (SIGTERM)."""
+    """A member is stopped cleanly (SIGTERM)."""
     stall: float = 0.0
-    """A disk does nothing for a while."""
+    """A disk stalls for a while."""
     damage: float = 0.0
     """The databases of one or all running members get a flipped bit or an unreadable page."""
     deletion: float = 0.0
@@ -57,20 +57,20 @@ class Faults:
     clock: float = 0.0
     """A member's clock jumps."""
     disk_error: float = 0.0
-    """Per operation on a log's file while the member runs: it fails (at a start, more rarely)."""
+    """The probability that an operation on a log file fails. It is lower during startup."""
     full: float = 0.0
-    """A disk has no room for a while (per fault event)."""
+    """A disk is full for a while (per fault event)."""
     broken: float = 0.0
-    """A disk fails in all that it does for a while."""
+    """All operations of a disk fail for a while."""
     fragile: float = 8.0
-    """How much likelier a death is where something is half written."""
+    """The factor by which a crash is more likely in the middle of a write."""
     restart: int = 600
     fault_every: int = 150
 
 
 @dataclass(frozen=True)
 class Setup:
-    """What a run consists of, chosen by the seed unless a test says otherwise."""
+    """The settings of a run. The seed chooses them unless a test sets them."""
 
     members: int = 3
     slow_disks: bool = False
@@ -89,14 +89,16 @@ class Setup:
     faults: Faults = field(default_factory=Faults)
     timing: Timing = field(default_factory=Timing)
     zones: int = 0
-    """Members stand in so many zones, by turns; 0: nobody knows of zones."""
+    """The number of zones, which are assigned round-robin. 0 disables zones."""
     max_voters: int = 9
     promote_after: float = 0.0
-    """Seconds of silence that cost a vote. Above 0 the leader changes roles by itself; such a cluster begins with one
-    voter and learners."""
+    """Seconds after which an unresponsive voter is replaced.
+
+    If above 0, the leader manages roles, and the cluster starts with one voter and learners.
+    """
     leader_preference: tuple[str, ...] = ()
     unit_milliseconds: int = 10
-    """What a unit of the world's time stands for."""
+    """The length of one unit of simulated time."""
     latencies: Mapping[tuple[str, str], int] = field(default_factory=dict)
     """One-way delays between zones (and within one), in units; where there is none it is 1 to 3."""
     local_disks: bool = False
@@ -108,12 +110,12 @@ class Setup:
 
     @property
     def operated(self) -> bool:
-        """Whether roles are the leader's to change."""
+        """Whether the leader manages the members' roles."""
         return self.promote_after > 0
 
 
 def churn(rng: random.Random) -> Setup:
-    """Leaders come and go while entries travel one by one: the country of figure 8."""
+    """Frequent leader changes while entries replicate one at a time, as in figure 8 of the Raft paper."""
     faults = Faults(
         lose=0.25, double=0.0, late=0.1, crash=0.004, change=0.0, partition=0.5, fault_every=40, restart=120
     )
@@ -122,7 +124,7 @@ def churn(rng: random.Random) -> Setup:
 
 
 def crashes(rng: random.Random) -> Setup:
-    """Processes die at every corner and come back at once."""
+    """Frequent crashes with immediate restarts."""
     faults = Faults(lose=0.0, double=0.0, late=0.0, crash=0.02, partition=0.0, change=0.0, sleep=0.0, restart=60)
     flush = rng.choice((25, 100))
     return Setup(rng.choice((1, 3, 3)), rng.random() < 0.8, faults=faults, clients=8, flush=flush, duration=4000)
@@ -135,7 +137,7 @@ def freezes(rng: random.Random) -> Setup:
 
 
 def changes(rng: random.Random) -> Setup:
-    """The membership changes all the while, and so does the lead."""
+    """Frequent membership and leader changes."""
     faults = Faults(lose=0.1, late=0.1, crash=0.002, change=1.0, transfer=0.3, fault_every=40, restart=150)
     return Setup(rng.choice((1, 3, 5)), rng.random() < 0.5, faults=faults, duration=4000)
 

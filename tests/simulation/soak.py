@@ -38,14 +38,14 @@ from tools.suite_record import source_version
 
 MAX_FAILURES = 5
 UNSHRUNK = ("LOST", "HANGS")
-"""Failures that would take this process along, or for ever."""
+"""Failures that are not shrunk, because a replay would kill or hang this process."""
 PROGRESS_SECONDS = 30
 COMBINED_EVERY = 3
 """Every third seed runs the combined test. The number is coprime with `len(TURNS)`, so every shape keeps its share."""
 LONG_FORM_RUNS = 60
 """A soak with this many combined runs fails if a mechanism never ran."""
 SEEDS_PER_PROCESS = 200
-"""Then a new process takes its place: what leaks is bounded."""
+"""A worker process is replaced after this many seeds, which bounds leaks."""
 
 
 def seeds_of(text: str) -> Iterable[int]:
@@ -58,7 +58,10 @@ def seeds_of(text: str) -> Iterable[int]:
 
 
 class Supply:
-    """Runs for the processes: only one more waits than there are, so that the runs end when the time does."""
+    """Supplies runs to the workers.
+
+    Pending runs are limited to the worker count plus one, so the soak stops on time.
+    """
 
     def __init__(self, seeds: Iterable[int], deadline: float, processes: int, world: str = "") -> None:
         self._seeds, self._deadline, self._world = seeds, deadline, world
@@ -83,7 +86,7 @@ class Supply:
 
 
 def outcomes(results: Any, supply: Supply, patience_seconds: float) -> Iterator[Outcome]:
-    """What comes of the runs. A process that ends within a run (a signal, no memory) takes it along: that is told."""
+    """Yields the runs' outcomes. A run whose process dies, for example from a signal, is reported as lost."""
     while True:
         try:
             outcome: Outcome = results.next(patience_seconds)
@@ -100,7 +103,7 @@ def outcomes(results: Any, supply: Supply, patience_seconds: float) -> Iterator[
 def soak(
     seeds: Iterable[int], seconds: float, processes: int, patience_seconds: float = RUN_SECONDS + 60, world: str = ""
 ) -> tuple[Counter[str], list[int], list[Outcome]]:
-    """Plays the seeds: the counts of all of them, which they were, and the failures."""
+    """Runs the seeds. Returns the total counts, the seeds that ran, and the failures."""
     began = told = time.monotonic()
     counts: Counter[str] = Counter()
     played: list[int] = []

@@ -1,8 +1,8 @@
-"""What a soak has had: counts, the commit that they are of, and which seeds. A long soak can be made of short ones.
+"""The record of a soak: its counts, commit and seeds. Records of short soaks can be merged into a long one.
 
-The file of `INTO=` holds one record. Another soak's figures are added only if both are of the same commit and no seed
-was played in both: else the sum would be that of no program, or would count the same run twice. `MIX=1` says that this
-is wanted; the record then names all commits, and the seeds that were played more than once.
+The file named by `INTO=` holds one record. Another soak is added only if it has the same commit and no seed in common.
+Otherwise the sum would describe no single version, or would count a run twice. `MIX=1` overrides this check. The record
+then lists all commits and the repeated seeds.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from tests.simulation.soak_runs import GOALS, WEATHER
 from tests.support.combined import coverage
 
 Ranges = tuple[tuple[int, int], ...]
-"""First seeds and last ones, ascending, all inclusive."""
+"""Inclusive ranges of seeds, in ascending order."""
 WATCHED = ("node", "tests/simulation", *(f"tests/support/{name}" for name in ("adr", "store", "histories", "combined")))
-"""What decides how a seed plays."""
+"""The paths whose contents determine the run of a seed."""
 
 
 class NotAdded(Exception):
-    """Two records are not to be added."""
+    """Two records cannot be merged."""
 
 
 def ranges_of(seeds: Iterable[int]) -> Ranges:
@@ -39,12 +39,12 @@ def ranges_of(seeds: Iterable[int]) -> Ranges:
 
 
 def both(some: Ranges, others: Ranges) -> Ranges:
-    """What is in both."""
+    """Returns the intersection."""
     return tuple((max(a, c), min(b, d)) for a, b in some for c, d in others if max(a, c) <= min(b, d))
 
 
 def joined(some: Ranges, others: Ranges) -> Ranges:
-    """What is in either."""
+    """Returns the union."""
     found: list[tuple[int, int]] = []
     for first, last in sorted((*some, *others)):
         if found and first <= found[-1][1] + 1:
@@ -56,7 +56,7 @@ def joined(some: Ranges, others: Ranges) -> Ranges:
 
 @dataclasses.dataclass(frozen=True)
 class Record:
-    """What a soak has had."""
+    """The results of a soak."""
 
     counts: Counter[str]
     commits: tuple[str, ...]
@@ -66,7 +66,7 @@ class Record:
     played_again: Ranges = ()
 
     def check(self, other: Record) -> None:
-        """NotAdded: the other one's figures must not be added to these."""
+        """Raises NotAdded if the other record must not be merged into this one."""
         if set(self.commits) != set(other.commits):
             raise NotAdded(f"it is of {', '.join(self.commits)}, this is {', '.join(other.commits)}")
         again = both(self.seeds, other.seeds)
@@ -74,7 +74,7 @@ class Record:
             raise NotAdded(f"it has seeds {text_of(again)} already")
 
     def plus(self, other: Record) -> Record:
-        """The figures of both."""
+        """Returns the merged record."""
         return Record(
             self.counts + other.counts,
             tuple(dict.fromkeys((*self.commits, *other.commits))),
@@ -94,7 +94,7 @@ class Record:
         return Record(Counter(raw["counts"]), tuple(raw["commits"]), seeds, tuple(raw["failures"]), again)
 
     def table(self) -> str:
-        """What happened, for people: the goals, the weather, the rest; in the end the violations."""
+        """Formats the counts of goals, required faults and other events, followed by the violations."""
         counts = self.counts
         rest = sorted(name for name in counts.keys() - {*GOALS, *WEATHER} if not name.startswith(coverage.PREFIX))
         width = max(map(len, (*GOALS, *WEATHER, *rest)))

@@ -1,4 +1,4 @@
-"""The runs of the soak: what decides one, what it is played in, and what came of it."""
+"""The soak's runs: their parameters, worlds and outcomes."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from tests.simulation.setup import Faults, Setup
 
 SHOWN_TRACE_LINES = 60
 RUN_SECONDS = 600
-"""A run that takes so long hangs; most take two."""
+"""A run that takes this long counts as hung. Most take two seconds."""
 WORLDS: dict[str, type[MemberWorld]] = {"member": MemberWorld, "hard": HardWorld, "combined": CombinedWorld}
 TURNS: tuple[tuple[str, Callable[[random.Random], Setup]], ...] = (
     *(("hard", shape) for shape in (losses, losses, losses, failing_disks, failing_disks, zones)),
     *(("member", shape) for shape in SHAPES),
 )
-"""What seeds play, by turns: the lossy shape most often, since most of the goals are met there."""
+"""The shapes through which seeds rotate. The lossy shape is the most frequent, because it meets most goals."""
 GOALS = (
     "elections",
     "membership changes",
@@ -39,7 +39,7 @@ GOALS = (
     "disk errors",
     "power cuts of all members",
 )
-"""What a long soak must have had enough of (`--goal`)."""
+"""Events that a long soak must reach a minimum number of times (`--goal`)."""
 WEATHER = (
     "messages lost",
     "messages doubled",
@@ -67,12 +67,12 @@ WEATHER = (
     "operations in checked histories",
     "watch events in checked histories",
 )
-"""What else must have happened at all."""
+"""Other events that must occur at least once."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Run:
-    """One run: all that decides what happens in it."""
+    """The parameters that fully determine a run."""
 
     world: str
     seed: int
@@ -101,7 +101,7 @@ class Run:
 
 @dataclasses.dataclass
 class Outcome:
-    """What came of a run."""
+    """The result of a run."""
 
     run: Run
     counts: Counter[str]
@@ -121,11 +121,11 @@ def run_of(seed: int, only_world: str = "") -> Run:
 
 
 class HangError(BaseException):
-    """A run does not end. (No code of a member may catch it.)"""
+    """A run has timed out. Member code must not catch this error."""
 
 
 def play(run: Run) -> Outcome:
-    """Acts a run out."""
+    """Executes a run."""
     began = time.process_time()
     world = WORLDS[run.world](run.seed, run.setup)
     rule = text = ""
@@ -135,14 +135,14 @@ def play(run: Run) -> Outcome:
         rule, text = violation.rule, str(violation)
     except HangError:
         rule, text = "HANGS", f"HANGS: the run has not ended within {RUN_SECONDS} s; it is at {world.now}"
-    except Exception as error:  # a simulator that fails has found something, too
+    except Exception as error:  # an error in the simulator also counts as a failure
         rule, text = "SIMULATOR", f"SIMULATOR: {type(error).__name__}: {error}"
     passed, trace = time.process_time() - began, tuple(world.trace[-SHOWN_TRACE_LINES:])
     return Outcome(run, counts_of(world), passed, rule, text, trace, tuple(world.struck) if rule else ())
 
 
 def play_in_time(run: Run) -> Outcome:
-    """Acts a run out in a process that does nothing else: one that hangs is a failure."""
+    """Executes a run in a dedicated process, and reports a hang as a failure."""
 
     def hangs(_signal: int, _frame: FrameType | None) -> None:
         raise HangError
@@ -156,7 +156,7 @@ def play_in_time(run: Run) -> Outcome:
 
 
 def counts_of(world: MemberWorld) -> Counter[str]:
-    """What happened."""
+    """Returns the event counts of a run."""
     counts = Counter(world.checks.counts)
     counts.update(
         {

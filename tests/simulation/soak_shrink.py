@@ -1,9 +1,9 @@
-"""A failed run made small: what is left of it breaks the same rule.
+"""Shrinks a failed run to a smaller one that violates the same rule.
 
-First the run as a whole: kinds of faults are switched off one after the other, it is made shorter, clients and members
-fewer; each such run is another one, so that some seeds are tried for it. Then its single faults (`World.struck`: a
-split, a ring loss, the death of a process at a point) are left out, half of them at once, then quarters, and so on to
-single ones, by the same seed: everything else stays what it was, but for what follows.
+The first phase disables kinds of faults one by one, shortens the run, and reduces clients and members. Each change
+produces a different run, so several seeds are tried. The second phase keeps the seed and omits individual faults
+(`World.struck`, for example a partition or a crash): first halves, then quarters, and finally single faults. Only the
+consequences of the omitted faults change.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from tests.simulation.setup import Faults, Setup
 from tests.simulation.soak_runs import Outcome, play
 
 SEEDS = 12
-"""So many seeds are tried for each smaller run."""
+"""The number of seeds to try for each smaller run."""
 SECONDS = 240.0
 
 
@@ -28,7 +28,7 @@ def shrink(failed: Outcome, seconds: float = SECONDS) -> Outcome:
 
 
 def smaller(setup: Setup) -> Iterator[Setup]:
-    """Runs that are a little less than this one."""
+    """Yields slightly smaller variants of a run."""
     faults = setup.faults
     for field in dataclasses.fields(Faults):
         if isinstance(getattr(faults, field.name), float) and getattr(faults, field.name) and field.name != "fragile":
@@ -75,7 +75,7 @@ def _by_single_faults(failed: Outcome, deadline: float) -> Outcome:
 
 
 def _without_some(best: Outcome, size: int, deadline: float) -> tuple[Outcome, bool]:
-    """Leaves out so many faults at a time, from the last on (what came after the failure's cause is idle)."""
+    """Omits faults in groups, starting from the last, because faults after the failure's cause are irrelevant."""
     progress, end = False, len(best.struck)
     while end > 0 and time.monotonic() < deadline:
         chosen = best.struck[max(0, end - size) : end]

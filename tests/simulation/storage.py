@@ -1,7 +1,7 @@
-"""What a simulated node keeps: interfaces for its log and its store, and the models that stand in for them.
+"""Interfaces for a simulated member's log and store, and models that implement them.
 
-The world knows only `LogStore` and `StateStore`. A production log or store takes part by implementing them (its files
-on a simulated disk); the models below are the smallest thing that can be crashed in all the ways that matter.
+The world uses only `LogStore` and `StateStore`. A production log or store can implement them, with its files on a
+simulated disk. The models below are minimal, but support all relevant kinds of crash.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ class LogStore(Protocol):
         """Write one batch. It is durable only after the next `fence`."""
 
     def fence(self) -> None:
-        """Make durable all that was written."""
+        """Makes all earlier writes durable."""
 
     def crash(self, rng: random.Random) -> None:
-        """Power is cut: of what was not fenced any part may survive."""
+        """Cuts the power. Any subset of the unfenced writes may survive."""
 
     def recover(self, applied: int, rng: random.Random) -> InitialState:
-        """Open again; what is returned is durable. `applied`: what the store has."""
+        """Reopens the log and returns its durable contents. `applied` is the store's applied index."""
 
     def read(self, first: int, max_bytes: int) -> tuple[int, list[Entry]]:
         """Return the term of entry first - 1 and entries from `first` on (fetches of a leader)."""
@@ -56,19 +56,22 @@ class StateStore(Protocol):
         """Fall back to the last commit."""
 
     def digest(self) -> int:
-        """A number that is equal on all nodes that have applied the same."""
+        """A digest that is equal on all members that have applied the same entries."""
 
 
 class Record(NamedTuple):
-    """One record of the model's ring: a hard state or an entry (which truncates what stands at its index and above)."""
+    """A record in the model's ring: a hard state, or an entry that truncates the log from its index."""
 
     value: HardState | Entry
 
 
 @dataclass
 class ModelLog:
-    """A log as a sequence of records at positions (LSNs). Unfenced records may survive a crash in any subset; recovery
-    takes the records up to the first hole and forgets what lies behind, for ever."""
+    """A log as a sequence of records at positions (LSNs).
+
+    Any subset of the unfenced records may survive a crash. Recovery keeps the records up to the first hole and
+    permanently discards the rest.
+    """
 
     configuration: Configuration
     slots: dict[int, Record] = field(default_factory=dict)

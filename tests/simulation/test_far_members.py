@@ -44,7 +44,7 @@ def five(preference: tuple[str, ...] = ()) -> Setup:
         leader_preference=preference,
         unit_milliseconds=1,
         latencies=ONE_WAY,
-        # as often as a node does it: a buffer that is full holds writes up for as long as it is full
+        # as often as in production, because a full buffer blocks writes
         drain=1.0,
         backend_commit=1.0,
     )
@@ -67,7 +67,7 @@ class FarWorld(ScriptedWorld):
     """Writes come at a steady pace, and each is timed."""
 
     first = 1
-    """Who is to lead at the beginning."""
+    """The initial leader."""
 
     def zone_of(self, member: int) -> str:
         return SITES[member]
@@ -79,7 +79,7 @@ class FarWorld(ScriptedWorld):
         super()._run()
 
     def write_from(self, *members: int, every: int = 50, until: int) -> None:
-        """Writes arrive at these members, one at each every so many milliseconds, up to a time."""
+        """Sends writes to each of these members at a fixed interval, until the given time."""
         for member in members:
             node = self.nodes[member]
             if node.up:
@@ -102,7 +102,7 @@ class FarWorld(ScriptedWorld):
         super().failed(node, call_id, code, text)
 
     def lead(self, member: int) -> None:
-        """Have a member lead."""
+        """Transfers leadership to a member."""
         self.wait_for("leader", self.settled)
         if not self.leader_is(member):
             self.transfer_now(self.leaders()[0], member)
@@ -118,7 +118,7 @@ class FarWorld(ScriptedWorld):
         return max(after - before for before, after in pairwise(times))
 
     def all_answered(self) -> None:
-        """Nothing was refused, nothing is lost."""
+        """Checks that no write was rejected or lost."""
         self.wait_for("all answers", lambda: not self.sent_at)
         assert not self.errors
 
@@ -146,8 +146,7 @@ class ThirdFastest(FarWorld):
         self.all_answered()
 
     def stalled(self, member: int, undisturbed: list[int]) -> None:
-        """A member does not take anything any more: the others' writes take as long as before, and what the leader
-        keeps for it stays within its bounds."""
+        """Stalls a member. Write latency must not change, and the leader's backlog must stay bounded."""
         raft = self.leaders()[0].raft
         self.asleep[member] = self.now + 6 * SECOND
         took = self.timed(1)
@@ -160,7 +159,7 @@ class ThirdFastest(FarWorld):
 
 
 class Backlog(FarWorld):
-    """A member stalls for long, under load: bytes and messages on the way to it have a bound."""
+    """A member stalls for a long time under load. The bytes and messages in flight to it are bounded."""
 
     def story(self) -> None:
         self.lead(1)
@@ -181,7 +180,7 @@ class Backlog(FarWorld):
 
 
 class PreferredSite(FarWorld):
-    """The leader is far away, and wished at home."""
+    """The leader is at the far site, and the home site is preferred."""
 
     def story(self) -> None:
         self.lead(5)
@@ -189,7 +188,7 @@ class PreferredSite(FarWorld):
         self.write_from(1, 2, 3, 4, 5, every=100, until=begin + 2 * SETTLE)
         self.wait_for("leader at home", lambda: self.leader_is(1, 2), patience=3 * SETTLE)
         moved = self.now
-        assert moved - begin >= 0.6 * SETTLE, "a leader leads for a while before it goes (clocks run unevenly)"
+        assert moved - begin >= 0.6 * SETTLE, "a leader waits before it transfers leadership (clocks drift)"
         self.run_until(begin + 2 * SETTLE + SECOND)
         gap = self.longest_gap(begin + SECOND, begin + 2 * SETTLE)
         assert gap <= 1.25 * ROUND_TRIP, "about one round trip between the old leader and the new one"
@@ -201,7 +200,7 @@ class PreferredSite(FarWorld):
 
 
 class WhereWritesComeFrom(FarWorld):
-    """The leader follows the writes, and stays where nobody sends most of them."""
+    """Leadership follows the writes, and stays in place if no site sends most of them."""
 
     def story(self) -> None:
         self.lead(1)
@@ -215,7 +214,7 @@ class WhereWritesComeFrom(FarWorld):
         begin = self.now
         self.write_from(1, 3, 5, every=100, until=begin + 2 * window)
         self.run_until(begin + 2 * window + SECOND)
-        assert self.leader_is(leader), "nobody sends most"
+        assert self.leader_is(leader), "no site sends most writes"
         self.all_answered()
 
 

@@ -1,7 +1,7 @@
-"""Clusters on hardware that fails, from seeds; injected bugs of ring, disk and recovery are found; failures shrink.
+"""Simulated clusters on failing hardware, injected bugs in storage and recovery, and the shrinking of failures.
 
-`make soak` plays many more seeds and says what happened in them. Here: some fixed ones, fresh ones for as long as the
-budget lasts, and the tests of the tests.
+`make soak` runs many more seeds and reports their events. This file runs some fixed seeds, fresh seeds within a time
+budget, and tests of the simulation itself.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ FRESH_SECONDS = 30 if os.environ.get("FRESH") else 0
 MAX_SEEDS = 30
 """Seeds within which each injected bug must be found."""
 FEW_FAULTS = 6
-"""A failure that needs one or two faults is shrunk to so many at most."""
+"""The maximum number of faults left after shrinking a failure that needs only one or two."""
 
 
 def test_fixed_seeds_violate_no_invariant_and_cover_every_event() -> None:
@@ -57,14 +57,17 @@ def test_fresh_seeds_violate_no_invariant() -> None:
 
 @pytest.mark.parametrize("seed", [82524067481, 82524067490])
 def test_a_peer_handshake_is_not_reused_after_its_sender_restarts(seed: int) -> None:
-    """A member introduced itself and died; what it had said arrived all the same, and the leader took it for the next
-    life's word: it sent to a member that knew of no connection, for ever. On a connection that cannot be."""
+    """Regression test for a simulator bug that a real connection cannot have.
+
+    A handshake arrived after its sender had died, and the leader attributed it to the next incarnation. The leader then
+    kept sending to a member that had no connection.
+    """
     outcome = play(run_of(seed))
     assert not outcome.rule, outcome.text
 
 
 def test_prev_kv_determines_which_indeterminate_write_took_effect() -> None:
-    """The checker chose another one that fitted all answers, and then called what a watch said of it wrong."""
+    """The checker used to choose another write that fitted all responses, and then rejected a valid watch event."""
     outcome = play(run_of(250871188133))
     assert not outcome.rule, outcome.text
 
@@ -81,13 +84,13 @@ def test_a_run_is_reproduced_exactly_from_its_replay_line() -> None:
 
 
 def starts_without_its_ring(seen: Any) -> Verdict:
-    """Row 11 of the decision table is forgotten: a missing ring is taken for one that is not needed."""
+    """Violates row 11 of the decision table by treating a missing ring as unnecessary."""
     verdict = decide(seen)
     return Verdict(8, Action.SWITCH) if verdict.row == 11 else verdict
 
 
 def takes_damage_for_the_end(opened: Any, found: Any, ring: Any, generation: Any) -> None:
-    """D2 is forgotten: the first record of the ring that is not valid is its end, whatever later ones say."""
+    """Violates D2 by treating the first invalid record as the end of the ring, regardless of later records."""
     start = found.previous.drained_lsn
     image = ring.load()
     end, found.replayed, _, found.torn_tail_bytes = image.scan(start, generation.number, generation.seed)
@@ -97,19 +100,19 @@ def takes_damage_for_the_end(opened: Any, found: Any, ring: Any, generation: Any
 
 
 def written_is_synced(self: Segments, end_lsn: int) -> None:
-    """What was written to a segment counts as drained without a sync."""
+    """Data written to a segment counts as drained without a sync."""
     self._unsynced = False
     self._chain[-1].end_lsn = end_lsn
 
 
 def rotting_rings(rng: random.Random) -> Setup:
-    """Drains are rare, so that much of a ring is needed; and bits flip."""
+    """Bit flips with rare drains, so that much of each ring is still needed."""
     setup = losses(rng)
     return replace(setup, drain=0.0, faults=replace(setup.faults, rot=0.6, ring_loss=0.0, restore=0.0))
 
 
 def failing_syncs(rng: random.Random) -> Setup:
-    """Disks without a ring fail now and then; the processes end by it, and the power goes later."""
+    """In disk mode, intermittent disk errors cause exits, and power cuts follow later."""
     setup = failing_disks(rng)
     faults = replace(setup.faults, blackout=0.5, disk_error=0.1, full=0.0, broken=0.0, power=0.1)
     return replace(setup, slow_disks=True, faults=faults)
@@ -127,7 +130,7 @@ _sync = Segments.sync
 
 
 def end_when_in_trouble(self: Log) -> None:
-    """Whatever the disk complained of, the next append ends the member: by no error of the disk's."""
+    """After any disk error, the next append kills the member with an unrelated exception."""
     if self._drain_failure is not None:
         raise LogFailed("injected")
 

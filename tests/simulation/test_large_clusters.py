@@ -35,10 +35,10 @@ def fifteen(faults: Faults = CALM, promote_after: float = PROMOTE_AFTER_SECONDS)
 
 
 class LargeWorld(ScriptedWorld):
-    """What the stories ask."""
+    """Queries that the scenarios share."""
 
     def formed(self) -> bool:
-        """Five voters, and standbys only beside them."""
+        """Whether there are five voters and all other members are standbys."""
         if not self.settled():
             return False
         configuration = self.configuration()
@@ -114,7 +114,7 @@ def test_m7_m8_m14_a_lost_zone_is_replaced_by_standbys(seed: int) -> None:
     world = LostZone(seed, fifteen())
     world.run()
     assert world.votes_lost in (1, 2)
-    assert promotions(world) > world.votes_lost, "one change at least made five voters, and one for each vote lost"
+    assert promotions(world) > world.votes_lost, "expected the initial promotion and one per lost voter"
 
 
 def test_m14_votes_return_to_a_zone_that_has_returned() -> None:
@@ -129,7 +129,7 @@ def test_m7_m9_voters_are_replaced_until_the_last_five_members() -> None:
 
 @pytest.mark.parametrize("seed", range(2))
 def test_large_clusters_survive_combined_zone_process_and_network_faults(seed: int) -> None:
-    """Zones come and go, processes die, the network loses and splits, members are added and removed."""
+    """Combines zone outages, crashes, message loss, partitions and membership changes."""
     faults = Faults(
         lose=0.02, double=0.02, late=0.03, crash=0.0002, partition=0.1, sleep=0.1, change=0.2, transfer=0.1,
         power=0.5, zone_loss=0.2, restart=400, fault_every=250,

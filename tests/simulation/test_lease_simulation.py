@@ -1,6 +1,6 @@
-"""Leases in clusters of production members under all faults: none ends early, and bugs that would end one are found.
+"""No lease expires early in simulated clusters under faults, and injected bugs that cause early expiry are found.
 
-A failure names its seed; `RAFT_SIMULATION_SEEDS=SEED:SEED+1 pytest tests/simulation -k lease` replays it.
+A failure names its seed. `RAFT_SIMULATION_SEEDS=SEED:SEED+1 pytest tests/simulation -k lease` replays it.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def test_fresh_seeds_violate_no_lease_invariant() -> None:
 
 
 def answers_at_once(self: Lessor, leases: Sequence[int], now: float, answer: Any) -> None:
-    """E5 is forgotten: whoever believes to lead answers."""
+    """Violates E5: a member responds without confirming that it is still the leader."""
     if not self.leads(now):
         answer(None)
         return
@@ -70,12 +70,12 @@ def answers_at_once(self: Lessor, leases: Sequence[int], now: float, answer: Any
 
 
 def ignores_checkpoints(self: Lessor, leases: Sequence[int]) -> bool:
-    """E6 is forgotten: the next leader believes that less is left than was promised."""
+    """Violates E6: the next leader assumes a shorter remaining TTL than the client was given."""
     return not any(lease in self._expiring for lease in leases)
 
 
 def counts_in_any_term(kind: int, payload: bytes, term: int, *rest: Any) -> Any:
-    """E3 is forgotten: what a leader has decided counts whenever it comes."""
+    """Violates E3: a leader's decision takes effect in any term."""
     if kind == apply.commands.LEASE_EXPIRE:
         payload = apply.LEADER_STAMP.pack(term, 1 << 62) + payload[apply.LEADER_STAMP.size :]
     return _apply_lease(kind, payload, term, *rest)
@@ -98,7 +98,7 @@ _renew, _apply_lease = Lessor.renew, apply.apply_lease
     ],
 )
 def test_injected_bugs_of_leases_are_found(injected: Any, rules: set[str], first: int) -> None:
-    """`first` is a seed that is not far from one that finds it."""
+    """The search starts at seed `first`, which is close to a seed that finds the bug."""
     for seed in range(first, first + MAX_SEEDS):
         try:
             run_of(seed, injected).run()

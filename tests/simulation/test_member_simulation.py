@@ -1,7 +1,7 @@
-"""Clusters of production members (raft, recovery, log, store, driver) from seeds: nothing goes wrong, bugs are found.
+"""Simulated clusters of production members violate no invariant, and injected bugs are found.
 
-Each run of the tests takes some fixed seeds and a few fresh ones. A failure names its seed;
-`RAFT_SIMULATION_SEEDS=SEED:SEED+1 pytest tests/simulation -k member` replays it to the letter.
+The tests use some fixed seeds and a few fresh ones. A failure names its seed.
+`RAFT_SIMULATION_SEEDS=SEED:SEED+1 pytest tests/simulation -k member` replays it exactly.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ FIRST, LAST = (int(part) for part in (SEEDS or "0:18").split(":"))
 FRESH = 6 if os.environ.get("FRESH") else 0
 MAX_SEEDS = 40
 RARE = 120
-"""Seeds within which each planted bug must be found. Most are found within three; one needs a rare storm."""
+"""Seeds within which each injected bug must be found. Most need at most three, but one needs rare faults."""
 
 
 def run(seed: int) -> MemberWorld:
@@ -57,8 +57,7 @@ def test_a_member_simulation_is_deterministic_for_a_seed() -> None:
 
 
 def test_seeds_cover_every_crash_point_and_kind_of_recovery() -> None:
-    """Over a few seeds all must have happened: deaths at each point of persistence, power cuts, torn tails,
-    recoveries in every form, old reads and refusals."""
+    """Covers crashes at each persistence point, power cuts, torn tails, recoveries, stale reads and rejections."""
     died_at: set[str] = set()
     counts: dict[str, int] = {}
     totals = dict.fromkeys(("blackouts", "acknowledged", "reads_served", "serializable", "compactions"), 0)
@@ -104,7 +103,7 @@ def test_no_rule_is_broken_if_entries_overflow_the_log_buffer(monkeypatch: pytes
 
 
 def test_seeds_cover_a_crash_at_every_step_of_a_snapshot() -> None:
-    """Sooner or later all of it has happened: snapshots sent, given up and installed, and a death at each point."""
+    """Covers snapshots that are sent, abandoned and installed, and a crash at each step."""
     died_at: set[str] = set()
     counts = dict.fromkeys(("snapshots sent", "snapshots given up", "snapshots installed"), 0)
     for seed in range(MAX_SEEDS):
@@ -124,7 +123,7 @@ def test_seeds_cover_a_crash_at_every_step_of_a_snapshot() -> None:
 
 
 class ClientsOnly(MemberWorld):
-    """No answer is judged by what no client knows: only the clients' own history is left to tell."""
+    """Checks responses only through the client history, without knowledge of the members' state."""
 
     def demand_floor(self, *_: object) -> None: ...
 
@@ -149,7 +148,7 @@ def test_the_client_history_includes_all_request_types_and_watch_events() -> Non
     assert world.checks.counts["histories checked"] == 1
     assert world.checks.counts["watch events in checked histories"] > 50
     watches = [watch for one in worlds for watch in one.history.watches]
-    assert any(watch.complete_to for watch in watches), "no watch was told how far it is"
+    assert any(watch.complete_to for watch in watches), "no watch received a progress notification"
     assert len(watches) > 2 * len(worlds), "no watch was ever resumed"
 
 

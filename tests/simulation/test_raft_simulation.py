@@ -1,6 +1,6 @@
-"""Whole clusters from seeds: nothing goes wrong with the real core, and every planted bug is found.
+"""Simulated clusters with the production Raft core violate no invariant, and every injected bug is found.
 
-`RAFT_SIMULATION_SEEDS=FROM:TO pytest tests/simulation` runs other seeds; a failure names its seed, which replays it.
+`RAFT_SIMULATION_SEEDS=FROM:TO pytest tests/simulation` runs other seeds. A failure names the seed that replays it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from tests.simulation.world import World
 
 FIRST, LAST = (int(part) for part in os.environ.get("RAFT_SIMULATION_SEEDS", "0:18").split(":"))
 MAX_SEEDS = 40
-"""Seeds within which each planted bug must be found; most are found within five."""
+"""Seeds within which each injected bug must be found. Most are found within five."""
 
 
 def run(seed: int) -> World:
@@ -44,7 +44,7 @@ def test_a_raft_simulation_is_deterministic_for_a_seed() -> None:
 
 
 def test_seeds_cover_crash_points_membership_changes_and_reads() -> None:
-    """Over a few seeds everything must have happened: crashes at each point of a turn, changes, reads, refusals."""
+    """A few seeds must cover crashes at each point of a turn, membership changes, reads and rejections."""
     points: dict[str, int] = {}
     crashed_at: set[str] = set()
     totals = {"crashes": 0, "changes_made": 0, "reads_served": 0, "reads_failed": 0, "acknowledged": 0}

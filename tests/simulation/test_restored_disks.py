@@ -1,9 +1,8 @@
-"""M5 in whole clusters: one member is stopped clean, goes on, and later its disk of that day is restored.
+"""M5 in whole clusters. A member's disk is copied after a clean stop, and restored after the member has run again.
 
-Whatever the network does meanwhile, the restored disk must end as *mismatch* before it votes or acknowledges anything:
-no vote twice, no acknowledged write lost, which the world's checks would tell of. Patience is off, so that the rule
-needs no assumption about time (docs/decisions/0005-openings.md). The planted bug, a clean old disk that votes again, is
-found.
+Regardless of network faults, the restored disk must be rejected as *mismatch* before the member votes or acknowledges
+anything. The world's checks would detect a double vote or a lost write. The admission timeout is disabled, so that the
+rule needs no timing assumption (docs/decisions/0005-openings.md). An injected bug that lets the old disk vote is found.
 """
 
 from __future__ import annotations
@@ -30,22 +29,22 @@ from tests.simulation.truth import Durable, DurableLogModel
 SEEDS = range(6)
 PLANTED_SEEDS = range(20)
 APART = 600
-"""Units between the day of the copy and its return."""
+"""Time units between copying the disk and restoring it."""
 
 
 class Believing(DurableLogModel):
-    """The truth about a log whose disk was restored: whatever is found."""
+    """The log model for a restored disk, which accepts any recovered contents."""
 
     def __init__(self, former: DurableLogModel) -> None:
         super().__init__()
         self._former = former
 
     def holds(self, index: int, term: int) -> bool:
-        """What was durable until the disk was lost counts for what was answered: no quorum outlives its disks."""
+        """Counts entries that were durable before the disk was lost, because no quorum outlives its disks."""
         return super().holds(index, term) or self._former.holds(index, term)
 
     def has_kept(self, index: int, term: int) -> bool:
-        """And for what is committed: the leader may have had the acknowledgement before, and its own flush after."""
+        """Also counts those entries for commits. The leader's own flush may finish after the disk is lost."""
         return super().has_kept(index, term) or self._former.has_kept(index, term)
 
     def recovered(self, found: adr.Recovered) -> None:
@@ -65,13 +64,13 @@ class RestorableNode(MemberNode):
         self._config = dataclasses.replace(self._config, newest_disk_patience=0.0)
 
     def stop(self) -> None:
-        """A clean end, and a copy of the disk."""
+        """Stops the member cleanly and copies its disk."""
         self.member.close(clean=True)
         self._open = []
         shutil.copytree(self.place.folder / "data", self.place.folder / "copy")
 
     def restore(self) -> None:
-        """The copy takes the disk's place; the process does not run."""
+        """Replaces the stopped member's disk with the copy."""
         shutil.rmtree(self.place.folder / "data")
         (self.place.folder / "copy").rename(self.place.folder / "data")
         self.place.disk = self.place.all_certain()
@@ -140,7 +139,7 @@ def test_m5_a_disk_restored_from_an_old_copy_is_detected_before_the_member_votes
     world = run(RestoringWorld(seed))
     node: Any = world.nodes[world.victim]
     assert node.restored, "the disk was never restored"
-    assert world.found, "nobody found it out"
+    assert world.found, "the restored disk was not detected"
     assert world.acknowledged > 20
 
 
@@ -149,7 +148,7 @@ BLIND = {
     hello_module.HelloValidator: {"refusal": lambda self, hello: None},
     admission_module.Admission: {"handle_generations": lambda self, by, data: None},
 }
-"""No gate, and peers that know nothing of openings."""
+"""Disables the admission gate and the peers' records of generations."""
 
 
 @pytest.mark.interpreted("plants a bug")

@@ -1,4 +1,4 @@
-"""What `make soak` adds up, and what it refuses to: a table is of one program, and no run counts twice."""
+"""`make soak` merges records only if they have the same commit and count no run twice."""
 
 from __future__ import annotations
 

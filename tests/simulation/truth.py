@@ -1,7 +1,6 @@
-"""What the simulation knows of a member's log: what is durable, and what is under way.
+"""The simulation's model of a member's log, with its durable and in-flight records.
 
-Recovery may show exactly the durable records and any number of those under way, in order (D2, D3); nothing else ever
-comes back.
+Recovery must return exactly the durable records, followed by a prefix of the in-flight records (D2, D3).
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ class Durable(NamedTuple):
         return self.base[0] + len(self.entries)
 
     def shows(self, found: adr.Recovered) -> bool:
-        """Whether a recovery has found exactly this (of released entries nothing can be said)."""
+        """Whether a recovery returned exactly this state. Released entries are not compared."""
         membership = (0, 0, b"") if found.configuration is None else tuple(found.configuration)
         return (
             tuple(found.hard_state) == self.hard_state
@@ -57,12 +56,12 @@ class Durable(NamedTuple):
 
 
 class DurableLogModel:
-    """What is durable in a member's log, and what is under way."""
+    """The durable and in-flight records of a member's log."""
 
     def __init__(self) -> None:
         self.durable = Durable((0, 0, 0), [], (0, 0, b""))
         self.pending: deque[tuple[int, list[adr.Record]]] = deque()
-        """Batches that were handed in, with the LSN behind them (0: not known, since the process died in `append`)."""
+        """Appended batches with their end LSN, which is 0 if the process died in `append`."""
 
     def hand_in(self, batch: Sequence[adr.Record]) -> None:
         self.pending.append((0, list(batch)))
@@ -77,7 +76,7 @@ class DurableLogModel:
                 self.durable = self.durable.after(record)
 
     def recovered(self, found: adr.Recovered) -> None:
-        """RECOVERED_IS_PREFIX (D2, D3): what was durable is found, and of what was under way a prefix."""
+        """RECOVERED_IS_PREFIX (D2, D3): recovery returns all durable records and a prefix of those in flight."""
         state = self.durable
         records = [record for _, batch in self.pending for record in batch]
         for number in range(len(records) + 1):
@@ -95,7 +94,7 @@ class DurableLogModel:
         )
 
     def _broken_by(self, found: adr.Recovered) -> str:
-        """Which rule a recovery breaks that shows none of what it may show."""
+        """Returns the rule that a recovery violates if it matches no allowed state."""
         (term, vote, _), (known_term, known_vote, _) = found.hard_state, self.durable.hard_state
         if term < known_term or (term == known_term and known_vote not in (0, vote)):
             return NO_VOTE_TWICE
@@ -114,7 +113,7 @@ class DurableLogModel:
         return self.durable_term(index) == term
 
     def durable_term(self, index: int) -> int | None:
-        """The term at `index` that no crash from now on takes away."""
+        """The term at `index` that survives any future crash."""
         base, base_term = self.durable.base
         if not base <= index <= self.durable.last_index or not index:
             return None

@@ -1,10 +1,10 @@
-"""A whole cluster in one thread, from one seed: network, disks, crashes, clients, an operator, and time.
+"""Simulates a cluster in one thread from one seed: network, disks, crashes, clients, an operator, and time.
 
-Everything that happens is an event in a heap, everything random comes from one generator, so a seed replays a run to
-the letter. A run has two phases. In the **safety phase** all faults are on: messages are lost, doubled, late and out of
-order, the network splits, processes die at every point of their turn, sleep and wake up late, clocks run unevenly,
-members are added, promoted, demoted and removed. `checks.py` looks at every turn. In the **liveness phase** the
-faults end, everybody who is needed is started, and the cluster must elect a leader, serve, and converge.
+All events are in one heap and all randomness comes from one generator, so a seed reproduces a run exactly. A run has
+two phases. In the **safety phase**, all faults are enabled. Messages are lost, duplicated, delayed and reordered. The
+network partitions, clocks drift, and processes pause or crash at any point of their turn. Members are added, promoted,
+demoted and removed. `checks.py` checks every turn. In the **liveness phase**, the faults stop and all required members
+are started. The cluster must then elect a leader, serve, and converge.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from tests.simulation.storage import LogStore, ModelLog, ModelStore
 
 
 class World:
-    """The run of one seed. `run` returns when both phases are over, or raises what went wrong."""
+    """The run of one seed. `run` returns after both phases, or raises the first failure."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class World:
         self.arrived: dict[tuple[int, int], int] = {}
         self.faulty = True
         self.struck: list[str] = []
-        """Each single fault that has happened: the number of its fault event and its kind, or of its death."""
+        """The faults that have occurred, each identified by its event number and kind, or by its crash number."""
         self.skipped = frozenset(self.setup.skip)
         self.fault_events = self.deaths = 0
         self.trace: list[str] = []
@@ -108,11 +108,11 @@ class World:
     # -- places ----------------------------------------------------------------------------------------------
 
     def zone_of(self, member: int) -> str:
-        """Where a member stands; empty where nobody knows of zones."""
+        """Returns a member's zone, or an empty string if the run has no zones."""
         return f"zone-{'abcdefghi'[(member - 1) % self.setup.zones]}" if self.setup.zones else ""
 
     def delay(self, sender: int, to: int) -> int:
-        """How long a message is on its way."""
+        """Returns the delay of a message."""
         known = self.setup.latencies.get((self.zone_of(sender), self.zone_of(to)))
         return self.rng.randint(1, 3) if known is None else known
 
@@ -151,18 +151,18 @@ class World:
         self.at(restart_after or self.rng.randint(5, self.setup.faults.restart), self.start, node)
 
     def act(self, node: SimNode, action: Callable[..., None], *arguments: Any) -> None:
-        """Let a node do something; it may die of it."""
+        """Runs an action on a member, which may crash during it."""
         if not node.up:
             return
         wake = self.asleep.get(node.id, 0)
         if wake > self.now:
-            # what arrives meanwhile waits in the sockets, in order
+            # Input that arrives meanwhile is queued in order, as in a socket.
             self.at(wake - self.now, self.act_in, node, node.incarnation, action, arguments)
             return
         self.guard(node, action, *arguments)
 
     def guard(self, node: SimNode, action: Callable[..., None], *arguments: Any) -> None:
-        """Run a node's code: it may be killed in it, or find out that something is wrong."""
+        """Runs a member's code, and handles its simulated crashes and errors."""
         try:
             action(*arguments)
         except CrashError:
@@ -177,7 +177,7 @@ class World:
             self.act(node, action, *arguments)
 
     def tick(self, node: SimNode, incarnation: int) -> None:
-        """A node's clock: about every 10, unevenly."""
+        """Ticks a member's clock about every 10 units, with jitter."""
         if node.incarnation != incarnation or not node.up:
             return
         pace = (self.rng.randint(7, 14) if self.faulty else 10) * 10 // self.setup.unit_milliseconds
@@ -202,7 +202,7 @@ class World:
             raise CrashError(point)
 
     def dies(self) -> bool:
-        """Whether the next death of a process that chance wants takes place."""
+        """Whether the next randomly chosen crash happens or is skipped."""
         self.deaths += 1
         return self.happens(f"death {self.deaths}")
 
@@ -245,7 +245,7 @@ class World:
         self.act(node, self.step, node, data)
 
     def passes(self, sender: int, to: int) -> bool:
-        """Whether the network carries what has come so far."""
+        """Whether the network delivers a message that is due."""
         if self.connected(sender, to):
             return True
         self.checks.count("messages cut off")
@@ -280,7 +280,7 @@ class World:
     # -- clients ---------------------------------------------------------------------------------------------
 
     def client(self, client: int) -> None:
-        """A client writes or reads somewhere, and comes back later."""
+        """Sends a client's write or read to some member, and schedules the client's next call."""
         self.at(self.rng.randint(5, 60), self.client, client)
         node = self.nodes[self.rng.choice(sorted(self.nodes))]
         if not node.up:
@@ -327,7 +327,7 @@ class World:
     # -- faults ----------------------------------------------------------------------------------------------
 
     def fault(self) -> None:
-        """A fault event: now and then this or that goes wrong, or is well again."""
+        """A periodic event that randomly injects or heals faults."""
         if not self.faulty:
             return
         rng = self.rng
@@ -341,8 +341,7 @@ class World:
     def strikes(self, kind: str, chance: float) -> bool:
         """Whether a fault happens in this event.
 
-        What it does is then drawn from a generator of its own, so that a run in which it is left out is the same in all
-        that does not follow from it.
+        The fault's details come from a separate random generator, so omitting the fault changes only its consequences.
         """
         if not chance:
             return False
@@ -351,7 +350,7 @@ class World:
         return self.rng.random() < chance and self.happens(fault)
 
     def faults(self) -> None:
-        """Split or heal the network, put a process to sleep, change the membership, move the lead."""
+        """Partitions or heals the network, pauses a process, changes the membership, or transfers leadership."""
         faults = self.setup.faults
         if self.groups and self.strikes("heal", 0.5):
             self.groups = []
@@ -374,7 +373,7 @@ class World:
                 action()
 
     def sleep(self) -> None:
-        """A process stands still, and then goes on as if nothing had been."""
+        """Pauses a process, which later resumes unaware of the pause."""
         member = self.rng.choice(sorted(self.nodes))
         self.checks.count("pauses")
         self.asleep[member] = self.now + self.rng.randint(50, 500)
@@ -402,7 +401,7 @@ class World:
         self.note(f"the network splits: {[sorted(group) for group in self.groups]}")
 
     def cut_one_way(self) -> None:
-        """A member, the leader rather than others, is not heard by some, or hears nothing of them."""
+        """Cuts some of a member's links in one direction. The leader is the most likely target."""
         leaders = [node.id for node in self.leaders()]
         members = sorted(self.nodes)
         one = self.rng.choice(leaders if leaders and self.rng.random() < 0.5 else members)
@@ -436,7 +435,7 @@ class World:
         node.turn()
 
     def change(self) -> None:
-        """The operator changes the membership at whoever believes to lead; its view may be old."""
+        """Proposes a membership change at a member that considers itself the leader. Its view may be stale."""
         for node in self.leaders():
             index, configuration = node.raft.committed_configuration
             change = self.wish(configuration)
@@ -444,7 +443,7 @@ class World:
                 self.act(node, self.change_now, node, change, index)
 
     def wish(self, configuration: Configuration) -> ConfigurationChange | None:
-        """Some change that might be wanted."""
+        """Returns a random membership change."""
         rng, voters = self.rng, configuration.voters
         others = sorted(configuration.learners | configuration.standbys)
         kind = rng.random()
