@@ -42,7 +42,7 @@ def collected(source: str) -> list[str]:
 
 @pytest.fixture(scope="module")
 def shown() -> set[str]:
-    """All that some test is named after."""
+    """The rules and rows that appear in test names."""
     sources = (path.read_text() for path in sorted(_TESTS.rglob("test_*.py")))
     return {one for source in sources for name in collected(source) for one in carried(name)}
 

@@ -19,14 +19,14 @@ def _rust_sources() -> list[Path]:
 
 
 def _code(path: Path) -> str:
-    """The file without its line comments (a comment may say what the engine must not know)."""
+    """Returns the file without its line comments, which may mention forbidden terms."""
     return re.sub(r"//.*", "", path.read_text())
 
 
 @pytest.mark.parametrize("path", _rust_sources(), ids=lambda p: str(p.relative_to(_NATIVE)))
 def test_the_native_engine_does_not_refer_to_etcd_or_raft(path: Path) -> None:
     code = re.sub(r"raftkv", "", _code(path), flags=re.IGNORECASE)
-    assert not re.search(r"etcd|(?<!d)raft", code, flags=re.IGNORECASE)  # a "draft" is a draft
+    assert not re.search(r"etcd|(?<!d)raft", code, flags=re.IGNORECASE)  # allows the word "draft"
 
 
 @pytest.mark.parametrize("path", _rust_sources(), ids=lambda p: str(p.relative_to(_NATIVE)))
@@ -62,7 +62,7 @@ def test_no_module_imports_a_test_module() -> None:
 
 
 def _compiled() -> dict[str, str]:
-    """The text of each module that wheels have compiled."""
+    """Returns the source of each module that is compiled in wheels."""
     listed = re.search(r"^COMPILED = (\(.*?^\))", (_ROOT / "setup.py").read_text(), flags=re.MULTILINE | re.DOTALL)
     assert listed is not None
     names = ast.literal_eval(listed[1])
@@ -70,7 +70,7 @@ def _compiled() -> dict[str, str]:
 
 
 def test_mypyc_compiles_neither_threaded_modules_nor_the_log() -> None:
-    """Compiled code gives way to nobody. A module that must not be compiled says so in its text."""
+    """Compiled code does not yield the GIL. A module that must not be compiled states that in its docstring."""
     compiled = _compiled()
     assert {name.partition("/")[0] for name in compiled} == {"raft", "store", "server", "api"}
     for name, text in compiled.items():
@@ -79,7 +79,7 @@ def test_mypyc_compiles_neither_threaded_modules_nor_the_log() -> None:
 
 
 def test_no_attribute_in_a_compiled_module_collides_with_a_c_keyword() -> None:
-    """mypyc puts an underscore before it, and gcc knows `__signed`."""
+    """mypyc prefixes an underscore, and names such as `__signed` are keywords in gcc."""
     words = (
         "alignof asm attribute complex const extension imag inline label real restrict signed thread typeof volatile"
     )
@@ -88,6 +88,6 @@ def test_no_attribute_in_a_compiled_module_collides_with_a_c_keyword() -> None:
 
 
 def test_no_shared_exception_instance_is_raised() -> None:
-    """It would keep its traceback, and what the frames of each request held, for ever (`EtcdError.fresh`)."""
+    """A shared instance would retain its traceback and the frames of every request. Use `EtcdError.fresh`."""
     for path in sorted((_ROOT / "node" / "raftkv_node").rglob("*.py")):
         assert not re.search(r"^\s*raise [A-Z][A-Z_]+( from .*)?$", path.read_text(), flags=re.MULTILINE), path
