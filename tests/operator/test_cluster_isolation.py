@@ -1,4 +1,4 @@
-"""Many clusters, some of them broken: nobody waits for those."""
+"""Unresponsive clusters do not delay the operator's calls to other clusters."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def test_hung_members_do_not_block_calls_to_other_clusters(monkeypatch: pytest.M
         broken = [channels.for_cluster(f"broken-{number}") for number in range(20)]
         hanging = [asyncio.create_task(client.describe(f"127.0.0.1:{silent}")) for client in broken for _ in range(50)]
         await asyncio.sleep(0)
-        with pytest.raises(MemberError, match="UNAVAILABLE"):  # an answer, of a host on which nobody listens
+        with pytest.raises(MemberError, match="UNAVAILABLE"):  # connection refused
             await asyncio.wait_for(channels.for_cluster("healthy").describe(f"127.0.0.1:{closed}"), 30)
         assert not any(task.done() for task in hanging)
         for task in hanging:
@@ -29,5 +29,5 @@ def test_hung_members_do_not_block_calls_to_other_clusters(monkeypatch: pytest.M
     with socket.socket() as silent, socket.socket() as closed:
         for one in (silent, closed):
             one.bind(("127.0.0.1", 0))
-        silent.listen()  # it takes connections, and never says a word
+        silent.listen()  # accepts connections but never responds
         asyncio.run(run(silent.getsockname()[1], closed.getsockname()[1]))

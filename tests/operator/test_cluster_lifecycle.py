@@ -1,4 +1,4 @@
-"""Whole lives of a cluster, with the real loop on a world in memory."""
+"""The cluster lifecycle, with the real reconcile loop on the in-memory model."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_members_are_reached_by_ipv6_addresses() -> None:
     world.check_settled()
     world.delete_cluster()
     world.settle(loop)
-    assert all(disk.wiped for disk in world.disks.values()), "a member is asked to wipe its disk at its address, too"
+    assert all(disk.wiped for disk in world.disks.values()), "wipe requests also use IPv6 addresses"
 
 
 def test_scales_out_and_in_and_reuses_no_number() -> None:
@@ -80,7 +80,7 @@ def test_scaling_in_keeps_the_leader_and_removes_the_newest_other_members() -> N
     world.scale(3)
     world.settle(loop)
     world.check_settled()
-    assert newest in raft.members, "a leader is not chosen to go while others can"
+    assert newest in raft.members, "followers are removed before the leader"
     assert {i.number for i, _ in raft.members.values()} == {1, 2, 5}
 
 
@@ -133,7 +133,7 @@ def test_a_lost_member_is_replaced_at_once_under_a_new_number(code: int) -> None
     world.check_settled()
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 3, 4]
     kept = world.get(CLAIMS, f"data-{NAME}-2") is not None
-    assert kept == (code == constants.EXIT_CORRUPT), "what was corrupt is kept"
+    assert kept == (code == constants.EXIT_CORRUPT), "a corrupt disk is kept"
     assert any(e["reason"] == "ReplacingMember" and e["type"] == "Warning" for e in world.events)
 
 
@@ -149,7 +149,7 @@ def test_two_members_lost_at_once_are_both_replaced() -> None:
     for _ in range(200):
         abandoned = [m for m in world.status["identity"]["members"] if m.get("condemned")]
         votes = [m for m in abandoned if int(m["memberID"], 16) in raft_voters(raft)]
-        assert len(votes) <= 1, "one voter at a time: its vote is to be somebody else's first"
+        assert len(votes) <= 1, "voters are replaced one at a time"
         most = max(most, len(votes))
         world.step(loop)
     assert most == 1
@@ -247,7 +247,7 @@ def test_too_weak_durability_halts_without_a_crash_loop_and_resumes_by_an_edit()
     assert world.condition("LogBufferReady")["reason"] == "DurabilityTooWeak"
     assert words in world.condition("LogBufferReady")["message"]
     assert world.condition("Stalled")["status"] == "True"
-    assert not world.of(PODS), "a node that cannot start is not started for ever"
+    assert not world.of(PODS), "a member that cannot start is stopped"
     warnings = [e for e in world.events if e["reason"] == "DurabilityTooWeak"]
     assert len(warnings) == 1
     world.refusals.clear()
@@ -290,7 +290,7 @@ def test_a_member_number_is_skipped_if_its_stateful_set_name_is_taken() -> None:
     for _ in range(60):
         try:
             world.step(loop)
-        except KeyError:  # the world's own controllers do not know the stranger's object
+        except KeyError:  # the model's controllers cannot handle the foreign object
             world.objects.pop(("statefulsets", f"{NAME}-1"))
     assert [m["number"] for m in world.status["identity"]["members"]] == [2]
 
@@ -400,7 +400,7 @@ def test_a_transient_rejection_by_the_leader_emits_no_event() -> None:
 
 
 def test_the_in_memory_model_detects_safety_violations() -> None:
-    """A watcher that cannot bark guards nothing."""
+    """The other tests rely on these checks."""
     world = World(sample(3))
     world.settle()
     workload = world.of(STATEFUL_SETS)[0]
@@ -438,7 +438,7 @@ def test_an_idle_cluster_uses_the_cache_and_a_stale_cache_causes_no_write() -> N
     for _ in range(10):
         world.step(loop)
     assert world.requests == asked
-    # The cache still shows a pod that is long gone, and an edit that was taken back: looked at twice, acted on never.
+    # The cache is stale. The operator reads from the API again and does not act on the cached state.
     stale = pickle.loads(pickle.dumps(world.cluster))
     stale["spec"]["replicas"] = 7
     cache.feed(CLUSTERS, stale, deleted=False)
@@ -508,7 +508,7 @@ def test_an_idle_cluster_sends_few_api_requests_per_hour(monkeypatch: pytest.Mon
 
 
 def zones_of(world: World) -> dict[str, str]:
-    """What the members were told: member's name to zone."""
+    """Returns the zones that were sent to the members, by member name."""
     (raft,) = world.clusters.values()
     return {raft.members[member][0].name: zone for member, zone in raft.settings.zones if member in raft.members}
 
@@ -602,7 +602,7 @@ def test_a_waiting_cluster_sends_no_api_requests_until_it_changes(way: str) -> N
     for _ in range(5):
         world.step(loop)
     assert world.requests == asked
-    world.scale(5)  # the watch shows what a person does, whatever is awaited
+    world.scale(5)  # a spec edit is noticed during the wait
     _fill(cache, world)
     world.step(loop)
     assert world.requests > asked
@@ -613,7 +613,7 @@ def test_service_labels_and_annotations_removed_from_the_spec_are_deleted() -> N
     loop = world.operator()
     spec = world.cluster["spec"]
     service = next(one for one in world.of(SERVICES) if one["metadata"]["name"] == NAME)
-    service["metadata"].setdefault("annotations", {})["cloud.example/address"] = "10.0.0.9"  # a cloud's own
+    service["metadata"].setdefault("annotations", {})["cloud.example/address"] = "10.0.0.9"  # set by a cloud controller
     for wishes in (
         {"labels": {"team": "a"}, "annotations": {"dns": "kv", "cost": "x"}},
         {"annotations": {"cost": "y"}},

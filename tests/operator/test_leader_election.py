@@ -1,4 +1,4 @@
-"""Two operators: one acts, the other takes over when it must, and whoever has lost the Lease changes nothing."""
+"""Leader election between two operators: takeover, and no writes without the Lease."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PLACE = ("raftkv-system", "raftkv-operator")
 
 
 def run(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
-    """The test in an event loop of its own."""
+    """Runs an async test in its own event loop."""
 
     @wraps(test)
     def running(*arguments: P.args, **named: P.kwargs) -> None:
@@ -34,7 +34,7 @@ def run(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
 
 
 class Api:
-    """An API server with one Lease, which may be away."""
+    """A fake API server that has one Lease and can be made unreachable."""
 
     def __init__(self) -> None:
         self.lease: dict[str, Any] | None = None
@@ -108,13 +108,13 @@ async def test_a_released_lease_can_be_acquired_immediately() -> None:
     assert await one.hold()
     assert not await two.hold()
     await two.release()
-    assert not await two.hold(), "only the holder gives it back"
+    assert not await two.hold(), "only the holder can release the Lease"
     await one.release()
     assert await two.hold()
 
 
 class Working:
-    """The work of an operator, which ends when it is told to."""
+    """A fake operator task that runs until it is stopped."""
 
     def __init__(self) -> None:
         self.active = 0
@@ -200,7 +200,7 @@ async def test_writes_are_rejected_after_the_lease_expires() -> None:
     kube, channels = KubeClient(None, guard), Channels(guard)  # type: ignore[arg-type]
     guard.extend(clock.now + RENEWAL_DEADLINE_SECONDS)
     assert guard.holds()
-    clock.now += 3600  # a process that was stopped meanwhile
+    clock.now += 3600  # the process was suspended
     with pytest.raises(KubeError, match="no longer holds"):
         await kube.delete(PODS, "default", "demo-1-0", "uid")
     with pytest.raises(KubeError, match="no longer holds"):

@@ -1,4 +1,4 @@
-"""The operator's log lines are in the form of the node's."""
+"""The operator logs in the same format as the members."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""CRD, RBAC, samples and builders: what a real API server would refuse must fail here."""
+"""CRD, RBAC, samples and object builders. Anything that a real API server would reject must fail here."""
 
 from __future__ import annotations
 
@@ -217,7 +217,7 @@ def test_rbac_covers_the_operators_requests_without_wildcards() -> None:
 
 
 def test_no_custom_resource_can_name_another_namespace() -> None:
-    """Or whoever may write one could make the operator, or a pod, read what its writer may not."""
+    """Otherwise its author could use the operator or a pod to read objects without having permission."""
     for path in sorted((ROOT / "deploy").glob("crd*.yaml")):
         for definition in yaml.safe_load_all(path.read_text()):
             for version in definition["spec"]["versions"]:
@@ -308,7 +308,7 @@ def test_tls_settings_reach_the_member_config(tmp_path: Path, peers: Any, client
     assert (config.peer_tls, config.client_tls, config.metrics_tls) == (peers.lower(), clients.lower(), "both")
     assert config.peer_client_cert_auth and config.client_cert_auth
     assert config.listen_client_urls[0].tls == config.advertise_client_urls[0].tls == (clients == "Required")
-    assert config.listen_peer_urls[0].tls == (peers == "Required"), "one that knows no modes must not speak plainly"
+    assert config.listen_peer_urls[0].tls == (peers == "Required"), "a member without TLS modes must not use plaintext"
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The operator's process: what it waits for, what it says of it, and how it ends."""
+"""The operator process: startup, health reporting and shutdown."""
 
 from __future__ import annotations
 
@@ -80,14 +80,14 @@ def test_the_standby_operator_takes_over_when_the_leader_freezes_or_exits(
     assert second.stop() == 0
     began = time.monotonic()
     until("the first one acts again", lambda: leads(first))
-    assert time.monotonic() - began < DURATION_SECONDS / 2, "a Lease that is given back is free at once"
+    assert time.monotonic() - began < DURATION_SECONDS / 2, "a released Lease is available immediately"
 
 
 def test_the_operator_waits_for_an_unreachable_api_server_and_stops_cleanly(
     tmp_path: Path, start: Callable[[Path], Operator]
 ) -> None:
     with socket.socket() as silent:
-        silent.bind(("127.0.0.1", 0))  # nobody listens, and nobody else can
+        silent.bind(("127.0.0.1", 0))  # reserves the port without listening
         server = f"http://127.0.0.1:{silent.getsockname()[1]}"
         config = tmp_path / "config"
         config.write_text(
@@ -155,7 +155,7 @@ def _serving(world: World) -> tuple[watches.WatchSupervisor, Discovered, Cluster
 
 
 def test_clusters_are_finalized_while_their_crd_is_being_deleted() -> None:
-    """kopf does not look after a kind that cannot be created any more; it would stay for ever."""
+    """kopf ignores a kind that can no longer be created, so the finalizers would never be removed."""
     world = settled(3)
     found, kube, clusters, _ = _serving(world)
     kube.offered = frozenset({"get", "list", "watch", "delete"})
@@ -194,6 +194,6 @@ def test_a_stale_watch_is_stopped_and_reported_by_the_health_probe(
     clusters.cache.feed(CLUSTERS, world.cluster, deleted=False)
     assert not asyncio.run(run())
     assert health.problem() == ""
-    world.scale(5)  # and nobody hears of it
+    world.scale(5)  # the watch misses this edit
     assert asyncio.run(run())
     assert f"{NAMESPACE}/{NAME}" in health.problem()

@@ -1,7 +1,7 @@
-"""Random lives: edits, failing and lost members, operators that crash or act on what they saw long ago.
+"""Random histories of edits, member failures, operator crashes and stale decisions.
 
-The world (``world.py``) raises at every call that must never happen; whatever is done to the cluster, it must
-come to rest as wished once it is left alone.
+The in-memory model (``world.py``) raises an error on every unsafe call. The cluster must converge to its spec
+once the faults stop.
 """
 
 from __future__ import annotations
@@ -153,7 +153,7 @@ def test_deletion_leaves_no_objects_after_random_edits_and_faults(
     for operation in operations:
         life.do(operation)
     if world.of(CLAIMS) and "identity" not in world.status:
-        life.leave_alone()  # what has no identity deletes no disk: it is adopted first
+        life.leave_alone()  # disks are deleted only after they have been adopted
     world.delete_cluster()
     world.crash_at, world.fail_next = None, []
     world.refusals.clear()

@@ -1,4 +1,4 @@
-"""Operators of two releases on the same clusters, one after the other: neither restarts a member for the other."""
+"""Switching between operator releases restarts no member."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ COMPACTED = {"options": {"autoCompaction": {"retention": "1h"}}}
 
 
 def pods(world: World) -> set[str]:
-    """The uids of all pods: a restarted member has another."""
+    """Returns the UIDs of all pods. A restart changes the UID."""
     return {pod["metadata"]["uid"] for pod in world.of(PODS)}
 
 
-def turns(world: World, loop: Any, passes: int = 40) -> None:
-    """Passes of whichever operator."""
+def run_passes(world: World, loop: Any, passes: int = 40) -> None:
+    """Runs reconcile passes of an operator of either release."""
     for _ in range(passes):
         world.step(loop)
 
 
-def first_cluster(spec: dict[str, Any]) -> World:
-    """A cluster that release 0.1.0 has made."""
+def cluster_of_0_1_0(spec: dict[str, Any]) -> World:
+    """Returns a cluster created by release 0.1.0."""
     world = World(spec)
-    turns(world, first_operator(world), 60)
+    run_passes(world, first_operator(world), 60)
     assert world.status["readyReplicas"] == spec["replicas"]
     return world
 
@@ -40,7 +40,7 @@ def templates(world: World) -> list[Any]:
 
 
 def test_upgrading_the_operator_updates_pod_templates_without_a_restart() -> None:
-    world = first_cluster(FIRST)
+    world = cluster_of_0_1_0(FIRST)
     before = pods(world)
     world.settle()
     world.check_settled()
@@ -55,7 +55,7 @@ def test_an_edit_restarts_members_created_by_operator_0_1_0() -> None:
         COMPACTED,
         {"options": {"quotaBackendBytes": "8Gi"}},
     ):
-        world = first_cluster(FIRST)
+        world = cluster_of_0_1_0(FIRST)
         before = pods(world)
         loop = world.settle()
         world.apply({**FIRST, **edit})
@@ -81,9 +81,9 @@ def test_rolling_the_operator_back_to_0_1_0_changes_no_pod_or_template(spec: dic
     before, made_from = pods(world), templates(world)
     if spec["version"] != "0.1.0":  # the rollback step in docs/upgrade.md
         del world.objects["poddisruptionbudgets", "demo"]
-        turns(world, first_operator(world), 2)
+        run_passes(world, first_operator(world), 2)
     world.writes.clear()
-    turns(world, first_operator(world))
+    run_passes(world, first_operator(world))
     assert pods(world) == before
     assert templates(world) == made_from
     assert {words for words in world.writes if not words.startswith(("merge RaftKVCluster", "create Event"))} == set()
@@ -94,14 +94,14 @@ def test_alternating_operator_releases_scale_a_cluster_without_a_restart() -> No
     world.settle()
     before = pods(world)
     world.scale(5)
-    turns(world, first_operator(world), 80)
+    run_passes(world, first_operator(world), 80)
     assert world.status["readyReplicas"] == 5
     grown = pods(world)
     assert before < grown
     world.settle()
     world.check_settled()
     assert pods(world) == grown
-    turns(world, first_operator(world))
+    run_passes(world, first_operator(world))
     assert pods(world) == grown
 
 
@@ -111,14 +111,14 @@ def test_a_cluster_keeps_its_defaults_when_release_0_1_0_has_written_its_identit
     before, defaults = pods(world), world.status["identity"]["defaults"]
     assert defaults["image"] == "mirror.example/raftkv"
     world.scale(5)
-    turns(world, first_operator(world), 80)
+    run_passes(world, first_operator(world), 80)
     assert "defaults" not in world.status["identity"]
     grown = pods(world)
     assert before < grown and len(grown) == 5
     loop = world.settle()
     assert pods(world) == grown
     images = {one["spec"]["containers"][0]["image"] for one in templates(world)}
-    assert images == {"mirror.example/raftkv:0.1.0"}, "with their next restart"
+    assert images == {"mirror.example/raftkv:0.1.0"}, "the image applies at the next restart"
     world.scale(3)
     world.settle(loop)
     assert world.status["identity"]["defaults"] == defaults

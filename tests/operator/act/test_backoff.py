@@ -1,4 +1,4 @@
-"""An action that fails is told, steps aside for the others, and is tried again; what others rest on stops them."""
+"""A failing action is reported and retried with backoff. It blocks only the actions that depend on it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ REFUSED = KubeError(400, "BadRequest", QUANTITY)
 
 
 def _with_a_typo(world: World) -> None:
-    """``resources.requests.memory: 2GB``: the CRD takes it, the StatefulSet does not."""
+    """Simulates ``resources.requests.memory: 2GB``, which the CRD accepts and the StatefulSet rejects."""
     world.apply({**world.cluster["spec"], "resources": {"requests": {"memory": "2GB"}}})
     world.refused = {"replace StatefulSet": REFUSED, "create StatefulSet": REFUSED}
 
@@ -107,7 +107,7 @@ def test_a_spec_edit_resets_the_backoff() -> None:
 @pytest.mark.parametrize("failure", [REFUSED, KubeError(500, "InternalError", "x"), KubeError(409, "Conflict", "x")])
 @pytest.mark.parametrize("founding", ["latch", "merge PersistentVolumeClaim"])
 def test_a_failing_prerequisite_action_blocks_the_creation_of_members(founding: str, failure: KubeError) -> None:
-    """No claim, no pod and no member beyond what is written down: else a lost status could issue a number twice."""
+    """Members must be recorded before they are created. Otherwise a number could be reused after status loss."""
     world = settled(3)
     loop = world.operator()
     world.refused = {founding: failure}
@@ -122,7 +122,7 @@ def test_a_failing_prerequisite_action_blocks_the_creation_of_members(founding: 
 
 
 def test_a_crd_validation_error_is_reported_and_not_retried_as_a_conflict() -> None:
-    """Both are code 422. An older CRD than the operator's refuses a word that it does not know, for ever."""
+    """Both have code 422, but an outdated CRD rejects an unknown enum value on every retry."""
     world = settled(3)
     loop = world.operator()
     words = 'status.identity.phase: Unsupported value: "Opened"'
@@ -159,7 +159,7 @@ def test_cluster_deletion_waits_until_a_rejected_claim_deletion_succeeds() -> No
 
 
 def test_scale_in_completes_although_the_wipe_and_other_actions_keep_failing() -> None:
-    """The patience with it must not begin anew whenever something else is under way."""
+    """Other pending actions must not reset the timeout for wiping a removed member."""
     world = settled(5)
     loop = world.operator()
     _with_a_typo(world)
@@ -170,7 +170,7 @@ def test_scale_in_completes_although_the_wipe_and_other_actions_keep_failing() -
 
 
 def test_a_rejected_status_update_backs_off_and_does_not_block_scaling() -> None:
-    """An older CRD than the operator's may not allow a word in it."""
+    """An outdated CRD may reject a value in the status."""
     world = settled(3)
     loop = world.operator()
     world.refused = {"merge RaftKVCluster": KubeError(422, "Invalid", "status.phase: Unsupported value")}
@@ -188,7 +188,7 @@ def test_a_rejected_status_update_backs_off_and_does_not_block_scaling() -> None
 
 
 def test_a_forbidden_read_is_reported_in_the_status_and_in_one_event(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A role of an older version, say: nothing can be decided then, and the reason stood in the log alone."""
+    """An outdated RBAC role, for example, blocks every decision. The cause must not appear only in the log."""
     world = settled(3)
     loop = world.operator()
     words = 'pods is forbidden: User "system:serviceaccount:raftkv-system:raftkv-operator" cannot list resource "pods"'
@@ -250,7 +250,7 @@ FAILURES = (
 def test_safety_invariants_hold_while_some_actions_keep_failing(
     operations: list[tuple[str, int]], replicas: int, refused: dict[str, Exception]
 ) -> None:
-    """Safety rests on the conditions of the single rules: whatever is passed over, the world finds no violation."""
+    """Each rule checks its own preconditions, so skipping a failed action violates no invariant."""
     world = settled(replicas)
     life = Life(world, world.operator())
     world.refused = refused

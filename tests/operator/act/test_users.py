@@ -1,4 +1,4 @@
-"""Users and roles as declared, on a real node."""
+"""Reconciliation of declared users and roles, on a real member and on the in-memory model."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_users_are_reconciled_on_a_real_member_and_can_log_in_with_their_secret(
         with pytest.raises(grpc.RpcError, match="permission denied"):
             store.Put(rpc_pb2.PutRequest(key=b"config", value=b"x"), metadata=[("token", token)])
     said.clear()
-    # A password of the user's own, and a user less: the rest stays.
+    # Supply a password, then remove the user. Nothing else changes.
     mine = {
         "metadata": {"name": "mine", "namespace": "default"},
         "data": {"password": base64.b64encode(b"abc").decode()},
@@ -112,7 +112,7 @@ def test_users_are_reconciled_on_a_real_member_and_can_log_in_with_their_secret(
     asyncio.run(settle({**SHOP, "users": []}))
     assert said == ["RevokeRole", "DeleteSecret", "DeleteUser"]
     said.clear()
-    world.objects.pop((SECRETS.plural, "demo-user-root"))  # nobody knows its password any more
+    world.objects.pop((SECRETS.plural, "demo-user-root"))  # the root password is now unknown
     asyncio.run(settle({**SHOP, "users": []}))
     assert said == ["WriteSecret", "SetPassword"]
     asyncio.run(settle({**SHOP, "users": [], "enabled": False}))
@@ -173,7 +173,7 @@ def test_new_permissions_are_granted_before_old_ones_are_revoked() -> None:
 
 
 class _Node:
-    """The Auth service alone; counts who logs in."""
+    """A fake Auth service that records logins."""
 
     def __init__(self) -> None:
         self.accounts, self.logins = FakeAccounts(), list[str]()
@@ -197,7 +197,7 @@ def test_a_manually_changed_password_is_reset() -> None:
     while found := due():
         asyncio.run(keeper.run(found[0], members, ""))
     node.logins.clear()
-    assert not due() and not node.logins, "to try one is dear"
+    assert not due() and not node.logins, "password checks are expensive and must not run on every pass"
     node.accounts.passwords[names[-1]] = "another"
     for _ in range(2):
         now[0] += PASSWORD_RECHECK_SECONDS
@@ -206,7 +206,7 @@ def test_a_manually_changed_password_is_reset() -> None:
     assert set(node.logins) == set(names) and len(node.logins) == 2 * MAX_PASSWORD_RECHECKS
     asyncio.run(keeper.run(found[0], members, ""))
     assert not due()
-    # A cluster that goes on with an older backup has the passwords of that time.
+    # A cluster restored from a backup has the passwords from the time of that backup.
     node.accounts.passwords[names[0]] = "of old"
     assert [step for step in due(replace(OWNER, cluster_id=2)) if step.kind != "WriteSecret"] == [
         Step("SetPassword", names[0])

@@ -1,4 +1,4 @@
-"""Where backups lie, and how a pod that is no member reaches a cluster."""
+"""Backup locations, and the settings with which helper pods connect to a cluster."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_a_backup_destination_is_derived_from_an_existing_backup_location(path: 
 
 
 def _refused(value: dict[str, Any]) -> bool:
-    """As an API server judges it; the one rule that needs the whole value is on top."""
+    """Returns whether an API server would reject the location."""
     if not jsonschema_rs.is_valid(SCHEMA, value):
         return True
     if not cel.evaluate(SCHEMA["x-kubernetes-validations"][0]["rule"], {"self": value}):

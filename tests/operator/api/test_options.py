@@ -1,4 +1,4 @@
-"""Settings of the nodes: checked before anybody restarts, and what a new cluster gets by itself."""
+"""Validation of member options before any restart, and the defaults of a new cluster."""
 
 from __future__ import annotations
 

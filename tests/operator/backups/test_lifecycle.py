@@ -1,4 +1,4 @@
-"""Backups and schedules in a namespace in memory: whole lives, with an operator that is killed at each write."""
+"""The lifecycle of backups and schedules on the in-memory model, including operator crashes."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ def test_a_backup_is_saved_once_and_its_pod_is_deleted() -> None:
     assert len(world.files) == 1 and not world.of(PODS)
     writes = world.writes
     world.run(30 * DAY)
-    assert world.writes == writes, "at rest nothing is written"
+    assert world.writes == writes, "a completed backup causes no writes"
 
 
 def test_a_restarted_watch_does_not_requeue_completed_backups() -> None:
-    """Thousands of old backups would else be read whenever the operator starts."""
+    """Otherwise every operator start would read thousands of old backups."""
     world = BackupWorld()
     world.backup("done")
     world.run(60)
@@ -186,7 +186,7 @@ def test_a_schedule_creates_nightly_backups_and_keeps_max_count() -> None:
     world.schedule(timeZone="Europe/Berlin", retention={"maxCount": 3})
     world.run(5 * DAY)
     assert sorted(world.of(BACKUPS)) == [f"nightly-202612{day:02d}-0100" for day in (4, 5, 6)]
-    assert len(world.files) == 3, "the others went with their files"
+    assert len(world.files) == 3, "expired backups are deleted with their files"
     status = world.of(SCHEDULES)["nightly"]["status"]
     assert (status["backups"], status["lastBackup"]) == (3, "nightly-20261206-0100")
     assert status["nextScheduleTime"] == "2026-12-07T01:00:00Z" and _condition(status, "Ready")["status"] == "True"
@@ -292,7 +292,7 @@ def test_the_archiver_uses_tls_once_all_members_accept_it() -> None:
     cluster = world.of(CLUSTERS)["demo"]
 
     world.run(HOUR)
-    assert world._step((SCHEDULES.plural, "nightly")) <= 60, "members that take nothing but TLS keep it waiting"
+    assert world._step((SCHEDULES.plural, "nightly")) <= 60, "a switch to TLS must be noticed within a minute"
 
     def asked() -> str:
         world.run(60)
@@ -309,7 +309,7 @@ def test_the_archiver_uses_tls_once_all_members_accept_it() -> None:
     del cluster["spec"]["tls"]
     for one in cluster["status"]["members"]:
         one["ready"] = False
-    assert asked() == by_tls, "while no member is ready, nobody knows better"
+    assert asked() == by_tls, "the endpoint is kept while no member is ready"
 
 
 def test_deleting_a_schedule_keeps_its_backups() -> None:
@@ -326,7 +326,7 @@ def test_deleting_a_schedule_keeps_its_backups() -> None:
 # --- the last one of a cluster that goes back ---
 
 
-def _last(goal: str) -> BackupWorld:
+def _with_final_backup(goal: str) -> BackupWorld:
     world = BackupWorld()
     place = {"s3": {"bucket": "backups", "path": "prod", "secretName": "keys"}}
     notes = {"annotations": {OPENS: goal}}
@@ -338,7 +338,7 @@ def _last(goal: str) -> BackupWorld:
 
 def test_the_final_backup_before_a_restore_first_verifies_the_restore_source() -> None:
     back_to = Restore(BackupLocation(bucket="backups", path="prod/old", secret_name="keys"), at="2026-12-22T10:00:00Z")
-    world = _last(goal(back_to))
+    world = _with_final_backup(goal(back_to))
     (pod,) = world.of(PODS).values()
     (first,) = pod["spec"]["initContainers"]
     assert first["args"] == ["snapshot", "verify", "s3://backups/prod/old", "--to-time=2026-12-22T10:00:00Z"]
@@ -347,7 +347,7 @@ def test_the_final_backup_before_a_restore_first_verifies_the_restore_source() -
     world._run_pods = lambda: False
     pod["status"] = {"phase": "Pending", "initContainerStatuses": [{"name": "open", "state": {"running": {}}}]}
     world.run(15)
-    assert _status(world)["phase"] == "Running", "to open much takes its time"
+    assert _status(world)["phase"] == "Running", "verifying a large source takes time"
     ended = {"terminated": {"exitCode": 71, "message": "raftkv snapshot verify: it does not reach back to 10:00"}}
     waits = {"waiting": {"reason": "PodInitializing"}}
     pod = world.of(PODS)["one-backup"]
@@ -362,6 +362,6 @@ def test_the_final_backup_before_a_restore_first_verifies_the_restore_source() -
 
 @pytest.mark.parametrize("goal", ["", "[]", '{"path": "../etc"}'])
 def test_a_malformed_restore_source_annotation_fails_the_backup(goal: str) -> None:
-    world = _last(goal)
+    world = _with_final_backup(goal)
     assert _status(world)["phase"] == "Failed" and not world.of(PODS)
     assert f"the annotation {OPENS} cannot be read" in _status(world)["message"]

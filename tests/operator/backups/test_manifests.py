@@ -1,4 +1,4 @@
-"""The custom resources of backups: what the API server takes, and what the operator writes, fit each other."""
+"""The backup CRDs, and their consistency with the objects that the operator writes."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ def _schema(resource: Resource) -> dict[str, Any]:
     return found
 
 
-def _said(resource: Resource, spec: dict[str, Any], old: dict[str, Any] | None = None) -> str:
-    """What an API server says to it; empty if it takes it."""
+def _validation_errors(resource: Resource, spec: dict[str, Any], old: dict[str, Any] | None = None) -> str:
+    """Returns the API server's validation errors, or an empty string if the spec is valid."""
     schema = _schema(resource)["properties"]["spec"]
     errors = [str(one) for one in jsonschema_rs.validator_for(_json_schema(schema)).iter_errors(spec)]
     return "; ".join(errors or _broken_rules(schema, spec, old))
@@ -73,13 +73,21 @@ def test_crd_defaults_match_the_parser_defaults() -> None:
 
 def test_invalid_backup_and_schedule_specs_are_rejected_with_a_message() -> None:
     spec = {"cluster": "demo", "to": TO}
-    assert _said(BACKUPS, spec) == "" == _said(SCHEDULES, {**spec, "schedule": "*/5 0-4 * * MON"})
-    assert "at least one of schedule and archive" in _said(SCHEDULES, spec)
-    assert "exactly one of s3 and volume" in _said(BACKUPS, {**spec, "to": {}})
-    assert "to cannot be changed" in _said(BACKUPS, {**spec, "to": {"volume": {"claimName": "other"}}}, spec)
-    assert "cluster cannot be changed" in _said(SCHEDULES, {**spec, "cluster": "b", "schedule": "@daily"}, spec)
-    assert _said(SCHEDULES, {**spec, "schedule": "every day"})
-    assert _said(BACKUPS, {**spec, "deadline": "tomorrow"})
+    assert (
+        _validation_errors(BACKUPS, spec)
+        == ""
+        == _validation_errors(SCHEDULES, {**spec, "schedule": "*/5 0-4 * * MON"})
+    )
+    assert "at least one of schedule and archive" in _validation_errors(SCHEDULES, spec)
+    assert "exactly one of s3 and volume" in _validation_errors(BACKUPS, {**spec, "to": {}})
+    assert "to cannot be changed" in _validation_errors(
+        BACKUPS, {**spec, "to": {"volume": {"claimName": "other"}}}, spec
+    )
+    assert "cluster cannot be changed" in _validation_errors(
+        SCHEDULES, {**spec, "cluster": "b", "schedule": "@daily"}, spec
+    )
+    assert _validation_errors(SCHEDULES, {**spec, "schedule": "every day"})
+    assert _validation_errors(BACKUPS, {**spec, "deadline": "tomorrow"})
 
 
 def test_objects_written_by_the_operator_match_the_schemas() -> None:
@@ -105,14 +113,14 @@ def test_backup_pods_have_no_secrets_in_args_and_no_member_label() -> None:
     world.backup(to={"s3": {"bucket": "prod", "secretName": "keys"}})
     world.run(5)
     (pod,) = world.of(PODS).values()
-    assert "raftkv.dev/cluster" not in pod["metadata"]["labels"], "its Service would send clients there"
+    assert "raftkv.dev/cluster" not in pod["metadata"]["labels"], "the Service would route clients to this pod"
     (container,) = pod["spec"]["containers"]
     assert "s3://prod/demo/one." in container["args"][2] and "keys" not in str(container["args"])
     assert pod["spec"]["securityContext"]["runAsNonRoot"] and container["securityContext"]["readOnlyRootFilesystem"]
 
 
 def test_backup_pods_use_the_registry_and_pull_secrets_of_the_members() -> None:
-    """A private registry: its name is the operator's, noted when the cluster was made, and the spec has the Secret."""
+    """The registry comes from the defaults recorded at cluster creation. The pull Secret comes from the spec."""
     world = BackupWorld()
     cluster = world.of(CLUSTERS)["demo"]
     defaults = {
@@ -132,7 +140,7 @@ def test_backup_pods_use_the_registry_and_pull_secrets_of_the_members() -> None:
     del world.objects[CLUSTERS.plural, "demo"]
     world.remove(BACKUPS, "one")
     world.run(60)
-    assert not world.of(BACKUPS) and len(started) == 2, "one has saved, one has deleted"
+    assert not world.of(BACKUPS) and len(started) == 2, "one save pod and one delete pod"
     for spec in (*started, world.of(DEPLOYMENTS)["nightly-archive"]["spec"]["template"]["spec"]):
         assert spec["containers"][0]["image"].startswith("registry.local/raftkv:")
         assert spec["imagePullSecrets"] == [{"name": "registry"}]

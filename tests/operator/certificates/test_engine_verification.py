@@ -1,4 +1,4 @@
-"""What the operator makes, in the library that members check each other with, while an authority is changed."""
+"""The members' TLS library accepts the operator's certificates throughout a CA rotation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Certificates: what is due, in which order, and whether a client that lags behind is ever cut off."""
+"""Certificate issuance, renewal and CA rotation, including clients that still use older certificates."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_certificates_are_renewed_early_without_restarting_members() -> None:
 
 
 def test_old_certificates_keep_working_for_a_grace_period_after_ca_rotation(tmp_path: Path) -> None:
-    """Each of the old and new Secrets works with each other one, for as long as the old authority is trusted."""
+    """Every pair of old and new Secrets completes a handshake while the old CA is trusted."""
     world = created()
     world.settle()
     ages = [secrets(world)]
@@ -148,13 +148,13 @@ def test_user_supplied_certificates_are_validated_before_members_use_them(tmp_pa
     world.now += timedelta(minutes=11)
     for _ in range(20):
         world.step(loop)
-    assert part(world, MEMBERS) == old[MEMBERS]["tls.crt"], "an expired one reaches no member"
+    assert part(world, MEMBERS) == old[MEMBERS]["tls.crt"], "an expired certificate is not distributed"
     assert world.condition("CertificatesReady")["reason"] == "NotRenewed"
-    assert world.condition("Ready")["status"] == "True", "the cluster goes on"
+    assert world.condition("Ready")["status"] == "True", "the cluster stays ready"
     give(world, "mine", second, HOSTS)
     world.now += timedelta(minutes=11)
     world.settle(world.operator())
-    assert part(world, MEMBERS) == old[MEMBERS]["tls.crt"], "the new authority is to be known first"
+    assert part(world, MEMBERS) == old[MEMBERS]["tls.crt"], "the new CA must be trusted first"
     known = secrets(world)
     world.now += timedelta(minutes=11)
     world.settle(world.operator())
@@ -179,7 +179,7 @@ def test_issuer_ref_requests_certificates_from_cert_manager_and_reports_failures
     give(world, f"{CLIENTS}-issued", authority, ())
     loop = world.settle(loop)
     world.check_settled()
-    # A try that fails is told by `Issuing`, while `Ready` goes on to speak of the Secret.
+    # cert-manager reports a failed renewal in `Issuing`. `Ready` still describes the existing Secret.
     ready, failed = {"type": "Ready", "status": "True"}, {"type": "Issuing", "status": "False", "message": "no quota"}
     world.store(CERTIFICATES, {**asked, "status": {"conditions": [ready, failed]}})
     world.now += timedelta(minutes=11)
@@ -190,7 +190,7 @@ def test_issuer_ref_requests_certificates_from_cert_manager_and_reports_failures
         "NotRenewed",
         True,
     )
-    assert world.condition("Ready")["status"] == "True", "the cluster goes on"
+    assert world.condition("Ready")["status"] == "True", "the cluster stays ready"
 
 
 def test_a_secret_with_another_owner_is_reported_and_not_modified() -> None:
@@ -207,8 +207,7 @@ def test_a_secret_with_another_owner_is_reported_and_not_modified() -> None:
 
 
 def test_the_operator_presents_the_client_certificate_to_members(tmp_path: Path) -> None:
-    """The operator's own client against a server that asks for a certificate, at an address that the certificate does
-    not name."""
+    """The server requires a client certificate, and listens on an address that its own certificate lacks."""
     import grpc
     from raftkv_operator.clients.members import Channels
     from raftkv_operator.observe.interfaces import Credentials, MemberError

@@ -1,4 +1,4 @@
-"""A deleted or renewed Secret with the administration token, while each member reads the new one in its own time."""
+"""Deletion and rotation of the admin token Secret, which members reload at different times."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NEW = "bmV3"  # "new"
 
 
 class Guarded:
-    """The world's members, each of which asks for the token that it has read last."""
+    """Fake members that each require the token that they loaded last."""
 
     def __init__(self, world: World, token: str, known: dict[str, str]) -> None:
         self._members, self._token, self._known = FakeMembers(world), token, known
@@ -36,7 +36,7 @@ class Guarded:
 
 
 def operator(world: World, known: dict[str, str]) -> ClusterLoop:
-    """One that has just started."""
+    """Returns a newly started operator."""
     return ClusterLoop(
         (NAMESPACE, "demo"), world.kube, lambda one, *_: Guarded(world, one, known), clock=lambda: world.now
     )
@@ -44,7 +44,7 @@ def operator(world: World, known: dict[str, str]) -> ClusterLoop:
 
 @pytest.fixture
 def guarded() -> tuple[World, ClusterLoop, dict[str, str]]:
-    """A cluster of three at rest, its operator, and the token that each member knows."""
+    """Returns a reconciled three-member cluster, its operator, and each member's token."""
     world = settled(3)
     token = read_token(world.of(SECRETS)[0])
     known = {f"{pod['status']['podIP']}:2379": token for pod in world.of(PODS)}
@@ -118,7 +118,7 @@ def test_quorum_loss_during_token_rotation_is_reported(guarded: tuple[World, Clu
     world.of(SECRETS)[0]["data"]["token"] = NEW
     world.dead_hosts |= {world.host_of("demo-2"), world.host_of("demo-3")}
     for address in list(known)[1:]:
-        known[address] = "new"  # the dead refuse nobody
+        known[address] = "new"  # a dead member cannot reject a token
     loop = operator(world, known)
     for _ in range(5):
         world.step(loop)

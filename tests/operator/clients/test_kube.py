@@ -1,4 +1,4 @@
-"""The client of the Kubernetes API against a small server: one request is one request."""
+"""The requests that the Kubernetes API client sends to a stub server."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def _with_server(
 
 @pytest.mark.parametrize("code", [500, 503, 429])
 def test_the_client_does_not_retry_a_failed_request(tmp_path: Path, code: int) -> None:
-    """The loop repeats, after a pause that it knows of, and tells the cause; the client does neither."""
+    """The reconcile loop is responsible for retrying and for reporting the cause."""
     asked: list[str] = []
 
     async def answer(request: web.Request) -> web.Response:

@@ -12,7 +12,7 @@ from tests.support.operator.world import NAME, World, sample, settled
 
 
 def hibernated(replicas: int) -> World:
-    """A cluster that was put to sleep and has come to rest."""
+    """Returns a fully hibernated cluster."""
     world = settled(replicas)
     world.scale(0)
     world.settle()
@@ -34,7 +34,7 @@ def test_m17_hibernation_stops_every_member_and_keeps_claims_and_membership() ->
     assert before == (raft.members, raft.removed, world.status["identity"]["members"])
     stops = [write for write in world.writes if write.startswith("replace StatefulSet")]
     assert len(stops) == 5
-    assert not any(stop.endswith(f"{NAME}-{leader}") for stop in stops[:3]), "the leader, while there is one, goes last"
+    assert not any(stop.endswith(f"{NAME}-{leader}") for stop in stops[:3]), "the leader runs until the quorum is lost"
     assert world.status["phase"] == "Hibernated"
     assert world.condition("Ready")["status"] == "True" and world.condition("Available")["reason"] == "Hibernated"
     assert world.condition("Degraded")["status"] == "False"
@@ -74,7 +74,7 @@ def test_m17_waking_wakes_all_members_first_and_then_scales(replicas: int) -> No
 
 
 def test_m17_the_replacement_timeout_excludes_the_time_spent_in_hibernation() -> None:
-    """The patience with a missing member is not used up by the sleep, and it ends the waiting."""
+    """The timeout starts on waking. The member is replaced when it expires."""
     world = hibernated(3)
     world.now += timedelta(days=30)
     lost = world.of(CLAIMS)[2]["metadata"]["uid"]
@@ -83,7 +83,7 @@ def test_m17_the_replacement_timeout_excludes_the_time_spent_in_hibernation() ->
     loop = world.operator()
     for _ in range(30):
         world.step(loop)
-    assert {m["number"] for m in world.status["identity"]["members"]} == {1, 2, 3}, "still waited for"
+    assert {m["number"] for m in world.status["identity"]["members"]} == {1, 2, 3}, "the timeout has not expired"
     world.now += timedelta(minutes=11)
     world.settle(loop)
     world.check_settled()
@@ -122,7 +122,7 @@ def test_m17_a_hibernated_cluster_can_be_deleted() -> None:
 
 
 def test_m17_an_injected_bug_that_scales_before_all_members_wake_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the mark the members that wake last look unhealthy, and go first."""
+    """If hibernation is not recorded, members that wake last appear unhealthy and are removed first."""
     monkeypatch.setattr(hibernation, "HIBERNATED_RULES", (hibernation.stop,))
     with pytest.raises(AssertionError):
         test_m17_waking_wakes_all_members_first_and_then_scales(1)

@@ -1,6 +1,6 @@
-"""Planted mistakes: each breaks one rule in the production code, and the world must find it.
+"""Injected bugs. Each breaks one rule in the operator, and the in-memory model must detect it.
 
-So that the watchers of ``world.py`` are known to bark, and the clause that each mistake removes to be needed.
+This shows that the checks in ``world.py`` work, and that each removed precondition is necessary.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ def test_m2_writing_the_cluster_identity_by_merge_patch_is_detected(monkeypatch:
 
 
 def test_m2_replacing_the_cluster_identity_after_bootstrap_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody answers: what was promised to clients is still on the disks, and a new cluster would forget it."""
+    """No member responds, but the disks hold acknowledged writes that a new cluster would lose."""
 
     def anew(view: ClusterView) -> Action | None:
         if view.cluster_identity.phase != "Opened" or view.configuration is not None:
@@ -98,7 +98,7 @@ def test_m2_replacing_the_cluster_identity_after_bootstrap_is_detected(monkeypat
 
     world = settled(3)
     _with_rule(monkeypatch, anew)
-    world.settle()  # while a quorum answers the mistake does not show
+    world.settle()  # the bug has no effect while a quorum responds
     for number in (1, 2, 3):
         claim = world.get(CLAIMS, f"data-{NAME}-{number}")
         assert claim is not None
@@ -108,7 +108,7 @@ def test_m2_replacing_the_cluster_identity_after_bootstrap_is_detected(monkeypat
 
 
 def test_m10_deleting_a_member_on_a_stale_decision_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The operator decides while fewer members are wished, is stopped, and acts when more are wished again."""
+    """The operator decides during a scale-in, is suspended, and acts after the scale-in was reverted."""
     decided: list[Action] = []
     scaled_back = False
 

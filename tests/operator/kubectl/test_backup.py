@@ -1,4 +1,4 @@
-"""``kubectl raftkv backup``: where to, and how it goes."""
+"""``kubectl raftkv backup``: destinations, progress output and exit codes."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_an_invalid_destination_is_rejected(text: str, secret: str | None, told:
 
 
 class _Access(BackupWorld):
-    """The namespace as a person reaches it; while he waits the operator works."""
+    """The plugin's access to the in-memory namespace. The operator runs while the plugin waits."""
 
     async def __aenter__(self) -> Self:
         return self

@@ -61,7 +61,7 @@ def test_edit_commands_send_the_same_patch_with_and_without_dry_run(
     arguments: list[str],
     patch: Object,
 ) -> None:
-    monkeypatch.setattr(commands, "screen", lambda: Screen(40))  # a command is copied, and stays in one line
+    monkeypatch.setattr(commands, "screen", lambda: Screen(40))  # commands must not be wrapped
     assert command(["demo", *arguments, "--dry-run"]) == 0
     assert "nothing was changed" in (said := capsys.readouterr().out) and json.dumps(patch) in said
     assert command(["demo", *arguments]) == 0
@@ -188,7 +188,7 @@ def test_a_report_is_complete_has_mode_0600_and_overwrites_no_file(
         assert log is not None and log.read() == b"demo-1 has begun\nand serves\n"
     assert {"status.txt", "status.json", "cluster.yaml", "pods.yaml", "events.yaml", "versions.json"} <= names
     assert "the log of demo-3-0" in capsys.readouterr().err
-    assert cli.report(["demo", "bug.tar.gz"]) == cli.EXIT_FAILED, "what is there belongs to somebody"
+    assert cli.report(["demo", "bug.tar.gz"]) == cli.EXIT_FAILED, "an existing file is not overwritten"
     assert cli.report(["demo", "no/such/folder.tar.gz"]) == cli.EXIT_FAILED
 
 
@@ -201,7 +201,7 @@ def test_a_report_keeps_the_newest_lines_of_a_large_log(server: Server, monkeypa
 
 
 def test_each_command_is_an_entry_point() -> None:
-    """Read from the source: what is installed may be older."""
+    """Reads pyproject.toml, because the installed metadata may be outdated."""
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())
     points = project["project"]["entry-points"]["raftkv.commands"]
     ours = {name: place.partition(":")[2] for name, place in points.items() if place.startswith(f"{cli.__name__}:")}

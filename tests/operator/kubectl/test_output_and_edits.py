@@ -1,6 +1,6 @@
-"""``kubectl raftkv``: what it shows of clusters in any state, and that the operator does what its edits say.
+"""``kubectl raftkv``: status output for clusters in any state, and the effects of its edits.
 
-``unschedulable.json`` was read from the playground: a host was cordoned, and the pod of its member deleted.
+``unschedulable.json`` was recorded in the playground after a host was cordoned and its member's pod deleted.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ available: 3 Preemption is not helpful for scheduling.
 """
 
 
-def pictured(record: dict[str, Any]) -> Object:
+def document_of(record: dict[str, Any]) -> Object:
     answers = {name: member_metrics.read(said) for name, said in record["figures"].items()}
     return build_document(record["cluster"], record["pods"], record["claims"], record["events"], answers)
 
@@ -57,7 +57,7 @@ def cells(found: str) -> list[list[str]]:
 
 
 def test_status_shows_a_degraded_cluster_with_the_operators_messages() -> None:
-    found = shown(pictured(recorded()))
+    found = shown(document_of(recorded()))
     assert found.startswith(TROUBLE)
     assert "demo-2   Leader   yes     node-2   -     0% of 64Mi   1Gi    0" in found
     assert "demo-3   Voter    no      -        0     -            1Gi    0" in found
@@ -72,7 +72,7 @@ def test_events_in_the_same_second_are_ordered_by_resource_version() -> None:
         {"metadata": {"name": "a", "resourceVersion": "100"}, "reason": "AsWished", **times},
         {"metadata": {"name": "b", "resourceVersion": "99"}, "reason": "MembersNotReady", **times},
     ]
-    assert [one["reason"] for one in pictured(record)["events"]] == ["MembersNotReady", "AsWished"]
+    assert [one["reason"] for one in document_of(record)["events"]] == ["MembersNotReady", "AsWished"]
 
 
 def test_alarms_are_deduplicated_and_lag_comes_from_the_newest_leader() -> None:
@@ -84,7 +84,7 @@ def test_alarms_are_deduplicated_and_lag_comes_from_the_newest_leader() -> None:
         "demo-1": f"{alarm}etcd_server_is_leader 1.0\nraftkv_term 7.0\n{lag.format(ids['demo-3'], 12)}",
         "demo-2": f"{alarm}etcd_server_is_leader 1.0\nraftkv_term 6.0\n{lag.format(ids['demo-3'], 99)}",
     }
-    found = pictured(record)
+    found = document_of(record)
     assert found["alarms"] == [{"alarm": "NOSPACE", "member": "demo-3"}]
     assert found["members"][2]["lagEntries"] == 12
     assert shown(found).count("demo-3: alarm NOSPACE") == 1
@@ -92,15 +92,15 @@ def test_alarms_are_deduplicated_and_lag_comes_from_the_newest_leader() -> None:
 
 def test_a_narrow_terminal_drops_columns_but_shows_every_member() -> None:
     for width in (20, 40, 60, 80):
-        table = cells(shown(pictured(recorded()), width))
+        table = cells(shown(document_of(recorded()), width))
         assert [row[0] for row in table] == ["MEMBER", "demo-1", "demo-2", "demo-3"]
         assert all(len("   ".join(row)) <= width for row in table)
-    assert all(len(line) <= 60 for line in shown(pictured(recorded()), 60).splitlines())
+    assert all(len(line) <= 60 for line in shown(document_of(recorded()), 60).splitlines())
 
 
 def test_color_is_used_only_when_enabled() -> None:
-    assert "\x1b[" not in shown(pictured(recorded()))
-    coloured = shown(pictured(recorded()), colours=True)
+    assert "\x1b[" not in shown(document_of(recorded()))
+    coloured = shown(document_of(recorded()), colours=True)
     assert "\x1b[33mCritical\x1b[0m" in coloured and "\x1b[31mno\x1b[0m" in coloured
 
 
@@ -108,7 +108,7 @@ def test_control_characters_in_messages_are_not_printed() -> None:
     record = recorded()
     record["cluster"]["status"]["message"] = "one\x1b]0;title\x07 two\r\nthree"
     record["events"][-1]["message"] = "\x1b[2J"
-    assert not set(shown(pictured(record))) & {"\x1b", "\x07", "\r"}
+    assert not set(shown(document_of(record))) & {"\x1b", "\x07", "\r"}
 
 
 def test_long_host_names_are_truncated_to_fit_the_terminal() -> None:
@@ -116,18 +116,18 @@ def test_long_host_names_are_truncated_to_fit_the_terminal() -> None:
     record = json.loads(json.dumps(record).replace("demo", name))
     for member in record["cluster"]["status"]["members"]:
         member["host"] = f"ip-10-0-0-{member['number']}.{'x' * 240}"
-    table = cells(shown(pictured(record), 90))
+    table = cells(shown(document_of(record), 90))
     assert [row[0] for row in table[1:]] == [f"{name}-{number}" for number in (1, 2, 3)]
     assert all(len("   ".join(row)) <= 90 for row in table)
-    assert "ip-10-0-0-1.xxx…" in shown(pictured(record), 90)
-    assert "x" * 240 in shown(pictured(record), 0), "a file has room for all of it"
+    assert "ip-10-0-0-1.xxx…" in shown(document_of(record), 90)
+    assert "x" * 240 in shown(document_of(record), 0), "output to a file is not truncated"
 
 
 def test_members_are_sorted_numerically() -> None:
     record = recorded()
     one = record["cluster"]["status"]["members"][0]
     record["cluster"]["status"]["members"] = [{**one, "name": f"demo-{n}", "number": n} for n in range(15, 0, -1)]
-    assert [row[0] for row in cells(shown(pictured(record)))[1:]] == [f"demo-{n}" for n in range(1, 16)]
+    assert [row[0] for row in cells(shown(document_of(record)))[1:]] == [f"demo-{n}" for n in range(1, 16)]
 
 
 def test_a_cluster_without_a_status_suggests_checking_the_operator() -> None:
@@ -155,7 +155,7 @@ def test_a_custom_resource_of_the_first_release_is_shown() -> None:
     for member in status["members"]:
         for name in ("message", "removedSince", "missingSince"):
             member.pop(name, None)
-    assert "demo-3: not ready for" in shown(pictured(record))
+    assert "demo-3: not ready for" in shown(document_of(record))
     with pytest.raises(edits.EditRejectedError):
         edits.replace(record["cluster"], None)
 
@@ -254,7 +254,7 @@ def test_move_leader_to_a_zone_sets_the_leader_preference() -> None:
     assert edit.patch == {"spec": {"consensus": {"leaderPreference": ["b", "Writers"]}}}
     assert "demo-2 or demo-3" in edit.effect
     assert "until a member runs there" in edits.move_leader(cluster, ["c"], zones).effect
-    assert "caught-up voter in c" in edits.move_leader(cluster, ["c"], {}).effect, "without the right to read hosts"
+    assert "caught-up voter in c" in edits.move_leader(cluster, ["c"], {}).effect, "without permission to read Nodes"
 
 
 def test_leave_hosts_patches_the_spec_and_lists_the_members_that_move() -> None:
@@ -273,7 +273,7 @@ def test_leave_hosts_patches_the_spec_and_lists_the_members_that_move() -> None:
 
 
 def test_leave_hosts_keeps_previously_listed_hosts() -> None:
-    """Members would go back to it."""
+    """Otherwise members could return to those hosts."""
     cluster = deepcopy(settled(3).cluster)
     cluster["spec"]["scheduling"] = {"leaveHosts": ["n97", "n98"]}
     edit = edits.leave_hosts(cluster, ["n99"])

@@ -1,4 +1,4 @@
-"""``kubectl raftkv top``: rates between two answers of members, and the table made of them."""
+"""``kubectl raftkv top``: rates between two metric samples, and the table that shows them."""
 
 from __future__ import annotations
 

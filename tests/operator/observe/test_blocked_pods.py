@@ -1,4 +1,4 @@
-"""What keeps a pod from running is read in the words of whoever knows it."""
+"""The reason why a pod cannot run is read from its status."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SCHEDULER = "0/3 nodes are available: 1 node(s) were unschedulable, 2 node(s) di
 PULL = 'failed to resolve reference "ghcr.io/raftkv/raftkv:0.1.9": not found'
 
 
-def _held_up(status: dict[str, Any]) -> str:
+def _blocking_reason(status: dict[str, Any]) -> str:
     meta = {"name": "demo-1-0", "uid": "u", "labels": {constants.LABEL_NUMBER: "1"}}
     view = PodView.read({"metadata": meta, "status": status})
     assert view is not None
@@ -45,17 +45,17 @@ def _waiting(reason: str, message: str = "") -> dict[str, Any]:
         ),
         (_waiting("ContainerCreating"), ""),
         (_waiting("PodInitializing"), ""),
-        # It has run: its exit code and last words tell more.
+        # The container has run, so its exit code and termination message are more useful.
         (_waiting("CrashLoopBackOff", "back-off 10s restarting failed container"), ""),
         ({"conditions": [{"type": "PodScheduled", "status": "True"}]}, ""),
         ({}, ""),
     ],
 )
 def test_the_blocking_reason_is_read_from_the_pod_status(status: dict[str, Any], words: str) -> None:
-    assert _held_up(status) == words
+    assert _blocking_reason(status) == words
 
 
 def test_long_messages_are_truncated_and_a_ready_pod_is_not_blocked() -> None:
-    assert len(_held_up(_waiting("ErrImagePull", "x" * 5000))) == MESSAGE_LIMIT_CHARACTERS
+    assert len(_blocking_reason(_waiting("ErrImagePull", "x" * 5000))) == MESSAGE_LIMIT_CHARACTERS
     ready = {"type": "Ready", "status": "True"}
-    assert _held_up({**_waiting("ErrImagePull", PULL), "conditions": [ready]}) == ""
+    assert _blocking_reason({**_waiting("ErrImagePull", PULL), "conditions": [ready]}) == ""

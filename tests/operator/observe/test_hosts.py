@@ -1,4 +1,4 @@
-"""J2: which hosts are looked at, when, and what counts as not known."""
+"""J2: when the operator reads Nodes, and when their state counts as unknown."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from raftkv_operator.observe.state import Observed
 from tests.support.operator.world import NAME, World, settled
 
 
-def looked(world: World, hosts: Hosts) -> dict[str, HostView]:
-    """What is known of the host of the second member, which has not been ready for a minute."""
+def observe_hosts(world: World, hosts: Hosts) -> dict[str, HostView]:
+    """Observes the host of the second member, which has been unready for a minute."""
 
     async def observe() -> Observed:
         operator = world.operator()
@@ -36,7 +36,7 @@ def test_a_server_error_keeps_the_cached_node_state_and_a_403_clears_it(monkeypa
     for _ in range(30):
         world.step(loop)
     hosts, right, code = Hosts(world.kube, lambda: world.now), type(world.kube).get, [500]
-    assert not looked(world, hosts)[host].ready
+    assert not observe_hosts(world, hosts)[host].ready
 
     async def failing(self: Any, resource: Any, namespace: str, name: str) -> Any:
         if resource is NODES:
@@ -45,15 +45,15 @@ def test_a_server_error_keeps_the_cached_node_state_and_a_403_clears_it(monkeypa
 
     monkeypatch.setattr(type(world.kube), "get", failing)
     world.now += CACHE_TTL + timedelta(seconds=1)
-    assert not looked(world, hosts)[host].ready
+    assert not observe_hosts(world, hosts)[host].ready
     code[0] = 403
-    assert looked(world, hosts) == {}
+    assert observe_hosts(world, hosts) == {}
     code[0] = 500
     world.now += CACHE_TTL_ON_ERROR
-    assert looked(world, hosts) == {}
+    assert observe_hosts(world, hosts) == {}
 
 
 def test_the_hosts_of_running_members_are_not_read() -> None:
     world = settled(3)
     hosts = Hosts(world.kube, lambda: world.now)
-    assert looked(world, hosts) == {}
+    assert observe_hosts(world, hosts) == {}

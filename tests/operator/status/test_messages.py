@@ -1,4 +1,4 @@
-"""People learn the cause where they look: in status, conditions and Events, in the words of whoever knows it."""
+"""The status, conditions and Events quote the cause of a problem from the component that reported it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _steps(world: World, loop: ClusterLoop, times: int = 30) -> None:
 
 
 def _phases(world: World, loop: ClusterLoop, times: int = 60) -> list[str]:
-    """The phases that the status goes through until the cluster rests."""
+    """Returns the phases that the status reports until the operator is idle."""
     found = [world.status.get("phase", "")]
     for _ in range(times):
         world.step(loop)
@@ -35,8 +35,8 @@ def _phases(world: World, loop: ClusterLoop, times: int = 60) -> list[str]:
     return [phase for phase, _ in groupby(found)]
 
 
-def _assert_told(world: World, words: str, reason: str, number: int) -> None:
-    """Everywhere, and by one Event."""
+def _assert_reported(world: World, words: str, reason: str, number: int) -> None:
+    """Checks that the cause appears in the status and in exactly one Event."""
     assert words in world.status["message"]
     assert words in world.condition("Ready")["message"]
     assert words in world.condition("Degraded")["message"]
@@ -52,7 +52,7 @@ def test_an_unschedulable_member_is_reported_with_the_scheduler_message() -> Non
     loop = world.operator()
     world.drain(world.host_of(f"{NAME}-2"))
     _steps(world, loop)
-    _assert_told(world, "1 node(s) were unschedulable", "Unschedulable", 2)
+    _assert_reported(world, "1 node(s) were unschedulable", "Unschedulable", 2)
 
 
 def test_an_image_pull_failure_is_reported_with_the_kubelet_message() -> None:
@@ -62,11 +62,11 @@ def test_an_image_pull_failure_is_reported_with_the_kubelet_message() -> None:
     world.apply({**sample(3), "version": "0.5.9"})
     _steps(world, loop, 60)
     assert world.status["phase"] == "Updating"
-    _assert_told(world, "ErrImagePull: manifest unknown", "ErrImagePull", 3)
+    _assert_reported(world, "ErrImagePull: manifest unknown", "ErrImagePull", 3)
 
 
 def test_a_forbidden_pod_is_reported_with_the_stateful_set_event_message() -> None:
-    """Pod Security ``baseline`` forbids hostPath; so may a quota: nothing else than these Events says so."""
+    """Pod Security ``baseline`` forbids hostPath. As with a quota, the rejection appears only in Events."""
     world = World(sample(3))
     world.forbidden = BASELINE
     loop = world.operator()
@@ -119,7 +119,7 @@ CLASS = 'storageclass.storage.k8s.io "fast" not found'
 def test_the_latest_warning_event_of_the_blocked_object_is_selected(
     pod: PodView | None, about: str, words: str
 ) -> None:
-    """A mount that fails, or a disk that cannot be made, stands in no status."""
+    """Mount and provisioning failures appear only in Events."""
     asked: list[str] = []
 
     class Kube:
@@ -156,15 +156,15 @@ def test_an_oom_killed_member_is_reported() -> None:
     assert claim is not None
     world.out_of_memory.add(claim["metadata"]["uid"])
     _steps(world, loop)
-    _assert_told(world, "OOMKilled", "OOMKilled", 2)
+    _assert_reported(world, "OOMKilled", "OOMKilled", 2)
 
 
 def test_the_phase_reflects_bootstrap_scaling_updates_and_recovery() -> None:
     world = World(sample(3))
     loop = world.operator()
-    assert _phases(world, loop) == ["", "Bootstrapping", "Running"], "a new cluster does not recover"
+    assert _phases(world, loop) == ["", "Bootstrapping", "Running"], "a new cluster is never Recovering"
     world.objects.pop((PODS.plural, f"{NAME}-2-0"))
-    assert set(_phases(world, loop)) <= {"Running", "Recovering"}, "a lost pod is no wish for another size"
+    assert set(_phases(world, loop)) <= {"Running", "Recovering"}, "a lost pod is not reported as Scaling"
     world.scale(5)
     assert _phases(world, loop) == ["Running", "Scaling", "Running"]
     world.scale(3)

@@ -1,4 +1,4 @@
-"""M3: the claims are witnesses. A cluster that lost its status goes on; a second one under its name never begins."""
+"""M3: a cluster that lost its status is adopted from its claims, and is not bootstrapped a second time."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from raftkv_operator.observe.object_views import ClaimView, RecordedConfiguratio
 from tests.support.operator.world import NAME, ViolationError, World, sample, settled
 
 
-def created_again(replicas: int = 3, word: str = "", keep: int | None = None) -> World:
-    """A cluster that was deleted with policy Retain and created again over the claims that were kept of it."""
+def recreated(replicas: int = 3, word: str = "", keep: int | None = None) -> World:
+    """Returns a cluster that was deleted with policy Retain and re-created over its claims."""
     world = World(sample(replicas, whenDeleted="Retain"))
     world.settle()
     world.delete_cluster()
@@ -28,7 +28,7 @@ def created_again(replicas: int = 3, word: str = "", keep: int | None = None) ->
 
 
 def stalled(world: World, passes: int = 8) -> str:
-    """The message with which the cluster stalls, and that nothing was begun."""
+    """Checks that the cluster stalls before bootstrap, and returns the message."""
     loop = world.operator()
     for _ in range(passes):
         world.step(loop)
@@ -44,7 +44,7 @@ def only_cluster(world: World) -> int:
 
 @pytest.mark.parametrize("replicas", [1, 3, 5])
 def test_m3_a_cluster_recreated_over_retained_claims_is_adopted(replicas: int) -> None:
-    world = created_again(replicas)
+    world = recreated(replicas)
     before = {claim: (disk.uuid, disk.identity) for claim, disk in world.disks.items()}
     world.settle()
     world.check_settled()
@@ -65,7 +65,7 @@ def test_m3_a_cluster_that_lost_its_status_is_adopted() -> None:
 
 
 def test_m3_a_majority_of_the_disks_is_enough_and_the_rest_is_replaced() -> None:
-    world = created_again(3, keep=2)
+    world = recreated(3, keep=2)
     world.settle()
     assert world.status["clusterID"] == hex_id(only_cluster(world))
     assert {m["number"] for m in world.status["identity"]["members"]} == {1, 2, 4}, "number 3 was issued before"
@@ -83,7 +83,7 @@ def test_m3_scale_out_completes_if_the_status_is_lost_while_adding_a_member() ->
 
 
 def test_m3_adoption_stalls_with_fewer_disks_than_a_quorum() -> None:
-    world = created_again(3, keep=1)
+    world = recreated(3, keep=1)
     message = stalled(world)
     assert "only 1 of its 3 voters' disks exist, and a quorum requires 2" in message
     assert "spec.bootstrap.identity" in message
@@ -91,20 +91,20 @@ def test_m3_adoption_stalls_with_fewer_disks_than_a_quorum() -> None:
 
 
 def test_m3_adoption_stalls_if_no_claim_records_the_voters() -> None:
-    world = created_again(3)
+    world = recreated(3)
     for claim in world.of(CLAIMS):
         claim["metadata"]["annotations"].pop(constants.ANNOTATION_CONFIGURATION)
     assert "no claim records the voters" in stalled(world)
 
 
 def test_m3_adoption_stalls_if_claims_have_different_cluster_ids() -> None:
-    world = created_again(3)
+    world = recreated(3)
     world.of(CLAIMS)[0]["metadata"]["annotations"][constants.ANNOTATION_CLUSTER_ID] = f"{0xABC:016x}"
     assert "do not all have the same cluster ID" in stalled(world)
 
 
 def test_m3_bootstrap_identity_adopt_resolves_a_stalled_adoption() -> None:
-    world = created_again(3)
+    world = recreated(3)
     for claim in world.of(CLAIMS):
         claim["metadata"]["annotations"].pop(constants.ANNOTATION_CONFIGURATION)
     stalled(world)
@@ -114,12 +114,12 @@ def test_m3_bootstrap_identity_adopt_resolves_a_stalled_adoption() -> None:
 
 
 def test_m3_adopting_an_unknown_cluster_id_stalls() -> None:
-    world = created_again(3, "Adopt 00000000000000ff")
+    world = recreated(3, "Adopt 00000000000000ff")
     assert "no claim has that cluster ID" in stalled(world)
 
 
 def test_m3_bootstrap_identity_new_creates_a_cluster_and_keeps_the_old_claims() -> None:
-    world = created_again(3, "New")
+    world = recreated(3, "New")
     old = only_cluster(world)
     kept = {claim["metadata"]["uid"] for claim in world.of(CLAIMS)}
     world.settle()
@@ -129,12 +129,12 @@ def test_m3_bootstrap_identity_new_creates_a_cluster_and_keeps_the_old_claims() 
     assert kept < {claim["metadata"]["uid"] for claim in world.of(CLAIMS)}
     world.apply(sample(3))
     world.settle()
-    assert world.condition("Ready")["status"] == "True", "the word may be taken back"
+    assert world.condition("Ready")["status"] == "True", "bootstrap.identity can be removed afterwards"
 
 
 def test_m3_bootstrap_identity_new_is_not_repeated_after_status_loss() -> None:
-    """``New`` stays in the spec, as it does under GitOps; a status that is lost later makes no third cluster of it."""
-    world = created_again(3, "New")
+    """``New`` stays in the spec, as it does under GitOps. Losing the status must not create a third cluster."""
+    world = recreated(3, "New")
     world.settle()
     mine = world.status["clusterID"]
     world.cluster.pop("status")
@@ -166,7 +166,7 @@ def test_m3_the_retained_claim_of_a_removed_member_is_not_adopted() -> None:
 
 
 def test_m3_an_injected_bug_that_bootstraps_twice_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    world = created_again(3, "New")
+    world = recreated(3, "New")
     world.settle()
     world.cluster.pop("status")
     for resource in (STATEFUL_SETS, PODS):
@@ -196,8 +196,8 @@ def test_a_malformed_configuration_annotation_is_ignored(text: str) -> None:
 
 
 def test_m3_a_readopted_superseded_cluster_keeps_its_id_after_status_loss() -> None:
-    """The claims of the other one still say that this one was given up, and the status is lost."""
-    world = created_again(3, "New")
+    """The claims of the newer cluster still record the adopted cluster as superseded."""
+    world = recreated(3, "New")
     old = only_cluster(world)
     world.cluster["spec"]["storage"]["retentionPolicy"]["whenDeleted"] = "Retain"
     world.settle()

@@ -1,4 +1,4 @@
-"""New clusters that begin with a backup, on the world in memory: one disk gets it, once, under the ids issued."""
+"""Bootstrap from a backup on the in-memory model. The backup is restored once, to one disk, with the issued IDs."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ pytestmark = pytest.mark.slow
 PLACE = "s3://backups/demo.db"
 
 
-def wish(path: str = "demo.db", replicas: int = 3, **more: Any) -> Object:
-    """A spec that wants a cluster with what lies there."""
+def restore_spec(path: str = "demo.db", replicas: int = 3, **more: Any) -> Object:
+    """Returns a spec that bootstraps from the given backup file."""
     restore = {"from": {"s3": {"bucket": "backups", "path": path, "secretName": "keys"}}, **more}
     return {**sample(replicas), "bootstrap": {"restore": restore}}
 
@@ -38,7 +38,7 @@ def restorable(spec: Object) -> World:
 
 
 def check(world: World) -> None:
-    """All is as wished, the founder alone was made of the backup, and nothing of that is left in a StatefulSet."""
+    """Checks that only the first member was restored, and that no StatefulSet still has the restore step."""
     world.check_settled()
     assert list(world.backups.made_of.values()) == [PLACE]
     assert world.status["identity"]["origin"].startswith(PLACE)
@@ -49,28 +49,28 @@ def check(world: World) -> None:
 
 @pytest.mark.parametrize("replicas", [1, 3, 4])
 def test_a_cluster_bootstraps_from_a_backup(replicas: int) -> None:
-    world = restorable(wish(replicas=replicas))
+    world = restorable(restore_spec(replicas=replicas))
     world.settle()
     check(world)
     told = [event["message"] for event in world.events if event["reason"] == "ClusterBootstrapped"]
     assert len(told) == 1 and PLACE in told[0]
     restarts = [words for words in world.writes if words.startswith("delete Pod")]
-    assert restarts == [f"delete Pod {NAME}-{world.status['identity']['founder']}-0"], "nobody restarts afterwards"
+    assert restarts == [f"delete Pod {NAME}-{world.status['identity']['founder']}-0"], "only the first member restarts"
 
 
 @pytest.mark.parametrize("moment", ["before", "after"])
 def test_exactly_one_cluster_is_restored_if_the_operator_crashes_at_any_write(moment: str) -> None:
-    whole = restorable(wish(replicas=1))
+    whole = restorable(restore_spec(replicas=1))
     whole.settle()
     for number in range(1, whole.side_effects + 1):
-        world = restorable(wish(replicas=1))
+        world = restorable(restore_spec(replicas=1))
         world.crash_at = (number, moment)
         world.settle()
         check(world)
 
 
-def stuck(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
-    """Steps until the operator can only ask a person."""
+def run_until_stalled(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
+    """Runs the operator until the cluster stalls."""
     loop = loop or world.operator()
     for _ in range(60):
         if isinstance(world.step(loop).decision, Stall):
@@ -79,21 +79,21 @@ def stuck(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
 
 
 def test_a_wrong_backup_path_is_reported_and_can_be_corrected() -> None:
-    world = restorable(wish("dmeo.db"))
-    loop = stuck(world)
+    world = restorable(restore_spec("dmeo.db"))
+    loop = run_until_stalled(world)
     stalled = world.condition("Stalled")
     assert stalled["reason"] == "PreparationFailed"
     assert "s3://backups/dmeo.db is not there" in stalled["message"]
     assert "Correct spec.bootstrap.restore" in stalled["message"]
     assert world.status["phase"] == "Stalled"
     assert [event["reason"] for event in world.events].count("PreparationFailed") == 1
-    world.apply(wish())
+    world.apply(restore_spec())
     world.settle(loop)
     check(world)
 
 
 def test_the_backup_volume_is_unmounted_before_other_members_are_added() -> None:
-    """Nobody else could use it until the next restart, and a claim that is deleted would stay."""
+    """Otherwise the claim could be neither reused nor deleted until the member's next restart."""
     place = {"volume": {"claimName": "backups", "path": "demo.db"}}
     world = World({**sample(3), "bootstrap": {"restore": {"from": place}}})
     world.backups.places.add("/backups/demo.db")
@@ -110,8 +110,8 @@ def test_the_backup_volume_is_unmounted_before_other_members_are_added() -> None
 
 
 def test_removing_a_failing_restore_from_the_spec_bootstraps_an_empty_cluster() -> None:
-    world = World(wish("dmeo.db"))
-    loop = stuck(world)
+    world = World(restore_spec("dmeo.db"))
+    loop = run_until_stalled(world)
     world.apply(sample(3))
     world.settle(loop)
     world.check_settled()
@@ -120,14 +120,14 @@ def test_removing_a_failing_restore_from_the_spec_bootstraps_an_empty_cluster() 
 
 
 def test_changing_bootstrap_restore_after_the_restore_has_no_effect() -> None:
-    world = restorable(wish())
+    world = restorable(restore_spec())
     loop = world.settle()
     before = list(world.writes)
-    for later in (wish("other.db"), sample(3), wish()):
+    for later in (restore_spec("other.db"), sample(3), restore_spec()):
         world.apply(later)
         world.settle(loop)
         told = "spec.bootstrap.restore has no effect" in world.status["message"]
-        assert told == (later == wish("other.db"))
+        assert told == (later == restore_spec("other.db"))
         check(world)
     assert not [
         words for words in world.writes[len(before) :] if not words.startswith(("merge RaftKV", "create Event"))
@@ -136,23 +136,23 @@ def test_changing_bootstrap_restore_after_the_restore_has_no_effect() -> None:
 
 
 def test_an_adopted_cluster_reports_no_origin_and_is_not_restored_again() -> None:
-    world = restorable(wish())
+    world = restorable(restore_spec())
     loop = world.settle()
     world.cluster.pop("status")
     world.settle(loop)
     assert "origin" not in world.status["identity"]
-    assert "restore has no effect" not in world.status["message"], "nobody knows any more"
+    assert "restore has no effect" not in world.status["message"], "the origin is unknown after adoption"
     assert world.backups.tries == 1
 
 
 def test_a_restore_is_reported_as_ignored_if_retained_disks_are_adopted() -> None:
-    """Its name and its disks are those of one that was deleted with policy Retain."""
+    """An earlier cluster with the same name was deleted with policy Retain."""
     world = World(sample(3, whenDeleted="Retain"))
     world.settle()
     world.delete_cluster()
     world.settle()
     world.objects.pop(("raftkvclusters", NAME))
-    world.apply(wish(replicas=3))
+    world.apply(restore_spec(replicas=3))
     loop = world.settle()
     message = world.status["message"]
     assert "has no effect: this cluster adopted the disks of an earlier cluster with the same name" in message
@@ -167,7 +167,7 @@ def test_bootstrap_restore_is_ignored_on_an_existing_cluster() -> None:
     world = World(sample(1))
     loop = world.settle()
     world.backups.places.add(PLACE)
-    world.apply(wish(replicas=1))
+    world.apply(restore_spec(replicas=1))
     world.settle(loop)
     assert not world.backups.tries
     assert "restore has no effect" in world.status["message"]
@@ -190,7 +190,7 @@ def test_bootstrap_waits_for_the_named_backup_to_complete() -> None:
     for _ in range(30):
         world.step(loop)
     assert "Waiting for the RaftKVBackup nightly" in world.status["message"]
-    assert not world.clusters, "it does not begin without data"
+    assert not world.clusters, "an empty cluster must not be bootstrapped"
     made = {"metadata": {"name": "nightly"}, "spec": {"to": {"s3": {"bucket": "backups"}}}}
     backup = world.store(BACKUPS, {**made, "status": {"phase": "Running"}})
     for _ in range(10):
@@ -208,16 +208,16 @@ def test_bootstrap_waits_for_the_named_backup_to_complete() -> None:
 
 @pytest.mark.parametrize("seed", range(12))
 def test_the_reported_origin_matches_the_data_after_random_bootstrap_faults(seed: int) -> None:
-    """Edits, crashes, failing requests and lost pods while it begins: what it says it was made of is what it has."""
+    """The faults are spec edits, operator crashes, failed requests and deleted pods."""
     chance = random.Random(seed)
-    wishes = [wish(), wish("other.db"), wish("missing.db"), sample(3)]
-    world = restorable(chance.choice(wishes))
+    specs = [restore_spec(), restore_spec("other.db"), restore_spec("missing.db"), sample(3)]
+    world = restorable(chance.choice(specs))
     world.backups.places.add("s3://backups/other.db")
     loop = world.operator()
     for _ in range(60):
         match chance.randrange(12):
             case 0:
-                world.apply(chance.choice(wishes))
+                world.apply(chance.choice(specs))
             case 1:
                 world.crash_at = (world.side_effects + chance.randint(1, 4), chance.choice(("before", "after")))
             case 2:
@@ -230,7 +230,7 @@ def test_the_reported_origin_matches_the_data_after_random_bootstrap_faults(seed
             world.crash_at, loop = None, world.operator()
     world.crash_at, world.fail_next = None, []
     made = list(world.backups.made_of.values())
-    world.apply(wish(made[0].rpartition("/")[2]) if made else sample(3))
+    world.apply(restore_spec(made[0].rpartition("/")[2]) if made else sample(3))
     world.settle(loop)
     world.check_settled()
     assert list(world.backups.made_of.values()) == made

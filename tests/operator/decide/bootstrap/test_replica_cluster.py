@@ -1,4 +1,4 @@
-"""A new cluster follows a living one and takes its place, by edits of its custom resource alone."""
+"""A replica cluster follows a running source and takes over from it, controlled only by its custom resource."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ pytestmark = pytest.mark.slow
 STEPS = 300
 
 
-def moving(replicas: int = 3, **follow: Any) -> dict[str, Any]:
-    """A spec with somebody to follow."""
+def replica_spec(replicas: int = 3, **follow: Any) -> dict[str, Any]:
+    """Returns a spec with ``bootstrap.follow``."""
     return {**sample(replicas), "bootstrap": {"follow": {"endpoints": [SOURCE], **follow}}}
 
 
 def until(world: World, loop: ClusterLoop, what: Callable[[], bool]) -> None:
-    """Passes until something is so."""
+    """Runs the operator until the condition holds."""
     for _ in range(STEPS):
         if what():
             return
@@ -44,28 +44,28 @@ def until(world: World, loop: ClusterLoop, what: Callable[[], bool]) -> None:
     raise AssertionError(f"never: {world.status}")
 
 
-def word(world: World) -> str:
+def follow_phase(world: World) -> str:
     return str((world.status.get("follow") or {}).get("phase", ""))
 
 
 def test_a_replica_cluster_follows_its_source_and_completes_a_cutover() -> None:
-    world = World(moving())
+    world = World(replica_spec())
     loop = world.settle()
     follow = world.status["follow"]
-    assert (word(world), follow["sourceRevision"], follow["behind"]) == ("Following", 100, 0)
+    assert (follow_phase(world), follow["sourceRevision"], follow["behind"]) == ("Following", 100, 0)
     assert world.status["phase"] == "Following"
     assert world.condition("Ready")["status"] == "True"
     assert "set spec.bootstrap.follow.cutover to true" in world.status["message"]
-    world.apply(moving(cutover=True))
-    until(world, loop, lambda: word(world) == "TakingOver")
+    world.apply(replica_spec(cutover=True))
+    until(world, loop, lambda: follow_phase(world) == "TakingOver")
     assert world.status["phase"] == "TakingOver"
     assert "close its client ports" in world.status["message"]
-    assert world.condition("Ready")["status"] == "False", "a person has something to do"
-    world.apply(moving(cutover=False))
+    assert world.condition("Ready")["status"] == "False", "the user must close the source"
+    world.apply(replica_spec(cutover=False))
     for _ in range(20):
         world.step(loop)
     world.move.closed = True
-    until(world, loop, lambda: word(world) == "Done")
+    until(world, loop, lambda: follow_phase(world) == "Done")
     world.settle(loop)
     world.check_settled()
     assert world.get(DEPLOYMENTS, "demo-follow") is None
@@ -75,28 +75,28 @@ def test_a_replica_cluster_follows_its_source_and_completes_a_cutover() -> None:
 
 
 def test_bootstrap_follow_has_no_effect_after_the_cutover() -> None:
-    world = World(moving(cutover=True))
+    world = World(replica_spec(cutover=True))
     world.move.closed = True
     loop = world.settle()
-    assert word(world) == "Done"
+    assert follow_phase(world) == "Done"
     before = len(world.writes)
     for _ in range(20):
         world.step(loop)
     assert len(world.writes) == before
-    world.cluster.pop("status")  # as of an object that was restored
+    world.cluster.pop("status")  # as if the custom resource was restored from a backup
     world.touch(world.cluster)
     world.settle(world.operator())
     world.scale(5)
     world.settle(world.operator())
-    assert (word(world), world.move.cutovers) == ("Done", 1)
+    assert (follow_phase(world), world.move.cutovers) == ("Done", 1)
     assert not any("Deployment" in one for one in world.writes[before:])
 
 
 def test_members_that_load_a_snapshot_are_not_restarted_or_replaced() -> None:
-    world = World(moving())
+    world = World(replica_spec())
     world.move.slow = True
     loop = world.operator()
-    until(world, loop, lambda: word(world) == "Loading")
+    until(world, loop, lambda: follow_phase(world) == "Loading")
     before = {one["metadata"]["name"]: one["metadata"]["uid"] for one in world.of(STATEFUL_SETS)}
     writes = len(world.writes)
     for _ in range(60):
@@ -115,10 +115,10 @@ def test_members_that_load_a_snapshot_are_not_restarted_or_replaced() -> None:
 
 
 def test_a_failing_cutover_stops_at_the_attempt_limit_until_requested_again() -> None:
-    world = World(moving(cutover=True))
+    world = World(replica_spec(cutover=True))
     world.move.fails = "the source has 3 members"
     loop = world.operator()
-    until(world, loop, lambda: word(world) == "CutoverFailed")
+    until(world, loop, lambda: follow_phase(world) == "CutoverFailed")
     assert world.condition("Stalled")["reason"] == "CutoverFailed"
     assert "the source has 3 members" in world.status["message"]
     for _ in range(20):
@@ -127,19 +127,19 @@ def test_a_failing_cutover_stops_at_the_attempt_limit_until_requested_again() ->
     assert claims >= MAX_CUTOVER_ATTEMPTS
     for _ in range(20):
         world.step(loop)
-    assert world.move.claims == claims, "nobody looks at it any more"
+    assert world.move.claims == claims, "no further attempt is made"
     world.move.fails = ""
-    world.apply(moving())
+    world.apply(replica_spec())
     world.settle(loop)
-    assert word(world) == "Following"
-    world.apply(moving(cutover=True))
-    until(world, loop, lambda: word(world) == "TakingOver")
+    assert follow_phase(world) == "Following"
+    world.apply(replica_spec(cutover=True))
+    until(world, loop, lambda: follow_phase(world) == "TakingOver")
 
 
 def test_a_non_empty_cluster_does_not_follow_a_source() -> None:
     world = settled(3)
     world.move.revision = 7
-    world.apply(moving())
+    world.apply(replica_spec())
     world.settle()
     world.check_settled()
     assert world.status["phase"] == "Running"
@@ -148,30 +148,30 @@ def test_a_non_empty_cluster_does_not_follow_a_source() -> None:
 
 
 def test_removing_bootstrap_follow_stops_replication_and_is_reported() -> None:
-    world = World(moving())
+    world = World(replica_spec())
     loop = world.settle()
     world.apply(sample())
     world.settle(loop)
     assert world.get(DEPLOYMENTS, "demo-follow") is None
     assert "Add spec.bootstrap.follow again" in world.status["message"]
-    world.apply(moving())
+    world.apply(replica_spec())
     world.settle(loop)
     assert world.get(DEPLOYMENTS, "demo-follow") is not None
 
 
 def test_hibernation_deletes_the_follow_deployment_and_waking_recreates_it() -> None:
-    world = World(moving())
+    world = World(replica_spec())
     loop = world.settle()
-    world.apply(moving(0))
+    world.apply(replica_spec(0))
     world.settle(loop)
     assert world.get(DEPLOYMENTS, "demo-follow") is None
-    world.apply(moving(3))
+    world.apply(replica_spec(3))
     world.settle(loop)
     assert world.get(DEPLOYMENTS, "demo-follow") is not None
 
 
 def test_a_follow_deployment_with_another_owner_is_reported() -> None:
-    world = World(moving())
+    world = World(replica_spec())
     other = {"metadata": {"name": "demo-follow", "ownerReferences": [{"uid": "x", "controller": True}]}, "spec": {}}
     world.store(DEPLOYMENTS, other)
     loop = world.operator()
@@ -181,16 +181,16 @@ def test_a_follow_deployment_with_another_owner_is_reported() -> None:
 
 @pytest.mark.parametrize("after", ["before", "after"])
 def test_a_cutover_survives_an_operator_crash_at_any_write(after: str) -> None:
-    begun = World(moving())
+    begun = World(replica_spec())
     begun.settle()
-    begun.apply(moving(cutover=True))
+    begun.apply(replica_spec(cutover=True))
     begun.move.closed = True
     for number in range(1, 20):
         world = begun.fork()
         world.crash_at = (world.side_effects + number, after)
         loop = world.settle()
         world.settle(loop)
-        assert (word(world), world.move.cutovers, world.get(DEPLOYMENTS, "demo-follow")) == ("Done", 1, None)
+        assert (follow_phase(world), world.move.cutovers, world.get(DEPLOYMENTS, "demo-follow")) == ("Done", 1, None)
         if world.crash_at is not None:
             return
     raise AssertionError("it goes on writing")
@@ -210,7 +210,7 @@ OPERATIONS = st.one_of(
 
 @cache
 def _following() -> World:
-    world = World(moving())
+    world = World(replica_spec())
     world.settle()
     return world
 
@@ -218,7 +218,7 @@ def _following() -> World:
 @settings(max_examples=12, deadline=None)
 @given(st.lists(OPERATIONS, max_size=12))
 def test_exactly_one_cutover_completes_after_random_edits_and_faults(operations: list[tuple[str, int]]) -> None:
-    """The world raises at each step that nobody has asked for, and at a follower that goes too early."""
+    """The model raises an error on any unrequested step, and if the follow pod is deleted too early."""
     world = _following().fork()
     loop, wish, has_field = world.operator(), {"cutover": False}, True
     for name, value in [*operations, ("pass", 3)]:
@@ -236,15 +236,15 @@ def test_exactly_one_cutover_completes_after_random_edits_and_faults(operations:
             world.cluster.pop("status")
             world.touch(world.cluster)
         replicas = value if name == "scale" else world.cluster["spec"]["replicas"]
-        world.apply(moving(replicas, **wish) if has_field else sample(replicas))
+        world.apply(replica_spec(replicas, **wish) if has_field else sample(replicas))
         for _ in range(value if name == "pass" else 1):
             try:
                 world.step(loop)
             except OperatorCrash:
                 world.crash_at, loop = None, world.operator()
     world.crash_at, world.move.fails, world.move.closed, world.move.silent_seconds = None, "", True, 0
-    for cutover in (False, True):  # a person who asks for another try
-        world.apply(moving(3, cutover=cutover))
+    for cutover in (False, True):  # the user requests another attempt
+        world.apply(replica_spec(3, cutover=cutover))
         for _ in range(8):
             world.step(loop)
     world.settle(loop)
@@ -276,7 +276,7 @@ def test_the_follow_pod_has_credentials_for_both_clusters_and_no_api_token() -> 
     }
     assert pod["automountServiceAccountToken"] is False
     assert container["securityContext"]["readOnlyRootFilesystem"]
-    assert "raftkv.dev/cluster" not in body["spec"]["template"]["metadata"]["labels"], "it is no member"
+    assert "raftkv.dev/cluster" not in body["spec"]["template"]["metadata"]["labels"], "the pod is not a member"
 
 
 def test_a_real_member_reports_progress_and_is_live_but_unready_while_loading(tmp_path: Path) -> None:
@@ -291,7 +291,7 @@ def test_a_real_member_reports_progress_and_is_live_but_unready_while_loading(tm
                     stub: Any = admin_pb2_grpc.AdminStub((await channels._channel(node.endpoint, None)).channel)
                     await stub.Follow(step, metadata=[("authorization", "Bearer admin")])
                 members = channels.for_cluster("admin")
-                assert (await members.configuration(node.endpoint)).leader_id, "it can be cared for at any time"
+                assert (await members.configuration(node.endpoint)).leader_id, "the admin API works in every phase"
                 return await members.follow_state(node.endpoint)
             finally:
                 await channels.close()
@@ -306,14 +306,14 @@ def test_a_real_member_reports_progress_and_is_live_but_unready_while_loading(tm
 
 
 def test_writes_that_the_cutover_missed_stay_in_the_status_and_cause_one_warning() -> None:
-    world = World(moving())
+    world = World(replica_spec())
     loop = world.settle()
-    world.apply(moving(cutover=True))
-    until(world, loop, lambda: word(world) == "TakingOver")
+    world.apply(replica_spec(cutover=True))
+    until(world, loop, lambda: follow_phase(world) == "TakingOver")
     world.move.missed = range(101, 104)
     until(world, loop, lambda: "101 to 103 are missing" in world.status["follow"]["message"])
     world.move.closed = True
-    until(world, loop, lambda: word(world) == "Done")
+    until(world, loop, lambda: follow_phase(world) == "Done")
     world.settle()
     assert "101 to 103 are missing" in world.status["follow"]["message"]
     assert [event["type"] for event in world.events if event["reason"] == "CutoverMissedWrites"] == ["Warning"]

@@ -1,4 +1,4 @@
-"""What counts against a member, looked at one by one: pictures that a world cannot be brought into."""
+"""Evidence for replacing a member, tested on observed states that the in-memory model cannot produce."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from raftkv_operator.observe.state import Observed
 from tests.support.operator.world import World, sample, settled
 
 
-def picture(world: World) -> ClusterView:
-    """What an operator sees that has just started."""
+def observed_state(world: World) -> ClusterView:
+    """Returns the observed state of a newly started operator."""
     loop = world.operator()
 
     async def look() -> tuple[ClusterSpec | None, Observed]:
         objects = await loop._fresh_objects()
         assert objects is not None
         await loop._observe(objects, fresh=True)
-        return await loop._observe(objects, fresh=True)  # with the token that the first look has found
+        return await loop._observe(objects, fresh=True)  # with the token from the first observation
 
     spec, observed = asyncio.run(look())
     assert spec is not None and observed.cluster_identity is not None
@@ -39,8 +39,8 @@ def member(found: ClusterView, number: int) -> MemberView:
 
 @pytest.mark.parametrize("code", [constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT])
 def test_j4_an_old_exit_code_is_no_reason_to_replace_a_running_member(code: int) -> None:
-    """Its files were repaired, and it recovers: what is final must not rest on how the process before it ended."""
-    found = picture(settled(3))
+    """The member's files were repaired. A final decision must not depend on the previous process's exit code."""
+    found = observed_state(settled(3))
     one = member(found, 3)
     assert one.pod is not None
     ended = replace(one.pod, ready=False, running=False, exit_code=code)
@@ -52,19 +52,19 @@ def test_j4_an_old_exit_code_is_no_reason_to_replace_a_running_member(code: int)
 
 @pytest.mark.parametrize("way", ["no claim", "no volume"])
 def test_j8_a_running_member_without_its_claim_or_volume_must_not_be_stopped(way: str) -> None:
-    found = picture(settled(1))
+    found = observed_state(settled(1))
     one = member(found, 1)
     assert one.claim is not None and not disk_being_deleted(one) and not stop_objection(found, one, pause=True)
     gone = replace(one, claim=None if way == "no claim" else replace(one.claim, lost=True))
-    assert stop_objection(found, gone, pause=True), "a restart, or sleep, would cost the data"
+    assert stop_objection(found, gone, pause=True), "a restart or hibernation would lose the data"
     why = replacement_cause(found.observed, gone)
     assert why is not None and why.urgent
-    assert not disk_being_deleted(replace(gone, node=None)), "without its node there is nothing left to keep"
+    assert not disk_being_deleted(replace(gone, node=None)), "a stopped member has no data left to protect"
 
 
 def test_j7_every_member_counts_as_a_possible_voter_if_the_voters_are_unknown() -> None:
-    """The leader moves votes while no operator looks, so that claims may name a voter of yesterday."""
-    found = picture(settled(3))
+    """The leader can reassign votes while the operator is down, so the voters recorded on claims may be stale."""
+    found = observed_state(settled(3))
     nodes = {number: replace(node, voters=frozenset()) for number, node in found.observed.nodes.items()}
     blind = ClusterView(found.spec, replace(found.observed, configuration=None, nodes=nodes), found.cluster_identity)
     assert all(blind.may_vote(m) for m in blind.present)

@@ -1,4 +1,4 @@
-"""Planted mistakes against J1 to J11: each breaks one rule in the production code, and the world must find it."""
+"""Injected bugs for J1 to J11. Each breaks one rule in the operator, and the in-memory model must detect it."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def drained() -> World:
 
 
 def host_lost() -> World:
-    """A host is gone for good, and with it the disk that lay there."""
+    """A host is permanently lost together with its local disk."""
     world = World({"replicas": 3, "storage": sample()["storage"]})
     world.local_disks = True
     world.settle()
@@ -67,7 +67,7 @@ def disk_being_deleted(replicas: int) -> World:
     return world
 
 
-def vanishing_and_scaled() -> World:
+def scaled_with_deleted_claims() -> World:
     """All claims are being deleted; the cluster is scaled out, and in again."""
     world = settled(3)
     loop = world.operator()
@@ -81,7 +81,7 @@ def vanishing_and_scaled() -> World:
     return world
 
 
-def put_back() -> World:
+def rolled_back_too_far() -> World:
     """An older operator has started a member with a release that cannot read the cluster's files any more."""
     world = settled(3)
     workload = world.get(STATEFUL_SETS, f"{NAME}-2")
@@ -136,16 +136,16 @@ MISTAKES: dict[str, tuple[Scenario, list[Plant]]] = {
         [(evidence, "disk_being_deleted", lambda _: False), (stop_safety, "disk_being_deleted", lambda _: False)],
     ),
     "J9": (
-        vanishing_and_scaled,
+        scaled_with_deleted_claims,
         [(cluster_view, "surplus", lambda spec, conf, counted, *_: removal.surplus(spec, conf, counted, frozenset()))],
     ),
     "J10": (kept_out, [(restarts, "_restart_on_approval", eager_restart)]),
-    "J11": (put_back, [(Observed, "last_exit", lambda _, pod: pod.exit_code)]),
+    "J11": (rolled_back_too_far, [(Observed, "last_exit", lambda _, pod: pod.exit_code)]),
 }
 
 
-def live(world: World) -> None:
-    """An hour, with an operator that looks all the while; then rest."""
+def run_for_an_hour(world: World) -> None:
+    """Runs the operator for an hour, and then until it is idle."""
     loop = world.operator()
     for _ in range(60):
         world.now += timedelta(minutes=1)
@@ -160,15 +160,15 @@ def test_each_injected_bug_violates_its_safety_rule(rule: str, monkeypatch: pyte
     for owner, name, mistake in plants:
         monkeypatch.setattr(owner, name, mistake)
     with pytest.raises(ViolationError, match=f"^{rule}: "):
-        live(world)
+        run_for_an_hour(world)
 
 
 @pytest.mark.parametrize("rule", MISTAKES)
 def test_the_scenarios_violate_no_rule_without_the_injected_bug(rule: str) -> None:
     world = MISTAKES[rule][0]()
     try:
-        live(world)
+        run_for_an_hour(world)
     except AssertionError as error:
-        # Some of these worlds cannot come to rest without a person: that is no violation.
+        # Some scenarios need user action to converge, which is not a violation.
         assert "not at rest" in str(error)
     assert sys.exc_info() == (None, None, None)

@@ -1,4 +1,4 @@
-"""A person names a member, to be replaced or to lead: by its id, so that a wish that stays in Git does nothing more."""
+"""Replacement and leadership transfer on request. Requests use member IDs, so they are harmless if left in Git."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def steps(world: World, loop: ClusterLoop, count: int) -> None:
 
 
 def crashes(world: World, name: str) -> None:
-    """Its node ends again and again, which is no ground to give it up."""
+    """Puts the member in a crash loop, which alone does not justify a replacement."""
     claim: Object = world.get(CLAIMS, f"data-{name}") or pytest.fail()
     world.refusals[claim["metadata"]["uid"]] = (70, "an internal error")
     world.objects.pop((PODS.plural, f"{name}-0"))
@@ -53,7 +53,7 @@ def test_a_running_member_is_replaced_without_reducing_the_live_voters(size: int
         assert len(raft_voters(raft)) == len(world.live_voters(raft)) == size
     world.settle(loop)
     world.check_settled()
-    assert {*ids(world)} == {*before, f"{NAME}-{size + 1}"} - {name}, "and the id that stays in the spec names nobody"
+    assert {*ids(world)} == {*before, f"{NAME}-{size + 1}"} - {name}, "the stale ID in the spec has no effect"
     (told,) = [event["message"] for event in world.events if event["reason"] == "ReplacingMember"]
     assert f"{name}: it is listed in spec.replaceMembers" in told and "Updating" in said
 
@@ -159,7 +159,7 @@ def test_move_leader_transfers_leadership_only_once() -> None:
     assert world.status["leader"] == name
     raft.leader, raft.term = int(ids(world)[first], 16), raft.term + 1
     world.settle(loop)
-    assert world.status["leader"] == first, "whoever has lost the lead may have had a reason"
+    assert world.status["leader"] == first, "the transfer is not repeated in a later term"
     assert len([event for event in world.events if event["reason"] == "LeaderMoved"]) == 1
 
 

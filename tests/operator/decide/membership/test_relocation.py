@@ -1,4 +1,4 @@
-"""Members leave hosts: with their disks where those can go, and never without what their log buffers hold."""
+"""Members move between hosts. They keep their disks where possible, and never lose entries in their log buffers."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ from tests.support.operator.hosts import HOSTS
 from tests.support.operator.world import NAME, World, sample, settled
 
 
-def live(world: World, loop: ClusterLoop, duration: timedelta = timedelta(hours=1), passes: int = 60) -> None:
-    """So much time passes, and the operator looks all the while."""
+def run_for(world: World, loop: ClusterLoop, duration: timedelta = timedelta(hours=1), passes: int = 60) -> None:
+    """Advances the clock while the operator runs."""
     for _ in range(passes):
         world.now += duration / passes
         world.step(loop)
 
 
 def disks(world: World) -> dict[str, str]:
-    """The claims, and what lies on them."""
+    """Returns the disk of each claim."""
     return {claim["metadata"]["name"]: world.disks[claim["metadata"]["uid"]].uuid for claim in world.of(CLAIMS)}
 
 
-def leave(world: World, *hosts: str) -> None:
-    """An edit of ``scheduling.leaveHosts``."""
+def set_leave_hosts(world: World, *hosts: str) -> None:
+    """Sets ``scheduling.leaveHosts``."""
     spec = world.cluster["spec"]
     world.apply({**spec, "scheduling": {**spec.get("scheduling", {}), "leaveHosts": list(hosts)}})
 
@@ -49,22 +49,22 @@ def test_a_member_on_a_drained_host_moves_and_keeps_its_disk() -> None:
     assert disks(world) == before
     there = world.host_of(f"{NAME}-2")
     world.cordon(home, unschedulable=False)
-    live(world, loop)
-    assert world.host_of(f"{NAME}-2") == there, "nobody moves back for nothing"
+    run_for(world, loop)
+    assert world.host_of(f"{NAME}-2") == there, "the member does not move back"
 
 
 def test_a_member_that_was_killed_waits_for_the_host_of_its_buffer() -> None:
-    """The drain did not wait for its end: the disk lacks what only the buffer has."""
+    """The node drain killed the member, so some entries exist only in its log buffer."""
     world = settled(3)
     loop, before, home = world.operator(), disks(world), world.host_of(f"{NAME}-2")
     world.cordon(home)
     (pod,) = world.pods_on(home)
     world.end_pod(pod, clean=False)
-    live(world, loop)
-    assert disks(world) == before, "nobody is given up"
+    run_for(world, loop)
+    assert disks(world) == before, "no member is replaced"
     assert f"kubectl uncordon {home}" in world.status["message"]
     moves = [words for words in world.writes if words.startswith("delete Pod")]
-    assert len(moves) == 1, "it tries once, not for ever"
+    assert len(moves) == 1, "the move is attempted only once"
     world.cordon(home, unschedulable=False)
     world.settle(loop)
     world.check_settled()
@@ -77,7 +77,7 @@ def test_a_member_whose_buffer_is_lost_is_replaced_when_its_claim_is_deleted() -
     world.cordon(home)
     (pod,) = world.pods_on(home)
     world.end_pod(pod, clean=False)
-    live(world, loop)
+    run_for(world, loop)
     claim = world.get(CLAIMS, f"data-{NAME}-2")
     assert claim is not None and "kubectl uncordon" in world.status["message"]
     world.end_claim(claim)
@@ -88,14 +88,14 @@ def test_a_member_whose_buffer_is_lost_is_replaced_when_its_claim_is_deleted() -
 
 @pytest.mark.parametrize("local_disks", [False, True])
 def test_replacement_is_not_suggested_while_the_quorum_is_lost(local_disks: bool) -> None:
-    """Nobody could take its place, and the quorum needs it."""
+    """A replacement could not join, and the quorum needs the existing disk."""
     world = settled(3, local_disks)
     loop, before = world.operator(), disks(world)
     for number in (1, 2):
         home = world.host_of(f"{NAME}-{number}")
         world.cordon(home)
         world.end_pod(world.pod_of(number), clean=False)
-    live(world, loop)
+    run_for(world, loop)
     assert world.status["quorum"] == "Lost" and "kubectl uncordon" in world.status["message"]
     told = [world.status["message"], *(event["message"] for event in world.events)]
     assert not [text for text in told if "replace the member" in text]
@@ -107,13 +107,13 @@ def test_replacement_is_not_suggested_while_the_quorum_is_lost(local_disks: bool
 
 
 def test_a_drain_puts_no_two_members_on_one_host() -> None:
-    """Where they may share one, too: a drain is over soon, and nobody would move back."""
+    """This also holds with preferred anti-affinity, because a drain is brief and members do not move back."""
     world = World({**sample(3), "scheduling": {"antiAffinity": "Preferred"}})
     loop = world.settle()
     world.keep_hosts(*HOSTS[:3])
     home = world.host_of(f"{NAME}-2")
     world.drain(home)
-    live(world, loop)
+    run_for(world, loop)
     assert not world.host_of(f"{NAME}-2")
     assert f"Waiting for host {home}, which is cordoned" in world.status["message"]
     world.cordon(home, unschedulable=False)
@@ -124,7 +124,7 @@ def test_a_drain_puts_no_two_members_on_one_host() -> None:
 def test_leave_hosts_moves_a_member_with_one_restart_and_the_same_disk() -> None:
     world = settled(3)
     loop, before, home, running = world.operator(), disks(world), world.host_of(f"{NAME}-1"), pods(world)
-    leave(world, home)
+    set_leave_hosts(world, home)
     world.settle(loop)
     world.check_settled()
     assert world.host_of(f"{NAME}-1") not in ("", home)
@@ -134,7 +134,7 @@ def test_leave_hosts_moves_a_member_with_one_restart_and_the_same_disk() -> None
     assert f"it must move from host {home}" in told
     world.scale(5)
     world.settle(loop)
-    assert not world.pods_on(home), "nor does a new one go there"
+    assert not world.pods_on(home), "new members also avoid the host"
 
 
 def test_a_new_node_selector_moves_all_members_with_their_disks() -> None:
@@ -152,7 +152,7 @@ def test_a_new_node_selector_moves_all_members_with_their_disks() -> None:
 def test_leave_hosts_moves_one_member_at_a_time() -> None:
     world = settled(3)
     loop, before, homes = world.operator(), disks(world), [world.host_of(f"{NAME}-{n}") for n in (1, 2, 3)]
-    leave(world, *homes)
+    set_leave_hosts(world, *homes)
     for _ in range(200):
         world.step(loop)
         (raft,) = world.clusters.values()
@@ -167,8 +167,8 @@ def test_a_member_is_not_stopped_until_another_host_can_run_it() -> None:
     world = settled(3)
     world.keep_hosts(*HOSTS[:3])
     loop, running = world.operator(), pods(world)
-    leave(world, HOSTS[1])
-    live(world, loop)
+    set_leave_hosts(world, HOSTS[1])
+    run_for(world, loop)
     assert pods(world) == running
     assert f"-2 must leave host {HOSTS[1]}, but no other host can run it" in world.status["message"]
     world.add_host("n11", {})
@@ -187,11 +187,11 @@ def test_no_member_moves_without_permission_to_read_persistent_volumes(monkeypat
     monkeypatch.setattr(FakeKube, "get", forbidding)
     world = settled(3)
     loop, running = world.operator(), pods(world)
-    leave(world, HOSTS[1])
-    live(world, loop)
+    set_leave_hosts(world, HOSTS[1])
+    run_for(world, loop)
     assert pods(world) == running
     assert "lacks permission to read Nodes and PersistentVolumes" in world.status["message"]
-    leave(world)
+    set_leave_hosts(world)
     world.settle(loop)
 
 
@@ -201,10 +201,10 @@ def test_leave_hosts_replaces_a_member_with_a_node_local_disk(drained: bool) -> 
     loop, before, home = world.operator(), disks(world), world.host_of(f"{NAME}-2")
     if drained:
         world.drain(home)
-        live(world, loop)
+        run_for(world, loop)
         assert disks(world) == before
         assert f"kubectl uncordon {home}" in world.status["message"]
-    leave(world, home)
+    set_leave_hosts(world, home)
     world.settle(loop)
     world.check_settled()
     assert {*before} - {*disks(world)} == {f"data-{NAME}-2"}
@@ -221,10 +221,10 @@ def test_a_member_killed_during_a_move_returns_to_drain_its_log_buffer(monkeypat
         right(self, pod, clean=clean and hosts.count(home) != 1)
 
     monkeypatch.setattr(World, "end_pod", killing)
-    leave(world, home)
+    set_leave_hosts(world, home)
     world.settle(loop)
     world.check_settled()
-    assert hosts.count(home) == 2, "once in vain"
+    assert hosts.count(home) == 2, "one unclean stop and one clean stop"
     assert disks(world) == before and world.host_of(f"{NAME}-2") != home
 
 
@@ -233,12 +233,12 @@ def test_clearing_leave_hosts_lets_a_pending_member_return_to_its_host() -> None
     loop = world.settle()
     home = world.host_of(f"{NAME}-2")
     world.keep_hosts(*HOSTS[:3])
-    leave(world, home)
-    live(world, loop, timedelta(minutes=1))
+    set_leave_hosts(world, home)
+    run_for(world, loop, timedelta(minutes=1))
     world.end_pod(world.pod_of(2))
-    live(world, loop, timedelta(minutes=5))
+    run_for(world, loop, timedelta(minutes=5))
     assert not world.host_of(f"{NAME}-2")
-    leave(world)
+    set_leave_hosts(world)
     world.settle(loop)
     assert world.host_of(f"{NAME}-2") == home
 

@@ -1,4 +1,4 @@
-"""J1 to J11: a member is given up last, only for what is known of its disk or its host, and not for ever."""
+"""J1 to J11: replacement is a last resort, requires evidence about the disk or host, and can be cancelled."""
 
 from __future__ import annotations
 
@@ -32,24 +32,24 @@ HOUR = timedelta(hours=1)
 
 
 def numbers(world: World) -> list[int]:
-    """The numbers in use."""
+    """Returns the member numbers in use."""
     return [member["number"] for member in world.status["identity"]["members"]]
 
 
-def live(world: World, loop: ClusterLoop, duration: timedelta, passes: int = 30) -> None:
-    """So much time passes, and the operator looks all the while."""
+def run_for(world: World, loop: ClusterLoop, duration: timedelta, passes: int = 30) -> None:
+    """Advances the clock while the operator runs."""
     for _ in range(passes):
         world.now += duration / passes
         world.step(loop)
 
 
 def disk_uuids(world: World) -> dict[str, str]:
-    """The claims of the cluster, and what lies on them."""
+    """Returns the disk UUID of each claim."""
     return {claim["metadata"]["name"]: world.disks[claim["metadata"]["uid"]].uuid for claim in world.of(CLAIMS)}
 
 
 def start_slowly(world: World, loop: ClusterLoop) -> None:
-    """Pods that are made now find their hosts half a minute later; then the cluster comes to rest."""
+    """Delays the scheduling of new pods by half a minute, then runs the operator until it is idle."""
     for host in HOSTS:
         world.cordon(host)
     for _ in range(30):
@@ -70,7 +70,7 @@ def test_j1_a_member_whose_host_is_cordoned_waits_for_it(medium: str) -> None:
     world.keep_hosts(*HOSTS[:3])
     before, host = disk_uuids(world), world.host_of(f"{NAME}-2")
     world.drain(host)
-    live(world, loop, HOUR)
+    run_for(world, loop, HOUR)
     assert numbers(world) == [1, 2, 3]
     assert "1 node(s) were unschedulable" in world.status["message"]
     world.cordon(host, unschedulable=False)
@@ -84,7 +84,7 @@ def test_j1_an_image_pull_failure_causes_no_replacement() -> None:
     loop, before = world.operator(), disk_uuids(world)
     world.bad_versions.add("0.5.9")
     world.apply({**sample(3), "version": "0.5.9"})
-    live(world, loop, HOUR)
+    run_for(world, loop, HOUR)
     assert numbers(world) == [1, 2, 3]
     world.apply({**sample(3), "version": "0.5.2"})
     world.settle(loop)
@@ -98,7 +98,7 @@ def test_j1_a_halted_member_keeps_its_disk_when_the_spec_is_corrected() -> None:
     claim = world.get(CLAIMS, f"data-{NAME}-2")
     assert claim is not None
     world.refusals[claim["metadata"]["uid"]] = (constants.EXIT_DURABILITY, "raftkv: found level process")
-    live(world, loop, HOUR)
+    run_for(world, loop, HOUR)
     workload = world.get(STATEFUL_SETS, f"{NAME}-2")
     assert workload is not None and workload["spec"]["replicas"] == 0
     world.refusals.clear()
@@ -115,7 +115,7 @@ def test_j6_a_member_stopped_while_the_cluster_is_paused_is_not_replaced() -> No
     assert workload is not None
     workload["spec"]["replicas"] = 0
     world.touch(workload)
-    live(world, loop, HOUR)
+    run_for(world, loop, HOUR)
     world.apply(sample(3))
     start_slowly(world, loop)
     assert disk_uuids(world) == before
@@ -131,14 +131,14 @@ def test_j2_a_member_with_a_disk_on_a_lost_host_is_replaced_after_the_timeout(wa
         world.remove_host(host)
     else:
         world.dead_hosts.add(host)
-    live(world, loop, timedelta(minutes=9))
+    run_for(world, loop, timedelta(minutes=9))
     assert numbers(world) == [1, 2, 3]
-    live(world, loop, timedelta(minutes=3))
+    run_for(world, loop, timedelta(minutes=3))
     assert 4 in numbers(world)
 
 
 def test_j2_a_node_that_the_operator_cannot_read_is_not_assumed_lost(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A Role for one namespace reads no Node: then only a pod that hangs says that its host is lost."""
+    """A namespaced Role cannot read Nodes, so a stuck pod is the only evidence of a lost host."""
     right = FakeKube.get
 
     async def forbidding(self: FakeKube, resource: Resource, namespace: str, name: str) -> Object | None:
@@ -150,13 +150,13 @@ def test_j2_a_node_that_the_operator_cannot_read_is_not_assumed_lost(monkeypatch
     world = settled(3)
     loop, host = world.operator(), world.host_of(f"{NAME}-2")
     world.dead_hosts.add(host)
-    world.objects.pop(("pods", f"{NAME}-2-0"))  # somebody has deleted it by force
-    live(world, loop, HOUR)
+    world.objects.pop(("pods", f"{NAME}-2-0"))  # force-deleted
+    run_for(world, loop, HOUR)
     assert numbers(world) == [1, 2, 3]
     world.dead_hosts.clear()
     world.settle(loop)
     world.dead_hosts.add(host)
-    live(world, loop, HOUR)
+    run_for(world, loop, HOUR)
     assert 4 in numbers(world)
 
 
@@ -164,7 +164,7 @@ def test_j6_a_brief_host_outage_causes_no_replacement_even_with_a_zero_timeout()
     world = World({**sample(3), "nodeLossPolicy": {"replaceAfter": "0s"}})
     loop = world.settle()
     world.dead_hosts.add(world.host_of(f"{NAME}-2"))
-    live(world, loop, timedelta(seconds=20))
+    run_for(world, loop, timedelta(seconds=20))
     assert "missingSince" in world.status["members"][1]
     world.dead_hosts.clear()
     world.settle(loop)
@@ -174,12 +174,14 @@ def test_j6_a_brief_host_outage_causes_no_replacement_even_with_a_zero_timeout()
 
 @pytest.mark.parametrize("early", [False, True])
 def test_j6_the_replacement_timeout_restarts_when_the_quorum_returns(early: bool) -> None:
-    """All hosts are off for the night, the operator's too. In the morning two members lead before the third is back,
-    and the operator looks only then, or before there is a leader."""
+    """All hosts, including the operator's, are down overnight. Two members return before the third.
+
+    The operator starts either before or after they elect a leader.
+    """
     world = settled(3)
     loop, hosts = world.operator(), [world.host_of(f"{NAME}-{number}") for number in (2, 1, 3)]
     world.dead_hosts.add(hosts[0])
-    live(world, loop, timedelta(minutes=5))
+    run_for(world, loop, timedelta(minutes=5))
     world.dead_hosts.update(hosts)
     world.tick()
     world.now += 10 * HOUR
@@ -189,7 +191,7 @@ def test_j6_the_replacement_timeout_restarts_when_the_quorum_returns(early: bool
         world.step(loop)
         assert world.condition("Available")["status"] == "False"
     world.tick()
-    live(world, loop, timedelta(minutes=5))
+    run_for(world, loop, timedelta(minutes=5))
     assert numbers(world) == [1, 2, 3]
     world.dead_hosts.clear()
     world.settle(loop)
@@ -209,13 +211,13 @@ def test_j6_an_older_crd_that_prunes_missing_since_causes_no_write_loop(monkeypa
     world = settled(3)
     loop = world.operator()
     world.dead_hosts.add(world.host_of(f"{NAME}-2"))
-    live(world, loop, timedelta(minutes=8))
+    run_for(world, loop, timedelta(minutes=8))
     world.writes.clear()
     for _ in range(20):
         world.step(loop)
     assert world.writes == []
-    live(world, loop, timedelta(minutes=4))
-    assert 4 in numbers(world), "and patience comes to its end"
+    run_for(world, loop, timedelta(minutes=4))
+    assert 4 in numbers(world), "the replacement timeout still expires"
 
 
 def three_hosts() -> World:
@@ -228,9 +230,8 @@ def three_hosts() -> World:
     return world
 
 
-def condemned_by_an_older_operator(world: World, number: int, word: str) -> None:
-    """What 0.1.0 wrote when a pod had not run for long: the latch, a StatefulSet at 0, and a number for another
-    member."""
+def mark_for_replacement_as_0_1_0(world: World, number: int, word: str) -> None:
+    """Marks a member for replacement as 0.1.0 did: cluster identity, StatefulSet at 0, and a new member number."""
     identity = world.status["identity"]
     next(m for m in identity["members"] if m["number"] == number)["condemned"] = word
     workload = world.get(STATEFUL_SETS, f"{NAME}-{number}")
@@ -243,19 +244,21 @@ def condemned_by_an_older_operator(world: World, number: int, word: str) -> None
 
 
 def test_j5_a_returning_member_restores_the_quorum_even_if_marked_for_replacement() -> None:
-    """One member was condemned while its host was away, then a second host is lost for good, then the first is back:
-    two of three healthy disks are there. The empty replacement that competes for the host gives way."""
+    """A member is marked for replacement while its host is down. That host returns after a second host is lost.
+
+    Two of three disks are then intact. The empty replacement must not take the host from the returning member.
+    """
     world = three_hosts()
     loop, before = world.operator(), disk_uuids(world)
     world.dead_hosts.add(HOSTS[1])
-    live(world, loop, timedelta(minutes=6))
-    condemned_by_an_older_operator(world, 2, "Gone")
-    live(world, loop, timedelta(minutes=6))
+    run_for(world, loop, timedelta(minutes=6))
+    mark_for_replacement_as_0_1_0(world, 2, "Gone")
+    run_for(world, loop, timedelta(minutes=6))
     world.remove_host(HOSTS[2])
-    live(world, loop, timedelta(minutes=6))
+    run_for(world, loop, timedelta(minutes=6))
     assert world.status["quorum"] == "Lost"
     world.dead_hosts.discard(HOSTS[1])
-    live(world, loop, timedelta(minutes=6))
+    run_for(world, loop, timedelta(minutes=6))
     assert world.status["quorum"] == "Critical"
     assert disk_uuids(world)[f"data-{NAME}-2"] == before[f"data-{NAME}-2"]
     assert "host" in world.status["message"]
@@ -269,13 +272,13 @@ def test_j5_a_returning_member_restores_the_quorum_even_if_marked_for_replacemen
 def test_j7_a_manually_started_voter_is_not_stopped_again(word: str) -> None:
     world = three_hosts()
     loop = world.operator()
-    condemned_by_an_older_operator(world, 2, word)
+    mark_for_replacement_as_0_1_0(world, 2, word)
     world.apply({**sample(3), "paused": True})
     workload = world.get(STATEFUL_SETS, f"{NAME}-2")
     assert workload is not None
     workload["spec"]["replicas"] = 1
     world.remove_host(HOSTS[2])
-    live(world, loop, HOUR)
+    run_for(world, loop, HOUR)
     assert world.status["quorum"] == "Critical"
     world.apply(sample(3))
     for _ in range(60):
@@ -291,7 +294,7 @@ def test_j5_replacing_a_member_without_its_log_buffer_keeps_three_voters() -> No
     assert claim is not None
     world.refusals[claim["metadata"]["uid"]] = (constants.EXIT_ABSENT, "raftkv: the log buffer is missing")
     (raft,) = world.clusters.values()
-    live(world, loop, timedelta(minutes=11), passes=60)
+    run_for(world, loop, timedelta(minutes=11), passes=60)
     assert len(raft_voters(raft)) == 3
     world.settle(loop)
     world.check_settled()
@@ -314,8 +317,8 @@ def test_j5_a_pending_replacement_is_cancelled_when_the_member_returns() -> None
     world = three_hosts()
     loop, before = world.operator(), disk_uuids(world)
     world.dead_hosts.add(HOSTS[1])
-    live(world, loop, timedelta(minutes=12))
-    live(world, loop, timedelta(seconds=10))
+    run_for(world, loop, timedelta(minutes=12))
+    run_for(world, loop, timedelta(seconds=10))
     assert numbers(world) == [1, 2, 3, 4]
     assert f"No host can run {NAME}-4" in world.status["message"]
     world.dead_hosts.clear()
@@ -328,7 +331,7 @@ def test_j2_a_member_with_a_drained_log_buffer_moves_when_its_host_is_deleted() 
     world = settled(3)
     loop, before, host = world.operator(), disk_uuids(world), world.host_of(f"{NAME}-2")
     world.drain(host)
-    live(world, loop, timedelta(minutes=2))
+    run_for(world, loop, timedelta(minutes=2))
     world.remove_host(host)
     world.settle(loop)
     world.check_settled()
@@ -340,7 +343,7 @@ def test_j3_a_member_with_an_undrained_log_buffer_waits_for_its_host() -> None:
     world = settled(3)
     loop, before, host = world.operator(), disk_uuids(world), world.host_of(f"{NAME}-2")
     world.remove_host(host)
-    live(world, loop, timedelta(minutes=5))
+    run_for(world, loop, timedelta(minutes=5))
     assert world.condition("LogBufferReady")["reason"] == "LogBufferAbsent"
     world.dead_hosts.clear()
     world.add_host(host, {})
@@ -353,7 +356,7 @@ def test_j3_a_member_with_an_undrained_log_buffer_waits_for_its_host() -> None:
 
 
 def delete_claim(world: World, number: int) -> None:
-    """``kubectl delete pvc``: it stays, terminating, while the pod runs."""
+    """Simulates ``kubectl delete pvc``. The claim stays Terminating while the pod runs."""
     claim = world.get(CLAIMS, f"data-{NAME}-{number}")
     assert claim is not None
     world.end_claim(claim)
@@ -367,7 +370,7 @@ def test_j8_the_only_member_is_not_restarted_while_its_claim_is_being_deleted() 
     world.step(loop)
     world.settle(loop)
     world.check_settled()
-    assert numbers(world) == [2], "another one took its vote, and its data with it"
+    assert numbers(world) == [2], "a replacement took over the vote and the data"
     (event,) = [e for e in world.events if e["reason"] == "ReplacingMember"]
     assert "its claim is being deleted" in event["message"]
 
@@ -376,7 +379,7 @@ def test_j8_evictions_are_blocked_while_a_claim_is_being_deleted() -> None:
     world = three_hosts()
     loop = world.operator()
     delete_claim(world, 2)
-    live(world, loop, timedelta(minutes=1))
+    run_for(world, loop, timedelta(minutes=1))
     (budget,) = world.of(DISRUPTION_BUDGETS)
     assert budget["spec"]["maxUnavailable"] == 0
     assert f"Add a Kubernetes node with storage for {NAME}-4" in world.status["message"]
@@ -430,7 +433,7 @@ def test_j9_scale_in_first_removes_members_whose_claims_are_being_deleted(joined
 
 
 def blocked() -> World:
-    """Two hosts for three members that must not share one; then they may, and two that must not keep the third out."""
+    """Returns three members on two hosts. Anti-affinity was relaxed, but the two old pods still block the third."""
     world = three_hosts()
     world.remove_host(HOSTS[2])
     world.dead_hosts.clear()
@@ -443,7 +446,7 @@ def blocked() -> World:
 def test_j10_a_blocked_restart_is_reported_and_runs_once_approved_by_annotation() -> None:
     world = blocked()
     loop = world.operator()
-    live(world, loop, timedelta(minutes=2))
+    run_for(world, loop, timedelta(minutes=2))
     message = world.status["message"]
     assert "kubectl annotate --overwrite" in message and "raftkv.dev/restart=" in message, message
     word = message.partition("raftkv.dev/restart=")[2].split()[0]
@@ -455,7 +458,7 @@ def test_j10_a_blocked_restart_is_reported_and_runs_once_approved_by_annotation(
     world.check_settled()
     reasons = [event["reason"] for event in world.events if member in event["message"]]
     assert reasons.index("ClusterPauses") < reasons.index("MemberRestarted")
-    # The word stays in the manifest, as under GitOps, and restarts nothing later.
+    # The annotation stays in the manifest, as under GitOps, and approves no later restart.
     world.events.clear()
     world.apply({**world.cluster["spec"], "version": "0.5.1"})
     world.settle(loop)
@@ -467,5 +470,5 @@ def test_j10_a_restart_annotation_with_the_wrong_value_restarts_no_member(word: 
     world = blocked()
     world.cluster["metadata"]["annotations"] = {"raftkv.dev/restart": word}
     loop, pods = world.operator(), {world.get(PODS, f"{NAME}-{n}-0")["metadata"]["uid"] for n in (1, 2)}
-    live(world, loop, HOUR)
+    run_for(world, loop, HOUR)
     assert pods <= {pod["metadata"]["uid"] for pod in world.of(PODS)}

@@ -24,7 +24,7 @@ def _run(world, passes):
 
 
 def _on_hosts(spec, hosts, local_disks=False):
-    """A cluster that was created while only so many hosts took pods."""
+    """Returns a cluster that was created with a limited number of schedulable hosts."""
     world = World(spec)
     world.local_disks, world.parks_pods = local_disks, True
     for host in HOSTS[hosts:]:

@@ -1,4 +1,4 @@
-"""M2, M6: the way back when a quorum is lost, on the world in memory: from one member, by a person's word, once."""
+"""M2, M6: recovery from quorum loss on the in-memory model. A recovery runs once, and only on request."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from tests.support.operator.world import NAME, ViolationError, World, settled
 pytestmark = pytest.mark.slow
 
 
-def word(world: World, **more: Any) -> None:
-    """A person gives the cluster up as it stands in the status."""
+def request_recovery(world: World, **more: Any) -> None:
+    """Sets ``spec.recovery`` for the cluster ID in the status."""
     group = {"clusterID": world.status["clusterID"], "member": f"{NAME}-3", **more}
     world.apply({**world.cluster["spec"], "recovery": group})
 
@@ -39,12 +39,12 @@ def without_quorum(local_disks: bool = True) -> World:
     return world
 
 
-def off(world: World) -> list[str]:
+def switched_off_hosts(world: World) -> list[str]:
     return sorted(world.dead_hosts)
 
 
 def check(world: World, old: int, size: int = 3) -> None:
-    """A new cluster with what one had; the old one's disks are there, and nobody may start them."""
+    """Checks that a new cluster has the survivor's data, and that the old disks are kept but cannot be started."""
     identity = world.status["identity"]
     assert (identity["givenUp"], identity["phase"]) == (hex_id(old), "Opened")
     assert hex_id(old) in identity["superseded"]
@@ -64,15 +64,15 @@ def check(world: World, old: int, size: int = 3) -> None:
 
 
 def abandoned(switched_off: bool = True) -> tuple[World, int]:
-    """The same, with a person's word; and the old cluster's id."""
+    """Returns a cluster that lost its quorum and has a recovery request, and its cluster ID."""
     world = without_quorum()
     old = int(world.status["clusterID"], 16)
-    word(world, **({"switchedOff": off(world)} if switched_off else {}))
+    request_recovery(world, **({"switchedOff": switched_off_hosts(world)} if switched_off else {}))
     return world, old
 
 
-def stuck(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
-    """Steps until the operator can only ask a person."""
+def run_until_stalled(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
+    """Runs the operator until the cluster stalls."""
     loop = loop or world.operator()
     for _ in range(200):
         if isinstance(world.step(loop).decision, Stall):
@@ -91,16 +91,16 @@ def test_m2_recovery_creates_a_new_cluster_from_one_surviving_member() -> None:
         world.step(loop)
     world.settle(loop)
     check(world, old)
-    assert not [words for words in world.writes[before:] if "latch" in words], "the word stays in Git, and is done"
+    assert not [words for words in world.writes[before:] if "latch" in words], "the request is not repeated"
 
 
 def test_the_status_names_every_unreachable_host_because_a_patch_replaces_the_list() -> None:
     world = without_quorum()
-    word(world, switchedOff=off(world)[:1])
+    request_recovery(world, switchedOff=switched_off_hosts(world)[:1])
     loop = world.operator()
     for _ in range(40):
         world.step(loop)
-    assert f"These hosts are not responding: {', '.join(off(world))}" in world.status["message"]
+    assert f"These hosts are not responding: {', '.join(switched_off_hosts(world))}" in world.status["message"]
 
 
 def test_no_second_recovery_is_offered_while_the_first_one_is_in_progress() -> None:
@@ -109,7 +109,7 @@ def test_no_second_recovery_is_offered_while_the_first_one_is_in_progress() -> N
     for _ in range(60):
         world.step(loop)
     old = world.status["recovery"]["clusterID"]
-    word(world, switchedOff=off(world))
+    request_recovery(world, switchedOff=switched_off_hosts(world))
     for _ in range(100):
         world.step(loop)
         assert world.status.get("recovery", {"clusterID": old})["clusterID"] == old
@@ -158,9 +158,9 @@ def test_the_status_lists_the_surviving_disks_and_a_working_recovery_command() -
     shown = text.show(
         build_document(world.cluster, world.of(PODS), world.of(CLAIMS)), Screen(80), world.now
     ).splitlines()
-    assert f"  {found['command']}" in shown, "in one line, to be copied"
+    assert f"  {found['command']}" in shown, "the command is on one line for copying"
     group = json.loads(found["command"].partition(" -p ")[2].strip("'"))["spec"]["recovery"]
-    word(world, **{**group, "switchedOff": off(world)})
+    request_recovery(world, **{**group, "switchedOff": switched_off_hosts(world)})
     for _ in range(3):
         world.step(loop)
     assert world.status["recovery"]["members"] == found["members"], "also while they are stopped"
@@ -188,9 +188,9 @@ def test_m2_recovery_creates_a_new_cluster_from_a_backup() -> None:
     old, place = int(world.status["clusterID"], 16), "s3://backups/demo.db"
     world.backups.places.add(place)
     restore = {"from": {"s3": {"bucket": "backups", "path": "demo.db"}}}
-    group = {"clusterID": hex_id(old), "switchedOff": off(world)}
+    group = {"clusterID": hex_id(old), "switchedOff": switched_off_hosts(world)}
     world.apply({**world.cluster["spec"], "recovery": group})
-    loop = stuck(world)
+    loop = run_until_stalled(world)
     assert "spec.bootstrap.restore names no backup" in world.status["message"]
     assert all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS))
     world.apply({**world.cluster["spec"], "bootstrap": {"restore": restore}})
@@ -199,8 +199,8 @@ def test_m2_recovery_creates_a_new_cluster_from_a_backup() -> None:
             break
         world.step(loop)
     world.apply({**world.cluster["spec"], "bootstrap": {}})
-    stuck(world, loop)
-    assert "no longer names a backup" in world.status["message"], "it does not begin empty"
+    run_until_stalled(world, loop)
+    assert "no longer names a backup" in world.status["message"], "an empty cluster must not be bootstrapped"
     world.apply({**world.cluster["spec"], "bootstrap": {"restore": restore}})
     world.settle(loop)
     assert list(world.backups.made_of.values()) == [place]
@@ -210,7 +210,7 @@ def test_m2_recovery_creates_a_new_cluster_from_a_backup() -> None:
 
 @pytest.mark.parametrize("named", [False, True])
 def test_m2_a_new_cluster_waits_for_the_log_buffer_of_a_member_that_was_killed(named: bool) -> None:
-    """Its host is to be left, and well: what was acknowledged last is only there."""
+    """The host is cordoned but healthy, and has the only copy of the latest acknowledged writes."""
     world = settled(3)
     old, home = int(world.status["clusterID"], 16), world.host_of(f"{NAME}-3")
     world.dead_hosts.update(world.host_of(f"{NAME}-{number}") for number in (1, 2))
@@ -221,7 +221,7 @@ def test_m2_a_new_cluster_waits_for_the_log_buffer_of_a_member_that_was_killed(n
     loop = world.operator()
     for _ in range(60):
         world.step(loop)
-    word(world, switchedOff=off(world))
+    request_recovery(world, switchedOff=switched_off_hosts(world))
     for _ in range(60):
         world.step(loop)
     assert world.status["clusterID"] != hex_id(old) and not world.host_of(f"{NAME}-3")
@@ -241,7 +241,7 @@ def test_m2_recovery_waits_until_unreachable_hosts_are_listed_as_switched_off() 
         world.step(loop)
     assert world.status["clusterID"] == hex_id(old)
     assert "If it is powered off, add it to spec.recovery.switchedOff" in world.status["message"]
-    word(world, switchedOff=off(world))
+    request_recovery(world, switchedOff=switched_off_hosts(world))
     world.settle(loop)
     check(world, old)
 
@@ -256,10 +256,10 @@ def test_m2_a_responding_host_is_not_treated_as_switched_off() -> None:
 
 
 def test_m2_a_declined_recovery_request_does_not_run_in_a_later_outage() -> None:
-    """It stays in Git, and the quorum is away for a while next year."""
+    """The request stays in Git, and the quorum is later lost temporarily."""
     world = settled(3)
     old = world.status["clusterID"]
-    word(world)
+    request_recovery(world)
     loop = world.settle()
     assert world.status["identity"]["declined"] == f"{NAME}-3"
     assert "spec.recovery was declined" in world.status["message"]
@@ -291,15 +291,15 @@ def test_m2_a_recovery_request_for_another_cluster_id_stops_no_member() -> None:
 def test_m2_an_impossible_recovery_is_reported_before_any_member_is_stopped(member: str, said: str) -> None:
     world = without_quorum()
     world.objects.pop((CLAIMS.plural, f"data-{NAME}-1"))
-    word(world, member=member)
-    stuck(world)
+    request_recovery(world, member=member)
+    run_until_stalled(world)
     assert world.condition("Stalled")["reason"] == "RecoveryImpossible"
     assert "The recovery has not started" in world.status["message"] and said in world.status["message"]
     assert all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS))
 
 
 def test_m2_a_stale_operator_starts_no_old_member_into_the_new_cluster() -> None:
-    """One that was stopped before the cluster was given up, and goes on afterwards with what it had decided."""
+    """An operator is suspended before the recovery completes, and resumes afterwards with stale state."""
     start, old = abandoned()
     for passes in range(2, 12):
         world = start.fork()
@@ -334,8 +334,8 @@ def test_m2_another_member_can_be_named_when_the_disk_of_the_first_cannot_be_rea
     assert claim is not None
     world.refusals[claim["metadata"]["uid"]] = (70, "its files cannot be read")
     world.dead_hosts.remove(hosts[1])
-    word(world, member=f"{NAME}-2", switchedOff=off(world))
-    stuck(world, loop)
+    request_recovery(world, member=f"{NAME}-2", switchedOff=switched_off_hosts(world))
+    run_until_stalled(world, loop)
     assert world.condition("Stalled")["reason"] == "PreparationFailed"
     assert "name another member in spec.recovery" in world.status["message"]
     world.apply({**world.cluster["spec"], "recovery": {**world.cluster["spec"]["recovery"], "member": f"{NAME}-3"}})
@@ -345,7 +345,7 @@ def test_m2_another_member_can_be_named_when_the_disk_of_the_first_cannot_be_rea
 
 @pytest.mark.parametrize("created_again", [False, True])
 def test_m3_adoption_chooses_the_recovered_cluster_over_the_abandoned_one(created_again: bool) -> None:
-    """The word is in Git for ever, and the old disks lie beside the new ones: then the status is lost."""
+    """The status is lost while the request is still in the spec and the disks of both clusters exist."""
     world, old = abandoned()
     world.cluster["spec"]["storage"]["retentionPolicy"]["whenDeleted"] = "Retain"
     loop = world.settle()
@@ -365,7 +365,7 @@ def test_m3_adoption_chooses_the_recovered_cluster_over_the_abandoned_one(create
 
 
 def copied(**recovery: Any) -> tuple[World, int]:
-    """Claims and custom resource were restored in another namespace: the nodes refuse the place."""
+    """Returns a cluster whose claims and custom resource were copied to another namespace, which members reject."""
     world = World({**settled(3).cluster["spec"], "storage": {"retentionPolicy": {"whenDeleted": "Retain"}}})
     world.settle()
     old = int(world.status["clusterID"], 16)
@@ -387,7 +387,7 @@ def test_m5_a_copy_in_another_namespace_can_be_recovered_as_a_separate_cluster()
         world.step(loop)
     found = world.status["recovery"]
     assert found["members"][0] == {"name": f"{NAME}-1", "disk": "there", "lastTerm": 2, "lastIndex": 7}
-    word(world)
+    request_recovery(world)
     world.settle(loop)
     check(world, old)
 
@@ -399,7 +399,7 @@ def test_m5_a_copy_created_with_a_recovery_request_becomes_a_separate_cluster() 
 
 
 def created_again(world: World, spec: Any) -> ClusterLoop:
-    """The custom resource is deleted, and applied anew over whatever is left."""
+    """Deletes the custom resource and re-creates it over the remaining objects."""
     world.delete_cluster()
     world.settle()
     world.objects.pop(("raftkvclusters", NAME))
@@ -409,11 +409,11 @@ def created_again(world: World, spec: Any) -> ClusterLoop:
 
 @pytest.mark.parametrize("noted", [True, False])
 def test_m2_a_declined_recovery_request_does_not_run_on_a_recreated_cluster(noted: bool) -> None:
-    """Its members do not run yet, and so no leader answers: also where no claim says that the word was declined."""
+    """Members that have not started are no proof of quorum loss, even if no claim records the declined request."""
     world = settled(3)
     world.cluster["spec"]["storage"]["retentionPolicy"]["whenDeleted"] = "Retain"
     old = world.status["clusterID"]
-    word(world)
+    request_recovery(world)
     world.settle()
     for claim in world.of(CLAIMS) if not noted else ():
         claim["metadata"]["annotations"].pop(constants.ANNOTATION_DECLINED, None)
@@ -435,12 +435,12 @@ def test_m2_recovery_after_status_loss_first_lets_members_try_to_form_a_quorum()
 
 
 def test_m3_an_abandoned_cluster_is_adopted_only_on_explicit_request() -> None:
-    """The new one's disks went with it, and the old ones, two of three, are there."""
+    """The recovered cluster was deleted with its disks. Two of the abandoned cluster's three disks remain."""
     world, old = abandoned()
     loop = world.settle()
     world.dead_hosts.clear()
     spec = {key: value for key, value in world.cluster["spec"].items() if key != "recovery"}
-    loop = stuck(world, created_again(world, spec))
+    loop = run_until_stalled(world, created_again(world, spec))
     assert "identity" not in world.status and not world.of(STATEFUL_SETS)
     assert "was abandoned" in world.status["message"] and "spec.bootstrap.identity" in world.status["message"]
     world.apply({**spec, "bootstrap": {"identity": f"Adopt {hex_id(old)}"}})
@@ -451,7 +451,7 @@ def test_m3_an_abandoned_cluster_is_adopted_only_on_explicit_request() -> None:
 def test_the_suggested_command_first_removes_a_declined_recovery_request() -> None:
     world = settled(3)
     old = int(world.status["clusterID"], 16)
-    word(world, switchedOff=["some-host"])
+    request_recovery(world, switchedOff=["some-host"])
     loop = world.settle()
     world.dead_hosts.update(world.pod_of(number)["spec"]["nodeName"] for number in (1, 2))
     for expected in (None, {"clusterID": hex_id(old), "member": f"{NAME}-3"}):
@@ -461,7 +461,7 @@ def test_the_suggested_command_first_removes_a_declined_recovery_request() -> No
         group = json.loads(found["command"].partition(" -p ")[2].strip("'"))["spec"]["recovery"]
         assert group == expected and ("was declined" in found["message"]) == (expected is None)
         spec = {key: value for key, value in world.cluster["spec"].items() if key != "recovery"}
-        world.apply({**spec, "recovery": {**group, "switchedOff": off(world)}} if group else spec)
+        world.apply({**spec, "recovery": {**group, "switchedOff": switched_off_hosts(world)}} if group else spec)
     world.settle(loop)
     check(world, old)
 

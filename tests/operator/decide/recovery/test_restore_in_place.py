@@ -1,4 +1,4 @@
-"""A cluster that is well goes back to a backup by a person's word, on the world in memory: once all of it is saved."""
+"""Restore in place on the in-memory model. A healthy cluster is restored on request, after a final backup."""
 
 from __future__ import annotations
 
@@ -25,26 +25,26 @@ pytestmark = pytest.mark.slow
 PLACE = "s3://backups/prod/old.db"
 
 
-def word(world: World, **more: Any) -> None:
-    """A person wants it to go back to a backup that was made some time ago."""
+def request_restore(world: World, **more: Any) -> None:
+    """Requests a restore in place from an earlier backup."""
     to: dict[str, Any] = more.pop("to", None) or {"from": {"s3": {"bucket": "backups", "path": "prod/old.db"}}}
     group = {"clusterID": world.status["clusterID"], "backTo": to, **more}
     world.apply({**world.cluster["spec"], "recovery": group})
 
 
-def without_word(world: World) -> None:
+def cancel_restore(world: World) -> None:
     world.apply({key: value for key, value in world.cluster["spec"].items() if key != "recovery"})
 
 
 def healthy(replicas: int = 3) -> tuple[World, int]:
-    """A cluster at rest, to which the backup is there; and its id."""
+    """Returns a reconciled cluster for which a backup exists, and its cluster ID."""
     world = settled(replicas)
     world.backups.places.add(PLACE)
     return world, int(world.status["clusterID"], 16)
 
 
 def check(world: World, old: int, size: int = 3) -> None:
-    """It has gone back; all that it had is saved, and its disks are there."""
+    """Checks that the restore completed, the previous data is backed up, and the old disks are kept."""
     identity = world.status["identity"]
     assert (identity["givenUp"], identity["phase"]) == (hex_id(old), "Opened")
     assert list(world.backups.made_of.values()) == [PLACE]
@@ -56,8 +56,8 @@ def check(world: World, old: int, size: int = 3) -> None:
     world.check_settled()
 
 
-def stuck(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
-    """Steps until the operator can only ask a person."""
+def run_until_stalled(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
+    """Runs the operator until the cluster stalls."""
     loop = loop or world.operator()
     for _ in range(200):
         if isinstance(world.step(loop).decision, Stall):
@@ -65,8 +65,8 @@ def stuck(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
     raise AssertionError(f"it does not stall: {world.status}")
 
 
-def serves(world: World, old: int) -> None:
-    """Nothing has happened to the cluster, and clients write."""
+def check_still_serving(world: World, old: int) -> None:
+    """Checks that the original cluster still runs and accepts writes."""
     raft = world.clusters[old]
     assert raft.leader and not raft.writes_stopped and list(world.clusters) == [old]
     assert all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS))
@@ -74,7 +74,7 @@ def serves(world: World, old: int) -> None:
 
 def test_a_healthy_cluster_is_restored_only_after_a_final_backup() -> None:
     world, old = healthy()
-    word(world)
+    request_restore(world)
     loop = world.settle()
     check(world, old)
     told = [event["reason"] for event in world.events]
@@ -86,15 +86,15 @@ def test_a_healthy_cluster_is_restored_only_after_a_final_backup() -> None:
     before = len(world.writes)
     for _ in range(40):
         world.step(loop)
-    assert not [words for words in world.writes[before:] if "latch" in words], "the word stays in Git, and is done"
-    without_word(world)
+    assert not [words for words in world.writes[before:] if "latch" in words], "the request is not repeated"
+    cancel_restore(world)
     world.settle(loop)
     assert "previous data of cluster" not in world.status["message"]
 
 
 def test_a_restore_creates_one_cluster_if_the_operator_crashes_at_any_write() -> None:
     start, old = healthy(1)
-    word(start)
+    request_restore(start)
     whole = start.fork()
     first = whole.side_effects
     whole.settle()
@@ -112,16 +112,16 @@ def test_a_quorum_loss_recovery_request_is_declined_on_a_healthy_cluster(member:
     group = {"clusterID": hex_id(old), **({"member": member} if member else {})}
     world.apply({**world.cluster["spec"], "bootstrap": restore, "recovery": group})
     world.settle()
-    serves(world, old)
+    check_still_serving(world, old)
     assert world.status["identity"]["declined"] == (member or "bootstrap.restore")
 
 
 def test_a_failed_final_backup_blocks_the_restore_and_reports_a_remedy() -> None:
     world, old = healthy()
     world.backups.trouble = "s3://backups: access denied"
-    word(world)
-    loop = stuck(world)
-    serves(world, old)
+    request_restore(world)
+    loop = run_until_stalled(world)
+    check_still_serving(world, old)
     assert world.condition("Stalled")["reason"] == "LastBackupFailed"
     (failed,) = world.of(BACKUPS)
     name = failed["metadata"]["name"]
@@ -135,41 +135,43 @@ def test_a_failed_final_backup_blocks_the_restore_and_reports_a_remedy() -> None
 
 
 def test_clients_write_again_when_the_second_backup_fails() -> None:
-    """The one that is made because clients had written since the first."""
+    """The second backup covers the writes that arrived after the first."""
     world, old = healthy()
-    word(world)
+    request_restore(world)
     loop = world.operator()
     while not world.clusters[old].writes_stopped:
         world.step(loop)
     world.backups.trouble = "the storage is full"
-    stuck(world, loop)
-    serves(world, old)
+    run_until_stalled(world, loop)
+    check_still_serving(world, old)
     assert "the storage is full" in world.status["message"]
     world.backups.trouble = ""
-    word(world, to={"from": {"s3": {"bucket": "backups", "path": "prod/old.db", "region": "eu-2"}}})
+    request_restore(world, to={"from": {"s3": {"bucket": "backups", "path": "prod/old.db", "region": "eu-2"}}})
     world.backups.places.add(f"{PLACE}?region=eu-2")
     world.settle(loop)
-    assert list(world.backups.made_of.values()) == [f"{PLACE}?region=eu-2"], "another place needs no deletion"
+    assert list(world.backups.made_of.values()) == [f"{PLACE}?region=eu-2"], (
+        "a new source is tried without deleting the failed backup"
+    )
 
 
 def test_a_missing_backup_is_reported_before_the_restore_starts() -> None:
     world, old = healthy()
-    word(world, to={"backup": "nihgtly"})
-    loop = stuck(world)
-    serves(world, old)
+    request_restore(world, to={"backup": "nihgtly"})
+    loop = run_until_stalled(world)
+    check_still_serving(world, old)
     assert not world.of(BACKUPS)
     assert "no completed RaftKVBackup named nihgtly" in world.status["message"]
     made = {"metadata": {"name": "nightly"}, "spec": {"to": {"s3": {"bucket": "backups", "path": "prod"}}}}
     world.store(BACKUPS, {**made, "status": {"phase": "Completed", "place": PLACE}})
-    word(world, to={"backup": "nightly"})
+    request_restore(world, to={"backup": "nightly"})
     world.settle(loop)
     check(world, old)
 
 
 def test_a_restore_can_be_cancelled_until_the_old_cluster_is_abandoned() -> None:
-    """At each step: then it is served again, and clients write."""
+    """After a cancellation at any step, the original cluster accepts writes again."""
     start, old = healthy(1)
-    word(start)
+    request_restore(start)
     for passes in range(1, 60):
         world = start.fork()
         loop = world.operator()
@@ -177,18 +179,18 @@ def test_a_restore_can_be_cancelled_until_the_old_cluster_is_abandoned() -> None
             world.step(loop)
         if "givenUp" in world.status["identity"]:
             break
-        without_word(world)
+        cancel_restore(world)
         world.settle(loop)
-        serves(world, old)
+        check_still_serving(world, old)
         world.check_settled()
         assert "rewinding" not in world.status["identity"]
     assert passes > 5
 
 
 def test_a_restore_completes_safely_if_writes_are_unblocked_at_any_step() -> None:
-    """`etcdctl alarm disarm`, at any step."""
+    """Simulates `etcdctl alarm disarm`."""
     start, old = healthy(1)
-    word(start)
+    request_restore(start)
     for passes in range(1, 60):
         world = start.fork()
         loop = world.operator()
@@ -203,9 +205,9 @@ def test_a_restore_completes_safely_if_writes_are_unblocked_at_any_step() -> Non
 
 
 def test_the_number_of_final_backups_is_limited() -> None:
-    """Where something lets clients write again each time, as a script that disarms all alarms."""
+    """Writes are unblocked after every backup, for example by a script that disarms all alarms."""
     world, old = healthy()
-    word(world)
+    request_restore(world)
     loop = world.operator()
     for _ in range(300):
         world.step(loop)
@@ -217,7 +219,7 @@ def test_the_number_of_final_backups_is_limited() -> None:
 
 def test_an_injected_bug_that_skips_the_final_backup_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     world, _ = healthy()
-    word(world)
+    request_restore(world)
     monkeypatch.setattr(restore_in_place, "_next", lambda picture, *_: _rewind(picture))
     monkeypatch.setattr(restore_in_place, "cancellation", lambda *_: None)
     with pytest.raises(ViolationError, match="is in no backup"):
@@ -231,31 +233,33 @@ def _rewind(picture: Any) -> Any:
 
 def test_an_unusable_source_is_reported_before_writes_are_blocked() -> None:
     world, old = healthy()
-    word(world, to={"from": {"s3": {"bucket": "backups", "path": "prod/odl.db"}}})
-    loop = stuck(world)
-    serves(world, old)
+    request_restore(world, to={"from": {"s3": {"bucket": "backups", "path": "prod/odl.db"}}})
+    loop = run_until_stalled(world)
+    check_still_serving(world, old)
     assert "stop writes" not in world.writes
     assert "restore in place has not started" in world.status["message"]
     assert "s3://backups/prod/odl.db is not there" in world.status["message"]
-    word(world)
+    request_restore(world)
     world.settle(loop)
     check(world, old)
     opened = [one["metadata"]["annotations"] for one in world.of(BACKUPS)]
-    assert [OPENS in one for one in opened] == [True, True, False], "clients do not wait for that"
+    assert [OPENS in one for one in opened] == [True, True, False], (
+        "the source is not verified while writes are blocked"
+    )
 
 
 def test_the_final_backup_can_be_restored_if_the_source_disappears() -> None:
     world, old = healthy()
-    word(world)
+    request_restore(world)
     loop = world.operator()
     while "rewinding" not in world.status["identity"]:
         world.step(loop)
     world.backups.places.remove(PLACE)
-    stuck(world, loop)
+    run_until_stalled(world, loop)
     last = world.status["identity"]["lastBackup"]
     assert f"Correct spec.recovery.backTo. The backup {last} contains all data" in world.status["message"]
-    without_word(world)
-    stuck(world, loop)
+    cancel_restore(world)
+    run_until_stalled(world, loop)
     assert "spec.recovery.backTo" in world.status["message"] and "no longer names a backup" in world.status["message"]
     group = {"clusterID": hex_id(old), "backTo": {"backup": last}}
     world.apply({**world.cluster["spec"], "recovery": group})
@@ -271,13 +275,13 @@ def test_the_cluster_serves_until_an_unreachable_host_is_listed_as_switched_off(
     loop = world.operator()
     for _ in range(15):
         world.step(loop)
-    word(world)
+    request_restore(world)
     for _ in range(60):
         world.step(loop)
-    serves(world, old)
+    check_still_serving(world, old)
     assert "stop writes" not in world.writes
     assert f"host {host} is not responding. If it is powered off, add it to spec.recovery" in world.status["message"]
-    word(world, switchedOff=[host])
+    request_restore(world, switchedOff=[host])
     world.settle(loop)
     assert world.status["identity"]["givenUp"] == hex_id(old)
     assert is_saved(world, world.clusters[old])
@@ -285,7 +289,7 @@ def test_the_cluster_serves_until_an_unreachable_host_is_listed_as_switched_off(
 
 def test_members_restart_if_a_host_is_lost_while_they_are_being_stopped() -> None:
     start, old = healthy()
-    word(start)
+    request_restore(start)
     for passes in range(1, 60):
         world = start.fork()
         loop = world.operator()
@@ -299,7 +303,7 @@ def test_members_restart_if_a_host_is_lost_while_they_are_being_stopped() -> Non
         for _ in range(80):
             world.step(loop)
         if "givenUp" not in world.status["identity"]:  # its pod may have stopped just before
-            serves(world, old)
+            check_still_serving(world, old)
             assert "add it to spec.recovery.switchedOff" in world.status["message"]
     assert passes > 5
 
@@ -308,20 +312,20 @@ def test_members_restart_if_the_backup_is_deleted_while_they_are_being_stopped()
     world, old = healthy()
     made = {"metadata": {"name": "nightly"}, "spec": {"to": {"s3": {"bucket": "backups", "path": "prod"}}}}
     world.store(BACKUPS, {**made, "status": {"phase": "Completed", "place": PLACE}})
-    word(world, to={"backup": "nightly"})
+    request_restore(world, to={"backup": "nightly"})
     loop = world.operator()
     while all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS)):
         world.step(loop)
     world.objects.pop((BACKUPS.plural, "nightly"))
-    stuck(world, loop)
-    serves(world, old)
+    run_until_stalled(world, loop)
+    check_still_serving(world, old)
     assert "no completed RaftKVBackup named nightly" in world.status["message"]
 
 
 def test_writes_are_unblocked_if_the_final_backup_does_not_start() -> None:
-    """The second, for which writes are stopped."""
+    """This is the second backup, during which writes are blocked."""
     world, old = healthy()
-    word(world)
+    request_restore(world)
     loop = world.operator()
     while not world.clusters[old].writes_stopped:
         world.step(loop)
@@ -330,8 +334,8 @@ def test_writes_are_unblocked_if_the_final_backup_does_not_start() -> None:
         world.step(loop)
     assert world.clusters[old].writes_stopped
     world.now += restore_in_place.START_LIMIT
-    stuck(world, loop)
-    serves(world, old)
+    run_until_stalled(world, loop)
+    check_still_serving(world, old)
     for part in (
         "restore in place has not started",
         "has not started (",
@@ -345,9 +349,9 @@ def test_writes_are_unblocked_if_the_final_backup_does_not_start() -> None:
 
 
 def test_writes_are_unblocked_if_the_final_backup_hangs() -> None:
-    """One that takes much longer than the one before, for which they did not wait."""
+    """The second backup blocks writes, and takes much longer than the first."""
     world, old = healthy()
-    word(world)
+    request_restore(world)
     loop = world.operator()
     while not world.clusters[old].writes_stopped:
         world.step(loop)
@@ -356,8 +360,8 @@ def test_writes_are_unblocked_if_the_final_backup_hangs() -> None:
         world.step(loop)
     assert world.clusters[old].writes_stopped
     world.now += 2 * restore_in_place.START_LIMIT
-    stuck(world, loop)
-    serves(world, old)
+    run_until_stalled(world, loop)
+    check_still_serving(world, old)
     for part in ("restore in place has not started", "much longer than the previous one", "Clients can still write"):
         assert part in world.status["message"]
     world.backups.hangs = False
@@ -367,7 +371,7 @@ def test_writes_are_unblocked_if_the_final_backup_hangs() -> None:
 
 def test_a_restore_without_a_quorum_waits_and_suggests_recovery_from_a_member() -> None:
     world, old = healthy()
-    word(world)
+    request_restore(world)
     for number in (1, 2):
         world.dead_hosts.add(world.pod_of(number)["spec"]["nodeName"])
     loop = world.operator()
@@ -378,14 +382,14 @@ def test_a_restore_without_a_quorum_waits_and_suggests_recovery_from_a_member() 
     assert '"backTo":null' in world.status["recovery"]["command"]
 
 
-class Rewinding(Life):
-    """A life in which a person takes the cluster back, now and then, and changes his mind."""
+class RestoreHistory(Life):
+    """A random history in which the user requests and cancels restores in place."""
 
     def _rewind(self, _: int) -> None:
-        word(self.world)
+        request_restore(self.world)
 
     def _withdraw(self, _: int) -> None:
-        without_word(self.world)
+        cancel_restore(self.world)
 
     def _saving_fails(self, fails: int) -> None:
         self.world.backups.trouble = "the storage is full" if fails else ""
@@ -395,7 +399,7 @@ class Rewinding(Life):
             raft.writes_stopped = False
 
     def _settle_or_adopt(self) -> ClusterLoop:
-        """There is always a way on: by itself, or by what the status asks a person to do."""
+        """Converges the cluster, following the advice in the status if necessary."""
         world = self.world
         world.backups.trouble = ""
         for _ in range(300):
@@ -412,7 +416,7 @@ class Rewinding(Life):
             elif stalled["reason"] == "RecoveryImpossible":
                 abandoned = world.status["identity"]["givenUp"]
                 assert f"spec.recovery.backTo of cluster {abandoned} no longer names a backup" in stalled["message"]
-                word(world, clusterID=abandoned)
+                request_restore(world, clusterID=abandoned)
             else:
                 raise AssertionError(stalled)
         return self.loop
@@ -441,7 +445,7 @@ def test_random_faults_during_a_restore_lose_no_data_and_leave_writes_unblocked(
     operations: list[tuple[str, int]], replicas: int
 ) -> None:
     world, _ = healthy(replicas)
-    life = Rewinding(world, world.operator())
+    life = RestoreHistory(world, world.operator())
     life.do(("rewind", 0))
     for operation in operations:
         life.do(operation)
@@ -457,7 +461,7 @@ def test_the_final_backup_is_encrypted_if_the_source_or_a_schedule_is(source_has
     world, old = healthy(1)
     if not source_has_keys:
         world.store(SCHEDULES, {"metadata": {"name": "nightly"}, "spec": {"cluster": NAME, "to": ENCRYPTED}})
-    word(world, to={"from": ENCRYPTED} if source_has_keys else None)
+    request_restore(world, to={"from": ENCRYPTED} if source_has_keys else None)
     world.settle()
     assert world.status["identity"]["givenUp"] == hex_id(old)
     assert {backup["spec"]["to"]["encryption"]["secretName"] for backup in world.of(BACKUPS)} == {"age-keys"}
@@ -468,7 +472,7 @@ def test_the_final_backup_is_encrypted_if_the_source_or_a_schedule_is(source_has
 def test_members_that_cannot_decrypt_the_source_are_not_stopped() -> None:
     world = World({"replicas": 1, "version": "0.4.0"})
     world.settle()
-    word(world, to={"from": ENCRYPTED})
-    stuck(world)
+    request_restore(world, to={"from": ENCRYPTED})
+    run_until_stalled(world)
     assert "raise spec.version" in world.status["message"]
-    serves(world, int(world.status["clusterID"], 16))
+    check_still_serving(world, int(world.status["clusterID"], 16))

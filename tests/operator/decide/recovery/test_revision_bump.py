@@ -1,4 +1,4 @@
-"""M2: where a backup takes the place of a lost quorum, no revision is served a second time, for other data."""
+"""M2: a cluster that is restored after quorum loss never reuses a revision for different data."""
 
 from __future__ import annotations
 
@@ -12,9 +12,8 @@ PUTS_A_DAY = 58_200 * 86_400
 RESTORE = {"from": {"s3": {"bucket": "backups", "path": "demo.db"}}}
 
 
-def goes_on_with_the_backup(world: World, revision: int = 1) -> None:
-    """A day after the last backup two of three hosts are lost, and a person gives the cluster up for one that had come
-    to this revision."""
+def lose_quorum_and_restore(world: World, revision: int = 1) -> None:
+    """Loses two of three hosts a day after the last backup, then recovers from a backup at the given revision."""
     world.backups.revisions["s3://backups/demo.db"] = revision
     old = int(world.status["clusterID"], 16)
     world.clusters[old].revision += PUTS_A_DAY
@@ -34,15 +33,15 @@ def goes_on_with_the_backup(world: World, revision: int = 1) -> None:
 def test_m2_the_revision_bump_exceeds_a_day_of_writes_since_the_backup() -> None:
     world = settled(3, local_disks=True)
     world.backups.places.add("s3://backups/demo.db")
-    goes_on_with_the_backup(world)
+    lose_quorum_and_restore(world)
 
 
 def test_m2_a_second_restore_of_the_same_backup_starts_at_a_higher_revision() -> None:
     world = settled(3, local_disks=True)
     world.backups.places.add("s3://backups/demo.db")
-    goes_on_with_the_backup(world)
+    lose_quorum_and_restore(world)
     world.dead_hosts.clear()
-    goes_on_with_the_backup(world)
+    lose_quorum_and_restore(world)
 
 
 def test_m2_restoring_an_older_backup_starts_above_every_served_revision() -> None:
@@ -50,5 +49,5 @@ def test_m2_restoring_an_older_backup_starts_above_every_served_revision() -> No
     world.backups.places.add("s3://backups/demo.db")
     for revision in (5, 0, 0, 5, 1, 1):  # 0: last night's backup of the cluster that is lost
         newest = max(one.revision for one in world.clusters.values())
-        goes_on_with_the_backup(world, revision or newest)
+        lose_quorum_and_restore(world, revision or newest)
         world.dead_hosts.clear()

@@ -1,4 +1,4 @@
-"""A drain may take one voter, and none while another is stopped, although each member has a StatefulSet of its own."""
+"""The budget allows one eviction across all members' StatefulSets, and none while a voter is stopped."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.operator.world import NAME, World, quorum, settled
 
 
 def allowed(world: World) -> int:
-    """What the disruption controller says: pods that have none are in no number of its."""
+    """Returns the number of evictions that the disruption controller allows."""
     (body,) = world.of(DISRUPTION_BUDGETS)
     pods = world.of(PODS)
     healthy = [
@@ -29,8 +29,8 @@ def allowed(world: World) -> int:
     return max(0, found)
 
 
-def live(world: World, loop: ClusterLoop, passes: int = 60) -> list[int]:
-    """Passes of the operator, in which no eviction that is allowed may cost the quorum."""
+def run_checked(world: World, loop: ClusterLoop, passes: int = 60) -> list[int]:
+    """Runs the operator, and checks that no allowed eviction could lose the quorum."""
     found = []
     (raft,) = world.clusters.values()
     for _ in range(passes):
@@ -56,7 +56,7 @@ def lose(world: World) -> None:
 
 
 def forbid(world: World) -> None:
-    """Its pod is gone, and a quota allows no other."""
+    """Deletes a member's pod while a quota forbids new pods."""
     world.forbidden = "exceeded quota"
     world.objects.pop((PODS.plural, f"{NAME}-2-0"))
 
@@ -68,7 +68,7 @@ def test_evictions_are_blocked_before_a_voter_is_stopped(stop: Callable[[World],
     assert allowed(world) == 1
     stop(world)
     world.writes.clear()
-    assert 0 in live(world, loop)
+    assert 0 in run_checked(world, loop)
     writes = [write.split(" ")[1] for write in world.writes if write.startswith(("merge Pod", "replace StatefulSet"))]
     assert writes[0] == "PodDisruptionBudget" and "StatefulSet" in writes
 
@@ -79,7 +79,7 @@ def test_evictions_are_blocked_while_a_members_pod_cannot_be_created() -> None:
     forbid(world)
     for _ in range(15):
         world.step(loop)
-    assert set(live(world, loop)) == {0}
+    assert set(run_checked(world, loop)) == {0}
     world.forbidden = ""
     world.settle(loop)
     assert allowed(world) == 1
@@ -111,7 +111,7 @@ def test_an_injected_bug_that_never_tightens_the_budget_is_detected(monkeypatch:
     world = settled(3)
     halt(world)
     with pytest.raises(AssertionError, match="a drain may cost the quorum"):
-        live(world, world.operator())
+        run_checked(world, world.operator())
 
 
 def test_m19_a_second_eviction_is_refused_while_no_pod_can_be_created_and_no_operator_runs() -> None:
@@ -125,7 +125,7 @@ def test_m19_no_step_of_scaling_allows_two_evictions() -> None:
     loop = world.operator()
     for replicas in (5, 3):
         world.scale(replicas)
-        assert max(live(world, loop, 45)) == 1
+        assert max(run_checked(world, loop, 45)) == 1
         world.check_settled()
         assert world.of(DISRUPTION_BUDGETS)[0]["spec"]["minAvailable"] == replicas - 1
 
@@ -134,7 +134,7 @@ def test_m19_no_pod_is_added_until_the_budget_counts_it() -> None:
     world = settled(3)
     world.refused["merge PodDisruptionBudget"] = KubeError(500, "InternalError", "no")
     world.scale(5)
-    live(world, world.operator(), 30)
+    run_checked(world, world.operator(), 30)
     assert len(world.of(PODS)) == 3
 
 

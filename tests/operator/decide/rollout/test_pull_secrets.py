@@ -1,4 +1,4 @@
-"""Secrets to pull the image with reach the pods that wait for it, and restart nobody who runs."""
+"""Image pull secrets reach pods that cannot pull their image, and restart no running member."""
 
 from __future__ import annotations
 

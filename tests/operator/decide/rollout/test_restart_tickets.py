@@ -1,4 +1,4 @@
-"""M11: a live member is restarted by an eviction under a ticket from the leader, however old the decision is."""
+"""M11: evicting a live member requires a restart ticket from the leader, which guards against stale decisions."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.operator.world import NAME, ViolationError, World, sample, se
 
 
 def decided(world: World) -> tuple[Executor, RestartMember]:
-    """The first restart that an operator decides on, and does not do yet."""
+    """Returns the operator's first restart decision without executing it."""
     world.apply({**world.cluster["spec"], "version": "0.5.1"})
 
     async def look() -> tuple[Executor, RestartMember] | None:
@@ -76,7 +76,7 @@ def test_m11_the_leader_denies_a_restart_if_another_voter_has_since_failed() -> 
 
 
 def test_m11_a_stale_decision_does_not_delete_a_pod_that_has_recovered() -> None:
-    """It is deleted without a ticket, so that only the API server can say that the decision has grown old."""
+    """A failed pod is deleted without a ticket, so only the API server can detect that the decision is stale."""
     world = settled(3)
     uid = world.of(CLAIMS)[1]["metadata"]["uid"]
     world.refusals[uid] = (1, "raftkv: failed")

@@ -1,4 +1,4 @@
-"""Another version by an edit of ``spec.version``: forward, back, and no further back than the cluster can go."""
+"""Upgrades and rollbacks through ``spec.version``, and the rejection of versions that are too old."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from tests.support.operator.world import NAME, World, sample, settled, version_o
 FIRST = {**sample(3), "version": "0.1.0"}
 
 
-def turns(world: World, loop: Any, passes: int = 40) -> None:
+def run_passes(world: World, loop: Any, passes: int = 40) -> None:
     for _ in range(passes):
         world.step(loop)
 
 
 def pods(world: World) -> dict[str, str]:
-    """The uid and version of each pod: a restarted member has another."""
+    """Returns each pod's version by its UID, which changes on a restart."""
     return {pod["metadata"]["uid"]: version_of(pod) for pod in world.of(PODS)}
 
 
@@ -38,8 +38,8 @@ def level(world: World) -> int:
     return raft.feature_level
 
 
-def first_cluster() -> tuple[World, ClusterLoop]:
-    """A cluster of version 0.1.0, at rest."""
+def cluster_of_0_1_0() -> tuple[World, ClusterLoop]:
+    """Returns a reconciled cluster of version 0.1.0."""
     world = World(FIRST)
     return world, world.settle()
 
@@ -48,7 +48,7 @@ def first_cluster() -> tuple[World, ClusterLoop]:
 
 
 def test_an_upgrade_reports_its_progress_and_replaces_no_member() -> None:
-    world, loop = first_cluster()
+    world, loop = cluster_of_0_1_0()
     assert (level(world), world.status["featureLevel"], "oldestVersion" in world.status) == (0, 0, False)
     world.apply({**FIRST, "version": "0.2.0"})
     told = set()
@@ -67,12 +67,12 @@ def test_an_upgrade_reports_its_progress_and_replaces_no_member() -> None:
 
 
 def test_an_upgrade_can_be_rolled_back_until_it_is_finalized() -> None:
-    world, loop = first_cluster()
+    world, loop = cluster_of_0_1_0()
     world.apply({**FIRST, "version": "0.2.0"})
     world.settle(loop)
     final = world.condition("UpgradeFinal")
     assert (final["status"], final["reason"]) == ("False", "Waiting")
-    assert re.search(f": {NAME}-[123] has words", final["message"]), "the leader's words, with a name instead of an id"
+    assert re.search(f": {NAME}-[123] has words", final["message"]), "the leader's message has a name instead of an ID"
     assert world.status["oldestVersion"] == "0.1.0"
     world.apply(FIRST)
     world.settle(loop)
@@ -82,7 +82,7 @@ def test_an_upgrade_can_be_rolled_back_until_it_is_finalized() -> None:
     world.settle(loop)
     world.now += timedelta(hours=25)
     world.settle(loop)
-    turns(world, loop, 5)
+    run_passes(world, loop, 5)
     assert (world.status["featureLevel"], world.status["oldestVersion"]) == (1, "0.2.0")
     assert world.condition("UpgradeFinal")["status"] == "True"
     assert events(world, "UpgradeFinal") == [
@@ -101,10 +101,10 @@ def test_a_cluster_at_level_1_can_roll_back_until_it_reaches_the_highest_level()
         assert (world.status["featureLevel"], world.status["oldestVersion"]) == (1, "0.2.0")
     assert world.condition("UpgradeFinal")["status"] == "False"
     world.now += timedelta(hours=25)
-    turns(world, loop)
+    run_passes(world, loop)
     assert (world.status["featureLevel"], world.status["oldestVersion"]) == (4, "0.5.0")
     world.apply(previous)
-    turns(world, loop)
+    run_passes(world, loop)
     assert set(pods(world).values()) == {"0.5.0"}
     assert_refused(world)
 
@@ -113,13 +113,13 @@ def test_a_cluster_at_level_1_can_roll_back_until_it_reaches_the_highest_level()
     ("period", "left"), [("24h", "about 23 hours"), ("90m", "about 1 hour"), ("30m", "less than an hour")]
 )
 def test_the_condition_reports_the_rest_of_the_rollback_period(period: str, left: str) -> None:
-    world, loop = first_cluster()
+    world, loop = cluster_of_0_1_0()
     world.apply({**FIRST, "version": "0.2.0", "upgrade": {"finalizeAfter": period}})
     world.settle(loop)
-    turns(world, loop, 5)
+    run_passes(world, loop, 5)
     assert world.condition("UpgradeFinal")["message"].endswith(f". The period ends in {left}")
     world.writes.clear()
-    turns(world, loop)
+    run_passes(world, loop)
     assert world.writes == []
 
 
@@ -137,7 +137,7 @@ def test_a_rollback_is_not_reported_as_a_finalized_upgrade() -> None:
 
 
 def test_an_upgrade_is_not_finalized_during_a_rollback() -> None:
-    world, loop = first_cluster()
+    world, loop = cluster_of_0_1_0()
     world.apply({**FIRST, "version": "0.2.0"})
     world.settle(loop)
     (raft,) = world.clusters.values()
@@ -153,7 +153,7 @@ def test_an_upgrade_is_not_finalized_during_a_rollback() -> None:
 
 
 def test_finalize_after_never_prevents_finalization() -> None:
-    world, loop = first_cluster()
+    world, loop = cluster_of_0_1_0()
     world.apply({**FIRST, "version": "0.2.0", "upgrade": {"finalizeAfter": "Never"}})
     world.settle(loop)
     world.now += timedelta(days=365)
@@ -162,9 +162,9 @@ def test_finalize_after_never_prevents_finalization() -> None:
 
 
 def test_settings_that_a_0_1_0_leader_ignores_are_not_resent_on_every_pass() -> None:
-    world, loop = first_cluster()
+    world, loop = cluster_of_0_1_0()
     world.writes.clear()
-    turns(world, loop)
+    run_passes(world, loop)
     assert world.writes == []
 
 
@@ -192,13 +192,13 @@ def test_a_too_old_version_is_rejected_without_changing_pods_or_blocking_scaling
     assert (level(world), world.status["oldestVersion"]) == (4, "0.5.0")
     loop, before, workloads = world.operator(), pods(world), str(world.of(STATEFUL_SETS))
     world.apply({**sample(3), "version": "0.2.9"})
-    turns(world, loop)
+    run_passes(world, loop)
     assert (pods(world), str(world.of(STATEFUL_SETS))) == (before, workloads)
     assert_refused(world)
     world.scale(5)
     world.objects.pop((PODS.plural, f"{NAME}-2-0"))
-    turns(world, loop, 80)
-    assert world.status["readyReplicas"] == 5, "all else that is wished goes on to hold"
+    run_passes(world, loop, 80)
+    assert world.status["readyReplicas"] == 5, "the rest of the spec is still applied"
     assert set(pods(world).values()) == {"0.5.0"}
     world.apply({**sample(5), "version": "0.5.0"})
     world.settle(loop)
@@ -211,22 +211,22 @@ def test_a_too_old_version_set_during_hibernation_is_rejected() -> None:
     world.scale(0)
     world.settle(loop)
     world.apply({**sample(0), "version": "0.1.0"})
-    turns(world, loop)
+    run_passes(world, loop)
     world.scale(3)
-    turns(world, world.operator(), 60)
+    run_passes(world, world.operator(), 60)
     assert set(pods(world).values()) == {"0.5.0"}
     assert_refused(world)
 
 
 def test_a_version_too_old_for_the_retained_disks_is_rejected() -> None:
-    """Nothing but their claims knows of its upgrade, as when an old manifest is applied again."""
+    """Only the claims record the upgrade, as when an old manifest is applied again."""
     world = World(sample(3, whenDeleted="Retain"))
     world.settle()
     world.delete_cluster()
     world.settle()
     world.objects.pop(("raftkvclusters", NAME))
     world.apply({**sample(3), "version": "0.1.0"})
-    turns(world, world.operator(), 60)
+    run_passes(world, world.operator(), 60)
     assert set(pods(world).values()) == {"0.5.0"}
     assert world.status["readyReplicas"] == 3
     assert_refused(world)
@@ -239,7 +239,7 @@ def test_a_rejected_version_halts_the_rollout_in_progress() -> None:
     while set(pods(world).values()) != {"0.5.0", "0.6.0"}:
         world.step(loop)
     world.apply({**sample(3), "version": "0.1.0"})
-    turns(world, loop)
+    run_passes(world, loop)
     assert sorted(pods(world).values()) == ["0.5.0", "0.5.0", "0.6.0"]
     assert_refused(world)
 
@@ -254,7 +254,7 @@ def test_a_pre_release_is_rejected_only_if_older_than_the_running_one() -> None:
     world.settle(loop)
     assert set(pods(world).values()) == {"0.2.0-ours.2"}
     world.apply({**spec, "version": "0.2.0-alpha"})
-    turns(world, loop)
+    run_passes(world, loop)
     assert set(pods(world).values()) == {"0.2.0-ours.2"}
     assert_refused(world, "0.2.0")
 
@@ -277,7 +277,7 @@ def test_files_of_a_newer_release_stall_the_rollout_and_cause_no_replacement() -
         world.now += timedelta(minutes=5)
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 2, 3]
     assert not any("condemned" in m or "missingSince" in m for m in world.status["members"])
-    assert sorted(pods(world).values()) == ["0.5.0", "0.5.0"], "the others run on, untouched"
+    assert sorted(pods(world).values()) == ["0.5.0", "0.5.0"], "the other members keep running"
     assert world.condition("Stalled")["reason"] == "WrittenByNewerRelease"
     assert words in world.condition("Stalled")["message"]
     assert any(words in told for told in events(world, "WrittenByNewerRelease"))
@@ -288,13 +288,13 @@ def test_files_of_a_newer_release_stall_the_rollout_and_cause_no_replacement() -
 
 
 def test_an_unsupported_rollback_started_by_operator_0_1_0_is_reverted() -> None:
-    """It knows of no oldest version: it starts a member with 0.1.0, which takes the newer files for damaged."""
+    """Operator 0.1.0 has no minimum version. It starts a 0.1.0 member, which treats the newer files as damaged."""
     world = settled(3)
     world.apply({**sample(3), "version": "0.1.0"})
     first = first_operator(world)
     while "0.1.0" not in pods(world).values():
         world.step(first)
-    turns(world, world.operator(), 60)
+    run_passes(world, world.operator(), 60)
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 2, 3]
     assert sorted(pods(world).values()) == ["0.5.0"] * 3, "the oldest startable version replaces it"
     assert world.status["readyReplicas"] == 3

@@ -1,4 +1,4 @@
-"""TLS switched on and off on a living cluster: never are two members two steps apart, whenever the operator dies."""
+"""Enabling and disabling TLS on a running cluster. Members stay at most one step apart, despite operator crashes."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ def stages(world: World) -> list[Stage]:
     return [Stage.read(json.loads(note)) for note in notes]
 
 
-def go(world: World, loop: ClusterLoop | None = None) -> set[str]:
-    """Passes until the operator rests; a crash starts a new one. All that clients were offered on the way."""
+def converge(world: World, loop: ClusterLoop | None = None) -> set[str]:
+    """Runs the operator until it is idle, restarting it after a crash. Returns every client TLS mode seen."""
     loop, offered = loop or world.operator(), set[str]()
     for _ in range(400):
         try:
@@ -38,7 +38,7 @@ def go(world: World, loop: ClusterLoop | None = None) -> set[str]:
             loop = world.operator()
             continue
         now = stages(world)
-        assert {"Off", "Required"} - {one.peers for one in now}, "some members do not hear each other"
+        assert {"Off", "Required"} - {one.peers for one in now}, "some members cannot connect to each other"
         assert {"Off", "Required"} - {one.clients for one in now}, "no client reaches all members"
         offered |= {one.clients for one in now}
         if isinstance(last.decision, Rest):
@@ -54,19 +54,19 @@ def test_tls_is_enabled_and_disabled_through_a_mode_that_accepts_both() -> None:
     world = settled(3)
     before = restarts(world)
     world.apply(secure())
-    go(world)
+    converge(world)
     assert {(one.peers, one.clients) for one in stages(world)} == {("Required", "Both")}
     assert restarts(world) - before == 6
     assert (world.status["tls"]["clients"], world.status["tls"]["clientSecret"]) == ("Both", "demo-tls-client")
     assert all(member["tls"] for member in world.status["members"])
     world.apply(secure(clients="Required"))
-    assert go(world) == {"Both", "Required"}
+    assert converge(world) == {"Both", "Required"}
     world.apply(secure())
-    assert go(world) == {"Required"}, "a field that is taken away changes nothing"
+    assert converge(world) == {"Required"}, "unsetting the field keeps the mode"
     world.apply(secure(clients="Both"))
-    go(world)
+    converge(world)
     world.apply(sample(3))
-    assert go(world) == {"Both", "Off"}
+    assert converge(world) == {"Both", "Off"}
     assert not any(stages(world))
     assert world.status.get("tls") is None
     world.check_settled()
@@ -75,16 +75,16 @@ def test_tls_is_enabled_and_disabled_through_a_mode_that_accepts_both() -> None:
 def test_a_new_member_gets_the_tls_mode_of_the_existing_members() -> None:
     world = settled(3)
     world.apply(secure())
-    go(world)
+    converge(world)
     world.apply({**secure(), "replicas": 5})
-    go(world)
+    converge(world)
     assert {(one.peers, one.clients) for one in stages(world)} == {("Required", "Both")}
 
 
 def test_no_member_restarts_if_spec_tls_is_unset() -> None:
     world = settled(3)
     before = restarts(world)
-    go(world)
+    converge(world)
     assert restarts(world) == before
     assert "tls" not in world.pod_of(1)["metadata"]["annotations"][constants.ANNOTATION_SETTINGS]
 
@@ -102,7 +102,7 @@ def test_spec_tls_stalls_on_a_version_without_tls_support() -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_members_converge_to_the_last_tls_spec_after_random_edits_and_faults(seed: int) -> None:
-    """On and off in the middle of each other, among sleep, lost pods and dying operators."""
+    """TLS changes overlap with each other, hibernation, deleted pods and operator crashes."""
     chance, world = Random(seed), settled(3)
     loop = world.operator()
     for _ in range(12):
@@ -141,24 +141,24 @@ def test_a_tls_mode_change_survives_operator_crashes(switched: str, when: str) -
     wish = secure()
     if switched == "off":
         first.apply(wish)
-        go(first)
+        converge(first)
         wish = sample(3)
     first.apply(wish)
     smooth = first.fork()
-    go(smooth)
+    converge(smooth)
     effects = smooth.side_effects - first.side_effects
     assert effects > 20
     for number in range(1, effects + 1, 4 if when == "before" else 5):
         world = first.fork()
         world.crash_at = (first.side_effects + number, when)
-        go(world)
+        converge(world)
         assert bool(stages(world)[0]) == (switched == "on")
         world.check_settled()
 
 
 @pytest.mark.parametrize("began", ["with", "without"])
 def test_the_client_tls_mode_survives_a_restore_in_place(began: str) -> None:
-    """Those without TLS would else be locked out by a backup, and where none was taken, let in."""
+    """Otherwise a restore could lock out plaintext clients, or admit them to a cluster that required TLS."""
     world = World(secure() if began == "with" else sample(3))
     loop = world.settle()
     world.apply(secure())
@@ -175,7 +175,7 @@ def test_the_client_tls_mode_survives_a_restore_in_place(began: str) -> None:
 
 
 def retained(*wishes: Object | None) -> World:
-    """A cluster that has had one ``tls`` after the other, and whose disks outlive it."""
+    """Returns a cluster with policy Retain to which each ``tls`` value was applied in turn."""
     world = World()
     for tls in wishes:
         world.apply({**sample(3, whenDeleted="Retain"), **({} if tls is None else {"tls": tls})})
@@ -208,7 +208,7 @@ def test_the_client_tls_mode_survives_recreation_over_retained_disks(
     world = retained(*wishes)
     delete(world)
     world.apply(secure(**again))
-    assert go(world) == {mode}
+    assert converge(world) == {mode}
 
 
 def test_a_cluster_adopted_from_0_1_0_disks_still_accepts_plaintext_clients() -> None:
@@ -218,7 +218,7 @@ def test_a_cluster_adopted_from_0_1_0_disks_still_accepts_plaintext_clients() ->
         for name in ("raftkv.dev/defaults", "raftkv.dev/clients"):
             claim["metadata"]["annotations"].pop(name, None)
     world.apply(secure())
-    assert go(world) == {"Both"}
+    assert converge(world) == {"Both"}
 
 
 def test_the_client_tls_mode_survives_the_deletion_of_all_stateful_sets() -> None:
@@ -226,4 +226,4 @@ def test_the_client_tls_mode_survives_the_deletion_of_all_stateful_sets() -> Non
     for workload in world.of(STATEFUL_SETS):
         world.objects.pop((STATEFUL_SETS.plural, workload["metadata"]["name"]))
     world.tick()
-    assert go(world) == {"Both"}
+    assert converge(world) == {"Both"}

@@ -28,7 +28,7 @@ def small() -> World:
 
 
 def disks(world: World) -> dict[str, tuple[str, str]]:
-    """Claim to size and storage class."""
+    """Returns the size and storage class of each claim."""
     return {
         claim["metadata"]["name"]: (
             claim["spec"]["resources"]["requests"]["storage"],
@@ -38,19 +38,19 @@ def disks(world: World) -> dict[str, tuple[str, str]]:
     }
 
 
-def wish(world: World, **storage: str) -> None:
+def set_storage(world: World, **storage: str) -> None:
     spec = world.cluster["spec"]
     world.apply({**spec, "storage": {**spec["storage"], **storage}})
 
 
-def unsay(world: World, field: str) -> None:
-    """Takes a line of ``storage`` away."""
+def unset_storage(world: World, field: str) -> None:
+    """Removes a field from ``spec.storage``."""
     spec = world.cluster["spec"]
     world.apply({**spec, "storage": {name: one for name, one in spec["storage"].items() if name != field}})
 
 
 def settle_watched(world: World) -> ClusterLoop:
-    """Comes to rest, and on the way there are never fewer than three voters, nor two members too many."""
+    """Runs the operator until it is idle. Checks for at least three voters and at most one extra member."""
     loop = world.operator()
     for _ in range(600):
         done = world.step(loop)
@@ -65,7 +65,7 @@ def settle_watched(world: World) -> ClusterLoop:
 def test_volumes_expand_in_place_without_a_restart() -> None:
     world = small()
     pods = {pod["metadata"]["uid"] for pod in world.of(PODS)}
-    wish(world, size="2Gi")
+    set_storage(world, size="2Gi")
     world.settle()
     assert set(disks(world).values()) == {("2Gi", "standard")}
     assert {pod["metadata"]["uid"] for pod in world.of(PODS)} == pods
@@ -74,7 +74,7 @@ def test_volumes_expand_in_place_without_a_restart() -> None:
 
 def test_a_pending_expansion_is_reported_with_the_claims_condition_message() -> None:
     world = small()
-    wish(world, size="3Gi")
+    set_storage(world, size="3Gi")
     world.settle()
     claim = world.get(CLAIMS, f"data-{NAME}-2")
     assert claim is not None
@@ -94,7 +94,7 @@ def test_members_are_replaced_one_at_a_time_if_volumes_cannot_change_in_place(st
     world = small()
     world.fixed_classes.add("standard")
     before = set(disks(world))
-    wish(world, **storage)
+    set_storage(world, **storage)
     settle_watched(world)
     world.check_settled()
     found = disks(world)
@@ -113,7 +113,7 @@ def test_a_storage_class_change_waits_while_a_member_is_down() -> None:
     loop, before = world.operator(), set(disks(world))
     for _ in range(10):
         world.step(loop)
-    wish(world, storageClassName="fast")
+    set_storage(world, storageClassName="fast")
     for _ in range(30):
         world.step(loop)
     assert set(disks(world)) == before
@@ -124,11 +124,11 @@ def test_a_storage_class_change_waits_while_a_member_is_down() -> None:
 
 def test_reverting_the_storage_class_cancels_the_replacement() -> None:
     world = small()
-    wish(world, storageClassName="fast")
+    set_storage(world, storageClassName="fast")
     loop = world.operator()
     while f"data-{NAME}-4" not in disks(world):
         world.step(loop)
-    wish(world, storageClassName="standard")
+    set_storage(world, storageClassName="standard")
     world.settle(loop)
     world.check_settled()
     assert {storage_class for _, storage_class in disks(world).values()} == {"standard"}
@@ -139,7 +139,7 @@ def test_an_exceeded_resource_quota_is_reported_and_replaces_no_member() -> None
     before = set(disks(world))
     words = f"merge PersistentVolumeClaim data-{NAME}"
     world.refused[words] = KubeError(403, "Forbidden", "exceeded quota: disks, requested: requests.storage=1Gi")
-    wish(world, size="2Gi")
+    set_storage(world, size="2Gi")
     loop = world.operator()
     for _ in range(40):
         world.step(loop)
@@ -155,17 +155,17 @@ def test_a_size_below_the_defaulted_volume_size_is_rejected() -> None:
     world = World(spec)
     loop = world.settle()
     first = next(iter(disks(world).values()))[0]
-    wish(world, size="1Mi")
+    set_storage(world, size="1Mi")
     for _ in range(3):
         world.step(loop)
     text = f"size is 1Mi, but the disk of {NAME}-1 has {first}, and disks cannot shrink"
     assert text in world.condition("Stalled")["message"]
-    wish(world, size=first)
+    set_storage(world, size=first)
     world.settle(loop)
 
 
 def test_a_misspelled_storage_class_can_be_corrected() -> None:
-    """Also of a size that nobody grants: what never had a disk is made anew."""
+    """Claims that were never bound are re-created."""
     spec = sample(3)
     spec["storage"] = {**spec["storage"], "storageClassName": "fsat"}
     world = World(spec)
@@ -174,16 +174,16 @@ def test_a_misspelled_storage_class_can_be_corrected() -> None:
     for _ in range(30):
         world.step(loop)
     assert not world.clusters
-    wish(world, storageClassName="fast")
+    set_storage(world, storageClassName="fast")
     world.settle(loop)
     assert {storage_class for _, storage_class in disks(world).values()} == {"fast"}
     assert len(world.of(CLAIMS)) == 3
     before = set(disks(world))
-    wish(world, storageClassName="fsat")
+    set_storage(world, storageClassName="fsat")
     for _ in range(30):
         world.step(loop)
     assert before < set(disks(world))
-    wish(world, storageClassName="fast")
+    set_storage(world, storageClassName="fast")
     world.settle(loop)
     assert set(disks(world)) == before
 
@@ -195,7 +195,7 @@ def test_a_full_disk_grows_while_its_cluster_wakes() -> None:
     world.settle(loop)
     claim = next(one for one in world.of(CLAIMS) if one["metadata"]["name"].endswith("-2"))
     world.refusals[claim["metadata"]["uid"]] = (70, "no space left on device")
-    wish(world, size="2Gi")
+    set_storage(world, size="2Gi")
     world.scale(3)
     for _ in range(60):
         world.step(loop)
@@ -207,7 +207,7 @@ def test_a_full_disk_grows_while_its_cluster_wakes() -> None:
 def test_new_volumes_match_the_existing_ones_if_the_size_is_unset() -> None:
     world = World(sample(3))
     world.settle()
-    wish(world, size="100Gi")
+    set_storage(world, size="100Gi")
     world.settle()
     spec = world.cluster["spec"]
     world.apply(
@@ -218,9 +218,9 @@ def test_new_volumes_match_the_existing_ones_if_the_size_is_unset() -> None:
 
 
 def test_an_unfulfilled_expansion_can_be_reverted() -> None:
-    """No disk has grown to it, and nobody waits for that any more."""
+    """No volume reached the mistaken size, and the operator stops waiting for it."""
     world = small()
-    wish(world, size="5000Gi")
+    set_storage(world, size="5000Gi")
     loop = world.settle()
     for claim in world.of(CLAIMS):
         claim["status"]["capacity"] = {"storage": "1Gi"}
@@ -230,7 +230,7 @@ def test_an_unfulfilled_expansion_can_be_reverted() -> None:
     spec = world.cluster["spec"]
     world.apply({**spec, "storage": {name: one for name, one in spec["storage"].items() if name != "size"}})
     world.step(loop)
-    wish(world, size="1Gi")
+    set_storage(world, size="1Gi")
     world.settle(loop)
     assert world.condition("Ready")["status"] == "True"
 
@@ -240,13 +240,13 @@ def test_an_unfulfilled_expansion_can_be_lowered_to_a_smaller_expansion(lowers: 
     world = small()
     world.largest_disk, world.lowers_requests = "100Gi", lowers
     loop, before = world.operator(), set(disks(world))
-    wish(world, size="5000Gi")
+    set_storage(world, size="5000Gi")
     for _ in range(10):
         world.step(loop)
     assert "to grow from 1Gi to 5000Gi" in world.status["message"]
-    unsay(world, "size")
+    unset_storage(world, "size")
     world.step(loop)
-    wish(world, size="50Gi")
+    set_storage(world, size="50Gi")
     settle_watched(world)
     world.check_settled()
     assert [size for size, _ in disks(world).values()] == ["50Gi"] * 3
@@ -260,13 +260,13 @@ def grown(**retention: str) -> World:
     world.settle()
     if retention:
         world.fixed_classes.add("standard")
-    wish(world, size="100Gi")
+    set_storage(world, size="100Gi")
     world.settle()
     return world
 
 
 def new_sizes(world: World, **edit: object) -> list[str]:
-    """Of the claims that an edit of the spec brings."""
+    """Edits the spec, and returns the sizes of the new claims."""
     before, loop = set(disks(world)), world.operator()
     world.apply({**world.cluster["spec"], **edit})
     for _ in range(150):
@@ -277,31 +277,31 @@ def new_sizes(world: World, **edit: object) -> list[str]:
 @pytest.mark.parametrize("size", ["1Gi", "10Gi"])
 def test_a_size_below_that_of_the_disks_is_refused_and_no_new_disk_gets_it(size: str) -> None:
     world = grown()
-    unsay(world, "size")
-    wish(world, size=size)
+    unset_storage(world, "size")
+    set_storage(world, size=size)
     assert new_sizes(world, replicas=5) == ["100Gi"] * 2
     assert world.condition("Stalled")["reason"] == "DisksOnlyGrow"
     assert f"is {size}, but the disk of {NAME}-1 has 100Gi" in world.condition("Stalled")["message"]
-    wish(world, size="100Gi")
+    set_storage(world, size="100Gi")
     world.settle()
 
 
 def test_retained_claims_of_removed_members_do_not_affect_the_new_volume_size() -> None:
     world = grown(whenScaled="Retain")
-    unsay(world, "size")
+    unset_storage(world, "size")
     assert new_sizes(world, replicas=5) == ["100Gi"] * 2
 
 
 @pytest.mark.parametrize("said", [False, True], ids=["no size", "the first size"])
 def test_a_cluster_without_recorded_defaults_uses_its_current_volume_size(said: bool) -> None:
-    """Those of release 0.1.0, whose claims could be enlarged by hand only."""
+    """This applies to clusters of release 0.1.0, whose claims could only be expanded manually."""
     world = grown()
     del world.cluster["status"]["identity"]["defaults"]
     for claim in world.of(CLAIMS):
         del claim["metadata"]["annotations"]["raftkv.dev/defaults"]
-    unsay(world, "size")
+    unset_storage(world, "size")
     if said:
-        wish(world, size="1Gi")
+        set_storage(world, size="1Gi")
     assert new_sizes(world, replicas=5) == ["100Gi"] * 2
     world.check_settled()
     assert "the current size 100Gi is used" in world.status["message"]
@@ -309,7 +309,7 @@ def test_a_cluster_without_recorded_defaults_uses_its_current_volume_size(said: 
 
 def test_a_restore_in_place_keeps_the_volume_size() -> None:
     world = grown(whenScaled="Retain")
-    unsay(world, "size")
+    unset_storage(world, "size")
     world.backups.places.add("s3://backups/prod/old.db")
     to = {"from": {"s3": {"bucket": "backups", "path": "prod/old.db"}}}
     assert new_sizes(world, recovery={"clusterID": world.status["clusterID"], "backTo": to}) == ["100Gi"] * 3
@@ -320,11 +320,11 @@ def test_a_misspelled_storage_class_can_be_corrected_by_unsetting_it(living: boo
     world = small() if living else World(sample(3))
     world.unknown_classes = {"fsat"}
     world.scale(5)
-    wish(world, storageClassName="fsat")
+    set_storage(world, storageClassName="fsat")
     loop = world.operator()
     for _ in range(30):
         world.step(loop)
-    unsay(world, "storageClassName")
+    unset_storage(world, "storageClassName")
     world.settle(loop)
     world.check_settled()
     assert [storage_class for _, storage_class in disks(world).values()] == ["standard"] * 5

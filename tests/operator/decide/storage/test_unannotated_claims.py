@@ -1,5 +1,4 @@
-"""M3, M10: a claim without its annotations may hold a member's data. It is kept, and gets them again where it is known
-whose it is."""
+"""M3, M10: a claim without annotations may hold data. It is kept, and annotated again if its member is known."""
 
 from __future__ import annotations
 
@@ -15,7 +14,7 @@ IDENTITY = (constants.ANNOTATION_CLUSTER_ID, constants.ANNOTATION_MEMBER_ID, con
 
 
 def strip(world: World) -> None:
-    """Every claim loses what its annotations say."""
+    """Removes the annotations from every claim."""
     for claim in world.of(CLAIMS):
         claim["metadata"].pop("annotations", None)
         world.touch(claim)
@@ -49,7 +48,7 @@ def test_m10_a_new_cluster_never_deletes_older_claims_without_annotations() -> N
     assert f"may hold data: data-{NAME}-1, data-{NAME}-2, data-{NAME}-3" in world.status["message"]
     world.delete_cluster()
     world.settle(loop)
-    assert uids(world) == old, "nor does policy Delete take what was never this cluster's"
+    assert uids(world) == old, "policy Delete does not apply to another cluster's claims"
 
 
 def test_m3_identity_annotations_are_restored_from_the_running_member() -> None:
@@ -74,7 +73,7 @@ def test_m3_a_single_missing_identity_annotation_is_restored(lost: str) -> None:
 
 
 def test_m3_a_recreated_claim_does_not_get_the_identity_of_the_running_member() -> None:
-    """Somebody has taken the finalizer of the old one away, and made it anew, while its pod runs."""
+    """The user removed the claim's finalizer and re-created the claim while its pod kept running."""
     world = settled(1)
     strip(world)
     world.tick()
