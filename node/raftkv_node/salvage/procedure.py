@@ -54,7 +54,10 @@ def salvage(
     report = Report()
     with ExitStack() as stack:
         log = _read_log(data_dir, adr_path, drain_dir, stack)
-        if StoredDispute(data_dir, log.member_id).doubts_own_data():
+        dispute = StoredDispute(data_dir, log.member_id)
+        if dispute.read_error:
+            report.add(Kind.UNVERIFIED, "the record of a dispute is unreadable. Any key of this member may be wrong")
+        elif dispute.doubts_own_data():
             report.add(Kind.UNVERIFIED, "the members hold different data. Any key of this member may be wrong")
         commits = []
         for directory in (data_dir / install.BACKEND, data_dir / install.COMPLETE):

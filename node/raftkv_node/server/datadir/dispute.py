@@ -109,15 +109,24 @@ class StoredDispute(Dispute):
         self.path = data_dir / FILE_NAME
         self.member_id = member_id
         self.read_error = ""
+        """The reason why the file is unreadable, until a peer or a comparison has supplied entries."""
         self._writing = threading.Lock()
         try:
             document = read_document(self.path)
             if document is not None and int(document["member_id"], 16) == member_id:
                 self.entries = {int(member, 16): Entry(*entry) for member, entry in document["entries"].items()}
-        except (OSError, ValueError, KeyError) as error:  # The other members have the same record.
-            self.read_error = str(error)
+        except (OSError, ValueError, KeyError, TypeError) as error:
+            self.read_error = str(error) or repr(error)
         self.stored = self.entries
         """The entries that are durable."""
+
+    def doubts(self, member_id: int) -> bool:
+        return bool(self.read_error) or super().doubts(member_id)
+
+    def merge(self, entries: Mapping[int, Entry], removed: Collection[int] = ()) -> None:
+        super().merge(entries, removed)
+        if self.entries:
+            self.read_error = ""
 
     def may_send_to(self, peer: int) -> bool:
         return self.may_supply(self.member_id, peer)

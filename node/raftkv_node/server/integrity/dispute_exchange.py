@@ -35,14 +35,19 @@ class DisputeExchange:
         self._removed = removed
         self._awaited: set[int] = set()
         if dispute.read_error:
-            logger.warn("cannot read the record of a dispute", file=str(dispute.path), reason=dispute.read_error)
+            logger.warn(
+                "cannot read the record of a dispute",
+                file=str(dispute.path),
+                reason=dispute.read_error,
+                remedy="start the other members, because all data counts as disputed until a peer supplies the record",
+            )
         runner.start(self._spread())
         runner.start(self._store())
 
     def _spread(self) -> Steps[None]:
         """Runs forever. A member that has missed the end of a dispute learns of it from the responses."""
         while True:
-            yield lambda: self._runner.now > 0 and self._dispute.is_open
+            yield lambda: self._runner.now > 0 and (self._dispute.is_open or bool(self._dispute.read_error))
             self._dispute.merge({}, self._removed())
             for peer in self._peers():
                 if peer not in self._awaited:  # A paused member must not delay the others.
