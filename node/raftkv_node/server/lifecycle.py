@@ -555,15 +555,16 @@ def _run(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
     with contextlib.suppress(AttributeError, OSError, RuntimeError):  # libc or a new thread may be unavailable
         HugePages(logger, node.metrics).start()
     try:
-        if systemd.expects_notifications():
-            _notify_ready(node, logger)
-        while not node.stopping:
-            node.turn()
-            now = monotonic()
-            collector.tick(now)
-            trimmer.tick(now)
-        systemd.notify("STOPPING=1", logger)
-        return _shut_down(node, logger)
+        with _saving_files_on_failure(node, logger):
+            if systemd.expects_notifications():
+                _notify_ready(node, logger)
+            while not node.stopping:
+                node.turn()
+                now = monotonic()
+                collector.tick(now)
+                trimmer.tick(now)
+            systemd.notify("STOPPING=1", logger)
+            return _shut_down(node, logger)
     except DataRejected as error:
         assert node.member is not None
         logger.warn("restarting to replace the rejected data", reason=str(error))
@@ -594,6 +595,20 @@ def _run(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
         logger.error("exiting after a fatal error", reason=repr(error))
         traceback.print_exc()
         return _crash(EXIT_FAILED)
+
+
+@contextlib.contextmanager
+def _saving_files_on_failure(node: Node, logger: Logger) -> Iterator[None]:
+    """Saves deleted files before an error exits or restarts the process that has their last copy (D32)."""
+    try:
+        yield
+    except Exception as failure:
+        try:
+            if node.integrity is not None and node.retiring is None:
+                node.integrity.deleted_files.save_after_failure(str(failure))
+        except Exception as error:  # The first failure determines the exit code.
+            logger.error("cannot check or save deleted files", reason=repr(error))
+        raise
 
 
 def _restart_if_damaged(node: Node, logger: Logger) -> None:

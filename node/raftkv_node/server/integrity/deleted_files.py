@@ -2,10 +2,12 @@
 
 The log copies its own files. A defragmentation copies the open database to a new file. The other files are written from
 memory. Workers do all of this, including the checks, because the volume may be stalled.
+After a fatal error, `save_after_failure` saves the files without the event loop.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -17,6 +19,7 @@ from raftkv_node.adr.feature_level import LEVEL_FILE, write_feature_level
 from raftkv_node.adr.files import make_directory, may_retry
 from raftkv_node.adr.held_files import leads_to, name_taken
 from raftkv_node.server.datadir import etcd_guard, identity, wal_dir
+from raftkv_node.server.integrity.last_copies import LastCopies
 from raftkv_node.server.integrity.online_repair import Defragment, DefragmentCall
 from raftkv_node.server.integrity.steps import Runner, Steps
 from raftkv_node.server.member.member import Member
@@ -79,6 +82,47 @@ class DeletedFiles:
         is_checked = not (self._is_check_requested or self._is_busy)
         return is_checked and (self._member.removed_from_cluster or not self._holds_last_copy())
 
+    def save_after_failure(self, reason: str) -> None:
+        """Blocks until the missing files are saved. The event loop must not run again. A failed check raises."""
+        member, databases = self._member, LastCopies(self._member)
+
+        def find_missing() -> list[Path]:
+            others = [path for path in self._small_files() if not path.exists()]
+            return [*member.log.missing_files(), *databases.missing(), *others]
+
+        self._missing = find_missing()
+        if member.removed_from_cluster or not self._holds_last_copy():
+            return
+        self._logger.error("postponing the exit", reason=self.describe(), failure=reason)
+        member.log.is_paused = True
+        member.store.backend.retire()
+        self._runner.workers.close()
+        while self._holds_last_copy():
+            try:
+                self._save_all(databases)
+            except (OSError, LogError) as error:
+                self._failed(str(error), time.monotonic())
+                time.sleep(CHECK_SECONDS)
+                self._missing = find_missing()
+                continue
+            before, self._missing = self._missing, find_missing()
+            if self._missing == before:
+                self._logger.error("cannot save files that this process has no copy of", files=_name_files(before))
+                return
+        self._logger.info("saved the deleted files")
+
+    def _save_all(self, databases: LastCopies) -> None:
+        member = self._member
+        below_index = member.store.committed_index + 1
+        if member.log.missing_files():
+            self._save_log(0 if member.snapshot_receiver.renaming else below_index)
+        for path, write in self._small_files().items():
+            if not path.exists():
+                write()
+        databases.save()
+        if member.log.missing_files():  # A snapshot is now in place, so its index counts (D14).
+            self._save_log(below_index)
+
     def _holds_last_copy(self) -> bool:
         return not self._member.log.dispensable_files().issuperset(self._missing)
 
@@ -92,7 +136,7 @@ class DeletedFiles:
                 yield from self._check_and_save()
             except (OSError, LogError) as error:
                 if self._missing:  # The log and the backend report a failing disk themselves.
-                    self._failed(str(error))
+                    self._failed(str(error), self._runner.now)
             self._is_busy = False
 
     def _check_and_save(self) -> Steps[None]:
@@ -127,10 +171,10 @@ class DeletedFiles:
             self._logger.info("saved the deleted files")
         self._missing, self._member.replica.lacks_files = missing, bool(missing)
 
-    def _failed(self, reason: str) -> None:
+    def _failed(self, reason: str, now: float) -> None:
         self._error = reason if self._holds_last_copy() else f"{reason}; all data is on disk, so a restart is safe"
-        if self._runner.now >= self._log_error_at:
-            self._log_error_at = self._runner.now + ERROR_LOG_SECONDS
+        if now >= self._log_error_at:
+            self._log_error_at = now + ERROR_LOG_SECONDS
             self._logger.error("cannot save the deleted files yet", reason=self._error)
 
     def _find_missing(self) -> tuple[list[Path], list[Path], list[Path]]:
@@ -184,7 +228,7 @@ class DeletedFiles:
         elif copy.failure is not None:
             self._copy = None
             if copy.failure:
-                self._failed(copy.failure)
+                self._failed(copy.failure, self._runner.now)
 
     def _prepare_directory(self, missing: list[Path]) -> None:
         make_directory(Files(), self._backend_dir)

@@ -179,7 +179,7 @@ class Defragmentation:
                 return True
             require_space(self._files, self._directory, 0, volume)
             return not self._copy.advance() or self._switch(self._copy)
-        except _SwitchFailed:
+        except SwitchFailed:
             raise
         except (StoreError, lmdb.Error, OSError) as error:
             self._abandon(error)
@@ -218,7 +218,7 @@ class Defragmentation:
                     if not (directory / COPY_LOCK_FILE).exists():
                         (directory / LOCK_FILE).unlink(missing_ok=True)
                     raise
-                raise _SwitchFailed(
+                raise SwitchFailed(
                     f"the backend in {directory} cannot be replaced with its defragmented copy: {error}"
                 ) from error
         self._copy, self._obsolete = None, original
@@ -255,7 +255,7 @@ class Defragmentation:
         return False
 
 
-class _SwitchFailed(StoreError):
+class SwitchFailed(StoreError):
     """Renaming the copy or syncing the directory failed. Nothing more may be committed."""
 
 
