@@ -259,6 +259,7 @@ class Backend:
         self._stopping = False
         self._thread: threading.Thread | None = None
         self._task: Task | None = None
+        self._replacement: Database | None = None
         self.reservation = Reservation()
         self.checksums = Checksums()
         self.has_checksums = False
@@ -680,13 +681,35 @@ class Backend:
             self.failure = error
             return False
 
-    def use(self, database: Database) -> None:
-        """Switches to a file that durably holds exactly the committed state. Only a task may call this."""
+    def chunks_that_purge(self, rids: set[bytes]) -> Chunks:
+        """Returns the queue up to the deletion of all `rids`, or no chunks if that cannot be committed yet."""
+        queue, remaining = self._chunks[:], set(rids)
+        for count, chunk in enumerate(queue, 1):
+            if chunk.index > self._durable_index or chunk.held:
+                break
+            remaining.difference_update(chunk.deletes)
+            if not remaining and not chunk.continued:
+                return queue[:count]
+        return []
+
+    def write_to(self, replacement: Database, chunks: Chunks) -> None:
+        """Commits the first queued `chunks` to a copy of the file. The task must then `use` it or fail the backend."""
+        self._replacement = replacement
+        try:
+            self._write(chunks)
+        finally:
+            self._replacement = None
+
+    def use(self, database: Database, written: Sequence[Chunk] = ()) -> None:
+        """Switches to a file that durably holds the committed state and `written`. Only a task may call this."""
         self.database = database
         self.reservation.end_bytes = 0
         if not self.has_checksums:
             self._migrated_to = FIRST_ID
-        self._measure(self._committed_bytes)
+        size = sum(chunk.record_bytes for chunk in written)
+        self._measure(self._committed_bytes + size)
+        if written:
+            self._dequeue(list(written), size)
 
     def _is_urgent(self) -> bool:
         return self.backlog_bytes >= self._urgent_bytes or self.reservation.is_limiting
@@ -741,6 +764,10 @@ class Backend:
         if not taken:
             return True
         self.commit_seconds.append(time.monotonic() - started - paused_seconds)
+        return self._dequeue(taken, size)
+
+    def _dequeue(self, taken: Chunks, size: int) -> bool:
+        """Records that `taken`, with `size` bytes of records, is committed. Returns False on failure."""
         self.commits_total += 1
         with self._lock:
             self._chunks = self._chunks[len(taken) :]
@@ -794,14 +821,19 @@ class Backend:
                 return f" (its disk has {found.f_bavail * found.f_frsize} bytes free)"
         return ""
 
+    @property
+    def _target(self) -> Database:
+        """The file that a commit writes to."""
+        return self._replacement or self.database
+
     def _write(self, chunks: Chunks) -> float:
         """Writes `chunks` in one synced transaction. Returns the seconds spent pausing between slices."""
-        database, checksums = self.database, self.checksums
+        database, checksums = self._target, self.checksums
         if not database.may_commit():
             raise _CommitBlocked
-        with self.env.begin(write=True) as txn:
+        with database.env.begin(write=True) as txn:
             self._check_last_commit(txn)
-            cursor = txn.cursor(self.revisions)
+            cursor = txn.cursor(self._target.revisions)
             worked_seconds = paused_seconds = 0.0
             for piece in _slices(chunks):
                 paused_seconds += self.pause(worked_seconds)
@@ -827,18 +859,18 @@ class Backend:
 
     def _check_last_commit(self, txn: lmdb.Transaction) -> None:
         """Raises `_CommitBlocked` if a stale page makes `txn` build on another commit than the last one (D20)."""
-        applied = txn.get(APPLIED_KEY, db=self.meta)
-        if txn.id() <= self.database.last_txn_id or applied != self.checksums.meta.get(APPLIED_KEY):
-            self.database.damage.block_commits("it no longer holds the last commit")
+        applied = txn.get(APPLIED_KEY, db=self._target.tables[META_TABLE])
+        if txn.id() <= self._target.last_txn_id or applied != self.checksums.meta.get(APPLIED_KEY):
+            self._target.damage.block_commits("it no longer holds the last commit")
             raise _CommitBlocked
 
     def _write_items(self, txn: lmdb.Transaction, name: bytes, changes: Changes) -> None:
         self.checksums.update(name, changes.items())
-        write_table(txn, changes, self.database.tables[name])
+        write_table(txn, changes, self._target.tables[name])
 
     def _write_checksums(self, txn: lmdb.Transaction[bytes]) -> None:
         """Writes the changed blocks, the next step of a migration, and the root."""
-        checksums, table = self.checksums, self.database.tables[CHECKSUMS_TABLE]
+        checksums, table = self.checksums, self._target.tables[CHECKSUMS_TABLE]
         write_blocks(txn, table, [pair for pair in checksums.records.take_changes() if pair[0] < self._migrated_to])
         if self._is_migrating:
             self._migrated_to = checksums.store_blocks(txn, table, self._migrated_to) or AFTER_LAST_ID
@@ -849,7 +881,7 @@ class Backend:
         root = checksums.root()
         if self.version >= CHECKSUMS_VERSION:
             txn.put(ROOT_KEY, root, db=table)
-        self.database.expect(txn.id(), root)
+        self._target.expect(txn.id(), root)
 
     def table_changes(self, chunks: Chunks) -> dict[bytes, Changes]:
         """Returns the changes that a commit of `chunks` makes to each table of items.
@@ -890,7 +922,7 @@ class Backend:
         return {b"meta": meta, b"members": members, b"leases": leases, b"accounts": accounts}
 
     def _delete(self, txn: lmdb.Transaction[bytes], rids: Sequence[bytes]) -> None:
-        listed, table, damage = self.checksums.records, self.revisions, self.database.damage
+        listed, table, damage = self.checksums.records, self._target.revisions, self._target.damage
         if self.prefix_usage is not None and damage.defects:
             self.prefix_usage.dropped(self.each_intact(rids))
         elif self.prefix_usage is not None:
@@ -901,7 +933,7 @@ class Backend:
         for rid in rids:
             if damage.defects:  # The repair copies only the listed records (D28).
                 break
-            if not txn.delete(rid, db=table) and rid in listed and rid not in self.database.omitted:
+            if not txn.delete(rid, db=table) and rid in listed and rid not in self._target.omitted:
                 damage.found_defect(f"a record of revision {main_of(rid)} cannot be found to delete it")
         listed.remove(rids)
 

@@ -14,7 +14,8 @@ Reads never wait for a step. Applying entries waits only if the buffer of uncomm
 
 The copy holds exactly the records of the checksum list, and is verified before the switch (D19). A defragmentation
 therefore repairs a damaged file once its damaged records are supplied (`Backend.supply`). The items of a damaged file
-are written from memory.
+are written from memory. If the copy omits damaged records whose purge is queued, the switch first commits that purge to
+the copy (D28).
 
 An error before the switch abandons the copy, and the member continues. An error during the switch fails the backend,
 because it is then unknown which file a restart finds (D15).
@@ -194,26 +195,34 @@ class Defragmentation:
         self.cancelled = self.finished = True
 
     def _switch(self, copy: _Copy) -> bool:
-        """Replaces the original with the complete copy. Returns False if another process is opening the original."""
+        """Replaces the original with the complete copy. Returns False if that must be tried again later."""
         files, directory, backend = self._files, self._directory, self._backend
+        purge: Chunks = []
+        if omitted := copy.database.omitted:
+            if not (purge := backend.chunks_that_purge(omitted)):
+                return False
+            reservation = backend.reservation
+            require_space(files, directory, reservation.growth_bytes(purge), reservation.volume)
         copy.finish()
         sync_file(files, directory / COPY_FILE)
         with contextlib.ExitStack() as stack:
             try:
                 # This descriptor also serves for the sync, which therefore cannot fail for lack of descriptors.
                 directory_fd = stack.enter_context(_locked(directory, fcntl.LOCK_EX | fcntl.LOCK_NB))
-            except BlockingIOError:
+            except BlockingIOError:  # Another process is opening the original.
                 return False
             original = _ObsoleteFile(backend.database, files, directory / DATA_FILE)
             size_bytes = backend.size_bytes
             try:
+                if purge:
+                    backend.write_to(copy.database, purge)
                 files.rename(directory / COPY_LOCK_FILE, directory / LOCK_FILE)
                 files.rename(directory / COPY_FILE, directory / DATA_FILE)
                 files.fsync(directory_fd)
-                backend.use(copy.database)
-            except (lmdb.Error, OSError) as error:
+                backend.use(copy.database, purge)
+            except (lmdb.Error, OSError, StoreError) as error:
                 original.leave()
-                if isinstance(error, FileNotFoundError):
+                if isinstance(error, FileNotFoundError) and not purge:  # A purge has changed the checksums in memory.
                     # The copy was deleted. The original stays in use, and must not be paired with the copy's lock file.
                     if not (directory / COPY_LOCK_FILE).exists():
                         (directory / LOCK_FILE).unlink(missing_ok=True)

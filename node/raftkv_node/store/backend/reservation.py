@@ -57,7 +57,7 @@ class Reservation:
         """Reserves space for the first entries in `chunks`, and returns their chunks. Sets `is_waiting` if none fit."""
         offered = len(chunks)
         while self.volume is not None:
-            end_bytes = file_bytes + self._growth_bytes(chunks) + extra_bytes
+            end_bytes = file_bytes + self.growth_bytes(chunks) + extra_bytes
             fewer = _first_half(chunks) if end_bytes > self.end_bytes else chunks
             is_smallest = len(fewer) == len(chunks)
             if end_bytes <= self.end_bytes or self._extend(self.volume, database, file_bytes, end_bytes, is_smallest):
@@ -69,7 +69,8 @@ class Reservation:
         self.is_waiting, self.is_limiting = False, len(chunks) < offered
         return chunks
 
-    def _growth_bytes(self, chunks: list[Chunk]) -> int:
+    def growth_bytes(self, chunks: list[Chunk]) -> int:
+        """Returns the maximum amount by which a commit of `chunks` enlarges the file."""
         size_bytes = records = changes = 0
         for chunk in chunks:
             size_bytes += chunk.record_bytes + len(chunk.configuration) + len(chunk.quotas or b"")
