@@ -61,8 +61,8 @@ FULL_READ_REQUESTS: Final = 8
 FULL_READ_SECONDS: Final = REPAIR_SECONDS * 0.875
 """The mean interval between full reads of an idle cluster, which is 0.75 to 1.0 times `REPAIR_SECONDS`.
 
-A measurement is shorter, so these requests are calculated. `test_an_hour_of_rest_costs_a_cluster_few_requests` checks
-their number.
+A measurement is shorter, so these requests are calculated. `test_an_idle_cluster_sends_few_api_requests_per_hour`
+checks their number.
 """
 _LINE: Final = re.compile(r'^\w+\{user="([^"]*)",verb="([^"]*)",resource="([^"]*)"\} (\d+)$')
 
