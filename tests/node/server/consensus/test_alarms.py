@@ -210,7 +210,7 @@ def turns() -> AlarmHarness:
 
 
 def test_no_alarm_is_proposed_below_feature_level_1(turns: AlarmHarness) -> None:
-    turns.quota.exceeded = True
+    turns.quota.volumes_full = True
     turns.alarms.tick(1, 0, True, ())
     assert (turns.proposed, turns.alarms.names) == ([], {"NOSPACE"})
     turns.alarms.tick(2, 1, True, ())
@@ -218,7 +218,7 @@ def test_no_alarm_is_proposed_below_feature_level_1(turns: AlarmHarness) -> None
 
 
 def test_a_lost_alarm_proposal_is_retried_at_an_interval(turns: AlarmHarness) -> None:
-    turns.quota.exceeded = turns.lost = True
+    turns.quota.volumes_full = turns.lost = True
     for tenth in range(int(RETRY_SECONDS * 20) + 2):
         turns.alarms.tick(1 + tenth / 10, 1, False, ())
     assert len(turns.proposed) == 3
