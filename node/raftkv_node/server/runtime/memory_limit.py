@@ -49,7 +49,7 @@ class MemoryBudget:
     """Requests that the engine has received and the event loop has not taken yet."""
     connection_bytes: int = 64 << 20
     """The engine's limit for the requests and for the unsent responses of one connection."""
-    partial_request_bytes: int = 1 << 30
+    partial_request_bytes: int = 512 << 20
     """Requests that are still arriving, on all connections."""
     stream_bytes: int = 256 << 20
     """Unsent messages of all streams."""
