@@ -123,7 +123,7 @@ class InstallsOverANewerLog(Raft):
         return False
 
 
-def releases_what_is_applied(self: LogRetention) -> None:
+def releases_what_is_applied(self: LogRetention, _budget: object = None) -> None:
     """D14: the log is released up to the applied index, even if the backend has not committed it."""
     self._log.release(self._store.applied_index + 1)
 

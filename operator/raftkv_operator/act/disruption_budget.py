@@ -28,7 +28,7 @@ async def write_budget(kube: Kube, observed: Observed, budget: EvictionBudget) -
 
 
 async def fall_back_if_denied(kube: Kube, observed: Observed, error: KubeError) -> bool:
-    """Gives up ``minAvailable`` if a write was denied because of that field. Returns whether it did."""
+    """Stops using ``minAvailable`` if a write was denied because of that field. Returns whether it did."""
     budget = observed.evictions
     if budget is None or not budget.min_available or not is_rejected(error) or "minAvailable" not in error.message:
         return False

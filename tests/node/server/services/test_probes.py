@@ -32,7 +32,7 @@ def test_a_member_waiting_for_its_identity_is_unready_but_not_reported_as_corrup
 def test_a_member_is_alive_but_not_ready_during_its_initial_corruption_check() -> None:
     member = SimpleNamespace(opened=True, is_learner=False, leader_id=1, log=SimpleNamespace(alarms=dict))
     member.alarms, member.store = SimpleNamespace(corrupt=False, names=set()), SimpleNamespace(follows=False)
-    member.space = SimpleNamespace(is_paused=False)
+    member.space, member.replica = SimpleNamespace(is_paused=False), SimpleNamespace(lacks_files=False)
     member.reads = SimpleNamespace(add=lambda respond, _now: respond(None))
     node = SimpleNamespace(member=member, metrics=Metrics(), checks_for_corruption=True)
     targets = ("/readyz", "/health", "/livez", "/health?serializable=true")
