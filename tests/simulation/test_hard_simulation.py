@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_node.adr import disk_log, ring_log, scan
+from raftkv_node.adr import ring_log, scan
 from raftkv_node.adr.decision_table import Action, Verdict, decide
 from raftkv_node.adr.errors import LogFailed
 from raftkv_node.adr.log import Log
@@ -173,7 +173,7 @@ def found(world: HardWorld) -> str:
         ),
         pytest.param(
             failing_disks,
-            {module: {"may_retry": lambda error: False} for module in (ring_log, disk_log)},
+            {Log: {"_may_retry": lambda _log, _error: False}},
             {"DISK_ERROR_SURVIVED"},
             id="no room ends a member",
         ),
