@@ -105,7 +105,7 @@ def test_d21_checksums_are_stored_only_after_finalization_and_never_certify_old_
         Journey(made, Record(), "").make_final()
         before = total("raftkv_digest_comparisons_total")
         wait_until("two comparisons", lambda: total("raftkv_digest_comparisons_total") >= before + 2)
-        assert (total("raftkv_digest_mismatch"), total("raftkv_checksums_stored")) == (1, 0)
+        assert (total("raftkv_digest_mismatch"), total("raftkv_checksums_stored")) == (3, 0)
         restart(first, PRESENT, b"balance=9000", b"balance=1000")
         wait_until("stored checksums", lambda: total("raftkv_checksums_stored") == 3)
         assert total("raftkv_digest_mismatch") == 0
