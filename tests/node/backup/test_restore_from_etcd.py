@@ -104,7 +104,7 @@ def test_etcd_data_directory_is_refused_as_a_restore_source(
     assert not (tmp_path / "new").exists()
 
 
-def test_etcd_3_4_can_be_restored_from_a_snapshot_but_not_followed(tmp_path: Path) -> None:
+def test_an_etcd_3_4_cluster_can_be_restored_from_a_snapshot_but_not_followed(tmp_path: Path) -> None:
     programs = installed("etcd")  # conda-forge has 3.4
     file, password = tmp_path / "snapshot.db", tmp_path / "password"
     password.write_text("pw")
