@@ -108,4 +108,4 @@ def test_d21_checksums_are_stored_only_after_finalization_and_never_certify_old_
         assert (total("raftkv_digest_mismatch"), total("raftkv_checksums_stored")) == (3, 0)
         restart(first, PRESENT, b"balance=9000", b"balance=1000")
         wait_until("stored checksums", lambda: total("raftkv_checksums_stored") == 3)
-        assert total("raftkv_digest_mismatch") == 0
+        wait_until("the end of the dispute on every member", lambda: total("raftkv_digest_mismatch") == 0)
