@@ -1852,6 +1852,15 @@ spec:
                           memberID: {type: string}
                           diskUUID: {type: string}
                           condemned: {type: string}
+                dispute:
+                  description: Present from a report that members hold different data until they are known to agree again. Meanwhile, no member is removed automatically.
+                  type: object
+                  properties:
+                    clusterID: {description: ID of the cluster whose members differ., type: string}
+                    id: {description: ID of the dispute. Members of 0.4.0 report none., type: string}
+                    message: {description: The last report of a member., type: string}
+                    members: {description: Names of the members that were compared., type: array, items: {type: string}}
+                    kept: {description: Names of the members whose data was chosen., type: array, items: {type: string}}
                 remedy:
                   description: The next step that a person should take, which also ends the message. Absent if the operator knows of none.
                   type: object

@@ -50,6 +50,16 @@ class IdentityStatus(TypedDict, total=False):
     members: list[IdentityMemberStatus]
 
 
+class DisputeStatus(TypedDict, total=False):
+    """The fields of ``status.dispute``."""
+
+    clusterID: str
+    id: str
+    message: str
+    members: list[str]
+    kept: list[str]
+
+
 class RemedyStatus(TypedDict, total=False):
     """The fields of ``status.remedy``."""
 
@@ -194,6 +204,7 @@ class ClusterStatus(TypedDict, total=False):
     oldestVersion: str
     durability: str
     identity: IdentityStatus | None
+    dispute: DisputeStatus | None
     remedy: RemedyStatus | None
     recovery: RecoveryStatus | None
     members: list[MemberStatus]

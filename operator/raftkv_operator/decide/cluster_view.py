@@ -189,7 +189,7 @@ class ClusterView:
     def is_held_by_dispute(self, member: MemberView) -> bool:
         """Returns whether a member must stay, because it may hold the only correct data (J19).
 
-        Its peers report the dispute while it is down. A member that was not compared may be correct too.
+        A member that was not compared may be correct too.
         """
         if not self.observed.is_disputed or member.state is None or named(self.spec, member):
             return False

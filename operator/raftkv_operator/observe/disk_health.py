@@ -12,13 +12,14 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.crd_status import ClusterStatus, MemberDiskProblemStatus, MemberStatus
 from raftkv_operator.api.types import MemberIdentity
 from raftkv_operator.observe.admin_types import NodePhase
+from raftkv_operator.observe.disputes import find_dispute
 from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.object_views import one_line
 from raftkv_operator.observe.state import DISK_DAMAGED, DISK_EMPTY, DISK_FULL, Observed
 
 
 def with_disk_health(observed: Observed, status: ClusterStatus) -> Observed:
-    """Returns ``observed`` with ``restart_risks`` and ``disk_problems``."""
+    """Returns ``observed`` with ``restart_risks``, ``disk_problems`` and ``dispute``."""
     stored = {member.get("number"): member for member in status.get("members", ())}
     risks, problems = {}, {}
     for entry in observed.current_members:
@@ -27,7 +28,7 @@ def with_disk_health(observed: Observed, status: ClusterStatus) -> Observed:
             risks[entry.number] = risk
         if problem := _disk_problem(observed, entry, before.get("diskProblem", {})):
             problems[entry.number] = problem
-    return replace(observed, restart_risks=risks, disk_problems=problems)
+    return replace(observed, restart_risks=risks, disk_problems=problems, dispute=find_dispute(observed, status))
 
 
 def _restart_risk(observed: Observed, number: int, before: MemberStatus) -> str:

@@ -14,7 +14,7 @@ from typing import Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.auth import AuthProgress
 from raftkv_operator.api.cluster_defaults import Defaults
-from raftkv_operator.api.crd_status import MemberDiskProblemStatus
+from raftkv_operator.api.crd_status import DisputeStatus, MemberDiskProblemStatus
 from raftkv_operator.api.last_backup import LastBackup
 from raftkv_operator.api.log_buffer import LogBuffer, split_suffix
 from raftkv_operator.api.pods import EvictionBudget
@@ -153,6 +153,8 @@ class Observed:
     """Warning Event messages that explain why a member cannot start, by member number."""
     deferred_actions: Mapping[str, str] = field(default_factory=dict)
     """Status messages for failed actions that are backing off, keyed by ``Action.task``."""
+    dispute: DisputeStatus = field(default_factory=DisputeStatus)
+    """The open dispute, even if no member reports it now (J19). Empty if there is none."""
     dispute_choice: str = ""
     """The value of ``ANNOTATION_RESOLVE_DISPUTE``."""
     restart_approval: str = ""
@@ -192,14 +194,13 @@ class Observed:
 
     @property
     def is_disputed(self) -> bool:
-        """Whether any member reports that the members hold different data (D22)."""
-        return any(report.divergence or report.dispute for report in self.integrity.values())
+        """Whether the members hold different data (D22)."""
+        return bool(self.dispute)
 
     @property
     def chosen_members(self) -> frozenset[str]:
         """The names of the members whose data a person has chosen (D31). Empty until all reports agree on them."""
-        choices = {report.dispute.kept for report in self.integrity.values() if report.dispute is not None}
-        return choices.pop() if len(choices) == 1 else frozenset()
+        return frozenset(self.dispute.get("kept", ()))
 
     def is_out_of_space(self, number: int) -> bool:
         """Returns whether a member has paused or exited for lack of space. A full volume alone does not stop it."""

@@ -96,6 +96,7 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
         "phase": current_phase,
         "message": full_message(cause, summary.remedy, current_notices),
         "remedy": summary.remedy.to_status() if summary.remedy is not None else None,
+        "dispute": observed.dispute or None,
         "secrets": secrets,
         "replicas": len(members),
         "readyReplicas": ready_count,

@@ -18,8 +18,7 @@ from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import ClusterSpec, hex_id
 from raftkv_operator.observe.state import DISK_FULL, Observed
 from raftkv_operator.status.member_problems import member_problem
-from raftkv_operator.status.quorum_loss import REPORT_AFTER
-from raftkv_operator.status.remedies import SALVAGE, add_node, member_names, start_members, undo_edits
+from raftkv_operator.status.remedies import absent_members, add_node, member_names, salvage, start_members, undo_edits
 
 _GIBIBYTE: Final = 1 << 30
 SAFE_OVERWRITE_LEVEL: Final = 4
@@ -116,7 +115,7 @@ def _full_volumes(spec: ClusterSpec, observed: Observed) -> Incident | None:
     if 2 * len(stopped) < voters or not quorum_needs(observed, stopped):
         return replace(incident, cause=cause, remedy=add_node(observed) if observed.configuration else None)
     cause += ". The members cannot move to larger volumes, because that requires a quorum that can write"
-    return replace(incident, cause=cause, remedy=SALVAGE)
+    return replace(incident, cause=cause, remedy=salvage(observed))
 
 
 def _cannot_restart(spec: ClusterSpec, observed: Observed) -> Incident | None:
@@ -130,7 +129,7 @@ def _cannot_restart(spec: ClusterSpec, observed: Observed) -> Incident | None:
     stuck = {n for n, r in reports.items() if (r.repair_error if r.damage else not r.missing_files)}
     if not stuck or conf is None or observed.is_disputed:
         return incident
-    if absent := _absent(observed):
+    if absent := absent_members(observed):
         return replace(incident, remedy=start_members(observed, absent))
     voters = [observed.integrity.get(member.number) for member in conf.voters]
     if any(report is not None and not report.damage for report in voters):
@@ -144,16 +143,12 @@ def _cannot_restart(spec: ClusterSpec, observed: Observed) -> Incident | None:
         return incident
     cause += ". No member has an intact copy"
     if conf.feature_level < SAFE_OVERWRITE_LEVEL:
-        return Incident(incident.reason, f"{cause}. Overwriting or compacting it can stop this release", SALVAGE)
+        return Incident(
+            incident.reason, f"{cause}. Overwriting or compacting it can stop this release", salvage(observed)
+        )
     instruction = "Overwrite the damaged keys and compact (docs/troubleshoot.md#a-member-is-damaged)"
     return Incident(
         incident.reason,
         cause,
         Remedy("OverwriteKeys", instruction, data_loss="Their old values and the history are lost"),
     )
-
-
-def _absent(observed: Observed) -> list[int]:
-    """Returns the members with intact disks that have been down for longer than a normal restart."""
-    numbers = (entry.number for entry in observed.current_members)
-    return [n for n in numbers if observed.may_return(n) and observed.unready_for(n) >= REPORT_AFTER]

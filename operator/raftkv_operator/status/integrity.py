@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from raftkv_operator.api.constants import ANNOTATION_RESOLVE_DISPUTE
 from raftkv_operator.api.crd_status import ClusterStatus
-from raftkv_operator.api.remedy import Remedy, with_remedy
+from raftkv_operator.api.remedy import with_remedy
 from raftkv_operator.api.wording import count
 from raftkv_operator.observe.admin_types import Integrity
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.condition import Condition
+from raftkv_operator.status.dispute import describe_dispute
 
 DATA_INTACT: Final = "DataIntact"
 DATA_CONSISTENT: Final = "DataConsistent"
@@ -26,33 +26,11 @@ def conditions(observed: Observed) -> Iterator[Condition]:
     if found := list(_damage(reports)):
         reason = min((reason for reason, _ in found), key=_BY_SEVERITY.index)
         yield Condition(DATA_INTACT, "False", reason, ". ".join(text for _, text in found))
-    if diverged := [report for report in reports.values() if report.divergence]:
-        # The longest report includes the reason why a rejected member waits.
-        text = _divergence(observed, max(diverged, key=lambda report: len(report.divergence)))
-        yield Condition(DATA_CONSISTENT, "False", "MembersDiverged", text)
+    if observed.is_disputed:
+        yield Condition(DATA_CONSISTENT, "False", "MembersDiverged", with_remedy(*describe_dispute(observed)))
     if overdue := ", ".join(name for name, report in reports.items() if report.scrub_overdue):
         text = f"the scrub of {overdue} is overdue, so damage may go unnoticed. Check the member's log and disk speed"
         yield Condition(DATA_SCRUBBED, "False", "ScrubOverdue", text)
-
-
-def _divergence(observed: Observed, report: Integrity) -> str:
-    dispute, text, choice = report.dispute, report.divergence, observed.dispute_choice
-    if dispute is None:
-        return f"members hold different data, and none is overwritten automatically: {text}"
-    if dispute.kept:
-        return f"{text}. The rejected members copy the kept data, one at a time"
-    if choice in (f"{dispute.id}/{name}" for name in dispute.compared):
-        return f"{text}. The choice {choice} takes effect when that member responds"
-    if choice:
-        text += f". The choice {choice!r} has no effect, because it does not name this dispute and one of these members"
-    annotation = f"{ANNOTATION_RESOLVE_DISPUTE}={dispute.id}/MEMBER"
-    remedy = Remedy(
-        "ChooseData",
-        "Compare their keys, and name the MEMBER whose data is correct",
-        ("kubectl", "annotate", "rkv", observed.name, "-n", observed.namespace, "--overwrite", annotation),
-        "The members that differ from it discard their data",
-    )
-    return with_remedy(text, remedy)
 
 
 def _damage(reports: Mapping[str, Integrity]) -> Iterator[tuple[str, str]]:

@@ -9,6 +9,7 @@ from typing import Final
 from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.status.dispute import describe_dispute
 from raftkv_operator.status.incidents import Incident
 from raftkv_operator.status.quorum_loss import Outage
 from raftkv_operator.status.remedies import add_node, admit_pods, delete_stuck_pod
@@ -16,7 +17,7 @@ from raftkv_operator.status.summary import DecisionSummary
 
 _PREREQUISITES: Final = ("CancelHibernation", "CancelRecovery")
 """Remedies that withdraw a request under which the operator would not carry out any other remedy."""
-_NEED_OPERATOR: Final = ("AddNode", "GrowVolumes", "Recover", "ReplaceMembers", "UndoEdit")
+_NEED_OPERATOR: Final = ("AddNode", "ChooseData", "GrowVolumes", "Recover", "ReplaceMembers", "UndoEdit")
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +42,9 @@ def next_step(
     if summary.remedy is None and summary.reconciling and not summary.errors and observed.deleting_since is None:
         summary = replace(summary, remedy=_unblock(observed, summary))
     step = _choose(summary, incidents, outage, recovering=_is_recovering(spec, observed))
+    if step.remedy is None and observed.is_disputed and observed.configuration is not None:
+        cause, remedy = describe_dispute(observed)
+        step = NextStep(remedy, cause) if remedy is not None else step
     if spec is None or not spec.paused or not step.cause:
         return step
     if step.remedy is not None and step.remedy.action not in _NEED_OPERATOR:

@@ -28,7 +28,7 @@ from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.state import DISK_EMPTY, Observed
 from raftkv_operator.status.member_problems import member_problem
-from raftkv_operator.status.remedies import RESTORE_BACKUP, SALVAGE, start_members
+from raftkv_operator.status.remedies import ONE_SIDE_KEPT, RESTORE_BACKUP, salvage, start_members
 
 REPORT_AFTER: Final = timedelta(minutes=1)
 
@@ -138,7 +138,7 @@ def _last_resort(
         if any(pod.preparation_error for pod in observed.pods.values()):
             return None
         with_data = observed.disk_problems.keys() - observed.disks_that_are(DISK_EMPTY)
-        return SALVAGE if with_data or observed.deleted_claims else RESTORE_BACKUP
+        return salvage(observed) if with_data or observed.deleted_claims else RESTORE_BACKUP
     command = _command(spec, observed, identity, best["name"])
     if identity.declined:
         return Remedy("CancelRecovery", "An earlier spec.recovery was declined. Remove it first", command)
@@ -150,7 +150,7 @@ def _last_resort(
     if host := observed.lost_buffer_host(_number(best)):
         loss = f"Its log buffer is on host {host}, so the newest acknowledged writes may be lost"
     if observed.is_disputed:
-        loss = f"The members hold different data, and only this member's data is kept. {loss}".rstrip(". ")
+        loss = f"{ONE_SIDE_KEPT}. {loss}".rstrip(". ")
     instruction = f"If the failure is permanent, re-create the cluster from the data of {best['name']} ({position})"
     return Remedy("Recover", instruction, command, loss)
 

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.member_problems import REPORT_AFTER
 
-SALVAGE: Final = Remedy(
-    "Salvage",
-    "Copy the data to new volumes with raftkv salvage (docs/salvage.md#on-kubernetes)",
-    data_loss="The records that its report lists are lost",
-)
+RESTART_TIME: Final = timedelta(minutes=1)
+ONE_SIDE_KEPT: Final = "The members hold different data, and only one member's data is kept"
 RESTORE_BACKUP: Final = Remedy(
     "RestoreBackup",
     "If no disk or retained volume can be brought back, restore from a backup",
@@ -24,6 +22,23 @@ RESTORE_BACKUP: Final = Remedy(
 def member_names(observed: Observed, numbers: Iterable[int]) -> str:
     """Returns the names of members, in order."""
     return ", ".join(f"{observed.name}-{number}" for number in sorted(numbers))
+
+
+def salvage(observed: Observed) -> Remedy:
+    """Returns the remedy for disks from which no member can run."""
+    source = f" of {' or '.join(sorted(observed.chosen_members))}" if observed.chosen_members else ""
+    loss = "The records that its report lists are lost"
+    return Remedy(
+        "Salvage",
+        f"Copy the data{source} to new volumes with raftkv salvage (docs/salvage.md#on-kubernetes)",
+        data_loss=f"{ONE_SIDE_KEPT}. {loss}" if observed.is_disputed else loss,
+    )
+
+
+def absent_members(observed: Observed) -> list[int]:
+    """Returns the members with intact disks that have been down for longer than a normal restart."""
+    numbers = (entry.number for entry in observed.current_members)
+    return [n for n in numbers if observed.may_return(n) and observed.unready_for(n) >= RESTART_TIME]
 
 
 def start_members(observed: Observed, numbers: Iterable[int]) -> Remedy:

@@ -33,8 +33,10 @@ def test_d31_only_an_annotation_that_names_the_dispute_and_a_member_resolves_it(
         run(world, 12)
         assert world.status["quorum"] == "Lost"
     choose(world, advised.replace("MEMBER", "demo-1"))
-    assert not disks[3].diverged and numbers(world) == [1, 2, 3]
     assert [event["reason"] for event in world.events].count("DisputeDecided") == 1
+    world.refusals.clear()
+    run(world, 3)
+    assert not disks[3].diverged and numbers(world) == [1, 2, 3]
 
     disks[2].diverged = True
     run(world, 12)

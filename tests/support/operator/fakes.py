@@ -373,8 +373,13 @@ class FakeMembers:
         integrity = disk.integrity
         if raft.leader == disk.identity.member_id and raft.verified[0] == raft.term:
             integrity = replace(integrity, verified_ids=raft.verified[1])
-        if (dispute := self._dispute()) is not None:
+        if (dispute := self._dispute()) is not None and level >= 4:
             integrity = replace(integrity, dispute=dispute, divergence="the members hold different data")
+        elif dispute is not None and raft.leader == disk.identity.member_id:
+            # A leader of 0.4.0 knows only the digests of the members that it has compared itself.
+            groups = {other.diverged for other in self.world.running().values() if other.identity}
+            if len(groups) > 1:
+                integrity = replace(integrity, divergence="the digests differ")
         return NodeView(
             phase=phase,
             number=number,
@@ -401,9 +406,7 @@ class FakeMembers:
         )
 
     def _dispute(self) -> Dispute | None:
-        diverged = {disk.identity.name: disk.diverged for disk in self.world.disks.values() if disk.identity}
-        dispute_id = "".join(name for name in sorted(diverged) if diverged[name])
-        return Dispute(dispute_id, frozenset(diverged)) if dispute_id else None
+        return self.world.disputes.current()
 
     async def resolve_dispute(self, address: str, dispute_id: str, member_id: int) -> None:
         def run() -> None:
@@ -413,8 +416,7 @@ class FakeMembers:
             choice = self.world.cluster["metadata"].get("annotations", {}).get(constants.ANNOTATION_RESOLVE_DISPUTE)
             if choice != f"{dispute_id}/{identity.name}":
                 raise ViolationError("D31: the operator has chosen the data to keep")
-            for disk in self.world.disks.values():
-                disk.diverged = False
+            self.world.disputes.keep(self._disk(address)[1])
 
         self.world.side_effect(f"resolve dispute {dispute_id}", run)
 

@@ -62,6 +62,10 @@ class Disk:
     integrity: Integrity = field(default_factory=Integrity)
     diverged: bool = False
     volume_full: bool = False
+    awaits_snapshot: bool = False
+
+    def install_snapshot(self, source: Disk) -> None:
+        self.diverged, self.awaits_snapshot = source.diverged, False
 
 
 class Machines:

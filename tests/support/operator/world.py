@@ -41,6 +41,7 @@ from tests.support.fixed_seeds import choose_seed
 from tests.support.operator.accounts import FakeAccounts
 from tests.support.operator.backups import Backups
 from tests.support.operator.deletions import Deletions
+from tests.support.operator.disputes import Disputes
 from tests.support.operator.hosts import DISK_MODE, HOSTS, Disk, Machines, buffer_volume
 from tests.support.operator.move import Move
 from tests.support.operator.rules import NAME, Rules, ViolationError
@@ -115,6 +116,7 @@ class World(Machines):
         self.rules = Rules(self)
         self.backups = Backups(self)
         self.deletions = Deletions(self)
+        self.disputes = Disputes(self)
         from tests.support.operator.fakes import FakeKube
 
         self.kube = FakeKube(self)
@@ -366,6 +368,7 @@ class World(Machines):
                 self.end_pod(pod)
         for raft in self.clusters.values():
             self._run_raft(raft)
+        self.disputes.tick()
         self.move.tick(self)
         self.backups.run()
         self.deletions.run_inspections()

@@ -11,6 +11,7 @@ from raftkv_operator.observe.admin_types import Dispute, Integrity
 from raftkv_operator.observe.interfaces import CLAIMS
 
 from tests.support.operator.fakes import FakeMembers
+from tests.support.operator.incidents import running
 from tests.support.operator.log_buffers import run
 from tests.support.operator.member_faults import claim_uid
 from tests.support.operator.world import World, settled
@@ -112,3 +113,46 @@ def test_a_recovery_is_not_offered_as_if_all_disks_agreed(monkeypatch: pytest.Mo
     run(world, 90)
     assert "members hold different data" in world.status["recovery"]["message"]
     assert world.status["recovery"]["member"] == min(kept, default="demo-1")
+
+
+@pytest.mark.parametrize("code", [constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT])
+@pytest.mark.parametrize("kept", [set(), {"demo-3"}])
+def test_j19_the_last_resort_names_the_dispute_while_all_members_are_down(
+    monkeypatch: pytest.MonkeyPatch, kept: set[str], code: int
+) -> None:
+    world = settled(3)
+    dispute = Dispute("5d1c09be", frozenset({"demo-1", "demo-2", "demo-3"}), frozenset(kept))
+    monkeypatch.setattr(FakeMembers, "_dispute", lambda _: dispute)
+    run(world, 2)
+    world.refusals |= {claim_uid(world, number): (code, "cannot start") for number in (1, 2, 3)}
+    run(world, 3)
+    world.tick(90)
+    run(world, 3)
+    assert "members hold different data" in world.status["remedy"]["dataLoss"]
+    assert all(name in world.status["remedy"]["instruction"] for name in kept)
+    assert world.condition("DataConsistent")["status"] == "False"
+
+
+def test_j19_a_dispute_that_the_leader_has_forgotten_lasts_until_the_absent_member_is_named() -> None:
+    world = running(3, "0.4.0")
+    disk = world.running()[3]
+    disk.diverged = True
+    run(world, 6)
+    lose_log_buffer(world)
+    run(world, 30)
+    assert 3 in members(world)
+    edit(world, replaceMembers=[hex_id(disk.identity.member_id)])
+    run(world, 30)
+    assert members(world) == [1, 2, 4] and "dispute" not in world.status
+
+
+def test_j19_a_member_that_missed_the_dispute_does_not_end_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = disputed()
+    run(world, 6)
+    world.refusals |= {claim_uid(world, number): (137, "killed") for number in (2, 3)}
+    monkeypatch.setattr(FakeMembers, "_dispute", lambda _: None)
+    run(world, 3)
+    assert world.status["dispute"]["members"] == ["demo-1", "demo-2", "demo-3"]
+    world.refusals.clear()
+    run(world, 3)
+    assert "dispute" not in world.status

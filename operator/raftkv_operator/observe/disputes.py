@@ -1,0 +1,58 @@
+"""Remembers in ``status.dispute`` that members hold different data (J19).
+
+The absence of a report proves nothing. All members may be down or in repair mode, a member may have missed the
+dispute, and on release 0.4.0 only the leader that compared the digests knows of it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv_operator.api.crd_status import ClusterStatus, DisputeStatus
+from raftkv_operator.api.types import hex_id
+from raftkv_operator.observe.state import Observed
+
+DISPUTES_LEVEL: Final = 4
+"""Members whose release supports this feature level store a dispute, and accept a choice."""
+
+
+def find_dispute(observed: Observed, status: ClusterStatus) -> DisputeStatus:
+    """Returns the reported dispute, or the stored one unless it is known to have ended. Empty if there is none."""
+    if observed.cluster_identity is None:
+        return {}
+    cluster_id, stored = hex_id(observed.cluster_identity.cluster_id), status.get("dispute") or {}
+    if stored.get("clusterID") != cluster_id:
+        stored = {}  # a recovery keeps the data of only one member
+    if reported := _reported(observed, stored):
+        return {**reported, "clusterID": cluster_id}
+    return {} if _has_ended(observed, stored) else stored
+
+
+def _reported(observed: Observed, stored: DisputeStatus) -> DisputeStatus:
+    reports = [report for _, report in sorted(observed.integrity.items()) if report.divergence or report.dispute]
+    if not reports:
+        return {}
+    # The longest report includes the reason why a rejected member waits.
+    best = max(reports, key=lambda report: (report.dispute is not None, len(report.divergence)))
+    if best.dispute is None:
+        names = sorted(f"{observed.name}-{entry.number}" for entry in observed.current_members)
+        return {"message": best.divergence, "members": names}
+    found = DisputeStatus(id=best.dispute.id, message=best.divergence, members=sorted(best.dispute.compared))
+    choices = {report.dispute.kept for report in reports if report.dispute is not None}
+    # A choice cannot be withdrawn, so a member that reports none has missed it.
+    earlier = stored.get("kept", []) if stored.get("id") == best.dispute.id else []
+    kept = (sorted(choices.pop()) or earlier) if len(choices) == 1 else []
+    return {**found, "kept": kept} if kept else found
+
+
+def _has_ended(observed: Observed, stored: DisputeStatus) -> bool:
+    """Returns whether all remaining parties have the leader's digest, or would report the dispute and do not."""
+    parties = [e for e in observed.current_members if f"{observed.name}-{e.number}" in stored.get("members", ())]
+    nodes = {node.member_id: node for node in observed.nodes.values()}
+    storing = {member_id for member_id, node in nodes.items() if node.highest_feature_level >= DISPUTES_LEVEL}
+    ids, conf = {entry.member_id for entry in parties}, observed.configuration
+    if "id" in stored and ids <= storing:
+        return True
+    if conf is None or conf.leader_id not in nodes:
+        return False
+    return ids <= {conf.leader_id} or ids <= nodes[conf.leader_id].integrity.verified_ids
