@@ -14,7 +14,8 @@ from functools import partial
 from pathlib import Path
 
 from raftkv_node.bench.target import Target
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.bench.templates import Shape
+from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.flags import Endpoint
 
 from tests.support.engine.certificates import Authority, Pair
@@ -22,6 +23,7 @@ from tests.support.server import processes
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import RAFTKV, START_SECONDS, NodeProcess, wait_until
 
+PASSWORD = "benchmark"
 _LEVEL = re.compile(r'^adr_durability_level\{[^}]*level="(\w+)"[^}]*\} 1(?:\.0)?$', flags=re.MULTILINE)
 
 
@@ -73,6 +75,21 @@ def command_of(binary: Path) -> list[str]:
 def interrupt_on_sigterm() -> None:
     """Makes SIGTERM interrupt this process like Ctrl-C. Otherwise the members that it started would keep running."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
+def enable_auth(target: Target, shapes: dict[str, Shape]) -> None:
+    """Creates root and one user for each key prefix, and enables authentication."""
+    with target.channel() as channel:
+        auth = rpc_pb2_grpc.AuthStub(channel)
+        for name in ("root", *shapes):
+            auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=name, password=PASSWORD), timeout=START_SECONDS)
+            auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name=name), timeout=START_SECONDS)
+            auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user=name, role=name), timeout=START_SECONDS)
+        for name, shape in shapes.items():
+            keys = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, key=shape.prefix, range_end=shape.end)
+            grant = rpc_pb2.AuthRoleGrantPermissionRequest(name=name, perm=keys)
+            auth.RoleGrantPermission(grant, timeout=START_SECONDS)
+        auth.AuthEnable(rpc_pb2.AuthEnableRequest(), timeout=START_SECONDS)
 
 
 class Cluster(processes.Cluster):

@@ -314,7 +314,9 @@ def main() -> int:
     """Prints the table. Returns 0 if all targets are met, 1 if some are missed, and 2 if some could not be measured."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument(
-        "--rows", default="", help="comma-separated names of rows or groups: all, everyday, baseline, media, large"
+        "--rows",
+        default="",
+        help="comma-separated names of rows or groups: all, everyday, baseline, media, large, requests, go",
     )
     parser.add_argument(
         "--rounds", type=int, help=f"maximum number of rounds (default: {_ROUNDS}, or {_NAMED_ROUNDS} with --rows)"

@@ -53,6 +53,8 @@ def etcd_directory() -> Path:
         for name in _TOOLS:
             tool = binary.with_name(name)
             (directory / name).symlink_to(tool if tool.exists() else etcd_programs() / name)
+        if (tool := binary.with_name("benchmark")).exists():  # Debian does not package it
+            (directory / tool.name).symlink_to(tool)
     else:
         directory = etcd_programs()
     print(f"etcd {etcd_version(directory)} ({selected or 'Debian'})", flush=True)

@@ -27,10 +27,10 @@ import grpc
 from raftkv_node.bench import runner, workloads
 from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
-from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.flags import parse_endpoints
 
-from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, interrupt_on_sigterm
+from benchmarks.clusters import PASSWORD, Cluster, EtcdCluster, RaftKVCluster, enable_auth, interrupt_on_sigterm
 from benchmarks.etcd_binary import etcd_directory
 
 MAX_P99_RATIO = 3.0
@@ -39,7 +39,6 @@ WRITES_PER_SECOND = 100
 SETTLING_SECONDS = 1.0
 """Time in which the members finish storing the initial keys, before the quiet latency is measured."""
 TIMEOUT_SECONDS = 60.0
-PASSWORD = "benchmark"
 WRITER = Shape(b"/writer/", 32, 256)
 FLOOD = Shape(b"/flood/", 32, 256)
 CONCURRENT_PUTS = 1000
@@ -120,21 +119,6 @@ def write_steadily(target: Target, seconds: float) -> Latency:
     outcome = runner.run(target, workloads.put(), size, WRITER)
     latencies = outcome.all_latencies()
     return Latency(latencies.percentile(50) / 1e6, latencies.percentile(99) / 1e6, outcome.errors)
-
-
-def enable_auth(target: Target, shapes: dict[str, Shape]) -> None:
-    """Creates root and one user for each key prefix, and enables authentication."""
-    with target.channel() as channel:
-        auth = rpc_pb2_grpc.AuthStub(channel)
-        for name in ("root", *shapes):
-            auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=name, password=PASSWORD), timeout=TIMEOUT_SECONDS)
-            auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name=name), timeout=TIMEOUT_SECONDS)
-            auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user=name, role=name), timeout=TIMEOUT_SECONDS)
-        for name, shape in shapes.items():
-            keys = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, key=shape.prefix, range_end=shape.end)
-            grant = rpc_pb2.AuthRoleGrantPermissionRequest(name=name, perm=keys)
-            auth.RoleGrantPermission(grant, timeout=TIMEOUT_SECONDS)
-        auth.AuthEnable(rpc_pb2.AuthEnableRequest(), timeout=TIMEOUT_SECONDS)
 
 
 @dataclass(frozen=True)

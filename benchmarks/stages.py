@@ -51,7 +51,8 @@ _PACED_CONNECTIONS = 500
 _PACED_SECONDS = 60.0
 _PACED_KEY_BYTES = 276
 _MEBIBYTE = 1 << 20
-_TICK_SECONDS = 0.01
+_FILL_IN_FLIGHT_BYTES = 4 * _MEBIBYTE
+TICK_SECONDS = 0.01
 """The resolution of the CPU time that the kernel reports."""
 
 
@@ -107,7 +108,7 @@ class Session:
         run_plan(
             self.target,
             workloads.put(),
-            in_flight=1000,
+            in_flight=min(1000, _FILL_IN_FLIGHT_BYTES // value_bytes),
             requests=keys,
             existing_keys=self.keys,
             new_per_mille=1000,
@@ -199,7 +200,7 @@ def renewals(cluster: Cluster, wanted: Wanted) -> Figures:
         found["renewals-1000"] = _renewed_per_second(result)
         found |= dict(zip(cost, (busiest / result.ok * 1e6, following / len(followers) / result.ok * 1e6), strict=True))
         if wanted.any(["renewal-refused"]):
-            found["renewal-refused"] = _refused_seconds(session) / max(of_all, _TICK_SECONDS)
+            found["renewal-refused"] = _refused_seconds(session) / max(of_all, TICK_SECONDS)
     if wanted.any(["renewals-100"]):
         found["renewals-100"] = _renewed_per_second(session.load(workloads.cas(), 100, 30_000, seed=71))
     return found
@@ -221,7 +222,7 @@ def _refused_seconds(session: Session) -> float:
     result = session.load(LoadPlan([replace(workloads.cas_operation(), captures=())]), 1000, 60_000, seed=73)
     if result.outcome.snapshot.operations[0].missed != result.ok:
         raise RuntimeError("some renewals succeeded although they compared a wrong revision")
-    return max(session.cluster.cpu_seconds() - before, _TICK_SECONDS)
+    return max(session.cluster.cpu_seconds() - before, TICK_SECONDS)
 
 
 _LEASES = 10_000

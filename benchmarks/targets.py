@@ -15,6 +15,7 @@ from benchmarks.clusters import EtcdCluster, RaftKVCluster
 from benchmarks.kubernetes_targets import NODE_COLUMNS, NODE_ROWS, NODE_STAGES
 from benchmarks.large_database_targets import LARGE_COLUMNS, LARGE_ROWS, LARGE_STAGES
 from benchmarks.media_targets import MEDIA_COLUMNS, MEDIA_ROWS, MEDIA_STAGES
+from benchmarks.request_targets import GO_ROWS, GO_STAGES, REQUEST_COLUMNS, REQUEST_ROWS, REQUEST_STAGES
 from benchmarks.target_types import WITHOUT_LOG_BUFFERS, Column, Row, Stage
 from benchmarks.target_types import plain as _plain
 
@@ -67,6 +68,7 @@ COLUMNS: dict[str, Column] = {
     **NODE_COLUMNS,
     **MEDIA_COLUMNS,
     **LARGE_COLUMNS,
+    **REQUEST_COLUMNS,
 }
 
 
@@ -93,6 +95,8 @@ STAGES: dict[str, Stage] = {
     **NODE_STAGES,
     **MEDIA_STAGES,
     **LARGE_STAGES,
+    **REQUEST_STAGES,
+    **GO_STAGES,
 }
 
 
@@ -319,6 +323,8 @@ _ROWS: list[Row] = [
     *NODE_ROWS,
     *MEDIA_ROWS,
     *LARGE_ROWS,
+    *REQUEST_ROWS,
+    *GO_ROWS,
 ]
 
 _UNSYNCED = {
@@ -353,7 +359,7 @@ BASELINE_ROWS = [
 ]
 ROWS: list[Row] = [*map(_with_unsynced, _ROWS), *BASELINE_ROWS]
 _GROUPS = {
-    "all": [row for row in ROWS if row not in BASELINE_ROWS],
+    "all": [row for row in ROWS if row not in (*BASELINE_ROWS, *GO_ROWS)],
     "everyday": _matching(
         *("first-reads-*", "cached-reads-*", "local-wal-one", "memory-100000-disk", "idle-*"),
         *("pod-range", "encrypted-*", "keep-alives-100", "1gb-*"),
@@ -361,6 +367,8 @@ _GROUPS = {
     "baseline": BASELINE_ROWS,
     "media": MEDIA_ROWS,
     "large": LARGE_ROWS,
+    "requests": REQUEST_ROWS,
+    "go": GO_ROWS,
 }
 
 

@@ -21,6 +21,7 @@ from benchmarks.compare_with_etcd import Results, judge, legend, measure, table
 from benchmarks.kubernetes_targets import NODE_STAGES
 from benchmarks.large_database_targets import LARGE_STAGES
 from benchmarks.media_targets import MEDIA_STAGES
+from benchmarks.request_targets import GO_STAGES, REQUEST_STAGES
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import Wanted
 from benchmarks.target_types import Row, Setup, Stage
@@ -337,7 +338,7 @@ def stages_alone(alone: object) -> object:
 
 def test_rows_are_chosen_by_name() -> None:
     assert [row.name for row in chosen("one-client, puts-1000")] == ["one-client", "puts-1000"]
-    assert chosen("all,baseline") == ROWS
+    assert chosen("all,go,baseline") == ROWS
     assert all(STAGES[row.stage].rounds is None and len(row.columns) == 2 for row in chosen("everyday,baseline"))
     assert {row.stage for row in chosen("large,pod-puts")} == set(LARGE_STAGES)
     assert {row.stage for row in chosen("media")} == {*MEDIA_STAGES}
@@ -385,7 +386,7 @@ _MEASURED: dict[str, Callable[[Any, Wanted], dict[str, float]]] = {
 
 
 _MEASURED_ELSEWHERE = {"slow-5ms", "stall", "ring-recovery", "check-perf-l", "check-perf-xl", *NODE_STAGES}
-_MEASURED_ELSEWHERE |= {*MEDIA_STAGES, *LARGE_STAGES}
+_MEASURED_ELSEWHERE |= {*MEDIA_STAGES, *LARGE_STAGES, *REQUEST_STAGES, *GO_STAGES}
 
 
 def test_every_stage_is_measured_by_a_test() -> None:

@@ -1,0 +1,206 @@
+"""Stages that measure the cost of one kind of request, which clients send to all members.
+
+CPU time per request transfers to other machines better than a rate, because the clients compete for the same cores.
+"""
+
+from __future__ import annotations
+
+import queue
+import statistics
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+
+from raftkv_node.bench import workloads
+from raftkv_node.bench.templates import Message, Placeholders, Shape
+from raftkv_node.bench.workloads import LoadPlan, Operation
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from benchmarks.clusters import PASSWORD, Cluster, enable_auth
+from benchmarks.load_generator import KEY_BYTES, PREFIX, VALUE_BYTES
+from benchmarks.stages import TICK_SECONDS, Figures, Session, Wanted, busiest_seconds
+from benchmarks.target_types import Setup
+
+_QUIET_CPUS = 0.15
+_QUIET_SAMPLE_SECONDS = 0.4
+_QUIET_TIMEOUT_SECONDS = 60.0
+_TIMEOUT_SECONDS = 900
+_WATCHES = 10_000
+_NEW_WATCHES = 300
+
+
+def _wait_for_commits(cluster: Cluster, wanted: Wanted) -> None:
+    """Waits for the members' background writes. Both stores defer part of a write's cost to them."""
+    deadline = time.monotonic() + _QUIET_TIMEOUT_SECONDS * wanted.scale
+    while time.monotonic() < deadline:
+        before = cluster.cpu_seconds()
+        time.sleep(_QUIET_SAMPLE_SECONDS)
+        if cluster.cpu_seconds() - before < _QUIET_CPUS * _QUIET_SAMPLE_SECONDS:
+            return
+    wanted.notes.append("the members' background work did not finish")
+
+
+@contextmanager
+def _cost(cluster: Cluster, wanted: Wanted, requests: int) -> Iterator[Figures]:
+    """Yields figures, to which the cost of the block's requests is added when the block exits.
+
+    `ceiling` is the rate at which the busiest thread of any member would use a whole core.
+    """
+    _wait_for_commits(cluster, wanted)
+    found: Figures = {}
+    threads = [(member, member.thread_seconds()) for member in cluster.members]
+    cpu_before, began = cluster.cpu_seconds(), time.monotonic()
+    yield found
+    found.setdefault("rate", requests / (time.monotonic() - began))
+    _wait_for_commits(cluster, wanted)
+    found["cpu"] = max(cluster.cpu_seconds() - cpu_before, TICK_SECONDS) / requests * 1e6
+    found["ceiling"] = requests / max(TICK_SECONDS, *(busiest_seconds(*one) for one in threads))
+
+
+@dataclass(frozen=True)
+class NativeLoad:
+    """A stage that sends requests with the load generator of `raftkv bench`."""
+
+    plan: Callable[[int], LoadPlan]
+    """Returns the plan, given the revision at which all keys exist."""
+    requests: int
+    in_flight: int = 100
+    connections: int = 12
+    keys: int = 20_000
+    value_bytes: int = VALUE_BYTES
+    rate: float | None = None
+    auth: bool = False
+    """Whether a user with a token and a permission for the prefix sends the requests."""
+
+    def __call__(self, cluster: Cluster, wanted: Wanted) -> Figures:
+        session = Session(cluster, wanted)
+        session.fill(self.keys, value_bytes=self.value_bytes)
+        plan = self.plan(session.target.revision())
+        session.fill(1)  # makes that revision a past one
+        if self.auth:
+            enable_auth(session.target, {"client": Shape(PREFIX, KEY_BYTES, 0)})
+            _wait_for_commits(cluster, wanted)
+        session.target = cluster.target().logged_in("client", PASSWORD) if self.auth else cluster.target()
+        paced = {"rate": self.rate} if self.rate else {}
+        with _cost(cluster, wanted, wanted.calls(self.requests)) as found:
+            result = session.load(plan, self.in_flight, self.requests, seed=79, connections=self.connections, **paced)
+            found |= {"rate": result.per_second, "p50": result.p50_us / 1e6}
+        return found
+
+
+def general_txn(_revision: int) -> LoadPlan:
+    """Returns Txns that compare four keys, put two and read one. No optimization recognizes them by their bytes."""
+
+    def make(fill: Placeholders) -> Message:
+        compare = rpc_pb2.Compare
+        puts = [rpc_pb2.PutRequest(key=fill.key(n), value=fill.value()) for n in range(2)]
+        read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=fill.key(2)))
+        return rpc_pb2.TxnRequest(
+            compare=[
+                compare(key=fill.key(n), target=compare.MOD, result=compare.LESS, mod_revision=1 << 40)
+                for n in range(4)
+            ],
+            success=[*(rpc_pb2.RequestOp(request_put=put) for put in puts), read],
+        )
+
+    return LoadPlan([Operation("txn", workloads.TXN, make, writes=True)])
+
+
+def read_txn(_revision: int) -> LoadPlan:
+    """Returns read-only Txns of one key."""
+
+    def make(fill: Placeholders) -> Message:
+        return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=fill.key()))])
+
+    return LoadPlan([Operation("txn", workloads.TXN, make)])
+
+
+def past_range(revision: int) -> LoadPlan:
+    """Returns reads of about one 256th of the keys at a past revision."""
+    request = rpc_pb2.RangeRequest(key=PREFIX + b"80", range_end=PREFIX + b"81", revision=revision)
+    return LoadPlan([Operation("range", workloads.RANGE, lambda fill: request)])
+
+
+def keys_only(_revision: int) -> LoadPlan:
+    """Returns reads of all keys without their values."""
+    request = rpc_pb2.RangeRequest(key=PREFIX, range_end=b"\0", keys_only=True)
+    return LoadPlan([Operation("range", workloads.RANGE, lambda fill: request)])
+
+
+def put_with_previous(_revision: int) -> LoadPlan:
+    """Returns puts that request the previous value."""
+
+    def make(fill: Placeholders) -> Message:
+        return rpc_pb2.PutRequest(key=fill.key(), value=fill.value(), prev_kv=True)
+
+    return LoadPlan([replace(workloads.put_operation(), make=make)])
+
+
+def auth_cost(load: NativeLoad) -> Callable[[Cluster, Wanted], Figures]:
+    """Returns a stage that divides the CPU time of a load with auth by its CPU time before auth was enabled."""
+
+    def measure(cluster: Cluster, wanted: Wanted) -> Figures:
+        without = load(cluster, wanted)["cpu"]
+        return {"auth-cost": replace(load, auth=True)(cluster, wanted)["cpu"] / without}
+
+    return measure
+
+
+def new_watch(cluster: Cluster, wanted: Wanted) -> Figures:
+    """Measures the time to create a range watch and to put a key, beside 10,000 watches of overlapping ranges.
+
+    The put is included, because a store can defer the update of its watch index until the next write.
+    """
+    requests: queue.SimpleQueue[rpc_pb2.WatchRequest | None] = queue.SimpleQueue()
+
+    def create(number: int) -> None:
+        keys = rpc_pb2.WatchCreateRequest(key=b"w/%08d" % number, range_end=b"w/%08d" % (number + 100))
+        requests.put(rpc_pb2.WatchRequest(create_request=keys))
+
+    existing, seconds = wanted.calls(_WATCHES), []
+    with cluster.target(leader_only=True).channel() as channel:
+        kv = rpc_pb2_grpc.KVStub(channel)
+        responses = rpc_pb2_grpc.WatchStub(channel).Watch(iter(requests.get, None), timeout=_TIMEOUT_SECONDS)
+        try:
+            for number in range(existing + wanted.calls(_NEW_WATCHES)):
+                began = time.monotonic()
+                create(number)
+                if (response := next(responses)).canceled:
+                    raise RuntimeError(f"a watch was refused: {response.cancel_reason}")
+                if number >= existing:
+                    kv.Put(rpc_pb2.PutRequest(key=b"other"), timeout=_TIMEOUT_SECONDS)
+                    seconds.append(time.monotonic() - began)
+        finally:
+            requests.put(None)
+    return {"p50": statistics.median(seconds)}
+
+
+@dataclass(frozen=True)
+class GoLoad:
+    """A stage that sends requests with etcd's `benchmark` tool, which uses the Go client."""
+
+    arguments: str
+    """The tool's arguments. The last is the flag that takes `requests`."""
+    requests: int
+
+    def __call__(self, setup: Setup) -> Callable[[Cluster, Wanted], Figures]:
+        tool = setup.etcd / "benchmark"
+
+        def measure(cluster: Cluster, wanted: Wanted) -> Figures:
+            if not tool.exists():
+                raise RuntimeError("etcd's benchmark tool is missing; put it next to the binary that ETCD names")
+            with cluster.target().channel() as channel:
+                existing = rpc_pb2.PutRequest(key=b"existing", value=bytes(VALUE_BYTES))
+                rpc_pb2_grpc.KVStub(channel).Put(existing, timeout=_TIMEOUT_SECONDS)
+            requests = wanted.calls(self.requests)
+            command = [str(tool), f"--endpoints={cluster.endpoints()}", *self.arguments.split(), str(requests)]
+            with _cost(cluster, wanted, requests) as found:
+                done = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT_SECONDS, check=False)
+            # The tool exits with 0 even if requests fail.
+            if done.returncode or "Error distribution" in done.stdout:
+                raise RuntimeError(f"benchmark {self.arguments} failed: {done.stderr[-300:]} {done.stdout[-300:]}")
+            return found
+
+        return measure

@@ -1,0 +1,112 @@
+"""The targets for each kind of request on three members in disk mode. Run them with `make bench ROWS=requests,go`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from raftkv_node.bench import workloads
+
+from benchmarks import request_stages
+from benchmarks.clusters import EtcdCluster, RaftKVCluster
+from benchmarks.request_stages import GoLoad, NativeLoad
+from benchmarks.target_types import Column, Row, Stage, plain
+
+REQUEST_COLUMNS: dict[str, Column] = {
+    "etcd-small": Column("etcd, three members", "power", lambda s: EtcdCluster(3, s.etcd, s.disk)),
+    "disk-small": Column("RaftKV, three members, disk mode", "power", lambda s: RaftKVCluster(3, s.disk)),
+    "etcd-small-tls": Column("etcd, three members, TLS", "power", lambda s: EtcdCluster(3, s.etcd, s.disk, tls=True)),
+    "disk-small-tls": Column(
+        "RaftKV, three members, disk mode, TLS", "power", lambda s: RaftKVCluster(3, s.disk, tls=True)
+    ),
+}
+
+_PUTS = NativeLoad(lambda _: workloads.put(), 40_000, in_flight=1000, connections=100, keys=10_000)
+_RENEWALS = replace(_PUTS, plan=lambda _: workloads.cas(), keys=20_000)
+_VALUES = "--key-size 16 --val-size 256"
+
+REQUEST_STAGES: dict[str, Stage] = {
+    "all-puts": plain(_PUTS),
+    "all-reads": plain(replace(_PUTS, plan=lambda _: workloads.read(serializable=False, limit=1), requests=80_000)),
+    "connections-500": plain(replace(_PUTS, in_flight=500, connections=500, requests=30_000)),
+    "prev-kv": plain(replace(_PUTS, plan=request_stages.put_with_previous, requests=30_000)),
+    "tls-auth": plain(replace(_RENEWALS, auth=True, requests=30_000)),
+    "auth-cost": plain(request_stages.auth_cost(replace(_RENEWALS, requests=100_000))),
+    "general-txn": plain(NativeLoad(request_stages.general_txn, 15_000, keys=10_000)),
+    "read-txn": plain(NativeLoad(request_stages.read_txn, 50_000, keys=2_000)),
+    "past-range": plain(NativeLoad(request_stages.past_range, 30_000, keys=2_560)),
+    "keys-only": plain(NativeLoad(request_stages.keys_only, 600, 3, 3, keys=2_000, value_bytes=100_000)),
+    "low-rate": plain(NativeLoad(lambda _: workloads.put(), 500, 12, keys=1_000, rate=100.0)),
+    "new-watch": plain(request_stages.new_watch),
+}
+
+GO_STAGES: dict[str, Stage] = {
+    name: Stage(GoLoad(arguments, requests))
+    for name, arguments, requests in (
+        ("go-put", f"put --clients 1000 --conns 100 {_VALUES} --key-space-size 30000 --total", 30_000),
+        ("go-range", "range existing --clients 1000 --conns 100 --total", 50_000),
+        ("go-stm", "stm --clients 50 --conns 10 --isolation ss --keys 10000 --keys-per-txn 4 --total", 5_000),
+        (
+            "go-txn-put",
+            f"txn-put --clients 100 --conns 10 {_VALUES} --txn-ops 32 --key-space-size 30000 --total",
+            4_000,
+        ),
+        (
+            "go-txn-mixed",
+            f"txn-mixed --clients 100 --conns 10 {_VALUES} --limit 100 --key-space-size 2000 --total",
+            10_000,
+        ),
+        ("go-watch-get", "watch-get --clients 10 --conns 10 --streams 10 --events 100 --watchers", 2_000),
+    )
+}
+
+_FIGURES = {
+    "cpu": ("CPU of all members per request", "us"),
+    "rate": ("requests/s", "/s"),
+    "p50": ("median latency", "ms"),
+    "ceiling": ("requests/s at which the busiest thread fills a core", "/s"),
+}
+
+
+def _rows(stage: str, title: str, target: float | None, figures: str = "cpu rate ceiling", tls: str = "") -> list[Row]:
+    """Returns a row for each figure. `target` applies to the first, which has the stage's name."""
+    rows: list[Row] = []
+    for figure in figures.split():
+        text, unit = _FIGURES[figure]
+        name, subject = (f"{stage}-{figure}", "the same") if rows else (stage, title)
+        # Go spreads etcd's work over all threads, so its busiest thread is no limit.
+        base = None if figure == "ceiling" else f"etcd-small{tls}"
+        row = Row(
+            name, f"{subject}: {text}", stage, figure, unit, f"disk-small{tls}", base, target or 1.0, unit == "/s"
+        )
+        rows.append(replace(row, by_default=False, has_target=bool(target) and not rows))
+    return rows
+
+
+REQUEST_ROWS: list[Row] = [
+    *_rows("all-puts", "puts, 1,000 in flight on 100 connections", 0.25),
+    *_rows("all-reads", "linearizable reads, 1,000 in flight on 100 connections", 0.25),
+    *_rows("connections-500", "puts on 500 connections, one in flight on each", None),
+    *_rows("prev-kv", "puts with prev_kv, 1,000 in flight on 100 connections", None),
+    *_rows("tls-auth", "renewals with TLS and auth, 1,000 in flight on 100 connections", None, tls="-tls"),
+    Row(
+        "auth-cost",
+        "CPU per renewal with auth, relative to a renewal without",
+        *("auth-cost", "auth-cost", "x", "disk-small", None, 1.2, False),
+        by_default=False,
+    ),
+    *_rows("general-txn", "Txns of four comparisons, two puts and a read, 100 in flight", 0.45),
+    *_rows("read-txn", "read-only Txns of one cached key, 100 in flight", 0.4),
+    *_rows("past-range", "ten cached keys at a past revision, 100 in flight", 0.5),
+    *_rows("keys-only", "the keys of 2,000 values of 100 KB", 2.0, "cpu"),
+    *_rows("low-rate", "100 puts/s", None, "cpu p50"),
+    *_rows("new-watch", "a new range watch and a put beside 10,000 overlapping watches", 2.0, "p50"),
+]
+
+GO_ROWS: list[Row] = [
+    *_rows("go-put", "benchmark put, 1,000 clients on 100 connections", 0.25),
+    *_rows("go-range", "benchmark range, 1,000 clients on 100 connections", 0.25),
+    *_rows("go-stm", "benchmark stm, four keys, serializable snapshot, 50 clients", 0.45),
+    *_rows("go-txn-put", "benchmark txn-put, 32 puts, 100 clients", 0.4),
+    *_rows("go-txn-mixed", "benchmark txn-mixed, puts and ranges of up to 100 keys, 100 clients", 0.4),
+    *_rows("go-watch-get", "benchmark watch-get, 2,000 watchers that catch up on 100 events", 0.6, "cpu"),
+]

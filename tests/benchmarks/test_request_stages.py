@@ -1,0 +1,51 @@
+"""The stages that measure each kind of request."""
+
+import pytest
+
+from benchmarks import request_stages
+from benchmarks.clusters import RaftKVCluster
+from benchmarks.request_targets import GO_STAGES, REQUEST_ROWS, REQUEST_STAGES
+from benchmarks.stages import Wanted
+from benchmarks.target_types import Setup
+
+_FLAGS = ("--minimum-durability", "process", "--bcrypt-cost", "4")
+_WITH_AUTH = ("tls-auth", "auth-cost")
+
+
+@pytest.fixture(scope="module")
+def member():
+    with RaftKVCluster(1, extra=_FLAGS) as cluster:
+        yield cluster
+
+
+@pytest.fixture(autouse=True)
+def _short_samples(monkeypatch):
+    monkeypatch.setattr(request_stages, "_QUIET_SAMPLE_SECONDS", 0.01)
+
+
+def check_figures(stage, cluster):
+    figures = frozenset(row.figure for row in REQUEST_ROWS if row.stage == stage)
+    found = REQUEST_STAGES[stage].measure(None)(cluster, Wanted(figures, 0.002))
+    assert figures and all(found[figure] > 0 for figure in figures)
+
+
+@pytest.mark.parametrize("stage", [name for name in REQUEST_STAGES if name not in _WITH_AUTH])
+def test_each_stage_measures_the_figures_of_its_rows(stage, member):
+    check_figures(stage, member)
+
+
+@pytest.mark.parametrize("stage", _WITH_AUTH)
+def test_stages_with_auth_measure_as_an_ordinary_user(stage):
+    with RaftKVCluster(1, extra=_FLAGS, tls=stage == "tls-auth") as cluster:
+        check_figures(stage, cluster)
+
+
+@pytest.mark.parametrize(
+    ("script", "error"), [(None, "tool is missing"), ("exit 1", "failed"), ("echo Error distribution:", "failed")]
+)
+def test_a_missing_or_failing_benchmark_tool_gives_no_figure(script, error, member, tmp_path):
+    if script:
+        (tmp_path / "benchmark").write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / "benchmark").chmod(0o755)
+    with pytest.raises(RuntimeError, match=error):
+        GO_STAGES["go-put"].measure(Setup(tmp_path, None))(member, Wanted(frozenset(), 0.002))
