@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from dataclasses import dataclass, field, replace
+from datetime import datetime
 from typing import Any, Final, Literal
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.certificates import pem
+from raftkv_operator.certificates.rotation import OLD_CA_TRUSTED_FOR, Rotation, State
 from raftkv_operator.certificates.secret_format import CertificateSecret
 
 Role = Literal["authority", "members", "clients"]
 LEAVES: Final[tuple[Role, ...]] = ("members", "clients")
 RENEW_BEFORE: Final = pem.LIFE / 3
 CA_RENEW_BEFORE: Final = pem.CA_LIFETIME / 5
-PROPAGATION_DELAY: Final = timedelta(minutes=3)
-"""Time after which every pod is assumed to have a changed Secret. Kubelets sync once a minute, and may be late."""
-OLD_CA_TRUSTED_FOR: Final = timedelta(days=7)
-"""Time for which an old CA stays trusted in addition to the new one."""
 _CA_CHANGED: Final = "the CA has changed"
 
 
@@ -130,55 +127,48 @@ class DesiredTls:
         return f"{self.names.cluster}-{'members' if role == 'members' else 'client'}"
 
 
-def look(desired: DesiredTls, current_secrets: ObservedSecrets, now: datetime) -> Certificates:
+def look(desired: DesiredTls, secrets: ObservedSecrets, now: datetime) -> Certificates:
     """Returns the state of the cluster's certificates, with the changes that are due now."""
-    foreign = [item.name for item in current_secrets.managed.values() if item.foreign]
+    foreign = [item.name for item in secrets.managed.values() if item.foreign]
     if foreign:
         return Certificates(
             problem=f"Secret {foreign[0]} already exists and is not owned by this cluster. Rename or delete it"
         )
-    changes: list[Change] = []
+    own_ca = not desired.external("members")
+    changes = list(_authority(desired, secrets.managed.get("authority"), now)) if own_ca else []
+    errors = {} if own_ca else _copy_errors(desired, secrets, now)
     problems: list[str] = []
-    own = not desired.external("members")
-    authority = current_secrets.managed.get("authority") if own else None
-    if own:
-        changes += _authority(desired, authority, now)
-    source_errors = {
-        role: "" if own else _source_error(desired, role, current_secrets.external.get(role), current_secrets, now)
-        for role in LEAVES
-    }
-    # The pair that would be in use after copying. It is copied only if the two sides accept each other.
-    usable = {role: current_secrets.external[role] for role in LEAVES if not own and not source_errors[role]}
-    mismatch = _trust_error(desired, {**current_secrets.managed, **usable}) if usable else ""
-    for role in LEAVES:
-        if own and (authority is None or any(item.role == "authority" for item in changes)):
-            break
-        source = authority if own else current_secrets.external.get(role)
-        why = source_errors[role] or mismatch
-        if source is None or why:
-            problems.append(why)
+    for role in () if changes else LEAVES:  # a CA that is about to be replaced signs nothing
+        if errors.get(role):
+            problems.append(errors[role])
             continue
-        failure = _failure(current_secrets, role)
-        if failure:
+        if failure := _failure(secrets, role):
             problems.append(f"cert-manager has not renewed Certificate {desired.secret(role)}: {failure}")
-        changes += _leaf(desired, role, current_secrets, source, own, now)
-    listed = (
-        CertificateExpiry(item.name, item.expires)
-        for item in current_secrets.managed.values()
-        if item.expires is not None
-    )
-    in_use = _trust_error(desired, current_secrets.managed)
-    supplied = current_secrets.external.get("members") if desired.tls.secret and not source_errors["members"] else None
+        changes += _leaf(desired, role, secrets, own_ca, now)
+    listed = (CertificateExpiry(item.name, item.expires) for item in secrets.managed.values() if item.expires)
+    in_use = _trust_error(desired, secrets.managed)
     return Certificates(
-        ready=all(role in current_secrets.managed for role in LEAVES) and not in_use,
+        ready=all(role in secrets.managed for role in LEAVES) and not in_use,
         changes=tuple(changes),
-        requests=tuple(_requests(desired, current_secrets)),
+        requests=tuple(_requests(desired, secrets)),
         problem="; ".join(dict.fromkeys(problems)) or in_use,
         listed=tuple(sorted(listed, key=lambda item: (item.until, item.secret))),
-        missing_names=tuple(
-            name for name in desired.tls.names if supplied and not pem.serves(pem.plain(name), supplied.chain[0])
-        ),
+        missing_names=_missing_names(desired, secrets, now),
     )
+
+
+def _copy_errors(desired: DesiredTls, secrets: ObservedSecrets, now: datetime) -> dict[Role, str]:
+    """Returns why each external Secret must not be copied. The pair that would then be in use must match."""
+    errors = {role: _source_error(desired, role, secrets, now) for role in LEAVES}
+    usable = {role: secrets.external[role] for role in LEAVES if not errors[role]}
+    return errors | dict.fromkeys(usable, _trust_error(desired, {**secrets.managed, **usable}))
+
+
+def _missing_names(desired: DesiredTls, secrets: ObservedSecrets, now: datetime) -> tuple[str, ...]:
+    if not desired.tls.secret or _source_error(desired, "members", secrets, now):
+        return ()
+    supplied = secrets.external["members"].chain[0]
+    return tuple(name for name in desired.tls.names if not pem.serves(pem.plain(name), supplied))
 
 
 def _trust_error(desired: DesiredTls, secrets: Mapping[Role, CertificateSecret]) -> str:
@@ -211,88 +201,43 @@ def _authority(desired: DesiredTls, stored: CertificateSecret | None, now: datet
         yield Change("authority", secret, f"the CA expires on {stored.expires:%Y-%m-%d}", observed, notes=notes)
 
 
-def _leaf(
-    desired: DesiredTls,
-    role: Role,
-    current_secrets: ObservedSecrets,
-    source: CertificateSecret,
-    own: bool,
-    now: datetime,
-) -> Iterator[Change]:
-    """Yields the change that is due for the members' or the clients' Secret, if any.
+def _leaf(desired: DesiredTls, role: Role, secrets: ObservedSecrets, own_ca: bool, now: datetime) -> Iterator[Change]:
+    """Yields the change that is due for the members' or the clients' Secret, if any."""
+    source = secrets.managed["authority"] if own_ca else secrets.external[role]
+    current = source.chain[:1] if own_ca else source.authorities
+    stored = secrets.managed.get(role)
+    sibling = _sibling(role, secrets, current, now) if own_ca else Rotation()
 
-    A CA is rotated in three steps. The new CA is trusted first, then a certificate that it signed is presented, and
-    finally the old CA is no longer trusted.
-    """
-    stored, other = (
-        current_secrets.managed.get(role),
-        current_secrets.managed.get("clients" if role == "members" else "members"),
-    )
-    current = source.chain[:1] if own else source.authorities
-    secret, request_annotation = (
-        desired.secret(role),
-        ((constants.ANNOTATION_LAST_REQUEST, desired.renew),) if desired.renew else (),
-    )
+    def change(why: str, rotation: Rotation, *, installs: bool) -> Change:
+        request = {constants.ANNOTATION_LAST_REQUEST: desired.renew} if installs and desired.renew else {}
+        notes = tuple(sorted((request | rotation.annotations(now)).items()))
+        versions = stored.resource_version if stored else "", source.resource_version
+        return Change(role, desired.secret(role), why, *versions, installs, (*current, *rotation.old), notes)
+
     if stored is None or not stored.chain:
-        observed = stored.resource_version if stored is not None else ""
-        why, first = f"{role} need a certificate", dict(request_annotation)
         # A Secret that was deleted during a change of CA must go on trusting the old CA, as the other Secret does.
-        old = _old_cas(other, current, now) if own and other is not None else ()
-        if other is not None and old:
-            end = _time(other.notes.get(constants.ANNOTATION_TRUSTED_UNTIL)) or now + OLD_CA_TRUSTED_FOR
-            first[constants.ANNOTATION_TRUSTED_UNTIL] = end.isoformat(timespec="seconds")
-        yield Change(role, secret, why, observed, source.resource_version, True, (*current, *old), tuple(first.items()))
+        yield change(f"{role} need a certificate", sibling, installs=True)
         return
-    why = _outdated(desired, role, stored, source, now) if own else _renewed(stored, source)
-    adds_ca = any(item not in stored.authorities for item in current)
-    old = _old_cas(stored, current, now)
-    since, until = (
-        _time(stored.notes.get(name))
-        for name in (constants.ANNOTATION_TRUSTED_SINCE, constants.ANNOTATION_TRUSTED_UNTIL)
-    )
-    settled = since is None or now - since >= PROPAGATION_DELAY
-    # A pod that has not received the last change trusts an old CA, and can verify the chain through cross-signing.
-    settled = settled or (own and all(pem.trusted(source.cross_signed, [item]) for item in old))
-    known = not adds_ca or pem.trusted(source.cross_signed[:1] if own else source.chain, stored.authorities)
-    # The clients' Secret, which the operator also uses, trusts the old CA for as long as the members' Secret does.
-    needed = own and role == "clients" and other is not None and any(item in other.authorities for item in old)
-    if adds_ca or (old and until is None):
-        until = now + OLD_CA_TRUSTED_FOR
-    elif until is not None and now >= until and not why and not needed:
-        old = ()
-    # A deleted CA cannot cross-sign its successor. Clients that have only the old CA would reject a new certificate,
-    # so the members present the old one for as long as that CA is trusted.
-    uncrossed = role == "members" and why == _CA_CHANGED and bool(old) and not pem.trusted(source.cross_signed, old)
-    installs_certificate = bool(why) and known and settled and not (uncrossed and until is not None and now < until)
-    if installs_certificate and old and until is not None:
-        until = max(until, now + PROPAGATION_DELAY)  # pods present the old certificate until their kubelets update it
-    trusted_cas = (*current, *old)
-    if not installs_certificate and set(trusted_cas) == set(stored.authorities):
-        return
-    notes = dict(request_annotation if installs_certificate else ())
-    if adds_ca:
-        notes[constants.ANNOTATION_TRUSTED_SINCE] = now.isoformat(timespec="seconds")
-    if until is not None:
-        notes[constants.ANNOTATION_TRUSTED_UNTIL] = until.isoformat(timespec="seconds") if old else ""
-    if not installs_certificate:
-        why = "a new CA is trusted ahead of its use" if adds_ca else "an old CA is no longer trusted"
-    yield Change(
-        role,
-        secret,
-        why,
-        stored.resource_version,
-        source.resource_version,
-        installs_certificate,
-        trusted_cas,
-        tuple(sorted(notes.items())),
-    )
+    rotation = Rotation.read(stored, current, now)
+    why = _outdated(desired, role, stored, source, now) if own_ca else _renewed(stored, source)
+    postponed = role == "members" and why == _CA_CHANGED and rotation.locks_out_clients(source)
+    if why and not postponed and rotation.peers_accept(stored, source, own_ca, now):
+        yield change(why, rotation.extended(now), installs=True)
+    elif rotation.state is State.UNTRUSTED:
+        yield change("a new CA is trusted ahead of its use", rotation, installs=False)
+    else:
+        # The clients' Secret, which the operator also uses, trusts an old CA for as long as the members' Secret does.
+        needed = why or (role == "clients" and set(rotation.old) & set(sibling.old))
+        if rotation.state is State.COMPLETE and not needed:
+            rotation = replace(rotation, old=())
+        if {*current, *rotation.old} != set(stored.authorities):
+            yield change("an old CA is no longer trusted", rotation, installs=False)
 
 
-def _old_cas(
-    stored: CertificateSecret, current: tuple[pem.Certificate, ...], now: datetime
-) -> tuple[pem.Certificate, ...]:
-    """Returns the unexpired CAs that a Secret trusts in addition to the current ones."""
-    return tuple(item for item in stored.authorities if item not in current and item.not_valid_after_utc > now)
+def _sibling(role: Role, secrets: ObservedSecrets, current: tuple[pem.Certificate, ...], now: datetime) -> Rotation:
+    """Returns the rotation of the other role's Secret, if that Secret still trusts an old CA."""
+    other = secrets.managed.get("clients" if role == "members" else "members")
+    return found if other and (found := Rotation.recorded(other, current, now)).old else Rotation()
 
 
 def _outdated(
@@ -320,17 +265,13 @@ def _renewed(stored: CertificateSecret, source: CertificateSecret) -> str:
     return "" if same else f"Secret {source.name} has changed"
 
 
-def _source_error(
-    desired: DesiredTls, role: Role, source: CertificateSecret | None, current_secrets: ObservedSecrets, now: datetime
-) -> str:
+def _source_error(desired: DesiredTls, role: Role, secrets: ObservedSecrets, now: datetime) -> str:
     """Returns the reason why a Secret from cert-manager or a user cannot be used. Empty if it can."""
-    name = desired.external(role)
+    name, source = desired.external(role), secrets.external.get(role)
     if source is None:
         if desired.tls.issuer is None:
             return f"Secret {name} does not exist"
-        detail = _failure(current_secrets, role) or _certificate_condition(current_secrets, role, "Ready").get(
-            "message"
-        )
+        detail = _failure(secrets, role) or _certificate_condition(secrets, role, "Ready").get("message")
         more = f"{detail} (see kubectl describe certificaterequests)" if detail else "it has no status yet"
         return f"cert-manager has not issued Certificate {desired.secret(role)}: {more}"
     found = pem.validation_error(source.chain, source.key, source.authorities, now)
@@ -345,25 +286,25 @@ def _source_error(
     return ""
 
 
-def _certificate_condition(current_secrets: ObservedSecrets, role: Role, condition: str) -> Mapping[str, Any]:
+def _certificate_condition(secrets: ObservedSecrets, role: Role, condition: str) -> Mapping[str, Any]:
     """Returns the condition of this type from a role's cert-manager Certificate. Empty if there is none."""
-    found = (current_secrets.requests.get(role) or {}).get("status", {}).get("conditions") or ()
+    found = (secrets.requests.get(role) or {}).get("status", {}).get("conditions") or ()
     return next((item for item in found if item.get("type") == condition), {})
 
 
-def _failure(current_secrets: ObservedSecrets, role: Role) -> str:
+def _failure(secrets: ObservedSecrets, role: Role) -> str:
     """Returns the reason why cert-manager's last attempt to issue a certificate failed. Empty if it did not fail.
 
     The ``Issuing`` condition is used, because ``Ready`` only reports what the Secret lacks.
     """
-    found = _certificate_condition(current_secrets, role, "Issuing")
+    found = _certificate_condition(secrets, role, "Issuing")
     return str(found.get("message") or found.get("reason") or "") if found.get("status") == "False" else ""
 
 
-def _requests(desired: DesiredTls, current_secrets: ObservedSecrets) -> Iterator[Role]:
+def _requests(desired: DesiredTls, secrets: ObservedSecrets) -> Iterator[Role]:
     if desired.tls.issuer is not None:
         for role in LEAVES:
-            actual: Mapping[str, Any] = current_secrets.requests.get(role, {}).get("spec") or {}
+            actual: Mapping[str, Any] = secrets.requests.get(role, {}).get("spec") or {}
             if any(actual.get(key) != value for key, value in request(desired, role).items()):
                 yield role
 
@@ -384,12 +325,3 @@ def request(desired: DesiredTls, role: Role) -> Object:
     if hosts:
         found |= {"dnsNames": [item for item in hosts if item not in addresses], "ipAddresses": addresses}
     return found
-
-
-def _time(text: str | None) -> datetime | None:
-    """Parses a timestamp annotation, which a user may have edited. None if it is invalid or has no time zone."""
-    try:
-        found = datetime.fromisoformat(text or "")
-    except ValueError:
-        return None
-    return found if found.tzinfo is not None else None

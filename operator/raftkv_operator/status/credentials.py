@@ -9,7 +9,7 @@ from typing import Final
 from raftkv_operator.api.auth import ROOT, Auth
 from raftkv_operator.api.crd_status import ClusterStatus, SecretStatus
 from raftkv_operator.api.types import ClusterSpec, Names
-from raftkv_operator.certificates.plan import OLD_CA_TRUSTED_FOR
+from raftkv_operator.certificates.rotation import OLD_CA_TRUSTED_FOR
 from raftkv_operator.certificates.users import shared_names
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.secrets import generated
