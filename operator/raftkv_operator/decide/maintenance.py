@@ -45,19 +45,21 @@ def orphans(view: ClusterView) -> Iterator[Action]:
     """
     cluster_identity, observed, names = view.cluster_identity, view.observed, view.names
     removed = view.configuration.removed if view.configuration is not None else frozenset()
-    for number, workload in sorted(observed.sets.items()):
-        ours, own_claim = workload.owner_uid == observed.uid, observed.claims.get(number)
-        abandoned = own_claim is not None and own_claim.cluster_id in cluster_identity.superseded
-        safe_to_delete = own_claim is None or not own_claim.annotated or own_claim.member_id in removed or abandoned
-        if cluster_identity.member(number) is None and ours and safe_to_delete and not workload.deleting:
+    members = {member.number for member in view.members}
+    for number in sorted(observed.sets.keys() - members):
+        workload, disk = observed.sets[number], observed.claims.get(number)
+        abandoned = disk is not None and disk.cluster_id in cluster_identity.superseded
+        safe_to_delete = disk is None or not disk.annotated or disk.member_id in removed or abandoned
+        if workload.owner_uid == observed.uid and safe_to_delete and not workload.deleting:
             yield DeleteStatefulSet(number, names.member(number), workload.name, workload.uid)
-    for number, claim in sorted(observed.claims.items()):
-        unused = number not in observed.sets and number not in observed.pods and number < cluster_identity.next_number
-        if cluster_identity.member(number) is None and unused and claim.unused_by(observed.uid) and not claim.deleting:
+    in_use = {*members, *observed.sets, *observed.pods}
+    for number in sorted(observed.claims.keys() - in_use):
+        claim = observed.claims[number]
+        if number < cluster_identity.next_number and claim.unused_by(observed.uid) and not claim.deleting:
             yield from buffer_claims.deletions(observed, number)
             yield DeleteClaim(number, names.member(number), claim.name, claim.uid)
     for number in buffer_claims.without_disk(observed) if view.spec.when_scaled == "Delete" else ():
-        if cluster_identity.member(number) is None and number not in observed.sets and number not in observed.pods:
+        if number not in in_use:
             yield from buffer_claims.deletions(observed, number)
 
 

@@ -72,6 +72,11 @@ class MemberView:
         return self.state is not None and self.state.recent_active
 
     @property
+    def unschedulable(self) -> bool:
+        """Whether the scheduler has found no host for the member's pod."""
+        return self.pod is not None and not self.pod.host and bool(self.pod.blocked_reason)
+
+    @property
     def changes_buffer(self) -> bool:
         """Whether the member's next pod has a log buffer with another medium or source than its current pod."""
         pod, workload = self.pod, self.set

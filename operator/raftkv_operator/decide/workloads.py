@@ -107,29 +107,14 @@ def _change(
     host, pinned = _placement(view, member, workload, buffers)
     preparation = desired_preparation(view, member)
     title = preparation.title if preparation is not None else ""
-    if current and (
-        workload.replicas,
-        workload.halted,
-        workload.host,
-        workload.pinned_to,
-        workload.preparation,
-    ) == (replicas, halted, host, host if pinned else "", title):
+    actual = (workload.replicas, workload.halted, workload.host, workload.pinned_to, workload.preparation)
+    if current and actual == (replicas, halted, host, host if pinned else "", title):
         return None
     if replicas < workload.replicas:
         reason = " to free a host for another member" if yielding else " because it cannot start" if halted else ""
         why = f"stopping {member.name}{reason}"
-    elif buffers.recovering and buffers.key != workload.buffers.key:
-        why = f"returning {member.name} to its previous log buffer, which may hold entries that are not on its disk"
-    elif buffers.current.place != workload.buffers.current.place:
-        why = f"configuring the new log buffer of {member.name} ({buffers.current.medium})"
-    elif host and host != workload.host:
-        why = f"pinning {member.name} to host {host}"
-    elif not pinned and workload.pinned_to:
-        why = f"unpinning {member.name} from host {workload.pinned_to}"
-    elif title and title != workload.preparation:
-        why = f"preparing the disk of {member.name} ({title})"
     else:
-        why = f"updating the StatefulSet of {member.name}"
+        why = _describe_update(member.name, workload, buffers, host, pinned, title)
     return UpdateStatefulSet(
         member.number,
         member.name,
@@ -142,6 +127,21 @@ def _change(
         preparation=preparation,
         buffers=buffers,
     )
+
+
+def _describe_update(name: str, old: StatefulSetView, buffers: BufferState, host: str, pinned: bool, title: str) -> str:
+    """Describes an update that stops no member, by its most significant difference."""
+    if buffers.recovering and buffers.key != old.buffers.key:
+        return f"returning {name} to its previous log buffer, which may hold entries that are not on its disk"
+    if buffers.current.place != old.buffers.current.place:
+        return f"configuring the new log buffer of {name} ({buffers.current.medium})"
+    if host and host != old.host:
+        return f"pinning {name} to host {host}"
+    if not pinned and old.pinned_to:
+        return f"unpinning {name} from host {old.pinned_to}"
+    if title and title != old.preparation:
+        return f"preparing the disk of {name} ({title})"
+    return f"updating the StatefulSet of {name}"
 
 
 def _startup_error(view: ClusterView, member: MemberView) -> str:
@@ -161,7 +161,7 @@ def _placement(
     view: ClusterView, member: MemberView, workload: StatefulSetView, buffers: BufferState
 ) -> tuple[str, bool]:
     """Returns the host of a member's log buffer, and whether the member is pinned to that host."""
-    observed, pod, host = view.observed, member.pod, workload.host
+    pod, host = member.pod, workload.host
     if not buffers.current.host_path:
         return host if any(buffer.host_path for buffer in buffers.earlier) else "", False
     if not host and member.node is None and _recorded_host(member):
@@ -172,24 +172,24 @@ def _placement(
     if pod is not None and pod.host and (not host or member.node is not None):
         # A member that responds has its log buffer on its current host, or does not need the old buffer.
         return pod.host, not (must_move(view, member) or is_free_to_spread(view, member, workload))
-    host_view = observed.hosts.get(host)
-    if observed.disk_hosts.get(member.number) == host:
-        return host, bool(host)
-    if recovery_preparation(view, member) is not None and (host_view is None or host_view.usable):
-        # A recovery uses whatever data it finds. On another host it would silently lose the entries in the log buffer.
-        return host, bool(host)
-    if must_be_vacated(view, host):
-        return host, stays_pinned(view, member, host, pinned=bool(workload.pinned_to))
+    return host, _waits_for_host(view, member, workload, host)
+
+
+def _waits_for_host(view: ClusterView, member: MemberView, workload: StatefulSetView, name: str) -> bool:
+    """Returns whether a member that is down must return to the host of its log buffer, instead of trying another."""
+    observed, host = view.observed, view.observed.hosts.get(name)
+    # A recovery uses whatever data it finds. On another host it would silently lose the entries in the log buffer.
+    recovers = recovery_preparation(view, member) is not None and (host is None or host.usable)
+    if recovers or observed.disk_hosts.get(member.number) == name:
+        return bool(name)
+    if must_be_vacated(view, name):
+        return stays_pinned(view, member, name, pinned=bool(workload.pinned_to))
     if is_free_to_spread(view, member, workload):
-        return host, False
-    if host_view is None or (pod is not None and pod.host == host):
-        return host, bool(host)
-    lost = (
-        not host_view.ready
-        and host_view.since is not None
-        and observed.now - host_view.since >= view.spec.replace_after
-    )
-    return host, host_view.exists and not lost and not observed.is_occupied(host)
+        return False
+    if host is None or (member.pod is not None and member.pod.host == name):
+        return bool(name)
+    lost = not host.ready and host.since is not None and observed.now - host.since >= view.spec.replace_after
+    return host.exists and not lost and not observed.is_occupied(name)
 
 
 def misplaced(view: ClusterView) -> Iterator[Action]:

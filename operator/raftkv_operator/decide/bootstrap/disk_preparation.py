@@ -19,6 +19,7 @@ from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.recovery.quorum_loss import recovery_preparation
+from raftkv_operator.observe.object_views import PodView
 
 
 def desired_preparation(view: ClusterView, member: MemberView) -> Preparation | None:
@@ -41,33 +42,33 @@ def prepare(view: ClusterView) -> Iterator[RuleResult]:
         title = preparation.title if preparation is not None else ""
         if pod is None or pod.deleting or workload is None or not workload.replicas or workload.preparation != title:
             continue
-        if pod.preparation == title and (conflict := unschedulable(view, member)):
-            yield conflict
-        elif passed_over(view, member):
-            if pod.preparation != title:
-                yield RestartMember(
-                    member.number, member.name, pod.uid, "it cannot run on a host that can mount the backup's volume"
-                )
-        elif title and not changes_disk(title):
-            if pod.preparation != title and not member.entry.bound:
-                yield RestartMember(
-                    member.number, member.name, pod.uid, "it must run on a host that can mount the backup's volume"
-                )
-        elif pod.preparing and pod.preparation != title:
-            why = f"its disk must now be restored from {title}" if title else "its disk no longer needs to be restored"
-            yield RestartMember(member.number, member.name, pod.uid, why)
-        elif preparation is None:
-            if pod.mounts_other_claim and not pod.preparing and view.cluster_identity.phase == "Latched":
-                yield RestartMember(
-                    member.number,
-                    member.name,
-                    pod.uid,
-                    "the restore is complete, and its pod must release the backup's volume",
-                )
-        elif pod.preparation_error:
-            text = f"{member.name} cannot be restored from {title}: {pod.preparation_error}. {preparation.remedy}"
-            yield Stall("PreparationFailed", text)
-        elif member.empty and not changes_disk(pod.preparation):
-            yield RestartMember(member.number, member.name, pod.uid, f"its disk must be restored from {title}")
-        else:
-            yield Wait("Preparing", f"restoring the disk of {member.name} from {title}", member.name)
+        conflict = unschedulable(view, member) if pod.preparation == title else None
+        if step := conflict or _next_step(view, member, pod, preparation):
+            yield step
+
+
+def _next_step(view: ClusterView, member: MemberView, pod: PodView, desired: Preparation | None) -> RuleResult | None:
+    """Compares a pod with the desired preparation, which its StatefulSet already has."""
+    title = desired.title if desired is not None else ""
+    outdated = pod.preparation != title
+
+    def restart(why: str, *, when: bool = True) -> RestartMember | None:
+        return RestartMember(member.number, member.name, pod.uid, why) if when else None
+
+    if passed_over(view, member):
+        return restart("it cannot run on a host that can mount the backup's volume", when=outdated)
+    if title and not changes_disk(title):
+        movable = outdated and not member.entry.bound
+        return restart("it must run on a host that can mount the backup's volume", when=movable)
+    if pod.preparing and outdated:
+        why = f"its disk must now be restored from {title}" if title else "its disk no longer needs to be restored"
+        return restart(why)
+    if desired is None:
+        holds_volume = pod.mounts_other_claim and not pod.preparing and view.cluster_identity.phase == "Latched"
+        return restart("the restore is complete, and its pod must release the backup's volume", when=holds_volume)
+    if pod.preparation_error:
+        text = f"{member.name} cannot be restored from {title}: {pod.preparation_error}. {desired.remedy}"
+        return Stall("PreparationFailed", text)
+    if member.empty and not changes_disk(pod.preparation):
+        return restart(f"its disk must be restored from {title}")
+    return Wait("Preparing", f"restoring the disk of {member.name} from {title}", member.name)

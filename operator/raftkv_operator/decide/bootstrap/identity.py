@@ -29,6 +29,7 @@ count as conflicts.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 
 from raftkv_operator.api.bootstrap_requests import superseded_id
 from raftkv_operator.api.remedy import Remedy
@@ -84,51 +85,71 @@ def establish(spec: ClusterSpec, observed: Observed) -> Action | Stall:
         )
     if not holders:
         return _issue(observed, ())
-    abandoned = frozenset(claim.cluster_id for claim in annotated_claims(observed) if claim.abandoned).union(
-        *(claim.supersedes for claim in annotated_claims(observed) if not claim.abandoned)
-    )
-    all_ids = {*holders.values()}
-    ids = sorted(all_ids - abandoned)
-    own = sorted(
-        {claim.cluster_id for claim in annotated_claims(observed) if claim.issued_for == observed.uid} & {*ids}
-    )
+    claims = annotated_claims(observed)
+    abandoned = {old for claim in claims for old in ((claim.cluster_id,) if claim.abandoned else claim.supersedes)}
+    own = {claim.cluster_id for claim in claims if claim.issued_for == observed.uid}
+    found = _Candidates(holders, sorted({*holders.values()} - abandoned), sorted(own - abandoned))
+    for request in (_requested_recovery, _requested_adoption, _requested_new):
+        if decision := request(spec, observed, found):
+            return decision
+    return _resume(observed, found)
+
+
+@dataclass(frozen=True, slots=True)
+class _Candidates:
+    """The cluster IDs that exist under this name."""
+
+    holders: dict[str, int]
+    """All IDs, by the description of the object that carries one."""
+    current: list[int]
+    """The IDs that are neither abandoned nor superseded."""
+    own: list[int]
+    """The current IDs that have a claim which was issued for this custom resource."""
+
+
+def _requested_recovery(spec: ClusterSpec, observed: Observed, found: _Candidates) -> Action | None:
+    """Adopts the cluster that ``spec.recovery`` names. It is about to be abandoned, so no quorum is required."""
     request = spec.recovery
-    lost = {
-        c.cluster_id for c in annotated_claims(observed) if request is not None and c.declined != request.origin
-    } - abandoned
-    if request is not None and request.cluster_id in lost:
-        return _adopt(observed, request.cluster_id)  # adopted only to be abandoned, so no quorum is required
-    stale = repeated_requests.repeated_adopt(observed, spec.adopt, ids) if spec.adopt is not None else ""
-    if stale and not own:
-        return Stall(IDENTITY_CONFLICT, stale)
-    if spec.adopt is not None and not stale:
-        if spec.adopt in {claim.cluster_id for claim in annotated_claims(observed)}:
-            return _adopt(observed, spec.adopt)
-        return Stall(
-            IDENTITY_CONFLICT,
-            f"spec.bootstrap.identity requests the adoption of cluster {hex_id(spec.adopt)}, but no claim has "
-            f"that cluster ID. Found instead: {_describe(holders)}",
-        )
-    if (
-        (spec.bootstrap_identity == "New" or superseded_id(spec) is not None)
-        and not own
-        and not _has_workloads(observed)
-    ):
-        stop_objection = _reason_against_new(spec, observed, ids)
-        return Stall(IDENTITY_CONFLICT, stop_objection) if stop_objection else _issue(observed, tuple(sorted(all_ids)))
-    if not ids:
-        return Stall(
-            IDENTITY_CONFLICT, f"{_describe(holders)}, which was abandoned in favor of another cluster. {_REMEDY}"
-        )
-    chosen = ids if len(ids) == 1 else own
-    if len(chosen) != 1:
-        return Stall(
-            IDENTITY_CONFLICT, f"{_describe(holders)}, but these objects do not all have the same cluster ID. {_REMEDY}"
-        )
-    why = _no_quorum(observed, chosen[0])
-    if why:
-        return Stall(IDENTITY_CONFLICT, f"{_describe(holders)}, but {why}. {_REMEDY}")
-    return _adopt(observed, chosen[0])
+    if request is None or request.cluster_id not in found.current:
+        return None
+    pending = {claim.cluster_id for claim in annotated_claims(observed) if claim.declined != request.origin}
+    return _adopt(observed, request.cluster_id) if request.cluster_id in pending else None
+
+
+def _requested_adoption(spec: ClusterSpec, observed: Observed, found: _Candidates) -> Action | Stall | None:
+    if spec.adopt is None:
+        return None
+    if stale := repeated_requests.repeated_adopt(observed, spec.adopt, found.current):
+        return None if found.own else Stall(IDENTITY_CONFLICT, stale)
+    if spec.adopt in {claim.cluster_id for claim in annotated_claims(observed)}:
+        return _adopt(observed, spec.adopt)
+    return Stall(
+        IDENTITY_CONFLICT,
+        f"spec.bootstrap.identity requests the adoption of cluster {hex_id(spec.adopt)}, but no claim has "
+        f"that cluster ID. Found instead: {_describe(found.holders)}",
+    )
+
+
+def _requested_new(spec: ClusterSpec, observed: Observed, found: _Candidates) -> Action | Stall | None:
+    requested = spec.bootstrap_identity == "New" or superseded_id(spec) is not None
+    if not requested or found.own or _has_workloads(observed):
+        return None
+    why = _reason_against_new(spec, observed, found.current)
+    return Stall(IDENTITY_CONFLICT, why) if why else _issue(observed, tuple(sorted({*found.holders.values()})))
+
+
+def _resume(observed: Observed, found: _Candidates) -> Action | Stall:
+    """Adopts a cluster without a request, if it is the only candidate and the disks of a quorum exist."""
+    chosen = found.current if len(found.current) == 1 else found.own
+    if not found.current:
+        problem = "which was abandoned in favor of another cluster"
+    elif len(chosen) != 1:
+        problem = "but these objects do not all have the same cluster ID"
+    elif why := _no_quorum(observed, chosen[0]):
+        problem = f"but {why}"
+    else:
+        return _adopt(observed, chosen[0])
+    return Stall(IDENTITY_CONFLICT, f"{_describe(found.holders)}, {problem}. {_REMEDY}")
 
 
 def _reason_against_new(spec: ClusterSpec, observed: Observed, current: list[int]) -> str:

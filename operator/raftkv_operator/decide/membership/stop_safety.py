@@ -171,27 +171,28 @@ def _after_rolling_restart(view: ClusterView) -> frozenset[int]:
     if sum(map(view.may_vote, old)) < 2 or any(restart_is_overdue(view, m) for m in old):
         return frozenset()
     new = [m for m in view.unmarked if not m.entry.bound and m.set is not None]
-    stopped = {m.number for m in new if m.set is not None and not m.set.replicas}
     if any(m.pod is not None and m.pod.host and m.pod.requires_own_host for m in old):
-        return frozenset(
-            stopped | {m.number for m in new if m.pod is not None and m.pod.blocked_reason and not m.pod.host}
-        )
+        return _stopped(new) | {m.number for m in new if m.unschedulable}
     # The scheduler can only spread the new members once the last restarted one is back on its host.
-    return frozenset() if all(map(_host, old)) else frozenset(stopped)
+    return frozenset() if all(map(_host, old)) else _stopped(new)
+
+
+def _stopped(members: list[MemberView]) -> frozenset[int]:
+    return frozenset(m.number for m in members if m.set is not None and not m.set.replicas)
 
 
 def _yielding_to_voters(view: ClusterView) -> frozenset[int]:
     non_voters = [m for m in view.present if m.set is not None and not view.may_vote(m)]
     waiting = [m for m in view.present if view.may_vote(m) and _needs_host(m) and _is_late(view, m)]
-    stopped = {m.number for m in non_voters if m.set is not None and not m.set.replicas}
+    stopped = _stopped(non_voters)
     if not waiting:
-        return frozenset(stopped)
+        return stopped
     found = stopped | {m.number for m in non_voters if not _host(m)}
     places = [_required_host(view, m) for m in waiting]
     found |= {m.number for m in non_voters if _host(m) in places}
     # A voter that can run on any host needs only one host to be freed.
     others = sorted((m.number for m in non_voters if m.number not in found), reverse=True)
-    return frozenset(found | set(others[: max(0, places.count("") - len(stopped))]))
+    return found | set(others[: max(0, places.count("") - len(stopped))])
 
 
 def _needs_host(member: MemberView) -> bool:

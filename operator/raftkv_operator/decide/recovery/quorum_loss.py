@@ -209,9 +209,12 @@ def _check_preconditions(view: ClusterView) -> Iterator[RuleResult]:
         yield Stall(
             "RecoveryImpossible", f"the recovery has not started, and the cluster is unchanged: {impossible}", remedy
         )
-        return
-    if not has_served:
-        return
+    elif has_served:
+        yield from _confirm_outage(view, request)
+
+
+def _confirm_outage(view: ClusterView, request: Recovery) -> Iterator[Wait]:
+    """Waits while the cluster may still have a leader, or the chosen member may still recover entries."""
     serving = next((m for m in view.members if m.pod is not None and m.pod.ready), None)
     if not view.leaderless or serving is not None:
         evidence = (

@@ -82,7 +82,12 @@ def restart(view: ClusterView) -> RuleResult | None:
     old, problem = _outdated(view), view.observed.rejected_log_buffer
     if problem and (not old or view.spec.log_buffer.volatile):
         return Stall(constants.REASON_LOG_BUFFER, f"{problem}. The members keep their current log buffers")
-    return _restart_live(view, old) if old else None
+    if not old:
+        return None
+    moves = not any(_is_reconfigured(view, m) for m in old)
+    purpose = "moving these members to other hosts" if moves else "restarting these members with the new configuration"
+    text = f"waiting for all other members to be healthy before {purpose}: {', '.join(m.name for m in old)}"
+    return _restart_live(view, old) or _restart_on_approval(view, old) or Wait("Restart", text)
 
 
 def _outdated(view: ClusterView) -> list[MemberView]:
@@ -151,37 +156,32 @@ def _leaves(view: ClusterView, member: MemberView) -> bool:
     return member.set is not None and not member.set.pinned_to and must_move(view, member)
 
 
-def _restart_live(view: ClusterView, old: list[MemberView]) -> RuleResult:
+def _is_settled(view: ClusterView, member: MemberView, others: list[MemberView]) -> bool:
+    """Returns whether ``member`` is not restarting already, no removal is pending, and ``others`` are healthy."""
+    restarting = member.pod is None or member.pod.deleting or (is_returning(view, member) and not member.active)
+    return not restarting and not any(m.removed for m in view.members) and all(_is_healthy(view, m) for m in others)
+
+
+def _restart_live(view: ClusterView, old: list[MemberView]) -> RuleResult | None:
+    """Returns the next step of the rolling restart, or None while M11 allows none."""
     conf, leader = view.configuration, view.leader
-    names = ", ".join(m.name for m in old)
-    moves = not any(_is_reconfigured(view, m) for m in old)
-    purpose = "moving these members to other hosts" if moves else "restarting these members with the new configuration"
-    waiting = _restart_on_approval(view, old) or Wait(
-        "Restart", f"waiting for all other members to be healthy before {purpose}: {names}"
-    )
-    if conf is None or conf.changing or leader is None or any(m.removed for m in view.members):
-        return waiting
-    order = sorted(old, key=lambda m: (m.number == leader.number, votes(m), -m.number))
-    member = order[0]
+    if conf is None or conf.changing or leader is None:
+        return None
+    member = min(old, key=lambda m: (m.number == leader.number, votes(m), -m.number))
     others = [m for m in view.unmarked if m.number != member.number and not _can_wait(view, m)]
-    in_transition = member.pod is None or member.pod.deleting or (is_returning(view, member) and not member.active)
-    if in_transition or not all(_is_healthy(view, m) for m in others):
-        return waiting
+    if not _is_settled(view, member, others):
+        return None
     bypasses_budget = guards_single_voter(view) or view.is_closed
     if view.observed.evictions == BLOCKED and not bypasses_budget:
-        return waiting  # the budget would reject the eviction, which would waste the leader's ticket
+        return None  # the budget would reject the eviction, which would waste the leader's ticket
     if step := _await_own_host(view, member) or await_capacity(view, member):
         return step
     if len(conf.voters) > 1:
         if votes(member) and len(view.observed.lasting_voters) - 1 < conf.quorum:
-            return waiting
+            return None
         if member.number == leader.number:
-            successors = [m for m in others if may_lead(m)]
-            return (
-                MoveLeader(successors[0].number, successors[0].name, leader.address, successors[0].entry.member_id)
-                if successors
-                else waiting
-            )
+            transfers = (MoveLeader(m.number, m.name, leader.address, m.entry.member_id) for m in others if may_lead(m))
+            return next(transfers, None)
     ticket = TicketRequest(leader.address, conf.index, member.entry.member_id)
     return replace(_restart(member, _restart_reason(view, member, conf), ticket), bypasses_budget=bypasses_budget)
 
@@ -232,7 +232,7 @@ def _can_wait(view: ClusterView, member: MemberView) -> bool:
         return False
     if pod is None:
         return member.set is not None and not member.set.replicas
-    return not pod.host and not pod.requires_own_host and bool(pod.blocked_reason)
+    return member.unschedulable and not pod.requires_own_host
 
 
 def _restart_on_approval(view: ClusterView, old: list[MemberView]) -> Action | Stall | None:
