@@ -103,6 +103,7 @@ COMPILED = (
     "store/mvcc/purge",
     "store/mvcc/quotas",
     "store/mvcc/state",
+    "store/operations",
     "store/store",
     "store/validate",
     "store/watch/catch_up",

@@ -11,7 +11,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.errors import EtcdError
-from raftkv_node.store.validate import check_txn
+from raftkv_node.store.validate import TxnSummary, check_txn
 from raftkv_node.store.yielding import yield_gil
 
 MAX_INLINE_BYTES = 128 << 10
@@ -55,6 +55,8 @@ class CheckedWrite(bytes):
     """The keys that the request may put with `ignore_value`, which copies their stored values."""
     copies: Copies | None = None
     """The branches that put those keys. Set only for a valid transaction that has such keys."""
+    summary: TxnSummary | None = None
+    """Set for a transaction that a worker has validated."""
 
 
 def with_result(
@@ -86,7 +88,9 @@ def is_slow_to_check(message: bytes, limit_bytes: int) -> bool:
 
 def checked(message: bytes, max_txn_ops: int) -> CheckedWrite:
     """Validates a request for which `is_slow_to_check` is true."""
-    copied_keys: set[bytes] = set()
-    request = rpc_pb2.TxnRequest.FromString(message)
-    error = check_txn(request, max_txn_ops, copied_keys)
-    return with_result(message, error, copied_keys, request)
+    request, summary = rpc_pb2.TxnRequest.FromString(message), TxnSummary()
+    error = check_txn(request, max_txn_ops, summary)
+    result = with_result(message, error, summary.copied_keys, request)
+    summary.copied_keys.clear()  # The result holds them in less memory.
+    result.summary = summary
+    return result

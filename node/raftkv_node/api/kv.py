@@ -18,14 +18,14 @@ from raftkv_node.store import commands
 from raftkv_node.store.apply.compare_and_put import match_compare_and_put
 from raftkv_node.store.encoding import simple_put
 from raftkv_node.store.errors import MALFORMED_REQUEST, NO_SPACE, REQUEST_TOO_LARGE, EtcdError
+from raftkv_node.store.operations import parse_delete, parse_put, parse_txn
 from raftkv_node.store.validate import (
+    TxnSummary,
     check_delete,
     check_put,
     check_range,
     check_range_stream,
     check_txn,
-    is_read_only,
-    is_serializable,
     puts_keys,
 )
 
@@ -56,14 +56,19 @@ class Ranges(NamedTuple):
     errors: Errors
 
 
-class Txns(NamedTuple):
+@final
+@mypyc_attr(acyclic=True)
+class Txns:
     """Validated transactions, split into writes, serializable reads and linearizable reads."""
 
-    writes: Admitted
-    serializable: list[tuple[int, rpc_pb2.TxnRequest]]
-    linearizable: list[tuple[int, rpc_pb2.TxnRequest]]
-    parsed_writes: list[tuple[int, rpc_pb2.TxnRequest]]
-    """The parsed requests of `writes`, with their call IDs. Compare-and-puts are omitted."""
+    __slots__ = ("linearizable", "parsed_writes", "serializable", "writes")
+
+    def __init__(self) -> None:
+        self.writes: Final = Admitted([], [], [])
+        self.serializable: Final[list[tuple[int, rpc_pb2.TxnRequest]]] = []
+        self.linearizable: Final[list[tuple[int, rpc_pb2.TxnRequest]]] = []
+        self.parsed_writes: Final[list[tuple[int, rpc_pb2.TxnRequest, TxnSummary]]] = []
+        """The parsed requests of `writes`, with their call IDs. Compare-and-puts are omitted."""
 
 
 def _parse(parse: Callable[[bytes], T], payload: bytes, limit_bytes: int) -> T | EtcdError:
@@ -106,7 +111,7 @@ def admit_puts(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> 
     for call_id, payload in zip(call_ids, payloads, strict=True):
         copying: bytes | None = None
         if not _is_plain(payload, limit_bytes):
-            request = _parse(rpc_pb2.PutRequest.FromString, payload, limit_bytes)
+            request = _parse(parse_put, payload, limit_bytes)
             error = request if isinstance(request, EtcdError) else check_put(request)
             if error is not None or isinstance(request, EtcdError):
                 admitted.errors.append((call_id, error or MALFORMED_REQUEST))
@@ -122,7 +127,7 @@ def admit_deletes(call_ids: list[int], payloads: list[bytes], limit_bytes: int) 
     """Validates a batch of DeleteRange requests."""
 
     def check(payload: bytes) -> EtcdError | None:
-        request = _parse(rpc_pb2.DeleteRangeRequest.FromString, payload, limit_bytes)
+        request = _parse(parse_delete, payload, limit_bytes)
         return request if isinstance(request, EtcdError) else check_delete(request)
 
     return _admit(call_ids, payloads, check)
@@ -148,7 +153,7 @@ def within_quota(kind: int, admitted: Admitted, room_bytes: int = 0) -> Admitted
         size = len(payload)
         if 0 < size <= room_bytes:
             room_bytes -= size
-        elif kind != commands.TXN or puts_keys(rpc_pb2.TxnRequest.FromString(payload)):
+        elif kind != commands.TXN or puts_keys(parse_txn(payload)):
             kept.errors.append((call_id, NO_SPACE))
             continue
         kept.call_ids.append(call_id)
@@ -158,37 +163,42 @@ def within_quota(kind: int, admitted: Admitted, room_bytes: int = 0) -> Admitted
 
 def admit_txns(call_ids: list[int], payloads: list[bytes], limit_bytes: int, max_txn_ops: int) -> Txns:
     """Validates a batch of Txn requests and splits them into writes and reads. Compare-and-puts are not parsed."""
-    txns = Txns(Admitted([], [], []), [], [], [])
-    for call_id, payload in zip(call_ids, payloads, strict=True):
+    txns = Txns()
+    for at, payload in enumerate(payloads):
+        call_id = call_ids[at]
         if max_txn_ops > 0 and _is_compare_and_put(payload, limit_bytes):
             txns.writes.call_ids.append(call_id)
             txns.writes.payloads.append(payload)
             continue
-        request = _parse(rpc_pb2.TxnRequest.FromString, payload, limit_bytes)
-        copied_keys: set[bytes] = set()
-        error = request if isinstance(request, EtcdError) else _check_txn(payload, request, max_txn_ops, copied_keys)
-        if error is not None or isinstance(request, EtcdError):
-            txns.writes.errors.append((call_id, error or MALFORMED_REQUEST))
-        elif not is_read_only(request):
-            txns.parsed_writes.append((call_id, request))
-            txns.writes.call_ids.append(call_id)
-            txns.writes.payloads.append(with_result(payload, None, copied_keys, request) if copied_keys else payload)
-            if copied_keys:
-                txns.writes.has_copies = True
-        elif is_serializable(request):
-            txns.serializable.append((call_id, request))
+        request = _parse(parse_txn, payload, limit_bytes)
+        if isinstance(request, EtcdError):
+            txns.writes.errors.append((call_id, request))
+        elif isinstance(payload, CheckedWrite) and payload.summary is not None:
+            txns.writes.has_copies = txns.writes.has_copies or bool(payload.copied_keys)
+            _add_txn(txns, call_id, payload, request, payload.error or payload.summary)
         else:
-            txns.linearizable.append((call_id, request))
+            summary = TxnSummary()
+            _add_txn(txns, call_id, payload, request, check_txn(request, max_txn_ops, summary) or summary)
     return txns
 
 
-def _check_txn(
-    payload: bytes, request: rpc_pb2.TxnRequest, max_txn_ops: int, copied_keys: set[bytes]
-) -> EtcdError | None:
-    if isinstance(payload, CheckedWrite):
-        copied_keys.update(payload.copied_keys)
-        return payload.error
-    return check_txn(request, max_txn_ops, copied_keys)
+def _add_txn(
+    txns: Txns, call_id: int, payload: bytes, request: rpc_pb2.TxnRequest, checked: TxnSummary | EtcdError
+) -> None:
+    if not isinstance(checked, TxnSummary):
+        txns.writes.errors.append((call_id, checked))
+    elif checked.has_write:
+        txns.parsed_writes.append((call_id, request, checked))
+        txns.writes.call_ids.append(call_id)
+        if checked.copied_keys:
+            txns.writes.payloads.append(with_result(payload, None, checked.copied_keys, request))
+            txns.writes.has_copies = True
+        else:
+            txns.writes.payloads.append(payload)
+    elif checked.is_serializable:
+        txns.serializable.append((call_id, request))
+    else:
+        txns.linearizable.append((call_id, request))
 
 
 def admit_ranges(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> Ranges:

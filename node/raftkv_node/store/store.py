@@ -325,7 +325,7 @@ class Store(StateMachine):
         Records in the commit queue are added to `have` instead. Together they are limited to
         `prefetch.MAX_PREFETCH_RECORDS`.
         """
-        return prefetch.cold_records(needs, self.mvcc, self._view, have)
+        return prefetch.cold_records(needs, self.mvcc, have)
 
     def read_records(self, ids: Sequence[bytes]) -> dict[bytes, bytes]:
         """Prefetches records on a worker, stopping after the one that reaches `prefetch.MAX_PREFETCH_BYTES`."""

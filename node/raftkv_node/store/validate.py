@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, final
+
+from mypy_extensions import mypyc_attr
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.errors import (
@@ -72,59 +74,87 @@ def check_delete(request: rpc_pb2.DeleteRangeRequest) -> EtcdError | None:
     return None if request.key else EMPTY_KEY
 
 
-def check_txn(
-    request: rpc_pb2.TxnRequest, max_txn_ops: int = DEFAULT_MAX_TXN_OPS, copied_keys: set[bytes] | None = None
-) -> EtcdError | None:
-    """Returns the error for a statically invalid TxnRequest, including its nested transactions, or None.
+@final
+@mypyc_attr(acyclic=True)
+class TxnSummary:
+    """Facts that `check_txn` collects about all branches of a valid transaction, so that no caller visits it again."""
 
-    Adds the keys that any branch puts with `ignore_value` to `copied_keys`.
-    """
+    __slots__ = ("copied_keys", "flat_operations", "has_linearizable_range", "has_range", "has_write", "is_flat")
+
+    def __init__(self) -> None:
+        self.copied_keys: Final[set[bytes]] = set()
+        """The keys that are put with `ignore_value`."""
+        self.has_write = False
+        """Whether the transaction needs a log entry. A nested transaction counts as a write."""
+        self.has_range = False
+        self.has_linearizable_range = False
+        self.is_flat = True
+        """Whether no transaction is nested, and each comparison and deletion names a single key."""
+        self.flat_operations = 0
+        """The number of comparisons plus the length of the longer branch. Valid only if `is_flat` is set."""
+
+    @property
+    def is_serializable(self) -> bool:
+        """Whether a read-only transaction can be served from local state."""
+        return self.has_range and not self.has_linearizable_range
+
+
+def check_txn(
+    request: rpc_pb2.TxnRequest, max_txn_ops: int = DEFAULT_MAX_TXN_OPS, summary: TxnSummary | None = None
+) -> EtcdError | None:
+    """Returns the error for a statically invalid TxnRequest, including its nested transactions, or None."""
     puts: list[bytes] = []
     deletes: list[Interval] = []
-    error = _check_operations(request, max_txn_ops, puts, deletes, copied_keys)
-    if error is not None:
+    error = _check_operations(request, max_txn_ops, puts, deletes, TxnSummary() if summary is None else summary)
+    if error is not None or len(puts) + len(deletes) < 2:
         return error
     contested = _contested_keys(puts, deletes)
     return DUPLICATE_KEY if contested and _has_conflict(request, contested) else None
 
 
 def _check_operations(
-    request: rpc_pb2.TxnRequest,
-    max_ops: int,
-    puts: list[bytes],
-    deletes: list[Interval],
-    copied_keys: set[bytes] | None,
+    request: rpc_pb2.TxnRequest, max_ops: int, puts: list[bytes], deletes: list[Interval], summary: TxnSummary
 ) -> EtcdError | None:
     """Checks each operation by itself, and appends the writes of all branches to `puts` and `deletes`."""
     yield_gil()
     compares, success, failure = request.compare, request.success, request.failure
-    operations = max(len(compares), len(success), len(failure))
+    longer = max(len(success), len(failure))
+    operations = max(len(compares), longer)
     if operations > max_ops:
         return TOO_MANY_OPERATIONS
-    for compare in compares:
+    summary.flat_operations = len(compares) + longer
+    for compare in compares[:]:  # Iterating over a repeated field ends with an exception, which costs more.
         if not compare.key:
             return EMPTY_KEY
-    for branch in (success, failure):
-        for op in branch:
-            kind = op.WhichOneof("request")
-            if kind == "request_put":
-                put = op.request_put
-                error = check_put(put)
-                puts.append(put.key)
-                if copied_keys is not None and put.ignore_value:
-                    copied_keys.add(put.key)
-            elif kind == "request_range":
-                error = check_range(op.request_range)
-            elif kind == "request_delete_range":
-                delete = op.request_delete_range
-                error = check_delete(delete)
-                deletes.append(_interval_of(delete))
-            elif kind == "request_txn":
-                error = _check_operations(op.request_txn, max_ops - operations, puts, deletes, copied_keys)
-            else:
-                error = KEY_NOT_FOUND
-            if error is not None:
-                return error
+        if compare.range_end:
+            summary.is_flat = False
+    for op in success[:] + failure[:]:
+        kind = op.WhichOneof("request")
+        if kind == "request_put":
+            put = op.request_put
+            key, copies = put.key, put.ignore_value
+            error = check_put(put) if not key or copies or put.ignore_lease else None
+            puts.append(key)
+            summary.has_write = True
+            if copies:
+                summary.copied_keys.add(key)
+        elif kind == "request_range":
+            read = op.request_range
+            error = check_range(read)
+            summary.has_range = True
+            summary.has_linearizable_range = summary.has_linearizable_range or not read.serializable
+        elif kind == "request_delete_range":
+            delete = op.request_delete_range
+            error = check_delete(delete)
+            deletes.append(_interval_of(delete))
+            summary.has_write, summary.is_flat = True, summary.is_flat and not delete.range_end
+        elif kind == "request_txn":
+            error = _check_operations(op.request_txn, max_ops - operations, puts, deletes, summary)
+            summary.has_write, summary.is_flat = True, False
+        else:
+            error = KEY_NOT_FOUND
+        if error is not None:
+            return error
     return None
 
 
@@ -229,15 +259,4 @@ def puts_keys(request: rpc_pb2.TxnRequest) -> bool:
         op.HasField("request_put") or (op.HasField("request_txn") and puts_keys(op.request_txn))
         for branch in (request.success, request.failure)
         for op in branch
-    )
-
-
-def is_serializable(request: rpc_pb2.TxnRequest) -> bool:
-    """Returns whether a read-only transaction can be served from local state.
-
-    It can if it has at least one range and all its ranges are serializable.
-    """
-    ops = [*request.success, *request.failure]
-    return bool(ops) and all(
-        op.WhichOneof("request") == "request_range" and op.request_range.serializable for op in ops
     )

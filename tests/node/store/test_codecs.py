@@ -340,9 +340,15 @@ def test_transactions_are_classified_as_read_only_or_serializable() -> None:
     txn = rpc_pb2.TxnRequest
     assert validate.is_read_only(txn(success=[read(False)])) and not validate.is_read_only(txn(failure=[put_op(b"a")]))
     assert not validate.is_read_only(txn(success=[txn_op([read(True)])]))
-    assert validate.is_serializable(txn(success=[read(True)], failure=[read(True)]))
-    assert not validate.is_serializable(txn(success=[read(True)], failure=[read(False)]))
-    assert not validate.is_serializable(txn())
+
+    def is_serializable(request: rpc_pb2.TxnRequest) -> bool:
+        summary = validate.TxnSummary()
+        assert validate.check_txn(request, summary=summary) is None and not summary.has_write
+        return summary.is_serializable
+
+    assert is_serializable(txn(success=[read(True)], failure=[read(True)]))
+    assert not is_serializable(txn(success=[read(True)], failure=[read(False)]))
+    assert not is_serializable(txn())
 
 
 @pytest.mark.parametrize("shape", ["random", "ascending", "descending", "one prefix", "few"])

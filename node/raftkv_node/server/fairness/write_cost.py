@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final, final
 
 from raftkv_node.api.checked_txn import CheckedWrite
-from raftkv_node.api.kv import admit_puts, admit_txns
+from raftkv_node.api.kv import Txns, admit_puts, admit_txns
 from raftkv_node.api.methods import BY_NUMBER, Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
@@ -41,7 +41,7 @@ def written_bytes(store: Store, config: NodeConfig, calls: Calls, position: int)
         payloads = admit_puts([0], payloads, config.max_request_bytes).payloads
     elif calls.method == Method.TXN:
         txns = admit_txns([0], payloads, config.max_request_bytes, config.max_txn_ops)
-        payloads, records = txns.writes.payloads, txn_cost(store, txns.parsed_writes[0][1]) if txns.parsed_writes else 1
+        payloads, records = txns.writes.payloads, txn_costs(store, txns).get(0, 1)
     if not payloads or not BY_NUMBER[calls.method].writes:
         return 0
     payload, caller = payloads[0], encode_caller(store.accounts, calls.user)
@@ -58,6 +58,14 @@ def deletion_cost(store: Store, payload: bytes) -> int:
 def revocation_cost(store: Store, payload: bytes) -> int:
     """Returns the cost of the keys that a valid LeaseRevoke request deletes."""
     return min(store.leases.count_keys(rpc_pb2.LeaseRevokeRequest.FromString(payload).ID) // KEYS_PER_COST, MAX_COST)
+
+
+def txn_costs(store: Store, txns: Txns) -> dict[int, int]:
+    """Returns the `txn_cost` of each parsed write by call ID. Validation has already counted most transactions."""
+    return {
+        call_id: min(summary.flat_operations, MAX_COST) if summary.is_flat else txn_cost(store, request)
+        for call_id, request, summary in txns.parsed_writes
+    }
 
 
 def txn_cost(store: Store, request: rpc_pb2.TxnRequest) -> int:

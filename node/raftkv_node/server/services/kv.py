@@ -22,7 +22,7 @@ from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.clients import FAIR_SHARE
 from raftkv_node.server.fairness.queues import CALL_BYTES
 from raftkv_node.server.fairness.scheduler import Scheduler
-from raftkv_node.server.fairness.write_cost import deletion_cost, revocation_cost, txn_cost
+from raftkv_node.server.fairness.write_cost import deletion_cost, revocation_cost, txn_costs
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.damage_gate import without_damaged_values
@@ -77,8 +77,8 @@ class KVService:
 
     def _txns(self, calls: Calls) -> None:
         txns = admit_txns(calls.call_ids, calls.messages, self._config.max_request_bytes, self._config.max_txn_ops)
-        costs = {call_id: txn_cost(self._member.store, request) for call_id, request in txns.parsed_writes}
-        self._write(commands.TXN, txns.writes, calls, costs)
+        if txns.writes.call_ids or txns.writes.errors:
+            self._write(commands.TXN, txns.writes, calls, txn_costs(self._member.store, txns))
         self._read(calls, txns.serializable, txns.linearizable)
 
     def _read(self, calls: Calls, serializable: Sequence[Read], linearizable: Sequence[Read]) -> None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64, mypyc_attr
 
+from raftkv_node.store.auth.checks import Caller, current_permissions
 from raftkv_node.store.encoding import HeaderEncoder, field, inner_header, one_record_response
 from raftkv_node.store.errors import LEASE_NOT_FOUND
 
@@ -198,6 +199,22 @@ def _read_key(cas: CompareAndPut, offset: i64, size: i64) -> bool:
     length, offset = _length(payload, offset + 1)
     cas.read_at = offset
     return length > 0 and offset + length == size
+
+
+def is_permitted(cas: CompareAndPut, caller: Caller | None, mvcc: Mvcc) -> bool:
+    """Returns whether `caller` has every permission that `auth.checks.authorize_txn` requires for the transaction."""
+    permissions = current_permissions(mvcc.accounts, caller)
+    if permissions is None:
+        return False
+    if permissions.is_root:
+        return True
+    compared, read = cas.compared, cas.read
+    return (
+        compared in permissions.reads
+        and cas.key in permissions.writes
+        and (read == compared or not read or read in permissions.reads)
+        and (not cas.lease or mvcc.leases.keys_within(cas.lease, permissions.writes))
+    )
 
 
 def is_unchanged(cas: CompareAndPut, mvcc: Mvcc) -> bool:

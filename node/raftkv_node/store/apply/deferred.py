@@ -69,6 +69,15 @@ def as_field(tag: bytes, part: Part) -> Part:
     return field(tag, part) if isinstance(part, bytes) else DeferredMessage(tag, [part])
 
 
+def prefixed(head: bytes, part: Part) -> Part:
+    """Puts encoded fields in front of `part`."""
+    if isinstance(part, bytes):
+        return head + part
+    if isinstance(part, DeferredMessage) and not part.tag:  # Each further level would deepen the worker's recursion.
+        return DeferredMessage(b"", [head, *part.parts])
+    return DeferredMessage(b"", [head, part])
+
+
 def concatenate(parts: list[Part]) -> Part:
     """Joins the fields of a message. The result is `bytes` unless one of them is deferred."""
     encoded = [part for part in parts if isinstance(part, bytes)]

@@ -18,12 +18,11 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import DecodeError
 from mypy_extensions import i64
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
-from raftkv_node.store.apply.compare import INDEX_TARGETS, compare_holds
 from raftkv_node.store.apply.compare_and_put import (
     CompareAndPut,
     is_unchanged,
@@ -31,12 +30,13 @@ from raftkv_node.store.apply.compare_and_put import (
     match_compare_and_put_at,
 )
 from raftkv_node.store.apply.deferred import is_large
+from raftkv_node.store.apply.txn import holds_in_index
 from raftkv_node.store.backend.database import find
 from raftkv_node.store.commands import Batch
 from raftkv_node.store.encoding import simple_put
 from raftkv_node.store.lease.apply import EXPIRY_BYTES, expiring_lease_id
-from raftkv_node.store.mvcc.cursor import View
 from raftkv_node.store.mvcc.state import Mvcc
+from raftkv_node.store.operations import VALUE, Delete, Operation, Put, Txn, Write, parse_delete, parse_put, parse_txn
 from raftkv_node.store.ranges import interval_end, scan_limit
 
 MAX_PREFETCH_RECORDS = 10_000
@@ -51,8 +51,6 @@ _PUT_FLAGS = (b"\x20\x01", b"\x28\x01", b"\x30\x01")
 """The last bytes of a PutRequest that sets `prev_kv`, `ignore_value` or `ignore_lease`, if its fields are in the order
 that protobuf libraries use. Any other put is assumed to be plain. At worst, its value is then read synchronously."""
 
-_Compare = rpc_pb2.Compare
-
 
 class ReadSet:
     """The requests of one entry that may read records."""
@@ -65,11 +63,11 @@ class ReadSet:
         self.prev = prev
         """Whether any watcher requested the previous record of each change."""
         self.keys: list[bytes] = []
-        self.deletes: list[rpc_pb2.DeleteRangeRequest] = []
-        self.txns: list[rpc_pb2.TxnRequest] = []
+        self.deletes: list[Delete] = []
+        self.txns: list[Txn] = []
         self.leases: list[int] = []
         """Leases that the entry revokes or expires, which deletes all their keys."""
-        self.decoded: list[Message | None] | None = None
+        self.decoded: list[Write | None] | None = None
         """The requests that had to be parsed, by position in the batch. `Store.apply` reuses them."""
 
 
@@ -113,7 +111,10 @@ def _length_at(data: bytes, at: i64) -> i64:
 
 
 def needs_of(batch: Batch, want_results: bool, mvcc: Mvcc) -> ReadSet | None:
-    """Returns the keys, ranges, transactions and leases that the batch may read, or None if there are none."""
+    """Returns the keys, ranges, transactions and leases that the batch may read.
+
+    Returns None if there are none, and no request had to be parsed.
+    """
     payloads, kinds = batch.payloads, batch.kinds
     prev = mvcc.collect_prev
     needs = ReadSet(want_results, prev)
@@ -128,14 +129,14 @@ def needs_of(batch: Batch, want_results: bool, mvcc: Mvcc) -> ReadSet | None:
             if needs.decoded is None:
                 needs.decoded = [None] * len(payloads)
             needs.decoded[at] = request
-    return needs if needs.keys or needs.deletes or needs.txns or needs.leases else None
+    return needs if needs.decoded is not None or needs.keys or needs.leases else None
 
 
 def _ends_in_flag(data: bytes, start: i64, end: i64) -> bool:
     return end - start > 1 and data[end - 1] == 1 and data[end - 2 : end] in _PUT_FLAGS
 
 
-def _add_request(needs: ReadSet, kind: int, payload: bytes, mvcc: Mvcc) -> Message | None:
+def _add_request(needs: ReadSet, kind: int, payload: bytes, mvcc: Mvcc) -> Write | None:
     """Adds the potential reads of one request to `needs`. Returns the request if it had to be parsed."""
     if kind == commands.PUT:
         end = simple_put(payload)
@@ -143,12 +144,12 @@ def _add_request(needs: ReadSet, kind: int, payload: bytes, mvcc: Mvcc) -> Messa
             if needs.prev:
                 needs.keys.append(payload[2:end])
             return None
-        put = rpc_pb2.PutRequest.FromString(payload)
+        put = Put(parse_put(payload))
         if needs.prev or (needs.want_results and put.prev_kv) or put.ignore_value:
             needs.keys.append(put.key)
         return put
-    if kind == commands.DELETE_RANGE:
-        delete = rpc_pb2.DeleteRangeRequest.FromString(payload)
+    if kind == commands.DELETE_RANGE and (needs.prev or needs.want_results):
+        delete = Delete(parse_delete(payload))
         if needs.prev or (needs.want_results and delete.prev_kv):
             needs.deletes.append(delete)
         return delete
@@ -161,7 +162,7 @@ def _add_request(needs: ReadSet, kind: int, payload: bytes, mvcc: Mvcc) -> Messa
             elif needs.prev:
                 needs.keys.append(cas.key)
             return None
-        txn = rpc_pb2.TxnRequest.FromString(payload)
+        txn = Txn(parse_txn(payload))
         needs.txns.append(txn)
         return txn
     if needs.prev and kind == commands.LEASE_REVOKE:
@@ -231,7 +232,7 @@ class _UncachedIds:
         self.examined += len(keys)
 
 
-def cold_records(needs: ReadSet, mvcc: Mvcc, view: View, have: dict[bytes, bytes]) -> list[bytes]:
+def cold_records(needs: ReadSet, mvcc: Mvcc, have: dict[bytes, bytes]) -> list[bytes]:
     """Returns the ids of the records that the batch would read from LMDB if applied now, except those in `have`.
 
     Records in the commit queue are added to `have`, because they may have left memory by the time the batch is applied.
@@ -244,7 +245,7 @@ def cold_records(needs: ReadSet, mvcc: Mvcc, view: View, have: dict[bytes, bytes
         for delete in needs.deletes:
             _add_delete(delete, needs, cold, mvcc)
         for txn in needs.txns:
-            _add_txn(txn, needs, cold, mvcc, view)
+            _add_txn(txn, needs, cold, mvcc)
         for lease in needs.leases:
             if cold.remaining <= 0:
                 break
@@ -253,51 +254,51 @@ def cold_records(needs: ReadSet, mvcc: Mvcc, view: View, have: dict[bytes, bytes
     return list(cold.ids)
 
 
-def _add_txn(txn: rpc_pb2.TxnRequest, needs: ReadSet, cold: _UncachedIds, mvcc: Mvcc, view: View) -> None:
+def _add_txn(txn: Txn, needs: ReadSet, cold: _UncachedIds, mvcc: Mvcc) -> None:
     if cold.remaining <= 0:
         return
-    cold.examined += len(txn.compare) + len(txn.success) + len(txn.failure)
-    index_only = True
-    for compare in txn.compare:
-        if compare.range_end and compare.target != _Compare.VALUE:
-            index_only = False  # It reads no records, but predicting it would visit every key.
-        elif compare.target not in INDEX_TARGETS:
-            index_only = False
-        if compare.target == _Compare.VALUE:
+    cold.examined += len(txn.comparisons())
+    is_predicted = succeeds = True
+    for compare in txn.comparisons():
+        if compare.is_indexed:
+            succeeds = succeeds and holds_in_index(compare, mvcc)
+            continue
+        is_predicted = False  # That would read records, or visit every key of a range.
+        if compare.target == VALUE:
             cold.span(compare.key, interval_end(compare.range_end, compare.key))
-    succeeds = index_only and all(compare_holds(compare, view) for compare in txn.compare)
-    if succeeds or not index_only:
-        for op in txn.success:
-            _add_op(op, needs, cold, mvcc, view)
-    if not succeeds:
-        for op in txn.failure:
-            _add_op(op, needs, cold, mvcc, view)
+    if succeeds or not is_predicted:
+        _add_branch(txn.branch(True), needs, cold, mvcc)
+    if not succeeds or not is_predicted:
+        _add_branch(txn.branch(False), needs, cold, mvcc)
 
 
-def _add_delete(delete: rpc_pb2.DeleteRangeRequest, needs: ReadSet, cold: _UncachedIds, mvcc: Mvcc) -> None:
-    if cold.remaining > 0 and (needs.prev or (needs.want_results and delete.prev_kv and not is_large(delete, mvcc))):
+def _add_delete(delete: Delete, needs: ReadSet, cold: _UncachedIds, mvcc: Mvcc) -> None:
+    is_returned = needs.want_results and delete.prev_kv
+    if cold.remaining > 0 and (needs.prev or (is_returned and not is_large(delete.request, mvcc))):
         cold.span(delete.key, interval_end(delete.range_end, delete.key))
 
 
-def _add_op(op: rpc_pb2.RequestOp, needs: ReadSet, cold: _UncachedIds, mvcc: Mvcc, view: View) -> None:
-    kind = op.WhichOneof("request")
-    if kind == "request_put":
-        put = op.request_put
-        if needs.prev or (needs.want_results and put.prev_kv) or put.ignore_value:
-            cold.key(put.key)
-    elif kind == "request_delete_range":
-        _add_delete(op.request_delete_range, needs, cold, mvcc)
-    elif kind == "request_range" and needs.want_results:
-        range_request = op.request_range
-        end = interval_end(range_request.range_end, range_request.key)
-        if range_request.count_only or is_large(range_request, mvcc):
-            return
-        if range_request.revision in {0, mvcc.revision}:
-            cold.span(range_request.key, end, scan_limit(range_request))
-        elif mvcc.compact_revision <= range_request.revision < mvcc.revision and range_request.revision > 0:
-            cold.span_at(range_request.key, end, range_request.revision, scan_limit(range_request))
-    elif kind == "request_txn":
-        _add_txn(op.request_txn, needs, cold, mvcc, view)
+def _add_branch(ops: list[Operation], needs: ReadSet, cold: _UncachedIds, mvcc: Mvcc) -> None:
+    cold.examined += len(ops)
+    for op in ops:
+        if isinstance(op, Put):
+            if needs.prev or (needs.want_results and op.prev_kv) or op.ignore_value:
+                cold.key(op.key)
+        elif isinstance(op, Delete):
+            _add_delete(op, needs, cold, mvcc)
+        elif isinstance(op, Txn):
+            _add_txn(op, needs, cold, mvcc)
+        elif needs.want_results and not op.count_only and not is_large(op, mvcc):
+            _add_range(op, cold, mvcc)
+
+
+def _add_range(request: rpc_pb2.RangeRequest, cold: _UncachedIds, mvcc: Mvcc) -> None:
+    key, revision = request.key, request.revision
+    end = interval_end(request.range_end, key)
+    if revision in (0, mvcc.revision):
+        cold.span(key, end, scan_limit(request))
+    elif mvcc.compact_revision <= revision < mvcc.revision and revision > 0:
+        cold.span_at(key, end, revision, scan_limit(request))
 
 
 def read_records(mvcc: Mvcc, ids: Sequence[bytes]) -> dict[bytes, bytes]:

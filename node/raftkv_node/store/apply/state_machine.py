@@ -19,31 +19,39 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final, final
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import DecodeError
 from mypy_extensions import mypyc_attr
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
 from raftkv_node.store.apply.alarms import Alarms
-from raftkv_node.store.apply.compare_and_put import apply_compare_and_put, match_compare_and_put
+from raftkv_node.store.apply.compare_and_put import (
+    CompareAndPut,
+    apply_compare_and_put,
+    is_permitted,
+    match_compare_and_put,
+)
 from raftkv_node.store.apply.copy_limit import CopyLimit
-from raftkv_node.store.apply.deferred import MAX_INLINE_BYTES, Part, concatenate
+from raftkv_node.store.apply.deferred import MAX_INLINE_BYTES, Part, prefixed
 from raftkv_node.store.apply.replica_cluster import ReplicaState
 from raftkv_node.store.apply.txn import (
     apply_path,
     check_puts,
     check_revisions,
     choose_path,
-    delete_in_revision,
+    delete_key,
+    delete_range,
+    exists,
     previous_field,
     put_in_revision,
-    txn_response,
 )
 from raftkv_node.store.apply.txn_quotas import check_quotas
 from raftkv_node.store.auth.apply import apply_auth
 from raftkv_node.store.auth.checks import (
     Caller,
     authorize_command,
+    authorize_delete,
+    authorize_put,
     authorize_txn_in_steps,
     decode_caller,
     may_put,
@@ -70,16 +78,8 @@ from raftkv_node.store.mvcc.cursor import View
 from raftkv_node.store.mvcc.pins import Pins
 from raftkv_node.store.mvcc.quotas import COUNTED_KEYS
 from raftkv_node.store.mvcc.state import Mvcc, RevisionEvents, SkippedRevision
+from raftkv_node.store.operations import Delete, Put, Txn, Write, parse_delete, parse_put, parse_txn
 from raftkv_node.store.yielding import YIELD_EVERY, yield_gil
-
-_REQUEST_TYPES: dict[int, Callable[[bytes], Message]] = {
-    commands.PUT: rpc_pb2.PutRequest.FromString,
-    commands.DELETE_RANGE: rpc_pb2.DeleteRangeRequest.FromString,
-    commands.TXN: rpc_pb2.TxnRequest.FromString,
-    commands.COMPACT: rpc_pb2.CompactionRequest.FromString,
-    commands.MEMBER_ATTRIBUTES: rpc_pb2.Member.FromString,
-}
-
 
 MAX_PAUSED_CHUNK_RECORDS: Final = 16_384
 """A paused entry starts a new chunk at this size. Growing or freeing a much larger table would block the event loop."""
@@ -120,7 +120,7 @@ class _PausedEntry:
     __slots__ = ("batch", "collected", "decoded", "next_command", "results", "was_split")
 
     def __init__(
-        self, batch: commands.Batch, decoded: Sequence[Message | None] | None, results: list[Result] | None
+        self, batch: commands.Batch, decoded: Sequence[Write | None] | None, results: list[Result] | None
     ) -> None:
         self.batch: Final = batch
         self.decoded: Final = decoded
@@ -199,7 +199,7 @@ class StateMachine:
         index: int,
         term: int,
         batch: commands.Batch,
-        decoded: Sequence[Message | None] | None = None,
+        decoded: Sequence[Write | None] | None = None,
         want_results: bool = True,
         fetched: dict[bytes, bytes] | None = None,
         must_pause: Callable[[], bool] | None = None,
@@ -377,7 +377,7 @@ class StateMachine:
     # Commands.
 
     def _apply_batch(
-        self, batch: commands.Batch, decoded: Sequence[Message | None] | None, results: list[Result] | None, start: int
+        self, batch: commands.Batch, decoded: Sequence[Write | None] | None, results: list[Result] | None, start: int
     ) -> int:
         """Applies the commands from position `start` on, until the batch ends or pauses, and appends their results.
 
@@ -412,13 +412,7 @@ class StateMachine:
                         results.append(heads[len(encoded)] + encoded + suffix)
                     continue
             request = decoded[i] if decoded is not None else None
-            cas = (
-                match_compare_and_put(payload)
-                if kind == commands.TXN and request is None and not accounts.enabled
-                else None
-            )
-            if self.budget.response_bytes >= MAX_INLINE_BYTES:
-                cas = None  # Only the general path can defer the read of a failed comparison.
+            cas = self._match_compare_and_put(payload) if kind == commands.TXN and request is None else None
             result: Result | None
             try:
                 if cas is not None:
@@ -445,11 +439,20 @@ class StateMachine:
             cost = len(result) // BYTES_PER_KEY if isinstance(result, bytes) else 0
             if cas is None:
                 cost += self.budget.slice_keys if kind in commands.AUTH_KINDS else 1  # A role may have many users.
-            elif cost:
+            else:
                 self.budget.response_bytes += cost * BYTES_PER_KEY
+                if cas.lease and accounts.enabled:
+                    cost += self.mvcc.leases.max_checked_keys(cas.lease)
             if cost and self.budget.spend(cost):
                 return i + 1
         return len(kinds)
+
+    def _match_compare_and_put(self, payload: bytes) -> CompareAndPut | None:
+        """Returns the transaction if it may take the fast path, which can neither defer a read nor report a denial."""
+        cas = match_compare_and_put(payload)
+        if cas is None or self.budget.response_bytes >= MAX_INLINE_BYTES:
+            return None
+        return cas if not self.mvcc.accounts.enabled or is_permitted(cas, self._caller, self.mvcc) else None
 
     def _run(self, steps: Steps) -> Result | None:
         """Runs a command until it ends or pauses. Returns its result, or None if it has paused."""
@@ -472,12 +475,21 @@ class StateMachine:
             results.append(result)
         return result is not None
 
-    def _apply_command(self, kind: int, payload: bytes, request: Message | None, want_response: bool) -> Result | None:
+    def _apply_command(self, kind: int, payload: bytes, request: Write | None, want_response: bool) -> Result | None:
         """Checks the caller's permissions and applies one command of any kind. Returns None if it has paused.
 
         Raises `EtcdError` as the response for the client, or `DecodeError` if the payload is malformed.
         """
-        mvcc = self.mvcc
+        if kind == commands.TXN:
+            txn = request if isinstance(request, Txn) else Txn(parse_txn(payload))
+            return self._run(self._apply_txn(txn, want_response))
+        if kind == commands.PUT:
+            return self._apply_put(request if isinstance(request, Put) else Put(parse_put(payload)), want_response)
+        if kind == commands.DELETE_RANGE:
+            delete = request if isinstance(request, Delete) else Delete(parse_delete(payload))
+            return self._apply_delete(delete, want_response)
+        if kind == commands.COMPACT:
+            return self._apply_compact(payload, want_response)
         if kind == commands.CALLER:
             self._caller = decode_caller(payload)
             return b""
@@ -486,14 +498,18 @@ class StateMachine:
                 self.newest_time = max(self.newest_time, int.from_bytes(payload, "big"))
             return b""
         if kind == commands.COPY_LIMIT:
-            self._copy_limit.set(mvcc.chunk.index, payload)
+            self._copy_limit.set(self.mvcc.chunk.index, payload)
             return b""
-        if request is None and kind in _REQUEST_TYPES:
-            request = _REQUEST_TYPES[kind](payload)
-        if mvcc.accounts.enabled:
-            if isinstance(request, rpc_pb2.TxnRequest):
-                return self._run(self._authorize_and_apply_txn(request, want_response))
-            authorize_command(kind, request, payload, self._caller, mvcc.accounts, mvcc.leases)
+        self._authorize(kind, payload)
+        return self._apply_to_tables(kind, payload)
+
+    def _authorize(self, kind: int, payload: bytes) -> None:
+        if self.mvcc.accounts.enabled:
+            authorize_command(kind, payload, self._caller, self.mvcc.accounts, self.mvcc.leases)
+
+    def _apply_to_tables(self, kind: int, payload: bytes) -> Result | None:
+        """Applies an authorized command for leases, users, alarms, quotas, members or a replica cluster."""
+        mvcc = self.mvcc
         if kind in commands.LEASE_KINDS:
             return self._run(apply_lease(kind, payload, mvcc.chunk.term, mvcc, self._header, self.budget))
         if kind in commands.AUTH_KINDS:
@@ -506,70 +522,70 @@ class StateMachine:
             return self._run(self._apply_quota_set(payload))
         if kind == commands.QUOTA_DELETE:
             return mvcc.quotas.delete(payload, mvcc.chunk)
-        assert request is not None
-        return self._apply_request(kind, request, want_response)
+        if kind == commands.MEMBER_ATTRIBUTES:
+            return self._apply_member(rpc_pb2.Member.FromString(payload))
+        raise CommandError(f"internal error: command kind {kind} has no handler")
 
-    def _apply_request(self, kind: int, request: Message, want_response: bool) -> Result | None:
-        if isinstance(request, rpc_pb2.PutRequest):
-            return self._apply_put(request, want_response)
-        if isinstance(request, rpc_pb2.TxnRequest):
-            return self._run(self._apply_txn(request, want_response))
-        if isinstance(request, rpc_pb2.DeleteRangeRequest):
-            return self._run(self._apply_delete(request, want_response))
-        if isinstance(request, rpc_pb2.CompactionRequest):
-            return self._apply_compact(request, want_response)
-        if isinstance(request, rpc_pb2.Member):
-            return self._apply_member(request)
-        raise CommandError(f"internal error: command kind {kind} was decoded as a {type(request).__name__}")
-
-    def _apply_put(self, request: rpc_pb2.PutRequest, want_response: bool) -> Part:
+    def _apply_put(self, request: Put, want_response: bool) -> Part:
         mvcc = self.mvcc
+        if mvcc.accounts.enabled:
+            authorize_put(permissions_of_caller(commands.PUT, self._caller, mvcc.accounts), mvcc.leases, request)
         if request.lease and request.lease not in mvcc.leases.ttls:
             raise LEASE_NOT_FOUND.fresh()
-        if (request.ignore_value or request.ignore_lease) and self._view.key_metadata(request.key) is None:
+        if (request.ignore_value or request.ignore_lease) and not exists(request.key, mvcc):
             raise KEY_NOT_FOUND.fresh()
         if request.ignore_value:
             self._copy_limit.spend(mvcc.chunk.index, mvcc.index.value_bytes(request.key))
         elif mvcc.quotas.active:
             mvcc.quotas.check_put(request.key, len(request.value))
         mvcc.begin()
-        prev = previous_field(request, mvcc, self.budget) if want_response and request.prev_kv else None
+        prev = previous_field(request, mvcc, self.budget) if want_response and request.prev_kv else b""
         put_in_revision(mvcc, request, self.budget)
-        header = self._header.field(mvcc.end())
-        return header if prev is None else concatenate([header, prev])
+        return self._end_revision(prev, want_response)
 
-    def _apply_delete(self, request: rpc_pb2.DeleteRangeRequest, want_response: bool) -> Steps:
+    def _end_revision(self, fields: Part, want_response: bool) -> Part:
+        """Closes the open revision, and returns the response that has `fields` after its header."""
+        revision = self.mvcc.end()
+        return prefixed(self._header.field(revision), fields) if want_response else b""
+
+    def _apply_delete(self, request: Delete, want_response: bool) -> Result | None:
         mvcc = self.mvcc
+        if mvcc.accounts.enabled:
+            authorize_delete(permissions_of_caller(commands.DELETE_RANGE, self._caller, mvcc.accounts), request)
         mvcc.begin()
-        deleted = yield from delete_in_revision(mvcc, request, want_response and request.prev_kv, self.budget)
-        yield concatenate([self._header.field(mvcc.end()), deleted])
+        if request.range_end:
+            return self._run(self._apply_delete_range(request, want_response))
+        deleted = delete_key(mvcc, request, want_response and request.prev_kv, self.budget)
+        return self._end_revision(deleted, want_response)
 
-    def _authorize_and_apply_txn(self, request: rpc_pb2.TxnRequest, want_response: bool) -> Steps:
-        """Authorization may pause too, because nested transactions can hold over 200,000 operations."""
-        permissions = permissions_of_caller(commands.TXN, self._caller, self.mvcc.accounts)
-        for keys in authorize_txn_in_steps(permissions, self.mvcc.leases, request):
-            if self.budget.spend(keys):
-                yield None
-        yield from self._apply_txn(request, want_response)
+    def _apply_delete_range(self, request: Delete, want_response: bool) -> Steps:
+        deleted = yield from delete_range(self.mvcc, request, want_response and request.prev_kv, self.budget)
+        yield self._end_revision(deleted, want_response)
 
-    def _apply_txn(self, request: rpc_pb2.TxnRequest, want_response: bool) -> Steps:
-        mvcc, view = self.mvcc, self._view
+    def _apply_txn(self, txn: Txn, want_response: bool) -> Steps:
+        mvcc, budget = self.mvcc, self.budget
+        if mvcc.accounts.enabled:
+            # Authorization may pause too, because nested transactions can hold over 200,000 operations.
+            permissions = permissions_of_caller(commands.TXN, self._caller, mvcc.accounts)
+            for keys in authorize_txn_in_steps(permissions, mvcc.leases, txn):
+                if budget.spend(keys):
+                    yield None
         self.txns_total += 1
-        path = yield from choose_path(request, mvcc, view, self.budget)
+        yield from choose_path(txn, mvcc, budget)
         revisions: dict[int, None] = {}
-        copied_bytes = yield from check_puts(path, view, mvcc, self.budget, revisions)
+        copied_bytes = yield from check_puts(txn, mvcc, budget, revisions)
         check_revisions(revisions, mvcc.revision, mvcc.compact_revision)
         if mvcc.quotas.active:
-            yield from check_quotas(path, mvcc, self.budget)
+            yield from check_quotas(txn, mvcc, budget)
         if copied_bytes:
             self._copy_limit.spend(mvcc.chunk.index, copied_bytes)
         mvcc.begin()
-        responses = yield from apply_path(path, mvcc, view, want_response, self.budget)
-        revision = mvcc.end()
-        yield txn_response(self._header.field(revision), path.succeeded, responses) if want_response else b""
+        responses = yield from apply_path(txn, mvcc, self._view, want_response, budget)
+        yield self._end_revision(responses, want_response)
 
-    def _apply_compact(self, request: rpc_pb2.CompactionRequest, want_response: bool) -> Result:
-        mvcc = self.mvcc
+    def _apply_compact(self, payload: bytes, want_response: bool) -> Result:
+        mvcc, request = self.mvcc, rpc_pb2.CompactionRequest.FromString(payload)
+        self._authorize(commands.COMPACT, payload)
         if request.revision <= mvcc.compact_revision:
             raise COMPACTED.fresh()
         if request.revision > mvcc.revision:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Final, final
 
-from raftkv_node.store.apply.txn import TxnPath
 from raftkv_node.store.backend.prefix_metrics import prefix_end
 from raftkv_node.store.budget import Budget
 from raftkv_node.store.interval_set import Interval, IntervalSet
 from raftkv_node.store.mvcc.index import Index
 from raftkv_node.store.mvcc.quotas import COUNTED_KEYS
 from raftkv_node.store.mvcc.state import Mvcc
+from raftkv_node.store.operations import Delete, Put, Txn
 from raftkv_node.store.ranges import interval_end
 from raftkv_node.store.sorted_keys import SortedKeys
 
@@ -41,13 +41,13 @@ class _Writes:
             del self.written[key]
 
 
-def check_quotas(path: TxnPath, mvcc: Mvcc, budget: Budget) -> Generator[None, None, None]:
-    """Raises `EtcdError` if the path, which must have passed `check_puts`, would exceed a quota. Yields to pause.
+def check_quotas(txn: Txn, mvcc: Mvcc, budget: Budget) -> Generator[None, None, None]:
+    """Raises `EtcdError` if the chosen path, which must have passed `check_puts`, would exceed a quota.
 
     Deleted keys are examined only if the puts alone exceed a quota, and only until they have freed enough.
     """
     index, writes = mvcc.index, _Writes()
-    yield from _collect(path, index, writes, budget)
+    yield from _collect(txn, index, writes, budget)
     deleted = IntervalSet(writes.deleted)
     for quota, added_keys, added_bytes in mvcc.quotas.growth_by_quota(writes.written):
         if quota.allows(added_keys, added_bytes):
@@ -68,21 +68,17 @@ def check_quotas(path: TxnPath, mvcc: Mvcc, budget: Budget) -> Generator[None, N
                 yield None
 
 
-def _collect(path: TxnPath, index: Index, writes: _Writes, budget: Budget) -> Generator[None, None, None]:
+def _collect(txn: Txn, index: Index, writes: _Writes, budget: Budget) -> Generator[None, None, None]:
     """Adds the path's puts and deletions in order, because nested transactions can write a key and then delete it."""
-    for i, op in enumerate(path.ops):
-        kind = op.WhichOneof("request")
-        if kind == "request_put":
-            put = op.request_put
-            key = put.key
-            if not put.ignore_value:
-                writes.put(key, len(put.value))
-            elif key not in writes.written:
-                writes.put(key, index.value_bytes(key))
-        elif kind == "request_delete_range":
-            start = op.request_delete_range.key
-            writes.delete(start, interval_end(op.request_delete_range.range_end, start))
-        elif kind == "request_txn":
-            yield from _collect(path.nested[i], index, writes, budget)
+    for op in txn.chosen():
+        if isinstance(op, Put):
+            if not op.ignore_value:
+                writes.put(op.key, len(op.value))
+            elif op.key not in writes.written:
+                writes.put(op.key, index.value_bytes(op.key))
+        elif isinstance(op, Delete):
+            writes.delete(op.key, interval_end(op.range_end, op.key))
+        elif isinstance(op, Txn):
+            yield from _collect(op, index, writes, budget)
         if budget.spend(1):
             yield None

@@ -9,12 +9,15 @@ from google.protobuf.message import Message
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.mvcc.state import Mvcc
+from raftkv_node.store.operations import Put, Txn, Write
 from raftkv_node.store.ranges import interval_end
 
 
-def required_values(request: Message | None) -> Iterator[tuple[bytes, bytes | None]]:
+def required_values(request: Message | Write | None) -> Iterator[tuple[bytes, bytes | None]]:
     """Yields the key ranges whose values a request compares or keeps, in any of its branches."""
-    if isinstance(request, rpc_pb2.PutRequest) and request.ignore_value:
+    if isinstance(request, Txn):
+        request = request.request
+    if isinstance(request, rpc_pb2.PutRequest | Put) and request.ignore_value:
         yield request.key, request.key + b"\0"
     elif isinstance(request, rpc_pb2.TxnRequest):
         for compare in request.compare:
@@ -30,7 +33,7 @@ def has_damaged_value(mvcc: Mvcc, key: bytes) -> bool:
     return entry is not None and entry.version > 0 and mvcc.backend.database.damage.lacks(entry.rid)
 
 
-def requires_damaged_value(mvcc: Mvcc, request: Message | None) -> bool:
+def requires_damaged_value(mvcc: Mvcc, request: Message | Write | None) -> bool:
     """Returns whether the effect of a request may depend on a value that is known to be damaged."""
     keys = mvcc.backend.database.damage.current_keys
     for start, end in required_values(request):

@@ -4,8 +4,8 @@ Reads are checked when they are served, and writes when they are applied. The ch
 point, so a write has the same outcome on all members. A transaction is checked as a whole, including both branches at
 every nesting level, before any of it is evaluated. The branch taken would otherwise reveal information about keys.
 
-The `permit_*` functions raise the `EtcdError` to return to an unauthorized caller. They are called only while
-authentication is enabled.
+The `require_*` and `authorize_*` functions raise the `EtcdError` to return to an unauthorized caller. They are called
+only while authentication is enabled.
 """
 
 from __future__ import annotations
@@ -14,8 +14,6 @@ from collections.abc import Iterator
 from struct import Struct
 from typing import Final, final
 
-from google.protobuf.message import Message
-
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
 from raftkv_node.store.auth.permissions import UserPermissions
@@ -23,6 +21,7 @@ from raftkv_node.store.auth.sessions import revision_of
 from raftkv_node.store.auth.state import AuthState
 from raftkv_node.store.errors import AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, PERMISSION, USER_EMPTY
 from raftkv_node.store.lease.state import Leases
+from raftkv_node.store.operations import Delete, Put, Txn
 
 _REVISION: Final = Struct(">Q")
 _NEED_CURRENT_AUTH_REVISION: Final = frozenset((commands.PUT, commands.DELETE_RANGE, commands.TXN))
@@ -115,14 +114,16 @@ def require_lease_read(permissions: UserPermissions, leases: Leases, lease: int)
         raise PERMISSION.fresh()
 
 
-def _authorize_put(permissions: UserPermissions, leases: Leases, put: rpc_pb2.PutRequest) -> None:
+def authorize_put(permissions: UserPermissions, leases: Leases, put: Put) -> None:
+    """Requires permission for a put, its lease and its `prev_kv`. Raises `EtcdError` otherwise."""
     _require_write(permissions, put.key, b"")
     require_lease_write(permissions, leases, put.lease)
     if put.prev_kv:
         require_read(permissions, put.key, b"")
 
 
-def _authorize_delete(permissions: UserPermissions, delete: rpc_pb2.DeleteRangeRequest) -> None:
+def authorize_delete(permissions: UserPermissions, delete: Delete) -> None:
+    """Requires permission for a deletion and its `prev_kv`. Raises `EtcdError` otherwise."""
     _require_write(permissions, delete.key, delete.range_end)
     if delete.prev_kv:
         require_read(permissions, delete.key, delete.range_end)
@@ -130,31 +131,30 @@ def _authorize_delete(permissions: UserPermissions, delete: rpc_pb2.DeleteRangeR
 
 def authorize_txn(permissions: UserPermissions, leases: Leases, txn: rpc_pb2.TxnRequest) -> None:
     """Requires permission for all comparisons and both branches of a transaction, recursively. Raises `EtcdError`."""
-    for _ in authorize_txn_in_steps(permissions, leases, txn):
+    for _ in authorize_txn_in_steps(permissions, leases, Txn(txn)):
         pass
 
 
-def authorize_txn_in_steps(permissions: UserPermissions, leases: Leases, txn: rpc_pb2.TxnRequest) -> Iterator[int]:
+def authorize_txn_in_steps(permissions: UserPermissions, leases: Leases, txn: Txn) -> Iterator[int]:
     """Like `authorize_txn`, but yields after each operation, with the maximum number of keys that it has examined."""
     unchecked = [] if permissions.is_root else [txn]
     while unchecked:
         txn = unchecked.pop()
-        for compare in txn.compare:
+        for compare in txn.comparisons():
             require_read(permissions, compare.key, compare.range_end)
             yield 1
-        for branch in (txn.success, txn.failure):
-            for op in branch:
-                kind, keys = op.WhichOneof("request"), 1
-                if kind == "request_range":
-                    require_read(permissions, op.request_range.key, op.request_range.range_end)
-                elif kind == "request_put":
-                    put = op.request_put
-                    _authorize_put(permissions, leases, put)
-                    keys += leases.count_keys(put.lease)
-                elif kind == "request_delete_range":
-                    _authorize_delete(permissions, op.request_delete_range)
-                elif kind == "request_txn":
-                    unchecked.append(op.request_txn)
+        for succeeded in (True, False):
+            for op in txn.branch(succeeded):
+                keys = 1
+                if isinstance(op, Put):
+                    authorize_put(permissions, leases, op)
+                    keys += leases.max_checked_keys(op.lease)
+                elif isinstance(op, Delete):
+                    authorize_delete(permissions, op)
+                elif isinstance(op, Txn):
+                    unchecked.append(op)
+                else:
+                    require_read(permissions, op.key, op.range_end)
                 yield keys
 
 
@@ -169,12 +169,15 @@ def authorize_read(
         authorize_txn(permissions, leases, request)
 
 
+def current_permissions(accounts: AuthState, caller: Caller | None) -> UserPermissions | None:
+    """Returns the permissions of `caller`, or None unless the user exists and has the current auth revision."""
+    return None if caller is None or caller.revision < accounts.revision else accounts.permissions(caller.user)
+
+
 def may_put(accounts: AuthState, caller: Caller | None, key: bytes) -> bool:
     """Returns whether `caller` may put `key` with only a value, and has the current auth revision."""
-    if caller is None or caller.revision < accounts.revision:
-        return False
-    permissions = accounts.permissions(caller.user)
-    return permissions is not None and (permissions.is_root or key in permissions.writes)
+    permissions = current_permissions(accounts, caller)
+    return permissions is not None and permissions.may_write(key, b"")
 
 
 def permissions_of_caller(kind: int, caller: Caller | None, accounts: AuthState) -> UserPermissions:
@@ -186,24 +189,15 @@ def permissions_of_caller(kind: int, caller: Caller | None, accounts: AuthState)
     return permissions_of(accounts, caller.user)
 
 
-def authorize_command(
-    kind: int, request: Message | None, payload: bytes, caller: Caller | None, accounts: AuthState, leases: Leases
-) -> None:
+def authorize_command(kind: int, payload: bytes, caller: Caller | None, accounts: AuthState, leases: Leases) -> None:
     """Raises `EtcdError` unless `caller` may run this log command.
 
-    `request` is the parsed payload of a command that accesses keys. A command without a specific rule requires the
-    `root` role.
+    The command must not be a put, a deletion or a transaction. One without a specific rule requires the `root` role.
     """
     if kind in commands.INTERNAL_KINDS:
         return
     permissions = permissions_of_caller(kind, caller, accounts)
-    if isinstance(request, rpc_pb2.PutRequest):
-        _authorize_put(permissions, leases, request)
-    elif isinstance(request, rpc_pb2.DeleteRangeRequest):
-        _authorize_delete(permissions, request)
-    elif isinstance(request, rpc_pb2.TxnRequest):
-        authorize_txn(permissions, leases, request)
-    elif kind == commands.LEASE_REVOKE:
+    if kind == commands.LEASE_REVOKE:
         require_lease_write(permissions, leases, rpc_pb2.LeaseRevokeRequest.FromString(payload).ID)
     elif kind not in (commands.LEASE_GRANT, commands.LEASE_GRANT_WITH_ID):
         require_root(permissions)

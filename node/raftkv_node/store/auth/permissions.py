@@ -35,7 +35,7 @@ class UserPermissions:
 
     def may_read(self, key: bytes, range_end: bytes) -> bool:
         """Returns whether the user may read every key in a range, given as etcd's `key` and `range_end`."""
-        return self.is_root or self.reads.covers(key, interval_end(range_end, key))
+        return self.is_root or _covers(self.reads, key, range_end)
 
     def may_watch(self, key: bytes, end: bytes | None) -> bool:
         """Returns whether the user may read every key in [key, end). An end of None is unbounded."""
@@ -43,4 +43,8 @@ class UserPermissions:
 
     def may_write(self, key: bytes, range_end: bytes) -> bool:
         """Returns whether the user may write every key in a range, given as etcd's `key` and `range_end`."""
-        return self.is_root or self.writes.covers(key, interval_end(range_end, key))
+        return self.is_root or _covers(self.writes, key, range_end)
+
+
+def _covers(allowed: IntervalSet, key: bytes, range_end: bytes) -> bool:
+    return allowed.covers(key, interval_end(range_end, key)) if range_end else key in allowed

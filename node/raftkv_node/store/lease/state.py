@@ -191,6 +191,13 @@ class Leases:
             return True
         return not any(keys.slice(start, end, 1) for start, end in allowed.gaps())
 
+    def max_checked_keys(self, lease: int) -> int:
+        """Returns an estimate of the keys that `keys_within` may have to visit, in constant time."""
+        keys = self._keys.get(lease)
+        if keys is None or isinstance(keys, bytes):
+            return 0
+        return len(keys) if isinstance(keys, set) else MAX_UNORDERED_KEYS
+
     def count_keys(self, lease: int) -> int:
         """Returns the number of keys that are attached to `lease`."""
         keys = self._keys.get(lease)

@@ -15,7 +15,7 @@ from typing import cast
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.apply.compare import compare_holds
 from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange, Part
-from raftkv_node.store.apply.txn import TxnPath, check_revisions, range_in_path, txn_response
+from raftkv_node.store.apply.txn import check_revisions, range_in_path, txn_response
 from raftkv_node.store.encoding import field, one_record_response, parse_record, varint
 from raftkv_node.store.errors import REPLICA_LOADING, REQUEST_CANCELED, StoreError
 from raftkv_node.store.mvcc.cache import RECORD_OVERHEAD_BYTES
@@ -165,10 +165,11 @@ class ColdKeys(ColdRead):
 
 def read_only_txn(view: PinnedView, request: rpc_pb2.TxnRequest, header: bytes, compacted: int) -> bytes:
     """Evaluates a transaction that contains only ranges, and returns the encoded TxnResponse."""
-    path = TxnPath(request, all(compare_holds(compare, view) for compare in request.compare))
-    check_revisions([op.request_range.revision for op in path.ops], view.read_revision, compacted)
-    responses = [field(b"\x0a", range_in_path(op.request_range, view)) for op in path.ops]
-    return cast(bytes, txn_response(header, path.succeeded, responses))  # No part is deferred.
+    succeeded = all(compare_holds(compare, view) for compare in request.compare)
+    ops = request.success if succeeded else request.failure
+    check_revisions([op.request_range.revision for op in ops], view.read_revision, compacted)
+    responses = [field(b"\x0a", range_in_path(op.request_range, view)) for op in ops]
+    return cast(bytes, txn_response(header, succeeded, responses))  # No part is deferred.
 
 
 def oldest_revision(part: DeferredRange | DeferredMessage) -> int:

@@ -215,7 +215,7 @@ def test_a_node_validates_the_large_transactions_of_one_batch_in_separate_turns(
         node.turn()
         return True
 
-    def check_txn(_request: rpc_pb2.TxnRequest, _max_ops: int, _copied_keys: set[bytes]) -> EtcdError:
+    def check_txn(_request: rpc_pb2.TxnRequest, _max_ops: int, _summary: object) -> EtcdError:
         validated_in_turns.append(turns)
         return DUPLICATE_KEY
 

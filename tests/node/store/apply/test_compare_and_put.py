@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import product
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
@@ -11,13 +12,16 @@ from hypothesis import strategies as st
 from raftkv_node.api.kv import admit_txns
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import Batch, Store, commands
-from raftkv_node.store.apply.compare_and_put import match_compare_and_put
+from raftkv_node.store.apply.compare_and_put import is_permitted, match_compare_and_put
 from raftkv_node.store.apply.prefetch import is_plain
+from raftkv_node.store.auth.checks import Caller
 from raftkv_node.store.encoding import field, varint
 from raftkv_node.store.errors import LEASE_NOT_FOUND, REQUEST_TOO_LARGE, TOO_MANY_OPERATIONS, EtcdError
+from raftkv_node.store.operations import Txn
 from raftkv_node.store.validate import check_txn, is_read_only
 
-from tests.support.store.driver import KINDS, TERM, Driver, batch_of, fast_folder
+from tests.support.store.auth import READ, WRITE, add_role, add_user, grant, grant_role
+from tests.support.store.driver import KINDS, TERM, As, Driver, batch_of, fast_folder
 
 LEASE = 7
 KEYS = (b"a", b"b", b"k" * 120, b"k" * 200)
@@ -152,7 +156,7 @@ def _apply(store: Store, requests: list[bytes | None], want: bool, parse: bool) 
     kinds = bytes(commands.PUT if one is None else commands.TXN for one in requests)
     batch = Batch(1, 1, kinds, [one or b"\x0a\x01a\x12\x011" for one in requests])
     # Requests that are already parsed take the general path.
-    decoded = [parsed(one) if one is not None else None for one in requests] if parse else None
+    decoded = [Txn(txn) if one and (txn := parsed(one)) is not None else None for one in requests] if parse else None
     done = store.apply(store.applied_index + 1, TERM, batch, decoded, want)
     return done.revision, [one if isinstance(one, bytes) else str(one) for one in done.results or ()], done.events
 
@@ -164,6 +168,28 @@ def _state(store: Store) -> object:
         key: (one.rid, one.create, one.version, one.history, one.record) for key, one in mvcc.index.entries.items()
     }
     return store.metrics(), chunks, entries, [one.key for one in mvcc.index.versioned], mvcc.leases.lease_of
+
+
+def test_fast_path_requires_the_same_permissions_as_the_general_path(make_driver: Callable[..., Driver]) -> None:
+    fast, general = make_driver("fast"), make_driver("general")
+    for driver in (fast, general):
+        driver.apply(add_user("root"), grant_role("root", "root"), add_user("ann"), add_role("app"))
+        driver.apply(grant("app", b"r", kind=READ), grant("app", b"w", kind=WRITE), grant("app", b"a", b"b"))
+        for lease, key in ((1, b"a1"), (2, b"foreign")):
+            driver.grant(lease)
+            driver.put(key, lease=lease)
+        driver.apply(grant_role("ann", "app"), rpc_pb2.AuthEnableRequest())
+    keys, callers = (b"a", b"r", b"w", b"x"), (As("ann"), As("ann", 1), As("unknown"), As(""), As("root"))
+    for caller, compared, put, read, lease in product(callers, keys, keys, (b"", *keys), (0, 1, 2)):
+        request = make_compare_and_put(compared, 0, b"value", lease=lease, put=put, read=read)
+        batch = batch_of(caller, request)
+        cas = match_compare_and_put(batch.payloads[1])
+        assert cas is not None
+        permitted = is_permitted(cas, Caller(*caller), fast.store.mvcc)
+        expected = general.store.apply(general.index + 1, TERM, batch, [None, Txn(request)]).results
+        assert fast.store.apply(fast.index + 1, TERM, batch).results == expected
+        assert expected is not None and permitted == isinstance(expected[1], bytes)
+    assert _state(fast.store) == _state(general.store)
 
 
 def test_missing_lease_is_an_error_only_if_the_comparison_succeeds(driver: Driver) -> None:

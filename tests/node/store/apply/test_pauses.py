@@ -160,7 +160,7 @@ def test_the_prefetch_examines_a_bounded_number_of_cached_keys(driver: Driver) -
     needs = store.needs_of(batch_of(Txn(compare=[Compare(**ALL, target=Compare.VALUE)] * 100)), True)
     assert needs is not None
     cold = prefetch._UncachedIds(store.mvcc, {})
-    prefetch._add_txn(needs.txns[0], needs, cold, store.mvcc, store._view)
+    prefetch._add_txn(needs.txns[0], needs, cold, store.mvcc)
     assert len(KEYS) < cold.examined <= prefetch.MAX_EXAMINED_KEYS + 1
 
 
