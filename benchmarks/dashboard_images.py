@@ -24,8 +24,8 @@ from typing import Any
 from benchmarks.clusters import interrupt_on_sigterm
 from benchmarks.dashboard_svg import DashboardImage, Event, Series
 from tests.e2e.kube import CLIENT_PORT, NAME, ROOT, Kubectl, playground, wait_until
-from tests.e2e.scraping import DASHBOARDS, Prometheus, filled, named, scraping
-from tests.e2e.trials import DISK, RING, Trial
+from tests.e2e.scraping import DASHBOARDS, Prometheus, scraping, series_name, substitute_variables
+from tests.e2e.trials import DISK, PMEM_BUFFER, Trial
 from tools import PackageUnavailable
 
 _SCRAPE_SECONDS = 5
@@ -80,7 +80,7 @@ def _run_events(kubectl: Kubectl, begin: float) -> list[Event]:
     time.sleep(_PAUSE_SECONDS)
     note("scaled to five")
     trial.scale(5)
-    trial.wait("five members", trial.as_wished)
+    trial.wait("five members", trial.matches_spec)
     time.sleep(_PAUSE_SECONDS)
     return events
 
@@ -90,12 +90,12 @@ def find() -> dict[str, Any]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-dashboards-")))
         kubectl = stack.enter_context(playground(directory))
-        Trial(kubectl, NAME, logBuffer={**RING, "size": "64Mi"}, consensus=_QUICK).make()
-        Trial(kubectl, "sessions", logBuffer={**RING, "size": "16Mi"}, consensus=_QUICK).make()
-        Trial(kubectl, "settings", replicas=1, logBuffer=DISK).make()
+        Trial(kubectl, NAME, logBuffer={**PMEM_BUFFER, "size": "64Mi"}, consensus=_QUICK).apply()
+        Trial(kubectl, "sessions", logBuffer={**PMEM_BUFFER, "size": "16Mi"}, consensus=_QUICK).apply()
+        Trial(kubectl, "settings", replicas=1, logBuffer=DISK).apply()
         for name, replicas in ((NAME, 3), ("sessions", 3), ("settings", 1)):
             trial = Trial(kubectl, name, replicas=replicas)
-            trial.wait("members", trial.as_wished)
+            trial.wait("members", trial.matches_spec)
         for name, rate, ratio in ((NAME, 800, "1:1"), ("sessions", 200, "1:3"), ("settings", 50, "1:9")):
             stack.enter_context(_load(kubectl, name, rate, ratio))
         prometheus = stack.enter_context(scraping(kubectl, directory, _SCRAPE_SECONDS))
@@ -120,11 +120,13 @@ def _query_panels(
     found: dict[str, list[Any]] = {}
     for panel in dashboard["panels"]:
         for target in panel.get("targets", []):
-            query = filled(target["expr"], variables)
+            query = substitute_variables(target["expr"], variables)
             first = end if target.get("instant") else begin
             for one in prometheus.over_time(query, first, end, _SCRAPE_SECONDS):
                 points = [[round(at - begin, 1), float(value)] for at, value in one["values"]]
-                found.setdefault(str(panel["id"]), []).append([named(target["legendFormat"], one["metric"]), points])
+                found.setdefault(str(panel["id"]), []).append(
+                    [series_name(target["legendFormat"], one["metric"]), points]
+                )
     return found
 
 

@@ -203,10 +203,10 @@ def corrupt(stage: Stage) -> None:
         maintenance.Alarm(request(action=request.ACTIVATE, memberID=FENCE, alarm=rpc_pb2.CORRUPT))
         stage.wait_for('count_over_time(raftkv_alarm{job="corrupt"}[1m]) > 3')
         panels.expect(dict.fromkeys(titles, (0, "green")))
-        with stage.provokes("a member has a CORRUPT alarm", "RaftKVCorruptAlarm", job="corrupt"):
+        with stage.expect_firing("a member has a CORRUPT alarm", "RaftKVCorruptAlarm", job="corrupt"):
             maintenance.Alarm(request(action=request.ACTIVATE, memberID=member_id, alarm=rpc_pb2.CORRUPT))
         panels.expect(dict.fromkeys(titles, (1, "red")))
-        with stage.ends("RaftKVCorruptAlarm", job="corrupt"):
+        with stage.expect_resolved("RaftKVCorruptAlarm", job="corrupt"):
             maintenance.Alarm(request(action=request.DEACTIVATE, memberID=member_id, alarm=rpc_pb2.CORRUPT))
 
 

@@ -59,8 +59,8 @@ class Row:
 
     how: str
     fired_after: float | None = None
-    gone_after: float | None = None
-    said: str = ""
+    resolved_after: float | None = None
+    summary: str = ""
 
 
 @dataclass
@@ -68,7 +68,7 @@ class Stage:
     """Shared state of a run. Scenarios run concurrently, and each checks only the alerts that have its own labels."""
 
     folder: Path
-    watching: Prometheus | None = None
+    prometheus: Prometheus | None = None
     rows: dict[str, Row] = field(default_factory=dict)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
@@ -84,8 +84,8 @@ class Stage:
 
     def panels(self, namespace: str, cluster: str) -> Panels:
         """Returns the dashboards for a cluster and its namespace."""
-        assert self.watching is not None
-        return Panels(self.watching, namespace, cluster)
+        assert self.prometheus is not None
+        return Panels(self.prometheus, namespace, cluster)
 
     def scraped(self, *addresses: str, **labels: str) -> AbstractContextManager[None]:
         """Adds scrape targets for the duration of the block, labelled as in a static configuration."""
@@ -107,14 +107,14 @@ class Stage:
 
     def firing(self, alert: str, labels: Mapping[str, str]) -> str:
         """Returns the alert's summary, or an empty string if the alert is not firing."""
-        assert self.watching is not None
-        for one in self.watching.alerts():
+        assert self.prometheus is not None
+        for one in self.prometheus.alerts():
             if one["labels"]["alertname"] == alert and labels.items() <= one["labels"].items():
                 return str(one["annotations"]["summary"])
         return ""
 
     @contextmanager
-    def provokes(self, how: str, *alerts: str, **labels: str) -> Iterator[None]:
+    def expect_firing(self, how: str, *alerts: str, **labels: str) -> Iterator[None]:
         """Checks that the alerts are inactive before the block and fire after it."""
         for alert in alerts:
             self._wait(f"{alert} is silent before it is provoked", alert, labels, fires=False)
@@ -124,16 +124,16 @@ class Stage:
         began = time.monotonic()
         for alert in alerts:
             said = self._wait(f"{alert} fires", alert, labels, fires=True)
-            self.rows[alert].fired_after, self.rows[alert].said = time.monotonic() - began, said
+            self.rows[alert].fired_after, self.rows[alert].summary = time.monotonic() - began, said
 
     @contextmanager
-    def ends(self, *alerts: str, **labels: str) -> Iterator[None]:
+    def expect_resolved(self, *alerts: str, **labels: str) -> Iterator[None]:
         """Checks that the alerts resolve after the block, which removes their cause."""
         yield
         began = time.monotonic()
         for alert in alerts:
             self._wait(f"{alert} is gone", alert, labels, fires=False)
-            self.rows[alert].gone_after = time.monotonic() - began
+            self.rows[alert].resolved_after = time.monotonic() - began
 
     def _wait(self, what: str, alert: str, labels: Mapping[str, str], *, fires: bool) -> str:
         end = time.monotonic() + WAIT_SECONDS
@@ -145,9 +145,9 @@ class Stage:
 
     def wait_for(self, expression: str, number: int = 1) -> None:
         """Waits until a query returns at least `number` series, which shows that Prometheus has seen the setup."""
-        assert self.watching is not None
+        assert self.prometheus is not None
         end = time.monotonic() + WAIT_SECONDS
-        while len(self.watching.series(expression)) < number:
+        while len(self.prometheus.series(expression)) < number:
             if time.monotonic() > end:
                 raise AssertionError(f"not within {WAIT_SECONDS:.0f} s: {number} series of {expression}")
             time.sleep(0.3)

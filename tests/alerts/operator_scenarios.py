@@ -9,30 +9,30 @@ from typing import Any, Final
 
 from tests.alerts.harness import Stage
 from tests.e2e.kube import Kubectl, processes, switch_off, switch_on
-from tests.e2e.restore_checks import claim_volume, save, wait_for_another
-from tests.e2e.trials import DISK, RING, Trial
+from tests.e2e.restore_checks import claim_volume, save, wait_for_new_cluster
+from tests.e2e.trials import DISK, PMEM_BUFFER, Trial
 
-HOSTS: Final = {"for-scattered": (1, 2, 3), "for-others": (4, 5)}
+HOSTS: Final = {"for-outage": (1, 2, 3), "for-others": (4, 5)}
 """Node numbers by label. Only the first group is powered off."""
 OPERATOR: Final = {"job": "raftkv-operator", "namespace": "raftkv-system", "pod": "raftkv-operator-0"}
 _CALM: Final = {"nodeLossPolicy": {"replaceAfter": "1h"}}
 
 
-def scattered(stage: Stage, kubectl: Kubectl) -> None:
+def hosts_down(stage: Stage, kubectl: Kubectl) -> None:
     """Two of three hosts lose power, one after the other."""
-    trial = Trial(kubectl, "scattered", "for-scattered", **_CALM)
+    trial = Trial(kubectl, "outage", "for-outage", **_CALM)
     trial.found()
     leader, (one, other) = trial.leader(), trial.followers()
     assert leader not in (one, other)
     first, second = trial.host_of(one), trial.host_of(other)
     away = ("RaftKVQuorumAtRisk", "RaftKVMembersNotReady")
-    with stage.provokes("one of three hosts is off", *away, cluster=trial.name):
+    with stage.expect_firing("one of three hosts is off", *away, cluster=trial.name):
         switch_off(kubectl, first)
-    with stage.provokes("two of three hosts are off", "RaftKVQuorumLost", cluster=trial.name):
+    with stage.expect_firing("two of three hosts are off", "RaftKVQuorumLost", cluster=trial.name):
         switch_off(kubectl, second)
     panels = stage.panels(kubectl.namespace, trial.name)
     panels.expect({"Members with a leader": (0, "red"), "Members without a leader": (3, "red")})
-    with stage.ends("RaftKVQuorumLost", *away, cluster=trial.name):
+    with stage.expect_resolved("RaftKVQuorumLost", *away, cluster=trial.name):
         switch_on(kubectl, first)
         switch_on(kubectl, second)
     panels.expect({"Members with a leader": (3, "green"), "Members without a leader": (0, "green")})
@@ -40,20 +40,22 @@ def scattered(stage: Stage, kubectl: Kubectl) -> None:
 
 def _check_no_page(stage: Stage, cluster: str) -> None:
     """Checks that Prometheus saw the cluster without a quorum, and that no critical alert has fired for it."""
-    assert stage.watching is not None
+    assert stage.prometheus is not None
     stage.wait_for(f'min_over_time(raftkv_operator_cluster_quorum_margin{{cluster="{cluster}"}}[1h]) < 0')
     critical = f'ALERTS{{alertstate="firing", severity="critical", cluster="{cluster}"}}'
-    pages = stage.watching.series(f"max_over_time({critical}[1h])")
+    pages = stage.prometheus.series(f"max_over_time({critical}[1h])")
     assert not pages, pages
 
 
 def never_started(stage: Stage, kubectl: Kubectl) -> None:
     """A new cluster requires a durability level that no host provides."""
-    trial = Trial(kubectl, "unstarted", "for-others", replicas=1, logBuffer={**RING, "minimumDurability": "power"})
-    with stage.provokes("a new cluster cannot start", "RaftKVStalled", cluster=trial.name):
-        trial.make()
+    trial = Trial(
+        kubectl, "unstarted", "for-others", replicas=1, logBuffer={**PMEM_BUFFER, "minimumDurability": "power"}
+    )
+    with stage.expect_firing("a new cluster cannot start", "RaftKVStalled", cluster=trial.name):
+        trial.apply()
     stage.panels(kubectl.namespace, trial.name).expect({"Members without a leader": (1, "red")})
-    with stage.ends("RaftKVStalled", cluster=trial.name):
+    with stage.expect_resolved("RaftKVStalled", cluster=trial.name):
         trial.remove()
     _check_no_page(stage, trial.name)
 
@@ -65,18 +67,18 @@ def restored(stage: Stage, kubectl: Kubectl) -> None:
     trial.found()
     old, (backup, _) = trial.status()["clusterID"], save(kubectl, trial.name)
     trial.patch({"recovery": {"clusterID": old, "backTo": {"backup": backup}}})
-    wait_for_another(trial, old)
+    wait_for_new_cluster(trial, old)
     _check_no_page(stage, trial.name)
 
 
-def weak(stage: Stage, kubectl: Kubectl) -> None:
+def weak_durability(stage: Stage, kubectl: Kubectl) -> None:
     """A cluster requires a higher durability level than volatile memory provides."""
     trial = Trial(kubectl, "weak", "for-others", replicas=1, **_CALM)
     trial.found()
-    with stage.provokes("hosts give less than is asked for", "RaftKVDurabilityTooWeak", cluster=trial.name):
+    with stage.expect_firing("hosts give less than is asked for", "RaftKVDurabilityTooWeak", cluster=trial.name):
         trial.patch({"logBuffer": {"minimumDurability": "power"}})
-    with stage.ends("RaftKVDurabilityTooWeak", cluster=trial.name):
-        trial.patch({"logBuffer": {"minimumDurability": RING["minimumDurability"]}})
+    with stage.expect_resolved("RaftKVDurabilityTooWeak", cluster=trial.name):
+        trial.patch({"logBuffer": {"minimumDurability": PMEM_BUFFER["minimumDurability"]}})
 
 
 def claim_deleted(stage: Stage, kubectl: Kubectl) -> None:
@@ -85,61 +87,61 @@ def claim_deleted(stage: Stage, kubectl: Kubectl) -> None:
     trial.resource["spec"]["scheduling"]["nodeSelector"] = {"for-others": "yes"}
     trial.found()
     trial.patch({"paused": True})
-    with stage.provokes("a claim is being deleted", "RaftKVClaimsDeleted", cluster=trial.name):
+    with stage.expect_firing("a claim is being deleted", "RaftKVClaimsDeleted", cluster=trial.name):
         kubectl.run("delete", "pvc", *trial.claims(), "--wait=false")
-    with stage.ends("RaftKVClaimsDeleted", cluster=trial.name):
+    with stage.expect_resolved("RaftKVClaimsDeleted", cluster=trial.name):
         trial.patch({"paused": False})
 
 
-def saved(stage: Stage, kubectl: Kubectl) -> None:
+def backups_failing(stage: Stage, kubectl: Kubectl) -> None:
     """Backups are scheduled every minute, but their PersistentVolumeClaim is missing."""
     trial = Trial(kubectl, "saved", "for-others", replicas=1, logBuffer=DISK, **_CALM)
     trial.found()
     to = {"volume": {"claimName": "forgotten"}}
     schedule = {"cluster": trial.name, "schedule": "* * * * *", "to": to}
-    with stage.provokes("the volume for backups is missing", "RaftKVBackupMissing", cluster=trial.name):
+    with stage.expect_firing("the volume for backups is missing", "RaftKVBackupMissing", cluster=trial.name):
         kubectl.apply(_object("raftkv.dev/v1alpha1", "RaftKVBackupSchedule", "minutely", schedule))
     claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
-    with stage.ends("RaftKVBackupMissing", cluster=trial.name):
+    with stage.expect_resolved("RaftKVBackupMissing", cluster=trial.name):
         kubectl.apply(_object("v1", "PersistentVolumeClaim", "forgotten", claim))
     kubectl.run("delete", "rkvbs", "minutely")
 
 
-def disarmed(stage: Stage, kubectl: Kubectl) -> None:
+def operator_forbidden(stage: Stage, kubectl: Kubectl) -> None:
     """The operator has read-only permissions during a scale-up. Runs last, because it would affect other scenarios."""
-    trial = Trial(kubectl, "disarmed", "for-others", replicas=1, logBuffer=DISK, **_CALM)
+    trial = Trial(kubectl, "forbidden", "for-others", replicas=1, logBuffer=DISK, **_CALM)
     trial.found()
     role = json.loads(kubectl.everywhere("get", "clusterrole", "raftkv-operator", "-o", "json"))
     looking = [{**rule, "verbs": [one for one in rule["verbs"] if one in LOOKING]} for rule in role["rules"]]
-    with stage.provokes("the operator's rights are taken", "RaftKVOperatorCannotAct", pod=OPERATOR["pod"]):
-        _give_rights(kubectl, [rule for rule in looking if rule["verbs"]])
+    with stage.expect_firing("the operator's rights are taken", "RaftKVOperatorCannotAct", pod=OPERATOR["pod"]):
+        _set_operator_rules(kubectl, [rule for rule in looking if rule["verbs"]])
         trial.scale(2)
-    with stage.ends("RaftKVOperatorCannotAct", pod=OPERATOR["pod"]):
-        _give_rights(kubectl, role["rules"])
+    with stage.expect_resolved("RaftKVOperatorCannotAct", pod=OPERATOR["pod"]):
+        _set_operator_rules(kubectl, role["rules"])
     trial.wait("two members", lambda: trial.status().get("readyReplicas") == 2)
 
 
-def frozen(stage: Stage, kubectl: Kubectl) -> None:
+def operator_suspended(stage: Stage, kubectl: Kubectl) -> None:
     """The operator's process is suspended with SIGSTOP."""
     pids = processes(r"raftkv operator ", kubectl.folder)
     assert pids
-    with stage.provokes("the operator stands still", "RaftKVOperatorMissing", namespace=OPERATOR["namespace"]):
+    with stage.expect_firing("the operator stands still", "RaftKVOperatorMissing", namespace=OPERATOR["namespace"]):
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)
-    with stage.ends("RaftKVOperatorMissing", namespace=OPERATOR["namespace"]):
+    with stage.expect_resolved("RaftKVOperatorMissing", namespace=OPERATOR["namespace"]):
         for pid in pids:
             os.kill(pid, signal.SIGCONT)
 
 
 LOOKING: Final = ("get", "list", "watch")
-SIDE_BY_SIDE: Final = (scattered, weak, saved, never_started, restored, claim_deleted)
-LAST: Final = (disarmed, frozen)
+SIDE_BY_SIDE: Final = (hosts_down, weak_durability, backups_failing, never_started, restored, claim_deleted)
+LAST: Final = (operator_forbidden, operator_suspended)
 
 
 def _object(version: str, kind: str, name: str, spec: dict[str, Any]) -> dict[str, Any]:
     return {"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec}
 
 
-def _give_rights(kubectl: Kubectl, rules: list[dict[str, Any]]) -> None:
+def _set_operator_rules(kubectl: Kubectl, rules: list[dict[str, Any]]) -> None:
     patch = json.dumps({"rules": rules})
     kubectl.everywhere("patch", "clusterrole", "raftkv-operator", "--type=merge", "-p", patch)

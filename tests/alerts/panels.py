@@ -8,7 +8,7 @@ import time
 from dataclasses import dataclass
 from typing import Any, Final
 
-from tests.e2e.scraping import DASHBOARDS, filled, named
+from tests.e2e.scraping import DASHBOARDS, series_name, substitute_variables
 from tests.support.prometheus import Prometheus
 
 _RANGE_SECONDS: Final = 1800
@@ -40,10 +40,13 @@ class Panels:
         variables = {"namespace": self.namespace, "cluster": self.cluster, "__rate_interval": f"{self.rate_seconds}s"}
         end = self.end or time.time()
         return {
-            named(target["legendFormat"], series["metric"]): [float(value) for _, value in series["values"]]
+            series_name(target["legendFormat"], series["metric"]): [float(value) for _, value in series["values"]]
             for target in self._panel(title)["targets"]
             for series in self.prometheus.over_time(
-                filled(target["expr"], variables), end if target.get("instant") else end - range_seconds, end, 1
+                substitute_variables(target["expr"], variables),
+                end if target.get("instant") else end - range_seconds,
+                end,
+                1,
             )
         }
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from tests.alerts.dashboard_scenarios import CONCURRENT, TIMED
 from tests.alerts.harness import Row, Stage, listen, write_rules
 from tests.alerts.operator_scenarios import HOSTS, LAST, OPERATOR, SIDE_BY_SIDE
-from tests.alerts.standalone_scenarios import BY_HAND
+from tests.alerts.standalone_scenarios import STANDALONE_SCENARIOS
 from tests.e2e.kube import Kubectl, playground
 from tests.support.prometheus import prometheus, shipped_jobs
 from tools import EXIT_UNAVAILABLE, PackageUnavailable
@@ -32,10 +32,10 @@ NODE_GRACE_SECONDS = 21
 
 def run(names: list[str]) -> int:
     """Runs the named scenarios, or all of them if `names` is empty. Returns the exit code."""
-    by_hand = [one for one in (*BY_HAND, *CONCURRENT, *TIMED) if not names or one.__name__ in names]
+    by_hand = [one for one in (*STANDALONE_SCENARIOS, *CONCURRENT, *TIMED) if not names or one.__name__ in names]
     operated = [one for one in (*SIDE_BY_SIDE, *LAST) if not names or one.__name__ in names]
     if not by_hand and not operated:
-        known = ", ".join(one.__name__ for one in (*BY_HAND, *CONCURRENT, *TIMED, *SIDE_BY_SIDE, *LAST))
+        known = ", ".join(one.__name__ for one in (*STANDALONE_SCENARIOS, *CONCURRENT, *TIMED, *SIDE_BY_SIDE, *LAST))
         print(f"ONLY names none of: {known}", file=sys.stderr)
         return 64
     with ExitStack() as stack:
@@ -44,8 +44,8 @@ def run(names: list[str]) -> int:
         kubectl = _playground(stage, stack) if operated else None
         if kubectl is not None:
             jobs += shipped_jobs(kubectl.run, stage.folder)
-        stage.watching = stack.enter_context(prometheus(stage.folder, jobs, stage.folder / "rules.yml"))
-        failures = _failures({one.__name__: _done(partial(one, stage)) for one in by_hand if one in TIMED})
+        stage.prometheus = stack.enter_context(prometheus(stage.folder, jobs, stage.folder / "rules.yml"))
+        failures = _failures({one.__name__: _run_as_future(partial(one, stage)) for one in by_hand if one in TIMED})
         with ThreadPoolExecutor(len(by_hand) + len(operated)) as pool:
             under_way = {one.__name__: pool.submit(one, stage) for one in by_hand if one not in TIMED}
             if kubectl is not None:
@@ -53,9 +53,9 @@ def run(names: list[str]) -> int:
             failures += _failures(under_way)
         for one in LAST:
             if kubectl is not None and one in operated:
-                failures += _failures({one.__name__: _done(partial(one, stage, kubectl))})
-        _tell(stage.rows, alerts if not names else list(stage.rows))
-        _tell_others(stage)
+                failures += _failures({one.__name__: _run_as_future(partial(one, stage, kubectl))})
+        _print_results(stage.rows, alerts if not names else list(stage.rows))
+        _print_fired_alerts(stage)
     for failure in failures:
         print(failure)
     missing = [] if names else [alert for alert in alerts if alert not in stage.rows]
@@ -74,7 +74,7 @@ def _playground(stage: Stage, stack: ExitStack) -> Kubectl:
     return kubectl
 
 
-def _done(work: Callable[[], None]) -> Future[None]:
+def _run_as_future(work: Callable[[], None]) -> Future[None]:
     future: Future[None] = Future()
     try:
         future.set_result(work())
@@ -91,22 +91,22 @@ def _failures(under_way: dict[str, Future[None]]) -> list[str]:
     ]
 
 
-def _tell(rows: dict[str, Row], alerts: list[str]) -> None:
+def _print_results(rows: dict[str, Row], alerts: list[str]) -> None:
     print(f"\n{'alert':26} {'provoked: ':44} {'fired after':>12} {'gone after':>11}")
     for alert in alerts:
         row = rows.get(alert, Row("not provoked"))
-        fired, gone = ("-" if one is None else f"{one:.0f} s" for one in (row.fired_after, row.gone_after))
+        fired, gone = ("-" if one is None else f"{one:.0f} s" for one in (row.fired_after, row.resolved_after))
         print(f"{alert:26} {row.how:44} {fired:>12} {gone:>11}")
     print("\nWhat they said:")
     for alert in alerts:
-        if alert in rows and rows[alert].said:
-            print(f"  {alert}: {rows[alert].said}")
+        if alert in rows and rows[alert].summary:
+            print(f"  {alert}: {rows[alert].summary}")
 
 
-def _tell_others(stage: Stage) -> None:
+def _print_fired_alerts(stage: Stage) -> None:
     """Prints every alert that fired, so that unexpected alerts are visible."""
-    assert stage.watching is not None
-    found = stage.watching.series('max_over_time(ALERTS{alertstate="firing"}[1h])')
+    assert stage.prometheus is not None
+    found = stage.prometheus.series('max_over_time(ALERTS{alertstate="firing"}[1h])')
     names = sorted(
         f"{one['metric']['alertname']} of {one['metric'].get('cluster') or one['metric']['job']}" for one in found
     )

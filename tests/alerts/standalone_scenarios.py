@@ -30,11 +30,11 @@ class Stallable(NodeProcess):
     """A member whose disk can be stalled, by the mechanism that the playground's web page uses."""
 
     @property
-    def sign(self) -> Path:
+    def stall_marker(self) -> Path:
         return self.folder / "stalled"
 
     def command(self) -> list[str]:
-        return ["env", f"PLAYGROUND_DISK_STALL={self.sign}", f"PYTHONPATH={_STALLING}", *super().command()]
+        return ["env", f"PLAYGROUND_DISK_STALL={self.stall_marker}", f"PYTHONPATH={_STALLING}", *super().command()]
 
 
 @contextmanager
@@ -75,11 +75,11 @@ def killed(stage: Stage) -> None:
     """Two of three members are killed, one after the other."""
     with members(stage, "killed", 3) as made:
         first, second, _ = made.members
-        with stage.provokes("one of three members is killed", "RaftKVMemberDown", job="killed"):
+        with stage.expect_firing("one of three members is killed", "RaftKVMemberDown", job="killed"):
             first.kill()
-        with stage.provokes("two of three members are killed", "RaftKVNoLeader", job="killed"):
+        with stage.expect_firing("two of three members are killed", "RaftKVNoLeader", job="killed"):
             second.kill()
-        with stage.ends("RaftKVNoLeader", "RaftKVMemberDown", job="killed"):
+        with stage.expect_resolved("RaftKVNoLeader", "RaftKVMemberDown", job="killed"):
             first.start()
             second.start()
 
@@ -89,11 +89,11 @@ def damaged(stage: Stage) -> None:
     with members(stage, "damaged", 2) as made:
         first, second = made.members
         alerts = ("RaftKVDataDamaged", "RaftKVRepairBlocked")
-        with stage.provokes("a database is truncated", *alerts, job="damaged"):
+        with stage.expect_firing("a database is truncated", *alerts, job="damaged"):
             made.kill_all()
             os.truncate(first.data_dir / "backend" / "data.mdb", 8192)
             first.start()
-        with stage.ends(*alerts, job="damaged"):
+        with stage.expect_resolved(*alerts, job="damaged"):
             second.start()
 
 
@@ -101,9 +101,9 @@ def deleted(stage: Stage) -> None:
     """The log of a running member is moved away."""
     with members(stage, "deleted", 1) as made:
         log = made.members[0].data_dir / "wal"
-        with stage.provokes("the log is moved away", "RaftKVFilesDeleted", job="deleted"):
+        with stage.expect_firing("the log is moved away", "RaftKVFilesDeleted", job="deleted"):
             moved = log.rename(log.with_name("moved"))
-        with stage.ends("RaftKVFilesDeleted", job="deleted"):
+        with stage.expect_resolved("RaftKVFilesDeleted", job="deleted"):
             moved.rename(log)
 
 
@@ -111,11 +111,11 @@ def diverged(stage: Stage) -> None:
     """A member has an additional key, until it rebuilds its database from the log."""
     with members(stage, "diverged", 2) as made:
         member = made.members[0]
-        with stage.provokes("a member has an additional key", "RaftKVDataDiverged", job="diverged"):
+        with stage.expect_firing("a member has an additional key", "RaftKVDataDiverged", job="diverged"):
             member.stop()
             diverge(member.data_dir / "backend")
             member.start()
-        with stage.ends("RaftKVDataDiverged", job="diverged"):
+        with stage.expect_resolved("RaftKVDataDiverged", job="diverged"):
             member.stop()
             shutil.rmtree(member.data_dir / "backend")
             member.start()
@@ -126,10 +126,10 @@ def unscrubbed(stage: Stage) -> None:
     with members(stage, "unscrubbed", 1, "--scrub-interval=2s", make=Stallable) as made:
         (member,) = made.members
         assert isinstance(member, Stallable)
-        with stage.provokes("a disk hangs", "RaftKVScrubOverdue", job="unscrubbed"):
-            member.sign.touch()
-        with stage.ends("RaftKVScrubOverdue", job="unscrubbed"):
-            member.sign.unlink()
+        with stage.expect_firing("a disk hangs", "RaftKVScrubOverdue", job="unscrubbed"):
+            member.stall_marker.touch()
+        with stage.expect_resolved("RaftKVScrubOverdue", job="unscrubbed"):
+            member.stall_marker.unlink()
 
 
 def stalled(stage: Stage) -> None:
@@ -138,10 +138,10 @@ def stalled(stage: Stage) -> None:
         (one,) = made.members
         assert isinstance(one, Stallable)
         with writing(one.endpoint, _VALUE):
-            with stage.provokes("a disk hangs", "RaftKVDrainStalled", "RaftKVLogBufferNearlyFull", job="stalled"):
-                one.sign.touch()
-            with stage.ends("RaftKVDrainStalled", "RaftKVLogBufferNearlyFull", job="stalled"):
-                one.sign.unlink()
+            with stage.expect_firing("a disk hangs", "RaftKVDrainStalled", "RaftKVLogBufferNearlyFull", job="stalled"):
+                one.stall_marker.touch()
+            with stage.expect_resolved("RaftKVDrainStalled", "RaftKVLogBufferNearlyFull", job="stalled"):
+                one.stall_marker.unlink()
 
 
 def slow(stage: Stage) -> None:
@@ -153,19 +153,19 @@ def slow(stage: Stage) -> None:
 
         def hold_up() -> None:
             while not well.is_set():
-                one.sign.touch()
+                one.stall_marker.touch()
                 well.wait(0.3)
-                one.sign.unlink()
+                one.stall_marker.unlink()
                 well.wait(0.03)
 
         holding = threading.Thread(target=hold_up)
         with writing(one.endpoint):
             try:
-                with stage.provokes("each flush takes 0.3 s", "RaftKVSlowCommits", job="slow"):
+                with stage.expect_firing("each flush takes 0.3 s", "RaftKVSlowCommits", job="slow"):
                     holding.start()
             finally:
                 well.set()
-            with stage.ends("RaftKVSlowCommits", job="slow"):
+            with stage.expect_resolved("RaftKVSlowCommits", job="slow"):
                 holding.join()
 
 
@@ -186,11 +186,11 @@ def full(stage: Stage) -> None:
                     number += 1
                     stub.Put(rpc_pb2.PutRequest(key=b"%f/%d" % (share, number), value=_VALUE), timeout=30)
 
-        with stage.provokes("the database grows to 90% of its quota", "RaftKVDatabaseNearlyFull", job="full"):
+        with stage.expect_firing("the database grows to 90% of its quota", "RaftKVDatabaseNearlyFull", job="full"):
             fill(0.9)
-        with stage.provokes("it grows to its quota", "RaftKVNoSpace", job="full"):
+        with stage.expect_firing("it grows to its quota", "RaftKVNoSpace", job="full"):
             fill(2.0)
-        with stage.ends("RaftKVNoSpace", "RaftKVDatabaseNearlyFull", job="full"):
+        with stage.expect_resolved("RaftKVNoSpace", "RaftKVDatabaseNearlyFull", job="full"):
             deleted = stub.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"\0"), timeout=30)
             stub.Compact(rpc_pb2.CompactionRequest(revision=deleted.header.revision), timeout=30)
 
@@ -201,9 +201,9 @@ def volume_full(stage: Stage) -> None:
         on_volumes(stage.folder / "volume", [96 << 20], "disk") as (_, (member,)),
         stage.scraped(member.endpoint, job="volume"),
     ):
-        with stage.provokes("another process fills the volume", "RaftKVVolumeNearlyFull", job="volume"):
+        with stage.expect_firing("another process fills the volume", "RaftKVVolumeNearlyFull", job="volume"):
             member.take_free_space()
-        with stage.ends("RaftKVVolumeNearlyFull", job="volume"):
+        with stage.expect_resolved("RaftKVVolumeNearlyFull", job="volume"):
             member.filler.unlink()
 
 
@@ -213,10 +213,10 @@ def prefix_full(stage: Stage) -> None:
         stub = rpc_pb2_grpc.KVStub(connection)  # type: ignore[no-untyped-call]
         admin = admin_pb2_grpc.AdminStub(connection)  # type: ignore[no-untyped-call]
         admin.SetQuota(admin_pb2.Quota(prefix=b"/a/", max_keys=10), timeout=30)
-        with stage.provokes("a prefix grows to 90% of its quota", "RaftKVPrefixQuotaNearlyFull", job="prefix"):
+        with stage.expect_firing("a prefix grows to 90% of its quota", "RaftKVPrefixQuotaNearlyFull", job="prefix"):
             for number in range(9):
                 stub.Put(rpc_pb2.PutRequest(key=b"/a/%d" % number), timeout=30)
-        with stage.ends("RaftKVPrefixQuotaNearlyFull", job="prefix"):
+        with stage.expect_resolved("RaftKVPrefixQuotaNearlyFull", job="prefix"):
             admin.SetQuota(admin_pb2.Quota(prefix=b"/a/", max_keys=100), timeout=30)
 
 
@@ -230,10 +230,10 @@ def memory_full(stage: Stage) -> None:
             member.arguments.append(f"--memory-limit={limit}")
             member.start()
 
-        with stage.provokes("the memory limit is too low", "RaftKVMemoryNearlyFull", job="memory"):
+        with stage.expect_firing("the memory limit is too low", "RaftKVMemoryNearlyFull", job="memory"):
             restart("16Mi")
         assert "near its memory limit" in member.log_text()
-        with stage.ends("RaftKVMemoryNearlyFull", job="memory"):
+        with stage.expect_resolved("RaftKVMemoryNearlyFull", job="memory"):
             restart("0")
 
 
@@ -241,9 +241,9 @@ def audit_full(stage: Stage) -> None:
     """The audit log is written to a device that is full."""
     flags = ("--audit-log-path=/dev/full", "--audit-write-prefixes=k")
     with members(stage, "audit", 1, *flags) as made, ExitStack() as writer:
-        with stage.provokes("the audit log cannot be written", "RaftKVAuditRecordsDropped", job="audit"):
+        with stage.expect_firing("the audit log cannot be written", "RaftKVAuditRecordsDropped", job="audit"):
             writer.enter_context(writing(made.members[0].endpoint))
-        with stage.ends("RaftKVAuditRecordsDropped", job="audit"):
+        with stage.expect_resolved("RaftKVAuditRecordsDropped", job="audit"):
             writer.close()
 
 
@@ -254,9 +254,9 @@ def expiring(stage: Stage) -> None:
     pair = authority.pair("member", (-1, 90))
     tls = ("--cert-file", pair.cert, "--key-file", pair.key, "--client-tls", "both")
     with members(stage, "expiring", 1, *tls):
-        with stage.provokes("a certificate is good for three days", "RaftKVCertificateExpires", job="expiring"):
+        with stage.expect_firing("a certificate is good for three days", "RaftKVCertificateExpires", job="expiring"):
             authority.pair("member", (-1, 3))
-        with stage.ends("RaftKVCertificateExpires", job="expiring"):
+        with stage.expect_resolved("RaftKVCertificateExpires", job="expiring"):
             authority.pair("member", (-1, 90))
 
 
@@ -288,13 +288,13 @@ def archived(stage: Stage) -> None:
         command = ["archive", place, "--endpoints", one.endpoint, "--every", "1s", "--listen", address]
         with running(stage.folder, *command):
             stage.wait_for('raftkv_archive_newest_age_seconds{cluster="archived"} < 30')
-            with stage.provokes("the archive does not reach the cluster", *behind, **labels):
+            with stage.expect_firing("the archive does not reach the cluster", *behind, **labels):
                 one.kill()
-            with stage.ends(*behind, **labels):
+            with stage.expect_resolved(*behind, **labels):
                 one.start()
-        with stage.provokes("`raftkv archive` has ended", "RaftKVArchiveMissing", **labels):
+        with stage.expect_firing("`raftkv archive` has ended", "RaftKVArchiveMissing", **labels):
             pass
-        with ExitStack() as again, stage.ends("RaftKVArchiveMissing", **labels):
+        with ExitStack() as again, stage.expect_resolved("RaftKVArchiveMissing", **labels):
             again.enter_context(running(stage.folder, *command))
             stage.wait_for('raftkv_archive_newest_age_seconds{cluster="archived"} < 30')
 
@@ -310,9 +310,9 @@ def drilled(stage: Stage) -> None:
         command = ["archive", folder / "archive", "--endpoints", made.members[0].endpoint, "--listen", address]
         with running(folder, *command, "--every=1s", "--drill-every=2s", env={**os.environ, "TMPDIR": str(scratch)}):
             stage.wait_for('raftkv_archive_drill_last_success_timestamp_seconds{cluster="drilled"} > 0')
-            with stage.provokes("the drill has no scratch directory", *alerts, **labels):
+            with stage.expect_firing("the drill has no scratch directory", *alerts, **labels):
                 scratch.rename(moved)
-            with stage.ends(*alerts, **labels):
+            with stage.expect_resolved(*alerts, **labels):
                 moved.rename(scratch)
 
 
@@ -331,17 +331,17 @@ def followed(stage: Stage) -> None:
         level = 'raftkv_follow_lag_seconds{cluster="follower"} < 5 and raftkv_follow_revision > 1'
         with running(stage.folder, *command):
             stage.wait_for(level)
-            with stage.provokes("the source is away", "RaftKVFollowerBehind", cluster="follower"):
+            with stage.expect_firing("the source is away", "RaftKVFollowerBehind", cluster="follower"):
                 first.kill()
-            with stage.ends("RaftKVFollowerBehind", cluster="follower"):
+            with stage.expect_resolved("RaftKVFollowerBehind", cluster="follower"):
                 first.start()
-        with stage.provokes("`raftkv follow` has ended", "RaftKVFollowerSilent", job="follower"):
+        with stage.expect_firing("`raftkv follow` has ended", "RaftKVFollowerSilent", job="follower"):
             pass
-        with ExitStack() as again, stage.ends("RaftKVFollowerSilent", job="follower"):
+        with ExitStack() as again, stage.expect_resolved("RaftKVFollowerSilent", job="follower"):
             again.enter_context(running(stage.folder, *command))
 
 
-BY_HAND = (
+STANDALONE_SCENARIOS = (
     killed,
     damaged,
     deleted,

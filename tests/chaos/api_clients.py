@@ -191,7 +191,7 @@ class Administrator(Client):
             raise Contradiction("MEMBERS_AGREE", f"the cluster has raised {response.alarms}")
         self._call(rpc_pb2.CompactionRequest(revision=self._newest, physical=True))
         for member in list(self._cluster.members):
-            self._session.go_to(member)
+            self._session.connect_to(member)
             self._call(rpc_pb2.DefragmentRequest())
         for alarm in response.alarms:
             if self._call(rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm)):

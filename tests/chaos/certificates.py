@@ -51,7 +51,7 @@ class Certificates:
         context.load_cert_chain(self._client.cert, self._client.key)
         return context
 
-    def shows_newest(self, name: str, address: tuple[str, int], host: str) -> bool:
+    def presents_newest(self, name: str, address: tuple[str, int], host: str) -> bool:
         """Whether the member presents its newest certificate on a new connection to this address."""
         newest = (Path(self._client.cert).parent / f"{name}.crt").read_text()
         try:

@@ -22,10 +22,10 @@ from tests.support.engine.raw_http2 import Raw
 from tests.support.histories.records import Outcome
 
 VALUE_BYTES = 490_000
-AT_ONCE = 3
+VALUES_PER_REQUEST = 3
 """Number of values that fit into one request."""
 LARGE_END = b"large0"
-MOST_VALUES = 150
+MAX_VALUES = 150
 """75 MB in total, which is more than a member buffers for one connection."""
 STALLED_CLIENTS = 20
 STALLED_PUTS = 10
@@ -34,7 +34,7 @@ STREAM_SECONDS = (60.0, 90.0)
 CONNECT_SECONDS = 1.0
 STALL_SECONDS = 2.0
 RETRY_SECONDS = 0.1
-TOLD_SECONDS = 180.0
+DELIVERY_SECONDS = 180.0
 """Long, because other faults may still be active."""
 
 
@@ -73,16 +73,16 @@ class LargeValues:
         self._cluster, self._record, self._watcher = cluster, record, watcher
         self.lock = threading.Lock()
 
-    def watched_from_the_past(self, seed: str, enough: threading.Event) -> str:
+    def watch_from_first_revision(self, seed: str, enough: threading.Event) -> str:
         """Writes values, watches them from the first revision through their deletion, and returns a summary."""
         rng = random.Random(seed)
-        with self._session(seed) as session, self._record.past_kept():
-            first, count = self._write(session, rng, MOST_VALUES, enough)
+        with self._session(seed) as session, self._record.compaction_paused():
+            first, count = self._write(session, rng, MAX_VALUES, enough)
             with self._watching(seed, rng.randint(1, 2), first) as watchers:
-                self._all_told(watchers, self._delete(session, rng))
+                self._wait_for_delivery(watchers, self._delete(session, rng))
                 return f"{count} values, {len(watchers)} watchers"
 
-    def watched_by_who_stops_reading(self, seed: str, enough: threading.Event) -> str:
+    def watch_with_paused_readers(self, seed: str, enough: threading.Event) -> str:
         """Pauses watchers and a reader until their streams fill up, then resumes them. Returns a summary."""
         rng = random.Random(seed)
         with self._session(seed) as session:
@@ -90,13 +90,13 @@ class LargeValues:
             with self._watching(seed, rng.randint(1, 5), first) as watchers:
                 for one in watchers:
                     one.pause()
-                _, count = self._write(session, rng, MOST_VALUES, enough)
+                _, count = self._write(session, rng, MAX_VALUES, enough)
                 session.call(Range(key=LARGE, range_end=LARGE_END), LONG_CALL_SECONDS)
                 session.stream(Range(key=LARGE, range_end=LARGE_END), STALL_SECONDS)
                 enough.wait()
                 for one in watchers:
-                    one.go_on()
-                self._all_told(watchers, self._delete(session, rng))
+                    one.resume()
+                self._wait_for_delivery(watchers, self._delete(session, rng))
                 return f"{count} values, {len(watchers)} watchers"
 
     @contextmanager
@@ -115,15 +115,18 @@ class LargeValues:
         first, count = 0, 0
         while count < most and not (first and enough.is_set()):
             if session.member is None:
-                session.go_to(rng.choice(self._cluster.members))
-            puts = [Put(key=LARGE + b"%d" % (count + n), value=rng.randbytes(VALUE_BYTES)) for n in range(AT_ONCE)]
+                session.connect_to(rng.choice(self._cluster.members))
+            puts = [
+                Put(key=LARGE + b"%d" % (count + n), value=rng.randbytes(VALUE_BYTES))
+                for n in range(VALUES_PER_REQUEST)
+            ]
             operation = session.call(Txn(success=[Op(request_put=put) for put in puts]))
             if operation.outcome is Outcome.OK and operation.response is not None:
                 first = first or int(operation.response.header.revision)  # type: ignore[attr-defined]
-                count += AT_ONCE
+                count += VALUES_PER_REQUEST
             else:
                 time.sleep(RETRY_SECONDS)
-                session.go_to(rng.choice(self._cluster.members))
+                session.connect_to(rng.choice(self._cluster.members))
         return first, count
 
     def _delete(self, session: Session, rng: random.Random) -> int:
@@ -132,13 +135,13 @@ class LargeValues:
 
         def attempt() -> bool:
             nonlocal revision
-            session.go_to(rng.choice(self._cluster.members))
+            session.connect_to(rng.choice(self._cluster.members))
             operation = session.call(Delete(key=LARGE, range_end=LARGE_END))
             if isinstance(operation.response, rpc_pb2.DeleteRangeResponse):
                 revision = operation.response.header.revision
             return revision > 0
 
-        Patience("deletion of large values", TOLD_SECONDS).until(attempt)
+        Patience("deletion of large values", DELIVERY_SECONDS).until(attempt)
         return revision
 
     @contextmanager
@@ -167,8 +170,8 @@ class LargeValues:
                 one.join(30)
 
     @staticmethod
-    def _all_told(watchers: list[Watcher], revision: int) -> None:
+    def _wait_for_delivery(watchers: list[Watcher], revision: int) -> None:
         for one in watchers:
-            patience = Patience(f"{one.name} at revision {revision}", TOLD_SECONDS)
+            patience = Patience(f"{one.name} at revision {revision}", DELIVERY_SECONDS)
             patience.until(lambda one=one: one.reached >= revision)  # type: ignore[misc]
-            one.vouch(revision)
+            one.mark_delivered(revision)

@@ -18,7 +18,7 @@ from functools import cache
 from pathlib import Path
 
 CRATE = Path(__file__).parents[1] / "support" / "slowfs"
-LATELY_SECONDS = 15.0
+RECENT_FAULT_SECONDS = 15.0
 """A member may exit up to this long after a disk fault is healed, because it retries several times first."""
 MOUNT_SECONDS = 20.0
 
@@ -35,7 +35,7 @@ class Trouble:
     """Number of flushes that fail with EIO."""
     room_bytes: int | None = None
     """Bytes that can still be written before writes fail with ENOSPC."""
-    excuses_exit: bool = True
+    permits_exit: bool = True
 
 
 def usable() -> str:
@@ -67,7 +67,7 @@ class Disk:
         self._backing = folder / "backing"
         self._control = folder / "disk-control"
         self._lock = threading.Lock()
-        self._standing: list[Trouble] = []
+        self._active_faults: list[Trouble] = []
         self._healed_at = float("-inf")
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -97,34 +97,34 @@ class Disk:
         """Returns the file that plays the device for a file under `mount`."""
         return self._backing / path.relative_to(self.mount)
 
-    def troubled_lately(self) -> bool:
+    def had_recent_fault(self) -> bool:
         """Whether an active or recent disk fault can explain an exit of the member's process."""
         with self._lock:
-            is_troubled = any(trouble.excuses_exit for trouble in self._standing)
-            return is_troubled or time.monotonic() - self._healed_at < LATELY_SECONDS
+            is_troubled = any(trouble.permits_exit for trouble in self._active_faults)
+            return is_troubled or time.monotonic() - self._healed_at < RECENT_FAULT_SECONDS
 
     @contextmanager
     def trouble(self, trouble: Trouble) -> Iterator[None]:
         """Applies a fault for the duration of the block."""
         with self._lock:
-            self._standing.append(trouble)
-            self._tell()
+            self._active_faults.append(trouble)
+            self._write_control_file()
         try:
             yield
         finally:
             with self._lock:
-                self._standing.remove(trouble)
-                if trouble.excuses_exit:
+                self._active_faults.remove(trouble)
+                if trouble.permits_exit:
                     self._healed_at = time.monotonic()
-                self._tell()
+                self._write_control_file()
 
-    def _tell(self) -> None:
+    def _write_control_file(self) -> None:
         """Rewrites the control file, which `slowfs` polls many times per second."""
-        rooms = [one.room_bytes for one in self._standing if one.room_bytes is not None]
+        rooms = [one.room_bytes for one in self._active_faults if one.room_bytes is not None]
         lines = [
-            f"flush_ms {max((one.flush_ms for one in self._standing), default=0)}",
-            f"stalled {int(any(one.stalled for one in self._standing))}",
-            f"fail_flushes {max((one.fail_flushes for one in self._standing), default=0)}",
+            f"flush_ms {max((one.flush_ms for one in self._active_faults), default=0)}",
+            f"stalled {int(any(one.stalled for one in self._active_faults))}",
+            f"fail_flushes {max((one.fail_flushes for one in self._active_faults), default=0)}",
             f"room_bytes {min(rooms, default=-1)}",
         ]
         fresh = self._control.with_suffix(".new")

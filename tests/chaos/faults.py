@@ -35,11 +35,11 @@ from tests.chaos import data_faults
 from tests.chaos.client_faults import LargeValues, idle_connections, stalled_senders
 from tests.chaos.copies import Copies
 from tests.chaos.damage import damage_page, data_file, flip_shared_record
-from tests.chaos.disks import LATELY_SECONDS, Trouble
+from tests.chaos.disks import RECENT_FAULT_SECONDS, Trouble
 from tests.chaos.links import FREE, Links, Rule, listen_host
 from tests.chaos.load import Record, Watcher
 from tests.chaos.members import CALL_SECONDS, HEAL_SECONDS, ChaosCluster, ChaosMember, Patience, host_name, log_in
-from tests.chaos.schedule import Kind, Planned, Struck
+from tests.chaos.schedule import Kind, PlannedFault, Struck
 from tests.support.server.processes import wait_until
 
 EXIT_FAILED = 72
@@ -47,9 +47,9 @@ LEADER_WAIT_SECONDS = 3.0
 CLOCK_SHIFTS_SECONDS = (-10 * 365 * 86400, -86400, -3600, -30, 30, 3600, 86400, 10 * 365 * 86400)
 RING_SETTLE_SECONDS = 0.2
 KEEP_SECONDS = 0.3
-FILLING_ROOM_BYTES = 100 << 20
+FILLING_FREE_BYTES = 100 << 20
 """Free space that is below the reserve of a large volume."""
-STRANGER = 65534
+OTHER_UID = 65534
 """A user ID that differs from the members' user."""
 NEEDED_FILES = ("", "identity", "manifest.json", "wal", "backend")
 """The data directory itself, and the entries in it that a member requires to start."""
@@ -61,26 +61,26 @@ class Effects:
 
     links: Links
     lock: threading.Lock = field(default_factory=threading.Lock)
-    standing: dict[tuple[int, int], list[Rule]] = field(default_factory=lambda: defaultdict(list))
+    active_rules: dict[tuple[int, int], list[Rule]] = field(default_factory=lambda: defaultdict(list))
 
     @contextmanager
     def applied(self, pairs: list[tuple[int, int]], rule: Rule) -> Iterator[None]:
         """Adds a rule to these directions for the duration of the block. Other active rules still apply."""
         with self.lock:
             for pair in pairs:
-                self.standing[pair].append(rule)
-            self._tell(pairs)
+                self.active_rules[pair].append(rule)
+            self._update_links(pairs)
         try:
             yield
         finally:
             with self.lock:
                 for pair in pairs:
-                    self.standing[pair].remove(rule)
-                self._tell(pairs)
+                    self.active_rules[pair].remove(rule)
+                self._update_links(pairs)
 
-    def _tell(self, pairs: list[tuple[int, int]]) -> None:
+    def _update_links(self, pairs: list[tuple[int, int]]) -> None:
         for pair in pairs:
-            self.links.set([pair], together(self.standing[pair]))
+            self.links.set([pair], together(self.active_rules[pair]))
 
 
 def together(rules: list[Rule]) -> Rule:
@@ -107,7 +107,7 @@ def closed(place: Path, rng: random.Random) -> Iterator[None]:
     stranger = os.geteuid() == 0 and rng.random() < 0.5
     for one in reversed(places):
         if stranger:
-            os.chown(one, STRANGER, STRANGER)
+            os.chown(one, OTHER_UID, OTHER_UID)
         one.chmod((0o700 if one.is_dir() else 0o600) if stranger else 0)
     try:
         yield
@@ -127,7 +127,7 @@ class Injector:
         self._effects = Effects(cluster.links)
         self._lock = threading.Lock()
         self._ring = threading.Lock()
-        self.struck: list[Struck] = []
+        self.injected_faults: list[Struck] = []
         self._must_not_exit: set[str] = set()
         """The members whose processes hold the last copy of a file. Failing flushes spare them."""
         self.skipped = 0
@@ -135,9 +135,9 @@ class Injector:
         """Number of times that a member exited because of a disk fault."""
         self.problems: list[str] = []
         self._heal = threading.Event()
-        self._over = threading.Event()
+        self._finished = threading.Event()
         self._threads: list[threading.Thread] = []
-        self._doers: dict[Kind, Callable[[Planned, random.Random], None]] = {
+        self._handlers: dict[Kind, Callable[[PlannedFault, random.Random], None]] = {
             Kind.KILL_ONE: self._kill,
             Kind.KILL_SEVERAL: self._kill,
             Kind.KILL_ALL: self._kill,
@@ -151,8 +151,8 @@ class Injector:
             Kind.LINK_CUT: self._cut,
             Kind.LINK_ONE_WAY: self._cut,
             Kind.LINK_RESET: self._cut,
-            Kind.LINK_SLOW: self._hamper,
-            Kind.LINK_LOSSY: self._hamper,
+            Kind.LINK_SLOW: self._degrade_links,
+            Kind.LINK_LOSSY: self._degrade_links,
             Kind.RING_LOST: self._lose_ring,
             Kind.DAMAGE: self._damage,
             Kind.FILES_DELETED: self._delete_files,
@@ -169,10 +169,10 @@ class Injector:
 
     # -- the round -----------------------------------------------------------------------------------------------------
 
-    def run(self, planned: list[Planned], seconds: float) -> None:
+    def run(self, planned: list[PlannedFault], seconds: float) -> None:
         """Injects the planned faults. Returns after `seconds`, once all faults are healed."""
         self._heal.clear()
-        self._over.clear()
+        self._finished.clear()
         began = time.monotonic()
         keeper = threading.Thread(target=self._keep_running, daemon=True)
         keeper.start()
@@ -187,34 +187,34 @@ class Injector:
             thread.join(400)
             assert not thread.is_alive(), "a fault was not healed"
         self._threads.clear()
-        self._over.set()
+        self._finished.set()
         keeper.join()
-        self._revive()
+        self._restart_exited()
 
-    def _do(self, planned: Planned) -> None:
+    def _do(self, planned: PlannedFault) -> None:
         try:
-            self._doers[planned.kind](planned, random.Random(planned.seed))
+            self._handlers[planned.kind](planned, random.Random(planned.seed))
         except Exception as error:
             with self._lock:
                 self.problems.append(f"{planned.kind}: {type(error).__name__}: {error}")
 
     @contextmanager
-    def _standing(self, kind: Kind, detail: str = "", *members: ChaosMember) -> Iterator[Struck]:
+    def _active_fault(self, kind: Kind, detail: str = "", *members: ChaosMember) -> Iterator[Struck]:
         """Records a fault as active for the duration of the block."""
         struck = Struck(kind, time.monotonic(), detail=detail, members=tuple(one.name for one in members))
         with self._lock:
-            self.struck.append(struck)
+            self.injected_faults.append(struck)
         try:
             yield struck
         finally:
             struck.ended = time.monotonic()
 
-    def _stand(self, planned: Planned) -> None:
+    def _hold_fault(self, planned: PlannedFault) -> None:
         self._heal.wait(planned.seconds)
 
     def last_healed(self, began: float) -> float:
         """Returns when the last fault was healed. A pending replacement affects only one member and is ignored."""
-        ends = (one.ended for one in self.struck if one.kind is not Kind.RING_LOST)
+        ends = (one.ended for one in self.injected_faults if one.kind is not Kind.RING_LOST)
         return max(ends, default=began)
 
     # -- members that exit on their own --------------------------------------------------------------------------------
@@ -224,24 +224,24 @@ class Injector:
 
         Runs until the last fault is healed, because a member may be needed for the quorum that replaces another.
         """
-        while not self._over.wait(KEEP_SECONDS):
-            self._revive()
+        while not self._finished.wait(KEEP_SECONDS):
+            self._restart_exited()
 
-    def _revive(self) -> None:
+    def _restart_exited(self) -> None:
         for member in list(self._cluster.members):
             if not member.busy.acquire(blocking=False):
                 continue
             try:
                 if not member.running and not member.gone:
-                    self._judge_end(member)
+                    self._check_exit(member)
                     member.start()
             finally:
                 member.busy.release()
 
-    def _judge_end(self, member: ChaosMember) -> None:
+    def _check_exit(self, member: ChaosMember) -> None:
         assert member.process is not None
         code = member.process.returncode
-        if member.disk is not None and member.disk.troubled_lately():
+        if member.disk is not None and member.disk.had_recent_fault():
             self.ended += 1
             return
         with self._lock:
@@ -283,7 +283,7 @@ class Injector:
 
     # -- processes -----------------------------------------------------------------------------------------------------
 
-    def _kill(self, planned: Planned, rng: random.Random) -> None:
+    def _kill(self, planned: PlannedFault, rng: random.Random) -> None:
         size = len(self._cluster.members)
         counts = {Kind.KILL_ONE: 1, Kind.KILL_ALL: size}
         count = counts.get(planned.kind) or rng.randint(2, max(2, size - 1))
@@ -291,41 +291,41 @@ class Injector:
             members = self._take(stack, self._shuffled(rng), count)
             if not members:
                 return
-            with self._standing(planned.kind, " ".join(one.name for one in members)):
+            with self._active_fault(planned.kind, " ".join(one.name for one in members)):
                 for member in members:
                     member.signal(9)
                 for member in members:
                     member.kill()
-                self._stand(planned)
+                self._hold_fault(planned)
                 for member in members:
                     member.start()
 
-    def _kill_copiers(self, planned: Planned, _rng: random.Random) -> None:
-        with self._copies.lock, self._standing(planned.kind):
+    def _kill_copiers(self, planned: PlannedFault, _rng: random.Random) -> None:
+        with self._copies.lock, self._active_fault(planned.kind):
             self._copies.kill()
-            self._stand(planned)
+            self._hold_fault(planned)
             self._copies.start()
 
-    def _stop_leader(self, planned: Planned, _rng: random.Random) -> None:
+    def _stop_leader(self, planned: PlannedFault, _rng: random.Random) -> None:
         leader = self._find_leader()
         with ExitStack() as stack:
             for member in self._take(stack, [] if leader is None else [leader], 1):
-                with self._standing(planned.kind, member.name):
+                with self._active_fault(planned.kind, member.name):
                     self._freeze([member], planned)
 
-    def _stop_followers(self, planned: Planned, rng: random.Random) -> None:
+    def _stop_followers(self, planned: PlannedFault, rng: random.Random) -> None:
         leader = self._cluster.leader()
         followers = [one for one in self._shuffled(rng) if one is not leader]
         with ExitStack() as stack:
             members = self._take(stack, followers, rng.randint(1, max(1, len(followers) // 2)))
             if members:
-                with self._standing(planned.kind, " ".join(one.name for one in members)):
+                with self._active_fault(planned.kind, " ".join(one.name for one in members)):
                     self._freeze(members, planned)
 
-    def _freeze(self, members: list[ChaosMember], planned: Planned) -> None:
+    def _freeze(self, members: list[ChaosMember], planned: PlannedFault) -> None:
         for member in members:
             member.freeze()
-        self._stand(planned)
+        self._hold_fault(planned)
         for member in members:
             member.thaw()
 
@@ -336,7 +336,7 @@ class Injector:
         pairs = list(permutations((one.number for one in self._cluster.members), 2))
         return self._effects.applied(pairs, Rule(delay_ms=self._cluster.epoch.round_trip_ms / 2))
 
-    def _cut(self, planned: Planned, rng: random.Random) -> None:
+    def _cut(self, planned: PlannedFault, rng: random.Random) -> None:
         """Partitions one or more members from the rest, cuts one direction, or resets and refuses connections."""
         numbers = [one.number for one in self._shuffled(rng)]
         if planned.kind is Kind.LINK_ONE_WAY:
@@ -348,10 +348,10 @@ class Injector:
             pairs = [(a, b) for a in numbers[:split] for b in numbers[split:]]
             pairs += [(b, a) for a, b in pairs]
         rule = Rule(reset=True) if planned.kind is Kind.LINK_RESET else Rule(cut=True)
-        with self._standing(planned.kind, str(pairs)), self._effects.applied(pairs, rule):
-            self._stand(planned)
+        with self._active_fault(planned.kind, str(pairs)), self._effects.applied(pairs, rule):
+            self._hold_fault(planned)
 
-    def _hamper(self, planned: Planned, rng: random.Random) -> None:
+    def _degrade_links(self, planned: PlannedFault, rng: random.Random) -> None:
         numbers = [one.number for one in self._cluster.members]
         pairs = [(a, b) for a in numbers for b in numbers if a != b]
         chosen = rng.sample(pairs, rng.randint(1, len(pairs)))
@@ -359,12 +359,12 @@ class Injector:
             rule = Rule(delay_ms=rng.uniform(5, 400), bytes_per_second=rng.choice((0, 64 << 10, 1 << 20)))
         else:
             rule = Rule(loss=rng.uniform(0.02, 0.5))
-        with self._standing(planned.kind, f"{len(chosen)} directions, {rule}"), self._effects.applied(chosen, rule):
-            self._stand(planned)
+        with self._active_fault(planned.kind, f"{len(chosen)} directions, {rule}"), self._effects.applied(chosen, rule):
+            self._hold_fault(planned)
 
     # -- disks, log buffers, clocks ------------------------------------------------------------------------------------
 
-    def _disk(self, planned: Planned, rng: random.Random) -> None:
+    def _disk(self, planned: PlannedFault, rng: random.Random) -> None:
         """Applies the same disk fault to one, several or all members."""
         members = self._shuffled(rng)
         # Failing flushes are fatal to members whose log is on the disk, so a quorum of peers is spared.
@@ -372,7 +372,7 @@ class Injector:
         if planned.kind is not Kind.DISKS_FILL:
             members = members[: rng.randint(1, most)]
         trouble = {
-            Kind.DISKS_FILL: Trouble(room_bytes=FILLING_ROOM_BYTES, excuses_exit=False),
+            Kind.DISKS_FILL: Trouble(room_bytes=FILLING_FREE_BYTES, permits_exit=False),
             Kind.DISK_FULL: Trouble(room_bytes=rng.choice((0, 4096, 100_000))),
             Kind.DISK_SLOW: Trouble(flush_ms=rng.choice((5, 50, 500))),
             Kind.DISK_FAILING: Trouble(fail_flushes=rng.choice((1, 2, 1000))),
@@ -380,13 +380,13 @@ class Injector:
         }[planned.kind]
         with ExitStack() as stack:
             detail = f"{' '.join(one.name for one in members)} {trouble}"
-            stack.enter_context(self._standing(planned.kind, detail, *members))
+            stack.enter_context(self._active_fault(planned.kind, detail, *members))
             for member in members:
                 if member.disk is not None and not (trouble.fail_flushes and member.name in self._must_not_exit):
                     stack.enter_context(member.disk.trouble(trouble))
-            self._stand(planned)
+            self._hold_fault(planned)
 
-    def _lose_ring(self, planned: Planned, rng: random.Random) -> None:
+    def _lose_ring(self, planned: PlannedFault, rng: random.Random) -> None:
         """Kills a member and deletes its log buffer. The member must refuse to start, and is then replaced.
 
         A member that is killed between two generations has its whole log on disk and must start (row 8).
@@ -397,21 +397,21 @@ class Injector:
         with ExitStack() as stack:
             stack.callback(self._ring.release)
             for member in self._take(stack, [one for one in self._shuffled(rng) if one.ring is not None], 1):
-                with self._standing(planned.kind, member.name) as struck:
+                with self._active_fault(planned.kind, member.name) as struck:
                     member.kill()
                     manifest = read_manifest(member.data_dir)
                     assert member.ring is not None and manifest is not None
                     struck.detail += f", manifest {manifest.state}"
                     shutil.rmtree(member.ring)
                     member.ring.mkdir()
-                    self._stand(planned)
+                    self._hold_fault(planned)
                     if manifest.state is State.DIRTY:
                         self._expect_refusal(member, "without its ring", EXIT_ABSENT)
                         self._cluster.replace(member)
                     else:
                         member.start()
 
-    def _damage(self, planned: Planned, rng: random.Random) -> None:
+    def _damage(self, planned: PlannedFault, rng: random.Random) -> None:
         """Damages a page of a running or killed member. Meanwhile, all others but one may get a damaged record."""
         if not self._ring.acquire(blocking=False):
             self._skip()
@@ -422,10 +422,10 @@ class Injector:
             victims = self._take(stack, protected, rng.randint(1, max(len(protected) - 1, 1)))
             if not victims:
                 return
-            with self._standing(planned.kind, ", ".join(one.name for one in victims), *victims) as struck:
+            with self._active_fault(planned.kind, ", ".join(one.name for one in victims), *victims) as struck:
                 with suppress(OSError, IndexError):  # The disk has another fault, or no page has changed.
                     earlier = data_file(victims[0]).read_bytes()
-                    self._stand(planned)
+                    self._hold_fault(planned)
                     for member in victims:
                         member.is_damaged = True
                         rng.choice((member.kill, member.freeze))()
@@ -445,14 +445,14 @@ class Injector:
         for victim in victims:
             if not victim.running:
                 if -victim.wait() not in CRASH_SIGNALS:
-                    self._judge_end(victim)
+                    self._check_exit(victim)
                 victim.start()
         with member.line() as line:
             token = log_in(line, "root", CALL_SECONDS) if self._cluster.epoch.auth else ()
             MaintenanceStub(line).Defragment(DefragmentRequest(), metadata=token, timeout=HEAL_SECONDS)
         return True
 
-    def _dispute(self, planned: Planned, rng: random.Random) -> None:
+    def _dispute(self, planned: PlannedFault, rng: random.Random) -> None:
         """Makes one member's data differ, and ends the dispute as a person would. No member is damaged meanwhile."""
         if not self._ring.acquire(blocking=False):
             self._skip()
@@ -461,19 +461,19 @@ class Injector:
         with ExitStack() as stack, ExitStack() as taken:
             stack.callback(self._ring.release)
             for diverged in self._take(taken, members, 1):
-                stack.enter_context(self._standing(planned.kind, diverged.name, *members))
+                stack.enter_context(self._active_fault(planned.kind, diverged.name, *members))
                 for member in members:  # Any of them may restart to replace its data.
                     member.is_damaged = True
                 diverged.kill()
                 data_faults.diverge(diverged, planned.seed.encode())
                 diverged.start()
                 taken.close()
-                self._stand(planned)
+                self._hold_fault(planned)
                 Patience("end of the dispute").until(partial(data_faults.settle_dispute, self._cluster), 0.5)
                 for member in members:
                     member.life, member.is_damaged = member.life + 1, False
 
-    def _delete_files(self, planned: Planned, rng: random.Random) -> None:
+    def _delete_files(self, planned: PlannedFault, rng: random.Random) -> None:
         """Deletes files under one or all members, and kills the members once they have saved them."""
         if not self._ring.acquire(blocking=False):  # A repair or a dispute would restart a member.
             self._skip()
@@ -483,17 +483,19 @@ class Injector:
             stack.callback(self._must_not_exit.clear)
             members = self._take(stack, self._shuffled(rng), rng.choice((1, len(self._cluster.members))))
             self._must_not_exit.update(member.name for member in members)
-            recent = [one for one in self.struck if not 0 < one.ended < time.monotonic() - LATELY_SECONDS]
+            recent = [
+                one for one in self.injected_faults if not 0 < one.ended < time.monotonic() - RECENT_FAULT_SECONDS
+            ]
             failing = {name for one in recent if one.kind is Kind.DISK_FAILING for name in one.members}
             members = [one for one in members if one.name not in failing and data_faults.has_all_files(one)]
             if not members:
                 return
-            struck = stack.enter_context(self._standing(planned.kind, "", *members))
+            struck = stack.enter_context(self._active_fault(planned.kind, "", *members))
             before = [data_faults.deletions(member) for member in members]
             struck.detail = " ".join(data_faults.delete_files(member, rng) for member in members)
             for member, count in zip(members, before, strict=True):
                 Patience(f"saved files on {member.name}").until(partial(data_faults.has_saved, member, count))
-            self._stand(planned)
+            self._hold_fault(planned)
             for member in members:
                 member.kill()
             for member in members:
@@ -510,32 +512,32 @@ class Injector:
             code = member.wait()
             if code == right:
                 return
-            troubled = member.disk is not None and member.disk.troubled_lately()
+            troubled = member.disk is not None and member.disk.had_recent_fault()
             assert troubled, f"{member.name} {how} ended with {code}: {member.log_text()[-600:]}"
             time.sleep(RING_SETTLE_SECONDS)
 
-    def _shift_clock(self, planned: Planned, rng: random.Random) -> None:
+    def _shift_clock(self, planned: PlannedFault, rng: random.Random) -> None:
         members = self._shuffled(rng)[: rng.randint(1, len(self._cluster.members))]
         shifts = {one.name: rng.choice(CLOCK_SHIFTS_SECONDS) for one in members}
-        with self._standing(planned.kind, str(shifts)):
+        with self._active_fault(planned.kind, str(shifts)):
             for member in members:
                 member.shift_clock(shifts[member.name])
-            self._stand(planned)
+            self._hold_fault(planned)
             for member in members:
                 member.shift_clock(0)
 
     # -- faults that clients cause -------------------------------------------------------------------------------------
 
-    def _hold_connections(self, planned: Planned, rng: random.Random) -> None:
+    def _hold_connections(self, planned: PlannedFault, rng: random.Random) -> None:
         member = next((one for one in self._shuffled(rng) if one.running), self._cluster.members[0])
         with (stalled_senders if planned.kind is Kind.STALLED_SENDERS else idle_connections)(member) as made:
             if not made:
                 self._skip()
                 return
-            with self._standing(planned.kind, f"{member.name}, {made} connections"):
-                self._stand(planned)
+            with self._active_fault(planned.kind, f"{member.name}, {made} connections"):
+                self._hold_fault(planned)
 
-    def _write_large_values(self, planned: Planned, _rng: random.Random) -> None:
+    def _write_large_values(self, planned: PlannedFault, _rng: random.Random) -> None:
         if not self._large.lock.acquire(blocking=False):
             self._skip()
             return
@@ -543,9 +545,9 @@ class Injector:
         timer = threading.Timer(planned.seconds, enough.set)
         timer.start()
         stopped = planned.kind is Kind.WATCHERS_STOPPED
-        watched = self._large.watched_by_who_stops_reading if stopped else self._large.watched_from_the_past
+        watched = self._large.watch_with_paused_readers if stopped else self._large.watch_from_first_revision
         try:
-            with self._standing(planned.kind) as struck:
+            with self._active_fault(planned.kind) as struck:
                 struck.detail = watched(planned.seed, enough)
         finally:
             timer.cancel()
@@ -553,7 +555,7 @@ class Injector:
 
     # -- files ---------------------------------------------------------------------------------------------------------
 
-    def _renew_certificates(self, planned: Planned, rng: random.Random) -> None:
+    def _renew_certificates(self, planned: PlannedFault, rng: random.Random) -> None:
         """Renews certificates, and checks that the client and peer ports soon present them on new connections.
 
         No member is locked during the wait, because a member that exits after a disk fault must be restarted.
@@ -565,28 +567,28 @@ class Injector:
                 members = self._take(taken, self._shuffled(rng), rng.randint(1, len(self._cluster.members)))
                 if not members:
                     return
-                standing.enter_context(self._standing(planned.kind, " ".join(one.name for one in members)))
+                standing.enter_context(self._active_fault(planned.kind, " ".join(one.name for one in members)))
                 for member in members:
                     certificates.renew(member.name, host_name(member.number))
-                self._stand(planned)
+                self._hold_fault(planned)
             for member in members:
                 ports = (("127.0.0.1", member.client_port), (listen_host(member.number), member.peer_port))
                 for port in ports:
                     Patience(f"new certificate of {member.name} at {port}").until(
                         lambda m=member, port=port: (  # type: ignore[misc]
-                            m.gone or certificates.shows_newest(m.name, port, host_name(m.number))
+                            m.gone or certificates.presents_newest(m.name, port, host_name(m.number))
                         )
                     )
 
-    def _close_files(self, planned: Planned, rng: random.Random) -> None:
+    def _close_files(self, planned: PlannedFault, rng: random.Random) -> None:
         """Checks that a member refuses to start without access to its files, and loses no data once access returns."""
         with ExitStack() as stack:
             for member in self._take(stack, self._shuffled(rng), 1):
                 name = rng.choice(NEEDED_FILES)
                 place = (member.folder if name == "wal" and member.setup.wal_dir else member.data_dir) / name
-                with self._standing(planned.kind, f"{member.name}, {place.name}"):
+                with self._active_fault(planned.kind, f"{member.name}, {place.name}"):
                     member.kill()
                     with closed(place, rng):
-                        self._stand(planned)
+                        self._hold_fault(planned)
                         self._expect_refusal(member, "without the right to its files", EXIT_UNUSABLE)
                     member.start()

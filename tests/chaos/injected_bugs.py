@@ -27,7 +27,7 @@ FORGOTTEN_SECONDS = 2.0
 DROP_EVERY = 25
 
 
-class TakesSilenceForYes(Session):
+class AssumesAcknowledgement(Session):
     """A client that counts a put as acknowledged although it received no response."""
 
     _newest = 1
@@ -43,7 +43,7 @@ class TakesSilenceForYes(Session):
         return operation
 
 
-class ReadsWithoutAsking(Session):
+class ReadsWithoutQuorum(Session):
     """A client whose linearizable reads are served from a member's local state, without a quorum check."""
 
     def call(self, request: Message, seconds: float = CALL_SECONDS) -> Operation:
@@ -70,7 +70,7 @@ class LosesEvents(Watcher):
         super()._take(watch, response)
 
 
-class SkipsWhatPiledUp(Watcher):
+class DropsPendingEvents(Watcher):
     """A watcher that drops the first pending events when it resumes after a pause."""
 
     _stopped = False
@@ -86,7 +86,7 @@ class SkipsWhatPiledUp(Watcher):
         super()._take(watch, response)
 
 
-def disks_fall_back(cluster: ChaosCluster) -> None:
+def roll_back_disks(cluster: ChaosCluster) -> None:
     """Rolls back all disks and log buffers to an earlier state at once, as if later writes were never persisted.
 
     The other members detect a rollback of a minority (M5, M15). Only clients can detect a rollback of all members.
@@ -94,7 +94,7 @@ def disks_fall_back(cluster: ChaosCluster) -> None:
     members = list(cluster.members)
     for member in members:
         member.signal(signal.SIGSTOP)
-    places = [place for member in members for place in _places(member)]
+    places = [place for member in members for place in _storage_paths(member)]
     for place in places:
         shutil.copytree(place, _copy(place), dirs_exist_ok=True)
     for member in members:
@@ -112,7 +112,7 @@ def disks_fall_back(cluster: ChaosCluster) -> None:
         member.busy.release()
 
 
-def _places(member: ChaosMember) -> list[Path]:
+def _storage_paths(member: ChaosMember) -> list[Path]:
     return [member.data_dir, *([member.ring] if member.ring is not None else [])]
 
 
@@ -137,11 +137,11 @@ def _write_back(place: Path) -> None:
 
 
 PLANTS: dict[str, dict[str, Any]] = {
-    "takes-silence-for-yes": {"session": TakesSilenceForYes},
-    "reads-without-asking": {"session": ReadsWithoutAsking},
+    "takes-silence-for-yes": {"session": AssumesAcknowledgement},
+    "reads-without-asking": {"session": ReadsWithoutQuorum},
     "loses-events": {"watcher": LosesEvents},
-    "skips-what-piled-up": {"watcher": SkipsWhatPiledUp},
-    "disks-fall-back": {"sabotage": disks_fall_back},
+    "skips-what-piled-up": {"watcher": DropsPendingEvents},
+    "disks-fall-back": {"sabotage": roll_back_disks},
 }
 """Arguments for `Settings`, by bug name."""
 

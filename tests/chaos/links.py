@@ -33,7 +33,7 @@ from dataclasses import asdict, dataclass
 CHUNK_BYTES = 16 << 10
 QUEUE_CHUNKS = 64
 """Maximum chunks in flight in one direction of a connection. Beyond that the sender blocks, as on a full socket."""
-CUT_LOOK_SECONDS = 0.02
+CUT_POLL_SECONDS = 0.02
 
 
 @dataclass(frozen=True)
@@ -165,12 +165,12 @@ class Proxy:
                 if (wait := due - clock()) > 0:
                     await asyncio.sleep(wait)
                 while self.rule(sender, receiver).cut:
-                    await asyncio.sleep(CUT_LOOK_SECONDS)
+                    await asyncio.sleep(CUT_POLL_SECONDS)
                 writer.write(data)
                 await writer.drain()
                 queue.task_done()
 
-    async def obey(self, line: str) -> None:
+    async def execute(self, line: str) -> None:
         """Executes one command line."""
         order = json.loads(line)
         if "member" in order:
@@ -186,7 +186,7 @@ async def serve(port: int, seed: int) -> None:
     loop = asyncio.get_running_loop()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     while line := await reader.readline():
-        await proxy.obey(line.decode())
+        await proxy.execute(line.decode())
         print("ok", flush=True)
 
 
@@ -203,7 +203,7 @@ class Links:
             bufsize=1,
         )
 
-    def _tell(self, order: dict[str, object]) -> None:
+    def _send_command(self, order: dict[str, object]) -> None:
         assert self._process.stdin is not None and self._process.stdout is not None
         with self._lock:
             self._process.stdin.write(json.dumps(order) + "\n")
@@ -211,11 +211,11 @@ class Links:
         assert answer == "ok\n", f"the proxy of the links has ended: {answer!r}"
 
     def add(self, member: int) -> None:
-        self._tell({"member": member})
+        self._send_command({"member": member})
 
     def set(self, pairs: list[tuple[int, int]], rule: Rule) -> None:
         """Sets the same rule for several (sender, receiver) directions."""
-        self._tell({"rules": [[*pair, asdict(rule)] for pair in pairs]})
+        self._send_command({"rules": [[*pair, asdict(rule)] for pair in pairs]})
 
     def close(self) -> None:
         if self._process.stdin is not None:

@@ -38,7 +38,7 @@ KEYS = [b"k%d" % number for number in range(8)]
 FENCE = b"fence"
 CALL_SECONDS = 3.0
 LONG_CALL_SECONDS = 20.0
-STAY_CALLS = 20
+CALLS_PER_MEMBER = 20
 """Average number of calls before a client switches members."""
 WATCH_SECONDS = (2.0, 9.0)
 """A watch stream is cancelled after a time in this range, and resumed on another member."""
@@ -75,7 +75,7 @@ class Record:
     counters: dict[bytes, int] = field(default_factory=dict)
     """The last number that was acknowledged, by key."""
     sent: dict[bytes, int] = field(default_factory=dict)
-    past_wanted: bool = False
+    is_compaction_paused: bool = False
     auth: bool = False
     """Whether clients log in."""
     tokens: dict[tuple[str, str], Metadata] = field(default_factory=dict)
@@ -102,13 +102,13 @@ class Record:
             self.history.operations += [Operation(client, request, time.monotonic()) for request in requests]
 
     @contextmanager
-    def past_kept(self) -> Iterator[None]:
+    def compaction_paused(self) -> Iterator[None]:
         """Stops the clients from compacting for the duration of the block."""
-        self.past_wanted = True
+        self.is_compaction_paused = True
         try:
             yield
         finally:
-            self.past_wanted = False
+            self.is_compaction_paused = False
 
     def gaps(self, start: float, end: float) -> list[tuple[float, float]]:
         """Returns the intervals between `start` and `end` in which no write was acknowledged."""
@@ -153,22 +153,22 @@ class Session:
     def __init__(self, name: str, record: Record, user: str = "root", token: Metadata = ()) -> None:
         """Without a `token`, the session shares the user's logins with the other sessions."""
         self.name, self._record, self._user, self._token = name, record, user, token
-        self._line: grpc.Channel | None = None
+        self._channel: grpc.Channel | None = None
         self.member: ChaosMember | None = None
 
-    def go_to(self, member: ChaosMember) -> None:
+    def connect_to(self, member: ChaosMember) -> None:
         self.close()
-        self.member, self._line = member, member.line()
+        self.member, self._channel = member, member.line()
 
     def close(self) -> None:
-        if self._line is not None:
-            self._line.close()
-            self._line = None
+        if self._channel is not None:
+            self._channel.close()
+            self._channel = None
 
     @contextmanager
     def at(self, member: ChaosMember) -> Iterator[Session]:
         """Connects to a member for the duration of the block."""
-        self.go_to(member)
+        self.connect_to(member)
         try:
             yield self
         finally:
@@ -197,7 +197,7 @@ class Session:
         return attempts[-1].response
 
     def _exchange(self, rpc: str, request: Message, seconds: float, stall_seconds: float = 0.0) -> Operation:
-        assert self.member is not None and self._line is not None
+        assert self.member is not None and self._channel is not None
         life, login, tokens = self.member.life, (self.member.name, self._user), self._record.tokens
         operation = Operation(self.name, request, time.monotonic())
         seconds = max(seconds, self._record.min_call_seconds)
@@ -205,9 +205,9 @@ class Session:
         try:
             token = self._token or tokens.get(login, ())
             if self._record.auth and not token:
-                token = tokens[login] = log_in(self._line, self._user, seconds)
+                token = tokens[login] = log_in(self._channel, self._user, seconds)
             sent = rpc
-            operation.response = _send(self._line, rpc, request, stall_seconds, timeout=seconds, metadata=token)
+            operation.response = _send(self._channel, rpc, request, stall_seconds, timeout=seconds, metadata=token)
             operation.outcome = Outcome.OK
             operation.returned = time.monotonic()
             if self.member.life == life and not self.member.is_damaged:
@@ -270,8 +270,8 @@ class Client(threading.Thread):
     def run(self) -> None:
         try:
             while not self._ending.is_set():
-                if self._session.member is None or self._rng.random() < 1 / STAY_CALLS:
-                    self._session.go_to(self._rng.choice(self._cluster.members))
+                if self._session.member is None or self._rng.random() < 1 / CALLS_PER_MEMBER:
+                    self._session.connect_to(self._rng.choice(self._cluster.members))
                 with self.stepping:
                     self._step()
                 self._ending.wait(self._rng.random() * 2 * self.pause_seconds)
@@ -288,7 +288,7 @@ class Client(threading.Thread):
         if operation.outcome is Outcome.OK:
             self._remember(operation)
         else:
-            self._session.go_to(self._rng.choice(self._cluster.members))
+            self._session.connect_to(self._rng.choice(self._cluster.members))
         return operation.response
 
     def _remember(self, operation: Operation) -> None:
@@ -317,7 +317,7 @@ class Client(threading.Thread):
             return Delete(key=key, range_end=end, prev_kv=rng.random() < 0.5)
         if draw < 0.6:
             return self._transaction(key)
-        if draw < 0.61 and not self._record.past_wanted:
+        if draw < 0.61 and not self._record.is_compaction_paused:
             return rpc_pb2.CompactionRequest(revision=max(1, self._newest - rng.randrange(200)))
         past = rng.random() < 0.05
         return Range(
@@ -381,10 +381,10 @@ class Watcher(threading.Thread):
         """Stops reading from the stream, but keeps it open."""
         self._reading.clear()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         self._reading.set()
 
-    def vouch(self, revision: int) -> None:
+    def mark_delivered(self, revision: int) -> None:
         """Records that the current stream has delivered all events up to `revision`, for the checker to verify."""
         with self._record.lock:
             if self.watch is not None and self.reached >= revision:

@@ -201,7 +201,7 @@ class ChaosMember(NodeProcess):
         self.wait()
         self.stopped = False
 
-    def account(self) -> str:
+    def diagnostics(self) -> str:
         """Returns the member's log, followed by each thread's current stack and kernel wait channel."""
         if not self.running or self.process is None:
             return self.log_text()
@@ -262,7 +262,7 @@ class ChaosCluster:
         self.changes = threading.Lock()
         """Serializes member replacements."""
         self.members: list[ChaosMember] = []
-        self.made: list[ChaosMember] = []
+        self.all_members: list[ChaosMember] = []
         """Every member that was ever created, including those that never joined."""
         for number, setup in enumerate(epoch.members, 1):
             self.members.append(self._make(number, setup))
@@ -298,7 +298,7 @@ class ChaosCluster:
             member.arguments += ["--audit-write-prefixes=k,large/", "--audit-read-prefixes=k"]
         member.prepare()
         self.links.add(number)
-        self.made.append(member)
+        self.all_members.append(member)
         return member
 
     def start(self) -> None:
@@ -333,7 +333,7 @@ class ChaosCluster:
 
     def join(self, others: list[ChaosMember], setup: MemberSetup) -> ChaosMember:
         """Adds and starts a learner with an empty disk. It is returned locked, so that no fault targets it."""
-        fresh = self._make(len(self.made) + 1, setup)
+        fresh = self._make(len(self.all_members) + 1, setup)
         self._ask("addition", lambda stub: self._add(stub, fresh))
         known = ",".join(f"{one.name}={one.peer_url}" for one in [*others, fresh])
         fresh.arguments += ["--initial-cluster", known, "--initial-cluster-state", "existing"]
@@ -392,10 +392,10 @@ class ChaosCluster:
 
     def close(self) -> None:
         """Kills every process and unmounts every disk."""
-        for one in self.made:
+        for one in self.all_members:
             one.signal(signal.SIGCONT)
             one.signal(signal.SIGKILL)
-        for one in self.made:
+        for one in self.all_members:
             if one.disk is not None:
                 one.disk.stop()
             if one.process is not None:

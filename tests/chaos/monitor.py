@@ -30,7 +30,7 @@ def monitored(cluster: ChaosCluster, record: Record, coverage: Coverage) -> Iter
     def close_window() -> None:
         names = [name for name, used in cluster.epoch.features().items() if used]
         names += [record.mechanisms.popleft() for _ in range(len(record.mechanisms))]
-        for member in list(cluster.made):
+        for member in list(cluster.all_members):
             with member.mechanisms_file.open() as file:
                 file.seek(offsets[member.name])
                 lines = [line for line in file if line.endswith("\n")]
@@ -44,7 +44,7 @@ def monitored(cluster: ChaosCluster, record: Record, coverage: Coverage) -> Iter
         while not done.is_set():
             for _ in range(SAMPLES_PER_WINDOW):
                 done.wait(SAMPLE_SECONDS)
-                for member in list(cluster.made):
+                for member in list(cluster.all_members):
                     _check_memory(member, record)
             close_window()
 

@@ -31,7 +31,7 @@ FENCE_SECONDS = 60.0
 STOP_SECONDS = 30.0
 
 
-class Witnesses:
+class Observers:
     """Context manager that runs the clients and watchers. `name` seeds their random choices."""
 
     def __init__(
@@ -54,7 +54,7 @@ class Witnesses:
             for number, keys in enumerate(ranges)
         ]
 
-    def __enter__(self) -> Witnesses:
+    def __enter__(self) -> Observers:
         for one in [*self._clients, *self._watchers]:
             one.start()
         return self
@@ -93,7 +93,7 @@ class Witnesses:
         revision = max(self._fence(session, FENCE), self._fence(session, KEYS[0]))
         for watcher in self._watchers:
             Patience(f"{watcher.name} at revision {revision}").until(lambda w=watcher: w.reached >= revision)  # type: ignore[misc]
-            watcher.vouch(revision)
+            watcher.mark_delivered(revision)
         self._compare(session, revision)
         session.close()
 
@@ -104,7 +104,7 @@ class Witnesses:
         def attempt() -> bool:
             nonlocal found
             for member in list(self._cluster.members):
-                session.go_to(member)
+                session.connect_to(member)
                 value = f"{self.name}/{time.monotonic()}".encode()
                 operation = session.call(rpc_pb2.PutRequest(key=key, value=value))
                 if operation.outcome is Outcome.OK and operation.response is not None:
@@ -119,8 +119,8 @@ class Witnesses:
         """Checks that all members have the same contents at `revision`, and that the counters are correct."""
         contents: dict[str, list[bytes]] = {}
         for member in self._cluster.members:
-            session.go_to(member)
-            for request in (Range(key=ALL, range_end=ALL), self._past(revision)):
+            session.connect_to(member)
+            for request in (Range(key=ALL, range_end=ALL), self._range_at(revision)):
                 answer = session.insist(request)
             contents[member.name] = [one.SerializeToString() for one in answer.kvs]
             self._count(answer)
@@ -128,7 +128,7 @@ class Witnesses:
             raise Contradiction("MEMBERS_AGREE", f"members differ at revision {revision}: {sorted(contents)}")
 
     @staticmethod
-    def _past(revision: int) -> rpc_pb2.RangeRequest:
+    def _range_at(revision: int) -> rpc_pb2.RangeRequest:
         return Range(key=ALL, range_end=ALL, serializable=True, revision=revision)
 
     def _count(self, answer: rpc_pb2.RangeResponse) -> None:

@@ -16,7 +16,7 @@ from tests.support.histories.checker import Checked
 STALE = frozenset({"NO_STALE_READ"})
 OTHER = frozenset({"NotHealed", "AssertionError", "Undecided", "ERRORS_ARE_EXPLAINED", "MEMORY_WITHIN_LIMIT"})
 MECHANISMS = (*PROBES, *api_clients.MECHANISMS, *copies.MECHANISMS, *Epoch().features())
-MANY = 3
+MIN_OVERLAPPING_FAULTS = 3
 """Minimum number of concurrent faults that counts as an overlap."""
 
 
@@ -52,7 +52,7 @@ class Totals:
 
     def add_round(self, injector: Injector, record: Record, began: float, healed: float, survived: bool) -> None:
         """Adds the faults of a round."""
-        struck = injector.struck
+        struck = injector.injected_faults
         self.rounds += 1
         self.skipped += injector.skipped
         self.ended += injector.ended
@@ -62,7 +62,7 @@ class Totals:
             self.survived += kinds
         for one in struck:
             others = sum(other is not one and other.began <= one.began < other.ended for other in struck)
-            self.overlapping += others + 1 >= MANY
+            self.overlapping += others + 1 >= MIN_OVERLAPPING_FAULTS
             self.most_at_once = max(self.most_at_once, others + 1)
         for start, end in record.gaps(began, healed):
             self.longest_gap = max(self.longest_gap, end - start)

@@ -10,7 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.chaos.errors import CLIENT_CODES, NO_RESPONSE
 from tests.chaos.load import Record
 from tests.chaos.members import ChaosCluster
-from tests.chaos.observers import Witnesses
+from tests.chaos.observers import Observers
 from tests.support.histories.checker import Contradiction
 
 INTERVAL_SECONDS = 0.7
@@ -18,7 +18,7 @@ Counts = Counter[tuple[str, str, str]]
 """Numbers of calls by member, RPC and status."""
 
 
-def check_response_counters(cluster: ChaosCluster, record: Record, witnesses: Witnesses) -> None:
+def check_response_counters(cluster: ChaosCluster, record: Record, witnesses: Observers) -> None:
     """Runs the clients between two scrapes, at which they have no call in flight. No other client may be running."""
     with witnesses.paused():
         before = _handled(cluster)

@@ -45,7 +45,7 @@ from tests.chaos.links import Links
 from tests.chaos.load import LONG_CALL_SECONDS, Client, Record, Session, Watcher
 from tests.chaos.members import ChaosCluster, NotHealed, free_peer_port
 from tests.chaos.monitor import monitored
-from tests.chaos.observers import Witnesses
+from tests.chaos.observers import Observers
 from tests.chaos.report import MECHANISMS, Totals, table
 from tests.chaos.response_counters import check_response_counters
 from tests.chaos.schedule import Deck, Kind, plan_round, usable_kinds
@@ -54,7 +54,7 @@ from tests.support.histories.checker import Checked, Contradiction, Undecided, c
 from tools.releases import PREVIOUS, is_known
 
 ROUND_SECONDS = 22.0
-FAULTS_A_ROUND = 16
+FAULTS_PER_ROUND = 16
 CLIENTS = (*(Client, ApiClient) * 4, Administrator)
 RECONNECT_SECONDS = 1.0
 """Time after which every client channel has left its reconnect backoff."""
@@ -83,7 +83,7 @@ class Settings:
     calm_seconds: float = 3.0
     """Time under load after each recovery. If 0, calls may time out or be unavailable even after the recovery."""
     round_seconds: float = ROUND_SECONDS
-    faults_a_round: int = FAULTS_A_ROUND
+    faults_a_round: int = FAULTS_PER_ROUND
     only: frozenset[Kind] = frozenset()
     disks: bool = True
     session: Callable[[str, Record], Session] = Session
@@ -91,7 +91,7 @@ class Settings:
     sabotage: Callable[[ChaosCluster], None] | None = None
     """An injected bug that tampers with the members under load, after all faults are healed."""
     clients: tuple[type[Client], ...] = CLIENTS
-    say: Callable[[str], None] = field(default=lambda line: print(line, flush=True))
+    log: Callable[[str], None] = field(default=lambda line: print(line, flush=True))
 
     def found_in(self, totals: Totals) -> bool:
         """Returns whether the run has the finding that stops it."""
@@ -109,14 +109,14 @@ class Round:
         self.causes: Counter[str] = Counter()
         self.began = self.healed = self.recovered = 0.0
         self.checked: Checked | None = None
-        self._witnesses = Witnesses(name, cluster, record, settings.clients, settings.session, settings.watcher)
+        self._observers = Observers(name, cluster, record, settings.clients, settings.session, settings.watcher)
 
     def play(self, deck: Deck) -> None:
         """Injects faults under load, heals them, and runs all checks."""
         planned = plan_round(self.name, deck, self._settings.round_seconds, self._settings.faults_a_round)
         self.began, self._record.min_call_seconds = time.monotonic(), 0.0
         self._copies.start()
-        with self.injector.long_round_trips(), self._witnesses:
+        with self.injector.long_round_trips(), self._observers:
             self.injector.run(planned, self._settings.round_seconds)
             self.healed = time.monotonic()
             self._raise_problems()
@@ -124,8 +124,8 @@ class Round:
                 self._settings.sabotage(self._cluster)
             self._run_without_faults()
             self._copies.kill()  # The members would count their calls too.
-            check_response_counters(self._cluster, self._record, self._witnesses)
-            self._witnesses.settle()
+            check_response_counters(self._cluster, self._record, self._observers)
+            self._observers.settle()
             self.recovered = self._record.first_after(self.injector.last_healed(self.began))
         self._raise_problems()
         checked = check(self._record.history)
@@ -146,7 +146,7 @@ class Round:
         """Counts the causes of the new failures. Raises `Contradiction` for a failure without a cause."""
         causes, unexplained = Counter[str](), {}
         for failure in self._record.failures:
-            faults = self.injector.struck if failure.invoked < self._calm_since else None
+            faults = self.injector.injected_faults if failure.invoked < self._calm_since else None
             if cause := explanation(failure, self._cluster.epoch, faults):
                 causes[cause] += 1
             else:
@@ -162,7 +162,7 @@ class Round:
 
 
 @contextmanager
-def founded(epoch: Epoch, settings: Settings) -> Iterator[ChaosCluster]:
+def running_cluster(epoch: Epoch, settings: Settings) -> Iterator[ChaosCluster]:
     """Yields a running cluster, and removes its processes, mounts and files afterwards."""
     root = Path(tempfile.mkdtemp(prefix="raftkv-chaos-"))
     rings = Path(tempfile.mkdtemp(prefix="raftkv-chaos-", dir=_memory()))
@@ -203,11 +203,11 @@ def run(settings: Settings) -> Totals:
 
 
 def _play_epoch(name: str, epoch: Epoch, settings: Settings, totals: Totals, began: float) -> None:
-    settings.say(f"epoch {name}: {epoch}")
+    settings.log(f"epoch {name}: {epoch}")
     record, deck = Record(), Deck(random.Random(name), usable_kinds(epoch, settings.only, settings.disks))
     checked: Checked | None = None
     with (
-        founded(epoch, settings) as cluster,
+        running_cluster(epoch, settings) as cluster,
         monitored(cluster, record, totals.coverage),
         Copies(cluster, record, name, settings.follow_release) as copies,
     ):
@@ -223,7 +223,7 @@ def _play_epoch(name: str, epoch: Epoch, settings: Settings, totals: Totals, beg
                 totals.recovered(one.recovered)
                 totals.causes += one.causes
                 checked = one.checked
-                settings.say(_line(one, record))
+                settings.log(_line(one, record))
                 if 0 < settings.seconds <= time.monotonic() - began:
                     break
             copies.verify()
@@ -231,16 +231,16 @@ def _play_epoch(name: str, epoch: Epoch, settings: Settings, totals: Totals, beg
             record.raise_problems()
         except (Undecided, AssertionError) as error:
             rule = getattr(error, "rule", type(error).__name__)
-            totals.add_finding(rule, f"round {one.name}: {error}", one.injector.struck)
-            settings.say(f"round {one.name} failed: {error}")
+            totals.add_finding(rule, f"round {one.name}: {error}", one.injector.injected_faults)
+            settings.log(f"round {one.name} failed: {error}")
             for member in cluster.members:
-                settings.say(f"--- {member.name}, running: {member.running}\n{member.account()[-12000:]}")
+                settings.log(f"--- {member.name}, running: {member.running}\n{member.diagnostics()[-12000:]}")
     if checked is not None:
         totals.add_checked(checked)
 
 
 def _line(one: Round, record: Record) -> str:
-    kinds = Counter(struck.kind for struck in one.injector.struck)
+    kinds = Counter(struck.kind for struck in one.injector.injected_faults)
     gap = max((end - start for start, end in record.gaps(one.began, one.healed)), default=0.0)
     checked = one.checked
     assert checked is not None
@@ -282,7 +282,7 @@ def main() -> int:
     if arguments.members:
         is_wanted = settings.wanted
         settings.wanted = lambda epoch: len(epoch.members) == arguments.members and is_wanted(epoch)
-    settings.say(f"seed {seed}: make chaos CHAOS_SEED={seed} CHAOS_SECONDS={arguments.seconds:.0f}")
+    settings.log(f"seed {seed}: make chaos CHAOS_SEED={seed} CHAOS_SECONDS={arguments.seconds:.0f}")
     totals = run(settings)
     print(table(totals))
     mechanisms = [one for one in MECHANISMS if one != "previous release" or is_known(PREVIOUS)]

@@ -93,7 +93,7 @@ SECONDS: dict[Kind, tuple[float, float]] = {
 
 
 @dataclass(frozen=True)
-class Planned:
+class PlannedFault:
     """One fault of a round. All its other random choices derive from its own seed."""
 
     kind: Kind
@@ -145,12 +145,12 @@ def usable_kinds(epoch: Epoch, only: frozenset[Kind], disks: bool) -> list[Kind]
     ]
 
 
-def plan_round(seed: str, deck: Deck, seconds: float, faults: int) -> list[Planned]:
+def plan_round(seed: str, deck: Deck, seconds: float, faults: int) -> list[PlannedFault]:
     """Returns the faults of one round, ordered by start time. No fault starts in the last fifth of the round."""
     rng = random.Random(seed)
     planned = []
     for number in range(faults):
         kind = deck.deal()
         at = SETTLE_SECONDS + rng.random() * (seconds * 0.8 - SETTLE_SECONDS)
-        planned.append(Planned(kind, at, rng.uniform(*SECONDS[kind]), f"{seed}/{number}"))
+        planned.append(PlannedFault(kind, at, rng.uniform(*SECONDS[kind]), f"{seed}/{number}"))
     return sorted(planned, key=lambda one: one.at_seconds)

@@ -11,8 +11,8 @@ from tests.chaos.copies import Copies
 from tests.chaos.faults import Injector
 from tests.chaos.load import Record
 from tests.chaos.members import CALL_SECONDS
-from tests.chaos.run import Settings, founded
-from tests.chaos.schedule import Kind, Planned
+from tests.chaos.run import Settings, running_cluster
+from tests.chaos.schedule import Kind, PlannedFault
 from tests.support.server.processes import wait_until
 
 
@@ -21,7 +21,7 @@ def test_a_member_killed_between_two_generations_keeps_its_data_without_its_log_
     if reason := disks.usable():
         pytest.skip(reason)
     record = Record()
-    with founded(Epoch((MemberSetup(Medium.MEMORY),)), Settings(1)) as cluster:
+    with running_cluster(Epoch((MemberSetup(Medium.MEMORY),)), Settings(1)) as cluster:
         (member,) = cluster.members
         with member.line() as line:
             KVStub(line).Put(PutRequest(key=b"k", value=b"acknowledged"), timeout=CALL_SECONDS)
@@ -31,8 +31,8 @@ def test_a_member_killed_between_two_generations_keeps_its_data_without_its_log_
             wait_until("prepared manifest", lambda: read_manifest(member.data_dir).state is State.PREPARED)
             member.freeze()
         injector = Injector(cluster, record, Copies(cluster, record, "1", ""))
-        injector.run([Planned(Kind.RING_LOST, 0.0, 0.0, "1")], 0.0)
-        assert injector.struck and not injector.problems
+        injector.run([PlannedFault(Kind.RING_LOST, 0.0, 0.0, "1")], 0.0)
+        assert injector.injected_faults and not injector.problems
         cluster.wait_healthy()
         assert " row=8 " in member.log_text()
         with member.line() as line:

@@ -47,7 +47,7 @@ class SecureMember(NodeProcess):
             return 0, ""
 
 
-def guarded(store: Cluster, authority: str) -> dict[str, Any]:
+def enable_auth(store: Cluster, authority: str) -> dict[str, Any]:
     """Enables auth with users and roles as an administrator would, and returns Patroni's connection settings."""
     etcdctl = str(etcd_programs() / "etcdctl")
     for words in (
@@ -119,7 +119,7 @@ def main(folder: Path, *, secure: bool) -> None:
     with cluster(folder, 3, "adr", (), SecureMember if secure else NodeProcess) as store:
         address: dict[str, Any] = {"hosts": [one.endpoint for one in store.members]}
         if secure:
-            address |= guarded(store, authority.file)
+            address |= enable_auth(store, authority.file)
         try:
             for number, name in enumerate(("first", "second")):
                 one = Database(name, folder / name, 5432 + number, 8008 + number, address)
@@ -134,8 +134,8 @@ def main(folder: Path, *, secure: bool) -> None:
             for one in databases:
                 one.stop()
                 print(
-                    f"    {one.name}'s Patroni complained {len(one.complaints())} times",
-                    *one.complaints(),
+                    f"    {one.name}'s Patroni complained {len(one.unexpected_errors())} times",
+                    *one.unexpected_errors(),
                     sep="\n      ",
                 )
 

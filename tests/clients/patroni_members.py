@@ -18,7 +18,7 @@ from tests.clients.suites import make_environment, python_of
 
 TTL_SECONDS = 20
 """The minimum that Patroni accepts."""
-_OF_WHAT_WAS_KILLED = re.compile(
+_EXPECTED_ERRORS = re.compile(
     "Connection (refused|reset)|Response ended prematurely|Retry got exception: connection problems|is not running"
     "|Invalid auth token|Read timed out"
 )
@@ -122,8 +122,8 @@ class Database:
         done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=True)
         return done.stdout.strip()
 
-    def complaints(self) -> list[str]:
+    def unexpected_errors(self) -> list[str]:
         """Returns the log's warnings and errors, except those that killing databases and members must cause."""
         log = (self.folder / "log").read_text()
         found = re.findall(r"^\S+ \S+ ((?:WARNING|ERROR|CRITICAL): .*)", log, re.MULTILINE)
-        return list(dict.fromkeys(line for line in found if not _OF_WHAT_WAS_KILLED.search(line)))
+        return list(dict.fromkeys(line for line in found if not _EXPECTED_ERRORS.search(line)))

@@ -82,16 +82,16 @@ def _reported(report: ElementTree.Element) -> dict[str, str]:
     return tests
 
 
-def inside(module: str, *arguments: str) -> int:
+def run_isolated(module: str, *arguments: str) -> int:
     """Runs a module of this package in its own network namespace, and returns the exit code."""
     command = [*OWN_NETWORK, sys.executable, "-m", f"tests.clients.{module}", *arguments]
     return subprocess.run(command, timeout=SECONDS, check=False).returncode
 
 
-def tried(suite: Suite, server: str) -> Results:
+def run_on_server(suite: Suite, server: str) -> Results:
     """Runs one suite on one server. Prints the end of the output if the suite produces no results."""
     with tempfile.TemporaryDirectory(prefix="raftkv-clients-") as folder:
-        inside("run_suite", suite.name, server, folder)
+        run_isolated("run_suite", suite.name, server, folder)
         results = Results.read(Path(folder) / "results")
         if not results.tests:
             output = Path(folder) / "output"
@@ -99,9 +99,9 @@ def tried(suite: Suite, server: str) -> Results:
         return results
 
 
-def compared(suite: Suite) -> list[str]:
+def compare_results(suite: Suite) -> list[str]:
     """Prints the suite's row and each test that passes only on etcd. Returns the tests without a known reason."""
-    on = {server: tried(suite, server) for server in SERVERS}
+    on = {server: run_on_server(suite, server) for server in SERVERS}
     every = on["etcd"].tests | on["raftkv"].tests
     figures = [len(every), *(len(on[server].passed) for server in SERVERS)]
     print(f"| {suite.name} {suite.version} | " + " | ".join(map(str, figures)) + " |", flush=True)
@@ -123,7 +123,7 @@ def run_scenario(title: str, module: str, argument: str) -> list[str]:
     print(f"{title}:", flush=True)
     with tempfile.TemporaryDirectory(prefix="raftkv-scenario-") as directory:
         Path(directory).chmod(0o755)  # PostgreSQL runs as another user
-        return [title] if inside(module, directory, argument) else []
+        return [title] if run_isolated(module, directory, argument) else []
 
 
 def missing(chosen: list[str]) -> str | None:
@@ -155,7 +155,7 @@ def main() -> int:
     suites = [suite for suite in SUITES if suite.name in chosen]
     if suites:
         print("| suite | tests | passed on etcd | passed on RaftKV |\n| --- | --- | --- | --- |", flush=True)
-    wrong = [line for suite in suites for line in compared(suite)]
+    wrong = [line for suite in suites for line in compare_results(suite)]
     for name in chosen:
         if name in APPLICATIONS:
             wrong += run_scenario(name, "applications", name)

@@ -125,12 +125,12 @@ def _run(*command: str | Path, folder: Path = CACHE) -> str:
     return done.stdout
 
 
-_ALONE = ("-c", "/dev/null", "--rootdir", ".")
+_NO_PYTEST_CONFIG = ("-c", "/dev/null", "--rootdir", ".")
 """Options for sources without a pytest configuration, where pytest would otherwise use this project's."""
-ETCD3GW = Suite("etcd3gw", "etcd3gw", "2.8.0", 1, (*_ALONE, "etcd3gw"), needs=("pytest", "oslotest"))
+ETCD3GW = Suite("etcd3gw", "etcd3gw", "2.8.0", 1, (*_NO_PYTEST_CONFIG, "etcd3gw"), needs=("pytest", "oslotest"))
 SUITES = (
     Suite(
-        *("python-etcd3", "etcd3", "0.12.0", 3, (*_ALONE, "tests")),
+        *("python-etcd3", "etcd3", "0.12.0", 3, (*_NO_PYTEST_CONFIG, "tests")),
         # Its generated code and its tests date from 2020.
         needs=("protobuf<3.21", "hypothesis<5.41", "pytest<7", "mock", "setuptools<81", "tenacity<7"),
         environment={"PYTHON_ETCD_HTTP_URL": "http://localhost:2379", "TEST_ETCD_VERSION": "v3.5.0"},

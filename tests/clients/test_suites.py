@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.clients.run import missing, tried
+from tests.clients.run import missing, run_on_server
 from tests.clients.suites import ETCD3GW
 
 pytestmark = pytest.mark.slow
@@ -13,6 +13,6 @@ pytestmark = pytest.mark.slow
 def test_a_client_of_the_json_gateway_passes_its_own_tests() -> None:
     if lack := missing([ETCD3GW.name]):
         pytest.skip(lack)
-    results = tried(ETCD3GW, "raftkv")
+    results = run_on_server(ETCD3GW, "raftkv")
     assert len(results.passed) >= 39
     assert {name: how for name, how in results.tests.items() if how not in ("passed", "skipped")} == {}

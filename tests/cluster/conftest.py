@@ -9,18 +9,18 @@ import pytest
 
 from tests.e2e.host_control import REAL, own_namespace
 from tests.e2e.kube import Kubectl
-from tests.e2e.load import NOTED
+from tests.e2e.load import REPORT_PROPERTIES
 from tests.e2e.trials import Trial
 
 collect_ignore_glob = [] if REAL else ["test_*.py"]
 
 
 @pytest.fixture(autouse=True)
-def _noted(request: pytest.FixtureRequest) -> Iterator[None]:
+def _record_loads(request: pytest.FixtureRequest) -> Iterator[None]:
     """Adds the test's writes to the table of scenarios."""
-    before = NOTED.set(request.node.user_properties)
+    before = REPORT_PROPERTIES.set(request.node.user_properties)
     yield
-    NOTED.reset(before)
+    REPORT_PROPERTIES.reset(before)
 
 
 @pytest.fixture

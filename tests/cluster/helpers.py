@@ -13,7 +13,7 @@ from tests.cluster import hosts
 from tests.e2e.kube import START_SECONDS, Kubectl, ScenarioError, wait_until
 from tests.e2e.trials import Trial
 
-APART = {"antiAffinity": "Required"}
+ONE_PER_HOST = {"antiAffinity": "Required"}
 
 
 def plugin(kubectl: Kubectl, *arguments: str) -> subprocess.CompletedProcess[str]:

@@ -12,7 +12,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_operator.api.constants import CLIENT_PORT
 
 from tests.cluster import hosts
-from tests.cluster.helpers import APART
+from tests.cluster.helpers import ONE_PER_HOST
 from tests.cluster.setup import KUBECTL, VERSION
 from tests.cluster.shell import shell
 from tests.e2e.host_control import real_hosts
@@ -69,7 +69,7 @@ def _wait_for_remedy(trial: Trial, action: str) -> None:
 
 def test_the_procedure_moves_members_off_full_volumes_that_cannot_expand(new_cluster: Callable[..., Trial]) -> None:
     grow, wait = procedures.FULL_VOLUMES.steps()
-    trial = new_cluster("demo", logBuffer=DISK, scheduling=APART)
+    trial = new_cluster("demo", logBuffer=DISK, scheduling=ONE_PER_HOST)
     trial.resource["spec"]["storage"]["size"] = f"{_SMALL_MIB}Mi"
     with trial.under_writes() as load:
         cluster_id, claims = trial.status()["clusterID"], set(trial.claims())
@@ -80,7 +80,7 @@ def test_the_procedure_moves_members_off_full_volumes_that_cannot_expand(new_clu
     _wait_for_remedy(trial, "GrowVolumes")
     _run(trial, grow)
     _run(trial, wait)
-    trial.wait("larger volumes", lambda: trial.as_wished() and claims.isdisjoint(trial.claims()))
+    trial.wait("larger volumes", lambda: trial.matches_spec() and claims.isdisjoint(trial.claims()))
     assert trial.status()["clusterID"] == cluster_id
     check_writes(member_pods(trial.kubectl), load.writer.history)
     _put(trial, (b"/filler/last", value))

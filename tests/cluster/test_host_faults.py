@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.cluster import hosts
-from tests.cluster.helpers import APART, condition, crashed, member_hosts, plugin
+from tests.cluster.helpers import ONE_PER_HOST, condition, crashed, member_hosts, plugin
 from tests.cluster.setup import NAMESPACE, RELEASE, WORKERS, wait_for_operator
 from tests.e2e.host_control import real_hosts
 from tests.e2e.kube import METRICS_PORT, Kubectl, member_pods
@@ -32,7 +32,7 @@ def test_the_operator_returns_after_both_of_its_hosts_crash(kubectl: Kubectl, ne
     system = Kubectl(kubectl.kubeconfig, NAMESPACE)
     operators = {pod["spec"]["nodeName"] for pod in system.pods(f"app.kubernetes.io/instance={RELEASE}")}
     doomed = sorted(hosts.running_workers(), key=lambda host: host not in operators)[:2]
-    trial = new_cluster("orphaned", scheduling=APART)
+    trial = new_cluster("orphaned", scheduling=ONE_PER_HOST)
     with trial.under_writes(), crashed(trial, *doomed):
         crash = time.monotonic()
         trial.wait("a warning of the plugin", lambda: "stale" in plugin(kubectl, "status", trial.name).stdout.lower())
@@ -53,7 +53,7 @@ def test_members_on_one_host_are_reported_and_spread_by_a_restart(kubectl: Kubec
         trial.wait("an Event", lambda: condition(trial, "VotersSpread")["message"] in trial.events())
         kubectl.run("uncordon", *others)
         assert plugin(kubectl, "restart", trial.name).returncode == 0
-        trial.wait("three hosts", lambda: len(set(member_hosts(trial).values())) == 3 and trial.as_wished())
+        trial.wait("three hosts", lambda: len(set(member_hosts(trial).values())) == 3 and trial.matches_spec())
         trial.wait("spread voters", lambda: condition(trial, "VotersSpread")["status"] == "True")
 
 

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from tests.cluster import hosts
-from tests.cluster.helpers import APART
+from tests.cluster.helpers import ONE_PER_HOST
 from tests.e2e.kube import START_SECONDS, Kubectl, member_pods
 from tests.e2e.restore_checks import CLAIM, claim_volume, resource, save
-from tests.e2e.trials import DISK, RING, Trial
+from tests.e2e.trials import DISK, PMEM_BUFFER, Trial
 from tests.e2e.writer import check_writes
 
 NewCluster = Callable[..., Trial]
@@ -74,7 +74,7 @@ def test_static_local_volumes_bind_without_an_access_mode_in_the_spec(
         metadata = {**metadata, "name": f"{name}-{host}"}
         kubectl.apply({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec})
     try:
-        with new_cluster("static", storage={"storageClassName": name}, scheduling=APART).under_writes():
+        with new_cluster("static", storage={"storageClassName": name}, scheduling=ONE_PER_HOST).under_writes():
             assert [claim["spec"]["accessModes"] for claim in kubectl.get("pvc")["items"]] == [[mode]] * 3
     finally:
         kubectl.run("delete", "pv,storageclass", "-l", f"test={name}", "--wait=false")
@@ -93,35 +93,35 @@ def test_a_backup_on_a_node_local_claim_is_restored(kubectl: Kubectl, new_cluste
     host = kubectl.get("pvc", CLAIM)["metadata"]["annotations"]["volume.kubernetes.io/selected-node"]
     # Unless the operator prevents it, the scheduler now binds the first member's disk away from the backup.
     elsewhere = {"weight": 100, "preference": _on_host("NotIn", host)}
-    scheduling = {**APART, "nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [elsewhere]}}
+    scheduling = {**ONE_PER_HOST, "nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [elsewhere]}}
     new_cluster("restored", scheduling=scheduling, bootstrap={"restore": {"backup": backup}}).found()
     check_writes(member_pods(kubectl, "restored"), load.writer.history)
 
 
 def test_the_status_reports_an_oom_kill_with_the_limit(new_cluster: NewCluster) -> None:
     trial = new_cluster("hungry", replicas=1, resources={"limits": {"memory": "20Mi"}})
-    trial.make()
-    trial.wait("the OOM kill", lambda: trial.says("OOMKilled", "20Mi"))
+    trial.apply()
+    trial.wait("the OOM kill", lambda: trial.status_contains("OOMKilled", "20Mi"))
     trial.patch({"resources": {"limits": {"memory": "512Mi"}}})
-    trial.wait("a member that runs", lambda: trial.as_wished() and not trial.says("OOMKilled"))
+    trial.wait("a member that runs", lambda: trial.matches_spec() and not trial.status_contains("OOMKilled"))
 
 
 def test_an_unwritable_log_buffer_directory_is_reported_with_its_host_and_path(new_cluster: NewCluster) -> None:
     for host in hosts.running_workers():
         (hosts.log_buffers(host).parent / "owned-by-root").mkdir(mode=0o755, exist_ok=True)
     path = "/mnt/pmem0/owned-by-root"
-    trial = new_cluster("unwritable", replicas=1, logBuffer={**RING, "source": {"hostPath": {"path": path}}})
-    trial.make()
+    trial = new_cluster("unwritable", replicas=1, logBuffer={**PMEM_BUFFER, "source": {"hostPath": {"path": path}}})
+    trial.apply()
     trial.wait("the host and the path", lambda: re.search(rf"(?=.*{path})(?=.*node-\d)", trial.status()["message"]))
 
 
 def test_pending_members_are_scheduled_once_anti_affinity_is_preferred(new_cluster: NewCluster) -> None:
-    trial = new_cluster("crowded", scheduling=APART)
+    trial = new_cluster("crowded", scheduling=ONE_PER_HOST)
     with trial.under_writes():
         trial.scale(5)
-        trial.wait("a member without a host", lambda: trial.says("anti-affinity"))
+        trial.wait("a member without a host", lambda: trial.status_contains("anti-affinity"))
         trial.patch({"scheduling": {"antiAffinity": "Preferred"}})
-        trial.wait("five members", trial.as_wished)
+        trial.wait("five members", trial.matches_spec)
     assert "RestartBlocked" not in trial.events()
 
 
@@ -130,10 +130,10 @@ def test_planned_work_causes_no_warning_events(kubectl: Kubectl, new_cluster: Ne
     with trial.under_writes():
         before = set(trial.pods().values())
         trial.patch({"resources": {"requests": {"cpu": "1m"}}})
-        trial.wait("restarted members", lambda: not before & set(trial.pods().values()) and trial.as_wished())
+        trial.wait("restarted members", lambda: not before & set(trial.pods().values()) and trial.matches_spec())
         for replicas in (5, 3):
             trial.scale(replicas)
-            trial.wait(f"{replicas} members", trial.as_wished)
+            trial.wait(f"{replicas} members", trial.matches_spec)
     warnings = kubectl.get("events", "--field-selector=type=Warning")["items"]
     ours = [one for one in warnings if one["involvedObject"]["kind"] in ("RaftKVCluster", "PodDisruptionBudget")]
     assert [f"{one['reason']}: {one['message']}" for one in ours] == []

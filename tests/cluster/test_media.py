@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.cluster import hosts
-from tests.cluster.helpers import APART, conditions, crashed, member_hosts
+from tests.cluster.helpers import ONE_PER_HOST, conditions, crashed, member_hosts
 from tests.cluster.setup import WORKERS, wait_for_operator
 from tests.e2e.host_control import real_hosts
 from tests.e2e.kube import Kubectl
@@ -58,7 +58,7 @@ def _wait_for_move(trial: Trial, pod: str, old_host: str) -> None:
         ready = [one for one in pods if conditions(one)["Ready"]["status"] == "True"]
         return trial.host_of(pod) != old_host and len(ready) == len(trial.pods()) == trial.replicas
 
-    trial.wait(f"the move of {pod}", lambda: has_moved() and trial.as_wished())
+    trial.wait(f"the move of {pod}", lambda: has_moved() and trial.matches_spec())
 
 
 @pytest.mark.parametrize("log_buffer", [LOCAL_DISK, LOCAL_CLAIM], ids=["hostPath", "claim"])
@@ -67,20 +67,20 @@ def test_local_disks_lose_nothing_when_all_hosts_crash(
 ) -> None:
     if log_buffer is LOCAL_CLAIM:
         _restrict(kubectl)
-    trial = new_cluster("rebooted", logBuffer={**log_buffer, "minimumDurability": "kernel"}, scheduling=APART)
+    trial = new_cluster("rebooted", logBuffer={**log_buffer, "minimumDurability": "kernel"}, scheduling=ONE_PER_HOST)
     with trial.under_writes():
         assert (media(trial), trial.status()["durability"]) == ({"local-disk"}, "kernel")
         with crashed(trial, *member_hosts(trial).values()):
             pass
         wait_for_operator()
-    trial.check_nobody_given_up()
+    trial.check_no_member_replaced()
 
 
 def test_a_member_with_a_buffer_in_memory_is_replaced_after_a_host_crash(
     kubectl: Kubectl, new_cluster: NewCluster
 ) -> None:
     _restrict(kubectl)
-    trial = new_cluster("volatile", logBuffer=MEMORY, scheduling=APART)
+    trial = new_cluster("volatile", logBuffer=MEMORY, scheduling=ONE_PER_HOST)
     with trial.under_writes():
         leader = trial.leader()
         _reboot(trial.host_of(leader))
@@ -94,7 +94,7 @@ def test_a_member_with_a_buffer_in_memory_survives_a_node_drain(kubectl: Kubectl
         home = trial.host_of(pod)
         kubectl.run("drain", home, "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--timeout=280s")
         _wait_for_move(trial, pod, home)
-    trial.check_nobody_given_up()
+    trial.check_no_member_replaced()
 
 
 def test_a_member_leaves_the_host_of_its_buffer_claim_with_its_disk(new_cluster: NewCluster) -> None:
@@ -105,13 +105,13 @@ def test_a_member_leaves_the_host_of_its_buffer_claim_with_its_disk(new_cluster:
         trial.patch({"scheduling": {"leaveHosts": [home]}})
         _wait_for_move(trial, pod, home)
         trial.wait("the deletion of the old claim", lambda: len(buffer_claims(trial)) == trial.replicas)
-    trial.check_nobody_given_up()
+    trial.check_no_member_replaced()
 
 
 def test_a_cluster_in_memory_stops_when_most_hosts_crash_and_recovers_on_request(
     kubectl: Kubectl, new_cluster: NewCluster
 ) -> None:
-    trial = new_cluster("forgetful", logBuffer=MEMORY, scheduling=APART)
+    trial = new_cluster("forgetful", logBuffer=MEMORY, scheduling=ONE_PER_HOST)
     trial.found()
     # The leader has every acknowledged write. `under_writes` would count the retained disks of the lost members.
     with under_load(kubectl, trial.name):
@@ -121,7 +121,7 @@ def test_a_cluster_in_memory_stops_when_most_hosts_crash_and_recovers_on_request
 
 
 def test_the_medium_changes_although_a_host_crashes(new_cluster: NewCluster) -> None:
-    trial = new_cluster("changing", logBuffer=DISK, scheduling=APART)
+    trial = new_cluster("changing", logBuffer=DISK, scheduling=ONE_PER_HOST)
     with trial.under_writes():
         host = trial.host_of(trial.followers()[0])
         hosts.kill(host)
@@ -129,4 +129,4 @@ def test_the_medium_changes_although_a_host_crashes(new_cluster: NewCluster) -> 
         hosts.start(host)
         wait_for_operator()
         wait_for_medium(trial, "local-disk")
-    trial.check_nobody_given_up()
+    trial.check_no_member_replaced()

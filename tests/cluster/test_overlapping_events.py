@@ -19,17 +19,17 @@ import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.cluster import hosts
-from tests.cluster.helpers import APART
+from tests.cluster.helpers import ONE_PER_HOST
 from tests.cluster.routine_events import overlap, schedule
 from tests.cluster.setup import ensure_workers, report, wait_for_operator
 from tests.e2e.host_control import real_hosts
 from tests.e2e.kube import CLIENT_PORT, Kubectl, ScenarioError, member_pods
 from tests.e2e.media import LOCAL_CLAIM, LOCAL_DISK, MEMORY
-from tests.e2e.secure_clients import by_tls, client_of
-from tests.e2e.trials import DISK, RING, Trial
-from tests.e2e.writer import Connect, plain
+from tests.e2e.secure_clients import client_of, tls_client
+from tests.e2e.trials import DISK, PMEM_BUFFER, Trial
+from tests.e2e.writer import Connect, insecure_channel
 
-BUFFERS = (MEMORY, RING, DISK, LOCAL_CLAIM, LOCAL_DISK)
+BUFFERS = (MEMORY, PMEM_BUFFER, DISK, LOCAL_CLAIM, LOCAL_DISK)
 WORKERS = [hosts.worker_name(number) for number in range(1, 5)]
 """One more than there are members, so that a drained member can move."""
 ROUNDS_PER_SEED = 2
@@ -55,9 +55,16 @@ def _run_seed(kubectl: Kubectl, seed: int) -> None:
     storage = {"storageClassName": chance.choice(("standard", "local")), "retentionPolicy": {"whenDeleted": "Delete"}}
     report(f"seed {seed}: {buffer}, storage class {storage['storageClassName']}")
     trial = Trial(
-        kubectl, f"seed{seed}", logBuffer=buffer, storage=storage, scheduling=APART, nodeLossPolicy={}, tls={}, auth={}
+        kubectl,
+        f"seed{seed}",
+        logBuffer=buffer,
+        storage=storage,
+        scheduling=ONE_PER_HOST,
+        nodeLossPolicy={},
+        tls={},
+        auth={},
     )
-    trial.make()
+    trial.apply()
     with _rejecting_anonymous_calls(trial):
         trial.found()
         client, pods = client_of(kubectl, trial.name), sorted(trial.pods())
@@ -66,8 +73,8 @@ def _run_seed(kubectl: Kubectl, seed: int) -> None:
                 overlap(trial, schedule(chance, WORKERS, pods))
                 ensure_workers(len(WORKERS))
                 wait_for_operator()
-                trial.wait("Ready without a recovery", lambda: _all_serve(trial, client) and trial.as_wished())
-                trial.check_nobody_given_up()
+                trial.wait("Ready without a recovery", lambda: _all_serve(trial, client) and trial.matches_spec())
+                trial.check_no_member_replaced()
                 trial.wait_for_writes()
     trial.remove()
     report(f"seed {seed} passed")
@@ -96,8 +103,8 @@ def _rejecting_anonymous_calls(trial: Trial) -> Iterator[None]:
 
     The reads are serializable, because a member can serve those before it has a leader.
     """
-    trial.wait("the CA", lambda: bool(by_tls(trial.kubectl, trial.name)))
-    anonymous, stop = by_tls(trial.kubectl, trial.name, anonymous=True), threading.Event()
+    trial.wait("the CA", lambda: bool(tls_client(trial.kubectl, trial.name)))
+    anonymous, stop = tls_client(trial.kubectl, trial.name, anonymous=True), threading.Event()
 
     def probe() -> set[str]:
         errors = set()
@@ -107,7 +114,7 @@ def _rejecting_anonymous_calls(trial: Trial) -> Iterator[None]:
             except ScenarioError as error:
                 report(f"cannot list the members: {error}")
                 continue
-            for (pod, address), connect in itertools.product(members.items(), (anonymous, plain)):
+            for (pod, address), connect in itertools.product(members.items(), (anonymous, insecure_channel)):
                 errors.add(_read_error(connect, address, serializable=True))
                 assert "" not in errors, f"{pod} served an anonymous read at {time.strftime('%X')}"
         return errors

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.cluster.helpers import APART, crashed, run_pod
+from tests.cluster.helpers import ONE_PER_HOST, crashed, run_pod
 from tests.cluster.setup import NAMESPACE, RELEASE, VERSION
 from tests.e2e.kube import Kubectl, ScenarioError, member_pods, wait_until
 from tests.e2e.restore_checks import claim_volume, save
@@ -34,15 +34,15 @@ def test_the_operator_accepts_a_ca_that_its_python_rejects_by_default(kubectl: K
 def test_no_write_is_lost_by_scaling_a_host_crash_and_a_restore(
     kubectl: Kubectl, new_cluster: Callable[..., Trial]
 ) -> None:
-    trial = new_cluster("smoke", replicas=1, scheduling=APART)
+    trial = new_cluster("smoke", replicas=1, scheduling=ONE_PER_HOST)
     claim_volume(kubectl)
     with trial.under_writes() as load:
         trial.scale(3)
-        trial.wait("three members", trial.as_wished)
+        trial.wait("three members", trial.matches_spec)
         disks = trial.claims()
         with crashed(trial, trial.host_of(trial.leader())):
             trial.wait_for_writes()
-        trial.wait("three members again", trial.as_wished)
+        trial.wait("three members again", trial.matches_spec)
         assert trial.claims() == disks
         backup, revision = save(kubectl, trial.name)
     history = load.writer.history

@@ -25,11 +25,11 @@ from tests.cluster.workloads import S3_CREDENTIALS, load_previous_release, start
 from tests.e2e.host_control import real_hosts
 from tests.e2e.kube import START_SECONDS, Kubectl, member_pods, settled, wait_until
 from tests.e2e.load import Load, under_load
-from tests.e2e.secure_clients import as_user, by_tls, client_of
+from tests.e2e.secure_clients import as_user, client_of, tls_client
 from tests.e2e.trials import Trial
 from tests.e2e.writer import History, Writer, check_writes
 from tests.support import procedures
-from tests.support.backup.s3_server import only_tests_credentials
+from tests.support.backup.s3_server import use_test_credentials
 from tools.releases import PREVIOUS
 
 _HOSTS = 5
@@ -85,7 +85,7 @@ def _create(kubectl: Kubectl, name: str, spec: dict[str, object]) -> Trial:
     """Creates a cluster with exactly this spec."""
     trial = Trial(kubectl, name)
     trial.resource["spec"] = spec
-    trial.make()
+    trial.apply()
     return trial
 
 
@@ -226,11 +226,11 @@ def test_the_procedure_brings_back_a_compacted_prefix_while_a_neighbour_writes(
 
     def run(command: str, placeholders: dict[str, str] | None = None) -> str:
         script = f"cd {tmp_path}; export RAFTKV_RESOLVER=hosts-file:hosts; {set_cluster}; {set_archive}; {command}"
-        with only_tests_credentials(tmp_path):
+        with use_test_credentials(tmp_path):
             return shell(script, location | (placeholders or {}))
 
     run(f"{get_ca}; {get_password}", {"kubectl": f"kubectl --namespace={kubectl.namespace}"})
-    as_root, as_shop = client_of(kubectl, "demo"), as_user(kubectl, "demo", "shop", by_tls(kubectl, "demo"))
+    as_root, as_shop = client_of(kubectl, "demo"), as_user(kubectl, "demo", "shop", tls_client(kubectl, "demo"))
     root, shop = (rpc_pb2_grpc.KVStub(connect(f"{service}:2379")) for connect in (as_root, as_shop))
     keys = {"key": b"/tenants/shop/", "range_end": b"/tenants/shop0"}
     values = {b"/tenants/shop/%d" % number: b"value %d" % number for number in range(200)}
@@ -326,7 +326,7 @@ def test_the_procedure_evacuates_a_host_and_replaces_a_broken_one(demo: Trial) -
 
         broken = max(member_hosts(demo).values())  # never node-1, whose Node object the tests' kube-proxy watches
         hosts.kill(broken)
-        demo.wait("the loss", lambda: demo.says(f"host {broken} is not ready"))
+        demo.wait("the loss", lambda: demo.status_contains(f"host {broken} is not ready"))
         shell(replace)
         shell(delete_node, {"NAME": broken})
         demo.wait("another host", lambda: broken not in member_hosts(demo).values() and settled(KUBECTL, 3))
@@ -349,7 +349,7 @@ def test_the_procedure_recovers_from_the_last_member(demo: Trial) -> None:
     demo.wait("the recovery command", lambda: "command" in demo.status()["recovery"])
     status = shell(f"{show_status} || true")  # the exit code reports the lost quorum
     shell(re.findall(r"kubectl patch .*'", status)[0])
-    demo.wait("the question about the hosts", lambda: demo.says("spec.recovery.switchedOff"))
+    demo.wait("the question about the hosts", lambda: demo.status_contains("spec.recovery.switchedOff"))
     shell(confirm, {'["node-2","node-4"]': json.dumps(lost)})
     shell(wait)
     assert demo.status()["clusterID"] != old

@@ -24,11 +24,11 @@ def main() -> None:
         frozen_data.freeze(data)
     found = public_surface.surface()
     found["Python name"] = {
-        name: what for name, what in found["Python name"].items() if public_surface.in_the_manual(name)
+        name: what for name, what in found["Python name"].items() if public_surface.is_documented(name)
     }
     found["condition or Event reason"] = {name: {} for name in all_names()}
     shown.parent.mkdir(exist_ok=True)
-    shown.write_text(public_surface.written(found))
+    shown.write_text(public_surface.to_json(found))
     print(f"{__version__}: {data}, {shown}")
 
 

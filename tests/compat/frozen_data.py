@@ -113,21 +113,21 @@ class Freezer:
         if mode == "ring":
             (node.folder / "ring").mkdir(parents=True)
             node.arguments += ["--adr-path", str(node.folder / "ring"), "--adr-size", "4Mi"]
-        early = _lived(node, 1)
+        early = _run_and_write(node, 1)
         assert node.stop() == 0
         self.keep(f"{mode}-clean", node.folder, early)
-        with _put_back(node.folder):
+        with _restoring_directories(node.folder):
             node.arguments += NEVER
-            late = _lived(node, 2)
+            late = _run_and_write(node, 2)
             node.kill()
             self.keep(f"{mode}-killed", node.folder, late)
-            with _put_back(node.folder):
+            with _restoring_directories(node.folder):
                 _tear(node.folder)
                 self.keep(f"{mode}-torn", node.folder, late)
             if mode == "disk":
                 return
-            with _put_back(node.folder):
-                _lived(node, 0)
+            with _restoring_directories(node.folder):
+                _run_and_write(node, 0)
                 assert node.stop() == 0
                 snapshot_of_late = _stream(node.folder)
             _receive(node.folder, snapshot_of_late[: len(snapshot_of_late) // 2])
@@ -160,7 +160,7 @@ def _anonymous(item: tarfile.TarInfo) -> tarfile.TarInfo | None:
     return None if item.name.endswith("/lock.mdb") else item
 
 
-def _lived(node: NodeProcess, part: int) -> dict[str, object]:
+def _run_and_write(node: NodeProcess, part: int) -> dict[str, object]:
     """Starts a member, writes one part of the data (nothing for part 0), and returns the member's contents."""
     node.start()
     wait_until("healthy member", node.healthy)
@@ -170,7 +170,7 @@ def _lived(node: NodeProcess, part: int) -> dict[str, object]:
 
 
 @contextmanager
-def _put_back(member: Path) -> Iterator[None]:
+def _restoring_directories(member: Path) -> Iterator[None]:
     """Restores a member's directories when the block exits."""
     aside = Path(tempfile.mkdtemp(dir=member.parent)) / member.name
     shutil.copytree(member, aside)

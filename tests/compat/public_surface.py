@@ -1,8 +1,8 @@
 """Extracts the public interface from code and manifests. `make freeze-release` saves it, and later releases keep it.
 
-`surface` returns the interface as nested dictionaries. `broken` reports the parts of an older interface that were
-removed or changed in meaning. Additions are allowed unless they are required. This module runs with the interpreter of
-the release that is being frozen.
+`surface` returns the interface as nested dictionaries. `breaking_changes` reports the parts of an older interface that
+were removed or changed in meaning. Additions are allowed unless they are required. This module runs with the
+interpreter of the release that is being frozen.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ def exports() -> Surface:
     return found
 
 
-def in_the_manual(name: str) -> bool:
+def is_documented(name: str) -> bool:
     """Whether a Python name is public, which means that docs/reference/log-library.md mentions it."""
     return re.search(rf"\b{name}\b", (ROOT / "docs" / "reference" / "log-library.md").read_text()) is not None
 
@@ -100,7 +100,7 @@ def in_the_manual(name: str) -> bool:
 # -- commands ---------------------------------------------------------------------------------------------------------
 
 
-class _Taken(Exception):
+class _CapturedParser(Exception):
     """Carries a command's parser, captured before it parses anything."""
 
     def __init__(self, parser: argparse.ArgumentParser) -> None:
@@ -111,12 +111,12 @@ def command(name: str) -> Surface:
     """Returns a command's options with their defaults, and its subcommands."""
 
     def take(parser: argparse.ArgumentParser, *_: object) -> None:
-        raise _Taken(parser)
+        raise _CapturedParser(parser)
 
     with mock.patch.object(argparse.ArgumentParser, "parse_known_args", take):
         try:
             cli.main(name.split())
-        except _Taken as taken:
+        except _CapturedParser as taken:
             return options(taken.parser)
     raise AssertionError(f"raftkv {name} has no parser")
 
@@ -239,7 +239,7 @@ def parameters(function: Any) -> Surface:
     return found
 
 
-def written(found: Surface) -> str:
+def to_json(found: Surface) -> str:
     """Formats the interface as JSON, with one line for each name."""
     parts = []
     for part, names in found.items():
@@ -251,7 +251,7 @@ def written(found: Surface) -> str:
 # -- comparing --------------------------------------------------------------------------------------------------------
 
 
-def broken(what: str, old: Any, new: Any) -> Iterator[str]:
+def breaking_changes(what: str, old: Any, new: Any) -> Iterator[str]:
     """Yields one sentence for each part of `old` that was removed or changed in meaning."""
     if isinstance(old, dict):
         for name, value in old.items():
@@ -262,7 +262,7 @@ def broken(what: str, old: Any, new: Any) -> Iterator[str]:
                 if (new[name] - value) * BOUNDS[name] > 0:
                     yield f"{what} {name} was {value} and is {new[name]}: what was taken is refused"
             else:
-                yield from broken(f"{what} {name}", value, new[name])
+                yield from breaking_changes(f"{what} {name}", value, new[name])
         for name in new.keys() - old.keys():
             if name == "default" and new[name]:  # omitting the value used to mean something else
                 yield f"{what} had no default and has {new[name]!r}"

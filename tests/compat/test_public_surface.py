@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.compat.public_surface import Surface, broken, surface
+from tests.compat.public_surface import Surface, breaking_changes, surface
 
 FROZEN = sorted((Path(__file__).parent / "surface").glob("*.json"))
 
@@ -36,7 +36,7 @@ def today() -> Surface:
 def test_no_released_name_is_removed_or_changed_incompatibly(release: Path, today: Surface) -> None:
     frozen = json.loads(release.read_text())
     assert len(frozen) == (8 if release.stem == "0.1.0" else len(today)) and all(frozen.values())
-    found = [sentence for part, names in frozen.items() for sentence in broken(part, names, today[part])]
+    found = [sentence for part, names in frozen.items() for sentence in breaking_changes(part, names, today[part])]
     found = [sentence for sentence in found if sentence not in CHOSEN_WHEN_MADE | DEFAULT_STATUS]
     assert not found, "since " + release.stem + ":\n" + "\n".join(found)
 
@@ -66,13 +66,13 @@ OLD: dict[str, Any] = {
     ],
 )
 def test_only_incompatible_changes_are_reported(new: Surface, says: str | None) -> None:
-    assert list(broken("flag", OLD, new)) == ([says] if says else [])
+    assert list(breaking_changes("flag", OLD, new)) == ([says] if says else [])
 
 
 def test_a_required_name_may_become_optional() -> None:
-    assert not list(broken("flag", {"--a": {"required": True}}, {"--a": {}}))
+    assert not list(breaking_changes("flag", {"--a": {"required": True}}, {"--a": {}}))
 
 
 def test_unknown_metric_labels_do_not_count_as_a_change() -> None:
     unseen, seen = {"m": {"labels": None}}, {"m": {"labels": ["cluster"]}}
-    assert not [*broken("metric", unseen, seen), *broken("metric", seen, unseen)]
+    assert not [*breaking_changes("metric", unseen, seen), *breaking_changes("metric", seen, unseen)]

@@ -86,7 +86,7 @@ class Cluster:
         (self.machine.share / "commands").write_text("".join(lines))
         folders = " ".join(f"{self.ring_root}/{member.name}" for member in self.members)
         launch = f"{shlex.quote(PYTHON)} {shlex.quote(str(_HERE / 'guest_launcher.py'))} < commands"
-        self.machine.must(f"busybox mkdir -p {folders} && {launch}", START_SECONDS)
+        self.machine.check_output(f"busybox mkdir -p {folders} && {launch}", START_SECONDS)
 
     def output(self, name: str) -> str:
         """Returns the output of a member or another command in this boot."""
@@ -161,13 +161,13 @@ class Cluster:
     def stop(self) -> dict[str, int]:
         """Stops all members with SIGTERM, and returns their exit codes."""
         names = [member.name for member in self.members]
-        self.machine.must(f"kill -TERM $(cat {' '.join(f'{name}.pid' for name in names)})")
+        self.machine.check_output(f"kill -TERM $(cat {' '.join(f'{name}.pid' for name in names)})")
         return self.wait_for(names)
 
     def report(self) -> str:
         """Returns the end of every member's log and of the guest's console, for a failure report."""
         texts = [f"--- {member.name}\n{self.output(member.name)[-3000:]}" for member in self.members]
-        return "\n".join([*texts, "--- console", self.machine.last_words()])
+        return "\n".join([*texts, "--- console", self.machine.output_tail()])
 
 
 def _healthy(port: int) -> bool:

@@ -29,7 +29,7 @@ from enum import StrEnum
 from pathlib import Path
 
 SECTOR_BYTES = 512
-MOST_REQUEST_BYTES = 32 << 20
+MAX_REQUEST_BYTES = 32 << 20
 
 _NBD_MAGIC, _OPTION_MAGIC = b"NBDMAGIC", b"IHAVEOPT"
 _OPTION_REPLY_MAGIC = 0x3E889045565A9
@@ -173,7 +173,7 @@ class DiskServer:
             with self._lock:
                 self._client = client
             try:
-                if self._greet(client):
+                if self._handshake(client):
                     self._transmit(client)
             except (ConnectionError, EOFError):
                 pass
@@ -184,7 +184,7 @@ class DiskServer:
                     self._client = None
                     client.close()
 
-    def _greet(self, client: socket.socket) -> bool:
+    def _handshake(self, client: socket.socket) -> bool:
         """Performs the newstyle handshake. Returns False if the client aborts."""
         client.sendall(_NBD_MAGIC + _OPTION_MAGIC + struct.pack(">H", 3))
         _receive(client, 4)
@@ -208,7 +208,7 @@ class DiskServer:
     def _transmit(self, client: socket.socket) -> None:
         while True:
             magic, flags, command, handle, offset, length = struct.unpack(">IHH8sQI", _receive(client, 28))
-            if magic != _REQUEST_MAGIC or length > MOST_REQUEST_BYTES:
+            if magic != _REQUEST_MAGIC or length > MAX_REQUEST_BYTES:
                 raise ConnectionError("not an NBD request")
             if command == _DISCONNECT:
                 return
@@ -219,10 +219,10 @@ class DiskServer:
             with self._lock:
                 if self._client is None:
                     return
-                error, data = self._carry_out(command, flags, offset, length, payload)
+                error, data = self._execute(command, flags, offset, length, payload)
             client.sendall(struct.pack(">II8s", _REPLY_MAGIC, error, handle) + data)
 
-    def _carry_out(self, command: int, flags: int, offset: int, length: int, payload: bytes) -> tuple[int, bytes]:
+    def _execute(self, command: int, flags: int, offset: int, length: int, payload: bytes) -> tuple[int, bytes]:
         if command == _READ:
             return 0, self.disk.read(offset, length)
         if command == _WRITE:

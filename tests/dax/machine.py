@@ -111,20 +111,20 @@ class Machine:
         deadline = time.monotonic() + seconds
         while not (code := name.with_suffix(".rc")).exists():
             if self.process.poll() is not None:
-                raise GuestFailed(f"the machine has ended ({self.process.returncode}):\n{self.last_words()}")
+                raise GuestFailed(f"the machine has ended ({self.process.returncode}):\n{self.output_tail()}")
             if time.monotonic() > deadline:
-                raise GuestFailed(f"no answer within {seconds:.0f} s to: {script}\n{self.last_words()}")
+                raise GuestFailed(f"no answer within {seconds:.0f} s to: {script}\n{self.output_tail()}")
             time.sleep(_POLL_SECONDS)
         return Answer(int(code.read_text()), name.with_suffix(".out").read_text(errors="replace"))
 
-    def must(self, script: str, seconds: float = BOOT_SECONDS) -> str:
+    def check_output(self, script: str, seconds: float = BOOT_SECONDS) -> str:
         """Runs a script that must succeed, and returns its output."""
         answer = self.run(script, seconds)
         if answer.code != 0:
-            raise GuestFailed(f"exit code {answer.code} from: {script}\n{answer.text}\n{self.last_words()}")
+            raise GuestFailed(f"exit code {answer.code} from: {script}\n{answer.text}\n{self.output_tail()}")
         return answer.text
 
-    def last_words(self) -> str:
+    def output_tail(self) -> str:
         """Returns the end of QEMU's output and of the guest's console."""
         found = [self.share / name for name in ("qemu", "console")]
         return "\n".join(path.read_text(errors="replace")[-2000:] for path in found if path.exists())
@@ -139,7 +139,7 @@ class Machine:
     def power_off(self) -> None:
         """Unmounts the file systems and shuts the machine down cleanly."""
         assert self.process is not None
-        self.must("busybox sync; busybox umount /run/disk /run/pmem")
+        self.check_output("busybox sync; busybox umount /run/disk /run/pmem")
         part = self.share / "off.part"
         part.write_text("busybox poweroff -f\n")
         part.rename(self.share / f"{self._command + 1}.sh")

@@ -52,9 +52,9 @@ NVDIMM_BYTES = 256 << 20
 DISK_BYTES = 1 << 30
 EMULATED_PMEM_BYTES = 64 << 20
 WRITERS = 6
-FEWEST_ANSWERS = 40
+MIN_ACKNOWLEDGED_WRITES = 40
 """Minimum number of acknowledged writes in a round before its randomly timed power cut."""
-MOST_LOAD_SECONDS = 6.0
+MAX_LOAD_SECONDS = 6.0
 DRAIN_INTERVALS = ("50ms", "500ms", "2s")
 LONGEST_FLUSH_SECONDS = 0.05
 EXIT_DURABILITY = 69
@@ -62,7 +62,7 @@ PACKAGES = "qemu-system-x86 busybox-static e2fsprogs ndctl"
 _MOUNTS = "mount -t ext4 -o dax=always /dev/pmem0 /run/pmem && mount -t ext4 /dev/vda /run/disk"
 
 
-class Plant(StrEnum):
+class InjectedFault(StrEnum):
     NONE = "none"
     LYING_DISK = "lying-disk"
     FORGETFUL_MEMORY = "forgetful-memory"
@@ -96,7 +96,7 @@ class Trial:
 
     folder: Path
     seed: int
-    plant: Plant = Plant.NONE
+    plant: InjectedFault = InjectedFault.NONE
     medium: str = "pmem"
     history: History = field(default_factory=History)
     rounds: list[Round] = field(default_factory=list)
@@ -105,7 +105,7 @@ class Trial:
     facts: dict[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.chance = random.Random(self.seed)
+        self.rng = random.Random(self.seed)
         missing = [name for name in ("qemu-system-x86_64", "mkfs.ext4", "ndctl", "busybox") if not shutil.which(name)]
         if missing:
             raise Unavailable(f"{', '.join(missing)} missing; on Debian: apt-get install {PACKAGES}")
@@ -134,7 +134,7 @@ class Trial:
             emulated_pmem_bytes=EMULATED_PMEM_BYTES,
         )
         self.cluster = Cluster(self.machine, members)
-        if self.plant == Plant.ORDINARY_FILE:
+        if self.plant == InjectedFault.ORDINARY_FILE:
             self.cluster.ring_root, self.cluster.minimum = "/run/disk/rings", "process"
         elif self.medium == "local-disk":
             self.cluster.ring_root = "/run/disk/rings"
@@ -149,15 +149,15 @@ class Trial:
     def prepare(self) -> None:
         """First boot: creates the file systems and the cluster, and records each directory's durability level."""
         self.machine.boot()
-        self.machine.must(
+        self.machine.check_output(
             "ndctl create-namespace -f -e namespace0.0 --mode=fsdax --map=mem && mkfs.ext4 -q -b 4096 /dev/pmem0"
         )
-        self.machine.must(_MOUNTS)
-        self.machine.must(
+        self.machine.check_output(_MOUNTS)
+        self.machine.check_output(
             "mkfs.ext4 -q -b 4096 /dev/pmem1 && mount -t ext4 -o dax=always /dev/pmem1 /run/kernel && "
             "busybox mkdir /run/kernel/ring"
         )
-        self.facts["region"] = self.machine.must(
+        self.facts["region"] = self.machine.check_output(
             "cd /sys/bus/nd/devices/region0; for file in persistence_domain deep_flush badblocks; do"
             ' echo "$file: $(cat $file)"; done; echo "dirty_shutdown files: $(ls ../nmem*/*/dirty_shutdown'
             ' 2>/dev/null | busybox wc -l)"; echo "badblocks of pmem0: $(cat /sys/block/pmem0/badblocks)"'
@@ -179,7 +179,7 @@ class Trial:
     def _check_levels(self) -> None:
         self.facts["described"] = ", ".join(map(self.cluster.described_level, self.cluster.members))
         self.facts["measured"] = ", ".join(map(self.cluster.measured_level, self.cluster.members))
-        if self.plant != Plant.ORDINARY_FILE:
+        if self.plant != InjectedFault.ORDINARY_FILE:
             described = ", ".join([f"power/{self.medium}"] * 3)
             self._expect(self.facts["described"] == described, "Describe", self.facts["described"])
             self._expect(self.facts["measured"] == ", ".join(["power"] * 3), "metrics", self.facts["measured"])
@@ -217,13 +217,13 @@ class Trial:
         """Runs one round: load, power cut, boot, recovery and check."""
         began = time.monotonic()
         load = Load(self.history, self.cluster.ports, WRITERS, len(self.rounds) + 1)
-        if self.plant == Plant.LYING_DISK:
+        if self.plant == InjectedFault.LYING_DISK:
             self.disk.flushes = Flushes.IGNORED
         load.start()
-        wait_for_answers(load, FEWEST_ANSWERS, START_SECONDS)
-        time.sleep(self.chance.uniform(0.0, MOST_LOAD_SECONDS))
-        forgotten = self._remember() if self.plant == Plant.FORGETFUL_MEMORY else None
-        loss = self.server.cut(self.chance, self.machine.cut)
+        wait_for_answers(load, MIN_ACKNOWLEDGED_WRITES, START_SECONDS)
+        time.sleep(self.rng.uniform(0.0, MAX_LOAD_SECONDS))
+        forgotten = self._remember() if self.plant == InjectedFault.FORGETFUL_MEMORY else None
+        loss = self.server.cut(self.rng, self.machine.cut)
         load.stop()
         if forgotten is not None:
             shutil.copyfile(forgotten, self.machine.nvdimm)
@@ -231,11 +231,11 @@ class Trial:
         self.rounds.append(this)
         try:
             self.machine.boot()
-            self.machine.must(_MOUNTS)
+            self.machine.check_output(_MOUNTS)
         except GuestFailed as error:
             this.damage = str(error)
             return this
-        self.cluster.drain_interval = self.chance.choice(DRAIN_INTERVALS)
+        self.cluster.drain_interval = self.rng.choice(DRAIN_INTERVALS)
         self.cluster.start()
         this.refused = self.cluster.wait()
         if not this.refused:
@@ -249,7 +249,7 @@ class Trial:
         shutil.copyfile(self.machine.nvdimm, copy)
         before = self.history.answers
         deadline = time.monotonic() + START_SECONDS
-        while self.history.answers < before + FEWEST_ANSWERS // 2:
+        while self.history.answers < before + MIN_ACKNOWLEDGED_WRITES // 2:
             assert time.monotonic() < deadline, "the load makes no progress"
             time.sleep(0.01)
         return copy
@@ -271,9 +271,9 @@ class Trial:
         codes = self.cluster.stop()
         self._expect(set(codes.values()) == {0}, "a clean stop ended otherwise", str(codes))
         self.machine.power_off()
-        self.server.cut(self.chance)
+        self.server.cut(self.rng)
         self.machine.boot()
-        self.machine.must(_MOUNTS)
+        self.machine.check_output(_MOUNTS)
         self.cluster.start()
         ended = self.cluster.wait()
         self._expect(not ended, "after a clean stop", f"{ended}\n{self.cluster.report()}")
@@ -342,7 +342,9 @@ def _urls(client_port: int, peer_port: int) -> list[str]:
     return [*urls, "--listen-peer-urls", f"http://127.0.0.1:{peer_port}"]
 
 
-def run(cuts: int, seed: int, plant: Plant, say: Callable[[str], object] = print, medium: str = "pmem") -> Trial:
+def run(
+    cuts: int, seed: int, plant: InjectedFault, say: Callable[[str], object] = print, medium: str = "pmem"
+) -> Trial:
     """Runs the whole test. With an injected bug, stops as soon as the bug is detected."""
     folder = Path(tempfile.mkdtemp(prefix="raftkv-dax-"))
     trial = None
@@ -361,7 +363,7 @@ def run(cuts: int, seed: int, plant: Plant, say: Callable[[str], object] = print
             if this.problems or this.refused or this.damage:
                 break
         else:
-            if plant == Plant.NONE:
+            if plant == InjectedFault.NONE:
                 trial.clean_reboot()
         return trial
     finally:
@@ -375,10 +377,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", 1)[0])
     parser.add_argument("--cuts", type=int, default=20)
     parser.add_argument("--seed", type=int, default=None, help="of the moments and of what the disk drops")
-    parser.add_argument("--plant", type=Plant, choices=list(Plant), default=Plant.NONE)
+    parser.add_argument("--plant", type=InjectedFault, choices=list(InjectedFault), default=InjectedFault.NONE)
     parser.add_argument("--medium", choices=("pmem", "local-disk"), default="pmem", help="of the log buffers")
     chosen = parser.parse_args()
-    if chosen.medium != "pmem" and chosen.plant not in (Plant.NONE, Plant.LYING_DISK):
+    if chosen.medium != "pmem" and chosen.plant not in (InjectedFault.NONE, InjectedFault.LYING_DISK):
         parser.error(f"--plant {chosen.plant} requires --medium pmem")
     # Exit through the `finally` blocks, so that the machine is stopped and its files are removed.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
@@ -393,7 +395,7 @@ def main() -> int:
     print(trial.table())
     print(trial.summary())
     failures = trial.failures()
-    if chosen.plant != Plant.NONE:
+    if chosen.plant != InjectedFault.NONE:
         damaged = sum(bool(one.damage) for one in trial.rounds)
         found = trial.lost or trial.refused or damaged
         print(

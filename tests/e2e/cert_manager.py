@@ -23,12 +23,12 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from tests.e2e.kube import Kubectl, ScenarioError, wait_until
 
 GROUP = "cert-manager.io"
-_LIFE = timedelta(days=90)
+_DEFAULT_LIFETIME = timedelta(days=90)
 """The lifetime of a Certificate without ``duration``. It is renewed when a third of the lifetime remains."""
 _ROUND_SECONDS = 0.5
 _TRIED_SECONDS = 120.0
 _KINDS = {"Certificate": "certificates", "Issuer": "issuers"}
-_FINE = ("True", "Ready", "Certificate is up to date and has not expired")
+_READY_CONDITION = ("True", "Ready", "Certificate is up to date and has not expired")
 _USAGES = {"server auth": ExtendedKeyUsageOID.SERVER_AUTH, "client auth": ExtendedKeyUsageOID.CLIENT_AUTH}
 
 
@@ -54,21 +54,25 @@ def _name(text: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
 
 
-def _begun(subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey) -> x509.CertificateBuilder:
+def _certificate_builder(
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey
+) -> x509.CertificateBuilder:
     now = datetime.now(UTC)
     builder = x509.CertificateBuilder().subject_name(subject).issuer_name(issuer).public_key(key.public_key())
     builder = builder.serial_number(x509.random_serial_number())
-    return builder.not_valid_before(now - timedelta(minutes=1)).not_valid_after(now + _LIFE)
+    return builder.not_valid_before(now - timedelta(minutes=1)).not_valid_after(now + _DEFAULT_LIFETIME)
 
 
-class _Authority:
+class _CA:
     """A CA that signs certificates."""
 
     def __init__(self, name: str) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = _name(name)
         usage = x509.KeyUsage(True, False, False, False, False, True, True, False, False)
-        builder = _begun(self._name, self._name, self._key).add_extension(x509.BasicConstraints(True, None), True)
+        builder = _certificate_builder(self._name, self._name, self._key).add_extension(
+            x509.BasicConstraints(True, None), True
+        )
         self._own = builder.add_extension(usage, True).sign(self._key, hashes.SHA256())
 
     def issue(self, spec: dict[str, Any]) -> dict[str, str]:
@@ -77,7 +81,7 @@ class _Authority:
         names: list[x509.GeneralName] = [x509.DNSName(one) for one in spec.get("dnsNames", ())]
         names += [x509.IPAddress(ip_address(one)) for one in spec.get("ipAddresses", ())]
         usages = x509.ExtendedKeyUsage([_USAGES[one] for one in spec["usages"] if one in _USAGES])
-        builder = _begun(_name(spec["commonName"]), self._name, key).add_extension(usages, False)
+        builder = _certificate_builder(_name(spec["commonName"]), self._name, key).add_extension(usages, False)
         if names:
             builder = builder.add_extension(x509.SubjectAlternativeName(names), False)
         signed = builder.sign(self._key, hashes.SHA256())
@@ -95,12 +99,12 @@ class CertManager:
 
     def __init__(self, kubectl: Kubectl) -> None:
         self._kubectl = kubectl
-        self._authorities: dict[str, _Authority] = {}
+        self._authorities: dict[str, _CA] = {}
         self._issued: dict[str, dict[str, Any]] = {}
         """The spec of each Certificate when it was last issued."""
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
-        self.out_of_order = ""
+        self.issuer_error = ""
         """The error with which the issuers reject requests. If empty, they sign certificates."""
 
     def start(self) -> None:
@@ -113,7 +117,7 @@ class CertManager:
     def renew(self, certificate: str) -> None:
         """Requests a renewal like ``cmctl renew``, and waits until it has been attempted."""
         asked = _condition("Issuing", "True", "ManuallyTriggered", "Certificate re-issuance manually triggered")
-        self._tell(certificate, [], _condition("Ready", *_FINE), asked)
+        self._set_conditions(certificate, [], _condition("Ready", *_READY_CONDITION), asked)
         wait_until(f"an end of issuing {certificate}", lambda: not self._is_due(certificate), _TRIED_SECONDS)
 
     def _is_due(self, certificate: str) -> bool:
@@ -124,11 +128,11 @@ class CertManager:
         while not self._ended.wait(_ROUND_SECONDS):
             try:
                 for one in self._kubectl.get(f"certificates.{GROUP}")["items"]:
-                    self._look(one)
+                    self._reconcile(one)
             except ScenarioError:
                 continue  # the API server is unavailable, or an update conflicted
 
-    def _look(self, certificate: dict[str, Any]) -> None:
+    def _reconcile(self, certificate: dict[str, Any]) -> None:
         name, spec = certificate["metadata"]["name"], certificate["spec"]
         there = bool(self._kubectl.run("get", "secret", spec["secretName"], "--ignore-not-found", "-o", "name"))
         said = certificate.get("status", {}).get("conditions", [])
@@ -137,23 +141,23 @@ class CertManager:
             return
         issuer = spec["issuerRef"]["name"]
         lacks = ("False", "DoesNotExist", "Issuing certificate as Secret does not exist")
-        ready = _condition("Ready", *(_FINE if there else lacks))
+        ready = _condition("Ready", *(_READY_CONDITION if there else lacks))
         if not self._kubectl.run("get", f"issuers.{GROUP}", issuer, "--ignore-not-found", "-o", "name"):
             # This is not a failure. The request waits for its issuer, and only the request reports that.
-            self._tell(name, said, ready, _condition("Issuing", "True", *lacks[1:]))
+            self._set_conditions(name, said, ready, _condition("Issuing", "True", *lacks[1:]))
             return
-        if self.out_of_order:
-            words = f"The certificate request has failed to complete and will be retried: {self.out_of_order}"
-            self._tell(name, said, ready, _condition("Issuing", "False", "Failed", words))
+        if self.issuer_error:
+            words = f"The certificate request has failed to complete and will be retried: {self.issuer_error}"
+            self._set_conditions(name, said, ready, _condition("Issuing", "False", "Failed", words))
             return
-        authority = self._authorities.setdefault(issuer, _Authority(issuer))
+        authority = self._authorities.setdefault(issuer, _CA(issuer))
         secret = {"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls", "data": authority.issue(spec)}
         notes = {f"{GROUP}/certificate-name": name, f"{GROUP}/issuer-name": issuer}
         self._kubectl.apply({**secret, "metadata": {"name": spec["secretName"], "annotations": notes}})
         self._issued[name] = spec
-        self._tell(name, said, _condition("Ready", *_FINE))
+        self._set_conditions(name, said, _condition("Ready", *_READY_CONDITION))
 
-    def _tell(self, certificate: str, said: list[dict[str, str]], *conditions: dict[str, str]) -> None:
+    def _set_conditions(self, certificate: str, said: list[dict[str, str]], *conditions: dict[str, str]) -> None:
         if [{key: one[key] for key in conditions[0]} for one in said] == list(conditions):
             return
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
@@ -166,7 +170,7 @@ def _condition(kind: str, status: str, reason: str, message: str) -> dict[str, s
     return {"type": kind, "status": status, "reason": reason, "message": message}
 
 
-def is_there(kubectl: Kubectl) -> bool:
+def is_installed(kubectl: Kubectl) -> bool:
     """Whether the cluster already has cert-manager, or leftovers of an installation."""
     return bool(kubectl.run("get", "crd", f"certificates.{GROUP}", "--ignore-not-found", "-o", "name"))
 

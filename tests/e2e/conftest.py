@@ -10,7 +10,7 @@ import pytest
 
 from tests.e2e.host_control import EXISTING, own_namespace
 from tests.e2e.kube import NAME, SAMPLE, START_SECONDS, Kubectl, playground, settled, wait_until
-from tests.e2e.load import NOTED, Row, table
+from tests.e2e.load import REPORT_PROPERTIES, Row, table
 from tests.e2e.trials import Trial
 
 _FOLDER = Path(__file__).parent
@@ -24,7 +24,7 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
         name = name.partition("[")[0]
     if Path(path).parent.name in (_FOLDER.name, "cluster") and (report.when == "call" or report.failed):
         key = f"{Path(path).stem.removeprefix('test_')}: {name.removeprefix('test_')}"
-        _rows.setdefault(key, Row()).heed(report.outcome, report.duration, report.user_properties)
+        _rows.setdefault(key, Row()).add_report(report.outcome, report.duration, report.user_properties)
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
@@ -36,11 +36,11 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
 
 
 @pytest.fixture(autouse=True)
-def _noted(request: pytest.FixtureRequest) -> Iterator[None]:
+def _record_loads(request: pytest.FixtureRequest) -> Iterator[None]:
     """Adds the scenario's loads to its report."""
-    before = NOTED.set(request.node.user_properties)
+    before = REPORT_PROPERTIES.set(request.node.user_properties)
     yield
-    NOTED.reset(before)
+    REPORT_PROPERTIES.reset(before)
 
 
 @pytest.fixture(scope="session")

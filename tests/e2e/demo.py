@@ -44,7 +44,7 @@ _GAP_SECONDS = 15.0
 _COMMIT_COUNT = re.compile(r"^raftkv_commit_duration_seconds_count\{[^}]*\} ([0-9.e+]+)", re.MULTILINE)
 
 
-def say(text: str) -> None:
+def print_progress(text: str) -> None:
     """Prints one line of progress, with the time since the start."""
     print(f"[{time.monotonic() - _BEGIN:6.1f}s] {text}", flush=True)
 
@@ -73,10 +73,10 @@ def scale_out_while_the_operator_dies(kubectl: Kubectl) -> None:
             os.kill(int(one), signal.SIGKILL)
         else:
             kubectl.everywhere("delete", "pod", *one.split(), "--force", "--grace-period=0")
-    say(f"operator killed ({', '.join(victims)}) in the middle of scaling out")
+    print_progress(f"operator killed ({', '.join(victims)}) in the middle of scaling out")
     wait_until("another operator", lambda: bool(_operators(kubectl) - victims), _STEP_SECONDS)
     took = wait_until("five members", lambda: settled(kubectl, 5), _STEP_SECONDS)
-    say(f"five members after another {took:.1f} s")
+    print_progress(f"five members after another {took:.1f} s")
 
 
 def _operators(kubectl: Kubectl) -> set[str]:
@@ -94,7 +94,7 @@ def lose_the_leaders_pod(kubectl: Kubectl) -> None:
     kubectl.run("delete", "pod", pod)
     wait_until(f"another pod {pod}", lambda: kubectl.get("pod", pod)["metadata"]["uid"] != uid, _STEP_SECONDS)
     took = wait_until("five ready members", lambda: settled(kubectl, 5), _STEP_SECONDS)
-    say(f"leader's pod {pod} deleted; all five ready again after {took:.1f} s")
+    print_progress(f"leader's pod {pod} deleted; all five ready again after {took:.1f} s")
 
 
 def scale_in(kubectl: Kubectl) -> None:
@@ -102,7 +102,7 @@ def scale_in(kubectl: Kubectl) -> None:
     kubectl.run("patch", "rkv", NAME, "--type=merge", "-p", '{"spec":{"replicas":3}}')
     took = wait_until("three members", lambda: settled(kubectl, 3), _STEP_SECONDS)
     wait_until("three pods", lambda: len(member_pods(kubectl)) == 3, _STEP_SECONDS)
-    say(f"three members after {took:.1f} s")
+    print_progress(f"three members after {took:.1f} s")
 
 
 def kill_a_node_process(kubectl: Kubectl) -> None:
@@ -111,27 +111,27 @@ def kill_a_node_process(kubectl: Kubectl) -> None:
     restarts = _restarts(kubectl, victim)
     pids = processes(rf"raftkv node .*--name[= ]{victim.rsplit('-', 1)[0]}\b", kubectl.folder)
     if not pids:
-        say(f"left out: the process of {victim} is not on this machine")
+        print_progress(f"left out: the process of {victim} is not on this machine")
         return
     for pid in pids:
         os.kill(pid, signal.SIGKILL)
     wait_until(f"a restart of {victim}", lambda: _restarts(kubectl, victim) > restarts, _STEP_SECONDS)
     took = wait_until("three ready members", lambda: settled(kubectl, 3), _STEP_SECONDS)
-    say(f"node process of {victim} killed; ready again after {took:.1f} s")
+    print_progress(f"node process of {victim} killed; ready again after {took:.1f} s")
 
 
 def _restarts(kubectl: Kubectl, pod: str) -> int:
     return int(kubectl.get("pod", pod)["status"]["containerStatuses"][0]["restartCount"])
 
 
-def delete_and_look_for_remains(kubectl: Kubectl, state: Path) -> None:
+def delete_and_check_cleanup(kubectl: Kubectl, state: Path) -> None:
     """Deleting the resource leaves no pod, no process, and no file but what the retention policy keeps."""
     policy = cluster(kubectl)["spec"]["storage"]["retentionPolicy"]["whenDeleted"]
     kubectl.run("delete", "rkv", NAME, "--timeout=180s")
     wait_until("no pods", lambda: not kubectl.pods(f"raftkv.dev/cluster={NAME}"), _STEP_SECONDS)
     wait_until("no processes", lambda: not processes(rf"raftkv node .*--cluster-name[= ]{NAME}\b", state), 60)
     if policy != "Delete":
-        say(f"the retention policy is {policy}: claims and rings are kept")
+        print_progress(f"the retention policy is {policy}: claims and rings are kept")
         return
     wait_until("no claims", lambda: not kubectl.get("pvc")["items"], _STEP_SECONDS)
 
@@ -140,7 +140,7 @@ def delete_and_look_for_remains(kubectl: Kubectl, state: Path) -> None:
         return rings + list((state / "state").rglob("*.mdb")) + list((state / "state").rglob("*.seg"))
 
     wait_until("no ring and no data file", lambda: not remains(), 60)
-    say("deleted: no pod, no process, no claim, no ring, no data file is left")
+    print_progress("deleted: no pod, no process, no claim, no ring, no data file is left")
 
 
 def scenario(kubectl: Kubectl, state: Path) -> None:
@@ -149,7 +149,7 @@ def scenario(kubectl: Kubectl, state: Path) -> None:
     took = wait_until("the resource", lambda: bool(cluster(kubectl)), 30)
     kubectl.run("wait", "--for=condition=Available", f"rkv/{NAME}", f"--timeout={int(START_SECONDS)}s")
     took = wait_until("three ready members", lambda: settled(kubectl, 3), _STEP_SECONDS)
-    say(f"three members (ready {took:.1f} s after Available)")
+    print_progress(f"three members (ready {took:.1f} s after Available)")
     service = kubectl.get("service", NAME)["spec"]
     address = f"{service['clusterIP']}:{CLIENT_PORT}"
     before = commits(kubectl)
@@ -157,7 +157,7 @@ def scenario(kubectl: Kubectl, state: Path) -> None:
     writer.start()
     try:
         wait_until("first acknowledged writes", lambda: writer.count() > 100, 60)
-        say(f"writing through the Service at {address}")
+        print_progress(f"writing through the Service at {address}")
         scale_out_while_the_operator_dies(kubectl)
         lose_the_leaders_pod(kubectl)
         scale_in(kubectl)
@@ -167,19 +167,21 @@ def scenario(kubectl: Kubectl, state: Path) -> None:
     finally:
         history = writer.stop()
     gap = history.longest_gap_seconds()
-    say(f"{len(history.acknowledged)} writes acknowledged, {len(history.maybe)} of unknown fate")
-    say(f"longest gap between acknowledgements: {gap:.2f} s")
+    print_progress(f"{len(history.acknowledged)} writes acknowledged, {len(history.maybe)} of unknown fate")
+    print_progress(f"longest gap between acknowledgements: {gap:.2f} s")
     for text, count in sorted(history.errors.items()):
-        say(f"    {count} x {text}")
+        print_progress(f"    {count} x {text}")
     members = check_writes(member_pods(kubectl), history)
-    say(f"all {len(history.acknowledged)} acknowledged keys are on each of {', '.join(members)}; HashKV agrees")
+    print_progress(
+        f"all {len(history.acknowledged)} acknowledged keys are on each of {', '.join(members)}; HashKV agrees"
+    )
     after = commits(kubectl)
     if not after > before:
         raise ScenarioError(f"the commit-latency histogram did not grow: {before} -> {after}")
-    say(f"commit-latency histogram: {before:.0f} -> {after:.0f} observations")
+    print_progress(f"commit-latency histogram: {before:.0f} -> {after:.0f} observations")
     if gap > _GAP_SECONDS:
         raise ScenarioError(f"the longest gap was {gap:.1f} s, more than {_GAP_SECONDS} s")
-    delete_and_look_for_remains(kubectl, state)
+    delete_and_check_cleanup(kubectl, state)
 
 
 def main() -> int:
@@ -195,7 +197,7 @@ def main() -> int:
             if given is not None:
                 with own_namespace(given) as kubectl:
                     scenario(kubectl, given.parent)
-                say("demo passed")
+                print_progress("demo passed")
                 return 0
             with playground(state) as kubectl:
                 scenario(kubectl, state)
@@ -203,9 +205,9 @@ def main() -> int:
             if left:
                 raise ScenarioError(f"the playground has left processes behind: {left}")
         except ScenarioError as error:
-            say(f"FAILED: {error}")
+            print_progress(f"FAILED: {error}")
             return 1
-    say("demo passed")
+    print_progress("demo passed")
     return 0
 
 

@@ -19,7 +19,7 @@ _PAUSE_SECONDS = 0.025
 
 
 @dataclass
-class Work:
+class Workload:
     """The workload that was run, and the members that received it."""
 
     pods: dict[str, str]

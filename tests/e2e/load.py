@@ -11,12 +11,12 @@ from typing import Any
 import grpc
 
 from tests.e2e.kube import CLIENT_PORT, Kubectl, member_pods, wait_until
-from tests.e2e.writer import LostWritesError, Writer, check_writes, plain
+from tests.e2e.writer import LostWritesError, Writer, check_writes, insecure_channel
 
-SERVES_SECONDS = 480.0
+SERVING_TIMEOUT_SECONDS = 480.0
 """A timeout that only detects hangs, even with many members on two CPUs."""
 _WRITES = 50
-NOTED: ContextVar[list[tuple[str, object]] | None] = ContextVar("NOTED", default=None)
+REPORT_PROPERTIES: ContextVar[list[tuple[str, object]] | None] = ContextVar("REPORT_PROPERTIES", default=None)
 """The list in which the current scenario records its loads. It holds the properties of the test's report."""
 _KIND = "load"
 
@@ -28,7 +28,7 @@ class Load:
     cluster: str
     writer: Writer
 
-    def wait_for_writes(self, seconds: float = SERVES_SECONDS) -> None:
+    def wait_for_writes(self, seconds: float = SERVING_TIMEOUT_SECONDS) -> None:
         """Waits until more writes are acknowledged, which shows that the cluster is serving."""
         count = self.writer.count()
         wait_until(f"{self.cluster}: acknowledged writes", lambda: self.writer.count() > count + _WRITES, seconds)
@@ -42,7 +42,7 @@ def under_load(
     threads: int = 2,
     pause_seconds: float = 0.05,
     prefix: str = "/numbered/",
-    connect: Callable[[str], grpc.Channel] = plain,
+    connect: Callable[[str], grpc.Channel] = insecure_channel,
 ) -> Iterator[Load]:
     """Writes through the cluster's Service while the block runs.
 
@@ -69,11 +69,11 @@ def under_load(
             raise
     finally:
         history = writer.stop()
-        _note(acknowledged=len(history.acknowledged), lost=lost, gap=history.longest_gap_seconds())
+        _record_load(acknowledged=len(history.acknowledged), lost=lost, gap=history.longest_gap_seconds())
 
 
-def _note(**figures: float | None) -> None:
-    noted = NOTED.get()
+def _record_load(**figures: float | None) -> None:
+    noted = REPORT_PROPERTIES.get()
     if noted is not None:
         noted.append((_KIND, figures))
 
@@ -86,7 +86,7 @@ class Row:
     seconds: float = 0.0
     loads: Sequence[dict[str, Any]] = ()
 
-    def heed(self, outcome: str, seconds: float, properties: Sequence[tuple[str, Any]]) -> None:
+    def add_report(self, outcome: str, seconds: float, properties: Sequence[tuple[str, Any]]) -> None:
         """Records the report of the scenario's setup, call or teardown."""
         self.seconds += seconds
         self.loads = [value for kind, value in properties if kind == _KIND]

@@ -39,13 +39,13 @@ def change_buffer(trial: Trial, log_buffer: dict[str, Any]) -> None:
 
 def wait_for_medium(trial: Trial, medium: str) -> None:
     """Waits until the cluster matches its spec and all members report this medium."""
-    trial.wait(f"medium {medium}", lambda: trial.as_wished() and media(trial) == {medium})
+    trial.wait(f"medium {medium}", lambda: trial.matches_spec() and media(trial) == {medium})
 
 
 def wait_for_replacement(trial: Trial, pod: str) -> None:
     """Waits until the member of a pod has been replaced."""
     name = pod.removesuffix("-0")
-    trial.wait(f"the replacement of {name}", lambda: name not in member_names(trial) and trial.as_wished())
+    trial.wait(f"the replacement of {name}", lambda: name not in member_names(trial) and trial.matches_spec())
 
 
 def recover_as_offered(trial: Trial) -> str:

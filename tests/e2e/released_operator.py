@@ -22,7 +22,7 @@ class ReleasedOperator:
         self._process: subprocess.Popen[bytes] | None = None
         self._version = ""
 
-    def become(self, version: str) -> None:
+    def switch_to(self, version: str) -> None:
         """Replaces the running operator with that of another release."""
         self.end()
         self._version = version
@@ -64,7 +64,7 @@ class ReleasedOperator:
 def released_operator(kubectl: Kubectl, version: str) -> Iterator[ReleasedOperator]:
     """Runs an operator, starting with the given release."""
     found = ReleasedOperator(kubectl)
-    found.become(version)
+    found.switch_to(version)
     try:
         yield found
     finally:

@@ -48,19 +48,19 @@ def writing(trial: Trial, prefix: str = "/numbered/") -> Iterator[Writer]:
     writer = Writer(f"{service}:{CLIENT_PORT}", prefix, threads=2, pause_seconds=0.05)
     writer.start()
     try:
-        wait_for_more(writer)
+        wait_for_more_writes(writer)
         yield writer
     finally:
         writer.stop()
 
 
-def wait_for_more(writer: Writer) -> None:
+def wait_for_more_writes(writer: Writer) -> None:
     """Waits until more writes are acknowledged."""
     count = writer.count()
     wait_until("acknowledged writes", lambda: writer.count() > count + _MORE_WRITES, START_SECONDS)
 
 
-def wait_for_another(trial: Trial, old: str) -> None:
+def wait_for_new_cluster(trial: Trial, old: str) -> None:
     """Waits until a cluster with a different ID serves under the same name, with all its members."""
 
     def is_there() -> bool:

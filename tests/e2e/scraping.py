@@ -13,12 +13,12 @@ from tests.support.prometheus import Prometheus, prometheus, shipped_jobs
 DASHBOARDS = sorted((ROOT / "deploy" / "grafana").glob("*.json"))
 
 
-def filled(text: str, variables: Mapping[str, str]) -> str:
+def substitute_variables(text: str, variables: Mapping[str, str]) -> str:
     """Substitutes Grafana's variables in a query or title. An unknown variable is an error."""
     return re.sub(r"\$([A-Za-z_]\w*)", lambda name: variables[name[1]], text)
 
 
-def named(legend: str, labels: Mapping[str, str]) -> str:
+def series_name(legend: str, labels: Mapping[str, str]) -> str:
     """Returns the name of a series by filling in its legend as Grafana does."""
     return re.sub(r"{{(\w+)}}", lambda label: labels.get(label[1], ""), legend)
 

@@ -11,9 +11,9 @@ import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.e2e.kube import CLIENT_PORT, Kubectl
-from tests.e2e.writer import CHANNEL_OPTIONS, Connect, plain
+from tests.e2e.writer import CHANNEL_OPTIONS, Connect, insecure_channel
 
-TAKEN_UP_SECONDS = 300.0
+SECRET_RELOAD_SECONDS = 300.0
 """The timeout for a changed Secret to take effect. Kubelets update mounted Secrets only periodically."""
 _LOGIN_SECONDS = 30.0
 
@@ -22,7 +22,7 @@ def _data(kubectl: Kubectl, secret: str) -> dict[str, bytes]:
     return {name: base64.b64decode(text) for name, text in kubectl.get("secret", secret)["data"].items()}
 
 
-def by_tls(kubectl: Kubectl, name: str, *, anonymous: bool = False, secret: str = "") -> Connect:
+def tls_client(kubectl: Kubectl, name: str, *, anonymous: bool = False, secret: str = "") -> Connect:
     """Returns a client that uses a copy of the current contents of the cluster's Secret, or only of its CA."""
     data = _data(kubectl, secret or f"{name}-tls-client")
     options = [*CHANNEL_OPTIONS, ("grpc.ssl_target_name_override", f"{name}.{kubectl.namespace}.svc")]
@@ -33,7 +33,7 @@ def by_tls(kubectl: Kubectl, name: str, *, anonymous: bool = False, secret: str 
     )
 
 
-def shown(address: str) -> str:
+def presented_certificate(address: str) -> str:
     """Returns the certificate that a member presents."""
     return ssl.get_server_certificate((address, CLIENT_PORT), timeout=10)
 
@@ -53,7 +53,7 @@ class _Login(grpc.UnaryUnaryClientInterceptor):  # type: ignore[misc]
         return answer
 
 
-def as_user(kubectl: Kubectl, name: str, user: str = "root", connect: Connect = plain) -> Connect:
+def as_user(kubectl: Kubectl, name: str, user: str = "root", connect: Connect = insecure_channel) -> Connect:
     """Returns a client that uses the current password in the user's Secret, over any kind of connection."""
     data = _data(kubectl, f"{name}-user-{user}")
     request = rpc_pb2.AuthenticateRequest(name=user, password=data["password"].decode())
@@ -72,5 +72,5 @@ def as_user(kubectl: Kubectl, name: str, user: str = "root", connect: Connect = 
 def client_of(kubectl: Kubectl, name: str) -> Connect:
     """Returns a client with full access, which uses TLS and authentication if the cluster requires them."""
     spec = kubectl.get("rkv", name)["spec"]
-    connect = by_tls(kubectl, name) if "tls" in spec else plain
+    connect = tls_client(kubectl, name) if "tls" in spec else insecure_channel
     return as_user(kubectl, name, connect=connect) if "auth" in spec else connect

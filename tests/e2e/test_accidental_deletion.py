@@ -11,9 +11,9 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.cluster.shell import shell
 from tests.e2e.host_control import own_namespace, require_disposable_cluster
 from tests.e2e.kube import CLIENT_PORT, member_pods
-from tests.e2e.secure_clients import by_tls, client_of
+from tests.e2e.secure_clients import client_of, tls_client
 from tests.e2e.trials import Trial
-from tests.e2e.writer import check_writes, plain
+from tests.e2e.writer import check_writes, insecure_channel
 from tests.support import procedures
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -66,7 +66,7 @@ def test_the_procedure_recovers_a_deleted_namespace_with_undrained_log_buffers(k
         members = member_pods(inside, "demo")
         assert sorted(members) == ["demo-1-0", "demo-2-0", "demo-3-0"]
         check_writes(members, load.writer.stop(), client_of(inside, "demo"))
-        for connect in (plain, by_tls(inside, "demo", anonymous=True)):
+        for connect in (insecure_channel, tls_client(inside, "demo", anonymous=True)):
             with connect(f"{members['demo-1-0']}:{CLIENT_PORT}") as channel, pytest.raises(grpc.RpcError):
                 rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"/"), timeout=10)
         run(retain, {"Retain": "Delete"})

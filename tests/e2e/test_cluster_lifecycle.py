@@ -30,7 +30,7 @@ def test_a_recreated_cluster_adopts_its_retained_disks(new_cluster: NewCluster) 
     trial.resource["spec"]["bootstrap"] = {"restore": {"from": place}}
     trial.found()
     assert trial.claims() == disks
-    assert trial.says("has no effect", "adopted the disks of an earlier cluster with the same name")
+    assert trial.status_contains("has no effect", "adopted the disks of an earlier cluster with the same name")
     check_writes(member_pods(trial.kubectl, trial.name), history)
     with trial.under_more_writes(prefix="/again/"):
         trial.patch({"storage": {"retentionPolicy": {"whenDeleted": "Delete"}}})
@@ -46,8 +46,8 @@ def test_disks_that_cannot_grow_are_replaced_member_by_member(new_cluster: NewCl
     with trial.under_writes():
         before = set(trial.claims())
         trial.patch({"storage": {"size": "2Gi"}})
-        trial.wait("the reason", lambda: trial.says("does not allow expanding its disk from 1Gi to 2Gi"))
-        trial.wait("other disks", lambda: not before & set(trial.claims()) and trial.as_wished())
+        trial.wait("the reason", lambda: trial.status_contains("does not allow expanding its disk from 1Gi to 2Gi"))
+        trial.wait("other disks", lambda: not before & set(trial.claims()) and trial.matches_spec())
     trial.kubectl.run("delete", "storageclass", "rigid")
 
 
@@ -56,7 +56,7 @@ def test_scale_in_from_eleven_removes_the_newest_member_unless_it_leads(new_clus
     with trial.under_writes():
         leads = trial.leader() == "many-11-0"
         trial.scale(10)
-        trial.wait("ten members", trial.as_wished)
+        trial.wait("ten members", trial.matches_spec)
         assert ("data-many-11" in trial.claims()) == leads
 
 
@@ -71,7 +71,7 @@ def test_scale_in_removes_the_unhealthy_member_first(new_cluster: NewCluster, ow
             trial.wait("its removal", lambda: _is_removed(trial, sick.removesuffix("-0")))
         finally:
             _resume(trial, sick)
-        trial.wait("three members", trial.as_wished)
+        trial.wait("three members", trial.matches_spec)
 
 
 def _is_removed(trial: Trial, member: str) -> bool:
@@ -93,12 +93,12 @@ def test_broken_clusters_do_not_block_reconciling_a_healthy_one(new_cluster: New
     )
     broken = [new_cluster(f"broken-{number}", **{"logBuffer": DISK, **spec}) for number, spec in enumerate(wrong * 2)]
     for one in broken:
-        one.make()
+        one.apply()
     trial = new_cluster("healthy", replicas=1, logBuffer=DISK)
     with trial.under_writes():
         trial.scale(3)
-        trial.wait("three members", trial.as_wished)
-    assert not any(one.as_wished() for one in broken)
+        trial.wait("three members", trial.matches_spec)
+    assert not any(one.matches_spec() for one in broken)
 
 
 def test_same_named_clusters_in_two_namespaces_are_independent(new_cluster: NewCluster, kubectl: Kubectl) -> None:
@@ -108,7 +108,7 @@ def test_same_named_clusters_in_two_namespaces_are_independent(new_cluster: NewC
     other = Trial(there, "twin", replicas=1, logBuffer=DISK)
     with here.under_writes(), other.under_writes():
         here.scale(3)
-        here.wait("three members", here.as_wished)
+        here.wait("three members", here.matches_spec)
     kubectl.run("delete", "namespace", there.namespace, "--timeout=180s")
     with under_load(kubectl, "twin", prefix="/after/"):
         pass

@@ -91,11 +91,11 @@ def the_active_operator_freezes(trial: Trial) -> None:
         trial.wait("more members", lambda: len(trial.pods()) > 3)
         frozen.enter_context(_suspended(trial.kubectl, _OPERATOR, only=1))
         trial.wait("another operator", lambda: _holder(trial.kubectl) not in ("", before), TAKEOVER_SECONDS)
-        trial.wait("five members", trial.as_wished)
+        trial.wait("five members", trial.matches_spec)
         frozen.close()
         after = _holder(trial.kubectl)
         trial.scale(3)
-        trial.wait("three members", trial.as_wished)
+        trial.wait("three members", trial.matches_spec)
         assert _holder(trial.kubectl) == after
     trial.wait("the first one again", lambda: _holder(trial.kubectl) == before)
 
@@ -115,7 +115,7 @@ def the_active_operator_is_killed_and_a_standby_takes_over(trial: Trial) -> None
         assert _holder(trial.kubectl) != first
         doomed.kill()
         trial.wait("the one that stood by", lambda: _holder(trial.kubectl) == first, TAKEOVER_SECONDS)
-        trial.wait("five members", trial.as_wished)
+        trial.wait("five members", trial.matches_spec)
     trial.scale(3)
 
 
@@ -125,7 +125,7 @@ def the_operator_is_killed_during_an_operation(trial: Trial) -> None:
     trial.wait("more members", lambda: len(trial.pods()) > 3)
     for pid in processes(_OPERATOR, trial.kubectl.folder):
         os.kill(pid, signal.SIGKILL)
-    trial.wait("five members", trial.as_wished)
+    trial.wait("five members", trial.matches_spec)
     trial.scale(3)
 
 
@@ -135,7 +135,7 @@ def the_operator_is_down_during_pod_loss_and_scaling(trial: Trial) -> None:
         trial.scale(4)
         time.sleep(AWAY_SECONDS)
         trial.wait_for_writes()
-    trial.wait("four members", trial.as_wished)
+    trial.wait("four members", trial.matches_spec)
     trial.scale(3)
 
 
@@ -146,9 +146,9 @@ def the_api_server_is_down(trial: Trial) -> None:
         end = time.monotonic() + AWAY_SECONDS
         while time.monotonic() < end:
             trial.wait_for_writes()
-    trial.wait("state as wished", trial.as_wished)
+    trial.wait("state as wished", trial.matches_spec)
     trial.scale(4)
-    trial.wait("a fourth member, by an operator that works again", trial.as_wished)
+    trial.wait("a fourth member, by an operator that works again", trial.matches_spec)
     assert before.items() <= trial.pods().items()
     trial.scale(3)
 

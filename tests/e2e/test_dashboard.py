@@ -14,9 +14,9 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.e2e.known_workload import PUTS, RANGES, REFUSED, VALUE_BYTES, Work
+from tests.e2e.known_workload import PUTS, RANGES, REFUSED, VALUE_BYTES, Workload
 from tests.e2e.kube import NAME, Kubectl, member_pods, wait_until
-from tests.e2e.scraping import DASHBOARDS, Prometheus, filled, named, scraping
+from tests.e2e.scraping import DASHBOARDS, Prometheus, scraping, series_name, substitute_variables
 
 _DATA_SECONDS = 120.0
 _HOUR = 3600.0
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.slow
 
 # -- what is right -----------------------------------------------------------------------------------------------------
 
-Right = Callable[[Work, float], bool]
+Right = Callable[[Workload, float], bool]
 
 
 @dataclass(frozen=True)
@@ -36,7 +36,7 @@ class Shown:
 
     right: Right
     """Returns whether the value of a series is correct."""
-    names: Callable[[Work], set[str]] = lambda _: set()
+    names: Callable[[Workload], set[str]] = lambda _: set()
     """The expected legends of the series. If empty, any legends are accepted."""
     peak: bool = False
     """Whether to check the hour's maximum, for values that drop when the workload finishes."""
@@ -54,16 +54,16 @@ def _between(least: float, most: float) -> Right:
     return lambda _, value: least <= value <= most
 
 
-def _part_of_a_put(work: Work, seconds: float) -> bool:
+def _part_of_a_put(work: Workload, seconds: float) -> bool:
     """A stage of a put takes no longer than the slowest put, rounded up to the next bucket boundary."""
     return 0 < seconds <= 2.5 * work.slowest_seconds
 
 
-def _pods(text: str = "{}") -> Callable[[Work], set[str]]:
+def _pods(text: str = "{}") -> Callable[[Workload], set[str]]:
     return lambda work: {text.format(pod) for pod in work.pods}
 
 
-def _named(*names: str) -> Callable[[Work], set[str]]:
+def _named(*names: str) -> Callable[[Workload], set[str]]:
     return lambda _: set(names)
 
 
@@ -131,15 +131,17 @@ SHOWN: dict[tuple[str, str], Shown] = {
 class Scraped:
     """The known workload, and the Prometheus that scraped it."""
 
-    work: Work
+    work: Workload
     prometheus: Prometheus
     namespace: str
 
     def shown(self, expression: str, legend: str, peak: bool = False) -> dict[str, float]:
         """Returns the values of a panel's query, by legend."""
-        expression = filled(expression, {"namespace": self.namespace, "cluster": NAME, "__rate_interval": "1h"})
+        expression = substitute_variables(
+            expression, {"namespace": self.namespace, "cluster": NAME, "__rate_interval": "1h"}
+        )
         found = self.prometheus.series(f"max_over_time(({expression})[1h:1s])" if peak else expression)
-        return {named(legend, one["metric"]): float(one["value"][1]) for one in found}
+        return {series_name(legend, one["metric"]): float(one["value"][1]) for one in found}
 
     def saw_all(self) -> bool:
         """Whether the end of the workload was scraped, and the members have measured their round-trip times."""
@@ -155,7 +157,7 @@ def scraped(live_cluster: Kubectl, tmp_path_factory: pytest.TempPathFactory) -> 
     """Runs the known workload on the live cluster while Prometheus scrapes it with the shipped job."""
     with ExitStack() as stack:
         prometheus = stack.enter_context(scraping(live_cluster, tmp_path_factory.mktemp("prometheus"), 1))
-        result = Scraped(Work(member_pods(live_cluster)), prometheus, live_cluster.namespace)
+        result = Scraped(Workload(member_pods(live_cluster)), prometheus, live_cluster.namespace)
         result.work.begin()
         twice = "count_over_time(etcd_server_has_leader{job='raftkv'}[1h]) > 1"  # a rate needs two samples
         wait_until("all members are scraped", lambda: len(prometheus.series(twice)) == MEMBERS, _DATA_SECONDS)

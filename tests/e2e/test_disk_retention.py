@@ -13,13 +13,13 @@ import pytest
 
 from tests.e2e.host_control import FOREIGN, own_hosts, switch_off, switch_on
 from tests.e2e.kube import Kubectl
-from tests.e2e.load import NOTED
+from tests.e2e.load import REPORT_PROPERTIES
 from tests.e2e.timeouts import NODE_GRACE_SECONDS
 from tests.e2e.trials import DISK, Trial
 
 pytestmark = pytest.mark.slow
 
-HOSTS = {"for-drained": (1, 2, 3), "for-bereft": (4, 5, 6), "for-others": (7, 8, 9)}
+HOSTS = {"for-drained": (1, 2, 3), "for-outage": (4, 5, 6), "for-others": (7, 8, 9)}
 """Node numbers by label. No trial disrupts the last group."""
 
 
@@ -29,10 +29,10 @@ def host_drained(kubectl: Kubectl) -> None:
     with trial.under_writes():
         host = trial.host_of("drained-3-0")
         kubectl.run("drain", host, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=120s")
-        trial.wait("what the scheduler says", lambda: trial.says("were unschedulable"))
-        trial.bear()
+        trial.wait("what the scheduler says", lambda: trial.status_contains("were unschedulable"))
+        trial.wait_without_replacement()
         kubectl.run("uncordon", host)
-    trial.check_nobody_given_up()
+    trial.check_no_member_replaced()
 
 
 def image_misspelt(kubectl: Kubectl) -> None:
@@ -40,10 +40,10 @@ def image_misspelt(kubectl: Kubectl) -> None:
     trial = Trial(kubectl, "misspelt", "for-others")
     with trial.under_writes():
         trial.patch({"image": {"repository": "raftvk"}})
-        trial.wait("what the kubelet says", lambda: trial.says("failed to pull", "raftvk"))
-        trial.bear()
+        trial.wait("what the kubelet says", lambda: trial.status_contains("failed to pull", "raftvk"))
+        trial.wait_without_replacement()
         trial.patch({"image": {"repository": "raftkv"}})
-    trial.check_nobody_given_up()
+    trial.check_no_member_replaced()
 
 
 def setting_refused(kubectl: Kubectl) -> None:
@@ -51,22 +51,22 @@ def setting_refused(kubectl: Kubectl) -> None:
     trial = Trial(kubectl, "refused", "for-others")
     with trial.under_writes():
         trial.patch({"logBuffer": {"minimumDurability": "power"}})
-        trial.wait("the refusal", lambda: trial.says("DurabilityTooWeak"))
-        trial.bear()
+        trial.wait("the refusal", lambda: trial.status_contains("DurabilityTooWeak"))
+        trial.wait_without_replacement()
         trial.patch({"logBuffer": {"minimumDurability": "process"}})
-    trial.check_nobody_given_up()
+    trial.check_no_member_replaced()
 
 
-def stopped_by_hand(kubectl: Kubectl) -> None:
+def stopped_manually(kubectl: Kubectl) -> None:
     """Manual maintenance of one member while the operator is paused."""
     trial = Trial(kubectl, "paused", "for-others")
     with trial.under_writes():
         trial.patch({"paused": True})
         trial.wait("pause", lambda: trial.status()["phase"] == "Paused")
         kubectl.run("scale", "statefulset", "paused-2", "--replicas=0")
-        trial.bear()
+        trial.wait_without_replacement()
         trial.patch({"paused": False})
-    trial.check_nobody_given_up()
+    trial.check_no_member_replaced()
 
 
 def only_disk_deleted(kubectl: Kubectl) -> None:
@@ -79,9 +79,9 @@ def only_disk_deleted(kubectl: Kubectl) -> None:
 
 def quorum_lost_and_back(kubectl: Kubectl) -> None:
     """One host is down until its member is due for replacement, and a second is lost. Then the first returns."""
-    trial = Trial(kubectl, "bereft", "for-bereft", storage={"storageClassName": "local"})
+    trial = Trial(kubectl, "outage", "for-outage", storage={"storageClassName": "local"})
     with trial.under_writes():
-        away, lost = trial.host_of("bereft-1-0"), trial.host_of("bereft-2-0")
+        away, lost = trial.host_of("outage-1-0"), trial.host_of("outage-2-0")
         switch_off(kubectl, away)
         trial.wait("replacement", lambda: trial.status()["identity"]["nextNumber"] > 4)
         switch_off(kubectl, lost)
@@ -89,18 +89,18 @@ def quorum_lost_and_back(kubectl: Kubectl) -> None:
         trial.wait("loss of the quorum", lambda: trial.status()["quorum"] == "Lost")
         switch_on(kubectl, away)
         trial.wait_for_writes()
-        trial.check_kept(1, 3)
-        kubectl.run("label", "node", "node-9", "for-bereft=yes")  # replaces the lost host
-    trial.check_kept(1, 3)
+        trial.check_disks_kept(1, 3)
+        kubectl.run("label", "node", "node-9", "for-outage=yes")  # replaces the lost host
+    trial.check_disks_kept(1, 3)
 
 
-Noted = list[tuple[str, object]]
+Properties = list[tuple[str, object]]
 
 
-def _noting(trial: Callable[[Kubectl], None], kubectl: Kubectl) -> Noted:
+def _run_trial(trial: Callable[[Kubectl], None], kubectl: Kubectl) -> Properties:
     """Runs the trial in its own thread, and returns the properties for its report."""
-    noted: Noted = []
-    NOTED.set(noted)
+    noted: Properties = []
+    REPORT_PROPERTIES.set(noted)
     trial(kubectl)
     return noted
 
@@ -109,7 +109,7 @@ TRIALS: tuple[Callable[[Kubectl], None], ...] = (
     host_drained,
     image_misspelt,
     setting_refused,
-    stopped_by_hand,
+    stopped_manually,
     only_disk_deleted,
     quorum_lost_and_back,
 )
@@ -118,7 +118,7 @@ TRIALS: tuple[Callable[[Kubectl], None], ...] = (
 @pytest.fixture(scope="module")
 def running(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[dict[str, Future[Noted]]]:
+) -> Iterator[dict[str, Future[Properties]]]:
     """Starts all selected trials."""
     asked = [item.callspec.params["trial"] for item in request.session.items if item.path == request.path]
     if FOREIGN:
@@ -127,12 +127,12 @@ def running(
     with made as kubectl, ThreadPoolExecutor() as pool:
         for label, numbers in HOSTS.items():
             kubectl.run("label", "node", *(f"node-{number}" for number in numbers), f"{label}=yes")
-        yield {trial.__name__: pool.submit(_noting, trial, kubectl) for trial in asked}
+        yield {trial.__name__: pool.submit(_run_trial, trial, kubectl) for trial in asked}
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("trial", TRIALS, ids=lambda trial: trial.__name__)
 def test_no_member_with_a_healthy_disk_is_replaced(
-    trial: Callable[[Kubectl], None], running: dict[str, Future[Noted]], request: pytest.FixtureRequest
+    trial: Callable[[Kubectl], None], running: dict[str, Future[Properties]], request: pytest.FixtureRequest
 ) -> None:
     request.node.user_properties += running[trial.__name__].result()

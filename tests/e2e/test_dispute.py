@@ -26,10 +26,13 @@ def test_d31_the_advised_annotation_ends_a_dispute_without_replacing_a_member(tm
         trial.wait("hibernation", lambda: not trial.pods())
         diverge(backend)
         trial.scale(3)
-        trial.wait("the dispute", lambda: trial.says("[split-1]", "MembersDiverged") and _is_complete(_message(trial)))
+        trial.wait(
+            "the dispute",
+            lambda: trial.status_contains("[split-1]", "MembersDiverged") and _is_complete(_message(trial)),
+        )
         command = _message(trial).rpartition(": kubectl ")[2]
         kubectl.run(*shlex.split(command.replace("MEMBER", "split-2")))
-        trial.wait("its end", lambda: not trial.says("MembersDiverged") and trial.as_wished())
+        trial.wait("its end", lambda: not trial.status_contains("MembersDiverged") and trial.matches_spec())
         assert "replaced the rejected data" in kubectl.run("logs", "split-1-0")
         assert trial.claims() == claims
 

@@ -24,7 +24,7 @@ _loads = itertools.count()
 @pytest.fixture(scope="module")
 def running(kubectl: Kubectl) -> Iterator[Trial]:
     """A cluster of three with log buffers."""
-    trial = Trial(kubectl, "harmed")
+    trial = Trial(kubectl, "disrupted")
     trial.resource["spec"]["storage"]["size"] = "1Gi"
     trial.found()
     yield trial
@@ -100,7 +100,7 @@ def each_host_is_drained(trial: Trial) -> None:
         only = f"--pod-selector=raftkv.dev/cluster={trial.name}"
         trial.kubectl.run("drain", host, "--ignore-daemonsets", "--delete-emptydir-data", only, "--timeout=120s")
         trial.kubectl.run("uncordon", host)
-        trial.wait("all members", trial.as_wished)
+        trial.wait("all members", trial.matches_spec)
 
 
 # --- objects ---
@@ -135,7 +135,7 @@ def a_claim_is_deleted(trial: Trial) -> None:
     """The disk is deleted with the pod, so another member must have all data first."""
     claim = f"data-{trial.followers()[0].removesuffix('-0')}"
     trial.kubectl.run("delete", "pvc", claim, "--wait=false")
-    trial.wait("another member", lambda: claim not in trial.claims() and trial.as_wished())
+    trial.wait("another member", lambda: claim not in trial.claims() and trial.matches_spec())
 
 
 # --- files ---
@@ -165,7 +165,7 @@ def the_cluster_scales_to_zero_and_back(trial: Trial) -> None:
     trial.kubectl.run("scale", f"rkv/{trial.name}", "--replicas=0")
     trial.wait("sleep", lambda: trial.status()["phase"] == "Hibernated" and not trial.pods())
     trial.kubectl.run("scale", f"rkv/{trial.name}", f"--replicas={trial.replicas}")
-    trial.wait("all members", trial.as_wished)
+    trial.wait("all members", trial.matches_spec)
     assert trial.claims() == before
 
 
@@ -181,7 +181,7 @@ def members_restart_for_an_edit(trial: Trial) -> None:
     before = trial.pods()
     asked = {"requests": {"cpu": f"{next(_loads) + 1}m"}}
     trial.patch({"resources": asked})
-    trial.wait("all pods anew", lambda: not set(before.values()) & set(trial.pods().values()) and trial.as_wished())
+    trial.wait("all pods anew", lambda: not set(before.values()) & set(trial.pods().values()) and trial.matches_spec())
 
 
 def the_leader_is_killed_while_members_restart(trial: Trial) -> None:
@@ -189,21 +189,21 @@ def the_leader_is_killed_while_members_restart(trial: Trial) -> None:
     trial.patch({"resources": {"requests": {"cpu": f"{next(_loads) + 101}m"}}})
     trial.wait("the first restart", lambda: trial.pods() != before)
     trial.kubectl.run("delete", "pod", trial.leader())
-    trial.wait("all pods anew", lambda: not set(before.values()) & set(trial.pods().values()) and trial.as_wished())
+    trial.wait("all pods anew", lambda: not set(before.values()) & set(trial.pods().values()) and trial.matches_spec())
 
 
 def a_scale_out_is_reverted(trial: Trial) -> None:
     trial.kubectl.run("scale", f"rkv/{trial.name}", "--replicas=5")
     trial.wait("more members", lambda: len(trial.pods()) > 3)
     trial.kubectl.run("scale", f"rkv/{trial.name}", "--replicas=3")
-    trial.wait("three members", lambda: len(trial.pods()) == 3 and trial.as_wished())
+    trial.wait("three members", lambda: len(trial.pods()) == 3 and trial.matches_spec())
 
 
 def the_cluster_scales_to_one_and_back(trial: Trial) -> None:
     """The remaining member becomes the leader before the others are removed."""
     for size in (1, 3):
         trial.scale(size)
-        trial.wait(f"{size} members", trial.as_wished)
+        trial.wait(f"{size} members", trial.matches_spec)
 
 
 def the_disks_are_expanded(trial: Trial) -> None:
@@ -273,21 +273,21 @@ TO_PROCESSES = (
     a_follower_freezes,
     a_disk_is_corrupt,
 )
-Harm = Callable[[Trial], None]
+Disruption = Callable[[Trial], None]
 
 
-def _run(harm: Harm, running: Trial) -> None:
+def _run(disruption: Disruption, running: Trial) -> None:
     with running.under_more_writes(prefix=f"/load-{next(_loads)}/"):
-        harm(running)
+        disruption(running)
 
 
-@pytest.mark.parametrize("harm", ANYWHERE, ids=lambda harm: harm.__name__)
-def test_the_cluster_survives_disruptions_through_the_kubernetes_api(harm: Harm, running: Trial) -> None:
-    _run(harm, running)
+@pytest.mark.parametrize("disruption", ANYWHERE, ids=lambda disruption: disruption.__name__)
+def test_the_cluster_survives_disruptions_through_the_kubernetes_api(disruption: Disruption, running: Trial) -> None:
+    _run(disruption, running)
 
 
-@pytest.mark.parametrize("harm", TO_PROCESSES, ids=lambda harm: harm.__name__)
+@pytest.mark.parametrize("disruption", TO_PROCESSES, ids=lambda disruption: disruption.__name__)
 def test_the_cluster_survives_disruptions_of_member_processes(
-    harm: Harm, running: Trial, own_processes: Kubectl
+    disruption: Disruption, running: Trial, own_processes: Kubectl
 ) -> None:
-    _run(harm, running)
+    _run(disruption, running)

@@ -8,7 +8,7 @@ import pytest
 
 from tests.e2e.host_control import FOREIGN
 from tests.e2e.kube import START_SECONDS, Kubectl, member_pods
-from tests.e2e.restore_checks import CLAIM, check_saved, claim_volume, resource, wait_for_another, writing
+from tests.e2e.restore_checks import CLAIM, check_saved, claim_volume, resource, wait_for_new_cluster, writing
 from tests.e2e.trials import DISK, Trial
 from tests.e2e.writer import check_writes
 from tests.support.backup.keys import new_key
@@ -43,7 +43,7 @@ def test_a_restore_in_place_stops_no_member_until_it_has_the_key(
     trial.wait("the key error", lambda: "is encrypted with a key" in trial.status()["message"])
     assert kubectl.get("pod", "sealed-1-0")["metadata"]["uid"] == pod
     request("right-keys")
-    wait_for_another(trial, old)
+    wait_for_new_cluster(trial, old)
     check_writes(member_pods(kubectl, trial.name), history)
     kubectl.run("delete", "rkvbs", "sealed")
     check_saved(trial, old, history)

@@ -13,7 +13,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.e2e.kube import CLIENT_PORT, START_SECONDS, Kubectl, ScenarioError, member_pods, wait_until
 from tests.e2e.secure_clients import client_of
 from tests.e2e.trials import DISK, Trial
-from tests.e2e.writer import Writer, check_writes, plain
+from tests.e2e.writer import Writer, check_writes, insecure_channel
 from tests.support.machine import free_ports
 from tests.support.server.etcd_process import EtcdProcess
 
@@ -46,7 +46,7 @@ def test_migration_from_etcd_under_load_loses_no_write(
     before = Writer(etcd.endpoint, "/before/", threads=2, pause_seconds=0.01)
     before.start()
     try:
-        trial.make()
+        trial.apply()
         trial.wait("following", lambda: phase() == "Following", 2 * START_SECONDS)
         assert trial.status()["phase"] == "Following"
         trial.patch({"bootstrap": {"follow": {"cutover": True}}})
@@ -72,10 +72,10 @@ def test_a_replica_is_promoted_after_its_source_is_lost(own_processes, etcd, new
     def phase():
         return (trial.status().get("follow") or {}).get("phase")
 
-    trial.make()
+    trial.apply()
     trial.wait("following", lambda: phase() == "Following", 2 * START_SECONDS)
     etcd.kill()
-    trial.wait("the hint", lambda: trial.says("spec.bootstrap.follow.promote"), 2 * START_SECONDS)
+    trial.wait("the hint", lambda: trial.status_contains("spec.bootstrap.follow.promote"), 2 * START_SECONDS)
     trial.patch({"bootstrap": {"follow": {"promote": True}}})
     trial.wait("the promotion", lambda: phase() == "Done", 2 * START_SECONDS)
     with trial.under_more_writes():
@@ -83,16 +83,16 @@ def test_a_replica_is_promoted_after_its_source_is_lost(own_processes, etcd, new
 
 
 def test_a_replica_with_auth_never_serves_an_anonymous_client(own_processes, etcd, new_cluster):
-    with plain(etcd.endpoint) as source:
+    with insecure_channel(etcd.endpoint) as source:
         rpc_pb2_grpc.KVStub(source).Put(rpc_pb2.PutRequest(key=b"k", value=b"secret"), timeout=30)
     follow = {"endpoints": [f"http://{etcd.endpoint}"]}
     trial = new_cluster("closed", replicas=1, logBuffer=DISK, bootstrap={"follow": follow}, auth={})
     read, errors = rpc_pb2.RangeRequest(key=b"k"), []
 
     def rejects_clients_and_is(phase):
-        reached = (trial.status().get("follow") or {}).get("phase") == phase and trial.as_wished()
+        reached = (trial.status().get("follow") or {}).get("phase") == phase and trial.matches_spec()
         for address in member_pods(own_processes, trial.name).values():
-            with plain(f"{address}:{CLIENT_PORT}") as channel:
+            with insecure_channel(f"{address}:{CLIENT_PORT}") as channel:
                 with pytest.raises(grpc.RpcError):
                     rpc_pb2_grpc.AuthStub(channel).RoleAdd(rpc_pb2.AuthRoleAddRequest(name="anonymous"), timeout=10)
                 with pytest.raises(grpc.RpcError) as rejected:
@@ -100,9 +100,9 @@ def test_a_replica_with_auth_never_serves_an_anonymous_client(own_processes, etc
                 errors.append(rejected.value.details())
         return reached
 
-    trial.make()
+    trial.apply()
     trial.wait("following", lambda: rejects_clients_and_is("Following"), 2 * START_SECONDS)
-    assert "rejects clients until authentication is enabled" in errors[-1] and trial.says("ClientsRejected")
+    assert "rejects clients until authentication is enabled" in errors[-1] and trial.status_contains("ClientsRejected")
     trial.patch({"bootstrap": {"follow": {"promote": True}}})
     trial.wait("the promotion", lambda: rejects_clients_and_is("Done"), 2 * START_SECONDS)
     assert errors[-1] == "etcdserver: user name is empty"

@@ -9,8 +9,8 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.e2e.kube import Kubectl
-from tests.e2e.load import NOTED, Row, table, under_load
-from tests.e2e.writer import LostWritesError, plain
+from tests.e2e.load import REPORT_PROPERTIES, Row, table, under_load
+from tests.e2e.writer import LostWritesError, insecure_channel
 from tests.support.server.processes import cluster
 
 
@@ -26,15 +26,15 @@ class _Kubectl:
 
 def test_a_lost_write_is_found_and_counted(tmp_path: Path) -> None:
     noted: list[tuple[str, Any]] = []
-    before = NOTED.set(noted)
+    before = REPORT_PROPERTIES.set(noted)
     with cluster(tmp_path, 1, "disk") as members:
         endpoint = members.members[0].endpoint
 
         def run(victim: str = "") -> None:
             kubectl = cast(Kubectl, _Kubectl())
-            with under_load(kubectl, "one", pause_seconds=0, connect=lambda _: plain(endpoint)) as load:
+            with under_load(kubectl, "one", pause_seconds=0, connect=lambda _: insecure_channel(endpoint)) as load:
                 if victim:
-                    with plain(endpoint) as channel:
+                    with insecure_channel(endpoint) as channel:
                         request = rpc_pb2.DeleteRangeRequest(key=victim.encode())
                         assert rpc_pb2_grpc.KVStub(channel).DeleteRange(request, timeout=30).deleted == 1
                 load.wait_for_writes()
@@ -42,9 +42,9 @@ def test_a_lost_write_is_found_and_counted(tmp_path: Path) -> None:
         run()
         with pytest.raises(LostWritesError, match="/numbered/00000003"):
             run("/numbered/00000003")
-    NOTED.reset(before)
+    REPORT_PROPERTIES.reset(before)
     row = Row()
-    row.heed("failed", 7.0, noted)
+    row.add_report("failed", 7.0, noted)
     line = table({"one: lost": row})[1].split()
     assert line[:5] == ["one:", "lost", "failed", "7", "s"]
     assert line[6] == "1"

@@ -34,7 +34,7 @@ def _crash_container(trial: Trial, pod: str) -> None:
 
     before = restarts()
     trial.signal(pod, signal.SIGKILL)
-    trial.wait("the restart", lambda: restarts() > before and trial.as_wished())
+    trial.wait("the restart", lambda: restarts() > before and trial.matches_spec())
 
 
 def _delete_pod(trial: Trial, pod: str, *, drains: bool) -> None:
@@ -54,9 +54,9 @@ def test_a_buffer_in_memory_survives_a_crash_and_an_eviction_but_not_a_killed_po
         first, second = trial.followers()
         _crash_container(trial, first)
         _delete_pod(trial, first, drains=True)
-        trial.wait("the evicted member", lambda: trial.kubectl.get("pod", first) and trial.as_wished())
+        trial.wait("the evicted member", lambda: trial.kubectl.get("pod", first) and trial.matches_spec())
         trial.wait_for_writes()
-        trial.check_nobody_given_up()
+        trial.check_no_member_replaced()
 
         _delete_pod(trial, second, drains=False)
         wait_for_replacement(trial, second)
@@ -80,7 +80,7 @@ def test_a_buffer_on_a_claim_outlives_a_killed_pod_and_is_deleted_with_the_clust
         assert (media(trial), len(claims)) == ({"local-disk"}, 3)
         _delete_pod(trial, trial.leader(), drains=False)
         trial.wait_for_writes()
-    trial.check_nobody_given_up()
+    trial.check_no_member_replaced()
     assert buffer_claims(trial) == claims
     trial.remove()
     trial.wait("no claims", lambda: not buffer_claims(trial))
@@ -99,8 +99,8 @@ def test_the_medium_changes_although_a_member_is_killed_instead_of_drained(
         wait_for_medium(trial, "local-disk")
 
         change_buffer(trial, LOCAL_CLAIM)
-        trial.wait("the claims", lambda: len(buffer_claims(trial)) == 3 and trial.as_wished())
+        trial.wait("the claims", lambda: len(buffer_claims(trial)) == 3 and trial.matches_spec())
         change_buffer(trial, MEMORY)
         wait_for_medium(trial, "memory")
         trial.wait("no claims", lambda: not buffer_claims(trial))
-    trial.check_nobody_given_up()
+    trial.check_no_member_replaced()

@@ -15,10 +15,10 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.e2e.host_control import FOREIGN, own_hosts, switch_off, switch_on
 from tests.e2e.kube import CLIENT_PORT, Kubectl, member_pods, settled, wait_until
 from tests.e2e.load import under_load
-from tests.e2e.restore_checks import check_kept, claim_volume, save, wait_for_another, wait_for_more, writing
+from tests.e2e.restore_checks import check_kept, claim_volume, save, wait_for_more_writes, wait_for_new_cluster, writing
 from tests.e2e.timeouts import NODE_GRACE_SECONDS
 from tests.e2e.trials import DISK, Trial
-from tests.e2e.watch_checks import told_after_resuming
+from tests.e2e.watch_checks import first_response_after_resume
 from tests.e2e.writer import History, Writer, check_writes
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -55,7 +55,7 @@ def written(kubectl: Kubectl, name: str) -> History:
 def test_a_cluster_is_recovered_from_one_surviving_member(hosts: Kubectl) -> None:
     trial = Trial(hosts, "lost", "for-lost")
     hosts.apply(trial.resource)
-    trial.wait("members", trial.as_wished)
+    trial.wait("members", trial.matches_spec)
     history = written(hosts, "lost")
     pods = member_pods(hosts, "lost")
     newest = max(map(revision_of, pods.values()))
@@ -71,7 +71,7 @@ def test_a_cluster_is_recovered_from_one_surviving_member(hosts: Kubectl) -> Non
     program, *words = shlex.split(found["command"])
     assert program == "kubectl"
     hosts.everywhere(*words)
-    trial.wait("the question for hosts", lambda: trial.says("add it to spec.recovery.switchedOff"))
+    trial.wait("the question for hosts", lambda: trial.status_contains("add it to spec.recovery.switchedOff"))
     assert trial.status()["clusterID"] == old
     trial.patch({"recovery": {"switchedOff": off}})
     trial.wait("a new cluster of three", lambda: trial.status()["clusterID"] != old and settled(hosts, 3, "lost"))
@@ -79,7 +79,7 @@ def test_a_cluster_is_recovered_from_one_surviving_member(hosts: Kubectl) -> Non
     assert set(pods) == {"lost-3-0", "lost-4-0", "lost-5-0"}
     check_writes(pods, history)
     assert revision_of(pods["lost-3-0"]) > newest + 1_000_000
-    told = told_after_resuming(pods["lost-4-0"], newest + 1)
+    told = first_response_after_resume(pods["lost-4-0"], newest + 1)
     assert told.canceled and told.compact_revision > newest, "the resumed watch must be cancelled"
     with under_load(hosts, "lost"):
         for host in off:
@@ -94,27 +94,27 @@ def test_a_cluster_is_recovered_from_one_surviving_member(hosts: Kubectl) -> Non
 
 def test_a_cluster_is_recovered_from_a_backup_while_clients_write(hosts: Kubectl) -> None:
     """Clients fail while there is no quorum, and then reconnect automatically."""
-    trial = Trial(hosts, "burnt", "for-lost", logBuffer=DISK)
+    trial = Trial(hosts, "destroyed", "for-lost", logBuffer=DISK)
     hosts.apply(trial.resource)
-    trial.wait("members", trial.as_wished)
+    trial.wait("members", trial.matches_spec)
     claim_volume(hosts)
     old, disks = trial.status()["clusterID"], trial.claims()
-    off = [trial.host_of(f"burnt-{number}-0") for number in (1, 2)]
+    off = [trial.host_of(f"destroyed-{number}-0") for number in (1, 2)]
     with writing(trial) as writer:
         backup, revision = save(hosts, trial.name)
-        wait_for_more(writer)
+        wait_for_more_writes(writer)
         for host in off:
             switch_off(hosts, host)
         trial.wait("the loss", lambda: "command" in trial.status()["recovery"])  # a prerequisite for recovery
         restore = {"restore": {"backup": backup, "bumpRevision": 1}}
         trial.patch({"bootstrap": restore, "recovery": {"clusterID": old, "switchedOff": off}})
-        wait_for_another(trial, old)
-        wait_for_more(writer)
+        wait_for_new_cluster(trial, old)
+        wait_for_more_writes(writer)
         history = writer.stop()
     check_kept(trial, history, old, revision)
     assert disks.items() <= trial.claims().items(), "all disks are kept"
     served = max(at for cluster, at in history.served.values() if f"{cluster:016x}" == old)
-    told = told_after_resuming(next(iter(member_pods(hosts, trial.name).values())), served + 1)
+    told = first_response_after_resume(next(iter(member_pods(hosts, trial.name).values())), served + 1)
     assert told.canceled and told.compact_revision > served, "the resumed watch must be cancelled"
     for host in off:
         switch_on(hosts, host)
@@ -131,7 +131,7 @@ def test_disks_copied_to_another_namespace_become_a_separate_cluster(hosts: Kube
     """Mimics a Velero restore: the custom resource without its status, claims with their annotations, and volumes."""
     original = Trial(hosts, "twin", "for-lost", replicas=3, logBuffer=DISK)
     hosts.apply(original.resource)
-    original.wait("members", original.as_wished)
+    original.wait("members", original.matches_spec)
     history = written(hosts, "twin")
     original.scale(0)
     original.wait("sleep", lambda: not member_pods(hosts, "twin") and not hosts.pods("raftkv.dev/cluster=twin"))
@@ -143,12 +143,12 @@ def test_disks_copied_to_another_namespace_become_a_separate_cluster(hosts: Kube
     copy = Trial(inside, "twin", "for-lost", replicas=3, logBuffer=DISK)
     inside.apply(copy.resource)
     refusal = f"the data folder belongs to cluster {hosts.namespace}/twin, not to copies/twin"
-    copy.wait("refusal", lambda: copy.says(refusal))
+    copy.wait("refusal", lambda: copy.status_contains(refusal))
     copy.wait("the way on", lambda: "command" in copy.status()["recovery"])
     hosts.everywhere(*shlex.split(copy.status()["recovery"]["command"])[1:])
     copy.wait("a cluster of its own", lambda: settled(inside, 3, "twin") and bool(copy.status()["identity"]["givenUp"]))
     check_writes(member_pods(inside, "twin"), history)
-    original.wait("the original as it was", original.as_wished)
+    original.wait("the original as it was", original.matches_spec)
     check_writes(member_pods(hosts, "twin"), history)
     assert copy.status()["identity"]["givenUp"] == original.status()["clusterID"] != copy.status()["clusterID"]
     hosts.run("delete", "namespace", inside.namespace, "--wait=false")
@@ -167,11 +167,11 @@ def test_a_disk_copied_under_another_name_bootstraps_a_separate_cluster(hosts: K
     claim["metadata"]["labels"] |= {"raftkv.dev/cluster": "second", "app.kubernetes.io/instance": "second"}
     copy_disk(hosts, hosts, claim)
     original.scale(3)
-    original.wait("the original", original.as_wished)
+    original.wait("the original", original.matches_spec)
     copy = Trial(hosts, "second", "for-lost", logBuffer=DISK, recovery={"clusterID": old, "member": "second-3"})
     with original.under_more_writes(prefix="/meanwhile/"):
         copy.found()
-        original.check_nobody_given_up()
+        original.check_no_member_replaced()
     check_writes(member_pods(hosts, "second"), history)
     assert copy.status()["identity"]["givenUp"] == original.status()["clusterID"] == old != copy.status()["clusterID"]
     copy.remove()

@@ -32,6 +32,6 @@ def test_move_leader_and_replace_work_on_a_running_member(new_cluster: Callable[
         trial.wait("the move", lambda: trial.status()["leader"] == member)
         _ask(trial, "replace", member)
         trial.wait("the reason", lambda: "it is listed in spec.replaceMembers" in trial.events())
-        trial.wait("another member", lambda: f"data-{member}" not in trial.claims() and trial.as_wished())
+        trial.wait("another member", lambda: f"data-{member}" not in trial.claims() and trial.matches_spec())
         assert others.items() <= trial.pods().items(), "no other member restarts"
     assert trial.status()["identity"]["nextNumber"] == 5, "the ID left in the spec causes no second replacement"

@@ -35,7 +35,7 @@ def _load() -> str:
 
 
 def _has_moved(trial: Trial, pod: str, home: str) -> bool:
-    return pod in trial.pods() and trial.host_of(pod) != home and trial.as_wished()
+    return pod in trial.pods() and trial.host_of(pod) != home and trial.matches_spec()
 
 
 def test_a_member_moves_off_a_drained_node_with_its_disk(placed: Trial) -> None:
@@ -45,7 +45,7 @@ def test_a_member_moves_off_a_drained_node_with_its_disk(placed: Trial) -> None:
     with placed.under_more_writes(prefix=_load()):
         placed.kubectl.run("drain", home, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=120s")
         placed.wait("the move", lambda: _has_moved(placed, pod, home))
-        placed.check_nobody_given_up()
+        placed.check_no_member_replaced()
         placed.kubectl.run("uncordon", home)
 
 
@@ -56,7 +56,7 @@ def test_a_member_moves_off_a_host_listed_in_leave_hosts(placed: Trial) -> None:
         others = {name: uid for name, uid in placed.pods().items() if name != pod}
         placed.patch({"scheduling": {"leaveHosts": [home]}})
         placed.wait("the move", lambda: _has_moved(placed, pod, home))
-        placed.check_nobody_given_up()
+        placed.check_no_member_replaced()
         assert others.items() <= placed.pods().items(), "no other member restarts"
     placed.patch({"scheduling": {"leaveHosts": None}})
 
@@ -69,8 +69,8 @@ def test_members_get_disks_of_another_storage_class(placed: Trial) -> None:
     with placed.under_more_writes(prefix=_load()):
         before = set(placed.claims())
         placed.patch({"storage": {"storageClassName": "other"}})
-        placed.wait("the reason", lambda: placed.says("storage class standard, but the spec requires other"))
-        placed.wait("other disks", lambda: not before & set(placed.claims()) and placed.as_wished())
+        placed.wait("the reason", lambda: placed.status_contains("storage class standard, but the spec requires other"))
+        placed.wait("other disks", lambda: not before & set(placed.claims()) and placed.matches_spec())
     claims = placed.kubectl.get("pvc", "-l", f"raftkv.dev/cluster={placed.name}")["items"]
     assert {claim["spec"]["storageClassName"] for claim in claims} == {"other"}
 
@@ -84,5 +84,5 @@ def test_a_member_without_its_log_buffer_never_votes_again(placed: Trial) -> Non
         placed.signal(pod, signal.SIGSTOP)
         shutil.rmtree(buffer)
         placed.signal(pod, signal.SIGKILL)
-        placed.wait("what it misses", lambda: placed.says("LogBufferAbsent", "is missing in"))
-        placed.wait("another member", lambda: f"data-{member}" not in placed.claims() and placed.as_wished())
+        placed.wait("what it misses", lambda: placed.status_contains("LogBufferAbsent", "is missing in"))
+        placed.wait("another member", lambda: f"data-{member}" not in placed.claims() and placed.matches_spec())

@@ -37,11 +37,11 @@ def test_a_same_named_cluster_in_another_namespace_is_unaffected(
     kubectl.run("create", "namespace", space)
     doomed = Trial(Kubectl(kubectl.kubeconfig, space), "namesake", logBuffer=DISK)
     neighbour = new_cluster("namesake", logBuffer=DISK)
-    doomed.make()
+    doomed.apply()
     with neighbour.under_writes():
-        doomed.wait("members", doomed.as_wished)
+        doomed.wait("members", doomed.matches_spec)
         before = neighbour.pods()
         kubectl.run("delete", "namespace", space, f"--timeout={START_SECONDS:.0f}s")
-        neighbour.check_nobody_given_up()
+        neighbour.check_no_member_replaced()
         assert neighbour.pods() == before, "no member restarts"
     assert not kubectl.run("get", "namespace", space, "--ignore-not-found")

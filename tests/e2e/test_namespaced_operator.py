@@ -39,7 +39,7 @@ def test_a_drain_completes_neither_before_nor_during_a_restart(namespaced: Kubec
 
     kubectl.run("cordon", host)
     trial.patch({"pod": {"annotations": {"edit": "1"}}})
-    trial.wait("the host check", lambda: trial.says("may be cordoned", "unschedulable"))
+    trial.wait("the host check", lambda: trial.status_contains("may be cordoned", "unschedulable"))
     assert trial.pods() == before
 
     # The finalizer keeps the old pod, so that the next cordon falls within the restart.
@@ -48,11 +48,11 @@ def test_a_drain_completes_neither_before_nor_during_a_restart(namespaced: Kubec
     trial.wait("the restart", lambda: not trial.pods())
     kubectl.run("cordon", host)
     kubectl.run("patch", "pod", POD, "--type=merge", "-p", '{"metadata":{"finalizers":null}}')
-    trial.wait("the remedy", lambda: trial.says(f"kubectl uncordon {host}"))
+    trial.wait("the remedy", lambda: trial.status_contains(f"kubectl uncordon {host}"))
     with pytest.raises(ScenarioError, match=r"single-1-node-request.*disruption budget"):
         own_pods = "--pod-selector=app.kubernetes.io/instance=single"
         kubectl.run("drain", host, own_pods, "--delete-emptydir-data", "--timeout=8s")
 
     kubectl.run("uncordon", host)
-    trial.wait("the member", trial.as_wished)
+    trial.wait("the member", trial.matches_spec)
     trial.wait("the end of the host check", lambda: "node-request" not in kubectl.run("get", "pods,pdb"))

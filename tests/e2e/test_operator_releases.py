@@ -33,8 +33,8 @@ def test_changing_the_operator_version_during_scaling_restarts_no_member(tmp_pat
                 before = trial.pods()
                 trial.scale(size)
                 trial.wait("the first step", lambda before=before: trial.pods() != before)
-                operator.become(version)
-                trial.wait(f"{size} members by the operator of {version}", trial.as_wished)
+                operator.switch_to(version)
+                trial.wait(f"{size} members by the operator of {version}", trial.matches_spec)
                 kept = before.keys() & trial.pods().keys()
                 assert len(kept) == min(size, len(before))
                 assert all(trial.pods()[pod] == before[pod] for pod in kept), f"{version} has restarted members"

@@ -56,7 +56,7 @@ async def _inject_faults_and_check(address: str, folder: Path) -> None:
         assert await tab.ask("document.getElementById('lost').textContent") == "0"
         if picture := os.environ.get("PICTURE"):
             await asyncio.sleep(20)
-            await tab.picture(Path(picture))
+            await tab.screenshot(Path(picture))
 
 
 def test_members_killed_from_the_page_recover_without_losing_writes(live_cluster: Kubectl, tmp_path: Path) -> None:

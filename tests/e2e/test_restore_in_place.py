@@ -24,12 +24,12 @@ from tests.e2e.restore_checks import (
     claim_volume,
     resource,
     save,
-    wait_for_another,
-    wait_for_more,
+    wait_for_more_writes,
+    wait_for_new_cluster,
     writing,
 )
 from tests.e2e.trials import DISK, Trial
-from tests.e2e.watch_checks import told_after_resuming
+from tests.e2e.watch_checks import first_response_after_resume
 from tests.e2e.writer import History, check_writes
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -50,17 +50,17 @@ def test_a_healthy_cluster_is_restored_in_place_from_a_backup(new_cluster: Calla
     old, disks = trial.status()["clusterID"], trial.claims()
     with writing(trial) as writer:
         backup, revision = save(trial.kubectl, trial.name)
-        wait_for_more(writer)
+        wait_for_more_writes(writer)
         trial.patch({"recovery": {"clusterID": old, "member": "regret-1"}})
         trial.wait("the other word declined", lambda: trial.status()["identity"].get("declined") == "regret-1")
         trial.patch({"recovery": {"clusterID": old, "member": None, "backTo": {"backup": backup}}})
-        wait_for_another(trial, old)
-        wait_for_more(writer)
+        wait_for_new_cluster(trial, old)
+        wait_for_more_writes(writer)
         history = writer.stop()
     check_kept(trial, history, old, revision)
     served = trial.status()["identity"]["lastRevision"]
     assert max(at for cluster, at in history.served.values() if f"{cluster:016x}" == old) <= served
-    told = told_after_resuming(next(iter(member_pods(trial.kubectl, trial.name).values())), served + 1)
+    told = first_response_after_resume(next(iter(member_pods(trial.kubectl, trial.name).values())), served + 1)
     assert told.canceled and told.compact_revision > served, "the resumed watch must be cancelled"
     assert disks.items() <= trial.claims().items(), "all disks are kept"
     check_saved(trial, old, history)
@@ -86,8 +86,8 @@ def test_a_healthy_cluster_is_restored_in_place_to_a_point_in_time(
         wait_until("later writes in the archive", lambda: _archived(kubectl, folder) >= newest, START_SECONDS)
         place = {"volume": {"claimName": CLAIM, "path": folder}}
         trial.patch({"recovery": {"clusterID": old, "backTo": {"from": place, "at": moment}}})
-        wait_for_another(trial, old)
-        wait_for_more(writer)
+        wait_for_new_cluster(trial, old)
+        wait_for_more_writes(writer)
         later = writer.stop()
     kubectl.run("delete", "rkvbs", "earlier")
     pods = member_pods(kubectl, trial.name)

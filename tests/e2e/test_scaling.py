@@ -21,4 +21,4 @@ def test_scaling_under_load_loses_no_write(new_cluster: Callable[..., Trial], si
     with trial.under_writes():
         for size in sizes[1:]:
             trial.scale(size)
-            trial.wait(f"{size} members", trial.as_wished)
+            trial.wait(f"{size} members", trial.matches_spec)

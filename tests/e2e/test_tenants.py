@@ -33,7 +33,7 @@ def test_a_declared_quota_rejects_a_write_and_the_audit_log_names_its_user(
     trial.found()
     before = trial.pods()
     trial.patch({"audit": {"writePrefixes": [PREFIX], "readPrefixes": [PREFIX]}})
-    trial.wait("a restart", lambda: trial.pods() != before and trial.as_wished())
+    trial.wait("a restart", lambda: trial.pods() != before and trial.matches_spec())
 
     def declare(*quotas: dict[str, Any]) -> None:
         pods = trial.pods()

@@ -10,8 +10,8 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.e2e.kube import CLIENT_PORT, Kubectl, member_pods, wait_until
-from tests.e2e.load import SERVES_SECONDS
-from tests.e2e.secure_clients import TAKEN_UP_SECONDS, by_tls, shown
+from tests.e2e.load import SERVING_TIMEOUT_SECONDS
+from tests.e2e.secure_clients import SECRET_RELOAD_SECONDS, presented_certificate, tls_client
 from tests.e2e.trials import Trial
 from tests.e2e.writer import Connect, Writer
 
@@ -24,7 +24,7 @@ def _serves(address: str, connect: Connect) -> None:
 
 
 def _has(trial: Trial, side: str, mode: str) -> Callable[[], bool]:
-    return lambda: (trial.status().get("tls") or {}).get(side) == mode and trial.as_wished()
+    return lambda: (trial.status().get("tls") or {}).get(side) == mode and trial.matches_spec()
 
 
 def test_enabling_tls_rotating_the_ca_and_disabling_tls_lose_no_write(
@@ -35,28 +35,28 @@ def test_enabling_tls_rotating_the_ca_and_disabling_tls_lose_no_write(
         trial.patch({"tls": {}})
         trial.wait("TLS between members", _has(trial, "peers", "Required"))
         load.wait_for_writes()
-        old = by_tls(kubectl, trial.name)
+        old = tls_client(kubectl, trial.name)
         service = kubectl.get("service", trial.name)["spec"]["clusterIP"]
         second = Writer(f"{service}:{CLIENT_PORT}", prefix="/by-tls/", threads=2, pause_seconds=0.05, connect=old)
         second.start()
         try:
-            wait_until("writes by TLS", lambda: second.count() > 50, SERVES_SECONDS)
-            before = {pod: shown(address) for pod, address in member_pods(kubectl, trial.name).items()}
+            wait_until("writes by TLS", lambda: second.count() > 50, SERVING_TIMEOUT_SECONDS)
+            before = {pod: presented_certificate(address) for pod, address in member_pods(kubectl, trial.name).items()}
             kubectl.run("annotate", "rkv", trial.name, "raftkv.dev/rotate-authority=now")
             for pod, address in member_pods(kubectl, trial.name).items():
 
                 def renewed(pod: str = pod, address: str = address) -> bool:
-                    return shown(address) != before[pod]
+                    return presented_certificate(address) != before[pod]
 
-                trial.wait(f"another certificate on {pod}", renewed, TAKEN_UP_SECONDS)
-                for client in (old, by_tls(kubectl, trial.name)):
+                trial.wait(f"another certificate on {pod}", renewed, SECRET_RELOAD_SECONDS)
+                for client in (old, tls_client(kubectl, trial.name)):
                     _serves(address, client)
             assert member_pods(kubectl, trial.name).keys() == before.keys()
             load.wait_for_writes()
         finally:
             history = second.stop()
         trial.patch({"tls": None})
-        trial.wait("no TLS", lambda: trial.status().get("tls") is None and trial.as_wished())
+        trial.wait("no TLS", lambda: trial.status().get("tls") is None and trial.matches_spec())
     _check(service, history.acknowledged)
 
 
@@ -70,9 +70,9 @@ def _check(service: str, acknowledged: dict[str, str]) -> None:
 
 def test_a_new_tls_cluster_rejects_plaintext_clients(kubectl: Kubectl, new_cluster: Callable[..., Trial]) -> None:
     trial = new_cluster("secure", tls={"clientCertAuth": True})
-    trial.make()
+    trial.apply()
     trial.wait("members", _has(trial, "clients", "Required"))
-    client = by_tls(kubectl, trial.name)
+    client = tls_client(kubectl, trial.name)
     with trial.under_more_writes(connect=client):
         for address in member_pods(kubectl, trial.name).values():
             _serves(address, client)

@@ -11,7 +11,7 @@ import pytest
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
 from tests.e2e.kube import CLIENT_PORT, Kubectl
-from tests.e2e.secure_clients import by_tls, client_of
+from tests.e2e.secure_clients import client_of, tls_client
 from tests.e2e.trials import Trial
 
 pytestmark = pytest.mark.slow
@@ -29,7 +29,7 @@ def test_an_application_connects_with_its_secret(kubectl: Kubectl, new_cluster: 
         password = _connect_with_nothing_but_the_secret(kubectl)
         # The operator can still transfer leadership and restart members when authentication is enabled.
         trial.patch({"options": {"maxTxnOperations": 200}})
-        trial.wait("restarts", trial.as_wished)
+        trial.wait("restarts", trial.matches_spec)
     assert password not in str(kubectl.get("rkv", "users"))
 
 
@@ -55,10 +55,12 @@ def test_a_cluster_with_mistakes_in_its_spec_never_serves_an_anonymous_client(
     shop = {"name": "shop", "roles": ["shop"], "clientCertificate": True}
     auth = {**AUTH, "rootPasswordSecretName": "../missing", "users": [{"name": "bad", "roles": ["typo"]}, shop]}
     trial = new_cluster("closed", auth=auth, tls={"clientCertAuth": True})
-    trial.make()
-    trial.wait("voters", lambda: trial.status().get("votingMembers") == 3 and trial.says("not a valid object name"))
+    trial.apply()
+    trial.wait(
+        "voters", lambda: trial.status().get("votingMembers") == 3 and trial.status_contains("not a valid object name")
+    )
     addresses = [f"{pod['status']['podIP']}:{CLIENT_PORT}" for pod in kubectl.pods("raftkv.dev/cluster=closed")]
-    without_user = by_tls(kubectl, "closed")
+    without_user = tls_client(kubectl, "closed")
 
     def all_are_rejected_with(text: str) -> bool:
         errors = []
@@ -73,7 +75,7 @@ def test_a_cluster_with_mistakes_in_its_spec_never_serves_an_anonymous_client(
     assert all_are_rejected_with("not open to clients")
     trial.patch({"auth": {"rootPasswordSecretName": None}})
     trial.wait("authentication", lambda: all_are_rejected_with("etcdserver: "))
-    with by_tls(kubectl, "closed", secret="closed-user-shop")(addresses[0]) as channel:
+    with tls_client(kubectl, "closed", secret="closed-user-shop")(addresses[0]) as channel:
         put, own_key = rpc_pb2_grpc.KVStub(channel).Put, rpc_pb2.PutRequest(key=b"shop/1")
         assert _error(put, own_key) == ""
         assert "permission denied" in _error(put, rpc_pb2.PutRequest(key=b"stock/1"))

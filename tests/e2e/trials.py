@@ -16,13 +16,13 @@ from tests.e2e.load import Load, under_load
 
 REPLACE_AFTER_SECONDS = 60.0
 """The `nodeLossPolicy.replaceAfter` of all trials, which is the minimum that the operator accepts."""
-PAST_PATIENCE_SECONDS = REPLACE_AFTER_SECONDS + 15
+PAST_GRACE_PERIOD_SECONDS = REPLACE_AFTER_SECONDS + 15
 """The time after which the operator has marked for replacement any stopped member that it is going to replace."""
-MEND_SECONDS = 480.0
+RECOVERY_SECONDS = 480.0
 ALL_START_SECONDS = 3 * START_SECONDS
 """A timeout that only detects hangs. All trials start at once, with about twenty members on two CPUs."""
-_LOOK_SECONDS = 1.0
-RING = {
+_POLL_SECONDS = 1.0
+PMEM_BUFFER = {
     "medium": "PersistentMemory",
     "size": "8Mi",
     "minimumDurability": "process",
@@ -52,7 +52,7 @@ class Trial:
                 "replicas": replicas,
                 # Long timeouts, because many members share the machine.
                 "consensus": {"heartbeatInterval": "300ms", "electionTimeout": "3s", "promoteAfter": "15s"},
-                "logBuffer": RING,
+                "logBuffer": PMEM_BUFFER,
                 "storage": {"retentionPolicy": {"whenDeleted": "Delete", "whenScaled": "Delete"}},
                 "nodeLossPolicy": {"replaceAfter": f"{REPLACE_AFTER_SECONDS:.0f}s"},
                 "scheduling": place,
@@ -71,14 +71,14 @@ class Trial:
         with self.under_more_writes(**options) as load:
             yield load
 
-    def make(self) -> None:
+    def apply(self) -> None:
         """Applies the custom resource."""
         self.kubectl.apply(self.resource)
 
     def found(self) -> None:
         """Creates the cluster and waits for its members."""
-        self.make()
-        self.wait("members", self.as_wished, ALL_START_SECONDS)
+        self.apply()
+        self.wait("members", self.matches_spec, ALL_START_SECONDS)
 
     @contextmanager
     def under_more_writes(self, **options: Any) -> Iterator[Load]:
@@ -86,7 +86,7 @@ class Trial:
         self.disks = self.claims()
         with under_load(self.kubectl, self.name, **options) as self._load:
             yield self._load
-            self.wait("state as wished", self.as_wished)
+            self.wait("state as wished", self.matches_spec)
 
     def remove(self) -> None:
         """Deletes the cluster and waits until none of its pods is running."""
@@ -100,7 +100,7 @@ class Trial:
         found: dict[str, Any] = cluster(self.kubectl, self.name)["status"]
         return found
 
-    def as_wished(self) -> bool:
+    def matches_spec(self) -> bool:
         return settled(self.kubectl, self.replicas, self.name) and len(self.claims()) == self.replicas
 
     def claims(self) -> dict[str, str]:
@@ -134,12 +134,12 @@ class Trial:
     def host_of(self, pod: str) -> str:
         return str(self.kubectl.get("pod", pod)["spec"]["nodeName"])
 
-    def says(self, *words: str) -> bool:
+    def status_contains(self, *words: str) -> bool:
         """Whether the status contains all these words."""
         text = json.dumps(self.status())
         return all(word in text for word in words)
 
-    def account(self) -> str:
+    def diagnostics(self) -> str:
         """Returns the operator's report on the cluster, for failure messages."""
         status = self.status()
         brief = {key: status.get(key) for key in ("phase", "message", "quorum", "members", "identity")}
@@ -152,39 +152,39 @@ class Trial:
 
     # -- checks
 
-    def wait(self, what: str, condition: Any, seconds: float = MEND_SECONDS) -> None:
+    def wait(self, what: str, condition: Any, seconds: float = RECOVERY_SECONDS) -> None:
         try:
             wait_until(f"{self.name}: {what}", condition, seconds)
         except ScenarioError as error:
-            raise ScenarioError(f"{error}\n{self.account()}") from error
+            raise ScenarioError(f"{error}\n{self.diagnostics()}") from error
 
     def wait_for_writes(self) -> None:
         assert self._load is not None
         try:
             self._load.wait_for_writes()
         except ScenarioError as error:
-            raise ScenarioError(f"{error}\n{self.account()}") from error
+            raise ScenarioError(f"{error}\n{self.diagnostics()}") from error
 
-    def check_nobody_given_up(self) -> None:
+    def check_no_member_replaced(self) -> None:
         """Checks that all initial disks still exist and that no member was replaced."""
         identity = self.status()["identity"]
         condemned = {one["number"]: one["condemned"] for one in identity["members"] if one.get("condemned")}
         if condemned or self.claims() != self.disks or len(identity["members"]) != self.replicas:
-            raise ScenarioError(f"{self.name}: a healthy member was given up: {condemned}\n{self.account()}")
+            raise ScenarioError(f"{self.name}: a healthy member was given up: {condemned}\n{self.diagnostics()}")
 
-    def check_kept(self, *numbers: int) -> None:
+    def check_disks_kept(self, *numbers: int) -> None:
         """Checks that these members still have their initial disks."""
         claims = self.claims()
         for name in (f"data-{self.name}-{number}" for number in numbers):
             if claims.get(name) != self.disks[name]:
-                raise ScenarioError(f"{self.name}: the disk {name} was given up\n{self.account()}")
+                raise ScenarioError(f"{self.name}: the disk {name} was given up\n{self.diagnostics()}")
 
-    def bear(self, seconds: float = PAST_PATIENCE_SECONDS) -> None:
+    def wait_without_replacement(self, seconds: float = PAST_GRACE_PERIOD_SECONDS) -> None:
         """Waits longer than the operator's grace period, and checks that no member is replaced."""
         end = time.monotonic() + seconds
         while time.monotonic() < end:
-            self.check_nobody_given_up()
-            time.sleep(_LOOK_SECONDS)
+            self.check_no_member_replaced()
+            time.sleep(_POLL_SECONDS)
 
     def signal(self, pod: str, number: int) -> None:
         """Sends a signal to the member's process. Requires pods that are local processes."""

@@ -8,7 +8,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.e2e.kube import CLIENT_PORT
 
 
-def told_after_resuming(address: str, revision: int) -> rpc_pb2.WatchResponse:
+def first_response_after_resume(address: str, revision: int) -> rpc_pb2.WatchResponse:
     """Returns the first response with events or a cancellation from a watch that resumes at the revision."""
     with grpc.insecure_channel(f"{address}:{CLIENT_PORT}") as channel:
         create = rpc_pb2.WatchCreateRequest(key=b"/", range_end=b"0", start_revision=revision)

@@ -42,7 +42,7 @@ class LostWritesError(ScenarioError):
         self.lost = lost
 
 
-def plain(address: str) -> grpc.Channel:
+def insecure_channel(address: str) -> grpc.Channel:
     """Returns a channel without TLS that has its own connection."""
     # Each caller gets its own connection, so that one broken connection does not affect the others.
     options = [("grpc.use_local_subchannel_pool", 1), ("grpc.max_receive_message_length", 64 << 20)]
@@ -87,7 +87,7 @@ class Writer:
         threads: int = 4,
         deadline_seconds: float = 2,
         pause_seconds: float = 0,
-        connect: Connect = plain,
+        connect: Connect = insecure_channel,
     ) -> None:
         self.history = History(prefix=prefix)
         self._pause_seconds = pause_seconds
@@ -143,7 +143,9 @@ class Writer:
             self.history.acknowledged_at.append(time.monotonic())
 
 
-def missing_writes(address: str, history: History, *, serializable: bool, connect: Connect = plain) -> list[str]:
+def missing_writes(
+    address: str, history: History, *, serializable: bool, connect: Connect = insecure_channel
+) -> list[str]:
     """Returns one member's problems: acknowledged keys that are missing or differ, and keys that were never written."""
     problems: list[str] = []
     found: dict[str, str] = {}
@@ -167,7 +169,7 @@ def missing_writes(address: str, history: History, *, serializable: bool, connec
     return problems
 
 
-def check_writes(members: dict[str, str], history: History, connect: Connect = plain) -> list[str]:
+def check_writes(members: dict[str, str], history: History, connect: Connect = insecure_channel) -> list[str]:
     """Checks that each member has every acknowledged write, and that the members' hashes agree.
 
     Uses both serializable and linearizable reads. ``members`` maps names to addresses. Raises LostWritesError, or

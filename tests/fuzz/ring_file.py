@@ -219,7 +219,7 @@ def _valid(data: bytes, lsn: int, generation: int, seed: int) -> tuple[int, tupl
     return total, (fenced, kind, detail, term, index, vote, payload)
 
 
-def _second_reading(case: Case) -> tuple[View, bool]:
+def _reference_parse(case: Case) -> tuple[View, bool]:
     """Returns the file's log and whether it is complete (D2). An incomplete log must be rejected."""
     view, whole, manifest = View(), True, case.manifest
     starts = {name: int(name[:16], 16) for name in sorted(case.base.segments)}
@@ -289,15 +289,15 @@ def ring_file(data: bytes) -> None:
             assert said
             with suppress(LogError):
                 log, recovered = member.open()
-                _go_on(member, case, log, recovered)
+                _check_recovered(member, case, log, recovered)
     finally:
         shutil.rmtree(folder)
 
 
-def _go_on(member: Member, case: Case, log: Log, recovered: Recovered) -> None:
+def _check_recovered(member: Member, case: Case, log: Log, recovered: Recovered) -> None:
     """Checks that the recovered state is correct, accepts appends, and survives another restart."""
     try:
-        view, whole = _second_reading(case)
+        view, whole = _reference_parse(case)
         assert whole, "a log with a hole was opened"
         _compare(recovered, view)
         if recovered.last_index < _LAST_INDEX:

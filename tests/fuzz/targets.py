@@ -48,7 +48,7 @@ from tests.support.adr.harness import Machine, Member
 
 #: An input of n bytes may use at most n * BYTES_PER_BYTE + BYTES_MORE bytes of memory.
 BYTES_PER_BYTE = 200
-BYTES_MORE = 2 << 20
+OVERHEAD_BYTES = 2 << 20
 
 
 @dataclass(frozen=True)

@@ -8,7 +8,7 @@ import tracemalloc
 
 import pytest
 
-from tests.fuzz.targets import BYTES_MORE, BYTES_PER_BYTE, TARGETS, Target, mutated
+from tests.fuzz.targets import BYTES_PER_BYTE, OVERHEAD_BYTES, TARGETS, Target, mutated
 from tests.support.fixed_seeds import choose_seed
 
 MUTATIONS = 300
@@ -49,7 +49,7 @@ def spend(target: Target, data: bytes) -> None:
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
-    assert peak <= BYTES_PER_BYTE * len(data) + BYTES_MORE, f"{peak} bytes for {len(data)}"
+    assert peak <= BYTES_PER_BYTE * len(data) + OVERHEAD_BYTES, f"{peak} bytes for {len(data)}"
     assert time.monotonic() - began < PATIENCE_SECONDS
 
 

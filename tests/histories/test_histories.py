@@ -12,7 +12,7 @@ from raftkv_node.store import EtcdError
 from raftkv_node.store.validate import check_txn
 
 from tests.support.combined.requests import STATE_ERRORS, Requests
-from tests.support.histories.anomalies import PLANTS, Plant
+from tests.support.histories.anomalies import PLANTS, Anomaly
 from tests.support.histories.brute_force import explains
 from tests.support.histories.checker import COMPACTED, Contradiction, check
 from tests.support.histories.generator import Generator
@@ -36,7 +36,7 @@ def test_legal_histories_without_watches_and_with_many_unknown_writes_are_accept
 
 
 @pytest.mark.parametrize("plant", PLANTS, ids=lambda one: one.__name__)
-def test_each_injected_anomaly_is_detected(plant: Plant) -> None:
+def test_each_injected_anomaly_is_detected(plant: Anomaly) -> None:
     planted = 0
     for seed in range(40):
         history = Generator(seed, failed=0.15, compactions=0).make()

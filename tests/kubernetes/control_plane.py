@@ -155,7 +155,7 @@ class ApiServer(Process):
             assert time.monotonic() < deadline, f"not ready:\n{self.log.read_text()[-3000:]}"
             time.sleep(0.2)
 
-    def complaints(self) -> list[str]:
+    def store_errors(self) -> list[str]:
         """Returns the log lines that contain errors from the store."""
         return [line for line in self.log.read_text().splitlines() if "etcdserver: " in line]
 

@@ -181,7 +181,7 @@ def test_a_continue_token_expires_after_compaction(api: ApiServer) -> None:
 
 
 def test_the_api_server_logs_no_unexpected_storage_errors(api: ApiServer) -> None:
-    assert not [line for line in api.complaints() if not any(text in line for text in _EXPECTED_ERRORS)]
+    assert not [line for line in api.store_errors() if not any(text in line for text in _EXPECTED_ERRORS)]
 
 
 def test_the_api_server_decodes_the_pods_that_benchmarks_write(api: ApiServer, store: Cluster) -> None:

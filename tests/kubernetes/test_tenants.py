@@ -66,7 +66,7 @@ def check_well_behaved_tenants(tenants: Tenants) -> None:
     wait_until("complete watch cache", lambda: cached() == created)
     keys = {item.key for item in stored(tenants, KUBERNETES)}
     assert {prefix(KUBERNETES) + f"configmaps/default/{name}".encode() for name in created} <= keys
-    assert tenants.api.complaints() == []
+    assert tenants.api.store_errors() == []
 
 
 def check_full_quota(tenants: Tenants) -> None:

@@ -133,7 +133,7 @@ class Watcher(threading.Thread):
         self.join()
 
 
-class Holder(threading.Thread):
+class LeaseHolder(threading.Thread):
     """Keeps a lease alive, like the holder of a lock."""
 
     def __init__(self, client: Client, lease: int) -> None:
@@ -165,17 +165,17 @@ class Follow:
         with self._log.open("ab") as log:
             self.process = subprocess.Popen([*command, *flags], stdout=log, stderr=log, stdin=subprocess.DEVNULL)
 
-    def said(self) -> str:
+    def log_text(self) -> str:
         return self._log.read_text()
 
     def wait_for(self, text: str) -> None:
         """Waits until the process has printed the text."""
 
         def look() -> bool:
-            assert text in self.said() or self.process.poll() is None, f"it has ended:\n{self.said()}"
-            return text in self.said()
+            assert text in self.log_text() or self.process.poll() is None, f"it has ended:\n{self.log_text()}"
+            return text in self.log_text()
 
-        wait_until(f"{text!r} in:\n{self.said()}", look)
+        wait_until(f"{text!r} in:\n{self.log_text()}", look)
 
     def kill(self) -> None:
         self.process.kill()
@@ -245,7 +245,7 @@ def assert_same(there: Client, here: Client, revision: int = 0) -> None:
     assert list(found[0]) == list(found[1])
 
 
-def wait_level(there: Client, here: Client) -> int:
+def wait_until_caught_up(there: Client, here: Client) -> int:
     """Waits until the replica cluster has reached its source's current revision, and returns that revision."""
     revision = int(there.range(count_only=True).header.revision)
 

@@ -19,7 +19,7 @@ def test_writes_after_a_disarm_are_reported_by_every_later_command(tmp_path):
             follow.wait_for("now close the client ports")
             etcd.control("alarm", "disarm")
             follow.wait_for("is now raised again")
-            assert "missing" not in follow.said()
+            assert "missing" not in follow.log_text()
             follow.kill()
 
             for _ in range(5):
@@ -28,11 +28,11 @@ def test_writes_after_a_disarm_are_reported_by_every_later_command(tmp_path):
             assert [sides.source.put(key) for key in (b"lost", b"also lost")] == [3, 4]
             follow = Follow(sides.etcd, sides.cluster, tmp_path / "second", "--cutover", "--closed-seconds=0")
             follow.wait_for("is now raised again")
-            assert "revisions 3 to 4 are missing" in follow.said()
+            assert "revisions 3 to 4 are missing" in follow.log_text()
             with pytest.raises(grpc.RpcError, match="corrupt cluster"):
                 sides.source.put(b"rejected")
 
-            assert "etcdctl watch --prefix '' --rev=3" in follow.said()
+            assert "etcdctl watch --prefix '' --rev=3" in follow.log_text()
             command = [etcd.programs / "etcdctl", f"--endpoints={etcd.endpoint}", "watch", "--prefix", "", "--rev=3"]
             with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as watch:
                 lines = [watch.stdout.readline().strip() for _ in range(5)]
@@ -46,7 +46,7 @@ def test_writes_after_a_disarm_are_reported_by_every_later_command(tmp_path):
             assert sides.replicator().target.fetch_state().phase == OPENED
             follow = Follow(sides.etcd, sides.cluster, tmp_path / "third", "--cutover", "--source-is-closed")
             assert follow.process.wait(60) == 3
-            assert "revisions 3 to 4 are missing" in follow.said()
+            assert "revisions 3 to 4 are missing" in follow.log_text()
         finally:
             follow.kill()
 

@@ -29,8 +29,8 @@ def test_a_cutover_keeps_the_ttls_of_100_000_new_leases(tmp_path):
         target = sides.catch_up().target
         grant_with_keys(sides.source, 100_000)
         cutover = Follow(sides.etcd, sides.cluster, tmp_path / "cutover", "--cutover", "--source-is-closed")
-        assert cutover.process.wait(600) == 0, cutover.said()
-        print(cutover.said())
+        assert cutover.process.wait(600) == 0, cutover.log_text()
+        print(cutover.log_text())
         assert list(target.leases().granted_seconds) == [DAY_SECONDS] * 100_000
 
 
@@ -88,7 +88,7 @@ def test_a_cutover_detects_the_new_ttl_of_a_reused_lease_id_without_keys(tmp_pat
         with pytest.raises(RemoteError, match="lease 1 has a TTL of 86400 s in the source and 600 s"):
             Cutover(replicator, 60).run(True)
         repeated = Follow(sides.etcd, sides.cluster, tmp_path / "cutover", "--cutover", "--source-is-closed")
-        assert repeated.process.wait(120) == 0, repeated.said()
+        assert repeated.process.wait(120) == 0, repeated.log_text()
         assert sides.replica.leases() == {1: DAY_SECONDS}
 
 

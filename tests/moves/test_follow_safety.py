@@ -11,7 +11,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import Access, Remote
 from raftkv_node.store.encoding import record, record_id
 
-from tests.moves.harness import Client, Follow, assert_same, new_replicator, urls, wait_level
+from tests.moves.harness import Client, Follow, assert_same, new_replicator, urls, wait_until_caught_up
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import cluster, wait_until
 
@@ -46,7 +46,7 @@ def test_a_restored_source_that_passes_its_old_revision_is_refused(etcd, tmp_pat
     with cluster(tmp_path / "replica", 1, "disk") as replica:
         target = Client(replica.members[0].endpoint)
         follow = Follow(etcd, replica, tmp_path / "first")
-        wait_level(Client(member.endpoint), target)
+        wait_until_caught_up(Client(member.endpoint), target)
         before = target.range()
         follow.kill()
         source = restore()
@@ -55,9 +55,9 @@ def test_a_restored_source_that_passes_its_old_revision_is_refused(etcd, tmp_pat
             source.compact(last)
         follow = Follow(etcd, replica, tmp_path / "second")
         assert follow.process.wait(60) == 1
-        assert "different history" in follow.said()
+        assert "different history" in follow.log_text()
         promoted = Follow(None, replica, tmp_path / "second", "--promote")
-        assert promoted.process.wait(60) == 0, promoted.said()
+        assert promoted.process.wait(60) == 0, promoted.log_text()
         assert target.range().kvs == before.kvs, "the replica holds a state that the source really had"
 
 
@@ -68,19 +68,19 @@ def test_a_source_that_restarts_or_compacts_is_still_followed(etcd, tmp_path):
     with cluster(tmp_path / "replica", 1, "disk") as replica:
         target = Client(replica.members[0].endpoint)
         follow = Follow(etcd, replica, tmp_path / "follow")
-        source.compact(wait_level(source, target) - 2)
+        source.compact(wait_until_caught_up(source, target) - 2)
         member.kill()
         member.start()
         etcd.wait_healthy()
         source = Client(member.endpoint)
         write(source, range(5, 15), b"b")
-        assert_same(source, target, wait_level(source, target))
+        assert_same(source, target, wait_until_caught_up(source, target))
         follow.kill()
         source.kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"k1"), timeout=20)
         source.compact(write(source, range(8, 20), b"c") - 3)
         follow = Follow(etcd, replica, tmp_path / "follow")
         follow.wait_for("loading a new snapshot")
-        assert_same(source, target, wait_level(source, target))
+        assert_same(source, target, wait_until_caught_up(source, target))
         assert follow.end() == 0
 
 
@@ -188,7 +188,7 @@ def test_ctrl_c_does_not_wait_for_a_call_that_hangs(etcd, tmp_path):
         with pytest.raises(Exception, match="timed out"):
             follow.process.wait(1)
         follow.process.send_signal(signal.SIGINT)
-        assert follow.process.wait(15) == 0, follow.said()
+        assert follow.process.wait(15) == 0, follow.log_text()
 
 
 def test_a_rotated_password_reaches_the_replica(etcd, tmp_path):
@@ -216,4 +216,4 @@ def test_a_rotated_password_reaches_the_replica(etcd, tmp_path):
         (tmp_path / "wrong").write_text("wrong")
         follow = Follow(etcd, replica, tmp_path / "third", *flags, f"--password-file={tmp_path / 'wrong'}")
         assert follow.process.wait(60) == 1
-        assert "authentication failed for user root" in follow.said()
+        assert "authentication failed for user root" in follow.log_text()

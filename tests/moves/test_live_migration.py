@@ -22,7 +22,7 @@ from raftkv_node.remote.client import Access, Remote, RemoteError
 from tests.moves.harness import (
     Client,
     Follow,
-    Holder,
+    LeaseHolder,
     Watcher,
     Writer,
     assert_same,
@@ -30,7 +30,7 @@ from tests.moves.harness import (
     fill,
     history,
     urls,
-    wait_level,
+    wait_until_caught_up,
 )
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import Cluster, cluster, wait_until
@@ -66,17 +66,17 @@ def test_migration_from_etcd_loses_no_write_or_watch_event(etcd: Cluster, here: 
     follow.kill()
     assert buffer.stat().st_mode & 0o77 == 0, "others could read all keys"
     follow = Follow(etcd, here, tmp_path / "first")
-    level = wait_level(source, target)
+    level = wait_until_caught_up(source, target)
     assert_same(source, target, level)
     with pytest.raises(grpc.RpcError, match="read-only replica cluster"):
         target.put(b"k")
     source.grant(7, 2)
-    Holder(source, 7)
+    LeaseHolder(source, 7)
     held = source.put(b"lock", lease=7)
     cutover = Follow(etcd, here, tmp_path / "second", "--cutover")
     cutover.wait_for("close the client ports")
     opened = time.monotonic()
-    assert follow.process.wait(30) == 0, follow.said()
+    assert follow.process.wait(30) == 0, follow.log_text()
     writer.endpoint = here.members[0].endpoint
     watcher.move(here.members[0].endpoint)
     with pytest.raises(grpc.RpcError, match="corrupt cluster"):
@@ -88,7 +88,7 @@ def test_migration_from_etcd_loses_no_write_or_watch_event(etcd: Cluster, here: 
     assert target.range(key=b"lock", range_end=b"").count == 1, "its holder may keep it alive at the source"
     for one in etcd.members:
         one.kill()
-    assert cutover.process.wait(30) == 0, cutover.said()
+    assert cutover.process.wait(30) == 0, cutover.log_text()
     wait_until("end of the lock", lambda: not target.range(key=b"lock", range_end=b"").count)
     assert target.range(key=b"w/", range_end=b"w0").header.revision > last
     writer.stop()
@@ -110,21 +110,21 @@ def test_follow_takes_a_new_snapshot_after_a_gap_in_the_history(etcd: Cluster, h
     source.put(b"gone", b"x")
     follow = Follow(etcd, here, tmp_path / "follow")
     follow.wait_for("serves reads")
-    old = Watcher(here.members[0].endpoint, wait_level(source, target) + 1)
+    old = Watcher(here.members[0].endpoint, wait_until_caught_up(source, target) + 1)
     follow.kill()
     source.kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"gone"), timeout=20)
     fill(source, 3, KEYS)
     source.compact(int(source.range().header.revision) - 5)
     follow = Follow(etcd, here, tmp_path / "follow")
     follow.wait_for("loading a new snapshot")
-    assert_same(source, target, wait_level(source, target))
+    assert_same(source, target, wait_until_caught_up(source, target))
     wait_until("end of the old watch", lambda: old.compacted > 0)
     old.stop()
     for at in range(0, 20_000, 100):
         ops = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"long/%060d" % (at + i))) for i in range(100)]
         source.kv.Txn(rpc_pb2.TxnRequest(success=ops), timeout=20)
     source.kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"long/", range_end=b"long0"), timeout=20)
-    level = wait_level(source, target)
+    level = wait_until_caught_up(source, target)
     assert_same(source, target, level)
     assert list(history(source, level - 3, level)) == list(history(target, level - 3, level))
     source.auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name="readers"), timeout=20)
@@ -155,8 +155,8 @@ def test_follow_authenticates_to_both_clusters_once_users_are_copied(etcd: Clust
         cutover.wait_for("close the client ports")
         for one in etcd.members:
             one.kill()
-        assert cutover.process.wait(60) == 0, cutover.said()
-        assert follow.process.wait(60) == 0, follow.said()
+        assert cutover.process.wait(60) == 0, cutover.log_text()
+        assert follow.process.wait(60) == 0, follow.log_text()
         target = Client(here.members[0].endpoint)
         with pytest.raises(grpc.RpcError, match="user name is empty"):
             target.put(b"k")
@@ -201,7 +201,7 @@ def test_a_failed_cutover_keeps_the_write_fence_of_a_concurrent_cutover(
     failing = follower_of(etcd, Target(Remote(Access("here", Access.urls(urls(here))))), tmp_path)
     with pytest.raises(RemoteError):
         cutover.Cutover(failing, fence_seconds).run(False)
-    assert other[0].end() == 2 and "until you run this command again" in other[0].said()
+    assert other[0].end() == 2 and "until you run this command again" in other[0].log_text()
     with pytest.raises(grpc.RpcError, match="corrupt cluster"):
         source.put(b"slipped")
 
@@ -243,13 +243,13 @@ def test_a_migration_resumes_after_kills_at_random_times(etcd: Cluster, here: Cl
     writer.stop()
     failing = Follow(etcd, here, tmp_path / "follow", "--cutover", "--fence-seconds", "0")
     assert failing.process.wait(60) == 1
-    assert "accepts writes again" in failing.said()
+    assert "accepts writes again" in failing.log_text()
     source.put(b"after", b"1")
     killed = Follow(etcd, here, tmp_path / "killed", "--cutover")
     killed.wait_for("now rejects writes")
     killed.kill()
     cutover = Follow(etcd, here, tmp_path / "cutover", "--cutover", "--source-is-closed")
-    assert cutover.process.wait(60) == 0, cutover.said()
+    assert cutover.process.wait(60) == 0, cutover.log_text()
     assert_same(source, target)
     assert source.leases() == target.leases()
     assert target.put(b"k") == source.range().header.revision + 1
@@ -272,11 +272,11 @@ def test_the_sources_users_apply_once_its_snapshot_is_loaded(etcd: Cluster, here
     with pytest.raises(grpc.RpcError, match="user name is empty"):
         target.range()
     cutover = Follow(etcd, here, tmp_path / "cutover", "--cutover", "--source-is-closed", *users)
-    assert cutover.process.wait(60) == 0, cutover.said()
+    assert cutover.process.wait(60) == 0, cutover.log_text()
     token = target.auth.Authenticate(rpc_pb2.AuthenticateRequest(name="root", password="secret"), timeout=20).token
     put = rpc_pb2.PutRequest(key=b"k")
     assert target.kv.Put(put, timeout=20, metadata=(("token", token),)).header.revision == 3
-    assert follow.process.wait(30) == 0, follow.said()
+    assert follow.process.wait(30) == 0, follow.log_text()
 
 
 @long
@@ -288,16 +288,16 @@ def test_a_replica_cluster_is_promoted_after_its_source_is_lost(here: Cluster, t
         follow = Follow(first, here, tmp_path / "follow")
         follow.wait_for("serves reads")
         writer = Writer(first.members[0].endpoint, 4)
-        level = wait_level(source, target)
+        level = wait_until_caught_up(source, target)
         assert_same(source, target, level)
         writer.stop()
         source.grant(7, 2)
         last = source.put(b"lock", lease=7)
-        assert wait_level(source, target) >= last
+        assert wait_until_caught_up(source, target) >= last
     follow.kill()
     promoted = Follow(None, here, tmp_path / "promote", "--promote")
-    assert promoted.process.wait(30) == 0, promoted.said()
-    assert "0 revisions are known to be missing" in promoted.said()
+    assert promoted.process.wait(30) == 0, promoted.log_text()
+    assert "0 revisions are known to be missing" in promoted.log_text()
     assert {one.key: one.mod_revision for one in target.range(key=b"w/", range_end=b"w0").kvs} == {
         key: revision for key, (_, revision) in writer.last.items()
     }
@@ -331,9 +331,9 @@ def test_a_promotion_finishes_loading_a_downloaded_snapshot_without_the_source(
         target.range()
     refused = Follow(None, here, tmp_path / "other", "--promote")
     assert refused.process.wait(30) == 1
-    assert "only part of a snapshot" in refused.said()
+    assert "only part of a snapshot" in refused.log_text()
     promoted = Follow(None, here, tmp_path, "--promote")
-    assert promoted.process.wait(60) == 0, promoted.said()
+    assert promoted.process.wait(60) == 0, promoted.log_text()
     assert list(target.range().kvs) == list(kvs)
 
 
@@ -348,7 +348,7 @@ def test_migration_between_raftkv_clusters_and_back_to_etcd_keeps_all_data(here:
         with pytest.raises(grpc.RpcError, match="corrupt cluster"):
             source.put(b"k")
         assert target.put(b"k") == source.range().header.revision + 1
-    assert follow.process.wait(30) == 0, follow.said()
+    assert follow.process.wait(30) == 0, follow.log_text()
     with etcd_from(here, tmp_path) as etcd:
         with pytest.raises(grpc.RpcError, match="corrupt cluster"):
             target.put(b"k")

@@ -36,7 +36,7 @@ def fail_for_a_week(world, kube, code, step):
 def test_a_schedule_takes_a_backup_after_a_week_of_api_errors(code):
     world = BackupWorld()
     world.schedule()
-    fail_for_a_week(world, world, code, lambda: world.keeper.step((SCHEDULES.plural, "default", "nightly")))
+    fail_for_a_week(world, world, code, lambda: world.reconciler.step((SCHEDULES.plural, "default", "nightly")))
     world.run(86400)
     assert world.files
 

@@ -25,7 +25,7 @@ from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, STATEFUL_SETS, 
 from raftkv_playground.client import Resource as ApiResource
 
 from tests.support.operator.fakes import FakeKube, FakeMembers
-from tests.support.operator.processes import PATIENCE_SECONDS, RAFTKV, Api, Operator, api, start, until
+from tests.support.operator.processes import RAFTKV, TIMEOUT_SECONDS, Api, Operator, api, start, until
 from tests.support.operator.world import NAME, NAMESPACE, World, sample, settled
 
 __all__ = ["api", "start"]  # fixtures
@@ -112,7 +112,7 @@ def test_a_missing_or_invalid_kubeconfig_exits_with_a_one_line_remedy(tmp_path: 
         environment["KUBECONFIG"] = str(tmp_path / "config")
     command = [sys.executable, "-m", "raftkv_operator.main"]
     done = subprocess.run(
-        command, check=False, env=environment, capture_output=True, text=True, timeout=PATIENCE_SECONDS
+        command, check=False, env=environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
     )
     assert done.returncode == 1
     start, line = (done.stdout + done.stderr).splitlines()

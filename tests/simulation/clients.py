@@ -173,13 +173,13 @@ class ClientWorld(World):
             expected = self.checks.answers[call.payload]
             detail = f"{node.id} answers {answer}, expected {expected}"
             self.checks.demand("ACKNOWLEDGED", plain(answer) == expected, detail)
-            self.demand_floor(node, call, answer.header.revision - 1)
+            self.require_min_revision(node, call, answer.header.revision - 1)
         else:
             self.compactions += call.method == Method.COMPACT
-            self.demand_floor(node, call, answer.header.revision)
+            self.require_min_revision(node, call, answer.header.revision)
         self.floor = max(self.floor, answer.header.revision)
 
-    def demand_floor(self, node: MemberNode, call: Call, revision: int) -> None:
+    def require_min_revision(self, node: MemberNode, call: Call, revision: int) -> None:
         detail = f"{node.id} answers {call.payload!r} at {revision}, {call.floor} was known before"
         self.checks.demand("LINEARIZABLE", revision >= call.floor, detail)
 
@@ -191,7 +191,7 @@ class ClientWorld(World):
         if request.serializable:
             self.serializable += 1
             return
-        self.demand_floor(node, call, revision)
+        self.require_min_revision(node, call, revision)
         self.reads_served += 1
         self.floor = max(self.floor, revision)
 

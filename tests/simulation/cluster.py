@@ -34,15 +34,15 @@ from raftkv_node.store.errors import StoreError
 from tests.simulation.checks import Violation
 from tests.simulation.clients import ClientWorld
 from tests.simulation.fakes import SimStore
-from tests.simulation.installed import Clock, installed
 from tests.simulation.member import MemberNode
 from tests.simulation.member_checks import MemberChecks
 from tests.simulation.node import CrashError
+from tests.simulation.patches import Clock, installed
 from tests.simulation.setup import Faults, Setup
 from tests.simulation.storage import ModelLog
 from tests.support.adr.crash import laboratory
 
-FRAGILE = frozenset(("in ring append", "in ring header", "after records", "after truncate"))
+MID_WRITE_POINTS = frozenset(("in ring append", "in ring header", "after records", "after truncate"))
 INSTALLING = frozenset(
     (
         *("in snapshot chunk", "after snapshot sync", "before install mark", "after install mark", "before swap"),
@@ -94,7 +94,7 @@ class MemberWorld(ClientWorld):
         return self
 
     def _run(self) -> None:
-        founding = self.founding()
+        founding = self.initial_configuration()
         for member in range(1, self.setup.members + 1):
             self.add_node(member, founding)
         super().run()
@@ -103,7 +103,7 @@ class MemberWorld(ClientWorld):
                 self.checks.state(self.member(node))
         self.check_history()
 
-    def founding(self) -> Configuration:
+    def initial_configuration(self) -> Configuration:
         """All members start as voters. If the leader manages roles, only one does, and it promotes the others."""
         members = {one: self.attributes_of(one) for one in range(1, self.setup.members + 1)}
         if not self.setup.operated:
@@ -138,14 +138,14 @@ class MemberWorld(ClientWorld):
         """A crash point. Crashes, especially power cuts, are more likely in the middle of a write."""
         self.points[point] = self.points.get(point, 0) + 1
         faults = self.setup.faults
-        fragile = point in FRAGILE or point in INSTALLING
+        fragile = point in MID_WRITE_POINTS or point in INSTALLING
         chance = faults.crash * (faults.fragile if fragile else 1)
         if point in INSTALLING and faults.crash:
             chance = INSTALLING_DEATHS / (1 if point != "in snapshot chunk" else 3)
-        if self.faulty and self.rng.random() < chance and self.dies():
+        if self.faulty and self.rng.random() < chance and self.crash_occurs():
             self.note(f"{node.id} dies {point}")
             if fragile and self.rng.random() < self.setup.faults.power:
-                self.member(node).dies_of_power = True
+                self.member(node).loses_power = True
             raise CrashError(point)
 
     def post(self, sender: int, to: int, what: str, *arguments: Any) -> None:
@@ -175,7 +175,7 @@ class MemberWorld(ClientWorld):
         super().forgotten(node)
         for other in self.nodes.values():
             if other.up:
-                self.member(other).hung_up(node.id)
+                self.member(other).peer_disconnected(node.id)
 
     # -- nodes ---------------------------------------------------------------------------------------------------------
 
@@ -210,7 +210,7 @@ class MemberWorld(ClientWorld):
         """These machines lose their power at once."""
         for one in list(members):
             node = self.nodes[one]
-            self.member(node).dies_of_power = True
+            self.member(node).loses_power = True
             if node.up:
                 self.crash(node)
             else:
@@ -230,8 +230,8 @@ class MemberWorld(ClientWorld):
 
     # -- the operator --------------------------------------------------------------------------------------------------
 
-    def wish(self, configuration: Configuration) -> ConfigurationChange | None:
-        change = super().wish(configuration)
+    def random_change(self, configuration: Configuration) -> ConfigurationChange | None:
+        change = super().random_change(configuration)
         if change is not None and change.add_learners:
             return replace(change, add_learners={one: self.attributes_of(one) for one in change.add_learners})
         if change is not None and change.settings is not None:

@@ -120,14 +120,14 @@ class SimRing:
         before = len(self._recording)
         start, end = self._ring.append(records, index)
         self._place.durable_lsn = end
-        self._place.reach_in_ring("in ring append", before)
+        self._place.crash_point_in_ring("in ring append", before)
         self._place.last_batch = Batch(self._name, start, end, self._ring.data_bytes)
         return start, end
 
     def store_header(self, copy: int, header: bytes) -> None:
         before = len(self._recording)
         self._ring.store_header(copy, header)
-        self._place.reach_in_ring("in ring header", before)
+        self._place.crash_point_in_ring("in ring header", before)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._ring, name)
@@ -153,7 +153,7 @@ class Place:
         (folder / "data").mkdir(parents=True)
         (folder / "pmem").mkdir()
         self.keep = {"data", "pmem"}
-        self.disk = self.all_certain()
+        self.disk = self.as_synced()
         self._uncertain: dict[str, tuple[Any, int]] = {}
         self._mapped: tuple[str, Any] | None = None
         self._cut_at: int | None = None
@@ -165,7 +165,7 @@ class Place:
         self._flips: dict[str, list[tuple[int, int]]] = {}
         """Bits that have flipped in rings, by offset and mask: a power cut does not flip them back."""
 
-    def all_certain(self) -> Disk:
+    def as_synced(self) -> Disk:
         """The directory's current contents, treated as fully synced."""
         disk = Disk.of(self.folder)
         for names in (disk.current, disk.certain):
@@ -195,7 +195,7 @@ class Place:
                 f"a manifest says {drained_lsn}, segments are synced up to {self.synced_lsn}",
             )
 
-    def reach_in_ring(self, point: str, before: int) -> None:
+    def crash_point_in_ring(self, point: str, before: int) -> None:
         """A crash point inside a ring operation."""
         try:
             self.reach(point)
@@ -253,7 +253,7 @@ class Place:
         self._mapped, self._cut_at, self.durable_lsn = None, None, None
         if power:
             self._lay_out(self._choice())
-            self.disk, self._uncertain, self._flips = self.all_certain(), {}, {}
+            self.disk, self._uncertain, self._flips = self.as_synced(), {}, {}
         names = self.disk.certain.keys() | self.disk.current.keys()
         self._uncertain = {name: found for name, found in self._uncertain.items() if name in names}
 

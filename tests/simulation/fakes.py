@@ -74,7 +74,7 @@ class SimPeers:
         member = self._node.member
         for other in sorted(member.configuration.ids - {self._node.id} - self.judged):
             self._node.world.post(
-                self._node.id, other, "introduced", self._node.id, member.admission.hello(other).encode(), True
+                self._node.id, other, "check_handshake", self._node.id, member.admission.hello(other).encode(), True
             )
 
     def send_generations(self, to: int, openings: bytes) -> None:

@@ -35,9 +35,9 @@ from raftkv_node.server.peers import generations as openings
 from tests.simulation.checks import Violation
 from tests.simulation.disk import Place, SimFiles
 
-PASSES = 3
+MAX_FAILED_DRAINS = 3
 """The number of consecutive failed drains after which the member exits."""
-NO_ROOM = (ENOSPC, EDQUOT)
+NO_SPACE = (ENOSPC, EDQUOT)
 RARE = 0.2
 """The failure rate of name and directory operations relative to data operations. Most such errors are fatal."""
 
@@ -62,12 +62,12 @@ class DiskError:
     phase: Phase
 
     @property
-    def no_room(self) -> bool:
+    def is_out_of_space(self) -> bool:
         """Whether the disk was full and no sync failed, so that the file's state is still known."""
-        return self.error.errno in NO_ROOM and not isinstance(self.error, SyncFailed)
+        return self.error.errno in NO_SPACE and not isinstance(self.error, SyncFailed)
 
     @property
-    def of_openings(self) -> bool:
+    def is_in_generations_file(self) -> bool:
         return self.path.name.startswith(openings.FILE_NAME)
 
     def __str__(self) -> str:
@@ -96,22 +96,22 @@ class DiskErrors:
         """A pass of the drain is over."""
         if error is None:
             self.failed_passes = 0
-        elif not error.no_room:
+        elif not error.is_out_of_space:
             self.failed_passes += 1
 
-    def may_end(self, error: DiskError) -> bool:
+    def may_exit(self, error: DiskError) -> bool:
         """Whether the member may exit because of this error, according to the table above."""
         if error.phase in (Phase.START, Phase.STOP):
             return True
         if error.path.suffix == RING_SUFFIX:
             return True
         if error.phase is Phase.OTHER:
-            return not error.of_openings
+            return not error.is_in_generations_file
         if isinstance(error.error, DirectorySyncFailed):
             return True
-        if error.no_room:
+        if error.is_out_of_space:
             return False
-        return not self.ring or self.failed_passes >= PASSES
+        return not self.ring or self.failed_passes >= MAX_FAILED_DRAINS
 
 
 def causes(error: BaseException | None) -> Iterator[BaseException]:

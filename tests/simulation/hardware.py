@@ -1,9 +1,9 @@
 """Members with hardware faults: lost log buffers, moved pods, disk errors and stalls, bit rot, and clock jumps.
 
-`HardNode` is a `MemberNode` whose machine can change. A member refuses to start unless its log buffer and disk provably
-belong together. `HardWorld` checks the kind of refusal, and an operator replaces permanently lost members. This module
-does not use the decision table. The *expected* outcome follows from the injected fault and from the member's manifest
-when it died.
+`HardwareNode` is a `MemberNode` whose machine can change. A member refuses to start unless its log buffer and disk
+provably belong together. `HardwareWorld` checks the kind of refusal, and an operator replaces permanently lost members.
+This module does not use the decision table. The *expected* outcome follows from the injected fault and from the
+member's manifest when it died.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Loss(Enum):
     """The disk is a copy that predates later votes or acknowledgements."""
 
 
-class HardNode(MemberNode):
+class HardwareNode(MemberNode):
     """A member on hardware that fails."""
 
     def __init__(self, member_id: int, world: SimulatedWorld, folder: Path, founding: Any, rng: random.Random) -> None:
@@ -60,7 +60,7 @@ class HardNode(MemberNode):
         self.clock_offset = 0.0
         self.was_dirty = False
         self._boots = 0
-        self._complaint: DiskError | None = None
+        self._reported_error: DiskError | None = None
         self.rotten = ""
         self.copy: Path | None = None
         self._copied_generation = 0
@@ -70,7 +70,7 @@ class HardNode(MemberNode):
         self.machine = Machine(name="host-a", file_system="uuid:pmem-a")
         (folder / HOSTS["b"]).mkdir()
         self.place.keep |= {HOSTS["b"]}
-        self.place.disk = self.place.all_certain()
+        self.place.disk = self.place.as_synced()
         self._configs = {host: self._config_on(folder / place) for host, place in HOSTS.items()}
 
     def _config_on(self, pmem: Path) -> Any:
@@ -156,26 +156,26 @@ class HardNode(MemberNode):
         return not self._disk_mode and manifest is not None and manifest.state == State.DIRTY
 
     def _pass(self, log: Any) -> None:
-        self.errors.phase, self._complaint = Phase.BACKGROUND, None
+        self.errors.phase, self._reported_error = Phase.BACKGROUND, None
         try:
             super()._pass(log)
         finally:
             self.errors.phase = Phase.OTHER
-        self.errors.passed(self._complaint)
-        if self._complaint is not None:
-            self._must_go_on(log, self._complaint)
+        self.errors.passed(self._reported_error)
+        if self._reported_error is not None:
+            self._check_degraded_mode(log, self._reported_error)
 
     def disk_complained(self, error: Exception) -> None:
         """The log must handle injected disk errors. Any other error is a bug."""
-        self._complaint = self.errors.tied(error) if isinstance(error, OSError) else None
-        if self._complaint is None:
+        self._reported_error = self.errors.tied(error) if isinstance(error, OSError) else None
+        if self._reported_error is None:
             raise error
 
-    def _must_go_on(self, log: Any, error: DiskError) -> None:
+    def _check_degraded_mode(self, log: Any, error: DiskError) -> None:
         """Checks that the member continues in degraded mode after a survivable error, and reports it."""
         if log.failed is not None:
             return  # the member exits in its next turn, and is checked then
-        wanted = ALARM_NO_SPACE if error.no_room else ALARM_FAILING
+        wanted = ALARM_NO_SPACE if error.is_out_of_space else ALARM_FAILING
         if wanted not in log.alarms():
             raise Violation("DISK_ERROR_IS_TOLD", f"{self.id}: {error}, but its alarms are {sorted(log.alarms())}")
         self.world.checks.count("disk errors survived by a drain or flush")
@@ -201,7 +201,7 @@ class HardNode(MemberNode):
         return bool(world.faulty and world.now < self.stalled_until)
 
     @property
-    def elsewhere(self) -> str:
+    def other_host(self) -> str:
         """Another host where its ring may be."""
         return next((host for host in (self.home, self.half_moved_to) if host not in (self.host, "")), "")
 

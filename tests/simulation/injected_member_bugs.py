@@ -62,14 +62,14 @@ class LostHardState(MemberNode):
         return log, dataclasses.replace(found, hard_state=adr.HardState(found.last_term, 0, found.hard_state.commit))
 
 
-class DurableIndexNeverBack(SimStore):
+class DurableIndexNeverLowered(SimStore):
     """D14: the backend's durable index is not lowered when the log's tail is dropped."""
 
     def set_durable_index(self, index: int) -> None:
         super().set_durable_index(max(self.backend.durable_index, index))
 
 
-class CommitsWhatIsApplied(SimStore):
+class CommitsBeyondDurableIndex(SimStore):
     """D14: the backend commits without checking the log's durable position."""
 
     def set_durable_index(self, index: int) -> None:
@@ -123,7 +123,7 @@ class InstallsOverANewerLog(Raft):
         return False
 
 
-def releases_what_is_applied(self: LogRetention, _budget: object = None) -> None:
+def releases_up_to_applied_index(self: LogRetention, _budget: object = None) -> None:
     """D14: the log is released up to the applied index, even if the backend has not committed it."""
     self._log.release(self._store.applied_index + 1)
 
@@ -138,7 +138,7 @@ def not_made_durable(files: Any, data_dir: Path) -> Path:
     return data_dir / install.PARTIAL
 
 
-def swap_what_was_written(files: Any, data_dir: Path) -> None:
+def install_partial_directory(files: Any, data_dir: Path) -> None:
     shutil.rmtree(data_dir / install.BACKEND)
     (data_dir / install.PARTIAL).rename(data_dir / install.BACKEND)
 
@@ -146,7 +146,7 @@ def swap_what_was_written(files: Any, data_dir: Path) -> None:
 _FINISH: Callable[..., Any] = SnapshotSink.finish
 
 
-def forget_the_removed(self: SnapshotSink) -> Snapshot:
+def omit_removed_members(self: SnapshotSink) -> Snapshot:
     """Snapshots omit the set of removed members."""
     assert self.head is not None
     snapshot = self.head.snapshot
@@ -158,13 +158,13 @@ def forget_the_removed(self: SnapshotSink) -> Snapshot:
     return found
 
 
-ONE_PIECE = {
+SINGLE_CHUNK_SNAPSHOTS = {
     sending_module: {"CHUNK_BYTES": 1 << 16, "WINDOW_BYTES": 1 << 18},
     receiving_module: {"CHUNK_BYTES": 1 << 16, "QUEUE_BYTES": 1 << 18},
 }
 """Not a bug. A snapshot fits in one message, so that duplicates arrive after it is installed."""
 
-MARK_BEFORE_SNAPSHOT = {install: {"complete": not_made_durable, "swap": swap_what_was_written}}
+MARK_BEFORE_SNAPSHOT = {install: {"complete": not_made_durable, "swap": install_partial_directory}}
 """The log's mark is written before the snapshot is durable under its name."""
 
 
@@ -180,7 +180,7 @@ def on_disk(rng: random.Random) -> Setup:
     return replace(storms(rng), slow_disks=True, flush=100, clients=12)
 
 
-def divided(rng: random.Random) -> Setup:
+def partitions(rng: random.Random) -> Setup:
     """Slow disks and network partitions, so that leaders append entries that never reach a quorum."""
     faults = replace(everything(rng).faults, lose=0.05, partition=0.8, crash=0.0, blackout=0.0)
     return replace(everything(rng), slow_disks=True, flush=100, faults=replace(faults, fault_every=80), clients=12)
@@ -249,10 +249,10 @@ BUGS = [
     bug(
         "durable index never back",
         "D14_COMMIT_BEHIND_LOG",
-        shape=divided,
-        store_class=DurableIndexNeverBack,
+        shape=partitions,
+        store_class=DurableIndexNeverLowered,
     ),
-    bug("backend ahead of the log", "D14_COMMIT_BEHIND_LOG", shape=on_disk, store_class=CommitsWhatIsApplied),
+    bug("backend ahead of the log", "D14_COMMIT_BEHIND_LOG", shape=on_disk, store_class=CommitsBeyondDurableIndex),
     bug("mark before the snapshot", "FAILED", shape=absences, injected=MARK_BEFORE_SNAPSHOT),
     bug("acknowledgement before the mark", "D4_ACK_DURABLE", shape=absences, replica_class=AcknowledgeBeforeMark),
     bug(
@@ -260,7 +260,7 @@ BUGS = [
         "REMOVED_NEVER_RETURNS",
         "M4_REMOVED_SET",
         shape=absences_with_changes,
-        injected={SnapshotSink: {"finish": forget_the_removed}},
+        injected={SnapshotSink: {"finish": omit_removed_members}},
     ),
     bug(
         "an acknowledgement before it takes part",
@@ -276,7 +276,7 @@ BUGS = [
         "LIVENESS",
         "INDEXES_IN_ORDER",
         shape=absences,
-        injected={LogRetention: {"release": releases_what_is_applied}},
+        injected={LogRetention: {"release": releases_up_to_applied_index}},
     ),
     bug(
         "install over a newer log",
@@ -286,7 +286,7 @@ BUGS = [
         "FAILED",
         shape=absences,
         raft_class=InstallsOverANewerLog,
-        injected=ONE_PIECE,
+        injected=SINGLE_CHUNK_SNAPSHOTS,
     ),
     bug("compaction forgotten at a restart", "STATE_MACHINE_SAFETY", shape=storms, store_class=ForgetsCompactions),
 ]  # fmt: skip

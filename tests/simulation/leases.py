@@ -119,9 +119,9 @@ class LeaseWorld(MemberWorld):
         super().client(client)
         node = self.nodes[self.rng.choice(sorted(self.nodes))]
         if node.up and not self.member(node).member.is_learner:
-            self.tend(client, node)
+            self.use_lease(client, node)
 
-    def tend(self, client: int, node: Any) -> None:
+    def use_lease(self, client: int, node: Any) -> None:
         """The client gets a lease, uses it, or keeps it alive."""
         rng, lease = self.rng, self.held.get(client, 0)
         if lease and client % 2 and rng.random() >= RARELY:
@@ -172,14 +172,14 @@ class LeaseWorld(MemberWorld):
     def promise(self, lease: int, until: float) -> None:
         """Records the time until which the client may rely on the lease."""
         self.promised[lease] = max(until, self.promised.get(lease, 0.0))
-        self.judge(lease)
+        self.check_expiry(lease)
 
     def lease_ended(self, lease: int) -> None:
         """Checks the expiry of a lease in the log."""
         self.ended[lease] = self.seconds()
-        self.judge(lease)
+        self.check_expiry(lease)
 
-    def judge(self, lease: int) -> None:
+    def check_expiry(self, lease: int) -> None:
         ended, promised = self.ended.get(lease), self.promised.get(lease, 0.0)
         detail = f"lease {lease:x} has ended at {ended}, promised until {promised}"
         self.checks.demand("E1_NEVER_EARLY", ended is None or ended >= promised, detail)
@@ -200,7 +200,7 @@ class LeaseWorld(MemberWorld):
         """Relies on the model alone, because lease expiry deletes keys without a client call."""
 
 
-def troubles(rng: random.Random) -> Setup:
+def timing_faults(rng: random.Random) -> Setup:
     """Faults that can distort a leader's timing: pauses, partitions, crashes, leadership transfers and lag."""
     faults = Faults(
         lose=rng.choice((0.0, 0.05)),
@@ -219,4 +219,4 @@ def troubles(rng: random.Random) -> Setup:
 
 def run_of(seed: int, injected: Mapping[Any, Mapping[str, Any]] = MappingProxyType({})) -> LeaseWorld:
     """The run of a seed."""
-    return LeaseWorld(seed, troubles(random.Random(seed ^ 0x1EA5E)), {**EARLY_CHECKPOINTS, **injected})
+    return LeaseWorld(seed, timing_faults(random.Random(seed ^ 0x1EA5E)), {**EARLY_CHECKPOINTS, **injected})

@@ -1,7 +1,7 @@
 """A simulated member that runs the production `Member` with all its components.
 
 Raft, the log, recovery, the store, the applier, the write and read queues and the KV service are production code.
-`environment.py` and `installed.py` replace the clock, randomness, threads (their loop bodies become events), the peer
+`environment.py` and `patches.py` replace the clock, randomness, threads (their loop bodies become events), the peer
 connections, the engine and the disk. Limits are small enough for a run to reach them.
 """
 
@@ -42,12 +42,12 @@ from raftkv_node.store.backend.snapshot import SnapshotSink
 from tests.simulation.disk import Place, SimFiles
 from tests.simulation.environment import SimEnvironment
 from tests.simulation.fakes import SimEngine, SimPeers, SimSink, SimStore, SimWorkers, StoreView
+from tests.simulation.log_model import DurableLogModel
 from tests.simulation.node import CrashError
-from tests.simulation.truth import DurableLogModel
 from tests.support.adr.harness import Machine
 
 if TYPE_CHECKING:
-    from tests.simulation.installed import Clock
+    from tests.simulation.patches import Clock
 
 CLUSTER = 7
 RING_BYTES = 8192 + (16 << 10)
@@ -117,13 +117,13 @@ class MemberNode:
         self.world = world
         self.rng = rng
         self.log = DurableLogModel()
-        self.place = Place(folder, self._reach, rng)
+        self.place = Place(folder, self._crash_point, rng)
         self.machine = Machine()
         self.member: Member
         self.store = StoreView(self)
         self.up = False
         self.incarnation = 0
-        self.dies_of_power = False
+        self.loses_power = False
         self.committed_index = 0
         self._founding = founding
         self._open: list[Any] = []
@@ -165,7 +165,7 @@ class MemberNode:
     def raft(self) -> Raft:
         return self.member.raft
 
-    def _reach(self, point: str) -> None:
+    def _crash_point(self, point: str) -> None:
         self.world.reach(self, point)
 
     # -- life ----------------------------------------------------------------------------------------------------------
@@ -230,8 +230,8 @@ class MemberNode:
 
         def watched(batch: Sequence[adr.Record]) -> int:
             mark = any(record[:2] == (adr.MARK, MARK_SNAPSHOT) for record in batch)
-            self._reach("before install mark" if mark else "before append")
-            self.log.hand_in(batch)
+            self._crash_point("before install mark" if mark else "before append")
+            self.log.submit(batch)
             try:
                 lsn = append(batch)
             except adr.RingFull:
@@ -240,7 +240,7 @@ class MemberNode:
                 raise
             self.log.appended(lsn)
             self.log.fenced(log.durable_lsn)
-            self._reach("after install mark" if mark else "after append")
+            self._crash_point("after install mark" if mark else "after append")
             return lsn
 
         log.append = watched  # type: ignore[method-assign]
@@ -260,8 +260,8 @@ class MemberNode:
         for close in self._open:
             close()
         self._open = []
-        power = self.dies_of_power or self.rng.random() < self.world.setup.faults.power
-        self.dies_of_power = False
+        power = self.loses_power or self.rng.random() < self.world.setup.faults.power
+        self.loses_power = False
         self.place.died(power)
         self.world.forgotten(self)
 
@@ -296,7 +296,7 @@ class MemberNode:
         def sink() -> SnapshotSink:
             made = open_sink()
             made.__class__ = SimSink
-            made.reach = self._reach  # type: ignore[attr-defined]
+            made.reach = self._crash_point  # type: ignore[attr-defined]
             self._open.append(made.close)
             return made
 
@@ -324,10 +324,10 @@ class MemberNode:
             self.member.step((message,))
         self.turn()
 
-    def introduced(self, sender: int, hello: bytes, first: bool) -> None:
+    def check_handshake(self, sender: int, hello: bytes, first: bool) -> None:
         """Checks a peer's handshake, and responds with the stored records or the reason for rejecting it."""
         said = Hello.decode(hello)
-        if not self.world.member(self.world.nodes[sender]).lives_on(said.generation):
+        if not self.world.member(self.world.nodes[sender]).runs_generation(said.generation):
             return  # the connection closed when the sending process exited
         self.world.starting = self  # attributes the following writes to this disk
         reason = self.member.admission.refusal(said)
@@ -336,20 +336,22 @@ class MemberNode:
             return
         self._peers.judged.add(sender)
         if first:
-            self.world.post(self.id, sender, "introduced", self.id, self.member.admission.hello(sender).encode(), False)
+            self.world.post(
+                self.id, sender, "check_handshake", self.id, self.member.admission.hello(sender).encode(), False
+            )
         self._peers.send_generations(sender, self.member.admission.encode_generations())
 
-    def lives_on(self, generation: int) -> bool:
+    def runs_generation(self, generation: int) -> bool:
         """Whether this member is still running with that generation of its log."""
         return self.up and self.member.log.generation == generation
 
     def refused(self, by: int, reason: str, generation: int) -> None:
         """Handles a peer's rejection. A rejection of an earlier incarnation is lost with its connection."""
-        if self.lives_on(generation):
+        if self.runs_generation(generation):
             self.world.starting = self
             self.member.admission.rejected(by, reason)
 
-    def hung_up(self, other: int) -> None:
+    def peer_disconnected(self, other: int) -> None:
         """Handles a closed peer connection, for example after the peer's process has exited."""
         self._peers.judged.discard(other)
 
@@ -433,14 +435,14 @@ class MemberNode:
         assert isinstance(log, DiskLog)
         self._pass(log)
         self.log.fenced(log.durable_lsn)
-        self._reach("after flush")
+        self._crash_point("after flush")
         self.turn()
 
     def sync(self) -> None:
         """A pass of the sync thread of a log buffer on a local disk."""
         self._flush_due = False
         self.sync_now()
-        self._reach("after flush")
+        self._crash_point("after flush")
         self.turn()
 
     def sync_now(self) -> None:
@@ -454,10 +456,10 @@ class MemberNode:
     def commit_store(self) -> None:
         """The body of the store's thread."""
         store = self.member.store
-        self._reach("before backend commit")
+        self._crash_point("before backend commit")
         store.backend.commit_now()
         self.world.checks.store_committed(self)
-        self._reach("after backend commit")
+        self._crash_point("after backend commit")
 
     def hash_kv(self) -> bytes:
         """HashKV of the newest revision, without the header."""

@@ -172,7 +172,7 @@ class SimNode:
     def persist(self, ready: Ready) -> None:
         """Write and, with a ring, fence at once; otherwise the flush covers it later."""
         self.world.reach(self, "before write")
-        self.log.write(self.hard_state_in_front(ready), ready.entries)
+        self.log.write(self.hard_state_before_entries(ready), ready.entries)
         self.world.reach(self, "after write")
         if self.slow_disk:
             if ready.must_sync or ready.messages_after_persist:
@@ -184,7 +184,7 @@ class SimNode:
             self.world.reach(self, "after fence")
         self.complete([ready])
 
-    def hard_state_in_front(self, ready: Ready) -> HardState | None:
+    def hard_state_before_entries(self, ready: Ready) -> HardState | None:
         """The hard state to write before the entries, any of which may be lost. The rest waits for the next batch."""
         state = self.unwritten = ready.hard_state or self.unwritten
         if state is None:

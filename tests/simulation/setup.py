@@ -33,9 +33,9 @@ class Faults:
     zone_loss: float = 0.0
     """All machines of one zone lose power at once. Requires zones."""
     zone_gone: float = 0.0
-    """A zone is permanently lost, at most once per run, if all quorums tolerate it (in a `HardWorld`)."""
+    """A zone is permanently lost, at most once per run, if all quorums tolerate it (in a `HardwareWorld`)."""
     ring_loss: float = 0.0
-    """A member's log buffer is lost. This and the following rates are per fault event, in a `HardWorld`."""
+    """A member's log buffer is lost. This and the following rates are per fault event, in a `HardwareWorld`."""
     rot: float = 0.0
     """A bit flips in the files or the ring of a member that is down."""
     restore: float = 0.0
@@ -106,7 +106,7 @@ class Setup:
     features_seed: int = 0
     """Seed from which the combined test draws its features, thresholds and the settings of each member."""
     skip: tuple[str, ...] = ()
-    """Single faults of the run (`World.struck`) that are left out: a failure is shrunk to those that it needs."""
+    """Faults from `World.occurred_faults` to omit. Shrinking a failure keeps only the faults that cause it."""
 
     @property
     def operated(self) -> bool:

@@ -29,8 +29,18 @@ from pathlib import Path
 from typing import Any
 
 from tests.simulation.combined.world import COMBINED_RUNS, MECHANISMS
-from tests.simulation.soak_record import WATCHED, NotAdded, Record, ranges_of
-from tests.simulation.soak_runs import GOALS, RUN_SECONDS, WEATHER, WORLDS, Outcome, Run, play, play_in_time, run_of
+from tests.simulation.soak_record import WATCHED, MergeError, Record, ranges_of
+from tests.simulation.soak_runs import (
+    GOALS,
+    REQUIRED_EVENTS,
+    RUN_SECONDS,
+    WORLDS,
+    Outcome,
+    Run,
+    play,
+    play_with_timeout,
+    run_of,
+)
 from tests.simulation.soak_shrink import shrink
 from tests.support.combined import coverage
 from tools import ROOT
@@ -65,24 +75,24 @@ class Supply:
 
     def __init__(self, seeds: Iterable[int], deadline: float, processes: int, world: str = "") -> None:
         self._seeds, self._deadline, self._world = seeds, deadline, world
-        self._room = threading.Semaphore(processes + 1)
+        self._slots = threading.Semaphore(processes + 1)
         self.over = False
-        self.under_way: dict[int, Run] = {}
+        self.in_progress: dict[int, Run] = {}
 
     def done(self, seed: int) -> None:
         """A run has ended."""
-        del self.under_way[seed]
-        self._room.release()
+        del self.in_progress[seed]
+        self._slots.release()
 
     def __iter__(self) -> Iterator[Run]:
         for seed in self._seeds:
-            while not self._room.acquire(timeout=0.1):
+            while not self._slots.acquire(timeout=0.1):
                 if self.over:
                     return
             if self.over or time.monotonic() >= self._deadline:
                 return
-            self.under_way[seed] = run_of(seed, self._world or ("" if seed % COMBINED_EVERY else "combined"))
-            yield self.under_way[seed]
+            self.in_progress[seed] = run_of(seed, self._world or ("" if seed % COMBINED_EVERY else "combined"))
+            yield self.in_progress[seed]
 
 
 def outcomes(results: Any, supply: Supply, patience_seconds: float) -> Iterator[Outcome]:
@@ -94,7 +104,7 @@ def outcomes(results: Any, supply: Supply, patience_seconds: float) -> Iterator[
             return
         except multiprocessing.TimeoutError:
             text = f"LOST: its process ended, or nothing came of this or another one for {patience_seconds:.0f} s"
-            yield from [Outcome(run, Counter(), 0.0, "LOST", text) for run in supply.under_way.values()]
+            yield from [Outcome(run, Counter(), 0.0, "LOST", text) for run in supply.in_progress.values()]
             return
         supply.done(outcome.run.seed)
         yield outcome
@@ -110,7 +120,7 @@ def soak(
     failures: list[Outcome] = []
     supply = Supply(seeds, began + seconds, processes, world)
     with multiprocessing.get_context("fork").Pool(processes, maxtasksperchild=SEEDS_PER_PROCESS) as pool:
-        for outcome in outcomes(pool.imap_unordered(play_in_time, supply), supply, patience_seconds):
+        for outcome in outcomes(pool.imap_unordered(play_with_timeout, supply), supply, patience_seconds):
             counts.update(outcome.counts)
             counts["seeds"] += 1
             counts["CPU milliseconds"] += round(1000 * outcome.seconds)
@@ -170,7 +180,7 @@ def main() -> int:
     try:
         if before is not None and not chosen.mix:
             before.check(Record(Counter(), (version,), planned))
-    except NotAdded as reason:
+    except MergeError as reason:
         print(f"nothing is added to {chosen.into}: {reason} (MIX=1 adds it all the same)")
         return 2
     seconds = chosen.seconds or (float("inf") if chosen.seeds else 60.0)
@@ -187,7 +197,7 @@ def main() -> int:
         print("\n".join(["", "the smallest run that breaks the same rule:", *small.trace, small.text]))
         print(f"  make soak REPLAY='{small.run.line()}'")
     missed = [name for name in GOALS if record.counts[name] < chosen.goal]
-    never = [name for name in WEATHER if chosen.goal and not record.counts[name]]
+    never = [name for name in REQUIRED_EVENTS if chosen.goal and not record.counts[name]]
     if chosen.goal or record.counts[COMBINED_RUNS] >= LONG_FORM_RUNS:
         never += coverage.never_ran(record.counts, MECHANISMS)
     if missed:

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from tests.simulation.combined.world import COMBINED_RUNS, MECHANISMS
-from tests.simulation.soak_runs import GOALS, WEATHER
+from tests.simulation.soak_runs import GOALS, REQUIRED_EVENTS
 from tests.support.combined import coverage
 
 Ranges = tuple[tuple[int, int], ...]
@@ -23,7 +23,7 @@ WATCHED = ("node", "tests/simulation", *(f"tests/support/{name}" for name in ("a
 """The paths whose contents determine the run of a seed."""
 
 
-class NotAdded(Exception):
+class MergeError(Exception):
     """Two records cannot be merged."""
 
 
@@ -68,10 +68,10 @@ class Record:
     def check(self, other: Record) -> None:
         """Raises NotAdded if the other record must not be merged into this one."""
         if set(self.commits) != set(other.commits):
-            raise NotAdded(f"it is of {', '.join(self.commits)}, this is {', '.join(other.commits)}")
+            raise MergeError(f"it is of {', '.join(self.commits)}, this is {', '.join(other.commits)}")
         again = both(self.seeds, other.seeds)
         if again:
-            raise NotAdded(f"it has seeds {text_of(again)} already")
+            raise MergeError(f"it has seeds {text_of(again)} already")
 
     def plus(self, other: Record) -> Record:
         """Returns the merged record."""
@@ -96,10 +96,14 @@ class Record:
     def table(self) -> str:
         """Formats the counts of goals, required faults and other events, followed by the violations."""
         counts = self.counts
-        rest = sorted(name for name in counts.keys() - {*GOALS, *WEATHER} if not name.startswith(coverage.PREFIX))
-        width = max(map(len, (*GOALS, *WEATHER, *rest)))
+        rest = sorted(
+            name for name in counts.keys() - {*GOALS, *REQUIRED_EVENTS} if not name.startswith(coverage.PREFIX)
+        )
+        width = max(map(len, (*GOALS, *REQUIRED_EVENTS, *rest)))
         rule = "-" * (width + 14)
-        parts = [[f"{name:<{width}}  {counts[name]:>12,}" for name in names] for names in (GOALS, WEATHER, rest)]
+        parts = [
+            [f"{name:<{width}}  {counts[name]:>12,}" for name in names] for names in (GOALS, REQUIRED_EVENTS, rest)
+        ]
         lines = [line for part in parts for line in (*part, rule)]
         if counts[COMBINED_RUNS]:
             lines += [coverage.report(counts, MECHANISMS), rule]

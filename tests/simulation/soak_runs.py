@@ -16,14 +16,14 @@ from tests.simulation.checks import Violation
 from tests.simulation.cluster import SHAPES, MemberWorld
 from tests.simulation.combined.configuration import combined
 from tests.simulation.combined.world import CombinedWorld
-from tests.simulation.hard import HardWorld, failing_disks, losses, zones
+from tests.simulation.hardware_world import HardwareWorld, failing_disks, losses, zones
 from tests.simulation.node import Timing
 from tests.simulation.setup import Faults, Setup
 
 SHOWN_TRACE_LINES = 60
 RUN_SECONDS = 600
 """A run that takes this long counts as hung. Most take two seconds."""
-WORLDS: dict[str, type[MemberWorld]] = {"member": MemberWorld, "hard": HardWorld, "combined": CombinedWorld}
+WORLDS: dict[str, type[MemberWorld]] = {"member": MemberWorld, "hard": HardwareWorld, "combined": CombinedWorld}
 TURNS: tuple[tuple[str, Callable[[random.Random], Setup]], ...] = (
     *(("hard", shape) for shape in (losses, losses, losses, failing_disks, failing_disks, zones)),
     *(("member", shape) for shape in SHAPES),
@@ -40,7 +40,7 @@ GOALS = (
     "power cuts of all members",
 )
 """Events that a long soak must reach a minimum number of times (`--goal`)."""
-WEATHER = (
+REQUIRED_EVENTS = (
     "messages lost",
     "messages doubled",
     "messages late",
@@ -109,7 +109,7 @@ class Outcome:
     rule: str = ""
     text: str = ""
     trace: tuple[str, ...] = ()
-    struck: tuple[str, ...] = ()
+    occurred_faults: tuple[str, ...] = ()
     """The single faults that happened, for the shrinking of a failure."""
 
 
@@ -138,10 +138,10 @@ def play(run: Run) -> Outcome:
     except Exception as error:  # an error in the simulator also counts as a failure
         rule, text = "SIMULATOR", f"SIMULATOR: {type(error).__name__}: {error}"
     passed, trace = time.process_time() - began, tuple(world.trace[-SHOWN_TRACE_LINES:])
-    return Outcome(run, counts_of(world), passed, rule, text, trace, tuple(world.struck) if rule else ())
+    return Outcome(run, counts_of(world), passed, rule, text, trace, tuple(world.occurred_faults) if rule else ())
 
 
-def play_in_time(run: Run) -> Outcome:
+def play_with_timeout(run: Run) -> Outcome:
     """Executes a run in a dedicated process, and reports a hang as a failure."""
 
     def hangs(_signal: int, _frame: FrameType | None) -> None:

@@ -2,8 +2,8 @@
 
 The first phase disables kinds of faults one by one, shortens the run, and reduces clients and members. Each change
 produces a different run, so several seeds are tried. The second phase keeps the seed and omits individual faults
-(`World.struck`, for example a partition or a crash): first halves, then quarters, and finally single faults. Only the
-consequences of the omitted faults change.
+(`World.occurred_faults`, for example a partition or a crash): first halves, then quarters, and finally single faults.
+Only the consequences of the omitted faults change.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ SECONDS = 240.0
 def shrink(failed: Outcome, seconds: float = SECONDS) -> Outcome:
     """The smallest run that was found to break the same rule."""
     now = time.monotonic()
-    smaller_run = _as_a_whole(failed, now + seconds / 2)
+    smaller_run = _shrink_setup(failed, now + seconds / 2)
     return _by_single_faults(smaller_run, now + seconds)
 
 
@@ -41,19 +41,19 @@ def smaller(setup: Setup) -> Iterator[Setup]:
         yield dataclasses.replace(setup, members=setup.members - 2)
 
 
-def _as_a_whole(failed: Outcome, deadline: float) -> Outcome:
+def _shrink_setup(failed: Outcome, deadline: float) -> Outcome:
     best, progress = failed, True
     while progress and time.monotonic() < deadline:
         progress = False
         for setup in smaller(best.run.setup):
-            found = _breaks(best, setup, deadline)
+            found = _find_failure(best, setup, deadline)
             if found is not None:
                 best, progress = found, True
                 break
     return best
 
 
-def _breaks(best: Outcome, setup: Setup, deadline: float) -> Outcome | None:
+def _find_failure(best: Outcome, setup: Setup, deadline: float) -> Outcome | None:
     for number in range(SEEDS):
         if time.monotonic() >= deadline:
             return None
@@ -64,9 +64,9 @@ def _breaks(best: Outcome, setup: Setup, deadline: float) -> Outcome | None:
 
 
 def _by_single_faults(failed: Outcome, deadline: float) -> Outcome:
-    best, size = failed, max(1, len(failed.struck) // 2)
-    while best.struck and time.monotonic() < deadline:
-        best, progress = _without_some(best, size, deadline)
+    best, size = failed, max(1, len(failed.occurred_faults) // 2)
+    while best.occurred_faults and time.monotonic() < deadline:
+        best, progress = _omit_fault_groups(best, size, deadline)
         if not progress:
             if size == 1:
                 break
@@ -74,14 +74,14 @@ def _by_single_faults(failed: Outcome, deadline: float) -> Outcome:
     return best
 
 
-def _without_some(best: Outcome, size: int, deadline: float) -> tuple[Outcome, bool]:
+def _omit_fault_groups(best: Outcome, size: int, deadline: float) -> tuple[Outcome, bool]:
     """Omits faults in groups, starting from the last, because faults after the failure's cause are irrelevant."""
-    progress, end = False, len(best.struck)
+    progress, end = False, len(best.occurred_faults)
     while end > 0 and time.monotonic() < deadline:
-        chosen = best.struck[max(0, end - size) : end]
+        chosen = best.occurred_faults[max(0, end - size) : end]
         setup = dataclasses.replace(best.run.setup, skip=(*best.run.setup.skip, *chosen))
         outcome = play(dataclasses.replace(best.run, setup=setup))
-        if outcome.rule == best.rule and len(outcome.struck) < len(best.struck):
+        if outcome.rule == best.rule and len(outcome.occurred_faults) < len(best.occurred_faults):
             best, progress = outcome, True
-        end = min(end - size, len(best.struck))
+        end = min(end - size, len(best.occurred_faults))
     return best, progress

@@ -17,7 +17,7 @@ from raftkv_node.server.membership.preference import SETTLE_TIMEOUTS, WINDOW_TIM
 
 from tests.simulation.member import MemberNode
 from tests.simulation.node import Timing
-from tests.simulation.scripted import CALM, ScriptedWorld
+from tests.simulation.scripted import NO_FAULTS, ScriptedWorld
 from tests.simulation.setup import Setup
 
 SITES = {1: "home", 2: "home", 3: "near", 4: "near", 5: "far"}
@@ -38,7 +38,7 @@ def five(preference: tuple[str, ...] = ()) -> Setup:
     return Setup(
         members=5,
         clients=0,
-        faults=CALM,
+        faults=NO_FAULTS,
         timing=TIMING,
         zones=3,
         leader_preference=preference,
@@ -133,7 +133,7 @@ class ThirdFastest(FarWorld):
         self.run_until(begin + 6 * SECOND)
         return self.took_between(begin, begin + 5 * SECOND, leader)
 
-    def story(self) -> None:
+    def script(self) -> None:
         self.lead(1)
         took = self.timed(1)
         assert len(took) == 50
@@ -161,7 +161,7 @@ class ThirdFastest(FarWorld):
 class Backlog(FarWorld):
     """A member stalls for a long time under load. The bytes and messages in flight to it are bounded."""
 
-    def story(self) -> None:
+    def script(self) -> None:
         self.lead(1)
         raft = self.leaders()[0].raft
         self.asleep[5] = self.now + 40 * SECOND
@@ -182,7 +182,7 @@ class Backlog(FarWorld):
 class PreferredSite(FarWorld):
     """The leader is at the far site, and the home site is preferred."""
 
-    def story(self) -> None:
+    def script(self) -> None:
         self.lead(5)
         begin = self.now
         self.write_from(1, 2, 3, 4, 5, every=100, until=begin + 2 * SETTLE)
@@ -202,7 +202,7 @@ class PreferredSite(FarWorld):
 class WhereWritesComeFrom(FarWorld):
     """Leadership follows the writes, and stays in place if no site sends most of them."""
 
-    def story(self) -> None:
+    def script(self) -> None:
         self.lead(1)
         window = (WINDOWS + 2) * WINDOW_TIMEOUTS * SECOND
         begin = self.now

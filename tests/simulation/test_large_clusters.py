@@ -14,14 +14,14 @@ from raftkv_node.server.membership.roles import STABLE_PERIOD_FACTOR, Cause
 
 from tests.simulation.cluster import MemberWorld
 from tests.simulation.node import Timing
-from tests.simulation.scripted import CALM, ScriptedWorld
+from tests.simulation.scripted import NO_FAULTS, ScriptedWorld
 from tests.simulation.setup import Faults, Setup
 
 PROMOTE_AFTER_SECONDS = 2.0
 UNITS_PER_SECOND = 100
 
 
-def fifteen(faults: Faults = CALM, promote_after: float = PROMOTE_AFTER_SECONDS) -> Setup:
+def fifteen(faults: Faults = NO_FAULTS, promote_after: float = PROMOTE_AFTER_SECONDS) -> Setup:
     return Setup(
         members=15,
         clients=3,
@@ -56,15 +56,15 @@ class LostZone(LargeWorld):
 
     votes_lost = 0
 
-    def story(self) -> None:
+    def script(self) -> None:
         self.wait_for("five voters over three zones", self.formed)
-        assert self.spread() == [2, 2, 1]
+        assert self.voters_per_zone() == [2, 2, 1]
         zone = self.zone_of(self.leaders()[0].id)
         self.votes_lost = len(self.configuration().voters & set(self.in_zone(zone)))
         before = self.acknowledged
         self.lose_zone(zone, for_good=True)
         self.wait_for("five voters among the living", self.living_voters)
-        assert self.spread() == [3, 2]
+        assert self.voters_per_zone() == [3, 2]
         after = self.acknowledged
         assert after > before, "nothing was served while the votes moved"
         self.wait_for("more writes", lambda: self.acknowledged_beyond(after + 20))
@@ -73,17 +73,17 @@ class LostZone(LargeWorld):
 class ZoneReturns(LargeWorld):
     """A zone is lost for a while; when it is back the votes are spread over the zones again, once all is calm."""
 
-    def story(self) -> None:
+    def script(self) -> None:
         self.wait_for("five voters over three zones", self.formed)
         zone = self.zone_of(self.leaders()[0].id)
         self.lose_zone(zone, for_good=True)
         self.wait_for("five voters among the living", self.living_voters)
-        assert self.spread() == [3, 2]
+        assert self.voters_per_zone() == [3, 2]
         self.gone.clear()
         for member in self.in_zone(zone):
             self.start(self.nodes[member])
         began = self.now
-        self.wait_for("votes in all zones", lambda: self.formed() and self.spread() == [2, 2, 1])
+        self.wait_for("votes in all zones", lambda: self.formed() and self.voters_per_zone() == [2, 2, 1])
         waited = (self.now - began) / UNITS_PER_SECOND
         calm = STABLE_PERIOD_FACTOR * self.setup.promote_after
         assert waited >= 0.6 * calm, "not before all was calm (clocks run unevenly)"
@@ -95,7 +95,7 @@ class ZoneReturns(LargeWorld):
 class LostVoters(LargeWorld):
     """Voters die for good, one after the other, until only five of fifteen members are left."""
 
-    def story(self) -> None:
+    def script(self) -> None:
         for left in range(14, 4, -1):
             self.wait_for("five living voters", self.living_voters)
             victim = self.rng.choice(sorted(self.configuration().voters))

@@ -12,7 +12,7 @@ import pytest
 
 from tests.simulation.checks import Violation
 from tests.simulation.cluster import MemberWorld, absences, torrents
-from tests.simulation.hard import HardWorld, failing_disks, losses
+from tests.simulation.hardware_world import HardwareWorld, failing_disks, losses
 from tests.simulation.setup import Setup
 from tests.support.adr.injected_bugs import Patch, buffer_written_without_sync, last_block_not_padded
 
@@ -41,8 +41,8 @@ def run(world_class: Any, shape: Shape, seed: int) -> MemberWorld:
     [
         (MemberWorld, torrents, ("recovered by row 13", "recovered by row 8")),
         pytest.param(MemberWorld, absences, ("snapshots installed",), marks=pytest.mark.long),
-        (HardWorld, losses, ("rings lost",)),
-        (HardWorld, failing_disks, ("disk errors survived by a drain or flush", "ended by a disk error (other)")),
+        (HardwareWorld, losses, ("rings lost",)),
+        (HardwareWorld, failing_disks, ("disk errors survived by a drain or flush", "ended by a disk error (other)")),
     ],
     ids=["power cuts", "snapshots", "lost buffers", "failing disks"],
 )

@@ -125,7 +125,7 @@ def test_seeds_cover_a_crash_at_every_step_of_a_snapshot() -> None:
 class ClientsOnly(MemberWorld):
     """Checks responses only through the client history, without knowledge of the members' state."""
 
-    def demand_floor(self, *_: object) -> None: ...
+    def require_min_revision(self, *_: object) -> None: ...
 
 
 @pytest.mark.interpreted("plants a bug")

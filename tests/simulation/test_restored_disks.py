@@ -22,9 +22,9 @@ from raftkv_node.server.peers.vote_gate import Gate
 
 from tests.simulation.checks import Violation
 from tests.simulation.cluster import MemberWorld
+from tests.simulation.log_model import Durable, DurableLogModel
 from tests.simulation.member import MemberNode
 from tests.simulation.setup import Faults, Setup
-from tests.simulation.truth import Durable, DurableLogModel
 
 SEEDS = range(6)
 PLANTED_SEEDS = range(20)
@@ -73,7 +73,7 @@ class RestorableNode(MemberNode):
         """Replaces the stopped member's disk with the copy."""
         shutil.rmtree(self.place.folder / "data")
         (self.place.folder / "copy").rename(self.place.folder / "data")
-        self.place.disk = self.place.all_certain()
+        self.place.disk = self.place.as_synced()
         self.place._uncertain = {}
         self.log = Believing(self.log)
         self.committed_index = 0

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.simulation import soak
-from tests.simulation.soak_record import NotAdded, Record, both, joined, ranges_of
+from tests.simulation.soak_record import MergeError, Record, both, joined, ranges_of
 from tests.simulation.soak_runs import Outcome, Run
 
 
@@ -34,7 +34,7 @@ def test_merged_records_sum_their_counts_and_keep_commit_and_seeds(tmp_path: Pat
     ("other", "why"), [(record("def", range(20, 25)), "it is of abc"), (record("abc", range(15, 25)), "15 to 19")]
 )
 def test_a_record_rejects_another_commit_and_duplicate_seeds(other: Record, why: str) -> None:
-    with pytest.raises(NotAdded, match=why):
+    with pytest.raises(MergeError, match=why):
         record("abc", range(10, 20)).check(other)
 
 
@@ -64,7 +64,7 @@ def ends_its_process(run: Run) -> Outcome:
 
 
 def test_a_run_whose_process_dies_is_reported_as_a_failure_with_its_seed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(soak, "play_in_time", ends_its_process)
+    monkeypatch.setattr(soak, "play_with_timeout", ends_its_process)
     counts, played, failures = soak.soak(range(5), 3600.0, 1, patience_seconds=5.0)
     assert counts["events"] == 4
     assert [(one.rule, one.run.seed) for one in failures] == [("LOST", 3)]

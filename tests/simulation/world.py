@@ -65,7 +65,7 @@ class World:
         """Messages that were sent over each link, and the highest number that has arrived there."""
         self.arrived: dict[tuple[int, int], int] = {}
         self.faulty = True
-        self.struck: list[str] = []
+        self.occurred_faults: list[str] = []
         """The faults that have occurred, each identified by its event number and kind, or by its crash number."""
         self.skipped = frozenset(self.setup.skip)
         self.fault_events = self.deaths = 0
@@ -197,11 +197,11 @@ class World:
 
     def reach(self, node: SimNode, point: str) -> None:
         self.points[point] = self.points.get(point, 0) + 1
-        if self.faulty and self.rng.random() < self.setup.faults.crash and self.dies():
+        if self.faulty and self.rng.random() < self.setup.faults.crash and self.crash_occurs():
             self.note(f"{node.id} dies {point}")
             raise CrashError(point)
 
-    def dies(self) -> bool:
+    def crash_occurs(self) -> bool:
         """Whether the next randomly chosen crash happens or is skipped."""
         self.deaths += 1
         return self.happens(f"death {self.deaths}")
@@ -210,7 +210,7 @@ class World:
         """Whether a single fault takes place, or is one of those that are left out."""
         if fault in self.skipped:
             return False
-        self.struck.append(fault)
+        self.occurred_faults.append(fault)
         return True
 
     def send(self, message: Message) -> None:
@@ -364,7 +364,7 @@ class World:
             self.cut_one_way()
         for kind, chance, action in (
             ("sleep", faults.sleep, self.sleep),
-            ("away", faults.away, self.take_away),
+            ("away", faults.away, self.start_long_outage),
             ("freeze", faults.freeze, self.freeze),
             ("change", faults.change, self.change),
             ("transfer", faults.transfer, self.transfer),
@@ -379,7 +379,7 @@ class World:
         self.asleep[member] = self.now + self.rng.randint(50, 500)
         self.note(f"{member} sleeps until {self.asleep[member]}")
 
-    def take_away(self) -> None:
+    def start_long_outage(self) -> None:
         """Kill a member that the others can do without, for a long time."""
         if len(self.nodes) < 3 or not all(node.up for node in self.nodes.values()):
             return
@@ -438,11 +438,11 @@ class World:
         """Proposes a membership change at a member that considers itself the leader. Its view may be stale."""
         for node in self.leaders():
             index, configuration = node.raft.committed_configuration
-            change = self.wish(configuration)
+            change = self.random_change(configuration)
             if change is not None:
                 self.act(node, self.change_now, node, change, index)
 
-    def wish(self, configuration: Configuration) -> ConfigurationChange | None:
+    def random_change(self, configuration: Configuration) -> ConfigurationChange | None:
         """Returns a random membership change."""
         rng, voters = self.rng, configuration.voters
         others = sorted(configuration.learners | configuration.standbys)

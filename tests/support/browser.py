@@ -49,7 +49,7 @@ class Tab:
             while not await self.ask(f"Boolean({expression})"):
                 await asyncio.sleep(0.1)
 
-    async def picture(self, path: Path) -> None:
+    async def screenshot(self, path: Path) -> None:
         """Saves a screenshot as a PNG."""
         path.write_bytes(base64.b64decode((await self._do("Page.captureScreenshot"))["data"]))
 

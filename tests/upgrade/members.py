@@ -38,7 +38,7 @@ def level_of(version: str) -> int:
     return max(level for level, first in FIRST_RELEASE.items() if order.index(first) <= order.index(version))
 
 
-def is_outgrown(version: str) -> bool:
+def is_too_old_after_finalizing(version: str) -> bool:
     """Whether a finalized cluster has a feature level that this release does not support."""
     return level_of(version) < FEATURE_LEVEL
 
@@ -81,14 +81,14 @@ class Member(NodeProcess):
         return answer.hash, answer.compact_revision
 
 
-class Journey:
+class UpgradeRun:
     """A cluster that moves from release to release while clients record their operations."""
 
     def __init__(self, cluster: Cluster, record: Record, seed: str) -> None:
         self.cluster, self._record, self._rng = cluster, record, random.Random(seed)
         self._turns = 0
 
-    def go(self, version: str) -> None:
+    def switch_to(self, version: str) -> None:
         """Switches all members to a release in random order, each as soon as the previous member serves again."""
         for member in self._rng.sample(self.cluster.members, len(self.cluster.members)):
             self._turns += 1
@@ -102,7 +102,7 @@ class Journey:
             if self._turns % 3 == 2:
                 self._kill_one()
 
-    def make_final(self) -> None:
+    def finalize(self) -> None:
         """Finalizes the upgrade. All members run this checkout and enable its features once they agree on them."""
         for member in self.cluster.members:
             member.end(kill=False)
@@ -137,7 +137,7 @@ class Journey:
 
     def _let_each_release_lead(self) -> None:
         for version in sorted({one.version for one in self.cluster.members}):
-            self.hand_lead_to(self._rng.choice([one for one in self.cluster.members if one.version == version]))
+            self.transfer_leadership(self._rng.choice([one for one in self.cluster.members if one.version == version]))
             before = len(self._record.acknowledged)
             wait_until(
                 f"writes under {version}", lambda b=before: len(self._record.acknowledged) >= b + WRITES_UNDER_A_LEADER
@@ -152,12 +152,12 @@ class Journey:
 
     def _write_large_values(self, away: Member) -> None:
         session = Session("bulk", self._record)
-        session.go_to(self._rng.choice([one for one in self.cluster.members if one is not away]))
+        session.connect_to(self._rng.choice([one for one in self.cluster.members if one is not away]))
         for number in range(LARGE_VALUES):
             session.call(Put(key=LARGE + b"%d" % number, value=LARGE_VALUE), CALL_SECONDS)
         session.close()
 
-    def hand_lead_to(self, member: Member) -> None:
+    def transfer_leadership(self, member: Member) -> None:
         """Transfers leadership, like `etcdctl move-leader`."""
         target = member.status().header.member_id
 

@@ -12,7 +12,7 @@ from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from tests.e2e.kube import playground
 from tests.e2e.released_operator import released_operator
 from tests.e2e.trials import Trial
-from tests.upgrade.members import PRESENT, TESTED_RELEASES, is_outgrown, level_of
+from tests.upgrade.members import PRESENT, TESTED_RELEASES, is_too_old_after_finalizing, level_of
 from tools.releases import program
 
 UNTOUCHED_SECONDS = 20.0
@@ -29,13 +29,13 @@ def test_a_cluster_changes_its_version_by_edits_of_its_resource(tmp_path: Path, 
             for version in (PRESENT, released, PRESENT):
                 trial.patch({"version": version})
                 _wait_for_version(trial, version)
-                trial.check_nobody_given_up()
-            if is_outgrown(released):
+                trial.check_no_member_replaced()
+            if is_too_old_after_finalizing(released):
                 assert trial.status()["featureLevel"] == level_of(released)
                 trial.patch({"upgrade": {"finalizeAfter": "1s"}})
                 trial.wait("end of the upgrade", lambda: trial.status()["featureLevel"] == FEATURE_LEVEL)
                 _is_refused(trial, released)
-        trial.check_nobody_given_up()
+        trial.check_no_member_replaced()
 
 
 def _released_image(released: str) -> tuple[str, str]:
@@ -49,7 +49,7 @@ def _wait_for_version(trial: Trial, version: str) -> None:
     """
 
     def is_reached() -> bool:
-        return trial.as_wished() and {member.get("version") for member in trial.status()["members"]} == {version}
+        return trial.matches_spec() and {member.get("version") for member in trial.status()["members"]} == {version}
 
     trial.wait(f"version {version}", is_reached)
 
@@ -58,10 +58,10 @@ def _is_refused(trial: Trial, version: str) -> None:
     """Checks that a version that is too old restarts no member, and that correcting it restores a healthy status."""
     pods = trial.pods()
     trial.patch({"version": version})
-    trial.wait("refusal", lambda: trial.says("VersionTooOld", FIRST_RELEASE[FEATURE_LEVEL]))
-    trial.bear(UNTOUCHED_SECONDS)
+    trial.wait("refusal", lambda: trial.status_contains("VersionTooOld", FIRST_RELEASE[FEATURE_LEVEL]))
+    trial.wait_without_replacement(UNTOUCHED_SECONDS)
     trial.patch({"version": PRESENT})
-    trial.wait("state as wished", trial.as_wished)
+    trial.wait("state as wished", trial.matches_spec)
     assert trial.pods() == pods
 
 
@@ -78,7 +78,7 @@ def test_an_operator_upgrade_or_rollback_restarts_no_member(tmp_path: Path, rele
         with released_operator(kubectl, released) as operator, trial.under_writes():
             pods = trial.pods()
             for version in (PRESENT, released, PRESENT):
-                operator.become(version)
-                trial.bear(UNTOUCHED_SECONDS)
-                trial.wait("state as wished", trial.as_wished)
+                operator.switch_to(version)
+                trial.wait_without_replacement(UNTOUCHED_SECONDS)
+                trial.wait("state as wished", trial.matches_spec)
                 assert trial.pods() == pods, f"the operator of {version} has restarted members"

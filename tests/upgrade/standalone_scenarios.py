@@ -13,14 +13,22 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.chaos.load import Record
 from tests.chaos.members import Patience
-from tests.chaos.observers import Witnesses
+from tests.chaos.observers import Observers
 from tests.support.engine.certificates import Authority
 from tests.support.fixed_seeds import choose_seed
 from tests.support.histories.checker import check
 from tests.support.server.processes import Cluster, cluster, wait_until
 from tests.support.store.page_faults import replace_bytes
 from tests.support.values import incompressible
-from tests.upgrade.members import PRESENT, RETENTION, TESTED_RELEASES, Journey, Member, is_outgrown, program
+from tests.upgrade.members import (
+    PRESENT,
+    RETENTION,
+    TESTED_RELEASES,
+    Member,
+    UpgradeRun,
+    is_too_old_after_finalizing,
+    program,
+)
 
 KINDS = [(3, "adr")] if "SHORT" in os.environ else [(3, "adr"), (3, "disk"), (5, "adr"), (5, "disk")]
 
@@ -35,23 +43,23 @@ def test_an_upgrade_can_be_rolled_back_without_data_loss_until_finalized(
     program(released)
     record = Record()
     with cluster(tmp_path, size, mode, RETENTION, lambda *place: Member(*place, version=released)) as made:
-        journey = Journey(made, record, seed)
+        journey = UpgradeRun(made, record, seed)
         for leg, version in enumerate((PRESENT, released, PRESENT)):
-            with Witnesses(f"{seed}/{leg}", made, record) as witnesses:
-                journey.go(version)
+            with Observers(f"{seed}/{leg}", made, record) as witnesses:
+                journey.switch_to(version)
                 witnesses.settle()
-            _agree(made)
-        with Witnesses(f"{seed}/final", made, record) as witnesses:
-            journey.make_final()
-            if is_outgrown(released):
+            _check_identical_data(made)
+        with Observers(f"{seed}/final", made, record) as witnesses:
+            journey.finalize()
+            if is_too_old_after_finalizing(released):
                 journey.is_refused(released)
             wait_until("stored checksums", lambda: all(one.metric("raftkv_checksums_stored") for one in made.members))
             witnesses.settle()
-        _agree(made)
+        _check_identical_data(made)
         print(check(record.history))
 
 
-def _agree(made: Cluster) -> None:
+def _check_identical_data(made: Cluster) -> None:
     """Checks that all members have byte-identical data."""
     revision = made.members[0].status().header.revision
     Patience("same data on all members").until(lambda: len({one.hash_at(revision) for one in made.members}) == 1)
@@ -77,7 +85,7 @@ def test_members_of_two_releases_replicate_over_tls(tmp_path: Path, released: st
             Patience(f"write through {member.name}").until(lambda one=member: _write(one))
             # One link suffices for a quorum, so a handshake that fails in the other direction shows only in the log.
             wait_until(f"link from {member.name}", lambda one=member: "peer link is up" in one.log_text())
-        _agree(made)
+        _check_identical_data(made)
 
 
 def test_d21_checksums_are_stored_only_after_finalization_and_never_certify_old_damage(tmp_path: Path) -> None:
@@ -102,7 +110,7 @@ def test_d21_checksums_are_stored_only_after_finalization_and_never_certify_old_
         assert total("raftkv_checksums_stored") == total("raftkv_digest_mismatch") == 0
         restart(first, "0.3.0", b"balance=1000", b"balance=9000")
         first.version = PRESENT
-        Journey(made, Record(), "").make_final()
+        UpgradeRun(made, Record(), "").finalize()
         before = total("raftkv_digest_comparisons_total")
         wait_until("two comparisons", lambda: total("raftkv_digest_comparisons_total") >= before + 2)
         assert (total("raftkv_digest_mismatch"), total("raftkv_checksums_stored")) == (3, 0)

@@ -28,7 +28,7 @@ Op, Compare = r.RequestOp, r.Compare
 Case = tuple[str, Callable[[Client], Any]]
 
 
-def said(call: Callable[[], Any]) -> str:
+def outcome_of(call: Callable[[], Any]) -> str:
     """Makes a call and returns a short summary of its outcome."""
     try:
         answer = call()
@@ -187,10 +187,10 @@ def _services() -> Iterator[Case]:
 def _before(nobody: Client) -> Iterator[tuple[str, str]]:
     """Creates the users and enables auth."""
     enable = r.AuthEnableRequest()
-    yield "enable without root", said(lambda: nobody.auth.AuthEnable(enable) and None)
-    yield "log in while nobody has to", said(lambda: nobody.log_in("root") and None)
+    yield "enable without root", outcome_of(lambda: nobody.auth.AuthEnable(enable) and None)
+    yield "log in while nobody has to", outcome_of(lambda: nobody.log_in("root") and None)
     nobody.auth.UserAdd(r.AuthUserAddRequest(name="root", password="pw"))
-    yield "enable with a root without the role", said(lambda: nobody.auth.AuthEnable(enable) and None)
+    yield "enable with a root without the role", outcome_of(lambda: nobody.auth.AuthEnable(enable) and None)
     nobody.auth.UserGrantRole(r.AuthUserGrantRoleRequest(user="root", role="root"))
     nobody.auth.RoleAdd(r.AuthRoleAddRequest(name="root"))
     add_user(nobody, "reader", (READ, b"a", b"b"))
@@ -205,11 +205,11 @@ def _before(nobody: Client) -> Iterator[tuple[str, str]]:
         nobody.lease.LeaseGrant(r.LeaseGrantRequest(ID=lease, TTL=600))
         if key:
             nobody.kv.Put(r.PutRequest(key=key, value=b"value", lease=lease))
-    yield "enable", said(lambda: nobody.auth.AuthEnable(enable) and None)
+    yield "enable", outcome_of(lambda: nobody.auth.AuthEnable(enable) and None)
     for name, password in (("root", "wrong"), ("who", "pw"), ("cert", "pw"), ("", ""), ("root", "x" * 100)):
         yield (
             f"log in as {name or 'nobody'} with {password[:9]}",
-            said(lambda name=name, password=password: nobody.log_in(name, password) and None),
+            outcome_of(lambda name=name, password=password: nobody.log_in(name, password) and None),
         )
 
 
@@ -217,20 +217,23 @@ def _after(root: Client, users: dict[str, Client]) -> Iterator[tuple[str, str]]:
     """Exercises the protection of root, token invalidation, and disabling auth."""
     auth = root.auth
     name = r.RangeRequest(key=b"a1")
-    yield "delete root", said(lambda: auth.UserDelete(r.AuthUserDeleteRequest(name="root")))
-    yield "take root's role", said(lambda: auth.UserRevokeRole(r.AuthUserRevokeRoleRequest(name="root", role="root")))
-    yield "delete the role root", said(lambda: auth.RoleDelete(r.AuthRoleDeleteRequest(role="root")))
+    yield "delete root", outcome_of(lambda: auth.UserDelete(r.AuthUserDeleteRequest(name="root")))
+    yield (
+        "take root's role",
+        outcome_of(lambda: auth.UserRevokeRole(r.AuthUserRevokeRoleRequest(name="root", role="root"))),
+    )
+    yield "delete the role root", outcome_of(lambda: auth.RoleDelete(r.AuthRoleDeleteRequest(role="root")))
     auth.UserChangePassword(r.AuthUserChangePasswordRequest(name="reader", password="new"))
-    yield "a token from before another password", said(lambda: users["reader"].kv.Range(name).count)
-    yield "the password from before", said(lambda: root.log_in("reader") and None)
-    yield "the new one", said(lambda: root.log_in("reader", "new").kv.Range(name).count)
+    yield "a token from before another password", outcome_of(lambda: users["reader"].kv.Range(name).count)
+    yield "the password from before", outcome_of(lambda: root.log_in("reader") and None)
+    yield "the new one", outcome_of(lambda: root.log_in("reader", "new").kv.Range(name).count)
     auth.UserDelete(r.AuthUserDeleteRequest(name="both"))
-    yield "the token of a user who is gone", said(lambda: users["both"].kv.Range(name).count)
+    yield "the token of a user who is gone", outcome_of(lambda: users["both"].kv.Range(name).count)
     auth.AuthDisable(r.AuthDisableRequest())
-    yield "nobody, when nobody has to log in", said(lambda: users[""].kv.Range(name).count)
-    yield "an old token then", said(lambda: users["both"].kv.Range(name).count)
+    yield "nobody, when nobody has to log in", outcome_of(lambda: users[""].kv.Range(name).count)
+    yield "an old token then", outcome_of(lambda: users["both"].kv.Range(name).count)
     users[""].auth.AuthEnable(r.AuthEnableRequest())
-    yield "a token from before it was disabled", said(lambda: root.kv.Range(name).count)
+    yield "a token from before it was disabled", outcome_of(lambda: root.kv.Range(name).count)
 
 
 def answers(endpoint: str) -> Iterator[str]:
@@ -242,7 +245,7 @@ def answers(endpoint: str) -> Iterator[str]:
     users |= {"": nobody, "void": Client(nobody.member, "nonsense.1")}
     for caller in CALLERS:
         for name, call in (*_ranges(), *_writes(), *_txns(), *_streams(), *_services()):
-            answer = said(lambda call=call, caller=caller: call(users[caller]))
+            answer = outcome_of(lambda call=call, caller=caller: call(users[caller]))
             yield f"{caller or 'nobody'}: {name}: {answer}"
     for name, answer in _after(users["root"], users):
         yield f"{name}: {answer}"

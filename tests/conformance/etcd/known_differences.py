@@ -10,7 +10,7 @@ from typing import Any
 
 from raftkv_node.pb import rpc_pb2
 
-from tests.conformance.etcd.operations import Compressed, Operation, PassingLearner, ToItself
+from tests.conformance.etcd.operations import Compressed, Operation, TransientLearner, WithOwnMemberId
 from tests.conformance.etcd.responses import Difference, differences
 from tests.conformance.etcd.servers import Answer
 
@@ -19,7 +19,7 @@ NO_SPACE = "etcdserver: mvcc: database space exceeded"
 
 
 @dataclass(frozen=True)
-class Met:
+class Mismatch:
     """An operation to which the two servers responded differently."""
 
     operation: Operation
@@ -39,13 +39,13 @@ class Known:
 
     name: str
     reason: str
-    covers: Callable[[Met], bool]
+    covers: Callable[[Mismatch], bool]
     """Whether this entry explains every difference between the two responses."""
     diverges: bool = False
     """Whether the servers' states differ afterwards."""
 
 
-def _is(request: type[Operation], *fields: str) -> Callable[[Met], bool]:
+def _is(request: type[Operation], *fields: str) -> Callable[[Mismatch], bool]:
     """Returns a predicate that matches requests of this type whose responses differ only in `fields`."""
     return lambda met: isinstance(met.operation, request) and met.fields <= set(fields)
 
@@ -65,7 +65,7 @@ def _ranges(request: Any, answer: Any) -> Iterator[tuple[Any, Any]]:
             yield from _ranges(getattr(op, kind), getattr(response, kind.replace("request", "response")))
 
 
-def _same_without(met: Met, blur: Callable[[Any, Any, Any], None]) -> bool:
+def _same_without(met: Mismatch, blur: Callable[[Any, Any, Any], None]) -> bool:
     """Whether the responses are equal after `blur` has edited both results of each range request."""
     request = met.operation.request if isinstance(met.operation, Compressed) else met.operation
     if not isinstance(request, (Range, rpc_pb2.TxnRequest)) or met.etcd.code != "OK" or met.ours.code != "OK":
@@ -86,21 +86,21 @@ _SORTED_BY = {
 }
 
 
-def _equal_ones_anyhow(asked: Any, etcd: Any, ours: Any) -> None:
+def _ignore_order_of_ties(asked: Any, etcd: Any, ours: Any) -> None:
     """Ignores the order of keys that are equal in the sort target."""
     name = _SORTED_BY.get(asked.sort_target)
     if name and [getattr(kv, name) for kv in etcd.kvs] == [getattr(kv, name) for kv in ours.kvs]:
         del etcd.kvs[:], ours.kvs[:]
 
 
-def _cut_first(asked: Any, etcd: Any, ours: Any) -> None:
+def _ignore_limit_before_sort(asked: Any, etcd: Any, ours: Any) -> None:
     if asked.limit > 0 and asked.sort_target != Range.KEY and asked.sort_order == Range.NONE:
         del etcd.kvs[:], ours.kvs[:]
     else:
-        _equal_ones_anyhow(asked, etcd, ours)
+        _ignore_order_of_ties(asked, etcd, ours)
 
 
-def _hash_of_a_compaction(met: Met) -> bool:
+def _hash_of_a_compaction(met: Mismatch) -> bool:
     if not isinstance(met.operation, rpc_pb2.HashKVRequest) or not met.etcd.messages:
         return False
     if met.ours.messages:
@@ -167,12 +167,12 @@ KNOWN: Sequence[Known] = (
     Known(
         "order of equal keys",
         "what is sorted by something else than the key is in the order of the keys where it is equal; in etcd in any",
-        lambda met: _same_without(met, _equal_ones_anyhow),
+        lambda met: _same_without(met, _ignore_order_of_ties),
     ),
     Known(
         "limit, sort target and no order",
         "the first of the sorted keys; etcd takes the first by key, and sorts these",
-        lambda met: _same_without(met, _cut_first),
+        lambda met: _same_without(met, _ignore_limit_before_sort),
     ),
     Known(
         "HashKV says of which revision",
@@ -214,7 +214,7 @@ KNOWN: Sequence[Known] = (
         "one peer URL",
         "a member has one address for the others",
         lambda met: (
-            isinstance(met.operation, PassingLearner)
+            isinstance(met.operation, TransientLearner)
             and len(met.operation.urls) > 1
             and met.fields <= {"answer.header.revision", "answer.members.peerURLs"}
         ),
@@ -222,17 +222,17 @@ KNOWN: Sequence[Known] = (
     Known(
         "code of the last member's removal",
         "FAILED_PRECONDITION, as for any change that leaves too few members; etcd has UNKNOWN, with the same text",
-        lambda met: met.operation == ToItself(rpc_pb2.MemberRemoveRequest, "ID") and met.fields == {"code"},
+        lambda met: met.operation == WithOwnMemberId(rpc_pb2.MemberRemoveRequest, "ID") and met.fields == {"code"},
     ),
 )
 
 
-def explanation(met: Met) -> Known | None:
+def explanation(met: Mismatch) -> Known | None:
     """Returns the known difference that explains a mismatch, if any."""
     return next((known for known in KNOWN if known.covers(met)), None)
 
 
-def parts(met: Met) -> Iterator[Met]:
+def parts(met: Mismatch) -> Iterator[Mismatch]:
     """Splits a compound operation into its mismatching requests. Yields any other operation whole."""
     requests = getattr(met.operation, "requests", None)
     if requests is None or len(met.etcd.messages) != len(met.ours.messages):
@@ -241,4 +241,4 @@ def parts(met: Met) -> Iterator[Met]:
     for request, *answers in zip_longest((None, *requests), met.etcd.messages, met.ours.messages):
         etcd, ours = (Answer([], *one) if isinstance(one, tuple) else Answer([one]) for one in answers)
         if found := differences(etcd, ours):
-            yield Met(met.operation if request is None else request, etcd, ours, found)
+            yield Mismatch(met.operation if request is None else request, etcd, ours, found)

@@ -48,7 +48,7 @@ class Compressed:
 
 
 @dataclass(frozen=True)
-class ToItself:
+class WithOwnMemberId:
     """A request whose `field` is set to the ID of the member that receives it."""
 
     request: type[Message]
@@ -71,14 +71,14 @@ class KeepAlive:
 
 
 @dataclass(frozen=True)
-class PassingLease:
+class TransientLease:
     """Grants a lease with a server-chosen ID and revokes it immediately."""
 
     seconds: int
 
 
 @dataclass(frozen=True)
-class EndingLease:
+class ExpiringLease:
     """Lets a lease with keys expire, and collects the resulting watch events."""
 
     lease: int
@@ -87,7 +87,7 @@ class EndingLease:
 
 
 @dataclass(frozen=True)
-class PassingLearner:
+class TransientLearner:
     """Adds a learner and removes it immediately."""
 
     urls: tuple[str, ...]
@@ -126,7 +126,7 @@ class Unwatch:
 
 
 @dataclass(frozen=True)
-class Told:
+class CollectEvents:
     """Collects the events that the long-lived stream has delivered since the last collection."""
 
 
@@ -138,14 +138,24 @@ class History:
 
 
 @dataclass(frozen=True)
-class Forgotten:
+class CompactedWatch:
     """A watch that begins before the compacted revision."""
 
     create: Watch
 
 
 Operation = (
-    Message | Compressed | ToItself | Raw | KeepAlive | PassingLease | Watching | Unwatch | Told | History | Forgotten
+    Message
+    | Compressed
+    | WithOwnMemberId
+    | Raw
+    | KeepAlive
+    | TransientLease
+    | Watching
+    | Unwatch
+    | CollectEvents
+    | History
+    | CompactedWatch
 )
 
 
@@ -272,7 +282,7 @@ def _transaction(draw: random.Random, view: View, keys: Iterator[bytes], depth: 
     return Txn(compare=compare, success=branches[0], failure=branches[1])
 
 
-def a_swap(draw: random.Random, view: View) -> Txn:
+def a_compare_and_put(draw: random.Random, view: View) -> Txn:
     """Returns Kubernetes' write pattern: put the key if it is unchanged, and read it otherwise."""
     key = draw.choice(KEYS)
     seen = draw.choice((0, max(0, view.revision - draw.randint(0, 2 * len(KEYS)))))
@@ -284,7 +294,7 @@ def a_swap(draw: random.Random, view: View) -> Txn:
 
 def a_transaction(draw: random.Random, view: View) -> Txn:
     if draw.random() < 0.3:
-        return a_swap(draw, view)
+        return a_compare_and_put(draw, view)
     if draw.random() < 0.01:
         return Txn(success=[Op(request_put=Put(key=b"many/%d" % number)) for number in range(draw.choice((128, 129)))])
     return _transaction(draw, view, iter(draw.sample(KEYS, len(KEYS))), depth=2)
@@ -308,7 +318,7 @@ def a_lease_call(draw: random.Random, _view: View) -> Operation:
         return rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=draw.random() < 0.7)
     if kind < 0.85:
         return rpc_pb2.LeaseLeasesRequest()
-    return KeepAlive(lease) if kind < 0.95 else PassingLease(draw.choice((-1, 0, 1, 2, 50)))
+    return KeepAlive(lease) if kind < 0.95 else TransientLease(draw.choice((-1, 0, 1, 2, 50)))
 
 
 def _watch(draw: random.Random) -> Watch:
@@ -328,14 +338,14 @@ def a_watch_call(draw: random.Random, view: View) -> Operation:
         if draw.random() < 0.3:
             request.watch_id = draw.randint(1, 12)
         return Watching(request)
-    return Unwatch(draw.randint(0, 12)) if kind < 0.4 else Told()
+    return Unwatch(draw.randint(0, 12)) if kind < 0.4 else CollectEvents()
 
 
 def a_history(draw: random.Random, view: View) -> Operation:
     if draw.random() < 0.2:
         request = _watch(draw)
         request.start_revision = max(1, view.compacted - draw.randint(1, 3))
-        return Forgotten(request)
+        return CompactedWatch(request)
     creates = [_watch(draw) for _ in range(draw.randint(1, 6))]
     for request in creates:
         request.start_revision = draw.randint(view.compacted, view.revision)
@@ -352,7 +362,7 @@ def _permission(draw: random.Random) -> Permission:
     return Permission(permType=draw.randint(0, 2), key=key, range_end=end)
 
 
-def an_account_call(draw: random.Random, _view: View) -> Message:
+def a_user_or_role_call(draw: random.Random, _view: View) -> Message:
     user, role = draw.choice(USERS), draw.choice(ROLES)
     permission = _permission(draw)
     makers: Sequence[Callable[[], Message]] = (
@@ -394,7 +404,7 @@ def an_alarm(draw: random.Random, view: View) -> Operation:
 
 def calls_of_users(draw: random.Random, view: View) -> Operation:
     makers: Sequence[Callable[[random.Random, View], Operation]] = (
-        *(a_range, a_range, a_transaction, a_transaction, a_lease_call, a_compaction, an_account_call),
+        *(a_range, a_range, a_transaction, a_transaction, a_lease_call, a_compaction, a_user_or_role_call),
         *(a_lock_or_election_call, lambda _draw, _view: rpc_pb2.StatusRequest()),
         *(lambda _draw, _view: rpc_pb2.MemberListRequest(), lambda _draw, _view: rpc_pb2.HashKVRequest()),
         *(lambda draw, _view: a_put(draw, _key(draw)), lambda draw, _view: a_deletion(draw, _key(draw))),
@@ -444,14 +454,14 @@ def a_maintenance_call(draw: random.Random, view: View) -> Operation:
         lambda: rpc_pb2.MoveLeaderRequest(targetID=draw.choice((0, 1))),
         lambda: rpc_pb2.MemberRemoveRequest(ID=1),
         lambda: rpc_pb2.MemberPromoteRequest(ID=1),
-        lambda: ToItself(rpc_pb2.MoveLeaderRequest, "targetID"),
-        lambda: ToItself(rpc_pb2.MemberRemoveRequest, "ID"),
-        lambda: ToItself(rpc_pb2.MemberPromoteRequest, "ID"),
+        lambda: WithOwnMemberId(rpc_pb2.MoveLeaderRequest, "targetID"),
+        lambda: WithOwnMemberId(rpc_pb2.MemberRemoveRequest, "ID"),
+        lambda: WithOwnMemberId(rpc_pb2.MemberPromoteRequest, "ID"),
         lambda: health_pb2.HealthCheckRequest(service=draw.choice(("", "etcdserverpb.KV", "unknown"))),
         lambda: Compressed(a_range(draw, view)),
         lambda: Compressed(a_put(draw, _key(draw))),
         lambda: Raw(draw.choice(_PATHS), b"\xff\xff\xff"),
-        lambda: PassingLearner(draw.choice(((), ("no url",), _urls(draw), _urls(draw)))),
+        lambda: TransientLearner(draw.choice(((), ("no url",), _urls(draw), _urls(draw)))),
         lambda: rpc_pb2.MemberUpdateRequest(ID=1, peerURLs=_urls(draw)),
     )
     return draw.choice(makers)()
@@ -466,13 +476,13 @@ _KINDS: Sequence[tuple[float, Callable[[random.Random, View], Operation]]] = (
     (6, a_lease_call),
     (5, a_watch_call),
     (0.3, a_history),
-    (2, an_account_call),
+    (2, a_user_or_role_call),
     (2, a_maintenance_call),
     (0.05, a_large_put),
     (0.2, an_alarm),
     (0.5, calls_of_users),
     (2, a_lock_or_election_call),
-    (0.01, lambda draw, _view: EndingLease(99, tuple(draw.sample(KEYS, 3)))),
+    (0.01, lambda draw, _view: ExpiringLease(99, tuple(draw.sample(KEYS, 3)))),
 )
 _MAKERS = [maker for _, maker in _KINDS]
 _WEIGHTS = list(accumulate(weight for weight, _ in _KINDS))

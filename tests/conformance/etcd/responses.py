@@ -24,7 +24,7 @@ class Difference(NamedTuple):
     ours: Any
 
 
-class Normal:
+class Normalizer:
     """Removes the values that necessarily differ from one server's responses: identities, sizes and elapsed time."""
 
     def __init__(self) -> None:
@@ -83,7 +83,7 @@ class Normal:
             self._first_auth_revision = message.authRevision
         message.authRevision -= self._first_auth_revision
 
-    _changes: dict[type[Message], Callable[[Normal, Any], None]] = {  # noqa: RUF012
+    _changes: dict[type[Message], Callable[[Normalizer, Any], None]] = {  # noqa: RUF012
         rpc_pb2.LeaseTimeToLiveResponse: _time_to_live,
         rpc_pb2.MemberListResponse: _members,
         rpc_pb2.MemberAddResponse: _members,

@@ -20,11 +20,11 @@ from time import monotonic
 
 from raftkv_node.pb import rpc_pb2
 
-from tests.conformance.etcd.known_differences import KNOWN, Met, explanation, parts
+from tests.conformance.etcd.known_differences import KNOWN, Mismatch, explanation, parts
 from tests.conformance.etcd.operations import Operation, View, operation
-from tests.conformance.etcd.responses import Hashes, Normal, differences
-from tests.conformance.etcd.servers import Answer, Side
-from tests.conformance.etcd.shrinking import fewest
+from tests.conformance.etcd.responses import Hashes, Normalizer, differences
+from tests.conformance.etcd.servers import Answer, ServerClient
+from tests.conformance.etcd.shrinking import minimal_subset
 from tests.support.server.etcd_process import EtcdProcess, etcd_programs
 from tests.support.server.processes import cluster, wait_until
 from tools import EXIT_UNAVAILABLE, PackageUnavailable
@@ -39,13 +39,13 @@ class Finding:
     """An operation, by number, whose responses differ without a known reason."""
 
     number: int
-    met: Met
+    mismatch: Mismatch
 
 
 class Pair:
     """Both servers, and counts of the operations and known differences."""
 
-    def __init__(self, etcd: Side, ours: Side) -> None:
+    def __init__(self, etcd: ServerClient, ours: ServerClient) -> None:
         self._etcd, self._ours = etcd, ours
         self.operations = 0
         self.known: Counter[str] = Counter()
@@ -66,7 +66,7 @@ class Pair:
     def series(self, seed: int, numbers: Iterable[int]) -> Finding | None:
         """Runs operations until the first unexplained difference, which it returns."""
         view = self._begin()
-        normal_etcd, normal_ours, hashes = Normal(), Normal(), Hashes()
+        normal_etcd, normal_ours, hashes = Normalizer(), Normalizer(), Hashes()
         for number in numbers:
             wanted = operation(seed, number, view)
             answered = self._etcd.ask(wanted)
@@ -75,7 +75,7 @@ class Pair:
             hashes.settle(etcd, ours)
             self.operations += 1
             found = differences(etcd, ours)
-            for met in parts(Met(wanted, etcd, ours, found)) if found else ():
+            for met in parts(Mismatch(wanted, etcd, ours, found)) if found else ():
                 known = explanation(met)
                 if known is None:
                     return Finding(number, met)
@@ -90,10 +90,14 @@ class Pair:
 
         def shows(tried: Sequence[int]) -> bool:
             found = self.series(seed, tried)
-            return found is not None and found.number == finding.number and found.met.fields == finding.met.fields
+            return (
+                found is not None
+                and found.number == finding.number
+                and found.mismatch.fields == finding.mismatch.fields
+            )
 
         upto = [number for number in numbers if number <= finding.number]
-        return fewest(upto, shows) if shows(upto) else upto
+        return minimal_subset(upto, shows) if shows(upto) else upto
 
 
 def _after(view: View, done: Operation, answer: Answer) -> View:
@@ -118,7 +122,7 @@ def pair(folder: Path) -> Iterator[Pair]:
         cluster(folder / "etcd", 1, "disk", (*FLAGS, "--log-level", "error"), make=EtcdProcess) as etcd,
         cluster(folder / "raftkv", 1, "adr", FLAGS) as ours,
     ):
-        sides = [Side(one.members[0].endpoint) for one in (etcd, ours)]
+        sides = [ServerClient(one.members[0].endpoint) for one in (etcd, ours)]
         wait_until("members that list their client URLs", lambda: all(side.is_published for side in sides))
         try:
             yield Pair(*sides)
@@ -127,10 +131,13 @@ def pair(folder: Path) -> Iterator[Pair]:
                 side.close()
 
 
-def told(seed: int, numbers: Sequence[int], finding: Finding) -> str:
+def format_finding(seed: int, numbers: Sequence[int], finding: Finding) -> str:
     """Formats a finding, with the command that reproduces it."""
-    lines = [f"{type(finding.met.operation).__name__} is answered differently:", f"  {finding.met.operation}".rstrip()]
-    lines += [f"  {one.field}: etcd {one.etcd!r}, RaftKV {one.ours!r}" for one in finding.met.differences]
+    lines = [
+        f"{type(finding.mismatch.operation).__name__} is answered differently:",
+        f"  {finding.mismatch.operation}".rstrip(),
+    ]
+    lines += [f"  {one.field}: etcd {one.etcd!r}, RaftKV {one.ours!r}" for one in finding.mismatch.differences]
     lines.append(f"  repeat: make conformance SEED={seed} ONLY={','.join(map(str, numbers))}")
     return "\n".join(lines)
 
@@ -144,9 +151,9 @@ def compare(both: Pair, seed: int, operations: int, findings: int = 1) -> list[s
         first += SERIES
         finding = both.series(seed, numbers)
         if finding is not None:
-            kind = type(finding.met.operation), frozenset(finding.met.fields)
+            kind = type(finding.mismatch.operation), frozenset(finding.mismatch.fields)
             if kind not in found:
-                found[kind] = told(seed, both.shrunk(seed, numbers, finding), finding)
+                found[kind] = format_finding(seed, both.shrunk(seed, numbers, finding), finding)
                 print(found[kind], flush=True)
     return list(found.values())
 
@@ -168,7 +175,7 @@ def _main() -> int:
             if options.only:
                 numbers = [int(number) for number in options.only.split(",")]
                 finding = both.series(options.seed, numbers)
-                found = [] if finding is None else [told(options.seed, numbers, finding)]
+                found = [] if finding is None else [format_finding(options.seed, numbers, finding)]
                 print(*found, sep="\n")
             else:
                 found = compare(both, options.seed, options.operations, options.findings)

@@ -17,26 +17,26 @@ from raftkv_node.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2, rpc_pb2_
 from tests.conformance.etcd.operations import (
     SENTINEL,
     Alarmed,
+    CollectEvents,
+    CompactedWatch,
     Compressed,
-    EndingLease,
-    Forgotten,
+    ExpiringLease,
     History,
     KeepAlive,
     LoggedIn,
     Operation,
-    PassingLearner,
-    PassingLease,
     Raw,
-    ToItself,
-    Told,
+    TransientLearner,
+    TransientLease,
     Unwatch,
     Watching,
+    WithOwnMemberId,
 )
 from tests.support.server.processes import channel
 
 SECONDS = 20
 """Timeout for each response, far above any normal latency."""
-ASK_AGAIN_SECONDS = 0.01
+PROGRESS_RETRY_SECONDS = 0.01
 """Retry interval for progress requests, which a server ignores while a watch lags."""
 SENTINEL_WATCH = 1000
 """Higher than any generated watch ID."""
@@ -95,8 +95,8 @@ class _Watches:
 
     def __init__(self, call: Any) -> None:
         self._stream = _Stream(call)
-        self._told: dict[int, Any] = {}
-        self._unasked: list[Any] = []
+        self._delivered_events: dict[int, Any] = {}
+        self._unsolicited: list[Any] = []
         self._alive: set[int] = set()
 
     def next(self, seconds: float = SECONDS) -> Any:
@@ -111,7 +111,7 @@ class _Watches:
     def _keep(self, response: Any) -> None:
         """Appends a response to its watch's events. A revision split without fragmentation is marked as torn."""
         events = [event for event in response.events if event.kv.key != SENTINEL]
-        told = self._told.setdefault(response.watch_id, rpc_pb2.WatchResponse(watch_id=response.watch_id))
+        told = self._delivered_events.setdefault(response.watch_id, rpc_pb2.WatchResponse(watch_id=response.watch_id))
         torn = told.events and events and told.events[-1].kv.mod_revision == events[0].kv.mod_revision
         if torn and not told.fragment:
             told.cancel_reason = "torn"
@@ -137,10 +137,10 @@ class _Watches:
         self._alive.remove(watch_id)
         return [self.next()]
 
-    def told(self) -> list[Any]:
+    def take_events(self) -> list[Any]:
         """Returns and clears the accumulated events in watch ID order, followed by the unsolicited responses."""
-        told, unasked = self._told, self._unasked
-        self._told, self._unasked = {}, []
+        told, unasked = self._delivered_events, self._unsolicited
+        self._delivered_events, self._unsolicited = {}, []
         return [*(told[watch_id] for watch_id in sorted(told) if told[watch_id].events), *unasked]
 
     def read_until(self, revision: int) -> None:
@@ -150,7 +150,7 @@ class _Watches:
             if response.events:
                 self._keep(response)
             else:
-                self._unasked.append(response)
+                self._unsolicited.append(response)
             if any(event.kv.mod_revision >= revision for event in response.events if event.kv.key == SENTINEL):
                 return
 
@@ -165,7 +165,7 @@ class _Watches:
             self._stream.send(WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
             try:
                 while True:
-                    found.append(self.next(ASK_AGAIN_SECONDS))
+                    found.append(self.next(PROGRESS_RETRY_SECONDS))
                     if found[-1].watch_id == -1:
                         return found
             except queue.Empty:
@@ -176,7 +176,7 @@ class _Watches:
         self._stream.close()
 
 
-class Side:
+class ServerClient:
     """A client for one of the two compared servers."""
 
     def __init__(self, endpoint: str) -> None:
@@ -228,32 +228,32 @@ class Side:
             case Compressed(request):
                 call = self._calls[type(request)]
                 return Answer([call(request, timeout=SECONDS, compression=grpc.Compression.Gzip)])
-            case ToItself(request, name):
+            case WithOwnMemberId(request, name):
                 return Answer([self._call(request(**{name: self._member_id}))])
             case Raw(path, payload):
                 return Answer([self._channel.unary_unary(path)(payload, timeout=SECONDS)])
             case KeepAlive(lease):
                 return self._keep_alive(lease)
-            case PassingLease(seconds):
-                return self._passing_lease(seconds)
-            case EndingLease(lease, keys):
-                return self._ending_lease(lease, keys)
-            case PassingLearner(urls):
-                return self._passing_learner(urls)
+            case TransientLease(seconds):
+                return self._transient_lease(seconds)
+            case ExpiringLease(lease, keys):
+                return self._expiring_lease(lease, keys)
+            case TransientLearner(urls):
+                return self._transient_learner(urls)
             case Alarmed(alarm, requests):
                 return self._alarmed(alarm, requests)
             case LoggedIn():
                 return self._logged_in(operation)
             case History(creates):
                 return self._history(creates)
-            case Forgotten(create):
-                return self._forgotten(create)
+            case CompactedWatch(create):
+                return self._compacted_watch(create)
             case Watching(create):
                 return Answer([self._watching().create(create)])
             case Unwatch(watch_id):
                 return self._unwatch(watch_id)
-            case Told():
-                return self._told()
+            case CollectEvents():
+                return self._delivered_events()
         raise TypeError(operation)
 
     # -- leases -------------------------------------------------------------------------------------------------------
@@ -264,13 +264,13 @@ class Side:
         self._keep_alives.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
         return Answer([self._keep_alives.next()])
 
-    def _passing_lease(self, seconds: int) -> Answer:
+    def _transient_lease(self, seconds: int) -> Answer:
         granted = self._call(rpc_pb2.LeaseGrantRequest(TTL=seconds))
         self._call(rpc_pb2.LeaseRevokeRequest(ID=granted.ID))
         granted.ID = min(granted.ID, 1)
         return Answer([granted])
 
-    def _ending_lease(self, lease: int, keys: Iterable[bytes]) -> Answer:
+    def _expiring_lease(self, lease: int, keys: Iterable[bytes]) -> Answer:
         watches = _Watches(rpc_pb2_grpc.WatchStub(self._channel).Watch)
         try:
             granted = self._call(rpc_pb2.LeaseGrantRequest(ID=lease, TTL=1))
@@ -285,10 +285,10 @@ class Side:
     def _alarmed(self, alarm: int, requests: Iterable[Message]) -> Answer:
         """Sends the requests while the alarm is active. An error is recorded as its code and text."""
         raised = self._call(rpc_pb2.AlarmRequest(action=1, alarm=alarm, memberID=self._member_id))
-        answers = [self._told_of(request) for request in requests]
+        answers = [self._response_or_error(request) for request in requests]
         return Answer([raised, *answers, self._disarm(alarm)])
 
-    def _told_of(self, request: Message, metadata: Metadata = ()) -> Any:
+    def _response_or_error(self, request: Message, metadata: Metadata = ()) -> Any:
         """Returns the response, or the code and text of the error."""
         answer = self._answer(lambda: Answer([self._call(request, metadata)]))
         return answer.messages[0] if answer.messages else (answer.code, answer.text)
@@ -306,18 +306,18 @@ class Side:
         """
         self._close_streams()
         for name in ("root", "ann", "bob"):
-            self._told_of(rpc_pb2.AuthUserDeleteRequest(name=name))
+            self._response_or_error(rpc_pb2.AuthUserDeleteRequest(name=name))
             self._call(rpc_pb2.AuthUserAddRequest(name=name, password=PASSWORD))
         for name, role in (("root", "root"), ("ann", "reader")):
-            self._told_of(rpc_pb2.AuthRoleAddRequest(name=role))
+            self._response_or_error(rpc_pb2.AuthRoleAddRequest(name=role))
             self._call(rpc_pb2.AuthUserGrantRoleRequest(user=name, role=role))
         for permission in operation.permissions:
-            self._told_of(rpc_pb2.AuthRoleGrantPermissionRequest(name="reader", perm=permission))
+            self._response_or_error(rpc_pb2.AuthRoleGrantPermissionRequest(name="reader", perm=permission))
         enabled = self._call(rpc_pb2.AuthEnableRequest())
         try:
             tokens = {name: self._token(name) for name in ("root", "ann", "bob")} | {"": ()}
             answers = [
-                self._told_of(request, tokens[user])
+                self._response_or_error(request, tokens[user])
                 for user, request in zip(operation.users, operation.requests, strict=True)
             ]
         finally:
@@ -330,7 +330,7 @@ class Side:
 
     # -- members ------------------------------------------------------------------------------------------------------
 
-    def _passing_learner(self, urls: Iterable[str]) -> Answer:
+    def _transient_learner(self, urls: Iterable[str]) -> Answer:
         added = self._call(rpc_pb2.MemberAddRequest(peerURLs=urls, isLearner=True))
         removed = self._call(rpc_pb2.MemberRemoveRequest(ID=added.member.ID))
         return Answer([added, removed])
@@ -343,17 +343,17 @@ class Side:
             self._watches.create(rpc_pb2.WatchCreateRequest(key=SENTINEL, watch_id=SENTINEL_WATCH))
         return self._watches
 
-    def _told(self) -> Answer:
+    def _delivered_events(self) -> Answer:
         if self._watches is None:
             return Answer()
         put = self._call(rpc_pb2.PutRequest(key=SENTINEL))
         self._watches.read_until(put.header.revision)
-        return Answer([put, *self._watches.told()])
+        return Answer([put, *self._watches.take_events()])
 
     def _unwatch(self, watch_id: int) -> Answer:
         """Reads all pending events before it cancels the watch, because cancellation may drop them."""
         watches = self._watching()
-        told = self._told().messages
+        told = self._delivered_events().messages
         return Answer([*told, *watches.cancel(watch_id)])
 
     def _history(self, creates: Iterable[Any]) -> Answer:
@@ -361,11 +361,11 @@ class Side:
         try:
             created = [watches.create(create) for create in creates]
             others = [] if all(one.canceled for one in created) else watches.read_all()
-            return Answer([*created, *watches.told(), *others])
+            return Answer([*created, *watches.take_events(), *others])
         finally:
             watches.close()
 
-    def _forgotten(self, create: Any) -> Answer:
+    def _compacted_watch(self, create: Any) -> Answer:
         watches = _Watches(rpc_pb2_grpc.WatchStub(self._channel).Watch)
         try:
             return Answer([watches.create(create), watches.next()])

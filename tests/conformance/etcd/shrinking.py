@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 
-def fewest(numbers: Sequence[int], shows: Callable[[Sequence[int]], bool]) -> Sequence[int]:
+def minimal_subset(numbers: Sequence[int], shows: Callable[[Sequence[int]], bool]) -> Sequence[int]:
     """Returns a subset of `numbers` that still satisfies `shows` and from which no number can be removed.
 
     The last number is always kept. Halves are removed first, then smaller and smaller chunks.

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 from raftkv_node.pb import rpc_pb2
 
-from tests.conformance.etcd.known_differences import Met, explanation
+from tests.conformance.etcd.known_differences import Mismatch, explanation
 from tests.conformance.etcd.responses import differences
 from tests.conformance.etcd.run import compare, pair
 from tests.conformance.etcd.servers import Answer
-from tests.conformance.etcd.shrinking import fewest
+from tests.conformance.etcd.shrinking import minimal_subset
 
 
 @pytest.mark.slow
@@ -24,9 +24,9 @@ def test_random_operations_get_the_same_responses_as_from_etcd(tmp_path: Path, o
 def test_a_differing_response_is_reported_with_its_field_path() -> None:
     answers = [Answer([rpc_pb2.RangeResponse(kvs=[{"key": b"k", "version": version}], count=1)]) for version in (1, 2)]
     assert differences(*answers) == [("answer[0].kvs[0].version", 1, 2)]
-    assert explanation(Met(rpc_pb2.RangeRequest(key=b"k"), *answers, differences(*answers))) is None
+    assert explanation(Mismatch(rpc_pb2.RangeRequest(key=b"k"), *answers, differences(*answers))) is None
 
 
 def test_shrinking_keeps_only_the_operations_that_reproduce_a_difference() -> None:
-    assert fewest(range(100), lambda tried: {3, 50, 99} <= set(tried)) == [3, 50, 99]
-    assert fewest([7], lambda _: True) == [7]
+    assert minimal_subset(range(100), lambda tried: {3, 50, 99} <= set(tried)) == [3, 50, 99]
+    assert minimal_subset([7], lambda _: True) == [7]

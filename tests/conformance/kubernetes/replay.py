@@ -46,7 +46,7 @@ NODE = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "spec": 
 NODES_POD = "/api/v1/namespaces/conf/pods/q"
 NODE_LOSS_SECONDS = 30.0
 PAUSE_LIMIT_SECONDS = 3.0
-PATIENCE_SECONDS = 5.0
+TIMEOUT_SECONDS = 5.0
 COMMAND_SECONDS = 60.0
 _PLACEHOLDER = re.compile(r"\{(rv|uid):([^}]+)\}")
 _STRICT = re.compile(r"/apis/example\.dev/v1/")
@@ -128,7 +128,7 @@ class Replay:
                     if self.waits and not under_way:
                         await asyncio.sleep(min(pause, PAUSE_LIMIT_SECONDS))
                 elif pause:
-                    patience = (pause + PATIENCE_SECONDS) * self.waits
+                    patience = (pause + TIMEOUT_SECONDS) * self.waits
                 pause = 0.0
                 if self.waits and request["label"] == NODE_NEEDED_BY:
                     await self._admin(session, "POST", "/api/v1/nodes", NODE)

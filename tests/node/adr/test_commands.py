@@ -32,7 +32,7 @@ from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
 from raftkv_node.cli import main
 from raftkv_node.config import EXIT_USAGE
 
-from tests.support.adr.harness import CLUSTER, NUMBER, Machine, Member, contents, durably, entries
+from tests.support.adr.harness import CLUSTER, NUMBER, Machine, Member, append_durably, contents, entries
 from tests.support.adr.sysfs import Sysfs
 
 Cli = Callable[..., tuple[int, list[str]]]
@@ -60,10 +60,10 @@ def real(folder: Path) -> Member:
 def write_and_close(member: Member, clean: bool, drained: bool = False) -> None:
     log, recovered = member.open()
     follows = recovered.last_index + 1
-    durably(log, [hard_state(3, 5, follows), *entries(3, follows, 4)])
+    append_durably(log, [hard_state(3, 5, follows), *entries(3, follows, 4)])
     if drained and isinstance(log, RingLog):
         log.drain()
-        durably(log, entries(3, follows + 4, 2))
+        append_durably(log, entries(3, follows + 4, 2))
     log.close(clean=clean)
 
 
@@ -113,7 +113,7 @@ def test_verify_fails_for_a_truncated_or_missing_log_buffer(real: Member, cli: C
 
 def test_verify_and_drain_leave_a_running_member_alone(real: Member, cli: Cli) -> None:
     log, _ = real.open()
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     for command in ("verify", "drain"):
         code, lines = cli(command, real.data)
         assert code == EXIT_OWNED

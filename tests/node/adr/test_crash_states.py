@@ -13,13 +13,13 @@ from tests.support.adr.crash import Disk, Inode
 from tests.support.adr.crash_generations import explore as explore_generations
 from tests.support.adr.crash_scenarios import SCENARIOS, Scenario, run
 from tests.support.adr.crash_states import EMPTY, Allowed, Bounds, State, Tree, Violation
-from tests.support.adr.injected_bugs import PLANTS, Plant, explore
+from tests.support.adr.injected_bugs import BUGS, InjectedBug, explore
 from tests.support.fixed_seeds import choose_seed
 
 QUICK = Bounds(exhaustive=16, samples=2, second_every=40, second_moments=4)
 
 
-def case_id(item: Scenario | Plant) -> str:
+def case_id(item: Scenario | InjectedBug) -> str:
     return item.name.replace(" ", "-")
 
 
@@ -40,8 +40,8 @@ def test_d1_torn_write_does_not_revive_a_record_of_an_older_generation() -> None
     assert tally.exhausted == tally.moments == 10 and tally.exhaustive > 40
 
 
-@pytest.mark.parametrize("plant", PLANTS, ids=case_id)
-def test_injected_bug_is_detected(plant: Plant) -> None:
+@pytest.mark.parametrize("plant", BUGS, ids=case_id)
+def test_injected_bug_is_detected(plant: InjectedBug) -> None:
     assert explore(plant, 1, QUICK).violations, "no crash state exposed the injected bug"
 
 

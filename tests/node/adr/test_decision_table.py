@@ -28,7 +28,7 @@ from raftkv_node.adr.manifest import MANIFEST_FILE, State, read_manifest
 from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.ring_log import RingLog
 
-from tests.support.adr.harness import MEMBER, Member, contents, durably, entries
+from tests.support.adr.harness import MEMBER, Member, append_durably, contents, entries
 from tests.support.adr.sysfs import Sysfs
 
 EXITS = {
@@ -56,7 +56,7 @@ def assert_refused(member: Member, row: int, kind: Refusal, says: str = "", opti
 def write_and_close(member: Member, count: int = 3, *, clean: bool, drain: bool = False) -> None:
     """Opens the log, appends a few entries and closes it."""
     log, recovered = member.open()
-    durably(log, entries(1, recovered.last_index + 1, count))
+    append_durably(log, entries(1, recovered.last_index + 1, count))
     if drain:
         assert isinstance(log, RingLog)
         log.drain()
@@ -185,7 +185,7 @@ def test_row_6_log_buffer_with_same_generation_but_different_uuid_is_rejected(me
 def test_row_7_prepared_manifest_with_a_used_log_buffer_is_rejected(member: Member) -> None:
     copy = member.folder / "copy"
     log, _ = member.open(files=CopyAtPrepared(member.data, copy))
-    durably(log, entries(1, 1, 2))
+    append_durably(log, entries(1, 1, 2))
     log.close(clean=False)
     shutil.rmtree(member.data)
     copy.rename(member.data)
@@ -360,11 +360,11 @@ def test_row_11_error_for_a_locally_missing_log_buffer_names_the_local_path(
 def test_row_12_disk_that_lacks_already_drained_records_is_rejected(member: Member) -> None:
     log, _ = member.open()
     assert isinstance(log, RingLog)
-    durably(log, entries(1, 1, 2))
+    append_durably(log, entries(1, 1, 2))
     log.drain()
     copy = member.folder / "copy"
     shutil.copytree(member.data, copy)
-    durably(log, entries(1, 3, 2))
+    append_durably(log, entries(1, 3, 2))
     log.drain()
     log.close(clean=False)
     shutil.rmtree(member.data)

@@ -11,11 +11,11 @@ import pytest
 from raftkv_node.adr import Files, Log, Owned, RingFull
 from raftkv_node.adr.held_files import MAX_HELD_SEGMENTS
 
-from tests.support.adr.harness import LOCAL_DISK, Member, durably, entries
+from tests.support.adr.harness import LOCAL_DISK, Member, append_durably, entries
 
 
 def append(log: Log, count: int = 3) -> None:
-    durably(log, entries(1, log.last_index + 1, count))
+    append_durably(log, entries(1, log.last_index + 1, count))
 
 
 def held_log(member: Member, earlier_starts: int = 2) -> Log:

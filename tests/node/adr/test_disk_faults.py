@@ -30,7 +30,7 @@ from raftkv_node.adr.ring_log import DRAIN_TRIES, RingLog
 from raftkv_node.adr.segments import LARGE_WRITE_BYTES, REBUILT_SUFFIX, SEGMENT_HEADER_BYTES, Segments
 
 from tests.support.adr.faults import FaultyDisk
-from tests.support.adr.harness import NEVER_BYTES, Machine, Member, durably, entries, until
+from tests.support.adr.harness import NEVER_BYTES, Machine, Member, append_durably, entries, until
 
 SOON_SECONDS = 0.005
 
@@ -84,13 +84,13 @@ def test_d15_segment_is_rebuilt_after_a_failed_sync_or_write(member: Member, wha
     """The new file is built from the synced prefix and the log buffer. The failed file is never synced again."""
     disk = FaultyDisk()
     log = open_log(member, disk)
-    durably(log, entries(1, 1, 5))
+    append_durably(log, entries(1, 1, 5))
     until(lambda: drained(log))
     setattr(disk, what, 1)
-    durably(log, entries(1, 6, 5))
+    append_durably(log, entries(1, 6, 5))
     until(lambda: log.stats()["drain_errors"] == 1)
     until(lambda: drained(log))
-    durably(log, entries(1, 11, 5))
+    append_durably(log, entries(1, 11, 5))
     until(lambda: drained(log))
     assert log.failed is None
     assert log.stats()["segment_rebuilds"] == 1
@@ -129,10 +129,10 @@ def test_d15_injected_retry_of_a_failed_sync_is_detected(member: Member, monkeyp
     monkeypatch.setattr(Segments, "_suspect", property(lambda self: False, lambda self, value: None), raising=False)
     disk = FaultyDisk()
     log = open_log(member, disk)
-    durably(log, entries(1, 1, 5))
+    append_durably(log, entries(1, 1, 5))
     until(lambda: drained(log))
     disk.failing_syncs = 1
-    durably(log, entries(1, 6, 20))
+    append_durably(log, entries(1, 6, 20))
     until(lambda: drained(log))
     log.close(clean=False)
     assert disk.synced_again != []
@@ -144,12 +144,12 @@ def test_d15_injected_retry_of_a_failed_sync_is_detected(member: Member, monkeyp
 def test_d15_persistent_sync_failures_fail_the_log_after_limited_retries(member: Member) -> None:
     disk = FaultyDisk()
     log = open_log(member, disk)
-    durably(log, entries(1, 1, 2))
+    append_durably(log, entries(1, 1, 2))
     until(lambda: drained(log))
     reported_errors: list[Exception] = []
     log.on_failed = reported_errors.append
     disk.failing_syncs = 1000
-    durably(log, entries(1, 3, 1))
+    append_durably(log, entries(1, 3, 1))
     until(lambda: log.failed is not None)
     assert (len(reported_errors), disk.tries) == (1, DRAIN_TRIES)
     with pytest.raises(LogFailed):
@@ -166,7 +166,7 @@ def test_d15_first_failed_sync_fails_the_log_in_disk_mode(folder: Path) -> None:
     member = Member(folder, Machine(), ring=False).make()
     disk = FaultyDisk()
     log = open_log(member, disk)
-    durably(log, entries(1, 1, 2))
+    append_durably(log, entries(1, 1, 2))
     before = log.durable_lsn
     disk.failing_syncs = 1
     log.append(entries(1, 3, 1))
@@ -183,7 +183,7 @@ def after_a_failed_sync(folder: Path) -> tuple[Member, FaultyDisk, int]:
     member = Member(folder, Machine(), ring=False).make()
     disk = FaultyDisk()
     log = open_log(member, disk)
-    durably(log, entries(1, 1, 2))
+    append_durably(log, entries(1, 1, 2))
     disk.failing_syncs = 1
     log.append(entries(1, 3, 20))
     until(lambda: log.failed is not None)
@@ -218,7 +218,7 @@ def test_d15_failed_directory_sync_fails_the_log(member: Member) -> None:
     disk = FaultyDisk()
     log = open_log(member, disk)
     disk.failing_folder_syncs = 1
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     until(lambda: log.failed is not None)
     log.close(clean=False)
     assert_recovers(member, 3)
@@ -272,13 +272,13 @@ def test_d6_full_disk_raises_alarms_while_the_log_buffer_accepts_appends(member:
 def test_d6_segment_rebuild_waits_for_free_space(member: Member) -> None:
     disk = FaultyDisk()
     log = open_log(member, disk)
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     until(lambda: drained(log))
     disk.failing_syncs, disk.full = 1, False
-    durably(log, entries(1, 4, 3))
+    append_durably(log, entries(1, 4, 3))
     until(lambda: log.stats()["drain_errors_sync"] == 1)
     disk.full = True
-    durably(log, entries(1, 7, 3))
+    append_durably(log, entries(1, 7, 3))
     disk.full = False
     until(lambda: drained(log))
     assert disk.synced_again == []
@@ -291,7 +291,7 @@ def test_disk_mode_waits_for_free_space_and_resumes(folder: Path) -> None:
     member = Member(folder, Machine(), ring=False).make()
     disk = FaultyDisk()
     log = open_log(member, disk, segment_size_bytes=1024)
-    durably(log, entries(1, 1, 8))
+    append_durably(log, entries(1, 1, 8))
     before = log.durable_lsn
     disk.full = True
     log.append(entries(1, 9, 12))
@@ -300,7 +300,7 @@ def test_disk_mode_waits_for_free_space_and_resumes(folder: Path) -> None:
     assert log.durable_lsn == before, "unwritten entries must not be reported as durable"
     disk.full = False
     until(lambda: drained(log))
-    durably(log, entries(1, 33, 8))
+    append_durably(log, entries(1, 33, 8))
     assert log.failed is None
     log.close(clean=False)
     assert_recovers(member, 40)
@@ -348,7 +348,7 @@ def test_d6_log_buffer_absorbs_a_disk_stall_until_full_and_then_recovers(member:
 
 def test_healthy_log_reports_no_errors_backpressure_or_lag(either: Member) -> None:
     log = open_log(either, FaultyDisk())
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     until(lambda: drained(log))
     stats = log.stats()
     assert (stats["drain_errors"], stats["backpressure_milliseconds"], stats["drain_lag_milliseconds"]) == (0, 0, 0)
@@ -360,7 +360,7 @@ def test_drain_error_raises_an_alarm_until_a_drain_succeeds(member: Member) -> N
     disk = FaultyDisk()
     log = open_log(member, disk)
     assert isinstance(log, RingLog)
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     until(lambda: drained(log))
     log._stop_thread()
     disk.failing_syncs = 1
@@ -459,7 +459,7 @@ def test_flushes_in_disk_mode_seldom_make_a_segment_larger(on_disk: Member) -> N
     log = open_log(on_disk, WriteRecorder(), zero_ahead_bytes=16 << 10)
     sizes = []
     for index in range(1, 401):
-        durably(log, entries(1, index, 1))
+        append_durably(log, entries(1, index, 1))
         sizes.append(on_disk.segments()[-1].stat().st_size)
         assert sizes[-1] >= SEGMENT_HEADER_BYTES + log.durable_lsn
     grown = sum(1 for before, after in pairwise(sizes) if after > before)
@@ -472,7 +472,7 @@ def test_flushes_in_disk_mode_seldom_make_a_segment_larger(on_disk: Member) -> N
 def test_reopening_the_log_truncates_preallocated_zeros(on_disk: Member, clean: bool) -> None:
     """D3: after a clean shutdown the segment is truncated. Otherwise a copy replaces it."""
     log = open_log(on_disk, Files())
-    durably(log, entries(1, 1, 9))
+    append_durably(log, entries(1, 1, 9))
     end = log.durable_lsn
     log.close(clean=clean)
     (segment,) = on_disk.segments()
@@ -486,7 +486,7 @@ def test_zero_preallocation_covers_each_segment_and_overwrites_no_record(on_disk
     log = open_log(on_disk, files, zero_ahead_bytes=1 << 10, segment_size_bytes=4 << 10)
     index = 1
     for count in (1, 7, 2, 30, 1, 1, 12, 40) * 3:
-        durably(log, entries(1, index, count))
+        append_durably(log, entries(1, index, count))
         index += count
     log.close()
     assert len(files.made) > 3
@@ -502,7 +502,7 @@ def test_zero_preallocation_covers_each_segment_and_overwrites_no_record(on_disk
 @pytest.mark.parametrize("payload_bytes", [LARGE_WRITE_BYTES // 2, LARGE_WRITE_BYTES])
 def test_zeros_are_preallocated_only_after_small_writes(on_disk: Member, payload_bytes: int) -> None:
     log, _ = on_disk.open(zero_ahead_bytes=4096, segment_size_bytes=1 << 20)
-    durably(log, [entry(1, 1, 0, b"x" * payload_bytes)])
+    append_durably(log, [entry(1, 1, 0, b"x" * payload_bytes)])
     (segment,) = on_disk.data.rglob("*.seg")
     assert segment.read_bytes().endswith(bytes(4096)) == (payload_bytes < LARGE_WRITE_BYTES)
     log.close(clean=False)
@@ -511,13 +511,13 @@ def test_zeros_are_preallocated_only_after_small_writes(on_disk: Member, payload
 def test_zero_preallocation_does_not_take_space_from_records(on_disk: Member) -> None:
     """Records overwrite the zeros, so exactly as many records fit as without preallocation."""
     log = open_log(on_disk, Files(), zero_ahead_bytes=0)
-    durably(log, entries(1, 1, 40))
+    append_durably(log, entries(1, 1, 40))
     needed = SEGMENT_HEADER_BYTES + log.durable_lsn
     log.close(clean=False)
     shutil.rmtree(on_disk.data)
     files = WriteRecorder(room_bytes=needed)
     log = open_log(on_disk.make(), files, zero_ahead_bytes=4 << 10)
-    durably(log, entries(1, 1, 40))
+    append_durably(log, entries(1, 1, 40))
     assert files.room_bytes == 0 and log.failed is None and not log.alarms()
     log.append(entries(1, 41, 40))
     until(lambda: ALARM_NO_SPACE in log.alarms())
@@ -535,7 +535,7 @@ def test_zero_preallocation_on_a_full_disk_is_not_retried_at_every_flush(on_disk
     zero_ahead = log._segments._zero_ahead
     log._segments._zero_ahead = lambda end: tries.append(end) or zero_ahead(end)  # type: ignore[func-returns-value, method-assign]
     for index in range(1, 201):
-        durably(log, entries(1, index, 1))
+        append_durably(log, entries(1, index, 1))
     assert log.failed is None and not log.alarms()
     assert 1 <= len(tries) <= log.durable_lsn // (4 << 10) + 1
     log.close(clean=False)
@@ -546,7 +546,7 @@ def test_d15_io_error_during_zero_preallocation_fails_the_log(on_disk: Member) -
     """As after a failed record write, the file's contents on disk are unknown."""
     files = WriteRecorder()
     log = open_log(on_disk, files)
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     files.zeros_fail_with = errno.EIO
     for index in range(4, 100):
         if log.failed is None:
@@ -562,7 +562,7 @@ def test_zeros_are_not_preallocated_with_a_log_buffer_or_when_disabled(folder: P
     member = Member(folder, Machine(), ring=ring).make()
     files = WriteRecorder()
     log = open_log(member, files, zero_ahead_bytes=ahead)
-    durably(log, entries(1, 1, 5))
+    append_durably(log, entries(1, 1, 5))
     until(lambda: drained(log))
     log.close()
     assert files.made and not any(zeros for made in files.made.values() for *_, zeros in made)
@@ -570,7 +570,7 @@ def test_zeros_are_not_preallocated_with_a_log_buffer_or_when_disabled(folder: P
 
 def test_a_record_that_waits_for_the_drain_interval_raises_no_alarm(member: Member) -> None:
     log, _ = member.open(drain_interval_seconds=3600.0, stalled_after_seconds=0.001)
-    durably(log, entries(1, 1, 1))
+    append_durably(log, entries(1, 1, 1))
     until(lambda: log.lag_seconds() > 0.01)
     assert not log.alarms()
     log.close()

@@ -23,7 +23,7 @@ from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
 
 from tests.support.adr.crash import laboratory, newest, ring_image
-from tests.support.adr.harness import SMALL_RING_BYTES, Machine, Member, durably, entries, until
+from tests.support.adr.harness import SMALL_RING_BYTES, Machine, Member, append_durably, entries, until
 
 SEED = 0x5EED
 EXHAUSTIVE_WORDS = 12
@@ -170,7 +170,7 @@ def test_d2_a_segment_of_disk_mode_that_cannot_be_read_is_corrupt(
 ) -> None:
     member = Member(folder, Machine(), ring=False).make()
     log, _ = member.open()
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     log.close(clean=False)
     read = Path.open
 
@@ -192,14 +192,14 @@ def test_d3_truncated_torn_tail_does_not_reappear_after_a_restart(folder: Path) 
     """Disk mode: a batch of three is torn in its first record."""
     member = Member(folder, Machine(), ring=False).make()
     log, _ = member.open()
-    keep = durably(log, entries(1, 1, 2))
-    durably(log, entries(1, 3, 3))
+    keep = append_durably(log, entries(1, 1, 2))
+    append_durably(log, entries(1, 3, 3))
     log.close(clean=False)
     poke(member.segments()[0], SEGMENT_HEADER_BYTES + keep + 66, b"torn")
     log, recovered = member.open()
     assert (recovered.last_index, recovered.torn_tail_bytes) == (2, 2 * 128)
     assert member.segments()[0].stat().st_size == SEGMENT_HEADER_BYTES + keep, "cut off"
-    durably(log, entries(2, 3, 1))
+    append_durably(log, entries(2, 3, 1))
     log.close(clean=False)
     log, recovered = member.open()
     assert [(item.term, item.index) for item in recovered.entries] == [(1, 1), (1, 2), (2, 3)]
@@ -208,7 +208,7 @@ def test_d3_truncated_torn_tail_does_not_reappear_after_a_restart(folder: Path) 
 
 def test_d3_the_next_generation_starts_where_the_log_ends(either: Member) -> None:
     log, _ = either.open()
-    end = durably(log, entries(1, 1, 4))
+    end = append_durably(log, entries(1, 1, 4))
     log.close(clean=False)
     log, _ = either.open()
     assert log.durable_lsn >= end
@@ -280,7 +280,7 @@ def test_d4_disk_mode_reports_durability_only_after_the_sync(folder: Path) -> No
 def test_d5_every_segment_begins_with_hard_state_membership_and_position(either: Member) -> None:
     log, _ = either.open(segment_size_bytes=1024)
     for first in range(1, 41, 2):
-        durably(log, [hard_state(first, 7, first - 1), *entries(first, first, 2)])
+        append_durably(log, [hard_state(first, 7, first - 1), *entries(first, first, 2)])
         if isinstance(log, RingLog):
             log.drain()
     log.close(clean=False)
@@ -464,7 +464,7 @@ def test_d8_each_generation_has_its_own_uuid_file_and_secret(member: Member) -> 
 
 def test_d9_clean_shutdown_is_recorded_in_log_buffer_and_manifest(member: Member) -> None:
     log, _ = member.open()
-    end = durably(log, entries(1, 1, 3))
+    end = append_durably(log, entries(1, 1, 3))
     assert member.manifest().state == State.DIRTY
     assert not member.rings()[0].header.clean
     log.close()
@@ -478,7 +478,7 @@ def test_d9_clean_shutdown_is_recorded_in_log_buffer_and_manifest(member: Member
 
 def test_d11_log_files_are_accessible_only_to_their_owner(member: Member) -> None:
     log, _ = member.open()
-    durably(log, entries(1, 1, 1))
+    append_durably(log, entries(1, 1, 1))
     log.close()
     for found in member.folder.rglob("*"):
         if found.is_file():
@@ -499,7 +499,7 @@ def test_d11_missing_adr_path_is_reported_and_not_created(member: Member) -> Non
 
 def test_d14_the_newest_segment_is_never_deleted(either: Member) -> None:
     log, _ = either.open()
-    durably(log, entries(1, 1, 5))
+    append_durably(log, entries(1, 1, 5))
     if isinstance(log, RingLog):
         log.drain()
     log.release(1000)

@@ -9,7 +9,7 @@ import pytest
 from raftkv_node.adr import ALARM_NO_SPACE, Files, Unusable, hard_state
 from raftkv_node.adr.ring_log import RingLog
 
-from tests.support.adr.harness import Member, durably, entries, until
+from tests.support.adr.harness import Member, append_durably, entries, until
 
 SEGMENT_BYTES = 2048
 
@@ -36,10 +36,10 @@ def fill_disk(member: Member) -> SmallDisk:
     member.changes["zero_ahead_bytes"] = 0  # Otherwise a start frees space by truncating the zeros.
     log, _ = member.open(segment_size_bytes=SEGMENT_BYTES)
     for first in range(1, 101, 5):
-        durably(log, [hard_state(1, 9, first - 1), *entries(1, first, 5)])
+        append_durably(log, [hard_state(1, 9, first - 1), *entries(1, first, 5)])
         if isinstance(log, RingLog):
             log.drain()
-    durably(log, entries(1, 101, 1))
+    append_durably(log, entries(1, 101, 1))
     log.close(clean=False)
     used = sum(path.stat().st_size for path in member.data.rglob("*") if path.is_file())
     return SmallDisk(member.data, used)
@@ -114,10 +114,10 @@ def test_d14_a_segment_is_kept_until_the_manifest_records_its_successor(member: 
     fill_disk(member)
     disk = Files()
     log, _ = member.open(files=disk, segment_size_bytes=SEGMENT_BYTES, drain_interval_seconds=3600)
-    durably(log, entries(1, 102, 40))
+    append_durably(log, entries(1, 102, 40))
     log.drain()
     with patch.object(disk, "rename", side_effect=OSError(28, "No space left on device")):
-        durably(log, entries(1, 142, 1))
+        append_durably(log, entries(1, 142, 1))
         log.release(142)
         until(lambda: ALARM_NO_SPACE in log.alarms())
         log.close(clean=False)

@@ -13,13 +13,13 @@ from raftkv_node._engine import LogCorrupt
 from raftkv_node.adr import Refused, entry, next_generation
 from raftkv_node.adr.ring_log import RingLog
 
-from tests.support.adr.harness import Member, durably, entries
+from tests.support.adr.harness import Member, append_durably, entries
 
 
 def test_drain_beyond_the_durable_position_is_detected(member: Member) -> None:
     """A drain that reads beyond the last fence finds no record there and fails."""
     log, _ = member.open()
-    durably(log, entries(1, 1, 2))
+    append_durably(log, entries(1, 1, 2))
     assert isinstance(log, RingLog)
     ring = log._ring
     end = ring.durable_lsn
@@ -44,12 +44,12 @@ def test_drain_beyond_the_durable_position_is_detected(member: Member) -> None:
 
 def assert_stale_disk_is_rejected(member: Member) -> None:
     log, _ = member.open()
-    durably(log, entries(1, 1, 2))
+    append_durably(log, entries(1, 1, 2))
     log.close()
     copy = member.folder / "copy"
     shutil.copytree(member.data, copy)
     log, _ = member.open()
-    durably(log, [entry(1, 3, 0, b"forgotten")])
+    append_durably(log, [entry(1, 3, 0, b"forgotten")])
     log.close(clean=False)
     shutil.rmtree(member.data)
     copy.rename(member.data)

@@ -35,7 +35,16 @@ from raftkv_node.adr.manifest import MANIFEST_FILE, State
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES
 
 from tests.support.adr.faults import FaultyDisk
-from tests.support.adr.harness import LOCAL_DISK, PATIENCE_SECONDS, Machine, Member, contents, durably, entries, until
+from tests.support.adr.harness import (
+    LOCAL_DISK,
+    TIMEOUT_SECONDS,
+    Machine,
+    Member,
+    append_durably,
+    contents,
+    entries,
+    until,
+)
 
 MIB = 1 << 20
 
@@ -51,7 +60,7 @@ class Gated(Files):
     def _wait(self, fd: int) -> None:
         if not self.flowing.is_set() and Path(f"/proc/self/fd/{fd}").readlink().is_relative_to(self._directory):
             self.blocked.set()
-            assert self.flowing.wait(PATIENCE_SECONDS)
+            assert self.flowing.wait(TIMEOUT_SECONDS)
 
     def pwrite(self, fd: int, data: bytes | memoryview, offset: int) -> None:
         self._wait(fd)
@@ -72,7 +81,7 @@ def local(folder: Path) -> Iterator[Member]:
 
 def killed_with_undrained_entries(member: Member) -> None:
     log, _ = member.open()
-    durably(log, [hard_state(1, 0xA1, 0), *entries(1, 1, 3)])
+    append_durably(log, [hard_state(1, 0xA1, 0), *entries(1, 1, 3)])
     log.close(clean=False)
 
 
@@ -90,7 +99,7 @@ def test_d4_appends_do_not_wait_for_a_sync_and_share_the_next_one(local: Member)
     durable, syncs = log.durable_lsn, log.stats()["fences"]
     files.flowing.clear()
     log.append(entries(1, 1, 1))
-    assert files.blocked.wait(PATIENCE_SECONDS)
+    assert files.blocked.wait(TIMEOUT_SECONDS)
     ends = [log.append(entries(1, index, 1)) for index in range(2, 12)]
     assert (log.durable_lsn, reported, log.read_entries(1, 12, MIB)) == (durable, [], [])
     until(lambda: "a sync of the log buffer" in log.alarms().get(ALARM_STALLED, ""))
@@ -106,23 +115,23 @@ def test_a_stalled_data_volume_delays_no_append_until_the_buffer_is_full(local: 
     files = Gated(local.data)
     log, _ = local.open(files=files, adr_size_bytes=MIB, drain_interval_seconds=0.001)
     files.flowing.clear()
-    durably(log, entries(1, 1, 1))
-    assert files.blocked.wait(PATIENCE_SECONDS)
+    append_durably(log, entries(1, 1, 1))
+    assert files.blocked.wait(TIMEOUT_SECONDS)
     with pytest.raises(RingFull):
         while True:
-            durably(log, entries(1, log.last_index + 1, 1))
+            append_durably(log, entries(1, log.last_index + 1, 1))
     assert log.last_index >= (MIB - DATA_OFFSET_BYTES) // BLOCK_BYTES - 1
     assert (log.pressure(), log.headroom()) == (1.0, 0)
     files.flowing.set()
     until(lambda: log.pressure() == 0)
-    durably(log, entries(1, log.last_index + 1, 1))
+    append_durably(log, entries(1, log.last_index + 1, 1))
     log.close()
 
 
 def test_d18_a_destroyed_last_block_loses_no_earlier_sync(local: Member) -> None:
     log, _ = local.open()
-    durably(log, entries(1, 1, 2))
-    torn_lsn = durably(log, entries(1, 3, 1)) - 1
+    append_durably(log, entries(1, 1, 2))
+    torn_lsn = append_durably(log, entries(1, 3, 1)) - 1
     log.close(clean=False)
     with local.rings()[0].path.open("r+b") as file:
         file.seek(DATA_OFFSET_BYTES + torn_lsn // BLOCK_BYTES * BLOCK_BYTES)
@@ -132,8 +141,8 @@ def test_d18_a_destroyed_last_block_loses_no_earlier_sync(local: Member) -> None
 
 def test_d2_a_destroyed_block_before_a_later_sync_is_corruption(local: Member) -> None:
     log, _ = local.open()
-    lsn = durably(log, entries(1, 1, 2)) - 1
-    durably(log, entries(1, 3, 1))
+    lsn = append_durably(log, entries(1, 1, 2)) - 1
+    append_durably(log, entries(1, 3, 1))
     log.close(clean=False)
     with local.rings()[0].path.open("r+b") as file:
         file.seek(DATA_OFFSET_BYTES + lsn // BLOCK_BYTES * BLOCK_BYTES)
@@ -180,7 +189,7 @@ def test_a_record_larger_than_a_drain_chunk_is_drained(local: Member) -> None:
 def test_d15_a_failed_write_or_sync_fails_the_log_and_is_not_retried(local: Member, fault: str) -> None:
     files = FaultyDisk()
     log, _ = local.open(files=files)
-    durably(log, entries(1, 1, 2))
+    append_durably(log, entries(1, 1, 2))
     durable = log.durable_lsn
     setattr(files, fault, 1)
     log.append(entries(1, 3, 1))
@@ -257,12 +266,12 @@ def test_a_member_whose_undrained_buffer_is_gone_is_refused(local: Member, file_
 def test_an_older_copy_of_the_buffer_is_refused(local: Member) -> None:
     log, _ = local.open()
     assert isinstance(log, LocalDiskLog)
-    durably(log, entries(1, 1, 2))
+    append_durably(log, entries(1, 1, 2))
     path = local.rings()[0].path
     copy = path.read_bytes()
-    durably(log, entries(1, 3, 2))
+    append_durably(log, entries(1, 3, 2))
     log.drain()
-    durably(log, entries(1, 5, 1))
+    append_durably(log, entries(1, 5, 1))
     log.close(clean=False)
     path.write_bytes(copy)
     with pytest.raises(Refused, match="a restored volume") as refused:
@@ -313,7 +322,7 @@ def test_a_sync_of_one_block_does_not_dirty_the_zeros_around_it(tmp_path: Path) 
     log, _ = Member(tmp_path, Machine(), changes=dict(LOCAL_DISK)).make().open(adr_size_bytes=4 * MIB)
     before = dirtied_bytes()
     for index in range(1, 21):
-        durably(log, entries(1, index, 1))
+        append_durably(log, entries(1, index, 1))
     dirtied = dirtied_bytes() - before
     log.close()
     assert dirtied <= 20 * 8 * mmap.PAGESIZE

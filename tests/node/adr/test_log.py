@@ -32,7 +32,7 @@ from raftkv_node.adr import (
 from raftkv_node.adr.records import MARK_USER
 from raftkv_node.adr.ring_log import RingLog
 
-from tests.support.adr.harness import KIB, SMALL_RING_BYTES, Machine, Member, durably, entries, until
+from tests.support.adr.harness import KIB, SMALL_RING_BYTES, Machine, Member, append_durably, entries, until
 
 
 def test_a_new_log_is_empty(either: Member) -> None:
@@ -47,8 +47,8 @@ def test_a_new_log_is_empty(either: Member) -> None:
 @pytest.mark.parametrize("clean", [True, False])
 def test_all_that_was_durable_is_recovered(either: Member, clean: bool) -> None:
     log, _ = either.open()
-    durably(log, [hard_state(2, 0xA1, 0), configuration(1, 1, b"members"), *entries(2, 1, 5)])
-    durably(log, [*entries(2, 6, 3), hard_state(2, 0xA1, 7), mark(MARK_USER, 2, 7, b"opened")])
+    append_durably(log, [hard_state(2, 0xA1, 0), configuration(1, 1, b"members"), *entries(2, 1, 5)])
+    append_durably(log, [*entries(2, 6, 3), hard_state(2, 0xA1, 7), mark(MARK_USER, 2, 7, b"opened")])
     log.close(clean=clean)
     log, recovered = either.open()
     assert not recovered.fresh
@@ -64,8 +64,8 @@ def test_all_that_was_durable_is_recovered(either: Member, clean: bool) -> None:
 
 def test_conflicting_entry_replaces_the_log_from_its_index(either: Member) -> None:
     log, _ = either.open()
-    durably(log, entries(1, 1, 8))
-    durably(log, entries(2, 4, 2, b"new"))
+    append_durably(log, entries(1, 1, 8))
+    append_durably(log, entries(2, 4, 2, b"new"))
     assert log.last_index == 5
     for _ in range(2):
         found = log.read_entries(1, 100, 1 << 20)
@@ -78,20 +78,20 @@ def test_conflicting_entry_replaces_the_log_from_its_index(either: Member) -> No
 
 def test_a_gap_a_lower_term_or_a_second_vote_is_refused_and_nothing_is_written(either: Member) -> None:
     log, _ = either.open()
-    durably(log, [hard_state(3, 1, 0), *entries(3, 1, 2)])
+    append_durably(log, [hard_state(3, 1, 0), *entries(3, 1, 2)])
     for batch in (entries(3, 4, 1), [hard_state(2, 1, 0)], [hard_state(3, 2, 0)], [entry(3, 0, 0, b"")]):
         before = log.durable_lsn
         with pytest.raises(ValueError):
             log.append(batch)
         assert log.durable_lsn == before
-    durably(log, [hard_state(4, 2, 0), *entries(4, 3, 1)])
+    append_durably(log, [hard_state(4, 2, 0), *entries(4, 3, 1)])
     log.close()
 
 
 def test_a_snapshot_replaces_the_log(either: Member) -> None:
     log, _ = either.open()
-    durably(log, entries(1, 1, 4))
-    durably(log, [snapshot(5, 1000), *entries(5, 1001, 2)])
+    append_durably(log, entries(1, 1, 4))
+    append_durably(log, [snapshot(5, 1000), *entries(5, 1001, 2)])
     assert (log.first_index, log.last_index, log.term(1000)) == (1001, 1002, 5)
     log.close(clean=False)
     log, recovered = either.open()
@@ -106,7 +106,7 @@ def test_a_snapshot_replaces_the_log(either: Member) -> None:
 def test_old_segments_are_released_and_the_rest_is_recovered(either: Member) -> None:
     log, _ = either.open(segment_size_bytes=2048, recovered_entries_bytes=1024)
     for first in range(1, 101, 5):
-        durably(log, [hard_state(1, 9, first - 1), *entries(1, first, 5)])
+        append_durably(log, [hard_state(1, 9, first - 1), *entries(1, first, 5)])
         if isinstance(log, RingLog):
             log.drain()
     before = log.stats()["segments"]
@@ -129,9 +129,9 @@ def test_old_segments_are_released_and_the_rest_is_recovered(either: Member) -> 
 def test_a_disk_log_whose_newest_segment_is_all_that_is_left_survives_a_crash(folder: Path) -> None:
     member = Member(folder, Machine(), ring=False, changes={"segment_size_bytes": 500}).make()
     log, _ = member.open()
-    durably(log, [hard_state(1, 1, 0)])
+    append_durably(log, [hard_state(1, 1, 0)])
     for index in range(1, 10):
-        durably(log, [entry(1, index, 0, b"v" * 200)])
+        append_durably(log, [entry(1, index, 0, b"v" * 200)])
     log.release(9)
     until(lambda: len(member.segments()) == 1)
     log.close(clean=False)
@@ -167,7 +167,7 @@ def test_only_the_end_of_the_log_is_kept_in_the_page_cache(either: Member) -> No
     log, _ = either.open(files=UncacheRecorder(), adr_size_bytes=4 << 20, segment_size_bytes=64 << 20)
     value = b"v" * (256 * KIB)
     for index in range(1, 42):
-        durably(log, [entry(1, index, 0, value)])
+        append_durably(log, [entry(1, index, 0, value)])
         if isinstance(log, RingLog):
             log.drain()
     assert uncached_sizes == [2 << 20, 4 << 20, 6 << 20]
@@ -207,13 +207,13 @@ def test_startup_syncs_directories_created_by_a_killed_process(folder: Path, rin
 def test_fully_compacted_log_keeps_its_last_index_and_term(either: Member) -> None:
     """After all entries are released, the position record of the remaining segment provides the next index."""
     log, _ = either.open()
-    durably(log, entries(4, 1, 10))
+    append_durably(log, entries(4, 1, 10))
     log.close()
     log, _ = either.open()
     log.release(11)
     if isinstance(log, RingLog):
         log.drain()
-    durably(log, [hard_state(5, 0, 10)])
+    append_durably(log, [hard_state(5, 0, 10)])
     until(lambda: log.stats()["segments"] == 1)
     assert (log.first_index, log.last_index, log.term(10)) == (11, 10, 4)
     log.close()
@@ -221,7 +221,7 @@ def test_fully_compacted_log_keeps_its_last_index_and_term(either: Member) -> No
     assert (recovered.first_index, recovered.last_index, recovered.last_term) == (11, 10, 4)
     with pytest.raises(ValueError):
         log.append(entries(5, 1, 1))
-    durably(log, entries(5, 11, 1))
+    append_durably(log, entries(5, 11, 1))
     log.close()
 
 
@@ -405,7 +405,7 @@ def test_closed_log_rejects_appends(either: Member) -> None:
 
 def test_retiring_a_log_deletes_all_its_files(either: Member) -> None:
     log, _ = either.open()
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     log.retire()
     assert [path for path in either.folder.rglob("*") if path.is_file()] == []
     log, recovered = either.open()

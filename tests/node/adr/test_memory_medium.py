@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from raftkv_node.adr import Level, Medium
 
-from tests.support.adr.harness import Member, durably, entries, until
+from tests.support.adr.harness import Member, append_durably, entries, until
 
 
 def test_memory_medium_has_process_durability_even_on_persistent_memory(member: Member) -> None:
@@ -16,15 +16,15 @@ def test_memory_medium_has_process_durability_even_on_persistent_memory(member: 
 
 def test_an_eager_drain_copies_waiting_and_new_batches_until_it_is_turned_off(member: Member) -> None:
     log, _ = member.open(adr_medium=Medium.MEMORY, minimum_durability=Level.PROCESS)
-    lsn = durably(log, entries(1, 1, 2))
+    lsn = append_durably(log, entries(1, 1, 2))
     assert member.manifest().drained_lsn < lsn and log.lag_seconds() > 0
     log.drain_eagerly(True)
     until(lambda: log.lag_seconds() == 0)
     assert member.manifest().drained_lsn == lsn
-    lsn = durably(log, entries(1, 3, 1))
+    lsn = append_durably(log, entries(1, 3, 1))
     until(lambda: log.lag_seconds() == 0)
     log.drain_eagerly(False)
-    durably(log, entries(1, 4, 1))
+    append_durably(log, entries(1, 4, 1))
     log.close(clean=False)
     assert member.manifest().drained_lsn == lsn
 
@@ -32,7 +32,7 @@ def test_an_eager_drain_copies_waiting_and_new_batches_until_it_is_turned_off(me
 @pytest.mark.parametrize("restorable", [False, True])
 def test_m5_a_restorable_buffer_does_not_prove_that_the_disk_is_the_newest(member: Member, restorable: bool) -> None:
     log, _ = member.open(adr_restorable=restorable)
-    durably(log, entries(1, 1, 2))
+    append_durably(log, entries(1, 1, 2))
     log.close(clean=False)
     log, recovered = member.open(adr_restorable=restorable)
     log.close()

@@ -14,7 +14,7 @@ import pytest
 from raftkv_node.adr import EXIT_CORRUPT, Refused, Unusable, os_errors, segments
 from raftkv_node.adr.commands import verify
 
-from tests.support.adr.harness import Machine, Member, contents, durably, entries
+from tests.support.adr.harness import Machine, Member, append_durably, contents, entries
 
 BUDGET = 24
 """More descriptors than opening a log needs at any time."""
@@ -40,7 +40,7 @@ def descriptor_limit(left: int) -> Iterator[None]:
 def test_file_descriptor_exhaustion_is_not_reported_as_data_loss(either: Member) -> None:
     """Exhausts the descriptors at each step of opening the log."""
     log, _ = either.open()
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     log.close(clean=False)
     said = set()
     for left in range(BUDGET):
@@ -64,7 +64,7 @@ def test_segment_access_error_is_not_reported_as_corruption(
     either: Member, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     log, _ = either.open()
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     log.close()
     before = contents(either.folder)
     read = Path.open
@@ -90,7 +90,7 @@ def test_inaccessible_previous_log_buffer_is_not_reported_as_absent(
 ) -> None:
     """The member crashes and restarts with another --adr-path. The previous directory holds the tail of its log."""
     log, _ = member.open()
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     log.close(clean=False)
     former = member.pmem
     member.place = "pmem-2"
@@ -126,7 +126,7 @@ def test_permission_error_names_the_blocking_path_owner_and_mode(
 
 def test_verify_reports_file_descriptor_exhaustion(member: Member) -> None:
     log, _ = member.open()
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     log.close(clean=False)
     said: list[str] = []
     with descriptor_limit(1):

@@ -17,7 +17,7 @@ from raftkv_node.adr.ring_file import decode_header as decode_ring_header
 from raftkv_node.adr.segments import decode_header as decode_segment_header
 
 from tests.support.adr.crash import laboratory
-from tests.support.adr.harness import Machine, Member, durably, entries
+from tests.support.adr.harness import Machine, Member, append_durably, entries
 
 words = st.integers(0, 2**64 - 1)
 
@@ -107,7 +107,7 @@ def test_log_with_a_damaged_file_recovers_valid_entries_or_fails_cleanly(data: s
         member = Member(folder, Machine(), ring=data.draw(st.booleans())).make()
         log, _ = member.open(segment_size_bytes=600)
         for first in range(1, 10, 3):
-            durably(log, entries(1, first, 3))
+            append_durably(log, entries(1, first, 3))
         log.close(clean=data.draw(st.booleans()))
         files = [path for path in sorted(folder.rglob("*")) if path.is_file()]
         path = data.draw(st.sampled_from(files))

@@ -19,7 +19,7 @@ from raftkv_node.adr.environment import file_system_identity
 from raftkv_node.adr.ring_directories import wipe
 from raftkv_node.adr.ring_log import RingLog
 
-from tests.support.adr.harness import Machine, Member, contents, durably, entries
+from tests.support.adr.harness import Machine, Member, append_durably, contents, entries
 
 Change = Callable[[Member], None]
 UUID, OTHER = "uuid:8d41a7c02b6f4f0e9a3f6f1f0f5b7c11", "uuid:00000000000000000000000000000002"
@@ -132,7 +132,7 @@ def test_killed_member_recovers_after_a_host_change_only_with_its_log_buffer(
     member.changes["minimum_durability"] = Level.PROCESS
     log, _ = member.open()
     assert isinstance(log, RingLog)
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     log.close(clean=False)
     change(member)
     before = contents(member.folder)
@@ -153,10 +153,10 @@ def test_stale_disk_is_detected_when_the_file_system_id_format_changes(member: M
     member.machine.file_system = first
     log, _ = member.open()
     assert isinstance(log, RingLog)
-    durably(log, entries(1, 1, 2))
+    append_durably(log, entries(1, 1, 2))
     log.drain()
     shutil.copytree(member.data, member.folder / "copy")
-    durably(log, entries(1, 3, 2))
+    append_durably(log, entries(1, 3, 2))
     log.drain()
     log.close(clean=False)
     shutil.rmtree(member.data)
@@ -174,7 +174,7 @@ def test_previous_adr_path_is_recognized_when_the_file_system_id_format_changes(
     """The killed member restarts with another persistent memory directory and another kernel."""
     member.machine.file_system = recorded
     log, _ = member.open()
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     log.close(clean=False)
     former = member.ring_directory
     member.place = "pmem-2"

@@ -14,7 +14,7 @@ from raftkv_node._engine import RingImage
 from raftkv_node.adr import records, recovery, segments
 from raftkv_node.adr.errors import Unusable
 
-from tests.support.adr.harness import LOCAL_DISK, Machine, Member, durably
+from tests.support.adr.harness import LOCAL_DISK, Machine, Member, append_durably
 
 MIB = 1 << 20
 RECOVER_TWICE = """
@@ -39,7 +39,7 @@ def crashed(directory: Path, has_ring: bool, payloads: list[bytes], size_bytes: 
     member = Member(directory, Machine(), has_ring, LOCAL_DISK if has_ring else {}).make()
     log, _ = member.open(adr_size_bytes=size_bytes)
     for index, payload in enumerate(payloads, 1):
-        durably(log, [records.entry(1, index, 0, payload)])
+        append_durably(log, [records.entry(1, index, 0, payload)])
     log.close(clean=False)
     return member
 

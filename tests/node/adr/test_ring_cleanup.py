@@ -9,7 +9,7 @@ from raftkv_node.adr import Files
 from raftkv_node.adr.ring_cleanup import RETENTION_SECONDS, clean_up_removed_rings, keep_rings
 from raftkv_node.adr.ring_directories import leave_rings, lock, wipe
 
-from tests.support.adr.harness import CLUSTER, MEMBER, NUMBER, Member, durably, entries
+from tests.support.adr.harness import CLUSTER, MEMBER, NUMBER, Member, append_durably, entries
 
 NEXT = (CLUSTER, NUMBER + 1)
 
@@ -17,7 +17,7 @@ NEXT = (CLUSTER, NUMBER + 1)
 def run_and_stop(member: Member, clean: bool = True) -> None:
     """Runs and stops the member, which leaves its log buffer on the host."""
     log, _ = member.open()
-    durably(log, entries(1, 1, 3))
+    append_durably(log, entries(1, 1, 3))
     log.close(clean=clean)
 
 

@@ -18,7 +18,7 @@ from raftkv_node.adr.ring_directories import MAX_FORMER_DIRECTORIES
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, find_rings, ring_directory
 from raftkv_node.adr.ring_log import RingLog
 
-from tests.support.adr.harness import CLUSTER, DISK, KIB, MEMBER, NUMBER, Machine, Member, durably, entries
+from tests.support.adr.harness import CLUSTER, DISK, KIB, MEMBER, NUMBER, Machine, Member, append_durably, entries
 from tests.support.adr.sysfs import Sysfs
 
 ELSEWHERE = "pmem-2"
@@ -26,7 +26,7 @@ ELSEWHERE = "pmem-2"
 
 def write_and_close(member: Member, clean: bool) -> int:
     log, recovered = member.open()
-    durably(log, entries(1, recovered.last_index + 1, 3))
+    append_durably(log, entries(1, recovered.last_index + 1, 3))
     log.close(clean=clean)
     return recovered.last_index + 3
 
@@ -52,7 +52,7 @@ def test_d8_log_buffer_can_move_to_another_directory(member: Member, clean: bool
     assert rings_in(old) == [] and len(rings_in(member.pmem)) == 1
     assert not (old / f"{CLUSTER:016x}").exists(), "the old directories are also deleted"
     assert member.manifest().adr_path == str(member.pmem)
-    durably(log, entries(1, last + 1, 1))
+    append_durably(log, entries(1, last + 1, 1))
     assert isinstance(log, RingLog)
     log.drain()
     assert member.manifest().old_places == ()
@@ -196,7 +196,7 @@ def test_d8_log_buffer_can_be_resized_at_a_restart(
     assert recovered.last_index == last
     assert [ring.header.size_bytes for ring in member.rings()] == [second_bytes]
     assert log.stats()["ring_size_bytes"] == second_bytes - DATA_OFFSET_BYTES
-    durably(log, entries(1, last + 1, 2))
+    append_durably(log, entries(1, last + 1, 2))
     log.close(clean=False)
     log, recovered = member.open()
     assert recovered.last_index == last + 2
@@ -246,7 +246,7 @@ def test_d11_members_and_clusters_can_share_a_persistent_memory_directory(member
         log, _ = one.open()
         logs.append(log)
     for number, log in enumerate(logs):
-        durably(log, entries(number + 1, 1, 3 + number))
+        append_durably(log, entries(number + 1, 1, 3 + number))
     for one in members:
         with pytest.raises(Owned):
             one.open()
@@ -487,7 +487,7 @@ def test_log_buffer_allocation_avoids_bad_blocks(member: Member, hits: int) -> N
     assert len(rings_in(member.pmem)) == 1, "files with bad blocks are deleted"
     assert member.rings()[0].path.name == member.manifest().ring_file
     assert log.stats()["bad_sectors"] == 2
-    last = durably(log, entries(1, 1, 3))
+    last = append_durably(log, entries(1, 1, 3))
     assert last
     log.close()
 
@@ -569,7 +569,7 @@ def test_interrupted_wipe_can_be_completed(member: Member, deletions: int) -> No
     member.place = ELSEWHERE
     log, _ = member.open()
     for first in (4, 7, 10):
-        durably(log, entries(1, first, 3))
+        append_durably(log, entries(1, first, 3))
         assert isinstance(log, RingLog)
         log.drain()
     shutil.copytree(member.folder / "kept", member.folder / "pmem", dirs_exist_ok=True)
@@ -629,7 +629,7 @@ def test_d11_members_that_start_concurrently_never_share_a_log_buffer(
     def begin_second(*found: Any) -> Any:
         monkeypatch.undo()
         log, _ = rival.open()
-        durably(log, entries(1, 1, 3))
+        append_durably(log, entries(1, 1, 3))
         if rival_ends:
             log.close(clean=False)
         return begin(*found)

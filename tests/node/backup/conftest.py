@@ -6,13 +6,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.backup.s3_server import S3Server, only_tests_credentials, s3_server
+from tests.support.backup.s3_server import S3Server, s3_server, use_test_credentials
 
 
 @pytest.fixture(autouse=True)
 def _no_credentials_of_the_host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     """Prevents tests from using the host's credentials or requesting credentials from a cloud provider."""
-    with only_tests_credentials(tmp_path_factory.getbasetemp()):
+    with use_test_credentials(tmp_path_factory.getbasetemp()):
         yield
 
 

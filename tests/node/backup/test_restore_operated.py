@@ -27,12 +27,12 @@ from raftkv_operator.observe.state import Observed
 
 from tests.support.backup.crashes import killed_at
 from tests.support.backup.records import example
-from tests.support.server.operated import CLUSTER_ID, Cluster, Operated, settings
+from tests.support.server.operated import CLUSTER_ID, Cluster, ManagedMember, settings
 from tests.support.server.processes import RAFTKV, cluster, wait_until
 from tests.support.server.users import Client
 
 
-def issued(node: Operated, disk_uuid: bytes, size: int = 1) -> admin_pb2.BootstrapRequest:
+def issued(node: ManagedMember, disk_uuid: bytes, size: int = 1) -> admin_pb2.BootstrapRequest:
     """Returns the bootstrap request that the operator would send to the first member."""
     identity = admin_pb2.Identity(
         cluster_id=CLUSTER_ID,

@@ -11,7 +11,7 @@ from raftkv_node.pb.rpc_pb2 import Compare
 from raftkv_node.salvage.procedure import password_path
 from raftkv_node.salvage.report import Kind
 
-from tests.support.adr.harness import durably
+from tests.support.adr.harness import append_durably
 from tests.support.salvage.files import MemberFiles, put
 from tests.support.store import auth
 from tests.support.store.driver import TERM, As, Request
@@ -140,7 +140,7 @@ def test_entry_stays_replaced_if_its_replacement_is_damaged(tmp_path: Path) -> N
     files.store(put(b"a", b"1"))
     files.append(put(b"replaced", b"2"), is_committed=False)
     entries = [records.entry(TERM + 1, 2, 0, b"new leader"), records.entry(TERM + 1, 3, 0, b"")]
-    durably(files.log, [*entries, records.hard_state(TERM + 1, 0, 3)])
+    append_durably(files.log, [*entries, records.hard_state(TERM + 1, 0, 3)])
     files.kill()
     files.damage(b"new leader", path=files.member.segments()[-1])
     assert files.salvage() == {b"a": b"1"}

@@ -13,7 +13,7 @@ from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 
 from tests.support.server.force_new_cluster import get, put
 from tests.support.server.operated import Cluster as OperatedCluster
-from tests.support.server.operated import Operated, settings
+from tests.support.server.operated import ManagedMember, settings
 from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until
 from tests.support.server.reads import get as read
 from tests.support.server.startup_errors import refused
@@ -37,7 +37,7 @@ class Remote(NodeProcess):
         return nfs(self.folder, command) if self.on_nfs else command
 
 
-class RemoteOperated(Operated):
+class RemoteOperated(ManagedMember):
     def command(self) -> list[str]:
         return nfs(self.folder, super().command())
 

@@ -27,7 +27,7 @@ from raftkv_node.server.membership.members import initial_cluster_of
 
 from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import RAFTKV, NodeProcess, channel, free_ports, wait_until
-from tests.support.server.startup_errors import _read_only_mounts, refused, ring_file, used
+from tests.support.server.startup_errors import _read_only_mounts, refused, ring_file, start_and_kill
 
 
 @pytest.fixture
@@ -79,7 +79,7 @@ def test_a_file_in_place_of_the_data_directory_prevents_the_start(node: NodeProc
 @pytest.mark.parametrize("folder", ["data", "ring"])
 def test_a_read_only_disk_prevents_the_start_and_loses_no_data(node: NodeProcess, folder: str) -> None:
     """A media error can cause this. The member starts again once the disk is writable."""
-    used(node)
+    start_and_kill(node)
     place = node.data_dir if folder == "data" else ring_file(node).parents[2]
     files = {path: path.read_bytes() for path in place.rglob("*") if path.is_file()}
     mounted = 'mount --bind "$0" "$0" && mount -o remount,bind,ro "$0" && exec "$@"'
@@ -117,20 +117,20 @@ def test_a_failed_first_start_does_not_persist_its_bootstrap_flags(node: NodePro
 
 
 def test_a_log_buffer_without_its_data_directory_prevents_the_start(node: NodeProcess) -> None:
-    used(node)
+    start_and_kill(node)
     shutil.rmtree(node.data_dir)
     refused(node, EXIT_MISMATCH)
     ring_file(node)
 
 
 def test_a_missing_log_buffer_prevents_the_start(node: NodeProcess) -> None:
-    used(node)
+    start_and_kill(node)
     ring_file(node).rename(node.folder / "elsewhere")
     refused(node, EXIT_ABSENT)
 
 
 def test_a_truncated_log_buffer_is_reported_as_corrupt(node: NodeProcess) -> None:
-    used(node)
+    start_and_kill(node)
     path = ring_file(node)
     half = path.stat().st_size // 2
     with path.open("r+b") as file:
@@ -168,14 +168,14 @@ def test_m10_a_drained_log_buffer_is_kept_for_a_disk_that_is_damaged(node: NodeP
 
 
 def test_a_damaged_identity_file_is_reported_as_corrupt(node: NodeProcess) -> None:
-    used(node)
+    start_and_kill(node)
     path = node.data_dir / "identity"
     path.write_bytes(path.read_bytes().replace(b'"n1"', b'"n2"'))
     refused(node, EXIT_CORRUPT, "identity")
 
 
 def test_a_damaged_backend_is_reported_as_corrupt(node: NodeProcess) -> None:
-    used(node)
+    start_and_kill(node)
     data = node.data_dir / "backend" / "data.mdb"
     with data.open("r+b") as file:
         file.write(b"\xff" * 8192)
@@ -184,7 +184,7 @@ def test_a_damaged_backend_is_reported_as_corrupt(node: NodeProcess) -> None:
 
 def test_the_log_buffer_of_another_cluster_is_rejected_and_not_modified(node: NodeProcess, tmp_path: Path) -> None:
     """The foreign file is placed in this member's log buffer directory."""
-    used(node)
+    start_and_kill(node)
     own = ring_file(node)
     foreign = NodeProcess("n1", tmp_path / "other", *free_ports(2))
     ring = tmp_path / "other-ring"
@@ -193,7 +193,7 @@ def test_the_log_buffer_of_another_cluster_is_rejected_and_not_modified(node: No
         *("--initial-cluster", f"n1={foreign.peer_url}", "--adr-path", str(ring), "--adr-size", "4Mi"),
         *("--minimum-durability", "process", "--initial-cluster-token", "another"),
     ]
-    used(foreign)
+    start_and_kill(foreign)
     theirs = ring_file(foreign)
     place = own.parent / theirs.name
     content = theirs.read_bytes()

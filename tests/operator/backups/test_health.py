@@ -33,7 +33,7 @@ def _args(pod):
 
 def test_a_schedule_is_not_ready_from_a_failed_backup_until_one_completes():
     world = BackupWorld()
-    world.fate = lambda _pod: "there is no bucket prod"
+    world.pod_outcome = lambda _pod: "there is no bucket prod"
     world.schedule(schedule="@hourly", immediate=True)
     world.run(HOUR / 2)
     failed = _condition(world, "Ready")
@@ -41,14 +41,14 @@ def test_a_schedule_is_not_ready_from_a_failed_backup_until_one_completes():
     world.remove(BACKUPS, "nightly-20261201-1200")
     world.run(60)
     assert _condition(world, "Ready") == failed
-    world.fate = lambda _pod: ""
+    world.pod_outcome = lambda _pod: ""
     world.run(HOUR)
     assert _condition(world, "Ready")[:2] == ("True", "Scheduled")
 
 
 def test_failed_backups_no_longer_count_once_a_schedule_only_archives():
     world = BackupWorld()
-    world.fate = lambda _pod: "there is no bucket prod"
+    world.pod_outcome = lambda _pod: "there is no bucket prod"
     schedule = world.schedule(immediate=True, archive={})
     world.run(400)
     assert _condition(world, "Ready")[1] == "BackupFailed"
@@ -60,7 +60,7 @@ def test_failed_backups_no_longer_count_once_a_schedule_only_archives():
 @pytest.mark.parametrize("cause", ["ImagePullBackOff", "exceeded quota"])
 def test_a_schedule_is_not_ready_while_its_backup_cannot_start(cause):
     world = BackupWorld()
-    world.fate = lambda _pod: "unpullable"
+    world.pod_outcome = lambda _pod: "unpullable"
     world.rejected = {PODS.plural: cause} if "quota" in cause else {}
     world.schedule(immediate=True)
     world.run(400)
@@ -90,7 +90,7 @@ def test_deletion_ends_in_bounded_time_and_reports_the_file(fate, rejected, caus
     world.backup(deletionPolicy="Delete")
     world.run(60)
     place, counted = world.of(BACKUPS)["one"]["status"]["place"], metrics.BACKUP_FILES_LEFT._value.get()
-    world.fate, world.rejected = lambda _pod: fate, {PODS.plural: rejected} if rejected else {}
+    world.pod_outcome, world.rejected = lambda _pod: fate, {PODS.plural: rejected} if rejected else {}
     world.remove(BACKUPS, "one")
     world.run(TIME_LIMIT.total_seconds() + 70)
     (event,) = world.of(EVENTS).values()
@@ -185,7 +185,7 @@ def test_a_pod_that_cannot_be_pulled_is_replaced_when_another_image_is_known_to_
 def test_a_sidecar_blocks_neither_saving_nor_retrying_nor_deleting():
     world = BackupWorld()
     fates = iter(["nobody answers"])
-    world.sidecar, world.fate = True, lambda _pod: next(fates, "")
+    world.sidecar, world.pod_outcome = True, lambda _pod: next(fates, "")
     world.backup(deletionPolicy="Delete")
     world.run(60)
     assert world.of(BACKUPS)["one"]["status"]["phase"] == "Completed" and not world.of(PODS)
@@ -424,11 +424,11 @@ def test_a_schedule_with_drills_notices_a_lost_backup_file():
     world.run(400)
     (backup,) = world.of(BACKUPS).values()
     assert "fileSeenAt" in backup["status"]
-    world.fate = lambda _pod: "the storage does not answer"
+    world.pod_outcome = lambda _pod: "the storage does not answer"
     world.files.clear()
     world.run(400)
     assert backup["status"]["phase"] == "Completed", "an outage is no evidence"
-    world.fate = lambda _pod: ""
+    world.pod_outcome = lambda _pod: ""
     world.run(400)
     assert backup["status"]["phase"] == "Failed" and schedule["status"]["backups"] == 0
     assert "no longer exists" in _condition(world, "Ready")[2]

@@ -26,7 +26,7 @@ def kstatus(world, resource):
 )
 def test_a_backup_is_current_only_when_it_is_complete(cluster, fate, expected):
     world = BackupWorld()
-    world.fate = lambda _: fate
+    world.pod_outcome = lambda _: fate
     world.backup(cluster=cluster)
     world.run(3600)
     assert kstatus(world, BACKUPS) == expected

@@ -73,7 +73,7 @@ def test_a_failing_backup_is_retried_with_backoff_up_to_the_attempt_limit() -> N
         tries.append(world.now)
         return "demo-1: no route\nraftkv snapshot save: the storage is full: make room\n"
 
-    world.fate = fate
+    world.pod_outcome = fate
     world.backup()
     world.run(2 * HOUR)
     status = _status(world)
@@ -86,7 +86,7 @@ def test_a_failing_backup_is_retried_with_backoff_up_to_the_attempt_limit() -> N
 def test_a_backup_completes_on_retry_after_one_failure() -> None:
     world = BackupWorld()
     fates = iter(["nobody answers", ""])
-    world.fate = lambda _pod: next(fates)
+    world.pod_outcome = lambda _pod: next(fates)
     world.backup()
     world.run(60)
     assert _status(world)["phase"] == "Completed" and _status(world)["failures"] == 1
@@ -107,7 +107,7 @@ def test_a_backup_waits_for_its_cluster_only_until_the_deadline() -> None:
 
 def test_a_hung_backup_pod_is_deleted_at_the_deadline() -> None:
     world = BackupWorld()
-    world.fate = lambda _pod: "stay"
+    world.pod_outcome = lambda _pod: "stay"
     world.backup(deadline="1h")
     world.run(HOUR / 2)
     assert _status(world)["phase"] == "Running"
@@ -130,7 +130,7 @@ def test_retain_releases_a_backup_whose_file_cannot_be_deleted() -> None:
     world = BackupWorld()
     backup = world.backup(deletionPolicy="Delete")
     world.run(60)
-    world.fate = lambda _pod: "raftkv snapshot delete: there is no bucket prod"
+    world.pod_outcome = lambda _pod: "raftkv snapshot delete: there is no bucket prod"
     world.remove(BACKUPS, "one")
     world.run(60)
     assert "no bucket prod" in _status(world)["message"]
@@ -155,7 +155,7 @@ def test_each_attempt_is_counted_once_if_the_operator_crashes_at_any_write(after
         world = BackupWorld()
         world.crash_at, world.crash_after = crash_at, after
         fates = iter(["nobody answers", "", "", ""])
-        world.fate = lambda _pod, fates=fates: next(fates)  # type: ignore[misc]
+        world.pod_outcome = lambda _pod, fates=fates: next(fates)  # type: ignore[misc]
         world.backup(deletionPolicy="Delete")
         world.run(120)
         assert (_status(world)["phase"], _status(world)["failures"]) == ("Completed", 1), crash_at
@@ -198,7 +198,7 @@ def test_retention_keeps_the_last_completed_backup_beyond_max_age() -> None:
     world.run(DAY)
     good = set(world.of(BACKUPS))
     assert len(good) == 2
-    world.fate = lambda pod: "the storage is full" if "save" in pod["spec"]["containers"][0]["args"] else ""
+    world.pod_outcome = lambda pod: "the storage is full" if "save" in pod["spec"]["containers"][0]["args"] else ""
     world.run(6 * DAY)
     phases = {name: body["status"]["phase"] for name, body in world.of(BACKUPS).items()}
     assert phases.pop(max(good)) == "Completed" and set(phases.values()) == {"Failed"}
@@ -237,10 +237,10 @@ def test_a_run_past_its_starting_deadline_is_skipped() -> None:
 def test_a_schedule_never_runs_two_backups_concurrently() -> None:
     world = BackupWorld()
     world.schedule(schedule="@hourly")
-    world.fate = lambda _pod: "stay"
+    world.pod_outcome = lambda _pod: "stay"
     world.run(3 * HOUR)
     assert list(world.of(BACKUPS)) == ["nightly-20261201-1300"]
-    world.fate = lambda _pod: ""
+    world.pod_outcome = lambda _pod: ""
     world.run(60)
     assert list(world.of(BACKUPS)) == ["nightly-20261201-1300", "nightly-20261201-1500"]
 
@@ -331,7 +331,7 @@ def _with_final_backup(goal: str) -> BackupWorld:
     place = {"s3": {"bucket": "backups", "path": "prod", "secretName": "keys"}}
     notes = {"annotations": {OPENS: goal}}
     world.put(BACKUPS, "one", {"metadata": notes, "spec": {"cluster": "demo", "to": place}})
-    world.fate = lambda _: "stay"
+    world.pod_outcome = lambda _: "stay"
     world.run(6)
     return world
 

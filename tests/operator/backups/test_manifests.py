@@ -95,7 +95,7 @@ def test_objects_written_by_the_operator_match_the_schemas() -> None:
     world.schedule(immediate=True, archive={"drillEvery": "30s"})
     world.result = {**world.result, "quorum": False}
     fates = iter(["nobody answers"])
-    world.fate = lambda _pod: next(fates, "")
+    world.pod_outcome = lambda _pod: next(fates, "")
     validators = {one: jsonschema_rs.validator_for(_json_schema(_schema(one))) for one in (BACKUPS, SCHEDULES)}
     for _ in range(60):
         world.run(2)
@@ -109,7 +109,7 @@ def test_objects_written_by_the_operator_match_the_schemas() -> None:
 
 def test_backup_pods_have_no_secrets_in_args_and_no_member_label() -> None:
     world = BackupWorld()
-    world.fate = lambda _pod: "stay"
+    world.pod_outcome = lambda _pod: "stay"
     world.backup(to={"s3": {"bucket": "prod", "secretName": "keys"}})
     world.run(5)
     (pod,) = world.of(PODS).values()
@@ -133,7 +133,7 @@ def test_backup_pods_use_the_registry_and_pull_secrets_of_the_members() -> None:
     cluster["status"]["identity"] = cluster_identity
     cluster["spec"]["image"] = {"pullSecrets": [{"name": "registry"}]}
     started: list[Any] = []
-    world.fate = lambda pod: started.append(pod["spec"]) or ""
+    world.pod_outcome = lambda pod: started.append(pod["spec"]) or ""
     world.schedule(archive={})
     world.backup(deletionPolicy="Delete")
     world.run(60)

@@ -104,7 +104,7 @@ class Namespace(BackupWorld):
     def check_revisions(self):
         for cluster_id in self.world.clusters.keys() - self.first_revisions.keys():
             first = self.first_revisions[cluster_id] = self.world.clusters[cluster_id].revision
-            source = list(self.world.backups.made_of.values())[-1]
+            source = list(self.world.backups.restored_from.values())[-1]
             requested, _ = self.reported[self.manifest["bootstrap"]["restore"]["backup"]]
             assert source == requested, "the cluster restored another file than its backup reported"
             if self.restore_requested:

@@ -64,10 +64,10 @@ def test_a_reapplied_backup_fails_if_its_file_is_missing_or_changed(damage, reas
 
 def test_a_backup_that_had_failed_is_not_taken_when_it_is_applied_again():
     world = BackupWorld()
-    world.fate = lambda _pod: "the storage is full"
+    world.pod_outcome = lambda _pod: "the storage is full"
     world.backup()
     world.run(DAY)
-    world.fate = lambda _pod: ""
+    world.pod_outcome = lambda _pod: ""
     world.reapply(BACKUPS, "one")
     world.run(60)
     assert _status(world)["phase"] == "Failed" and not world.files
@@ -219,10 +219,10 @@ def _restored_namespace():
 
 def test_reapplied_backups_are_verified_a_few_at_a_time_and_do_not_delay_the_schedule():
     world = _restored_namespace()
-    world.fate = lambda pod: "stay" if pod["metadata"]["labels"][LABEL_TASK] == "verify" else ""
+    world.pod_outcome = lambda pod: "stay" if pod["metadata"]["labels"][LABEL_TASK] == "verify" else ""
     world.run(HOUR)
     assert len(world.of(PODS)) == MAX_VERIFY_PODS and len(world.files) == 7
-    world.fate = lambda _pod: ""
+    world.pod_outcome = lambda _pod: ""
     world.run(120)
     assert world.of(SCHEDULES)["nightly"]["status"]["backups"] == 6 == len(world.files)
     assert "nightly-20261201-1300" not in world.of(BACKUPS), "the oldest expires, by its original completion time"
@@ -233,7 +233,7 @@ def test_retention_keeps_backups_that_could_not_be_verified():
     world.of(SCHEDULES)["nightly"]["spec"]["suspend"] = True
     for one in world.of(BACKUPS).values():
         one["spec"]["deadline"] = "1m"
-    world.fate = lambda pod: "access denied" if pod["metadata"]["labels"][LABEL_TASK] == "verify" else ""
+    world.pod_outcome = lambda pod: "access denied" if pod["metadata"]["labels"][LABEL_TASK] == "verify" else ""
     world.run(HOUR)
     assert [one["status"]["phase"] for one in world.of(BACKUPS).values()] == ["Failed"] * 6
     assert len(world.files) == 6

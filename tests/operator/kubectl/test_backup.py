@@ -77,7 +77,7 @@ def test_the_destination_defaults_to_that_of_the_schedule(world: _Access, capsys
 
 
 def test_a_failed_backup_exits_with_code_1(world: _Access, capsys: pytest.CaptureFixture[str]) -> None:
-    world.fate = lambda _pod: "the storage is full"
+    world.pod_outcome = lambda _pod: "the storage is full"
     assert cli.backup(["demo", "--to=backups", "--wait"]) == 1
     assert "the storage is full (attempt 6 of 6)" in capsys.readouterr().err
     assert cli.backup(["nobody", "--to=backups"]) == 1 and len(world.of(BACKUPS)) == 1
@@ -88,7 +88,7 @@ def test_json_output_is_one_object_with_the_backup_name_and_status(
     world: _Access, capsys: pytest.CaptureFixture[str], flags: list[str], phase: str | None
 ) -> None:
     if phase == "Failed":
-        world.fate = lambda _pod: "the storage is full"
+        world.pod_outcome = lambda _pod: "the storage is full"
     assert cli.backup(["demo", "--to=backups", "-o", "json", *flags]) == (1 if phase == "Failed" else 0)
     told = json.loads(capsys.readouterr().out)
     assert [told["backup"]] == list(world.of(BACKUPS)) and told["status"].get("phase") == phase

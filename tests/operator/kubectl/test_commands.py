@@ -217,7 +217,7 @@ def test_usage_errors_send_no_api_request(server: Server, capsys: pytest.Capture
     assert cli.hibernate([]) == cli.move_leader(["demo"]) == constants.EXIT_USAGE
     assert cli.wake(["demo", "--replicas=0"]) == cli.status(["-x"]) == constants.EXIT_USAGE
     assert cli.status(["--help"]) == 0
-    assert not server.asked
+    assert not server.requested
     assert cli.status(["--kubeconfig=none"]) == cli.status(["--context=none"]) == cli.EXIT_FAILED
     assert "Traceback" not in capsys.readouterr().err
 

@@ -20,7 +20,7 @@ from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.interfaces import CLAIMS, PODS
 from raftkv_operator.observe.timestamps import parse_time
 
-from tests.support.operator.member_faults import kept_out
+from tests.support.operator.member_faults import world_with_unschedulable_member
 from tests.support.operator.recorded_state import recorded
 from tests.support.operator.world import World, sample, settled
 
@@ -162,7 +162,7 @@ def test_a_custom_resource_of_the_first_release_is_shown() -> None:
 
 @cache
 def blocked() -> World:
-    world = kept_out()
+    world = world_with_unschedulable_member()
     with pytest.raises(AssertionError, match="RestartBlocked"):
         world.settle()
     return world

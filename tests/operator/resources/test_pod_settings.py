@@ -114,7 +114,7 @@ def test_backup_and_delete_pods_get_helper_settings_even_after_cluster_deletion(
         ran[pod["spec"]["containers"][0]["args"][1]] = pod
         return ""
 
-    backups.fate = succeed
+    backups.pod_outcome = succeed
     backups.backup(deletionPolicy="Delete")
     backups.run(30)
     del backups.objects[CLUSTERS.plural, "demo"]

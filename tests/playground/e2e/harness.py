@@ -18,13 +18,13 @@ import pytest
 import yaml
 
 APP = Path(__file__).with_name("app.py")
-PATIENCE_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 """Timeout for every wait. It is generous, because the machine may be busy."""
 
 
 def eventually(what: str, check: Callable[[], Any]) -> Any:
     """Retries ``check`` after an exception or a false value, and returns its first true value."""
-    deadline, last = time.monotonic() + PATIENCE_SECONDS, None
+    deadline, last = time.monotonic() + TIMEOUT_SECONDS, None
     while time.monotonic() < deadline:
         try:
             if value := check():

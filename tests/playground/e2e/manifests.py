@@ -7,7 +7,7 @@ from typing import Any
 Object = dict[str, Any]
 
 
-def an_app(*args: str, **more: Any) -> Object:
+def app_container(*args: str, **more: Any) -> Object:
     """A container of the test image, ready when it serves."""
     fields = {"POD_NAME": "metadata.name", "NODE_NAME": "spec.nodeName"}
     env = [{"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}} for name, path in fields.items()]
@@ -22,8 +22,8 @@ def an_app(*args: str, **more: Any) -> Object:
     }
 
 
-def a_set(name: str, replicas: int, image: str = "app:1", **spec: Any) -> Object:
-    container = an_app(
+def app_stateful_set(name: str, replicas: int, image: str = "app:1", **spec: Any) -> Object:
+    container = app_container(
         "--file=/data/starts",
         "--ring=/ring",
         image=image,

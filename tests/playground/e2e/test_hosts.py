@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.playground.e2e.harness import Playground, eventually, fetch
-from tests.playground.e2e.manifests import a_set
+from tests.playground.e2e.manifests import app_stateful_set
 
 NODE_GRACE_SECONDS = 21
 """A kubelet reports every ten seconds."""
@@ -36,7 +36,7 @@ def _condition(play: Playground, kind: str, name: str, condition: str) -> dict[s
 
 def test_powered_off_node_becomes_unreachable_and_its_pod_returns_with_it(playground: Playground) -> None:
     play = playground
-    statefulset = a_set("homely", 1)
+    statefulset = app_stateful_set("homely", 1)
     statefulset["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"] = "local"
     play.apply(statefulset)
     play.kubectl("wait", "pod/homely-0", "--for=condition=Ready", "--timeout=60s")

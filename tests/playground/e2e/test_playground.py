@@ -13,7 +13,7 @@ from raftkv_playground.janitor import marked_pids
 from raftkv_playground.objects import owner_reference
 
 from tests.playground.e2e.harness import Playground, eventually, fetch
-from tests.playground.e2e.manifests import Object, a_set, an_app
+from tests.playground.e2e.manifests import Object, app_container, app_stateful_set
 
 
 def a_pod(name: str, container: Object, **spec: Any) -> Object:
@@ -35,7 +35,7 @@ def test_statefulset_is_created_updated_scaled_and_deleted(playground: Playgroun
     play = playground
     on_delete = {"updateStrategy": {"type": "OnDelete"}}
     peers = a_service("web", "web", clusterIP="None", publishNotReadyAddresses=True)
-    play.apply(peers, a_service("front", "web"), a_set("web", 2, **on_delete))
+    play.apply(peers, a_service("front", "web"), app_stateful_set("web", 2, **on_delete))
     play.kubectl("rollout", "status", "sts/web", "--timeout=60s", check=False)
     eventually("two ready", lambda: play.get("sts", "web")["status"].get("readyReplicas") == 2)
 
@@ -64,7 +64,7 @@ def test_statefulset_is_created_updated_scaled_and_deleted(playground: Playgroun
 
     # With OnDelete, a new template applies only to a deleted pod. The new pod keeps its volume.
     uid = play.get("pod", "web-0")["metadata"]["uid"]
-    play.apply(a_set("web", 2, image="app:2", **on_delete))
+    play.apply(app_stateful_set("web", 2, image="app:2", **on_delete))
     play.kubectl("delete", "pod", "web-0")
     eventually("web-0 is new", lambda: _is_new(play, "web-0", uid, "app:2"))
     assert play.get("pod", "web-1")["spec"]["containers"][0]["image"] == "app:1"
@@ -109,7 +109,7 @@ def _proxy(pod: str) -> str:
 
 def test_exited_containers_report_restarts_exit_codes_and_previous_logs(playground: Playground) -> None:
     play = playground
-    play.apply(a_pod("crash", an_app("--exit=3", terminationMessagePolicy="FallbackToLogsOnError")))
+    play.apply(a_pod("crash", app_container("--exit=3", terminationMessagePolicy="FallbackToLogsOnError")))
 
     def looping() -> Object:
         status = play.get("pod", "crash")["status"]["containerStatuses"][0]
@@ -122,13 +122,13 @@ def test_exited_containers_report_restarts_exit_codes_and_previous_logs(playgrou
     reasons = {e["reason"] for e in play.get("events", "--field-selector=involvedObject.name=crash")["items"]}
     assert {"Scheduled", "Pulled", "Created", "Started", "BackOff"} <= reasons
 
-    play.apply(a_pod("killed", an_app()))
+    play.apply(a_pod("killed", app_container()))
     play.kubectl("wait", "pod/killed", "--for=condition=Ready", "--timeout=60s")
     os.kill(play.pid_of("killed"), signal.SIGKILL)
     killed = eventually("a restart", lambda: _restarted(play, "killed"))
     assert killed["lastState"]["terminated"]["exitCode"] == 137
 
-    once = an_app("--exit=0", "--message=/dev/termination-log")
+    once = app_container("--exit=0", "--message=/dev/termination-log")
     play.apply(a_pod("once", once, restartPolicy="Never"))
     eventually("success", lambda: play.get("pod", "once")["status"]["phase"] == "Succeeded")
     ended = play.get("pod", "once")["status"]["containerStatuses"][0]["state"]["terminated"]
@@ -148,11 +148,11 @@ def test_pod_that_cannot_start_reports_the_reason(playground: Playground) -> Non
     nowhere = {"nodeSelector": {"kubernetes.io/hostname": "node-9"}}
     secret = {"env": [{"name": "S", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}]}
     play.apply(
-        a_pod("image", an_app(image="evil:1")),
-        a_pod("command", an_app(command=["sh", "-c", "true"])),
-        a_pod("mount", an_app(**mount), volumes=[missing]),
-        a_pod("nowhere", an_app(), **nowhere),
-        a_pod("secret", {**an_app(), **secret}),
+        a_pod("image", app_container(image="evil:1")),
+        a_pod("command", app_container(command=["sh", "-c", "true"])),
+        a_pod("mount", app_container(**mount), volumes=[missing]),
+        a_pod("nowhere", app_container(), **nowhere),
+        a_pod("secret", {**app_container(), **secret}),
     )
 
     def waiting(pod: str) -> str:
@@ -179,7 +179,7 @@ def test_pod_that_cannot_start_reports_the_reason(playground: Playground) -> Non
 
 def test_pod_and_its_volume_move_off_a_cordoned_node(playground: Playground) -> None:
     play = playground
-    statefulset = a_set("mover", 1)
+    statefulset = app_stateful_set("mover", 1)
     play.apply(statefulset)
     eventually("it runs", lambda: play.get("sts", "mover")["status"].get("readyReplicas") == 1)
     before = play.get("pod", "mover-0")
@@ -196,7 +196,7 @@ def test_pod_and_its_volume_move_off_a_cordoned_node(playground: Playground) -> 
 
 def test_pod_is_killed_after_its_grace_period(playground: Playground) -> None:
     play = playground
-    play.apply(a_pod("deaf", an_app("--deaf", "--child"), terminationGracePeriodSeconds=1))
+    play.apply(a_pod("deaf", app_container("--deaf", "--child"), terminationGracePeriodSeconds=1))
     play.kubectl("wait", "pod/deaf", "--for=condition=Ready", "--timeout=60s")
     pid = play.pid_of("deaf")
     play.kubectl("delete", "pod", "deaf", "--timeout=60s")
@@ -219,7 +219,7 @@ def _live_processes(group: int) -> list[str]:
 
 def test_deployment_rolls_out_a_new_image(playground: Playground) -> None:
     play = playground
-    template = {"metadata": {"labels": {"app": "roll"}}, "spec": {"containers": [an_app(image="app:1")]}}
+    template = {"metadata": {"labels": {"app": "roll"}}, "spec": {"containers": [app_container(image="app:1")]}}
     spec = {"replicas": 2, "selector": {"matchLabels": {"app": "roll"}}, "template": template}
     play.apply({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "roll"}, "spec": spec})
     play.kubectl("rollout", "status", "deploy/roll", "--timeout=60s")
@@ -236,7 +236,7 @@ def _images(play: Playground, selector: str) -> list[str]:
 
 def test_killed_kubelet_is_restarted_with_its_pods(playground: Playground) -> None:
     play = playground
-    play.apply(a_pod("survivor", an_app()))
+    play.apply(a_pod("survivor", app_container()))
     play.kubectl("wait", "pod/survivor", "--for=condition=Ready", "--timeout=60s")
     pid, ip = play.pid_of("survivor"), play.get("pod", "survivor")["status"]["podIP"]
     assert play.state is not None
@@ -251,7 +251,7 @@ def test_killed_kubelet_is_restarted_with_its_pods(playground: Playground) -> No
 
 def test_nothing_is_left_when_the_supervisor_is_killed(fresh: Playground) -> None:
     play = fresh
-    play.apply(a_pod("p", an_app("--child")))
+    play.apply(a_pod("p", app_container("--child")))
     play.kubectl("wait", "pod/p", "--for=condition=Ready", "--timeout=60s")
     assert len(play.marked_pids()) >= 5, "API server, controllers, kubelet, the pod and its child"
     address, state = play.get("pod", "p")["status"]["podIP"], play.state
@@ -272,10 +272,10 @@ def test_pod_runs_with_init_container_sidecar_volumes_probes_and_hook(playground
     config = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "conf"}, "data": {"WORD": "plain"}}
     shared, files = {"name": "shared", "mountPath": "/shared"}, {"name": "files", "mountPath": "/files"}
     first = {"name": "first", "image": "app", "args": ["--file=/shared/starts", "--exit=0"], "volumeMounts": [shared]}
-    side = {**an_app("--file=/shared/side"), "name": "side", "restartPolicy": "Always", "volumeMounts": [shared]}
+    side = {**app_container("--file=/shared/side"), "name": "side", "restartPolicy": "Always", "volumeMounts": [shared]}
     side["args"] = ["--listen=127.0.0.1:0", "--file=/shared/side"]
     del side["readinessProbe"], side["ports"]
-    main = an_app(
+    main = app_container(
         "--file=/shared/starts",
         envFrom=[{"configMapRef": {"name": "conf"}}],
         volumeMounts=[shared, files],
@@ -310,7 +310,7 @@ def test_failing_liveness_probe_restarts_the_container(playground: Playground) -
     play = playground
     probe = {"httpGet": {"path": "/readyz", "port": "http"}, "periodSeconds": 1, "failureThreshold": 1}
     probe["timeoutSeconds"] = 10
-    play.apply(a_pod("alive", an_app(livenessProbe=probe, startupProbe={**probe, "failureThreshold": 60})))
+    play.apply(a_pod("alive", app_container(livenessProbe=probe, startupProbe={**probe, "failureThreshold": 60})))
     play.kubectl("wait", "pod/alive", "--for=condition=Ready", "--timeout=60s")
     fetch(f"http://{play.get('pod', 'alive')['status']['podIP']}:8080/ready/0")
     status = eventually("a restart", lambda: _restarted(play, "alive"))
@@ -320,7 +320,7 @@ def test_failing_liveness_probe_restarts_the_container(playground: Playground) -
 
 def test_kubelet_overwrites_an_external_change_to_pod_readiness(playground: Playground) -> None:
     play = playground
-    play.apply(a_pod("steady", an_app()))
+    play.apply(a_pod("steady", app_container()))
     play.kubectl("wait", "pod/steady", "--for=condition=Ready", "--timeout=60s")
     patch = '{"status":{"conditions":[{"type":"Ready","status":"False"}]}}'
     play.kubectl("patch", "pod", "steady", "--subresource=status", "--type=strategic", "-p", patch)

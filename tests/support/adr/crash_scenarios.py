@@ -50,7 +50,7 @@ def drain(log: Log) -> None:
         log.drain()
 
 
-def give_up(log: Log, trace: Trace, below_index: int) -> None:
+def release_entries(log: Log, trace: Trace, below_index: int) -> None:
     """Releases entries: directly with a log buffer, since tests drain manually, or by the flush thread in disk mode."""
     trace.released.append((*trace.position(), below_index))
     if isinstance(log, DrainedLog):
@@ -64,7 +64,7 @@ def give_up(log: Log, trace: Trace, below_index: int) -> None:
 # --- jobs ---
 
 
-def few_words(log: Log, trace: Trace) -> None:
+def tiny_batches(log: Log, trace: Trace) -> None:
     """Batches so small that every subset of their words can be tried."""
     append(log, trace, [hard_state(1, 0xA1, 0)])
     append(log, trace, [entry(1, 1, 0, b"one")])
@@ -118,10 +118,10 @@ def releases(log: Log, trace: Trace) -> None:
         append(log, trace, [entry(1, turn, 0, b"r" * 900)])
         drain(log)
         if turn > 2:
-            give_up(log, trace, turn - 1)
+            release_entries(log, trace, turn - 1)
     append(log, trace, [hard_state(1, 0xA1, 6)])
     drain(log)
-    give_up(log, trace, 6)
+    release_entries(log, trace, 6)
 
 
 def snapshots(log: Log, trace: Trace) -> None:
@@ -134,7 +134,7 @@ def snapshots(log: Log, trace: Trace) -> None:
     drain(log)
     append(log, trace, [snapshot(3, 90), hard_state(3, 0xA3, 90), configuration(3, 90, b"another")])
     drain(log)
-    give_up(log, trace, 91)
+    release_entries(log, trace, 91)
     append(log, trace, entries(3, 91, 1))
 
 
@@ -154,7 +154,7 @@ def retires(log: Log, trace: Trace) -> None:
     log.retire()
 
 
-def goes_on(log: Log, trace: Trace) -> None:
+def after_recovery(log: Log, trace: Trace) -> None:
     """The workload of a recovered member: a new term, an entry that replaces a possibly dropped one, and a drain."""
     term, _, commit = log._index.hard_state
     follows = log.last_index + 1
@@ -175,7 +175,7 @@ class Watched:
         return lsn
 
     def release(self, below_index: int) -> None:
-        give_up(self._log, self._trace, below_index)
+        release_entries(self._log, self._trace, below_index)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._log, name)
@@ -198,7 +198,7 @@ def library(log: Log, trace: Trace) -> None:
     assert [*items.replay()] == [], "all is released"
 
 
-def library_goes_on(log: Log, trace: Trace) -> None:
+def library_after_recovery(log: Log, trace: Trace) -> None:
     released = log._index.mark(MARK_USER)
     items = DurableLog(cast(Log, Watched(log, trace)), released[1] if released is not None else 1)
     assert [at for at, _ in items.replay()] == [*range(items.first, items.last + 1)]
@@ -227,7 +227,7 @@ class OneSyncFails(Traced):
         super().fsync(fd)
 
 
-def makes_a_segment_anew(log: Log, trace: Trace) -> None:
+def rewrites_a_segment(log: Log, trace: Trace) -> None:
     """A sync fails, and the segment is rewritten as a new file (D15)."""
     append(log, trace, [hard_state(1, 0xA1, 0), *entries(1, 1, 2)])
     drain(log)
@@ -258,7 +258,7 @@ class Scenario:
     lead: Job | None = None
     cut: str = ""
     then: dict[str, Any] = field(default_factory=dict)
-    again: Job | None = goes_on
+    again: Job | None = after_recovery
     worlds: int = 1
     traced: type[Traced] = Traced
     committed: int = 0
@@ -300,66 +300,84 @@ def _change(lab: Lab, then: dict[str, Any]) -> None:
 
 #: From the second generation on, the disk is short of space and the backend holds the entries up to this index.
 COMMITTED = 6
-NO_ROOM = {"spare_bytes": 1 << 60, "committed_index": lambda: COMMITTED}
+NO_SPACE = {"spare_bytes": 1 << 60, "committed_index": lambda: COMMITTED}
 
 SCENARIOS = (
-    Scenario("batches of few words", few_words),
+    Scenario("batches of few words", tiny_batches),
     Scenario("batches, wraps, pads", batches),
     Scenario("drain, header flip, reclaim", drains),
     Scenario("segments released", releases),
     Scenario("snapshot installed", snapshots),
-    Scenario("segment made anew", makes_a_segment_anew, traced=OneSyncFails),
+    Scenario("segment made anew", rewrites_a_segment, traced=OneSyncFails),
     Scenario("clean shutdown", closes),
     Scenario("retire", retires),
-    Scenario("switch after a clean shutdown", goes_on, lead=closes, cut="clean"),
-    Scenario("recovery after a power cut", goes_on, lead=batches, cut="power", worlds=4),
-    Scenario("recovery after a kill", goes_on, lead=batches, cut="kill", worlds=4),
-    Scenario("recovery with segments released", goes_on, lead=releases, cut="power", worlds=2),
-    Scenario("recovery without room", goes_on, lead=drains, cut="power", then=NO_ROOM, worlds=4, committed=COMMITTED),
-    Scenario("recovery in a snapshot's install", goes_on, lead=snapshots, cut="power", worlds=4),
-    Scenario("resize, larger", goes_on, lead=batches, cut="power", then=WIDE, worlds=2),
+    Scenario("switch after a clean shutdown", after_recovery, lead=closes, cut="clean"),
+    Scenario("recovery after a power cut", after_recovery, lead=batches, cut="power", worlds=4),
+    Scenario("recovery after a kill", after_recovery, lead=batches, cut="kill", worlds=4),
+    Scenario("recovery with segments released", after_recovery, lead=releases, cut="power", worlds=2),
     Scenario(
-        "resize, smaller", goes_on, lead=drains, cut="power", then={"adr_size_bytes": HEADERS_BYTES + 3072}, worlds=2
+        "recovery without room", after_recovery, lead=drains, cut="power", then=NO_SPACE, worlds=4, committed=COMMITTED
     ),
-    Scenario("relocation after a clean shutdown", goes_on, lead=closes, cut="clean", then={"place": "pmem2"}),
+    Scenario("recovery in a snapshot's install", after_recovery, lead=snapshots, cut="power", worlds=4),
+    Scenario("resize, larger", after_recovery, lead=batches, cut="power", then=WIDE, worlds=2),
     Scenario(
-        "relocation after a power cut", goes_on, lead=batches, cut="power", then={"place": "pmem2", **WIDE}, worlds=2
+        "resize, smaller",
+        after_recovery,
+        lead=drains,
+        cut="power",
+        then={"adr_size_bytes": HEADERS_BYTES + 3072},
+        worlds=2,
     ),
-    Scenario("from ring to disk mode", goes_on, lead=closes, cut="clean", then={"ring": False}),
+    Scenario("relocation after a clean shutdown", after_recovery, lead=closes, cut="clean", then={"place": "pmem2"}),
+    Scenario(
+        "relocation after a power cut",
+        after_recovery,
+        lead=batches,
+        cut="power",
+        then={"place": "pmem2", **WIDE},
+        worlds=2,
+    ),
+    Scenario("from ring to disk mode", after_recovery, lead=closes, cut="clean", then={"ring": False}),
     Scenario("disk mode, batches", batches, ring=False),
     Scenario("disk mode, segments released", releases, ring=False),
     Scenario("disk mode, snapshot installed", snapshots, ring=False),
     Scenario("disk mode, clean shutdown", closes, ring=False),
     Scenario("disk mode, retire", retires, ring=False),
-    Scenario("disk mode, recovery", goes_on, ring=False, lead=batches, cut="power", worlds=4),
+    Scenario("disk mode, recovery", after_recovery, ring=False, lead=batches, cut="power", worlds=4),
     Scenario(
         "disk mode, recovery without room",
-        goes_on,
+        after_recovery,
         ring=False,
         lead=drains,
         cut="kill",
-        then=NO_ROOM,
+        then=NO_SPACE,
         worlds=4,
         committed=COMMITTED,
     ),
-    Scenario("library", library, again=library_goes_on),
-    Scenario("library, recovery", library_goes_on, lead=library, cut="power", again=library_goes_on, worlds=4),
-    Scenario("library in disk mode", library, ring=False, again=library_goes_on),
-    Scenario("from disk mode to ring", goes_on, ring=False, lead=closes, cut="clean", then={"ring": True}),
+    Scenario("library", library, again=library_after_recovery),
+    Scenario(
+        "library, recovery", library_after_recovery, lead=library, cut="power", again=library_after_recovery, worlds=4
+    ),
+    Scenario("library in disk mode", library, ring=False, again=library_after_recovery),
+    Scenario("from disk mode to ring", after_recovery, ring=False, lead=closes, cut="clean", then={"ring": True}),
     Scenario("local disk, batches", batches, options=LOCAL),
     Scenario("local disk, group commits", group_commits, options=LOCAL),
     Scenario("local disk, segments released", releases, options=LOCAL),
     Scenario("local disk, snapshot installed", snapshots, options=LOCAL),
     Scenario("local disk, clean shutdown", closes, options=LOCAL),
-    Scenario("local disk, power cut", goes_on, lead=group_commits, cut="power", worlds=4, options=LOCAL),
-    Scenario("local disk, kill", goes_on, lead=group_commits, cut="kill", worlds=4, options=LOCAL),
-    Scenario("from ring to local disk", goes_on, lead=batches, cut="power", then={"place": "pmem2", **LOCAL}, worlds=2),
-    Scenario("from local disk to disk mode", goes_on, lead=closes, cut="clean", then={"ring": False}, options=LOCAL),
+    Scenario("local disk, power cut", after_recovery, lead=group_commits, cut="power", worlds=4, options=LOCAL),
+    Scenario("local disk, kill", after_recovery, lead=group_commits, cut="kill", worlds=4, options=LOCAL),
+    Scenario(
+        "from ring to local disk", after_recovery, lead=batches, cut="power", then={"place": "pmem2", **LOCAL}, worlds=2
+    ),
+    Scenario(
+        "from local disk to disk mode", after_recovery, lead=closes, cut="clean", then={"ring": False}, options=LOCAL
+    ),
 )
 
 
 @contextmanager
-def a_lab(scenario: Scenario, seed: int) -> Iterator[Lab]:
+def lab_for(scenario: Scenario, seed: int) -> Iterator[Lab]:
     folder = laboratory()
     try:
         with pytest.MonkeyPatch.context() as patch:
@@ -376,7 +394,7 @@ def run(scenario: Scenario, seed: int, bounds: Bounds, worlds: int = 0, **plante
     count = (worlds or scenario.worlds) if scenario.lead is not None and scenario.cut != "clean" else 1
     share = Bounds(**{**vars(bounds), "seconds": bounds.seconds / count})
     for number in range(count):
-        with a_lab(scenario, seed + number) as lab:
+        with lab_for(scenario, seed + number) as lab:
             try:
                 start = _leave(lab, scenario, random.Random(seed + number))
                 Explorer(lab, share, tally, seed + number, **planted).explore(start, scenario.job, scenario.again)

@@ -38,7 +38,7 @@ from tests.support.adr.invariants import (
 
 Moment = tuple[int, int]
 #: One in this many recovered logs is closed uncleanly and opened a second time.
-SECOND_OPENING_EVERY = 4
+REOPEN_EVERY = 4
 
 NOTHING_DROPPED_COMES_BACK = "NOTHING_DROPPED_COMES_BACK"
 A_CRASH_IS_NO_CORRUPTION = "A_CRASH_IS_NO_CORRUPTION"
@@ -199,7 +199,7 @@ class Tree:
         return bool(self.path)
 
 
-class Noted:
+class RecordingChooser:
     """Wraps a chooser and records its choices, so that a state can be reported and replayed."""
 
     def __init__(self, choose: Choice) -> None:
@@ -307,7 +307,7 @@ class Start:
     """A world to run a job in, and the states that opening its log may return."""
 
     world: World
-    may_show: Allowed
+    allowed_states: Allowed
 
 
 class Explorer:
@@ -340,7 +340,7 @@ class Explorer:
         trace, shown = self._run(start, job)
         moments = list(trace.moments())
         self.tally.moments += len(moments)
-        opener = _Opener(self, start.world, trace, start.may_show, shown)
+        opener = _Opener(self, start.world, trace, start.allowed_states, shown)
         for moment in moments:
             self._crash_at(opener, moment, again)
         rest = samples(self._rng)
@@ -355,7 +355,7 @@ class Explorer:
         except LogError as error:
             raise Violation(A_CRASH_IS_NO_CORRUPTION, f"refused: {error}") from error
         shown = State.of(recovered)
-        start.may_show.judge(shown)
+        start.allowed_states.judge(shown)
         if self._early_drain:
             trace.disks = [(disk, max(0, events - self._early_drain)) for disk, events in trace.disks]
         return trace, shown
@@ -421,7 +421,7 @@ class _Opener:
         return self._permitted[1]
 
     def check(self, moment: Moment, choose: Choice) -> None:
-        lab, noted = self._explorer.lab, Noted(choose)
+        lab, noted = self._explorer.lab, RecordingChooser(choose)
         state = lab.lay_out(self.world, self.trace, moment, noted, without=self._explorer._without)
         self.noted = noted.made
         try:
@@ -452,7 +452,7 @@ class _Opener:
     def _recover(self, state: dict[str, bytes | None]) -> State | str:
         member = self._explorer.lab.settle(state)
         try:
-            return recover(member, twice=self._explorer.tally.recoveries % SECOND_OPENING_EVERY == 0)
+            return recover(member, twice=self._explorer.tally.recoveries % REOPEN_EVERY == 0)
         finally:
             self._explorer.lab.discard(World(member, Disk()))
 

@@ -19,11 +19,11 @@ import time
 from tests.support.adr.crash_generations import explore as explore_generations
 from tests.support.adr.crash_scenarios import SCENARIOS, run
 from tests.support.adr.crash_states import INVARIANTS, Bounds, Tally
-from tests.support.adr.injected_bugs import PLANTS, explore
+from tests.support.adr.injected_bugs import BUGS, explore
 
 PROCESSES = 2
 SAMPLES = 8
-PLANT_BOUNDS = Bounds(exhaustive=32, samples=3)
+BUG_BOUNDS = Bounds(exhaustive=32, samples=3)
 WORLDS = 4
 
 
@@ -45,11 +45,11 @@ def main() -> int:
         for done in pool.imap(_scenario, work):
             tallies.append(done)
             print(f"  {done.name}: {done.states} states, {len(done.violations)} violations", flush=True)
-        plants = pool.map(_plant, [(n, seed) for n in range(len(PLANTS))], chunksize=1) if not only else []
+        plants = pool.map(_explore_bug, [(n, seed) for n in range(len(BUGS))], chunksize=1) if not only else []
     if not only:
         tallies.append(explore_generations())
     _print_states(tallies)
-    missed = _print_plants(plants)
+    missed = _print_bugs(plants)
     broken = [found for tally in tallies for found in tally.violations]
     for tally in tallies:
         for found in tally.violations:
@@ -66,9 +66,9 @@ def _scenario(work: tuple[int, int, float, int]) -> Tally:
     return run(SCENARIOS[number], seed, bounds, WORLDS)
 
 
-def _plant(work: tuple[int, int]) -> Tally:
+def _explore_bug(work: tuple[int, int]) -> Tally:
     number, seed = work
-    return explore(PLANTS[number], seed, PLANT_BOUNDS)
+    return explore(BUGS[number], seed, BUG_BOUNDS)
 
 
 def _print_states(tallies: list[Tally]) -> None:
@@ -111,11 +111,11 @@ def _print_row(tally: Tally) -> None:
     print(f"{tally.name:<36}" + "".join(f"{figure:>13}" for figure in figures))
 
 
-def _print_plants(tallies: list[Tally]) -> int:
+def _print_bugs(tallies: list[Tally]) -> int:
     """Prints the table of injected bugs, and returns how many were not detected."""
     if tallies:
         print(f"\n{'planted bug':<42}{'states':>8}  found by")
-    for plant, tally in zip(PLANTS, tallies, strict=False):
+    for plant, tally in zip(BUGS, tallies, strict=False):
         found = sorted({_invariant(violation) for violation in tally.violations})
         print(f"{plant.name:<42}{tally.states:>8}  {', '.join(found) or 'NOT FOUND'}")
     return sum(1 for tally in tallies if not tally.violations)

@@ -24,7 +24,7 @@ SMALL_RING_BYTES = 8 * KIB + 16 * KIB
 CLUSTER, MEMBER, NUMBER, DISK = 0xC1, 0xA1, 3, b"\x07" * 16
 #: Persistent-memory directories between which a member's ring may move.
 PLACES = ("pmem", "pmem-2")
-PATIENCE_SECONDS = 30.0
+TIMEOUT_SECONDS = 30.0
 NEVER_BYTES = 1 << 62
 NO_BAD_BLOCKS = BadBlocks()
 #: Options for a log buffer of eight blocks on a local disk.
@@ -159,7 +159,7 @@ def entries(term: int, first: int, count: int, payload: bytes = b"value") -> lis
     return [entry(term, index, 0, payload + b"-%d" % index) for index in range(first, first + count)]
 
 
-def durably(log: Log, batch: Iterable[Record]) -> int:
+def append_durably(log: Log, batch: Iterable[Record]) -> int:
     """Appends a batch and waits until it is durable."""
     lsn = log.append(list(batch))
     until(lambda: log.durable_lsn >= lsn or log.failed is not None)
@@ -168,7 +168,7 @@ def durably(log: Log, batch: Iterable[Record]) -> int:
 
 
 def until(condition: Any) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
         assert time.monotonic() < deadline, "it did not happen"
         time.sleep(0.001)

@@ -32,7 +32,7 @@ Patch = Callable[[pytest.MonkeyPatch], None]
 
 
 @dataclass(frozen=True)
-class Plant:
+class InjectedBug:
     name: str
     scenario: str
     patch: Patch | None = None
@@ -179,31 +179,33 @@ def both_headers_written_at_once(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LocalDiskRing, "store_header", store)
 
 
-PLANTS = (
-    Plant("missing flush", "batches of few words", options={"without": "flush"}),
-    Plant("missing fence", "batches of few words", options={"without": "fence"}),
-    Plant("acknowledged before the fence", "batches of few words", options={"early_ack": 1}),
-    Plant("drained past durable", "drain, header flip, reclaim", options={"early_drain": 1}),
-    Plant("reclaimed before the manifest", "drain, header flip, reclaim", reclaim_before_manifest),
-    Plant("manifest before the segment's sync", "drain, header flip, reclaim", manifest_before_segment),
-    Plant("segment bytes past drained_lsn", "recovery after a power cut", segments_read_to_their_last_byte),
-    Plant("segment without HardState", "segments released", segment_without_hard_state),
-    Plant("scan from the wrong start after a wrap", "drain, header flip, reclaim", scan_from_the_first_record),
-    Plant("no generation bump", "recovery after a power cut", no_generation_bump),
-    Plant("generation reused after prepared", "switch after a clean shutdown", generation_reused_after_prepared),
-    Plant("generation not in the checksum", ""),
-    Plant("old ring unlinked before the new one", "recovery after a kill", old_ring_unlinked_first),
-    Plant("marked clean before all is drained", "clean shutdown", clean_before_drained),
-    Plant("disk mode: acknowledged before the sync", "disk mode, batches", acknowledged_before_the_flush_of_the_disk),
-    Plant("disk mode: zeros over the last record", "disk mode, batches", zeros_over_the_last_record),
-    Plant("disk mode: zeros over durable records", "disk mode, batches", zeros_over_durable_records),
-    Plant("local disk: acknowledged before the sync", "local disk, clean shutdown", buffer_written_without_sync),
-    Plant("local disk: last block not padded", "local disk, snapshot installed", last_block_not_padded),
-    Plant("local disk: both headers written at once", "local disk, clean shutdown", both_headers_written_at_once),
+BUGS = (
+    InjectedBug("missing flush", "batches of few words", options={"without": "flush"}),
+    InjectedBug("missing fence", "batches of few words", options={"without": "fence"}),
+    InjectedBug("acknowledged before the fence", "batches of few words", options={"early_ack": 1}),
+    InjectedBug("drained past durable", "drain, header flip, reclaim", options={"early_drain": 1}),
+    InjectedBug("reclaimed before the manifest", "drain, header flip, reclaim", reclaim_before_manifest),
+    InjectedBug("manifest before the segment's sync", "drain, header flip, reclaim", manifest_before_segment),
+    InjectedBug("segment bytes past drained_lsn", "recovery after a power cut", segments_read_to_their_last_byte),
+    InjectedBug("segment without HardState", "segments released", segment_without_hard_state),
+    InjectedBug("scan from the wrong start after a wrap", "drain, header flip, reclaim", scan_from_the_first_record),
+    InjectedBug("no generation bump", "recovery after a power cut", no_generation_bump),
+    InjectedBug("generation reused after prepared", "switch after a clean shutdown", generation_reused_after_prepared),
+    InjectedBug("generation not in the checksum", ""),
+    InjectedBug("old ring unlinked before the new one", "recovery after a kill", old_ring_unlinked_first),
+    InjectedBug("marked clean before all is drained", "clean shutdown", clean_before_drained),
+    InjectedBug(
+        "disk mode: acknowledged before the sync", "disk mode, batches", acknowledged_before_the_flush_of_the_disk
+    ),
+    InjectedBug("disk mode: zeros over the last record", "disk mode, batches", zeros_over_the_last_record),
+    InjectedBug("disk mode: zeros over durable records", "disk mode, batches", zeros_over_durable_records),
+    InjectedBug("local disk: acknowledged before the sync", "local disk, clean shutdown", buffer_written_without_sync),
+    InjectedBug("local disk: last block not padded", "local disk, snapshot installed", last_block_not_padded),
+    InjectedBug("local disk: both headers written at once", "local disk, clean shutdown", both_headers_written_at_once),
 )
 
 
-def explore(plant: Plant, seed: int, bounds: Bounds) -> Tally:
+def explore(plant: InjectedBug, seed: int, bounds: Bounds) -> Tally:
     """Explores the bug's scenario with the bug injected. The result should contain at least one violation."""
     if not plant.scenario:
         return explore_generations(cancelling_seed(SEED, 1, 2))

@@ -21,7 +21,7 @@ from raftkv_node.store.backend.snapshot import SnapshotSource
 from raftkv_node.store.errors import EtcdError
 
 CLUSTER_ID = 7
-_FOUNDING = raft.Configuration(voters=frozenset({1}), members={1: b""}).encode()
+_INITIAL_CONFIGURATION = raft.Configuration(voters=frozenset({1}), members={1: b""}).encode()
 _SEQUENCE = itertools.count(1)
 """Real members start their sequence numbers at random, so no two batches have the same."""
 
@@ -146,7 +146,7 @@ class Endpoints:
     def snapshot(self):
         self.describe()
         self.cluster.store.backend.commit_now()
-        source = SnapshotSource(self.cluster.store.backend, CLUSTER_ID, _FOUNDING)
+        source = SnapshotSource(self.cluster.store.backend, CLUSTER_ID, _INITIAL_CONFIGURATION)
         snapshot = _Snapshot(source.read(1 << 30))
         snapshot.head = admin_pb2.ReadSnapshotResponse(
             cluster_id=CLUSTER_ID,

@@ -37,7 +37,7 @@ def client_environment(folder: Path) -> dict[str, str]:
 
 
 @contextmanager
-def only_tests_credentials(folder: Path) -> Iterator[None]:
+def use_test_credentials(folder: Path) -> Iterator[None]:
     """Applies `client_environment` to this process and its children, and removes all other AWS_* variables."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
     with patch.dict(os.environ, {**kept, **client_environment(folder)}, clear=True):
@@ -69,7 +69,7 @@ def s3_server(folder: Path, **settings: str) -> Iterator[S3Server]:
     """Starts MinIO. Skips the test if MinIO is unavailable."""
     program = installed("minio-server") / "minio"
     folder.mkdir(parents=True, exist_ok=True)
-    with only_tests_credentials(folder):
+    with use_test_credentials(folder):
         environment = {
             **os.environ,
             "MINIO_ROOT_USER": KEY,

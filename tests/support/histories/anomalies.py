@@ -14,7 +14,7 @@ from raftkv_node.pb import rpc_pb2
 from tests.support.histories.checker import _writes
 from tests.support.histories.records import History, Operation, Outcome, Watch
 
-Plant = Callable[[History, random.Random], bool]
+Anomaly = Callable[[History, random.Random], bool]
 
 
 def _newest_read(one: Operation) -> bool:
@@ -28,7 +28,7 @@ def _reads(history: History) -> Iterator[Operation]:
     return filter(_newest_read, history.operations)
 
 
-def _done(history: History) -> list[Operation]:
+def _acknowledged_writes(history: History) -> list[Operation]:
     return [one for one in history.operations if one.outcome is Outcome.OK and _writes(one)]
 
 
@@ -38,11 +38,11 @@ def _revision(operation: Operation) -> int:
 
 def stale_read(history: History, rng: random.Random) -> bool:
     """A read returns a state that was overwritten before the read was invoked."""
-    late = max((one.returned for one in _done(history)), default=None)
+    late = max((one.returned for one in _acknowledged_writes(history)), default=None)
     reads = list(_reads(history))
     if late is None or not reads:
         return False
-    newest = max(_revision(one) for one in _done(history))
+    newest = max(_revision(one) for one in _acknowledged_writes(history))
     old = [one for one in reads if _revision(one) < newest]
     if not old:
         return False
@@ -65,13 +65,21 @@ def lost_write(history: History, rng: random.Random) -> bool:
 
 def write_done_twice(history: History, rng: random.Random) -> bool:
     """An acknowledged put is applied again at a second revision."""
-    puts = [one for one in _done(history) if isinstance(one.request, rpc_pb2.PutRequest)]
+    puts = [one for one in _acknowledged_writes(history) if isinstance(one.request, rpc_pb2.PutRequest)]
     watches = [one for one in history.watches if one.request.start_revision == 1 and one.request.range_end]
     if not puts or not watches:
         return False
     put = rng.choice(puts)
-    end = max([_revision(one) for one in _done(history)] + [one.responses[-1][1].header.revision for one in watches])
-    moment = max(*(one.returned for one in _done(history)), *(one.responses[-1][0] for one in history.watches)) + 1
+    end = max(
+        [_revision(one) for one in _acknowledged_writes(history)]
+        + [one.responses[-1][1].header.revision for one in watches]
+    )
+    moment = (
+        max(
+            *(one.returned for one in _acknowledged_writes(history)), *(one.responses[-1][0] for one in history.watches)
+        )
+        + 1
+    )
     response = rpc_pb2.WatchResponse(header=rpc_pb2.ResponseHeader(revision=end + 1))
     event = response.events.add(type=0)
     event.kv.key, event.kv.value, event.kv.mod_revision = put.request.key, put.request.value, end + 1
@@ -91,7 +99,7 @@ def phantom_value(history: History, rng: random.Random) -> bool:
 
 def revisions_out_of_order(history: History, rng: random.Random) -> bool:
     """Two writes that do not overlap in real time have their revisions swapped."""
-    puts = [one for one in _done(history) if isinstance(one.request, rpc_pb2.PutRequest)]
+    puts = [one for one in _acknowledged_writes(history) if isinstance(one.request, rpc_pb2.PutRequest)]
     pairs = [(a, b) for a in puts for b in puts if a.returned < b.invoked]
     if not pairs:
         return False
@@ -103,7 +111,7 @@ def revisions_out_of_order(history: History, rng: random.Random) -> bool:
 
 def half_a_transaction(history: History, rng: random.Random) -> bool:
     """A read at a transaction's revision sees only one of its two puts."""
-    for one in _done(history):
+    for one in _acknowledged_writes(history):
         if not isinstance(one.request, rpc_pb2.TxnRequest) or not one.response.succeeded:  # type: ignore[union-attr]
             continue
         kinds = [op.WhichOneof("request") for op in one.request.success]
@@ -141,7 +149,7 @@ def revision_from_the_future(history: History, rng: random.Random) -> bool:
         (read, write)
         for read in history.operations
         if read.outcome is Outcome.OK and isinstance(read.request, rpc_pb2.RangeRequest)
-        for write in _done(history)
+        for write in _acknowledged_writes(history)
         if 1 < _revision(write) <= _revision(read) and write.returned > read.returned
     ]
     if not candidates:
@@ -185,14 +193,14 @@ def false_compaction_error(history: History, rng: random.Random) -> bool:
 # -- watches -----------------------------------------------------------------------------------------------------------
 
 
-def _told(history: History) -> list[tuple[Watch, int]]:
+def _responses_with_events(history: History) -> list[tuple[Watch, int]]:
     """Returns (watch, position) for every watch response that has events."""
     return [(watch, place) for watch in history.watches for place, (_, one) in enumerate(watch.responses) if one.events]
 
 
 def event_lost(history: History, rng: random.Random) -> bool:
     """An event is never delivered, although the watch is known to be complete past its revision."""
-    places = [one for one in _told(history) if one[0].complete_to]
+    places = [one for one in _responses_with_events(history) if one[0].complete_to]
     if not places:
         return False
     watch, place = rng.choice(places)
@@ -203,7 +211,7 @@ def event_lost(history: History, rng: random.Random) -> bool:
 
 def event_twice(history: History, rng: random.Random) -> bool:
     """A response is delivered twice."""
-    places = _told(history)
+    places = _responses_with_events(history)
     if not places:
         return False
     watch, place = rng.choice(places)
@@ -224,7 +232,7 @@ def events_out_of_order(history: History, rng: random.Random) -> bool:
 
 def revision_torn(history: History, rng: random.Random) -> bool:
     """The events of one revision are split across two responses that are not marked as fragments."""
-    for watch, place in _told(history):
+    for watch, place in _responses_with_events(history):
         moment, whole = watch.responses[place]
         last = whole.events[-1].kv.mod_revision
         if len(whole.events) > 1 and whole.events[-2].kv.mod_revision == last:
@@ -238,7 +246,7 @@ def revision_torn(history: History, rng: random.Random) -> bool:
 
 def progress_overtakes(history: History, rng: random.Random) -> bool:
     """A progress notification for a revision arrives before the events of that revision."""
-    places = _told(history)
+    places = _responses_with_events(history)
     if not places:
         return False
     watch, place = rng.choice(places)
@@ -250,7 +258,7 @@ def progress_overtakes(history: History, rng: random.Random) -> bool:
 
 def wrong_previous_value(history: History, rng: random.Random) -> bool:
     """An event has a previous value that never existed."""
-    for watch, place in _told(history):
+    for watch, place in _responses_with_events(history):
         for event in watch.responses[place][1].events:
             if event.HasField("prev_kv"):
                 event.prev_kv.version += 1
@@ -260,7 +268,7 @@ def wrong_previous_value(history: History, rng: random.Random) -> bool:
 
 def filter_ignored(history: History, rng: random.Random) -> bool:
     """A watch receives an event that its filter excludes."""
-    for watch, place in _told(history):
+    for watch, place in _responses_with_events(history):
         kind = watch.responses[place][1].events[0].type
         if watch.responses[place][1].events[0].kv.mod_revision:
             watch.request.filters.append(0 if kind == 0 else 1)
@@ -270,7 +278,7 @@ def filter_ignored(history: History, rng: random.Random) -> bool:
 
 def resumed_too_late(history: History, rng: random.Random) -> bool:
     """A watch with a start revision skips its first event."""
-    for watch, place in _told(history):
+    for watch, place in _responses_with_events(history):
         events = watch.responses[place][1].events
         first = place == 1 and watch.request.start_revision > 0
         if first and len(events) > 1 and events[0].kv.mod_revision != events[1].kv.mod_revision:
@@ -279,7 +287,7 @@ def resumed_too_late(history: History, rng: random.Random) -> bool:
     return False
 
 
-def cancelled_for_nothing(history: History, rng: random.Random) -> bool:
+def false_watch_compaction(history: History, rng: random.Random) -> bool:
     """A watch is cancelled as compacted at a revision that was never compacted."""
     if not history.watches:
         return False
@@ -289,7 +297,7 @@ def cancelled_for_nothing(history: History, rng: random.Random) -> bool:
     return True
 
 
-PLANTS: list[Plant] = [
+PLANTS: list[Anomaly] = [
     stale_read,
     lost_write,
     write_done_twice,
@@ -308,5 +316,5 @@ PLANTS: list[Plant] = [
     wrong_previous_value,
     filter_ignored,
     resumed_too_late,
-    cancelled_for_nothing,
+    false_watch_compaction,
 ]

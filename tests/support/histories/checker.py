@@ -136,7 +136,7 @@ class _Evidence:
     def __init__(self) -> None:
         self.puts: dict[int, dict[bytes, KeyValue]] = defaultdict(dict)
         self.deletes: dict[int, set[bytes]] = defaultdict(set)
-        self.told: dict[int, set[tuple[bytes, bytes, tuple[bytes, ...]]]] = defaultdict(set)
+        self.watched_changes: dict[int, set[tuple[bytes, bytes, tuple[bytes, ...]]]] = defaultdict(set)
         """By revision: (key, range end, changed keys) from each watch that reported all changes in that range."""
         self.before: dict[int, dict[bytes, KeyValue]] = defaultdict(dict)
         """By revision: the key-values that later watch events reported as previous values."""
@@ -144,7 +144,7 @@ class _Evidence:
     def gather(self, history: History) -> None:
         for operation in history.operations:
             if operation.response is not None:
-                self._look(operation.response)
+                self._gather_response(operation.response)
         for watch in history.watches:
             for _, response in watch.responses:
                 for event in response.events:
@@ -164,9 +164,11 @@ class _Evidence:
             for event in response.events:
                 keys[event.kv.mod_revision].append(event.kv.key)
             for revision, changed in keys.items():
-                self.told[revision].add((watch.request.key or b"\0", watch.request.range_end, tuple(changed)))
+                self.watched_changes[revision].add(
+                    (watch.request.key or b"\0", watch.request.range_end, tuple(changed))
+                )
 
-    def _look(self, response: Message) -> None:
+    def _gather_response(self, response: Message) -> None:
         if isinstance(response, rpc_pb2.RangeResponse):
             kvs = list(response.kvs)
         elif isinstance(response, rpc_pb2.DeleteRangeResponse):
@@ -175,14 +177,14 @@ class _Evidence:
             kvs = [response.prev_kv] if response.HasField("prev_kv") else []
         elif isinstance(response, rpc_pb2.TxnResponse):
             for one in response.responses:
-                self._look(getattr(one, one.WhichOneof("response")))
+                self._gather_response(getattr(one, one.WhichOneof("response")))
             return
         else:
             return
         for kv in kvs:
             self.puts[kv.mod_revision].setdefault(kv.key, kv)
 
-    def denies(self, revision: int, changes: list[tuple[str, KeyValue, KeyValue | None]]) -> str:
+    def contradiction(self, revision: int, changes: list[tuple[str, KeyValue, KeyValue | None]]) -> str:
         """Returns why these cannot be the changes of the revision, or an empty string if they can."""
         made = {kv.key: (kind, kv) for kind, kv, _ in changes}
         for key, seen in self.puts.get(revision, {}).items():
@@ -197,13 +199,13 @@ class _Evidence:
                 return f"{key!r} was seen deleted at that revision"
         return ""
 
-    def denies_more(self, revision: int, changes: list[tuple[str, KeyValue, KeyValue | None]]) -> str:
+    def watch_contradiction(self, revision: int, changes: list[tuple[str, KeyValue, KeyValue | None]]) -> str:
         """Returns why watch events rule out these changes for the revision, or an empty string if they do not.
 
         This is used only to choose among writes of unknown outcome. An acknowledged write has a known revision, so a
         mismatch there is blamed on the watch.
         """
-        for key, end, told in self.told.get(revision, ()):
+        for key, end, told in self.watched_changes.get(revision, ()):
             keys = (kv.key for _, kv, _ in changes)
             inside = (one for one in keys if (key <= one and (end == b"\0" or one < end) if end else one == key))
             if tuple(inside) != told:
@@ -215,7 +217,7 @@ class _Evidence:
         return ""
 
 
-class _Floor:
+class _RevisionFloor:
     """The highest revision in any response that was received before a given time."""
 
     def __init__(self, seen: list[tuple[float, int, Operation | None]]) -> None:
@@ -310,7 +312,7 @@ class _Check:
                     seen.append((moment, max(one.kv.mod_revision for one in response.events), None))
                 elif not response.canceled:
                     seen.append((moment, response.header.revision, None))
-        self.floor = _Floor(seen)
+        self.floor = _RevisionFloor(seen)
         self.top = max((one[1] for one in seen), default=1)
         self.top = max([self.top, *self.evidence.puts, *self.evidence.deletes])
 
@@ -338,7 +340,7 @@ class _Check:
             if operation.session:
                 sessions[operation.session].append(operation)
         for operations in sessions.values():
-            floor = _Floor([(one.returned, _revision(one.response), one) for one in operations if one.response])
+            floor = _RevisionFloor([(one.returned, _revision(one.response), one) for one in operations if one.response])
             for one in operations:
                 best, witness = floor.before(one.invoked)
                 if one.response is not None and _revision(one.response) < best and witness is not None:
@@ -371,12 +373,12 @@ class _Check:
                     break
             else:
                 if revision > self.deepest:
-                    self._nobody_wrote(revision)
+                    self._unexplained_revision(revision)
                 choices.pop()
                 if not choices:
                     assert self.failure is not None
                     raise self.failure
-                self._take_back(revision - 1)
+                self._backtrack(revision - 1)
 
     def _choices(self, revision: int) -> Iterator[Operation]:
         """Yields the operations that may have created the revision."""
@@ -424,15 +426,15 @@ class _Check:
             assert operation.response is not None
             if not _same(expected, operation.response):
                 self._fail(revision, "ANSWER_FITS", f"{_text(expected)} would have been right", operation)
-                return self._take_back(revision)
+                return self._backtrack(revision)
         changes = self.timeline.changes[revision]
-        denied = self.evidence.denies(revision, changes)
+        denied = self.evidence.contradiction(revision, changes)
         if not denied and operation.outcome is Outcome.UNKNOWN:
-            denied = self.evidence.denies_more(revision, changes)
+            denied = self.evidence.watch_contradiction(revision, changes)
         if denied:
             self._fail(revision, "VALUE_WAS_WRITTEN", f"it made revision {revision}, but {denied}", operation)
-            return self._take_back(revision)
-        return (self._leases_allow(revision, operation) and self._observe(revision)) or self._take_back(revision)
+            return self._backtrack(revision)
+        return (self._leases_allow(revision, operation) and self._observe(revision)) or self._backtrack(revision)
 
     def _leases_allow(self, revision: int, operation: Operation) -> bool:
         """Checks the revision that `operation` has just created against the lifetimes of the leases."""
@@ -451,7 +453,7 @@ class _Check:
                 return False
         return True
 
-    def _take_back(self, revision: int) -> bool:
+    def _backtrack(self, revision: int) -> bool:
         self.timeline.undo()
         if revision not in self.by_revision:
             self.used.popitem()
@@ -479,7 +481,7 @@ class _Check:
         if revision > self.deepest:
             self.deepest, self.failure = revision, Contradiction(rule, text, *operations)
 
-    def _nobody_wrote(self, revision: int) -> None:
+    def _unexplained_revision(self, revision: int) -> None:
         puts = self.evidence.puts.get(revision, {})
         others = [
             one
@@ -544,7 +546,7 @@ class _Compactions:
         place = bisect_right(self._asked[0], moment)
         return _asked_revision(self._asked[1][place - 1]) if place else 0
 
-    def check_compaction(self, operation: Operation, floor: _Floor) -> None:
+    def check_compaction(self, operation: Operation, floor: _RevisionFloor) -> None:
         asked = _asked_revision(operation)
         if operation.outcome is Outcome.OK:
             before = self.at_least(operation.invoked)
@@ -557,7 +559,7 @@ class _Compactions:
         elif operation.error == FUTURE:
             self._check_future(operation, asked, floor)
 
-    def check_read(self, operation: Operation, floor: _Floor) -> None:
+    def check_read(self, operation: Operation, floor: _RevisionFloor) -> None:
         asked = operation.request.revision  # type: ignore[attr-defined]
         if operation.outcome is Outcome.OK:
             before = self.at_least(operation.invoked)
@@ -569,7 +571,7 @@ class _Compactions:
             self._check_future(operation, asked, floor)
 
     @staticmethod
-    def _check_future(operation: Operation, asked: int, floor: _Floor) -> None:
+    def _check_future(operation: Operation, asked: int, floor: _RevisionFloor) -> None:
         seen, witness = floor.before(operation.invoked)
         if seen >= asked:
             who = [operation] if witness is None else [witness, operation]

@@ -201,13 +201,13 @@ class Generator:
             header = rpc_pb2.ResponseHeader(revision=self.truth.revision)
             watch.responses.append((self.tick(), rpc_pb2.WatchResponse(header=header, created=True)))
             self.history.watches.append(watch)
-            last = self._tell(watch)
+            last = self._deliver(watch)
             if last is None:
                 watch.complete_to = self.truth.revision
                 return
             request.start_revision = last + 1
 
-    def _tell(self, watch: Watch) -> int | None:
+    def _deliver(self, watch: Watch) -> int | None:
         """Delivers events. Returns the last delivered revision if the watch is interrupted, or None if it completes."""
         rng, request = self.rng, watch.request
         response = rpc_pb2.WatchResponse(header=rpc_pb2.ResponseHeader(revision=self.truth.revision))

@@ -29,7 +29,7 @@ _Expected = tuple[int, str, KeyValue, KeyValue | None]
 def check_watches(history: History, timeline: Timeline, contradiction: Callable[..., Exception]) -> int:
     """Checks all watches, and returns the number of events that they received."""
     compactions = _Compactions(history.operations)
-    return sum(_Told(watch, timeline, compactions, contradiction).check() for watch in history.watches)
+    return sum(_WatchCheck(watch, timeline, compactions, contradiction).check() for watch in history.watches)
 
 
 class _Compactions:
@@ -52,7 +52,7 @@ class _Compactions:
         return revision in self._known
 
 
-class _Told:
+class _WatchCheck:
     """Checks the responses of one watch in order."""
 
     def __init__(self, watch: Watch, timeline: Timeline, compactions: _Compactions, error: Callable[..., Exception]):
@@ -91,7 +91,7 @@ class _Told:
             elif number:
                 self._progress(response)
         if self.watch.complete_to:
-            self._told_up_to(self.watch.complete_to, "WATCH_RELIABLE", "at the end")
+            self._require_delivered(self.watch.complete_to, "WATCH_RELIABLE", "at the end")
         return self.count
 
     def _changes(self, start: int) -> Iterator[_Expected]:
@@ -163,12 +163,12 @@ class _Told:
         revision = response.header.revision
         if self.parts:
             raise self.fail("WATCH_ATOMIC", f"progress to {revision} between two fragments")
-        self._told_up_to(revision, "WATCH_BOOKMARKABLE", f"before progress to {revision}")
+        self._require_delivered(revision, "WATCH_BOOKMARKABLE", f"before progress to {revision}")
         if revision < self.reached:
             raise self.fail("WATCH_PROGRESS", f"progress to {revision} after the watch had reached {self.reached}")
         self.reached = revision
 
-    def _told_up_to(self, revision: int, rule: str, when: str) -> None:
+    def _require_delivered(self, revision: int, rule: str, when: str) -> None:
         if self.next is not None and self.next[0] <= revision:
             raise self.fail(rule, f"{_text(self.next)} was not told {when}")
 

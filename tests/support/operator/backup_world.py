@@ -47,7 +47,7 @@ class BackupWorld:
         self.sidecar = False
         """Whether a service mesh adds a container that never exits."""
         self.archivers = Archivers(self)
-        self.fate: Callable[[Object], str] = lambda _pod: ""
+        self.pod_outcome: Callable[[Object], str] = lambda _pod: ""
         """Returns the termination message with which a pod fails.
 
         Empty: the pod succeeds. ``stay``: it keeps running.
@@ -65,7 +65,7 @@ class BackupWorld:
 
     def restart_operator(self) -> None:
         """Starts a new operator with no in-memory state."""
-        self.keeper = BackupReconciler(self, lambda: self.now, self.archivers.probe)
+        self.reconciler = BackupReconciler(self, lambda: self.now, self.archivers.probe)
 
     # --- user actions ---
 
@@ -160,7 +160,7 @@ class BackupWorld:
         )
 
     def _step(self, key: tuple[str, str]) -> float:
-        step = self.keeper.step((key[0], "default", key[1]))
+        step = self.reconciler.step((key[0], "default", key[1]))
         try:
             step.send(None)  # the fakes never suspend the coroutine
         except StopIteration as done:
@@ -187,7 +187,7 @@ class BackupWorld:
             if LABEL_TASK not in (body["metadata"].get("labels") or {}) or finished(body):
                 continue
             (container,) = body["spec"]["containers"]
-            fate = "unpullable" if container["image"] in self.unpullable else self.fate(body)
+            fate = "unpullable" if container["image"] in self.unpullable else self.pod_outcome(body)
             if fate == "unpullable":
                 phase, state = "Pending", {"waiting": {"reason": "ImagePullBackOff"}}
             elif fate == "stay":

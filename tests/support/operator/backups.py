@@ -15,7 +15,7 @@ from raftkv_operator.observe.admin_types import NodeIdentity, Settings
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS
 from raftkv_operator.observe.timestamps import format_time
 
-from tests.support.operator.recoveries import found_anew
+from tests.support.operator.recoveries import recreate_cluster
 from tests.support.operator.rules import NAME, ViolationError
 
 if TYPE_CHECKING:
@@ -34,9 +34,9 @@ class Backups:
         self.tries = 0
         self.arguments: list[str] = []
         """The arguments of the latest restore."""
-        self.made_of: dict[str, str] = {}
+        self.restored_from: dict[str, str] = {}
         """Maps a disk UUID to the location that the disk was restored from."""
-        self.trouble = ""
+        self.failure_message = ""
         """If set, every backup fails with this message."""
         self.unscheduled = ""
         """If set, every backup stays pending with this message."""
@@ -51,8 +51,8 @@ class Backups:
             if raft is None or status.get("phase") in ("Completed", "Failed"):
                 continue
             source = opens(made)
-            if self.trouble:
-                status.update(phase="Failed", message=self.trouble)
+            if self.failure_message:
+                status.update(phase="Failed", message=self.failure_message)
             elif source is not None and source.location and source.location.place() not in self.places:
                 status.update(phase="Failed", message=f"{source.location.place()} is not there")
             elif self.unscheduled and "revision" not in status:
@@ -71,7 +71,7 @@ class Backups:
         """Runs the pod's init container once."""
         world, (container,) = self._world, pod["spec"]["initContainers"]
         if container["args"][0] == "node":
-            self._end(pod, *found_anew(world, pod, container["args"][1:]))
+            self._end(pod, *recreate_cluster(world, pod, container["args"][1:]))
             return
         command, verb, *rest = container["args"]
         assert (container["name"], command, verb) == (constants.PREPARE, "snapshot", "restore")
@@ -87,7 +87,7 @@ class Backups:
             self._end(pod, 64, "this is not the disk for which the ids were issued")
             return
         if disk.identity is not None:
-            same = self.made_of.get(disk.uuid) == chosen.file
+            same = self.restored_from.get(disk.uuid) == chosen.file
             self._end(pod, 0 if same else 64, "" if same else "the new cluster was made of another state already")
             return
         if chosen.file not in self.places:
@@ -108,7 +108,7 @@ class Backups:
             issued.peer_url,
             tuple(issued.client_urls),
         )
-        disk.made_by, self.made_of[disk.uuid] = pod["metadata"]["uid"], chosen.file
+        disk.made_by, self.restored_from[disk.uuid] = pod["metadata"]["uid"], chosen.file
         wish = request.settings
         settings = Settings(
             wish.replicas,

@@ -41,7 +41,7 @@ from raftkv_operator.observe.timestamps import format_time
 from tests.support.operator.accounts import READS
 from tests.support.operator.deletions import INSPECTIONS
 from tests.support.operator.hosts import HOST_BUDGETS, NODE_REQUESTS
-from tests.support.operator.recoveries import check_given_up
+from tests.support.operator.recoveries import check_abandoned
 from tests.support.operator.world import (
     FIRST_OF_LEVEL,
     NAME,
@@ -64,18 +64,18 @@ class FakeKube:
     def __init__(self, world: World) -> None:
         self.world = world
 
-    def _stays_at_home(self, resource: Resource, namespace: str) -> None:
+    def _check_namespace(self, resource: Resource, namespace: str) -> None:
         """Rejects access to another namespace, which would let the author of a custom resource read its Secrets."""
         if resource not in (NODES, PERSISTENT_VOLUMES) and namespace != NAMESPACE:
             raise ViolationError(f"{resource.plural} of namespace {namespace!r} are none of this cluster's business")
 
     async def get(self, resource: Resource, namespace: str, name: str) -> Object | None:
-        self._stays_at_home(resource, namespace)
+        self._check_namespace(resource, namespace)
         self.world.requests += 1
         return copy_of(self.world.get(_stored_as(resource, name), name))
 
     async def select(self, resource: Resource, namespace: str, selector: str) -> list[Object]:
-        self._stays_at_home(resource, namespace)
+        self._check_namespace(resource, namespace)
         self.world.requests += 1
         terms = [term for term in selector.split(",") if term]
         if f"{constants.LABEL_NAME}=raftkv-follow" in terms:
@@ -88,7 +88,7 @@ class FakeKube:
         return copy_of(self.world.warnings.get(uid, []))
 
     async def create(self, resource: Resource, namespace: str, body: Object) -> Object:
-        self._stays_at_home(resource, namespace)
+        self._check_namespace(resource, namespace)
         world, resource = self.world, _stored_as(resource, body["metadata"]["name"])
 
         def run() -> Object:
@@ -104,7 +104,7 @@ class FakeKube:
         return world.side_effect(f"create {resource.kind} {body['metadata']['name']}", run)
 
     async def replace(self, resource: Resource, namespace: str, name: str, body: Object) -> Object:
-        self._stays_at_home(resource, namespace)
+        self._check_namespace(resource, namespace)
 
         def run() -> Object:
             current = self._current(resource, name)
@@ -131,7 +131,7 @@ class FakeKube:
     async def merge(
         self, resource: Resource, namespace: str, name: str, patch: Object, subresource: str = ""
     ) -> Object:
-        self._stays_at_home(resource, namespace)
+        self._check_namespace(resource, namespace)
 
         def run() -> Object:
             if "identity" in patch.get("status", {}):
@@ -160,18 +160,18 @@ class FakeKube:
     def _check_growth(self, claim: Object, patch: Object) -> None:
         """Validates a change of a claim's size, as an API server does."""
         if claim["spec"]["storageClassName"] in self.world.fixed_classes:
-            raise KubeError(403, "Forbidden", NO_GROWTH)
+            raise KubeError(403, "Forbidden", EXPANSION_FORBIDDEN)
         before, wished = (one["spec"]["resources"]["requests"]["storage"] for one in (claim, patch))
         has = claim["status"]["capacity"]["storage"]
         if quantity(wished) == quantity(before) or quantity(wished) <= min(quantity(before), quantity(has)):
             raise ViolationError(f"a disk of {has} that asks for {before} is asked to grow to {wished}")
         if quantity(wished) < quantity(before) and not self.world.lowers_requests:
-            raise KubeError(422, "Invalid", NO_LESS)
+            raise KubeError(422, "Invalid", SHRINKING_FORBIDDEN)
 
     async def json_patch(
         self, resource: Resource, namespace: str, name: str, patch: list[Any], subresource: str = ""
     ) -> Object:
-        self._stays_at_home(resource, namespace)
+        self._check_namespace(resource, namespace)
 
         def run() -> Object:
             current = self._current(resource, name)
@@ -186,7 +186,7 @@ class FakeKube:
                     raise KubeError(422, "Invalid", f"test of {op['path']} failed")
                 if op["op"] == "add":
                     if op["path"] == "/status/identity":
-                        self._check_latch(holder.get("identity"), op["value"])
+                        self._check_cluster_identity(holder.get("identity"), op["value"])
                     holder[keys[-1]] = copy_of(op["value"])
             self.world.touch(current)
             return copy_of(current)
@@ -194,7 +194,7 @@ class FakeKube:
         return self.world.side_effect(f"latch {name}", run)
 
     async def delete(self, resource: Resource, namespace: str, name: str, uid: str, version: str = "") -> None:
-        self._stays_at_home(resource, namespace)
+        self._check_namespace(resource, namespace)
         resource = _stored_as(resource, name)
 
         def run() -> None:
@@ -248,7 +248,7 @@ class FakeKube:
         found = [raft.members[member_id][0] for raft in self.world.clusters.values() if member_id in raft.members]
         return any((one.number, one.disk_uuid) == (entry["number"], entry["diskUUID"]) for one in found)
 
-    def _check_unused_founder(self, old: Object, new: Object) -> None:
+    def _check_first_member_unused(self, old: Object, new: Object) -> None:
         """M2: the first member changes only while its disk is empty and no pod can restore a backup on it."""
         name = f"{NAME}-{old['founder']}"
         pod, workload = self.world.pod_of(old["founder"]), self.world.get(STATEFUL_SETS, name)
@@ -256,23 +256,23 @@ class FakeKube:
         if restores or not new.get("founder") or int(old["clusterID"], 16) in self.world.clusters:
             raise ViolationError("a second founder was chosen")
 
-    def _check_latch(self, old: Object | None, new: Object) -> None:
+    def _check_cluster_identity(self, old: Object | None, new: Object) -> None:
         """M1, M2: issued identities never change, and member numbers only increase."""
         if old is None:
             return
         if new.get("rewinding"):
-            self.world.rules.rewinds.add(int(old["clusterID"], 16))
+            self.world.rules.restored_in_place.add(int(old["clusterID"], 16))
         if new.get("givenUp", "") != old.get("givenUp", "") or (
             new.get("givenUp") and new["clusterID"] != old["clusterID"]
         ):
-            check_given_up(self.world, old, new)
+            check_abandoned(self.world, old, new)
             return
         if old["clusterID"] != new["clusterID"] or new["nextNumber"] < old["nextNumber"]:
             raise ViolationError("the latch was replaced")
         if old["phase"] == "Opened" and new["phase"] != "Opened":
             raise ViolationError("an opened cluster was closed")
         if old.get("founder") and new.get("founder") != old["founder"]:
-            self._check_unused_founder(old, new)
+            self._check_first_member_unused(old, new)
         self.world.rules.replacement_reason(old, new)
         before = {m["number"]: m for m in old.get("members", ())}
         for member in new["members"]:
@@ -285,12 +285,12 @@ class FakeKube:
                 raise ViolationError("a disk was bound anew")
 
 
-NO_GROWTH = (
+EXPANSION_FORBIDDEN = (
     'persistentvolumeclaims "data" is forbidden: only dynamically provisioned pvc can be resized and the storageclass '
     "that provisions the pvc must support resize"
 )
 """The message that Kubernetes returns."""
-NO_LESS = "spec.resources.requests.storage: Forbidden: field can not be less than previous value"
+SHRINKING_FORBIDDEN = "spec.resources.requests.storage: Forbidden: field can not be less than previous value"
 
 
 def _stored_as(resource: Resource, name_or_selector: str) -> Resource:
@@ -452,14 +452,14 @@ class FakeMembers:
             self._check_identity(disk, identity)
             if disk.identity is None:
                 disk.made_by = pod["metadata"]["uid"]
-                if world.clusters and not self._begins_anew(identity):
+                if world.clusters and not self._is_new_identity_requested(identity):
                     raise ViolationError("a second cluster was bootstrapped")
                 disk.identity = identity
                 world.found(identity, settings)
 
         self.world.side_effect("bootstrap", run)
 
-    def _begins_anew(self, identity: NodeIdentity) -> bool:
+    def _is_new_identity_requested(self, identity: NodeIdentity) -> bool:
         """Returns whether the user requested a new identity, and the request has not been carried out yet (M3)."""
         world = self.world
         word = world.cluster["spec"].get("bootstrap", {}).get("identity")
@@ -522,7 +522,7 @@ class FakeMembers:
             raft = self._change(address, decided_at)
             if raft.settings.opened and not settings.opened:
                 raise ViolationError("an opened cluster was closed")
-            self.world.rules.told_to_leave(raft, settings)
+            self.world.rules.check_leaving(raft, settings)
             kept = replace(settings, leaving=tuple(sorted(settings.leaving)))
             if not highest_level(self._disk(address)[0]):
                 kept = replace(kept, finalize_after_seconds=0)  # release 0.1.0 drops this field

@@ -70,7 +70,7 @@ def _translated(value: Any, into: Any) -> Any:
     return value
 
 
-class _Across:
+class _FirstReleaseAdapter:
     """Adapts a current fake to the argument, result and error types of release 0.1.0."""
 
     def __init__(self, inner: Any) -> None:
@@ -97,5 +97,7 @@ class _Across:
 def first_operator(world: World) -> Any:
     """Returns a newly started operator of release 0.1.0. ``world.step`` runs one pass of it."""
     loop = first_release()[f"{PACKAGE}.loop"]
-    members = _Across(FakeMembers(world))
-    return loop.ClusterLoop((NAMESPACE, NAME), _Across(world.kube), lambda _: members, clock=lambda: world.now)
+    members = _FirstReleaseAdapter(FakeMembers(world))
+    return loop.ClusterLoop(
+        (NAMESPACE, NAME), _FirstReleaseAdapter(world.kube), lambda _: members, clock=lambda: world.now
+    )

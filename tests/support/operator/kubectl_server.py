@@ -27,7 +27,7 @@ class Server(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.record = json.loads(json.dumps(recorded()).replace('"namespace": "default"', '"namespace": "shop"'))
         self.edits: list[tuple[dict[str, list[str]], Object]] = []
-        self.asked: list[str] = []
+        self.requested: list[str] = []
         self.forbidden = ""
 
     def answer(self, path: str) -> Object | str | None:
@@ -56,21 +56,21 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         path = urlsplit(self.path).path
-        self.server.asked.append(path)
+        self.server.requested.append(path)
         if self.server.forbidden and self.server.forbidden in path:
-            self._say(403, {"reason": "Forbidden", "message": "no right to it"})
+            self._respond(403, {"reason": "Forbidden", "message": "no right to it"})
         else:
             found = self.server.answer(path)
             if isinstance(found, str) and (limit := parse_qs(urlsplit(self.path).query).get("limitBytes")):
                 found = found[: int(limit[0])]  # as the kubelet does
-            self._say(200 if found is not None else 404, found or {"reason": "NotFound", "message": path})
+            self._respond(200 if found is not None else 404, found or {"reason": "NotFound", "message": path})
 
     def do_PATCH(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         self.server.edits.append((parse_qs(urlsplit(self.path).query), body))
-        self._say(200, self.server.record["cluster"])
+        self._respond(200, self.server.record["cluster"])
 
-    def _say(self, code: int, found: Object | str) -> None:
+    def _respond(self, code: int, found: Object | str) -> None:
         raw = (found if isinstance(found, str) else json.dumps(found)).encode()
         self.send_response(code)
         self.send_header("Content-Length", str(len(raw)))
@@ -97,4 +97,4 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
     found.shutdown()
     thread.join()
     found.server_close()
-    assert not [path for path in found.asked if "secret" in path], "no command reads a Secret"
+    assert not [path for path in found.requested if "secret" in path], "no command reads a Secret"

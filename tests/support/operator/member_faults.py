@@ -14,7 +14,7 @@ def claim_uid(world: World, number: int) -> str:
     return str(claim["metadata"]["uid"])
 
 
-def refusing(code: int, *numbers: int, hosts: int = len(HOSTS)) -> World:
+def world_with_start_failures(code: int, *numbers: int, hosts: int = len(HOSTS)) -> World:
     """Returns a world with `hosts` hosts, in which the given members refuse to start with exit code `code`."""
     world = settled(3)
     for host in HOSTS[hosts:]:
@@ -25,9 +25,9 @@ def refusing(code: int, *numbers: int, hosts: int = len(HOSTS)) -> World:
     return world
 
 
-def kept_out() -> World:
+def world_with_unschedulable_member() -> World:
     """Returns a world in which a member is unschedulable because the other pods still have required anti-affinity."""
-    world = refusing(0, hosts=2)
+    world = world_with_start_failures(0, hosts=2)
     for disk in world.disks.values():
         disk.ring = "" if disk.ring == HOSTS[2] else disk.ring
     world.apply({**sample(3), "scheduling": {"antiAffinity": "Preferred"}})

@@ -23,19 +23,19 @@ from raftkv_playground.client import Resource as ApiResource
 from tests.support.operator.world import NAME, NAMESPACE
 
 ROOT = Path(__file__).parents[3]
-PATIENCE_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 
 RAFTKV = ApiResource(constants.GROUP, constants.VERSION, constants.PLURAL, constants.KIND, True)
 
 
 def until(what: str, true: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while time.monotonic() < deadline:
         found = true()
         if found:
             return found
         time.sleep(0.1)
-    raise AssertionError(f"not within {PATIENCE_SECONDS:.0f} s: {what}")
+    raise AssertionError(f"not within {TIMEOUT_SECONDS:.0f} s: {what}")
 
 
 class Api:
@@ -102,7 +102,7 @@ class Operator:
     def stop(self) -> int:
         """Sends SIGTERM and returns the exit code."""
         self.process.send_signal(signal.SIGTERM)
-        return self.process.wait(PATIENCE_SECONDS)
+        return self.process.wait(TIMEOUT_SECONDS)
 
 
 @pytest.fixture

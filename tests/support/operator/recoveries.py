@@ -11,16 +11,16 @@ from raftkv_operator.api.types import Object
 from raftkv_operator.observe.admin_types import NodeIdentity
 from raftkv_operator.observe.interfaces import CLAIMS, PODS
 
-from tests.support.operator.rules import NAME, ViolationError, given_up_by_a_person, is_saved
+from tests.support.operator.rules import NAME, ViolationError, is_abandoned_by_user, is_saved
 
 if TYPE_CHECKING:
     from tests.support.operator.world import World
 
 
-def check_given_up(world: World, old: Object, new: Object) -> None:
+def check_abandoned(world: World, old: Object, new: Object) -> None:
     """Checks the one exception to M2: no old member can still acknowledge writes, and no old ID is reused."""
     raft = world.clusters.get(int(old["clusterID"], 16))
-    if raft is not None and not given_up_by_a_person(world.cluster["spec"], raft):
+    if raft is not None and not is_abandoned_by_user(world.cluster["spec"], raft):
         raise ViolationError("M2: a cluster was given up that has a leader, or that nobody wants given up")
     wish = world.cluster["spec"]["recovery"]
     if raft is not None and "backTo" in wish and old["phase"] == "Opened" and not is_saved(world, raft):
@@ -42,7 +42,7 @@ def check_given_up(world: World, old: Object, new: Object) -> None:
         raise ViolationError("M3: the old cluster is forgotten")
 
 
-def found_anew(world: World, pod: Object, arguments: list[str]) -> tuple[int, str]:
+def recreate_cluster(world: World, pod: Object, arguments: list[str]) -> tuple[int, str]:
     """Simulates ``raftkv node --found-anew``, and returns its exit code and message."""
     given = [one.replace("$(NODE_NAME)", pod["spec"]["nodeName"]) for one in arguments]
     config = parse_arguments(given, {})

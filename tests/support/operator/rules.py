@@ -36,7 +36,7 @@ class ViolationError(BaseException):
     """An invariant was violated. This is not an ``Exception``, so that the operator cannot catch it and continue."""
 
 
-def given_up_by_a_person(spec: Object, raft: Raft) -> bool:
+def is_abandoned_by_user(spec: Object, raft: Raft) -> bool:
     """M2: returns whether the cluster has no leader and the user has requested that it be abandoned."""
     return not raft.leader and spec.get("recovery", {}).get("clusterID") == f"{raft.cluster_id:016x}"
 
@@ -56,7 +56,7 @@ class Rules:
         self._world = world
         self._lost_since: dict[int, datetime] = {}
         self._leader_seen_at: datetime | None = None
-        self.rewinds: set[int] = set()
+        self.restored_in_place: set[int] = set()
         """Clusters whose identity has recorded an in-place restore. A stale operator may stop a member for it later."""
         self.scaled_in = False
         """Whether the user has scaled in since the cluster last converged."""
@@ -137,7 +137,7 @@ class Rules:
 
     # --- safety rules ---
 
-    def told_to_leave(self, raft: Raft, settings: Settings) -> None:
+    def check_leaving(self, raft: Raft, settings: Settings) -> None:
         """J1, J6, J9: checks the members that the new settings mark as leaving, and whose votes therefore move."""
         staying = [i.number for m, (i, _) in raft.members.items() if m not in settings.leaving]
         due_for_replacement = [number for number in staying if self.loss(number) == "Vanishing"]
@@ -156,7 +156,7 @@ class Rules:
                 continue
             if not loss:
                 raise ViolationError(f"J1: {identity.name} is given up, and its disk and its host are there")
-            self._check_patience(identity.number, loss)
+            self._check_grace_period(identity.number, loss)
 
     def removed(self, raft: Raft, member_id: int) -> None:
         """J15: checks that a running member with a failing disk is removed only while all voters have good copies."""
@@ -194,7 +194,7 @@ class Rules:
         disks = [world.get(CLAIMS, f"data-{NAME}-{number}") for number in numbers]
         return backup is not None and all(world.local_host(one) not in ("", world.local_host(backup)) for one in disks)
 
-    def _check_patience(self, number: int, loss: str) -> None:
+    def _check_grace_period(self, number: int, loss: str) -> None:
         if self._is_early(number, loss):
             raise ViolationError(f"J6: {NAME}-{number} is given up before its time")
 
@@ -229,7 +229,7 @@ class Rules:
             if word and not loss:
                 raise ViolationError(f"J1: {NAME}-{number} is condemned, and its disk and its host are there")
             if word:
-                self._check_patience(number, loss)
+                self._check_grace_period(number, loss)
 
     def _is_too_old(self, number: int) -> bool:
         pod, disk = self._world.get(PODS, f"{NAME}-{number}-0"), self._disk(number)
@@ -243,7 +243,7 @@ class Rules:
             return
         self.pod_ends(number)
         raft = world.clusters[disk.identity.cluster_id]
-        if given_up_by_a_person(world.cluster["spec"], raft) or raft.cluster_id in self.rewinds:
+        if is_abandoned_by_user(world.cluster["spec"], raft) or raft.cluster_id in self.restored_in_place:
             return
         member = disk.identity.member_id
         hibernated = not world.cluster["spec"]["replicas"] or world.status.get("identity", {}).get("asleep")
@@ -257,10 +257,10 @@ class Rules:
             raise ViolationError(f"J7: {NAME}-{number} is stopped, and there is no quorum without it")
         claim = world.get(CLAIMS, f"data-{NAME}-{number}")
         code = world.refusals.get(claim["metadata"]["uid"], (0, ""))[0] if claim else 0
-        if code not in (*FINAL, *HALTING) and not self._room_is_needed(number):
+        if code not in (*FINAL, *HALTING) and not self._newer_pod_is_unscheduled(number):
             raise ViolationError(f"J5: {NAME}-{number} is stopped before its replacement has its vote")
 
-    def _room_is_needed(self, number: int) -> bool:
+    def _newer_pod_is_unscheduled(self, number: int) -> bool:
         return any(
             not pod["spec"].get("nodeName") and int(pod["metadata"]["labels"][constants.LABEL_NUMBER]) > number
             for pod in self._world.of(PODS)
@@ -286,7 +286,7 @@ class Rules:
         reported = any("terminated" in one["state"] for one in pod["status"].get("containerStatuses", ()))
         if crashed and reported and disk.dirty_on == f"memory {pod['metadata']['uid']}" and raft.settings.opened:
             needed = disk.identity.member_id in _voters(raft) and not raft.leader
-            if needed and not given_up_by_a_person(world.cluster["spec"], raft):
+            if needed and not is_abandoned_by_user(world.cluster["spec"], raft):
                 raise ViolationError(f"J13: {NAME}-{number} loses its log buffer, and there is no quorum without it")
 
     def started(self, number: int) -> None:

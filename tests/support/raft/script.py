@@ -168,7 +168,7 @@ class World:
         self.transfers: dict[int, tuple[Snapshot, int]] = {}
         """Each created snapshot and its number of pieces, by transfer."""
 
-    def say(self, line: str, level: Level = Level.OUTCOMES) -> None:
+    def log_line(self, line: str, level: Level = Level.OUTCOMES) -> None:
         if level <= self.level:
             self.lines.append(line)
 
@@ -187,11 +187,11 @@ class World:
         try:
             command(plain, options)
         except ProposalError as error:
-            self.say(f"refused {error.reason.name}: {error}")
+            self.log_line(f"refused {error.reason.name}: {error}")
         except LostLogError as error:
-            self.say(f"LOST LOG: {error}")
+            self.log_line(f"LOST LOG: {error}")
         except InvariantViolation as error:
-            self.say(f"INVARIANT {error.name.name}: {error.detail}")
+            self.log_line(f"INVARIANT {error.name.name}: {error.detail}")
 
     # -- setup -----------------------------------------------------------------------------------------------
 
@@ -282,7 +282,7 @@ class World:
         """propose N data...: propose one entry per argument."""
         for data in words[1:]:
             ref = self.nodes[int(words[0])].raft.propose(payload_of(data))
-            self.say(f"proposed {ref.term}/{ref.index}")
+            self.log_line(f"proposed {ref.term}/{ref.index}")
 
     def do_forward(self, words: list[str], _options: dict[str, str]) -> None:
         """forward N data context"""
@@ -295,7 +295,7 @@ class World:
 
     def do_transfer(self, words: list[str], _options: dict[str, str]) -> None:
         accepted = self.nodes[int(words[0])].raft.transfer_leader(int(words[1]))
-        self.say("accepted" if accepted else "not accepted")
+        self.log_line("accepted" if accepted else "not accepted")
 
     def do_change(self, words: list[str], options: dict[str, str]) -> None:
         """change N [voters= add= standby= remove= settings= demote=standby] [at=INDEX]"""
@@ -309,10 +309,10 @@ class World:
             settings=options["settings"].encode() if "settings" in options else None,
         )
         ref = raft.propose_configuration(change, int(options.get("at", raft.committed_configuration[0])))
-        self.say(f"proposed {ref.term}/{ref.index}")
+        self.log_line(f"proposed {ref.term}/{ref.index}")
 
     def do_compact(self, words: list[str], _options: dict[str, str]) -> None:
-        self.say(f"window begins after {self.nodes[int(words[0])].raft.compact(int(words[1]))}")
+        self.log_line(f"window begins after {self.nodes[int(words[0])].raft.compact(int(words[1]))}")
 
     def do_discard(self, words: list[str], _options: dict[str, str]) -> None:
         """discard N INDEX: remove the entries of N up to INDEX from memory and disk."""
@@ -331,7 +331,7 @@ class World:
                 configuration = (entry.index, Configuration.decode(entry.data))
         term = raft.term_at(index) if raft.term_at(index) >= 0 else node.disk.entries[index - 1].term
         if not raft.snapshot_started(peer, index):
-            self.say("not wanted")
+            self.log_line("not wanted")
             return
         number = len(self.transfers) + 1
         pieces = int(options.get("pieces", 1))
@@ -356,7 +356,7 @@ class World:
 
     def install(self, member: int, number: int) -> None:
         taken = self.nodes[member].raft.restore(self.transfers[number][0])
-        self.say(f"{member} {'takes' if taken else 'does not take'} the snapshot", Level.EVENTS)
+        self.log_line(f"{member} {'takes' if taken else 'does not take'} the snapshot", Level.EVENTS)
 
     def transfer_message(self, member: int, message: Message) -> None:
         """Handle a snapshot message as the application does. A complete snapshot is installed immediately."""
@@ -377,7 +377,7 @@ class World:
     def do_tell(self, words: list[str], _options: dict[str, str]) -> None:
         """tell N: broadcast the commit index of N, and print whether a broadcast was pending."""
         raft = self.nodes[int(words[0])].raft
-        self.say(f"{words[0]} has {'a commit' if raft.commit_untold else 'nothing'} to tell")
+        self.log_line(f"{words[0]} has {'a commit' if raft.commit_untold else 'nothing'} to tell")
         raft.tell_commit()
 
     def do_unreachable(self, words: list[str], _options: dict[str, str]) -> None:
@@ -439,7 +439,7 @@ class World:
     def do_messages(self, words: list[str], _options: dict[str, str]) -> None:
         """messages [pattern]: print the queued messages."""
         for message in self.matching(words):
-            self.say(show_message(message))
+            self.log_line(show_message(message))
 
     def do_deliver(self, words: list[str], options: dict[str, str]) -> None:
         """deliver [pattern] [copies=K]: deliver the queued messages in order. Responses stay in the queue."""
@@ -453,7 +453,7 @@ class World:
         chosen = self.matching(words)
         self.queue = [m for m in self.queue if not any(m is other for other in chosen)]
         for message in chosen:
-            self.say(f"dropped {show_message(message)}")
+            self.log_line(f"dropped {show_message(message)}")
 
     def do_hold(self, words: list[str], _options: dict[str, str]) -> None:
         """hold pattern: remove the matching messages from the queue and keep them for `release`."""
@@ -469,7 +469,7 @@ class World:
             return
         if MessageType(message.type).name in self.lost:
             return
-        self.say(show_message(message), Level.ALL)
+        self.log_line(show_message(message), Level.ALL)
         self.nodes[message.to].raft.step(decode_message(encode_message(message)))
 
     # -- turns -----------------------------------------------------------------------------------------------
@@ -486,7 +486,7 @@ class World:
             worked = True
             ready = node.raft.ready()
             self.queue.extend(ready.messages)
-            self.tell(member, ready)
+            self.describe_ready(member, ready)
             if node.options.get("async") == "on":
                 if ready.must_sync or ready.messages_after_persist:
                     node.waiting.append(ready)
@@ -517,33 +517,33 @@ class World:
         for ready in done:
             self.complete(node, ready)
 
-    def tell(self, member: int, ready: Ready) -> None:
+    def describe_ready(self, member: int, ready: Ready) -> None:
         """Describe a Ready's effects."""
         if ready.soft_state:
-            self.say(self.describe_role(member), Level.EVENTS)
+            self.log_line(self.describe_role(member), Level.EVENTS)
         if ready.snapshot is not None:
             at, configuration = ready.snapshot.configuration_index, ready.snapshot.configuration
             where = f"{ready.snapshot.term}/{ready.snapshot.index}"
-            self.say(
+            self.log_line(
                 f"{member} replaces its log after {where}, {at}: {show_configuration(configuration)}", Level.EVENTS
             )
         if ready.entries:
-            self.say(f"{member} writes {show_entries(ready.entries)}", Level.EVENTS)
+            self.log_line(f"{member} writes {show_entries(ready.entries)}", Level.EVENTS)
         if ready.configuration:
             index, configuration = ready.configuration
-            self.say(f"{member} is in configuration {index}: {show_configuration(configuration)}", Level.EVENTS)
+            self.log_line(f"{member} is in configuration {index}: {show_configuration(configuration)}", Level.EVENTS)
         if ready.committed_entries:
-            self.say(f"{member} applies {show_entries(ready.committed_entries)}", Level.EVENTS)
+            self.log_line(f"{member} applies {show_entries(ready.committed_entries)}", Level.EVENTS)
         for index, context in ready.read_states:
-            self.say(f"{member} may read {context.decode()} at {index}")
+            self.log_line(f"{member} may read {context.decode()} at {index}")
         for context, reason in ready.read_failures:
-            self.say(f"{member} read {context.decode()} failed: {reason.name}")
+            self.log_line(f"{member} read {context.decode()} failed: {reason.name}")
         for context, why in ready.rejected_proposals:
-            self.say(f"{member} proposal {context.decode()} was rejected: {why.name}")
+            self.log_line(f"{member} proposal {context.decode()} was rejected: {why.name}")
         for request in ready.fetch_requests:
-            self.say(f"{member} fetches from {request.first} for {request.peer}", Level.EVENTS)
+            self.log_line(f"{member} fetches from {request.first} for {request.peer}", Level.EVENTS)
         for peer in ready.snapshot_requests:
-            self.say(f"{member} must send {peer} a snapshot", Level.EVENTS)
+            self.log_line(f"{member} must send {peer} a snapshot", Level.EVENTS)
 
     def describe_role(self, member: int) -> str:
         raft = self.nodes[member].raft
@@ -580,13 +580,13 @@ class World:
         for member in [int(word) for word in words] or sorted(self.nodes):
             status = self.nodes[member].raft.status()
             marks = f"last {status.last_index} durable {status.durable_index} commit {status.commit_index}"
-            self.say(f"{self.describe_role(member)}; {marks} applied {status.applied_index}")
+            self.log_line(f"{self.describe_role(member)}; {marks} applied {status.applied_index}")
 
     def do_log(self, words: list[str], _options: dict[str, str]) -> None:
         for member in [int(word) for word in words] or sorted(self.nodes):
             disk = self.nodes[member].disk
             start = f"({disk.snapshot.term}/{disk.snapshot.index}) " if disk.snapshot is not None else ""
-            self.say(f"{member}: {start}{show_entries(disk.entries)}".rstrip())
+            self.log_line(f"{member}: {start}{show_entries(disk.entries)}".rstrip())
 
     def do_progress(self, words: list[str], _options: dict[str, str]) -> None:
         """progress N: print the progress that leader N tracks for each peer."""
@@ -596,12 +596,12 @@ class World:
                 flight = f"in flight {seen.inflight_messages} ({seen.inflight_bytes} bytes)"
                 ticks = "?" if seen.ticks_behind is None else seen.ticks_behind
                 behind = f"behind {seen.entries_behind} entries, {ticks} ticks"
-                self.say(f"{member}: {seen.state.name} match {seen.match} next {seen.next} {flight} {behind}")
+                self.log_line(f"{member}: {seen.state.name} match {seen.match} next {seen.next} {flight} {behind}")
 
     def do_configuration(self, words: list[str], _options: dict[str, str]) -> None:
         for member in [int(word) for word in words] or sorted(self.nodes):
             raft = self.nodes[member].raft
-            self.say(f"{member}: {raft.configuration_index}: {show_configuration(raft.configuration)}")
+            self.log_line(f"{member}: {raft.configuration_index}: {show_configuration(raft.configuration)}")
 
 
 def run_script(text: str) -> str:

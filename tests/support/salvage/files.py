@@ -12,7 +12,7 @@ from raftkv_node.salvage.procedure import salvage
 from raftkv_node.salvage.report import Kind, Report
 from raftkv_node.store import commands
 
-from tests.support.adr.harness import MEMBER, Machine, Member, durably
+from tests.support.adr.harness import MEMBER, Machine, Member, append_durably
 from tests.support.salvage.oracle import keys_of
 from tests.support.store.driver import TERM, Driver, Request, batch_of
 from tests.support.store.page_faults import replace_bytes
@@ -34,7 +34,7 @@ class MemberFiles:
         )
         ids = frozenset(range(MEMBER, MEMBER + voters))
         configuration = Configuration(voters=ids, members=dict.fromkeys(ids, b""))
-        durably(self.log, [records.configuration(0, 0, configuration.encode())])
+        append_durably(self.log, [records.configuration(0, 0, configuration.encode())])
         self.driver = Driver(self.member.data / "backend")
         self.database, self.output = self.driver.path / "data.mdb", root / "salvaged.db"
         self.report = Report()
@@ -46,7 +46,7 @@ class MemberFiles:
         self.driver.apply(*requests)
         index, batch = self.driver.index, batch_of(*requests)
         entry = records.entry(TERM, index, 0, commands.encode_batch(1, index, batch.kinds, batch.payloads))
-        durably(self.log, [entry, *[records.hard_state(TERM, MEMBER, index)] * is_committed])
+        append_durably(self.log, [entry, *[records.hard_state(TERM, MEMBER, index)] * is_committed])
 
     def store(self, *requests: Request, keep_log: bool = False) -> None:
         """Writes one entry, commits the database, and releases the log."""
@@ -56,7 +56,7 @@ class MemberFiles:
         while store.background() or store.backend.commit_now():
             pass
         if not keep_log:
-            durably(self.log, [records.snapshot(TERM, store.applied_index)])
+            append_durably(self.log, [records.snapshot(TERM, store.applied_index)])
 
     def kill(self) -> None:
         self.driver.store.close(commit=False)

@@ -14,7 +14,7 @@ CLUSTER_ID = 0xC0FFEE
 TOKEN = "secret-of-the-operator"
 
 
-class Operated(NodeProcess):
+class ManagedMember(NodeProcess):
     """An operator-managed member and its Admin API."""
 
     number = 0
@@ -49,11 +49,11 @@ class Cluster:
         token = root / "token"
         token.write_text(TOKEN + "\n")
         ports = free_ports(2 * size)
-        self.nodes: list[Operated] = []
+        self.nodes: list[ManagedMember] = []
         for i in range(size):
             ring = root / f"ring{i}"
             ring.mkdir()
-            node = Operated(f"demo-{i + 1}", root / f"demo-{i + 1}", ports[2 * i], ports[2 * i + 1])
+            node = ManagedMember(f"demo-{i + 1}", root / f"demo-{i + 1}", ports[2 * i], ports[2 * i + 1])
             node.number = i + 1
             node.arguments = [
                 *("--operated", "--number", str(i + 1), "--admin-token-file", str(token)),
@@ -123,6 +123,6 @@ def form(cluster: Cluster) -> None:
     cluster.change("SetSettings", settings=settings(3, opened=True))
 
 
-def put(node: Operated, key: bytes, value: bytes) -> None:
+def put(node: ManagedMember, key: bytes, value: bytes) -> None:
     with channel(node.endpoint) as connection:
         rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=key, value=value), timeout=10)

@@ -70,7 +70,7 @@ class Engine:
         return lambda *_, **__: None
 
 
-class Lone:
+class SingleMember:
     """The only member of a cluster, with a 4 MiB log buffer."""
 
     integrity = None

@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.support.server.processes import NodeProcess, wait_until
 
 
-def used(node: NodeProcess) -> None:
+def start_and_kill(node: NodeProcess) -> None:
     """Starts the member and kills it with SIGKILL, leaving records in its log buffer."""
     node.start()
     wait_until("healthy member", node.healthy)

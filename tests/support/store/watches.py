@@ -84,9 +84,9 @@ class Client:
         self.request = request
         self.id = watch_id
         self.start = request.start_revision or revision + 1
-        self.promised = 0
+        self.delivered_revision = 0
         """All events up to this revision have been delivered."""
-        self.told: list[tuple[int, Event]] = []
+        self.received: list[tuple[int, Event]] = []
         self.cancelled_at: int | None = None
         self.fragments: list[Event] = []
 
@@ -103,18 +103,18 @@ class Client:
         events = [*self.fragments, *response.events]
         self.fragments = []
         for event in events:
-            assert event.kv.mod_revision > self.promised, "told once, in order, all of a revision at once"
-            self.told.append((event.kv.mod_revision, event))
+            assert event.kv.mod_revision > self.delivered_revision, "told once, in order, all of a revision at once"
+            self.received.append((event.kv.mod_revision, event))
         if not events:
             assert response.header.revision >= self.start or self.request.start_revision == 0
-        assert response.header.revision >= self.promised
-        self.promised = response.header.revision
-        if self.promised >= self.start:
-            self.check(model, self.promised)
+        assert response.header.revision >= self.delivered_revision
+        self.delivered_revision = response.header.revision
+        if self.delivered_revision >= self.start:
+            self.check(model, self.delivered_revision)
 
     def check(self, model: Model, through: int) -> None:
         """Checks that exactly the expected events were delivered. A compacted `prev_kv` may be missing."""
-        told, expected = [event for _, event in self.told], self.expected(model, through)
+        told, expected = [event for _, event in self.received], self.expected(model, through)
         assert len(told) == len(expected)
         for one, other in zip(told, expected, strict=True):
             if not one.HasField("prev_kv") and one.kv.mod_revision - 1 < model.compacted:
@@ -122,7 +122,7 @@ class Client:
             assert one == other
 
     def _next(self) -> int:
-        return max(self.promised + 1, self.start)
+        return max(self.delivered_revision + 1, self.start)
 
     def expected(self, model: Model, through: int) -> list[Event]:
         wanted = []

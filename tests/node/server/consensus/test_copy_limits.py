@@ -16,7 +16,7 @@ from raftkv_node.store.errors import NO_SPACE, TOO_MANY_REQUESTS
 
 from tests.support.adr.faults import FaultyDisk
 from tests.support.adr.harness import until
-from tests.support.server.single_member import Lone
+from tests.support.server.single_member import SingleMember
 
 VALUE_BYTES = 200_000
 KEYS = [b"k%02d" % number for number in range(22)]
@@ -27,7 +27,7 @@ OK = ""
 @pytest.fixture
 def lone(tmp_path):
     """A member on which one entry may copy 4 MiB."""
-    with closing(Lone(tmp_path, FaultyDisk(), io.StringIO(), "--memory-limit", "160Mi")) as lone:
+    with closing(SingleMember(tmp_path, FaultyDisk(), io.StringIO(), "--memory-limit", "160Mi")) as lone:
         until(lambda: lone.turn() or lone.member.feature_level >= 3)
         yield lone
 

@@ -14,7 +14,7 @@ from raftkv_node.server.services.metric_values import metric_values
 
 from tests.support.adr.faults import FaultyDisk
 from tests.support.adr.harness import until
-from tests.support.server.single_member import Lone
+from tests.support.server.single_member import SingleMember
 
 RING_BYTES = 4 << 20
 LOAD = 64
@@ -32,7 +32,9 @@ def lines() -> io.StringIO:
 
 
 @pytest.fixture
-def lone(tmp_path: Path, disk: FaultyDisk, lines: io.StringIO, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lone]:
+def lone(
+    tmp_path: Path, disk: FaultyDisk, lines: io.StringIO, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[SingleMember]:
     options = storage.LogOptions
     monkeypatch.setattr(
         storage,
@@ -40,7 +42,7 @@ def lone(tmp_path: Path, disk: FaultyDisk, lines: io.StringIO, monkeypatch: pyte
         lambda **given: dataclasses.replace(options(**given), stalled_after_seconds=0.1),
     )
     monkeypatch.setattr(environment, "WaitingFiles", lambda: disk)
-    member = Lone(tmp_path, disk, lines)
+    member = SingleMember(tmp_path, disk, lines)
     yield member
     disk.flowing.set()
     member.close()
@@ -48,7 +50,7 @@ def lone(tmp_path: Path, disk: FaultyDisk, lines: io.StringIO, monkeypatch: pyte
 
 @pytest.mark.interpreted("watches what is taken")
 def test_d6_a_full_log_buffer_blocks_writes_but_not_reads_until_the_disk_recovers(
-    lone: Lone, disk: FaultyDisk, lines: io.StringIO
+    lone: SingleMember, disk: FaultyDisk, lines: io.StringIO
 ) -> None:
     log, engine = lone.member.log, lone.engine
     assert lone.put()[0] in engine.answers
@@ -98,7 +100,7 @@ def test_d6_a_full_log_buffer_blocks_writes_but_not_reads_until_the_disk_recover
     assert (figures["adr_drain_stalled"], figures["adr_degraded"]) == (0.0, 0.0)
 
 
-def test_drain_metrics_are_exported(lone: Lone) -> None:
+def test_drain_metrics_are_exported(lone: SingleMember) -> None:
     lone.put(3)
     until(lambda: lone.member.log.lag_seconds() == 0)
     figures = metric_values(lone)  # type: ignore[arg-type]
@@ -109,7 +111,7 @@ def test_drain_metrics_are_exported(lone: Lone) -> None:
     assert set(figures["adr_drain_errors_total"]) == {("space",), ("io",), ("sync",)}
 
 
-def test_the_event_loop_does_not_spin_while_an_entry_waits_for_space(lone: Lone, disk: FaultyDisk) -> None:
+def test_the_event_loop_does_not_spin_while_an_entry_waits_for_space(lone: SingleMember, disk: FaultyDisk) -> None:
     disk.flowing.clear()
     member = lone.member
     lone.fill(PRESSURE_SHRINK)

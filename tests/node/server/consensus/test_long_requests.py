@@ -24,7 +24,7 @@ from raftkv_node.store.budget import SLICE_KEYS
 from tests.support.adr.faults import FaultyDisk
 from tests.support.server.containers import ContainerMember, limited_cluster
 from tests.support.server.processes import channel, wait_until
-from tests.support.server.single_member import Lone
+from tests.support.server.single_member import SingleMember
 
 Op, Put, Range, Txn = rpc_pb2.RequestOp, rpc_pb2.PutRequest, rpc_pb2.RangeRequest, rpc_pb2.TxnRequest
 KEYS = [b"d%05d" % number for number in range(12 * SLICE_KEYS)]
@@ -41,7 +41,7 @@ SORTED_RANGES = Txn(
 class Server:
     """A single member that holds `KEYS`. Each turn applies one slice, and worker jobs run only when the test says."""
 
-    def __init__(self, lone: Lone, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, lone: SingleMember, monkeypatch: pytest.MonkeyPatch) -> None:
         self.lone, self.member, self.answers = lone, lone.member, lone.engine.answers
         self.jobs: list[Callable[[], None]] = []
         monkeypatch.setattr(Meter, "tick", lambda *_: None)  # Its job would be counted with the requests' jobs.
@@ -82,7 +82,7 @@ class Server:
 
 @pytest.fixture
 def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
-    lone = Lone(tmp_path, FaultyDisk(), io.StringIO())
+    lone = SingleMember(tmp_path, FaultyDisk(), io.StringIO())
     yield Server(lone, monkeypatch)
     lone.close()
 

@@ -11,7 +11,7 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.operated import Cluster, Operated
+from tests.support.server.operated import Cluster, ManagedMember
 from tests.support.server.processes import channel, wait_until
 
 TIMEOUT_SECONDS = 240.0
@@ -25,7 +25,7 @@ def desired_settings(max_voters: int = 5, **more: Any) -> admin_pb2.Settings:
     )
 
 
-def responds(node: Operated) -> bool:
+def responds(node: ManagedMember) -> bool:
     """Returns whether the member responds."""
     try:
         node.describe()
@@ -77,7 +77,7 @@ class Nine:
         self.nodes[member].kill()
         self.dead.add(member)
 
-    def put(self, node: Operated) -> None:
+    def put(self, node: ManagedMember) -> None:
         """Writes a key, and retries until the write is acknowledged."""
 
         def attempt() -> bool:
@@ -96,7 +96,7 @@ class Nine:
         configuration = self.cluster.configuration()
         return int(configuration.leader_id) if configuration else 0
 
-    def reads_all(self, node: Operated) -> bool:
+    def reads_all(self, node: ManagedMember) -> bool:
         """Whether a serializable read at this member sees all that was written."""
         request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", serializable=True, count_only=True)
         with channel(node.endpoint) as connection:

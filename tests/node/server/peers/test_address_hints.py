@@ -6,7 +6,7 @@ from raftkv_node import _engine
 from raftkv_node.server.peers.resolver import HINT_LIFETIME_SECONDS, Resolver
 from raftkv_operator.clients.members import Channels
 
-from tests.support.server.operated import TOKEN, Cluster, Operated, form, put
+from tests.support.server.operated import TOKEN, Cluster, ManagedMember, form, put
 from tests.support.server.peer_links import INBOUND, OTHER, Fixture, hello
 from tests.support.server.processes import wait_until
 
@@ -32,7 +32,7 @@ def test_a_down_link_follows_a_new_hint_while_the_peer_is_connected_inbound():
     assert list(made.transport.links.values()) == [("10.0.0.2", 2380)]
 
 
-class Named(Operated):
+class Named(ManagedMember):
     """A member whose peers know it by a host name."""
 
     def identity(self):

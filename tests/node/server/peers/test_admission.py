@@ -17,7 +17,7 @@ from raftkv_node.server.peers.hello import BOOTSTRAPPED, OLDER_DISK, Hello, Hell
 
 from tests.support.adr.faults import FaultyDisk
 from tests.support.adr.harness import until
-from tests.support.server.single_member import Lone
+from tests.support.server.single_member import SingleMember
 
 PEER = 0xB0B
 DISK, OTHER_DISK = b"n" * 16, b"m" * 16
@@ -26,7 +26,7 @@ FIRST, SECOND = 1 << 40, (1 << 40) + 1
 ACCEPTED = "accepted"
 
 
-class Contacted(Lone):
+class Contacted(SingleMember):
     """A member that receives hellos from a peer that it has never seen."""
 
     def __init__(self, folder: Path) -> None:

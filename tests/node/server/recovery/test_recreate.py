@@ -22,7 +22,7 @@ from raftkv_node.server.recovery.recreate import REVISION_STEP, RecreateError, f
 from raftkv_node.store import Store, commands
 from raftkv_node.store.backend import install
 
-from tests.support.server.operated import CLUSTER_ID, Cluster, Operated, form, settings
+from tests.support.server.operated import CLUSTER_ID, Cluster, ManagedMember, form, settings
 from tests.support.server.processes import free_ports, wait_until
 from tests.support.server.users import Client
 
@@ -44,7 +44,7 @@ def old(tmp_path: Path) -> Iterator[Cluster]:
             node.kill()
 
 
-def run_recreation(node: Operated) -> int:
+def run_recreation(node: ManagedMember) -> int:
     """Runs the `--found-anew` step that precedes the member's start, and returns its exit code."""
     arguments = node.arguments
     node.arguments = [*arguments, "--found-anew", FLAG]
@@ -53,19 +53,19 @@ def run_recreation(node: Operated) -> int:
     return node.wait()
 
 
-def put(node: Operated, key: str, value: str) -> int:
+def put(node: ManagedMember, key: str, value: str) -> int:
     """Writes a key and returns the revision."""
     request = rpc_pb2.PutRequest(key=key.encode(), value=value.encode())
     return int(Client(node).kv.Put(request).header.revision)
 
 
-def get(node: Operated, key: str) -> str:
+def get(node: ManagedMember, key: str) -> str:
     """Returns the value of a key."""
     (found,) = Client(node).kv.Range(rpc_pb2.RangeRequest(key=key.encode())).kvs
     return bytes(found.value).decode()
 
 
-def watched(node: Operated, revision: int) -> rpc_pb2.WatchResponse:
+def watched(node: ManagedMember, revision: int) -> rpc_pb2.WatchResponse:
     """Returns the first events or the cancellation of a watch that resumes at `revision`."""
     with grpc.insecure_channel(node.endpoint) as channel:
         request = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"kept", start_revision=revision))
@@ -124,7 +124,7 @@ def test_m5_a_copied_disk_forms_a_separate_cluster_on_the_host_of_the_original(o
     original.start()
     wait_until("healthy", original.healthy)
     ports = free_ports(2)
-    copy = Operated("demo-1", original.folder.parent / "copy", *ports)
+    copy = ManagedMember("demo-1", original.folder.parent / "copy", *ports)
     copy.number = 1
     shutil.copytree(original.data_dir, copy.data_dir)
     copy.arguments = [*original.arguments]

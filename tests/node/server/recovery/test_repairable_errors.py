@@ -15,7 +15,7 @@ import pytest
 from raftkv_node.adr import EXIT_UNUSABLE
 
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
-from tests.support.server.startup_errors import refused, ring_file, used
+from tests.support.server.startup_errors import refused, ring_file, start_and_kill
 
 OTHER_UID = 12345
 """An unused user ID."""
@@ -43,7 +43,7 @@ def node(tmp_path: Path) -> Iterator[Unprivileged]:
         *("--initial-cluster", f"n1={made.peer_url}", "--adr-path", str(ring), "--adr-size", "4Mi"),
         *("--minimum-durability", "process"),
     ]
-    used(made)
+    start_and_kill(made)
     assert made.start() is None
     wait_until("healthy member", made.healthy)
     made.kill()

@@ -40,7 +40,7 @@ def restorable(spec: Object) -> World:
 def check(world: World) -> None:
     """Checks that only the first member was restored, and that no StatefulSet still has the restore step."""
     world.check_settled()
-    assert list(world.backups.made_of.values()) == [PLACE]
+    assert list(world.backups.restored_from.values()) == [PLACE]
     assert world.status["identity"]["origin"].startswith(PLACE)
     for workload in world.of(STATEFUL_SETS):
         assert "initContainers" not in workload["spec"]["template"]["spec"], "a later restart has nothing to prepare"
@@ -115,7 +115,7 @@ def test_removing_a_failing_restore_from_the_spec_bootstraps_an_empty_cluster() 
     world.apply(sample(3))
     world.settle(loop)
     world.check_settled()
-    assert not world.backups.made_of
+    assert not world.backups.restored_from
     assert "origin" not in world.status["identity"]
 
 
@@ -199,7 +199,7 @@ def test_bootstrap_waits_for_the_named_backup_to_complete() -> None:
     backup["status"] = {"phase": "Completed", "place": PLACE}
     world.settle(loop)
     world.check_settled()
-    assert list(world.backups.made_of.values()) == [PLACE]
+    assert list(world.backups.restored_from.values()) == [PLACE]
     world.objects.pop((BACKUPS.plural, "nightly"))
     world.scale(5)
     world.settle(loop)
@@ -229,11 +229,11 @@ def test_the_reported_origin_matches_the_data_after_random_bootstrap_faults(seed
         except OperatorCrash:
             world.crash_at, loop = None, world.operator()
     world.crash_at, world.fail_next = None, []
-    made = list(world.backups.made_of.values())
+    made = list(world.backups.restored_from.values())
     world.apply(restore_spec(made[0].rpartition("/")[2]) if made else sample(3))
     world.settle(loop)
     world.check_settled()
-    assert list(world.backups.made_of.values()) == made
+    assert list(world.backups.restored_from.values()) == made
     origin = world.status["identity"].get("origin", "")
     assert origin.partition(",")[0] == "".join(made)
 

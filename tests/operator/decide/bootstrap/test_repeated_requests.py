@@ -92,7 +92,7 @@ def test_supersede_restores_again_but_only_once():
     first = world.status["clusterID"]
     reapply(world, manifest(f"Supersede {first}"))
     world.settle()
-    assert list(world.backups.made_of.values()) == ["s3://backups/monday.db"] * 2
+    assert list(world.backups.restored_from.values()) == ["s3://backups/monday.db"] * 2
     assert "ignored" not in world.status["message"]
     second = reapply(world, manifest(f"Supersede {first}"))
     assert f"belongs to cluster {second}" in stall_message(world)

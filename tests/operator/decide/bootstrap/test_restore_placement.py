@@ -45,7 +45,7 @@ class LocalBackupWorld(World):
     def check_restored(self):
         self.settle()
         self.check_settled()
-        assert list(self.backups.made_of.values()) == ["/backups/demo.db"]
+        assert list(self.backups.restored_from.values()) == ["/backups/demo.db"]
         assert not any(one["name"] == "backups" for pod in self.of(PODS) for one in pod["spec"]["volumes"])
 
 
@@ -91,7 +91,7 @@ def test_a_restore_that_is_withdrawn_early_leaves_no_false_origin(passes):
     world.apply(sample(3))
     world.settle()
     world.check_settled()
-    assert world.status["identity"].get("origin") == ("backups:demo.db" if world.backups.made_of else None)
+    assert world.status["identity"].get("origin") == ("backups:demo.db" if world.backups.restored_from else None)
 
 
 def _claims(world):
@@ -143,7 +143,7 @@ def test_a_first_member_that_was_restored_unnoticed_is_not_replaced():
     world.run(20)
     world.dead_hosts.clear()
     world.settle()
-    assert world.status["identity"]["founder"] == 1 and len(world.backups.made_of) == 1
+    assert world.status["identity"]["founder"] == 1 and len(world.backups.restored_from) == 1
 
 
 class ImmediateBindingWorld(LocalBackupWorld):

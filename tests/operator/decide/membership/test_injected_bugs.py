@@ -24,7 +24,7 @@ from raftkv_operator.resources.common import Owner
 from raftkv_operator.resources.member import stateful_set
 
 from tests.support.operator.hosts import HOSTS
-from tests.support.operator.member_faults import claim_uid, kept_out, refusing
+from tests.support.operator.member_faults import claim_uid, world_with_start_failures, world_with_unschedulable_member
 from tests.support.operator.world import NAME, ViolationError, World, sample, settled
 
 pytestmark = pytest.mark.slow
@@ -50,7 +50,7 @@ def host_lost() -> World:
 
 
 def two_refuse_one_after_the_other() -> World:
-    world = refusing(constants.EXIT_DURABILITY, 2)
+    world = world_with_start_failures(constants.EXIT_DURABILITY, 2)
     loop = world.operator()
     for _ in range(20):
         world.step(loop)
@@ -117,17 +117,20 @@ Plant = tuple[object, str, object]
 MISTAKES: dict[str, tuple[Scenario, list[Plant]]] = {
     "J1": (drained, [(evidence, "host_lost", its_pod_does_not_run)]),
     "J2": (host_lost, [(evidence, "host_lost", lambda *_: None)]),
-    "J3": (lambda: refusing(65, 2), [(evidence, "replacement_cause", no_word_of_the_node(evidence.replacement_cause))]),
+    "J3": (
+        lambda: world_with_start_failures(65, 2),
+        [(evidence, "replacement_cause", no_word_of_the_node(evidence.replacement_cause))],
+    ),
     "J4": (
-        lambda: refusing(66, 2),
+        lambda: world_with_start_failures(66, 2),
         [
             (MemberIdentity, "final", property(lambda _: False)),
             (replacement, "_unmark_reason", lambda *_: "its host is there"),
         ],
     ),
-    "J5": (lambda: refusing(65, 2), [(replacement, "_blocks_replacement", lambda *_: True)]),
+    "J5": (lambda: world_with_start_failures(65, 2), [(replacement, "_blocks_replacement", lambda *_: True)]),
     "J6": (
-        lambda: refusing(65, 2),
+        lambda: world_with_start_failures(65, 2),
         [(cluster_view, "due", lambda _, observed, member: evidence.replacement_cause(observed, member))],
     ),
     "J7": (two_refuse_one_after_the_other, [(stop_safety, "stop_objection", lambda *_, **__: "")]),
@@ -139,7 +142,7 @@ MISTAKES: dict[str, tuple[Scenario, list[Plant]]] = {
         scaled_with_deleted_claims,
         [(cluster_view, "surplus", lambda spec, conf, counted, *_: removal.surplus(spec, conf, counted, frozenset()))],
     ),
-    "J10": (kept_out, [(restarts, "_restart_on_approval", eager_restart)]),
+    "J10": (world_with_unschedulable_member, [(restarts, "_restart_on_approval", eager_restart)]),
     "J11": (rolled_back_too_far, [(Observed, "last_exit", lambda _, pod: pod.exit_code)]),
 }
 

@@ -203,7 +203,7 @@ def test_m2_recovery_creates_a_new_cluster_from_a_backup() -> None:
     assert "no longer names a backup" in world.status["message"], "an empty cluster must not be bootstrapped"
     world.apply({**world.cluster["spec"], "bootstrap": {"restore": restore}})
     world.settle(loop)
-    assert list(world.backups.made_of.values()) == [place]
+    assert list(world.backups.restored_from.values()) == [place]
     assert len(world.of(CLAIMS)) == 6 and world.condition("Ready")["status"] == "True"
     assert {"--bump-revision=1000000000000", "--mark-compacted"} <= {*world.backups.arguments}
 

@@ -47,7 +47,7 @@ def check(world: World, old: int, size: int = 3) -> None:
     """Checks that the restore completed, the previous data is backed up, and the old disks are kept."""
     identity = world.status["identity"]
     assert (identity["givenUp"], identity["phase"]) == (hex_id(old), "Opened")
-    assert list(world.backups.made_of.values()) == [PLACE]
+    assert list(world.backups.restored_from.values()) == [PLACE]
     assert is_saved(world, world.clusters[old])
     assert not world.clusters[int(identity["clusterID"], 16)].writes_stopped
     (last,) = [one for one in world.of(BACKUPS) if one["metadata"]["name"] == identity["lastBackup"]]
@@ -118,7 +118,7 @@ def test_a_quorum_loss_recovery_request_is_declined_on_a_healthy_cluster(member:
 
 def test_a_failed_final_backup_blocks_the_restore_and_reports_a_remedy() -> None:
     world, old = healthy()
-    world.backups.trouble = "s3://backups: access denied"
+    world.backups.failure_message = "s3://backups: access denied"
     request_restore(world)
     loop = run_until_stalled(world)
     check_still_serving(world, old)
@@ -128,7 +128,7 @@ def test_a_failed_final_backup_blocks_the_restore_and_reports_a_remedy() -> None
     for part in ("restore in place has not started", "access denied", f"delete the RaftKVBackup {name}"):
         assert part in world.status["message"]
     assert "stop writes" not in world.writes
-    world.backups.trouble = ""
+    world.backups.failure_message = ""
     world.objects.pop((BACKUPS.plural, name))
     world.settle(loop)
     check(world, old)
@@ -141,15 +141,15 @@ def test_clients_write_again_when_the_second_backup_fails() -> None:
     loop = world.operator()
     while not world.clusters[old].writes_stopped:
         world.step(loop)
-    world.backups.trouble = "the storage is full"
+    world.backups.failure_message = "the storage is full"
     run_until_stalled(world, loop)
     check_still_serving(world, old)
     assert "the storage is full" in world.status["message"]
-    world.backups.trouble = ""
+    world.backups.failure_message = ""
     request_restore(world, to={"from": {"s3": {"bucket": "backups", "path": "prod/old.db", "region": "eu-2"}}})
     world.backups.places.add(f"{PLACE}?region=eu-2")
     world.settle(loop)
-    assert list(world.backups.made_of.values()) == [f"{PLACE}?region=eu-2"], (
+    assert list(world.backups.restored_from.values()) == [f"{PLACE}?region=eu-2"], (
         "a new source is tried without deleting the failed backup"
     )
 
@@ -264,7 +264,7 @@ def test_the_final_backup_can_be_restored_if_the_source_disappears() -> None:
     group = {"clusterID": hex_id(old), "backTo": {"backup": last}}
     world.apply({**world.cluster["spec"], "recovery": group})
     world.settle(loop)
-    assert list(world.backups.made_of.values()) == [f"s3://backups/prod/{NAME}/{last}.db"]
+    assert list(world.backups.restored_from.values()) == [f"s3://backups/prod/{NAME}/{last}.db"]
     world.check_settled()
 
 
@@ -392,7 +392,7 @@ class RestoreHistory(Life):
         cancel_restore(self.world)
 
     def _saving_fails(self, fails: int) -> None:
-        self.world.backups.trouble = "the storage is full" if fails else ""
+        self.world.backups.failure_message = "the storage is full" if fails else ""
 
     def _let_write(self, _: int) -> None:
         for raft in self.world.clusters.values():
@@ -401,7 +401,7 @@ class RestoreHistory(Life):
     def _settle_or_adopt(self) -> ClusterLoop:
         """Converges the cluster, following the advice in the status if necessary."""
         world = self.world
-        world.backups.trouble = ""
+        world.backups.failure_message = ""
         for _ in range(300):
             if isinstance(world.step(self.loop).decision, Rest):
                 break

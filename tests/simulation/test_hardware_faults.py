@@ -25,7 +25,7 @@ from raftkv_node.adr.segments import Segments
 from tests.simulation import soak, soak_runs
 from tests.simulation.checks import Checks, Violation
 from tests.simulation.disk import Place
-from tests.simulation.hard import HardWorld, failing_disks, losses
+from tests.simulation.hardware_world import HardwareWorld, failing_disks, losses
 from tests.simulation.injected_member_bugs import keep_the_file
 from tests.simulation.setup import Setup
 from tests.simulation.soak_runs import Run, play, run_of
@@ -44,7 +44,7 @@ def test_fixed_seeds_violate_no_invariant_and_cover_every_event() -> None:
         outcome = play(run_of(seed))
         assert not outcome.rule, f"make soak REPLAY='{outcome.run.line()}'\n{outcome.text}"
         counts.update(outcome.counts)
-    for event in (*soak_runs.GOALS, *soak_runs.WEATHER):
+    for event in (*soak_runs.GOALS, *soak_runs.REQUIRED_EVENTS):
         assert counts[event], f"{event} never happened: {counts}"
 
 
@@ -135,7 +135,7 @@ def end_when_in_trouble(self: Log) -> None:
         raise LogFailed("injected")
 
 
-def found(world: HardWorld) -> str:
+def found(world: HardwareWorld) -> str:
     try:
         world.run()
     except Violation as violation:
@@ -187,7 +187,7 @@ def found(world: HardWorld) -> str:
 )
 def test_injected_bugs_of_the_hardware_are_found(shape: Any, injected: Any, rules: set[str]) -> None:
     for seed in range(MAX_SEEDS):
-        rule = found(HardWorld(seed, shape(random.Random(seed)), injected=injected))
+        rule = found(HardwareWorld(seed, shape(random.Random(seed)), injected=injected))
         if rule:
             assert rule in rules
             return
@@ -212,14 +212,14 @@ def test_a_double_vote_after_log_buffer_loss_is_a_distinct_violation() -> None:
 
 @pytest.mark.interpreted("plants a bug")
 def test_a_failure_shrinks_to_a_smaller_run_with_the_same_violation(monkeypatch: pytest.MonkeyPatch) -> None:
-    class InjectedBug(HardWorld):
+    class InjectedBug(HardwareWorld):
         def __init__(self, seed: int, setup: Any) -> None:
             super().__init__(seed, setup, injected={scan: {"decide": starts_without_its_ring}})
 
     monkeypatch.setitem(soak_runs.WORLDS, "hard", InjectedBug)
     for seed in range(MAX_SEEDS):
         failed = play(Run("hard", seed, losses(random.Random(seed))))
-        if failed.rule and len(failed.struck) > FEW_FAULTS:
+        if failed.rule and len(failed.occurred_faults) > FEW_FAULTS:
             break
     small = shrink(failed, seconds=20.0)
     assert small.rule == failed.rule
@@ -230,5 +230,5 @@ def test_a_failure_shrinks_to_a_smaller_run_with_the_same_violation(monkeypatch:
 
     assert weight(small.run) < weight(failed.run)
     again = play(Run.parse(small.run.line()))
-    assert (again.text, again.struck) == (small.text, small.struck)
-    assert len(small.struck) <= FEW_FAULTS < len(failed.struck)
+    assert (again.text, again.occurred_faults) == (small.text, small.occurred_faults)
+    assert len(small.occurred_faults) <= FEW_FAULTS < len(failed.occurred_faults)

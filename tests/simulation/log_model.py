@@ -63,7 +63,7 @@ class DurableLogModel:
         self.pending: deque[tuple[int, list[adr.Record]]] = deque()
         """Appended batches with their end LSN, which is 0 if the process died in `append`."""
 
-    def hand_in(self, batch: Sequence[adr.Record]) -> None:
+    def submit(self, batch: Sequence[adr.Record]) -> None:
         self.pending.append((0, list(batch)))
 
     def appended(self, lsn: int) -> None:

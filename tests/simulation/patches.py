@@ -84,11 +84,11 @@ class Clock:
 
     def __init__(self, world: SimulatedWorld) -> None:
         self._world = world
-        self._moment, self._looks = 0.0, 0
+        self._moment, self._reads = 0.0, 0
 
     def __call__(self) -> float:
         moment = self._world.seconds()
         if moment != self._moment:
-            self._moment, self._looks = moment, 0
-        self._looks += 1
-        return moment + self._looks * CLOCK_STEP_SECONDS
+            self._moment, self._reads = moment, 0
+        self._reads += 1
+        return moment + self._reads * CLOCK_STEP_SECONDS

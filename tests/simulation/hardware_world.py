@@ -1,8 +1,8 @@
 """Clusters on failing hardware, with an operator that replaces lost members. The long soaks use this world.
 
-`HardWorld` adds these faults to those of `MemberWorld`: permanently lost log buffers, pods that start on a host without
-their log buffer, bit rot, failing and stalling disks, and clock jumps. The expected outcomes are derived without the
-decision table:
+`HardwareWorld` adds these faults to those of `MemberWorld`: permanently lost log buffers, pods that start on a host
+without their log buffer, bit rot, failing and stalling disks, and clock jumps. The expected outcomes are derived
+without the decision table:
 
 - A member whose manifest was *dirty* when it died does not start without its log buffer
   (NO_VOTE_TWICE_AFTER_RING_LOSS). It reports the buffer as absent, and starts on the buffer's host.
@@ -27,7 +27,7 @@ from raftkv_node.server.member.failure import Failure
 
 from tests.simulation.checks import Violation
 from tests.simulation.cluster import MemberWorld
-from tests.simulation.hardware import HardNode, Loss
+from tests.simulation.hardware import HardwareNode, Loss
 from tests.simulation.node import Timing
 from tests.simulation.setup import Faults, Setup
 from tests.support.adr.invariants import NO_VOTE_TWICE_AFTER_RING_LOSS
@@ -41,14 +41,14 @@ CORRUPTION_REFUSALS = {
 """The allowed refusals for each kind of damage. A ring without a header (the other copy was torn) counts as missing."""
 
 
-class HardWorld(MemberWorld):
+class HardwareWorld(MemberWorld):
     """A `MemberWorld` with hardware faults and an operator that replaces lost members."""
 
     def __init__(self, seed: int, setup: Setup, **classes: Any) -> None:
-        super().__init__(seed, setup, **{"node_class": HardNode, **classes})
+        super().__init__(seed, setup, **{"node_class": HardwareNode, **classes})
 
-    def hard(self, node: Any) -> HardNode:
-        assert isinstance(node, HardNode)
+    def hardware_node(self, node: Any) -> HardwareNode:
+        assert isinstance(node, HardwareNode)
         return node
 
     def _run(self) -> None:
@@ -58,7 +58,7 @@ class HardWorld(MemberWorld):
     # -- starts and ends -----------------------------------------------------------------------------------------------
 
     def start(self, node: Any) -> None:
-        hard = self.hard(node)
+        hard = self.hardware_node(node)
         ringless = not node.up and node.id not in self.gone and hard.loss is Loss.RING
         if ringless:
             hard.was_dirty = hard.needs_its_ring
@@ -70,7 +70,7 @@ class HardWorld(MemberWorld):
 
     def guard(self, node: Any, action: Any, *arguments: Any) -> None:
         """Accepts an expected refusal to start, and treats an unexpected one as a violation."""
-        hard = self.hard(node)
+        hard = self.hardware_node(node)
         try:
             super().guard(node, action, *arguments)
         except Violation as violation:
@@ -81,26 +81,26 @@ class HardWorld(MemberWorld):
                 self.ended(hard, violation)
         else:
             if hard.up and hard.loss is not Loss.NOTHING:
-                self.came_up(hard)
+                self.record_start(hard)
             if hard.up:
                 hard.home = hard.host
                 hard.half_moved_to = ""
             elif hard.host != hard.home:
                 hard.half_moved_to = hard.host
 
-    def ended(self, node: HardNode, violation: Violation) -> None:
+    def ended(self, node: HardwareNode, violation: Violation) -> None:
         """Checks that a member's exit was caused by an injected disk error that allows an exit."""
         cause = violation.__cause__
         error = node.errors.tied(cause)
         if error is None or not isinstance(cause, LogError | Failure | OSError):
             raise violation
         detail = f"{node.id} ends by what it must survive: {error}: {cause}"
-        self.checks.demand("DISK_ERROR_SURVIVED", node.errors.may_end(error), detail)
+        self.checks.demand("DISK_ERROR_SURVIVED", node.errors.may_exit(error), detail)
         self.note(f"{node.id} ends after a disk error: {cause}")
         self.checks.count(f"ended by a disk error ({error.phase.name.lower()})")
         self.crash(node, self.rng.randint(20, 200))
 
-    def came_up(self, node: HardNode) -> None:
+    def record_start(self, node: HardwareNode) -> None:
         """Records a successful start. Recovery has read all required data, so any bit rot was harmless."""
         if node.loss is Loss.RING:
             self.checks.demand(
@@ -114,7 +114,7 @@ class HardWorld(MemberWorld):
             self.checks.count("came up with rot that did not matter")
             node.loss = Loss.NOTHING
 
-    def refused(self, node: HardNode, refusal: Refused, violation: Violation) -> None:
+    def refused(self, node: HardwareNode, refusal: Refused, violation: Violation) -> None:
         kind = refusal.kind
         if node.loss is Loss.RING and kind is Refusal.ABSENT and node.was_dirty:
             self.lost(node, "rings lost")
@@ -122,15 +122,15 @@ class HardWorld(MemberWorld):
             self.lost(node, "corrupt records refused" if node.rotten == "records" else "corrupt rings refused")
         elif node.loss is Loss.OLD_DISK and kind is Refusal.MISMATCH:
             self.lost(node, "restored disks refused")
-        elif kind is Refusal.ABSENT and node.loss is not Loss.RING and node.elsewhere:
+        elif kind is Refusal.ABSENT and node.loss is not Loss.RING and node.other_host:
             self.checks.count("moved pods refused")
-            node.home, node.half_moved_to = node.elsewhere, ""
+            node.home, node.half_moved_to = node.other_host, ""
             node.move(node.home)
             self.crash(node)
         else:
             raise violation
 
-    def lost(self, node: HardNode, what: str) -> None:
+    def lost(self, node: HardwareNode, what: str) -> None:
         """Marks a member as permanently lost, so that the operator replaces it."""
         self.checks.count(what)
         self.note(f"{node.id} is lost: {what}")
@@ -143,7 +143,7 @@ class HardWorld(MemberWorld):
         faults = self.setup.faults
         for kind in ("ring_loss", "rot", "restore", "move", "stop", "stall", "full", "broken", "clock"):
             if self.strikes(kind, getattr(faults, kind)):
-                getattr(self, f"fault_{kind}")(self.hard(self.nodes[self.rng.choice(sorted(self.nodes))]))
+                getattr(self, f"fault_{kind}")(self.hardware_node(self.nodes[self.rng.choice(sorted(self.nodes))]))
         if self.setup.zones and self.strikes("zone_gone", faults.zone_gone):
             self.fault_zone_gone()
         super().faults()
@@ -154,20 +154,20 @@ class HardWorld(MemberWorld):
             self.checks.count("zones lost for good")
             self.lose_zone(zone, for_good=True)
 
-    def fault_ring_loss(self, node: HardNode) -> None:
+    def fault_ring_loss(self, node: HardwareNode) -> None:
         if not node.disk_mode and self.tolerates_loss_of(node.id):
             self.end(node)
             node.lose_ring()
             self.checks.ringless.add(node.id)
             self.note(f"{node.id} loses its ring")
 
-    def fault_rot(self, node: HardNode) -> None:
+    def fault_rot(self, node: HardwareNode) -> None:
         if self.tolerates_loss_of(node.id):
             self.end(node)
             if node.rot():
                 self.note(f"{node.id} has a bit that flipped")
 
-    def fault_restore(self, node: HardNode) -> None:
+    def fault_restore(self, node: HardwareNode) -> None:
         """A snapshot is taken of a member's volume; or the volume is restored from it."""
         if node.disk_mode or node.id in self.gone or node.host != node.home or node.loss is not Loss.NOTHING:
             return
@@ -182,36 +182,36 @@ class HardWorld(MemberWorld):
             self.note(f"{node.id} gets an old disk back")
             self.checks.count("disks restored")
 
-    def fault_move(self, node: HardNode) -> None:
+    def fault_move(self, node: HardwareNode) -> None:
         if node.id in self.gone or node.loss is not Loss.NOTHING or node.disk_mode:
             return
         self.end(node, well=self.rng.random() < 0.5)
         node.move("b" if node.host == "a" else "a")
         self.note(f"{node.id} moves to host {node.host}")
 
-    def fault_stop(self, node: HardNode) -> None:
+    def fault_stop(self, node: HardwareNode) -> None:
         self.end(node, well=True)
 
-    def fault_stall(self, node: HardNode) -> None:
+    def fault_stall(self, node: HardwareNode) -> None:
         node.stalled_until = self.now + self.rng.randint(100, 800)
         self.checks.count("disk stalls")
 
-    def fault_full(self, node: HardNode) -> None:
+    def fault_full(self, node: HardwareNode) -> None:
         node.full_until = self.now + self.rng.randint(50, 400)
         self.note(f"{node.id} has no room on its disk until {node.full_until}")
         self.checks.count("full disks")
 
-    def fault_broken(self, node: HardNode) -> None:
+    def fault_broken(self, node: HardwareNode) -> None:
         node.broken_until = self.now + self.rng.randint(10, 60)
         self.note(f"the disk of {node.id} fails until {node.broken_until}")
         self.checks.count("broken disks")
 
-    def fault_clock(self, node: HardNode) -> None:
+    def fault_clock(self, node: HardwareNode) -> None:
         # Forward only: members look at the monotonic clock alone, which no kernel sets back.
         node.clock_offset += self.rng.choice((0.5, 5.0, 60.0, 3600.0))
         self.checks.count("clock jumps")
 
-    def end(self, node: HardNode, well: bool = False) -> None:
+    def end(self, node: HardwareNode, well: bool = False) -> None:
         """Stops the process and schedules its restart."""
         if node.id in self.gone:
             return
@@ -226,7 +226,7 @@ class HardWorld(MemberWorld):
 
     def tolerates_loss_of(self, *members: int) -> bool:
         """Whether every configuration that any member knows keeps a quorum of undamaged members."""
-        broken = self.gone | {n.id for n in map(self.hard, self.nodes.values()) if n.loss is not Loss.NOTHING}
+        broken = self.gone | {n.id for n in map(self.hardware_node, self.nodes.values()) if n.loss is not Loss.NOTHING}
         if broken.issuperset(members):
             return False
         broken |= set(members)
