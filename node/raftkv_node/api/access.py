@@ -50,6 +50,11 @@ KEY_ACCESS_METHODS: Final = frozenset(
 )
 """RPCs that access keys. Their auth token must have been issued at the current auth revision."""
 
+_LONG_SCANS: Final = (Method.DEFRAGMENT, Method.HASH, Method.HASH_KV, Method.CONTENTS)
+REAUTHORIZED_METHODS: Final = frozenset(method for method in Method if not method.writes and method not in _LONG_SCANS)
+"""Queries that are authorized again before they are answered, because they may read a later state than the auth gate.
+A long scan may outlast its token, and returns no values."""
+
 
 def authorize_call(method: int, message: bytes, accounts: AuthState, user: str) -> None:
     """Raises `EtcdError` if `user` (empty if unauthenticated) lacks the access level that `method` requires.

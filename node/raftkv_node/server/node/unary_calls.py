@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from time import monotonic
 
+from raftkv_node.api.access import REAUTHORIZED_METHODS
 from raftkv_node.api.methods import ADMIN_METHODS, BY_NUMBER, KEY_SPACE, Method
 from raftkv_node.server.auth.clients import host_of
 from raftkv_node.server.fairness.batch import Calls
@@ -86,6 +87,8 @@ class UnaryDispatcher:
         for at, message in enumerate(calls.messages):
             call, values = ClientCall(calls.call_ids[at], method, node.answers, calls.user), calls.metadata_at(at)
             node.metrics.stage_times.running(call.call_id, OTHER_STAGES, [monotonic()])
+            if method in REAUTHORIZED_METHODS and node.services is not None:
+                call.reauthorize = partial(node.services.auth_gate.refusal, method, values, has_caught_up=True)
             if method == Method.AUTHENTICATE and values is not None:
                 call.host = host_of(values[CLIENT])
             elif method == Method.DEFRAGMENT and values and (milliseconds := values[DEFRAGMENT_TIMEOUT]):

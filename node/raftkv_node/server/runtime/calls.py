@@ -6,6 +6,7 @@ A call comes from a client, or from another member on a client's behalf (`peers/
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import Protocol
 
 from raftkv_node.server.runtime.responses import Responses
@@ -44,6 +45,8 @@ class ClientCall:
     """The time that remained until the call's deadline when it arrived. The engine reports it only for Defragment."""
     host = ""
     """The client's IP address. It is set only for logins, which take turns by host."""
+    reauthorize: Callable[[], EtcdError | None] | None = None
+    """Returns an error if the caller may no longer receive the response."""
 
     def __init__(self, call_id: int, method: int, answers: Responses, user: str = "") -> None:
         self.call_id = call_id
@@ -52,8 +55,11 @@ class ClientCall:
         self._answers = answers
 
     def ok(self, message: bytes) -> None:
-        """Answers with a message."""
-        self._answers.ok((self.call_id,), (message,))
+        """Answers with a message, unless the caller has lost its access meanwhile."""
+        if self.reauthorize is not None and (denied := self.reauthorize()) is not None:
+            self.error(denied)
+        else:
+            self._answers.ok((self.call_id,), (message,))
 
     def error(self, error: EtcdError) -> None:
         """Answers with an error."""

@@ -197,11 +197,11 @@ class AuthGate:
         else:
             self._member.reads.add(lambda error: done(check(error)), now)
 
-    def refusal(self, method: int, metadata: _engine.Metadata) -> EtcdError | None:
-        """Returns the error if the current users and roles do not allow a stream to open or continue, or None."""
+    def refusal(self, method: int, metadata: _engine.Metadata, has_caught_up: bool = False) -> EtcdError | None:
+        """Returns the error if the current users and roles do not allow a stream or query to continue, or None."""
         if not self._member.store.accounts.enabled:
             return None
-        user = self._user(method, b"", metadata)
+        user = self._user(method, b"", metadata, has_caught_up)
         return user if isinstance(user, EtcdError) else None
 
     def _current_user_of(self, calls: Calls, user: str) -> Callable[[int], str]:
