@@ -56,3 +56,7 @@ def learner_error(client_api_version: bytes | None) -> EtcdError:
     etcd 3.6 changed the status code of this error, and clients compare the code.
     """
     return _LEARNER_UNAVAILABLE if client_api_version in (b"3.4", b"3.5") else NOT_SUPPORTED_FOR_LEARNER
+
+
+DATA_DISPUTED = "raftkv: the data of this member is disputed"
+"""An entry in the errors of a Status response (D22). `raftkv follow` depends on its text."""

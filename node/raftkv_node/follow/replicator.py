@@ -48,6 +48,16 @@ class Compacted(Exception):
     """The source has compacted the next revision that the replica cluster needs."""
 
 
+class Disputed(RemoteError):
+    """The replica cluster could keep wrong data after the source has discarded it (D22)."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "the source's members hold different data, so following has stopped. "
+            "Run raftkv dispute status on the source, resolve the dispute, and run this command again"
+        )
+
+
 class Replicator:
     """Replicates the source into the replica cluster (`target`): loads a snapshot if needed, then follows a watch."""
 
@@ -107,6 +117,7 @@ class Replicator:
             raise Overtaken(f"{self.target.remote.access.name} no longer follows the source")
         if not is_reached():
             raise RemoteError(f"the cluster did not reach revision {last} within --fence-seconds")
+        self._check_dispute()
         self._follow_leases()
         self._follow_users()
         return last
@@ -124,6 +135,7 @@ class Replicator:
             return
         self.target.source, newest = self.source.cluster_id_and_revision()
         self.source.auth_revision()  # rejects a source without AuthStatus (etcd 3.4) before any change
+        self._check_dispute()
         if newest < state.revision and state.source_cluster_id == self.target.source:
             raise Diverged(f"the source is at revision {newest}, and the cluster at {state.revision}")
         if self.target.remote.login_refused and state.phase == FOLLOWING:
@@ -198,11 +210,8 @@ class Replicator:
                 self.progress.log(f"the snapshot ends before revision {revision}; downloading another one")
                 time.sleep(RETRY_SECONDS)
             self.check_watch()
-            if snapshot.is_disputed:  # The replica would keep wrong data after the source has discarded it (D22).
-                raise RemoteError(
-                    "the source's members hold different data, so its snapshot is not loaded. "
-                    "Run raftkv dispute status on the source, and resolve the dispute"
-                )
+            if snapshot.is_disputed:
+                raise Disputed
             # The first step is refused if the replica follows a source with another ID.
             if not self._proven and self.target.state.source_cluster_id == self.target.source:
                 check_snapshot_continues(snapshot, self.target, self._buffer)
@@ -263,6 +272,7 @@ class Replicator:
         """Runs the periodic checks that are due, for state that the watch does not report."""
         now = time.monotonic()
         for check, seconds in (
+            (self._check_dispute, LEASES_SECONDS),
             (self._request_progress, PROGRESS_SECONDS),
             (self._check_replica, LEASES_SECONDS),
             (self._follow_leases, LEASES_SECONDS),
@@ -272,6 +282,10 @@ class Replicator:
             if now >= self._next.get(check, 0.0):
                 check()
                 self._next[check] = time.monotonic() + seconds
+
+    def _check_dispute(self) -> None:
+        if self.source.is_disputed():
+            raise Disputed
 
     def _request_progress(self) -> None:
         assert self._watch is not None

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import grpc
 
+from raftkv_node.api.errors import DATA_DISPUTED
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.follow.spool import Spool
 from raftkv_node.pb import rpc_pb2
@@ -122,6 +123,10 @@ class Source:
         """Returns the cluster ID and the current revision, using a linearizable read."""
         header = self.remote.read_header()
         return header.cluster_id, header.revision
+
+    def is_disputed(self) -> bool:
+        """Returns whether the connected member's data may be wrong (D22)."""
+        return DATA_DISPUTED in self._unary("Maintenance", "Status", rpc_pb2.StatusRequest()).errors
 
     def watch(self, start_revision: int, spool: Spool) -> Watch:
         """Starts a watch on all keys from `start_revision`, whose responses are written to `spool`."""

@@ -1,4 +1,4 @@
-"""A replica cluster never loads a snapshot whose data may be wrong (D22)."""
+"""A replica cluster stops copying from a member whose data may be wrong (D22)."""
 
 from pathlib import Path
 from unittest.mock import MagicMock
@@ -6,6 +6,7 @@ from unittest.mock import MagicMock
 import pytest
 from raftkv_node.backup.etcd_file import SnapshotFile, open_snapshot
 from raftkv_node.follow.replicator import Replicator
+from raftkv_node.follow.target import FOLLOWING
 from raftkv_node.remote.client import RemoteError
 
 from tests.support.salvage.files import MemberFiles, put
@@ -21,3 +22,13 @@ def test_d22_a_disputed_snapshot_is_refused(tmp_path: Path) -> None:
     replicator = Replicator(source, MagicMock(), tmp_path, 1 << 20, MagicMock())
     with pytest.raises(RemoteError, match="raftkv dispute status"), replicator._proven_snapshot(1):
         pass
+
+
+@pytest.mark.parametrize("step", ["run", "follow"])
+def test_d22_a_dispute_stops_a_new_watch_and_an_open_one(tmp_path: Path, step: str) -> None:
+    source, target = MagicMock(is_disputed=lambda: True, cluster_id_and_revision=lambda: (1, 1)), MagicMock()
+    target.fetch_state.return_value = MagicMock(phase=FOLLOWING, revision=1)
+    replicator = Replicator(source, target, tmp_path, 1 << 20, MagicMock())
+    with pytest.raises(RemoteError, match="raftkv dispute status"):
+        getattr(replicator, step)(lambda: False)
+    assert not (target.step.called or source.watch.called)

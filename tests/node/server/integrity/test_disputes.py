@@ -5,15 +5,18 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 from raftkv_node import cli
 from raftkv_node.backup.etcd_file import SnapshotFile
+from raftkv_node.follow.source import Rate, Source
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.pb.admin_pb2_grpc import AdminStub
 from raftkv_node.pb.rpc_pb2_grpc import KVStub, MaintenanceStub
+from raftkv_node.remote.client import Access, Remote
 
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
 from tests.support.store.divergence import diverge
@@ -85,6 +88,8 @@ def test_d22_a_lagging_member_is_supplied_only_by_a_matching_member(running: Clu
 def test_d31_a_dispute_can_be_resolved_without_a_quorum(running: Cluster, tmp_path: Path, capsys) -> None:
     wrong, kept, other = running.members
     call(wrong, KVStub, "Put", rpc_pb2.PutRequest(key=b"late"))
+    with closing(Remote(Access("the source", (f"http://{kept.endpoint}",)))) as remote:
+        assert Source(remote, Rate(0)).is_disputed()
     backup = tmp_path / "backup.db"
     save = ["snapshot", "save", str(backup), "--endpoints", kept.endpoint, "--json"]
     assert cli.main(save) == 0 and json.loads(capsys.readouterr().out)["disputed"]
