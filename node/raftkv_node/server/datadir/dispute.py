@@ -109,22 +109,35 @@ class StoredDispute(Dispute):
         self.path = data_dir / FILE_NAME
         self.member_id = member_id
         self.read_error = ""
-        """The reason why the file is unreadable, until a peer or a comparison has supplied entries."""
+        """The reason why the file was unreadable, until all peers have supplied their entries."""
         self._writing = threading.Lock()
         try:
             document = read_document(self.path)
             if document is not None and int(document["member_id"], 16) == member_id:
                 self.entries = {int(member, 16): Entry(*entry) for member, entry in document["entries"].items()}
+                self.read_error = document.get("read_error", "")
         except (OSError, ValueError, KeyError, TypeError) as error:
             self.read_error = str(error) or repr(error)
         self.stored = self.entries
         """The entries that are durable."""
+        self._stored_error = self.read_error
+
+    @property
+    def is_stored(self) -> bool:
+        return (self.stored, self._stored_error) == (self.entries, self.read_error)
 
     def doubts(self, member_id: int) -> bool:
         return bool(self.read_error) or super().doubts(member_id)
 
-    def merge(self, entries: Mapping[int, Entry], removed: Collection[int] = ()) -> None:
-        super().merge(entries, removed)
+    def may_supply(self, sender: int, receiver: int) -> bool:
+        return not self.read_error and super().may_supply(sender, receiver)
+
+    def keep(self, member_id: int) -> None:
+        super().keep(member_id)
+        self.mark_complete()
+
+    def mark_complete(self) -> None:
+        """Trusts the entries in place of an unreadable file. No file is empty, so an empty record is incomplete."""
         if self.entries:
             self.read_error = ""
 
@@ -140,7 +153,8 @@ class StoredDispute(Dispute):
     def write(self) -> None:
         """Makes the entries durable. Runs on a worker thread, and raises OSError."""
         with self._writing:
-            entries = self.entries
+            error, entries = self.read_error, self.entries  # The entries are complete before the error is cleared.
             encoded = {f"{member:x}": entry for member, entry in entries.items()}
-            write_document(Files(), self.path, {"format": 1, "member_id": f"{self.member_id:x}", "entries": encoded})
-            self.stored = entries
+            document = {"format": 1, "member_id": f"{self.member_id:x}", "entries": encoded, "read_error": error}
+            write_document(Files(), self.path, document)
+            self.stored, self._stored_error = entries, error

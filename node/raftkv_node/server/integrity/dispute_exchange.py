@@ -18,7 +18,10 @@ WRITE_RETRY_SECONDS: Final = 5.0
 
 
 class DisputeExchange:
-    """`peers` returns the members to exchange the record with, and `removed` the IDs whose removal is committed."""
+    """`peers` returns the members to exchange the record with, and `removed` the IDs whose removal is committed.
+
+    `holders` returns the members that may have a record. An unreadable record requires the entries of all of them.
+    """
 
     def __init__(
         self,
@@ -26,20 +29,23 @@ class DisputeExchange:
         runner: Runner,
         logger: Logger,
         peers: Callable[[], list[int]],
-        removed: Callable[[], Collection[int]] = tuple,
+        removed: Callable[[], Collection[int]],
+        holders: Callable[[], Collection[int]],
     ) -> None:
         self._dispute = dispute
         self._runner = runner
         self._logger = logger
         self._peers = peers
         self._removed = removed
+        self._holders = holders
         self._awaited: set[int] = set()
+        self._responded = {dispute.member_id}
         if dispute.read_error:
             logger.warn(
                 "cannot read the record of a dispute",
                 file=str(dispute.path),
                 reason=dispute.read_error,
-                remedy="start the other members, because all data counts as disputed until a peer supplies the record",
+                remedy="start all other members, because all data counts as disputed until each has sent its record",
             )
         runner.start(self._spread())
         runner.start(self._store())
@@ -49,6 +55,8 @@ class DisputeExchange:
         while True:
             yield lambda: self._runner.now > 0 and (self._dispute.is_open or bool(self._dispute.read_error))
             self._dispute.merge({}, self._removed())
+            if self._responded.issuperset(self._holders()):
+                self._dispute.mark_complete()
             for peer in self._peers():
                 if peer not in self._awaited:  # A paused member must not delay the others.
                     self._runner.start(self._exchange_with(peer))
@@ -62,6 +70,7 @@ class DisputeExchange:
         self._awaited.add(peer)
         for record in (yield from self._runner.ask([peer], DISPUTE, self._encode(), DisputeRecord)).values():
             self._merge(record)
+            self._responded.add(peer)
         self._awaited.remove(peer)
 
     def serve(self, call: Call, message: bytes) -> None:
@@ -80,7 +89,7 @@ class DisputeExchange:
     def _store(self) -> Steps[None]:
         """Runs forever."""
         while True:
-            yield lambda: self._dispute.stored != self._dispute.entries
+            yield lambda: not self._dispute.is_stored
             try:
                 yield from self._runner.work(self._dispute.write)
             except OSError as error:
@@ -90,5 +99,5 @@ class DisputeExchange:
     def await_stored(self) -> Steps[bool]:
         """Returns whether the record has become durable in time."""
         dispute = self._dispute
-        yield from self._runner.sleep(WRITE_RETRY_SECONDS, unless=lambda: dispute.stored == dispute.entries)
-        return dispute.stored == dispute.entries
+        yield from self._runner.sleep(WRITE_RETRY_SECONDS, unless=lambda: dispute.is_stored)
+        return dispute.is_stored

@@ -53,7 +53,12 @@ class Disputes:
         self._obstacle = ""
         """The reason why this member cannot replace its rejected data yet."""
         self.exchange = DisputeExchange(
-            member.dispute, runner, logger, self._peers, lambda: member.raft.committed_configuration[1].removed
+            member.dispute,
+            runner,
+            logger,
+            self._peers,
+            lambda: member.raft.committed_configuration[1].removed,
+            self._holders,
         )
         runner.start(self._replace_rejected_data())
         runner.start(self._find_suppliers())
@@ -63,7 +68,13 @@ class Disputes:
         member = self._member
         capable = {peer for peer, release in member.admission.runs.items() if release.level >= DISPUTES_LEVEL}
         peers = sorted(capable.intersection(member.configuration.ids) - {member.identity.member_id})
-        return [member.leader_id] if member.leader_id in peers else peers
+        return [member.leader_id] if member.leader_id in peers and not self._dispute.read_error else peers
+
+    def _holders(self) -> set[int]:
+        return set(self._member.configuration.ids) - self._older_peers()
+
+    def _older_peers(self) -> set[int]:
+        return {peer for peer, release in self._member.admission.runs.items() if release.level < DISPUTES_LEVEL}
 
     def tick(self) -> None:
         self._report.diverged(self._summary())
@@ -106,7 +117,7 @@ class Disputes:
             return f"the choice names another dispute: {self._summary()}"
         if dispute.entry(request.member_id).group == NO_GROUP:
             return f"the data of {name} was not compared, so choose another member: {self._summary()}"
-        if old := [peer for peer, release in self._member.admission.runs.items() if release.level < DISPUTES_LEVEL]:
+        if old := self._older_peers():
             return f"{self._name(min(old))} runs a release that ignores the choice: upgrade it first"
         return ""
 

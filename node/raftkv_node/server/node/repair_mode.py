@@ -28,7 +28,7 @@ from raftkv_node.server.integrity.dispute_exchange import DISPUTES_LEVEL, Disput
 from raftkv_node.server.integrity.offline_repair import OfflineRepair, confirm_crash, review_crash
 from raftkv_node.server.integrity.records import RecordExchange
 from raftkv_node.server.integrity.report import Report
-from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, RECORDS, Runner, Steps
+from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DISPUTE, RECORDS, Runner, Steps
 from raftkv_node.server.member.configuration import urls_to_dial
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.membership.members import to_proto
@@ -98,7 +98,12 @@ class RepairMode:
         self._runner = Runner(self._peers, self._requests, workers)
         self._dispute = StoredDispute(config.data_dir, identity.member_id)
         self._dispute_exchange = DisputeExchange(
-            self._dispute, self._runner, logger, self._dispute_peers, lambda: configuration.removed
+            self._dispute,
+            self._runner,
+            logger,
+            self._dispute_peers,
+            lambda: configuration.removed,
+            self._dispute_holders,
         )
         self._exchange = RecordExchange(
             self._runner, lambda: self._sources(self._peers.connected), self._dispute, is_offline=True
@@ -122,6 +127,10 @@ class RepairMode:
 
     def _dispute_peers(self) -> list[int]:
         return sorted(peer for peer in self._peers.connected if self._handshake.levels.get(peer, 0) >= DISPUTES_LEVEL)
+
+    def _dispute_holders(self) -> list[int]:
+        levels = self._handshake.levels
+        return [peer for peer in self._peers.known if levels.get(peer, DISPUTES_LEVEL) >= DISPUTES_LEVEL]
 
     def run(self, marker: damage.DamageMarker | None, is_stopping: Callable[[], bool]) -> None:
         """Runs until the backend can be loaded, or until `is_stopping`. Raises `StoreCorrupt` if it never can be."""
@@ -176,10 +185,13 @@ class RepairMode:
         requests, self._peers.requests = self._peers.requests, []
         for request in requests:
             call = PeerCall(request.connection, request.request_id, request.method, self._peers)
-            if request.method != RECORDS or request.sender not in self._peers.known:
+            if request.method not in (RECORDS, DISPUTE) or request.sender not in self._peers.known:
                 call.error(DAMAGED)
                 continue
             try:
+                if request.method == DISPUTE:
+                    self._dispute_exchange.serve(call, request.message)
+                    continue
                 wanted = peer_pb2.RecordsRequest.FromString(request.message)
                 file = self._config.data_dir / BACKEND / DATA_FILE
                 self._runner.start(self._exchange.serve(call, wanted, file, peer_pb2.RecordsResponse()))

@@ -15,22 +15,36 @@ from tests.support.server.processes import cluster, wait_until
 def test_d22_an_unreadable_record_blocks_snapshots_and_marks_backups(tmp_path: Path, damage) -> None:
     damage(tmp_path / FILE_NAME)
     dispute = StoredDispute(tmp_path, 1)
-    dispute.merge({})  # The record of a new member, or of a peer with the same damage.
+    dispute.mark_complete()  # The peers are new, or have the same damage.
     assert (dispute.may_send_to(2), dispute.may_receive_from(2), dispute.doubts_own_data()) == (False, False, True)
-    assert dispute.stored == dispute.entries, "an empty record must not replace the file"
+    assert dispute.is_stored, "an empty record must not replace the file"
     dispute.merge({1: Entry(1, 7), 2: Entry(1, 7), 3: Entry(1, 8)})
+    assert not dispute.may_send_to(2), "another peer may know that the group has split"
+    dispute.mark_complete()
     assert (dispute.may_send_to(2), dispute.may_send_to(3)) == (True, False)
 
 
-def test_d22_a_member_fetches_the_record_of_an_ended_dispute_from_a_peer(tmp_path: Path) -> None:
-    with cluster(tmp_path, 2, "disk") as running:
+def test_d22_a_member_trusts_a_fetched_record_only_after_every_peer_has_responded(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, "disk") as running:
         running.kill_all()
-        damaged, intact = running.members
+        damaged, intact, absent = running.members
         ids = [identity.load_or_format(member.data_dir, 0, member.name).member_id for member in running.members]
         record = StoredDispute(intact.data_dir, ids[1])
         record.merge(dict.fromkeys(ids, Entry(2, 7)))
         record.write()
         (damaged.data_dir / FILE_NAME).write_bytes(b"damaged")
-        running.start()
+        damaged.start()
+        intact.start()
         wait_until("record", lambda: StoredDispute(damaged.data_dir, ids[0]).entries == record.entries)
         assert "cannot read the record of a dispute" in damaged.log_text()
+        assert StoredDispute(damaged.data_dir, ids[0]).doubts_own_data(), "the absent member may know of a dispute"
+        absent.start()
+        wait_until("complete record", lambda: not StoredDispute(damaged.data_dir, ids[0]).doubts_own_data())
+
+
+def test_d31_a_choice_completes_an_unreadable_record(tmp_path: Path) -> None:
+    (tmp_path / FILE_NAME).touch()
+    dispute = StoredDispute(tmp_path, 1)
+    dispute.merge({1: Entry(1, 7), 2: Entry(1, 8)})
+    dispute.keep(1)
+    assert dispute.may_send_to(2)
