@@ -263,8 +263,9 @@ class Log(ABC):
     def hold_files(self) -> None:
         """Keeps the log's files open. The caller must then poll `missing_files`, because no deletion fails the log."""
         with self._writing:
-            self._directories = [HeldDirectory(path) for path in self._directory_paths()]
-            self._segments.hold_files()
+            if not self._directories:
+                self._directories = [HeldDirectory(path) for path in self._directory_paths()]
+                self._segments.hold_files()
 
     def _directory_paths(self) -> list[Path]:
         return [self._options.data_dir, self._options.segment_folder]

@@ -63,6 +63,7 @@ from raftkv_node.config import (
     flags_help,
     requested_actions,
 )
+from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, ConfigurationTooNew, InvariantViolation, LostLogError
 from raftkv_node.server.check_config import check_config
 from raftkv_node.server.datadir import damage, data_loss, etcd_guard, newer_data, unfinished_restore, wal_dir
@@ -76,13 +77,16 @@ from raftkv_node.server.datadir.identity import (
     load_or_format,
     save,
 )
+from raftkv_node.server.integrity.deleted_files import DeletedFiles
 from raftkv_node.server.integrity.disputes import DataRejected
 from raftkv_node.server.integrity.restart import hand_over, restart_process
+from raftkv_node.server.integrity.start_files import StartFiles
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.membership.members import attributes, initial_cluster_of
 from raftkv_node.server.node.node import Node
+from raftkv_node.server.node.offline_responder import OfflineResponder, poll_during
 from raftkv_node.server.node.repair_mode import RepairMode
 from raftkv_node.server.peers.links import DEFERRABLE_FRAMES
 from raftkv_node.server.recovery.force_new_cluster import force, is_due
@@ -165,10 +169,11 @@ def _main(arguments: Sequence[str]) -> int:
         config = replace(config, memory_limit=cgroup_memory_limit())
     keep_free_blocks(MemoryBudget.for_limit(config.memory_limit).kept_free_bytes)
     raise_limit()
-    deferred = _DeferredSigterm(logger)
+    deferred = _DeferredSigterm(config, logger)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})  # `launcher` has blocked it during the imports
     try:
-        node = _start(config, logger, deferred)
+        with deferred.holding_files():
+            node = _start(config, logger, deferred)
     except (StartError, LogError, IdentityError) as error:
         return _fail_start(str(error), error.exit_code, config)
     except ConfigError as error:
@@ -197,15 +202,18 @@ def _main(arguments: Sequence[str]) -> int:
 
 
 class _DeferredSigterm(MemberEnvironment):
-    """Handles SIGTERM during the start of a member.
+    """Handles SIGTERM and deleted files during the start of a member.
 
     A log buffer may be deleted with its pod or its host, so a member that is stopped now must still drain it (D9).
     The signal is normally deferred until the event loop runs. Loading a large database takes longer than a pod's grace
     period, so during that step the member closes its log and exits at once. The store has not been written to.
     """
 
-    def __init__(self, logger: Logger) -> None:
+    def __init__(self, config: NodeConfig, logger: Logger) -> None:
         super().__init__()
+        self._config = config
+        self._is_starting = True
+        self.start_files: StartFiles | None = None
         self._logger = logger
         self._idle_log: Log | None = None
         self.opened_log: tuple[Log, Recovered] | None = None
@@ -220,22 +228,46 @@ class _DeferredSigterm(MemberEnvironment):
 
     def open_log(self, options: LogOptions) -> tuple[Log, Recovered]:
         self.opened_log = super().open_log(options)
+        if self._is_starting:
+            self.start_files = StartFiles(self._config, self.opened_log[0], self._logger)
         return self.opened_log
 
     @contextlib.contextmanager
+    def holding_files(self) -> Iterator[None]:
+        """Saves deleted files if the start fails, and then closes them so that a defragmentation frees its space."""
+        try:
+            yield
+        except Exception:
+            self.save_files()
+            raise
+        finally:
+            self._is_starting, self.start_files = False, None
+
+    def save_files(self, is_database_loaded: bool = False) -> None:
+        """Blocks until the files that were deleted since the log was opened are saved (D32)."""
+        if (files := self.start_files) is not None:
+            files.is_database_loaded = is_database_loaded
+            with contextlib.suppress(OSError):  # The log and the backend report a failing disk themselves.
+                if files.needs_saving():
+                    files.save()
+
+    @contextlib.contextmanager
     def loading_store(self, log: Log) -> Iterator[None]:
+        self.save_files()  # Loading would otherwise create an empty database.
         self._idle_log = log
         try:
             self._exit_if_loading()
             yield
         finally:
             self._idle_log = None
+        self.save_files(is_database_loaded=True)
 
     def _exit_if_loading(self) -> None:
         log = self._idle_log
         if log is None or not self.pending:
             return
         self._idle_log = None  # A second signal must not close the log again.
+        self.save_files()
         try:
             log.close(clean=True)
         except LogError as error:
@@ -331,8 +363,11 @@ def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) ->
                 _record_loss(config, identity, refused.finding, logger)
             raise data_loss.explained(config, identity, refused) from refused
     if not isinstance(node, Node):
-        assert environment.opened_log is not None
-        repair = RepairMode(config, identity, environment.opened_log, engine, certificates, logger)
+        assert environment.opened_log is not None and environment.start_files is not None
+        environment.save_files()
+        repair = RepairMode(
+            config, identity, environment.opened_log, environment.start_files, engine, certificates, logger
+        )
         _run_repair(repair, node, environment, logger)
         return None
     damage.record_crashes(config.data_dir)  # A new member has only now created the backend's directory.
@@ -605,10 +640,24 @@ def _saving_files_on_failure(node: Node, logger: Logger) -> Iterator[None]:
     except Exception as failure:
         try:
             if node.integrity is not None and node.retiring is None:
-                node.integrity.deleted_files.save_after_failure(str(failure))
+                _save_after_failure(node, node.integrity.deleted_files, logger, str(failure))
         except Exception as error:  # The first failure determines the exit code.
             logger.error("cannot check or save deleted files", reason=repr(error))
         raise
+
+
+def _save_after_failure(node: Node, files: DeletedFiles, logger: Logger, failure: str) -> None:
+    """Answers probes meanwhile, because a failed liveness probe would kill the process."""
+    if files.needs_saving_after_failure():
+        logger.error("postponing the exit", reason=files.describe(), failure=failure)
+        responder = OfflineResponder(
+            node.config,
+            node.identity,
+            node.engine,
+            lambda _request: admin_pb2.Integrity(missing_files=files.describe()),
+            files.metric_values,
+        )
+        poll_during(files.save_after_failure, responder.poll)
 
 
 def _restart_if_damaged(node: Node, logger: Logger) -> None:
@@ -655,13 +704,15 @@ def _shutdown_step_seconds(config: NodeConfig, minimum_seconds: float) -> float:
 
 def _save_deleted_files(node: Node, logger: Logger) -> None:
     """Runs for as long as this process holds the last copy of a file (D32). Only SIGKILL ends that wait."""
-    assert node.integrity is not None
-    files = node.integrity.deleted_files
+    assert node.integrity is not None and node.member is not None
+    files, store = node.integrity.deleted_files, node.member.store
     files.prepare_exit()
     node.run(until=lambda: files.may_exit() or bool(files.describe()))
     if not files.may_exit():
         logger.warn("postponing the shutdown", reason=files.describe())
-        node.run(until=files.may_exit)
+        node.run(until=lambda: files.may_exit() or store.backend.damage is not None)
+    if not files.may_exit():  # A defragmentation cannot copy damaged records, but the save after a failure can.
+        raise Failure(f"the database is damaged, and {files.describe()}")
 
 
 def _shut_down(node: Node, logger: Logger) -> int:

@@ -141,6 +141,12 @@ class StoredDispute(Dispute):
         if self.entries:
             self.read_error = ""
 
+    def describe(self) -> str:
+        """Returns the reason why members may hold different data, or an empty string."""
+        if self.read_error:
+            return f"the record of a dispute is unreadable ({self.read_error})"
+        return f"the members hold different data (dispute {self.id})" if self.is_open else ""
+
     def may_send_to(self, peer: int) -> bool:
         return self.may_supply(self.member_id, peer)
 

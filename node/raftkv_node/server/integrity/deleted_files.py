@@ -7,8 +7,7 @@ After a fatal error, `save_after_failure` saves the files without the event loop
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -16,61 +15,36 @@ from typing import Final
 
 from raftkv_node.adr import Files, LogError
 from raftkv_node.adr.feature_level import LEVEL_FILE, write_feature_level
-from raftkv_node.adr.files import make_directory, may_retry
+from raftkv_node.adr.files import make_directory
 from raftkv_node.adr.held_files import leads_to, name_taken
-from raftkv_node.server.datadir import etcd_guard, identity, wal_dir
+from raftkv_node.server.datadir import identity
+from raftkv_node.server.integrity.file_saver import FileSaver
 from raftkv_node.server.integrity.last_copies import LastCopies
 from raftkv_node.server.integrity.online_repair import Defragment, DefragmentCall
 from raftkv_node.server.integrity.steps import Runner, Steps
 from raftkv_node.server.member.member import Member
-from raftkv_node.server.metrics.collector import Values
 from raftkv_node.server.peers import generations
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.space.meter import volumes_of
 from raftkv_node.store.backend.defragment import LOCK_FILE, NotEnoughSpace, require_space, stable_files
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.backend.schema import DATA_FILE
 
 CHECK_SECONDS: Final = 1.0
 SAVING_CHECK_SECONDS: Final = 0.1
-ERROR_LOG_SECONDS: Final = 30.0
-MAX_NAMED_FILES: Final = 3
 
 
-def _name_files(paths: Sequence[Path]) -> str:
-    outermost = [str(path) for path in paths if not any(parent in paths for parent in path.parents)]
-    others = len(outermost) - MAX_NAMED_FILES
-    return ", ".join(outermost[:MAX_NAMED_FILES]) + (f" and {others} more" if others > 0 else "")
-
-
-class DeletedFiles:
+class DeletedFiles(FileSaver):
     """Runs on the event loop thread, except for the methods that are passed to `Runner.work`."""
 
     def __init__(self, member: Member, runner: Runner, logger: Logger, defragment: Defragment) -> None:
+        super().__init__(member.config, member.log, logger)
         self._member = member
         self._runner = runner
-        self._logger = logger
         self._defragment = defragment
-        self._data_dir = member.config.data_dir
         self._backend_dir = self._data_dir / BACKEND
         self._copy: DefragmentCall | None = None
-        self._missing: list[Path] = []
-        self._error = ""
-        self._log_error_at = 0.0
-        self._deletions = 0
         self._is_check_requested = self._is_busy = False
-        member.log.hold_files()
         runner.start(self._run())
-
-    def describe(self) -> str:
-        """Returns the missing files in one sentence, or an empty string."""
-        if not self._missing:
-            return ""
-        state = f"cannot save them yet: {self._error}" if self._error else "is saving them again"
-        return f"files of the running member are missing ({_name_files(self._missing)}), and it {state}"
-
-    def metric_values(self) -> Values:
-        return {"raftkv_files_missing": float(bool(self._missing)), "raftkv_file_deletions_total": self._deletions}
 
     def prepare_exit(self) -> None:
         """Starts the check that `may_exit` waits for."""
@@ -82,34 +56,21 @@ class DeletedFiles:
         is_checked = not (self._is_check_requested or self._is_busy)
         return is_checked and (self._member.removed_from_cluster or not self._holds_last_copy())
 
-    def save_after_failure(self, reason: str) -> None:
-        """Blocks until the missing files are saved. The event loop must not run again. A failed check raises."""
+    def needs_saving_after_failure(self) -> bool:
+        """Returns whether `save_after_failure` must run. The event loop must not run again. Raises OSError."""
+        self._missing = self._find_unnamed(LastCopies(self._member))
+        return not self._member.removed_from_cluster and self._holds_last_copy()
+
+    def _find_unnamed(self, databases: LastCopies) -> list[Path]:
+        others = [path for path in self._small_files() if not path.exists()]
+        return [*self._log.missing_files(), *databases.missing(), *others]
+
+    def save_after_failure(self) -> None:
+        """Blocks until the missing files are saved."""
         member, databases = self._member, LastCopies(self._member)
-
-        def find_missing() -> list[Path]:
-            others = [path for path in self._small_files() if not path.exists()]
-            return [*member.log.missing_files(), *databases.missing(), *others]
-
-        self._missing = find_missing()
-        if member.removed_from_cluster or not self._holds_last_copy():
-            return
-        self._logger.error("postponing the exit", reason=self.describe(), failure=reason)
-        member.log.is_paused = True
         member.store.backend.retire()
         self._runner.workers.close()
-        while self._holds_last_copy():
-            try:
-                self._save_all(databases)
-            except (OSError, LogError) as error:
-                self._failed(str(error), time.monotonic())
-                time.sleep(CHECK_SECONDS)
-                self._missing = find_missing()
-                continue
-            before, self._missing = self._missing, find_missing()
-            if self._missing == before:
-                self._logger.error("cannot save files that this process has no copy of", files=_name_files(before))
-                return
-        self._logger.info("saved the deleted files")
+        self._save_blocking(partial(self._save_all, databases), partial(self._find_unnamed, databases))
 
     def _save_all(self, databases: LastCopies) -> None:
         member = self._member
@@ -122,9 +83,6 @@ class DeletedFiles:
         databases.save()
         if member.log.missing_files():  # A snapshot is now in place, so its index counts (D14).
             self._save_log(below_index)
-
-    def _holds_last_copy(self) -> bool:
-        return not self._member.log.dispensable_files().issuperset(self._missing)
 
     def _run(self) -> Steps[None]:
         """Runs forever."""
@@ -146,6 +104,7 @@ class DeletedFiles:
         if was_renaming or id(member.store.backend) != backend_id:
             of_backend = []  # A snapshot is taking the place of the backend's directory.
         self._record([*of_log, *of_backend, *others])
+        member.replica.lacks_files = bool(self._missing)
         if of_log:
             member.log.is_paused = True
             # The commit index of a snapshot counts only once the snapshot is in place (D14).
@@ -157,25 +116,6 @@ class DeletedFiles:
             yield from work(self._small_files()[path])
         if of_backend:
             yield from self._save_backend(of_backend)
-
-    def _record(self, missing: list[Path]) -> None:
-        if missing and not self._missing:
-            self._deletions += 1
-            self._logger.error(
-                "files of this member were deleted, saving them again",
-                files=_name_files(missing),
-                remedy="do not kill this member, because only its process still has their contents",
-            )
-        elif self._missing and not missing:
-            self._error, self._log_error_at = "", 0.0
-            self._logger.info("saved the deleted files")
-        self._missing, self._member.replica.lacks_files = missing, bool(missing)
-
-    def _failed(self, reason: str, now: float) -> None:
-        self._error = reason if self._holds_last_copy() else f"{reason}; all data is on disk, so a restart is safe"
-        if now >= self._log_error_at:
-            self._log_error_at = now + ERROR_LOG_SECONDS
-            self._logger.error("cannot save the deleted files yet", reason=self._error)
 
     def _find_missing(self) -> tuple[list[Path], list[Path], list[Path]]:
         """Returns the missing files of the log, those of the backend, and the others."""
@@ -205,19 +145,6 @@ class DeletedFiles:
         if member.dispute.stored:
             files[member.dispute.path] = member.dispute.write
         return files
-
-    def _save_log(self, below_index: int) -> None:
-        try:
-            self._member.log.save_missing_files(below_index)
-        except OSError as error:
-            if not may_retry(error) or not self._holds_last_copy():
-                raise
-            for volume in volumes_of(self._member.config):
-                volume.release(volume.ballast_bytes())
-            self._member.log.save_missing_files(below_index)
-        with suppress(OSError):  # Neither holds data, and each start creates both.
-            wal_dir.create(self._member.config)
-            etcd_guard.create(self._data_dir)
 
     def _save_backend(self, missing: list[Path]) -> Steps[None]:
         copy = self._copy

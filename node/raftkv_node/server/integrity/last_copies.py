@@ -8,17 +8,15 @@ from __future__ import annotations
 import os
 import shutil
 from pathlib import Path
-from typing import Final
 
-from raftkv_node.adr.files import Files, make_directory, replace_file
+from raftkv_node.adr.files import Files
 from raftkv_node.adr.held_files import leads_to, name_taken
+from raftkv_node.server.integrity.file_saver import copy_open_file
 from raftkv_node.server.member.member import Member
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.defragment import SwitchFailed
 from raftkv_node.store.backend.schema import DATA_FILE
-
-COPY_BYTES: Final = 1 << 20
 
 
 class LastCopies:
@@ -62,11 +60,7 @@ class LastCopies:
 
     def _copy(self, backend: Backend, path: Path) -> None:
         fd = backend.database.file.fd
-        size_bytes = os.fstat(fd).st_size
-        make_directory(Files(), path.parent)
         if (volume := backend.reservation.volume) is not None:
-            volume.make_room(size_bytes)
-        with open(fd, "rb", closefd=False) as source:
-            source.seek(0)
-            replace_file(Files(), path, b"", iter(lambda: source.read(COPY_BYTES), b""))
+            volume.make_room(os.fstat(fd).st_size)
+        copy_open_file(fd, path)
         self._saved[backend] = path.stat()

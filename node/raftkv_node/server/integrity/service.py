@@ -124,6 +124,7 @@ class Integrity:
         state.missing_files = self.deleted_files.describe()
         if (dispute := self._disputes.describe()) is not None:
             state.dispute.CopyFrom(dispute)
+        state.divergence = state.divergence or self._member.dispute.describe()
         state.cannot_restart = self._restart_risk()
         return state
 

@@ -7,17 +7,15 @@ leader, and answers probes, /metrics and Describe. `integrity/offline_repair.py`
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from time import monotonic
-from typing import Any, Final
+from typing import Final
 
 from google.protobuf.message import DecodeError
-from prometheus_client import CollectorRegistry
 
 from raftkv_node import _engine
 from raftkv_node.adr import Log, Recovered
-from raftkv_node.api import http
-from raftkv_node.api.methods import BY_NUMBER, Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import admin_pb2, peer_pb2
 from raftkv_node.raft import Configuration
@@ -28,35 +26,29 @@ from raftkv_node.server.integrity.dispute_exchange import DISPUTES_LEVEL, Disput
 from raftkv_node.server.integrity.offline_repair import OfflineRepair, confirm_crash, review_crash
 from raftkv_node.server.integrity.records import RecordExchange
 from raftkv_node.server.integrity.report import Report
+from raftkv_node.server.integrity.start_files import StartFiles
 from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DISPUTE, RECORDS, Runner, Steps
 from raftkv_node.server.member.configuration import urls_to_dial
 from raftkv_node.server.member.failure import Failure
-from raftkv_node.server.membership.members import to_proto
-from raftkv_node.server.metrics.collector import Collector
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.node.offline_responder import OfflineResponder, poll_during
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.peers.generations import PeerGenerations
 from raftkv_node.server.peers.links import Peers, PeerTls
 from raftkv_node.server.peers.pending_requests import PendingRequests
 from raftkv_node.server.peers.repair_handshake import RepairHandshake
 from raftkv_node.server.peers.resolver import make_resolver
-from raftkv_node.server.runtime import systemd, versions
+from raftkv_node.server.runtime import systemd
 from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.services.admin import TokenFile
-from raftkv_node.server.services.auth_gate import AUTHORIZATION
-from raftkv_node.server.services.probes import render_metrics
 from raftkv_node.server.transport.certificates import Certificates
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.backend.schema import DATA_FILE
-from raftkv_node.store.errors import MALFORMED_REQUEST, UNAVAILABLE, EtcdError
+from raftkv_node.store.errors import MALFORMED_REQUEST
 
-POLL_SECONDS: Final = 0.05
 WORKER_THREADS: Final = 2
 """One worker repairs, and the other reads records for peers."""
-WRITE_NOT_ACCEPTED: Final = EtcdError(UNAVAILABLE, "there is no connection available")
-"""etcd's client retries a write on another member only after an error with this text."""
 _PEER_EVENTS: Final = (
     _engine.EV_PEER_INBOUND,
     _engine.EV_PEER_INBOUND_CLOSED,
@@ -74,24 +66,26 @@ class RepairMode:
         config: NodeConfig,
         identity: Identity,
         opened_log: tuple[Log, Recovered],
+        files: StartFiles,
         engine: _engine.Engine,
         certificates: Certificates,
         logger: Logger,
     ) -> None:
-        self._config, self._identity, self._engine, self._logger = config, identity, engine, logger
+        self._config, self._logger = config, logger
         self._log, recovered = opened_log
-        self._token = TokenFile(config.admin_token_file)
         self._workers = workers = Workers(WORKER_THREADS, engine.wake)
         self._report = Report(config.data_dir, logger)
-        self._registry = CollectorRegistry(auto_describe=False)
-        self._registry.register(Collector(self._report.metric_values))
+        self._files = files
+        self._responder = OfflineResponder(
+            config, identity, engine, self._describe, lambda: {**self._report.metric_values(), **files.metric_values()}
+        )
         encoded = identity.founding if recovered.configuration is None else recovered.configuration.payload
         configuration = Configuration.decode(encoded) if encoded else Configuration()
         generations = PeerGenerations(config.data_dir, workers, lambda: None, lambda _reason: None).known
         self._handshake = RepairHandshake(config.data_dir, identity, recovered, configuration, generations)
         self._resolver, metrics = make_resolver(config.resolver), Metrics()
-        files = (config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
-        tls = PeerTls(*files, certificates.peer, config.peer_tls)
+        tls_files = (config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
+        tls = PeerTls(*tls_files, certificates.peer, config.peer_tls)
         self._peers = Peers(engine, self._handshake, resolver=self._resolver, tls=tls, metrics=metrics, logger=logger)
         self._peers.set_members(urls_to_dial(configuration, identity))
         self._requests = PendingRequests(self._peers)
@@ -164,22 +158,30 @@ class RepairMode:
             yield from self._dispute_exchange.await_stored()
             self._logger.info("replaced the rejected data", source=f"{source:x}")
 
+    def _save_deleted_files(self) -> None:
+        """The repair starts no step meanwhile, so it cannot append to the log or swap the backend."""
+        with suppress(OSError):  # The repair reports a failing disk itself.
+            if self._files.needs_saving():
+                poll_during(self._files.save, self._poll)
+
+    def _poll(self) -> None:
+        batch = self._responder.poll()
+        for event in batch.events:
+            if event[0] in _PEER_EVENTS:
+                self._peers.handle(event)
+        self._peers.receive(batch.peer, monotonic())  # Raft messages are dropped.
+        self._serve_peers()
+
     def _turn(self) -> None:
-        batch, now = self._engine.poll(POLL_SECONDS), monotonic()
+        self._poll()
+        self._save_deleted_files()
         if self._log.failed is not None:
             raise Failure(f"the log failed: {self._log.failed}")
-        for method, call_ids, messages, metadata in batch.unary:
-            for at, call_id in enumerate(call_ids):
-                self._handle_call(method, call_id, messages[at], metadata[at] if metadata else None)
-        for event in batch.events:
-            self._handle_event(event)
-        self._peers.receive(batch.peer, now)  # Raft messages are dropped.
-        self._serve_peers()
         self._requests.deliver_responses()
         while self._workers.done:
             self._workers.done.popleft()()
         for component in (self._peers, self._requests, self._runner):
-            component.tick(now)
+            component.tick(monotonic())
 
     def _serve_peers(self) -> None:
         requests, self._peers.requests = self._peers.requests, []
@@ -198,44 +200,10 @@ class RepairMode:
             except DecodeError:
                 call.error(MALFORMED_REQUEST)
 
-    def _handle_call(self, method: int, call_id: int, message: bytes, metadata: _engine.Metadata) -> None:
-        """Answers Describe. It always requires the admin token, because the users cannot be read."""
-        error = WRITE_NOT_ACCEPTED if BY_NUMBER[method].writes else DAMAGED
-        if method == Method.DESCRIBE and metadata is not None and self._token.has(metadata[AUTHORIZATION]):
-            try:
-                self._engine.reply([call_id], [self._describe(admin_pb2.DescribeRequest.FromString(message))])
-                return
-            except DecodeError:
-                error = MALFORMED_REQUEST
-        self._engine.reply_errors([(call_id, error.grpc_code, error.message)])
-
-    def _describe(self, request: admin_pb2.DescribeRequest) -> bytes:
+    def _describe(self, request: admin_pb2.DescribeRequest) -> admin_pb2.Integrity:
         if self._config.operated and request.peer_addresses:
             self._resolver.set_hints(request.peer_addresses)
-        return admin_pb2.DescribeResponse(
-            identity=to_proto(self._identity), version=versions.RAFTKV_VERSION, integrity=self._report.describe()
-        ).SerializeToString()
-
-    def _handle_event(self, event: tuple[Any, ...]) -> None:
-        if event[0] in _PEER_EVENTS:
-            self._peers.handle(event)
-        elif event[0] == _engine.EV_STREAM_OPEN:
-            self._engine.stream_close(event[1], DAMAGED.grpc_code, DAMAGED.message)
-        elif event[0] == _engine.EV_HTTP:
-            reply = self._respond_to(http.parse(event[2], event[3]))
-            self._engine.http_reply(event[1], reply.status, reply.content_type, reply.body, reply.headers)
-
-    def _respond_to(self, query: http.HttpQuery | http.HttpReply) -> http.HttpReply:
-        """Reports the member as alive but not ready. Liveness probes use the serializable checks."""
-        match query:
-            case http.HttpReply():
-                return query
-            case http.VersionQuery():
-                return http.render_version(versions.ETCD_VERSION, versions.CLUSTER_VERSION)
-            case http.MetricsQuery():
-                return render_metrics(self._registry)
-            case http.HealthQuery():
-                return http.render_health("" if query.serializable else "REPAIRING")
-            case http.ProbeQuery():
-                failures = {check: DAMAGED.message for check in query.checks if check != "serializable_read"}
-                return http.render_probe(query, failures)
+        state = self._report.describe()
+        state.missing_files = self._files.describe()
+        state.divergence = self._dispute.describe()
+        return state

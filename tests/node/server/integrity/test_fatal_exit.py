@@ -1,18 +1,23 @@
-"""A member saves its deleted files before it exits with a fatal error."""
+"""A member saves its deleted files before it exits with a fatal error, while it starts, and in repair mode."""
 
 from __future__ import annotations
 
+import shutil
+import signal
 import sys
 from pathlib import Path
 from unittest.mock import patch
 
+import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.lifecycle import EXIT_FAILED
 
 from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+from tests.support.store.page_faults import replace_bytes
 
 PROGRAM = """
+import signal
 import sys
 from pathlib import Path
 from shutil import rmtree
@@ -34,13 +39,20 @@ def delete_and_swap(*arguments):
     {deletion}
     swap(*arguments)
 
+def load_and_delete(*arguments, load=lifecycle.MemberEnvironment.open_store, **options):
+    store = load(*arguments, **options)
+    if (data.parent / "at-start").exists():
+        {deletion}
+    return store
+
+lifecycle.MemberEnvironment.open_store = load_and_delete
 lifecycle.GarbageCollection.tick, install.swap = fail_on_request, delete_and_swap
 sys.exit(lifecycle.main(sys.argv[3:]))
 """
 
 
 def start_with(member: NodeProcess, deletion: str) -> None:
-    """Starts a member that runs `deletion` before a snapshot swap, or before a failure that the file `fail` causes."""
+    """Starts a member that runs `deletion` before a snapshot swap, or when the file `fail` or `at-start` exists."""
     with patch.object(member, "command_prefix", lambda: [sys.executable, "-c", PROGRAM.format(deletion=deletion)]):
         member.start()
 
@@ -76,6 +88,10 @@ def test_d32_a_fatal_error_exits_only_after_the_files_are_saved(tmp_path: Path, 
         file = member.data_dir / "backend" / "data.mdb"
         if "rename" in deletion:
             wait_until("report", lambda: not member.running or "move it away" in member.log_text())
+            assert (member.get("/livez")[0], member.get("/readyz")[0]) == (200, 503)
+            assert member.metric("raftkv_files_missing") == 1
+            with pytest.raises(grpc.RpcError, match="UNAVAILABLE"):
+                count_keys(member)
             assert member.running and file.rename(tmp_path / "other").read_bytes() == b""
         assert member.wait() == EXIT_FAILED and file.exists()
         running.start()
@@ -103,3 +119,66 @@ def test_d32_a_snapshot_that_is_deleted_during_its_swap_is_saved(tmp_path: Path,
         running.wait_healthy()
         assert count_keys(lagging) == 20
         assert lagging.log_text().count("snapshot is installed") == 1
+
+
+@pytest.mark.parametrize(
+    "then",
+    [
+        "pass",
+        pytest.param("raise MemoryError", marks=pytest.mark.long),
+        pytest.param("signal.raise_signal(signal.SIGTERM)", marks=pytest.mark.long),
+    ],
+)
+def test_d32_files_that_are_deleted_while_the_database_loads_are_saved(tmp_path: Path, then: str) -> None:
+    with cluster(tmp_path, 1, "adr") as running:
+        (member,) = running.members
+        put(member, 20)
+        member.kill()
+        (member.folder / "at-start").touch()
+        start_with(member, f"rmtree(data); rmtree(path('--adr-path')); {then}")
+        if then == "pass":
+            running.wait_healthy()
+            assert member.stop() == 0
+        member.wait()
+        running.start()
+        assert count_keys(member) == 20
+
+
+@pytest.mark.long
+def test_d32_files_that_are_deleted_in_repair_mode_are_saved(tmp_path: Path) -> None:
+    with cluster(tmp_path, 2, "disk") as running:
+        member, peer = running.members
+        wait_until("checksums", lambda: member.metric("raftkv_checksums_stored"))
+        put(member, 1, b"stored value")
+        member.stop()
+        peer.kill()
+        file = member.data_dir / "backend" / "data.mdb"
+        assert replace_bytes(file, b"stored value", b"broken value")
+        contents = file.read_bytes()
+        member.start()
+        wait_until("repair mode", lambda: "starting a repair" in member.log_text())
+        member.signal(signal.SIGSTOP)
+        shutil.rmtree(member.data_dir)
+        member.signal(signal.SIGCONT)
+        wait_until("saved files", lambda: "saved the deleted files" in member.log_text())
+        assert file.read_bytes() == contents
+        peer.start()
+        running.wait_healthy()
+        assert count_keys(member) == 1
+
+
+@pytest.mark.long
+def test_d32_a_shutdown_saves_a_deleted_database_that_cannot_be_repaired(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "disk", ("--scrub-interval=1s",)) as running:
+        (member,) = running.members
+        wait_until("checksums", lambda: member.metric("raftkv_checksums_stored"))
+        put(member, 1, b"stored value")
+        put(member, 1, b"newer value")
+        member.stop()
+        running.start()
+        file = member.data_dir / "backend" / "data.mdb"
+        assert replace_bytes(file, b"stored value", b"broken value")
+        wait_until("blocked repair", lambda: member.metric("raftkv_repair_blocked"))
+        file.unlink()
+        member.stop()
+        assert b"newer value" in file.read_bytes()

@@ -17,6 +17,7 @@ def test_d22_an_unreadable_record_blocks_snapshots_and_marks_backups(tmp_path: P
     dispute = StoredDispute(tmp_path, 1)
     dispute.mark_complete()  # The peers are new, or have the same damage.
     assert (dispute.may_send_to(2), dispute.may_receive_from(2), dispute.doubts_own_data()) == (False, False, True)
+    assert "unreadable" in dispute.describe()
     assert dispute.is_stored, "an empty record must not replace the file"
     dispute.merge({1: Entry(1, 7), 2: Entry(1, 7), 3: Entry(1, 8)})
     assert not dispute.may_send_to(2), "another peer may know that the group has split"
