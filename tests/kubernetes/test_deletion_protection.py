@@ -100,3 +100,20 @@ def test_the_operator_deletes_a_protected_claim_only_if_its_preconditions_hold(a
     assert is_protected(api, f"{path}/removed")
     delete(claim["resourceVersion"])
     assert "deletionTimestamp" in api.call("GET", f"{path}/removed")[1]["metadata"]
+
+
+def test_only_the_garbage_collector_is_exempt_and_only_for_secrets(api):
+    def delete(controller, kind):
+        user = f"--as=system:serviceaccount:kube-system:{controller}"
+        return api.kubectl.run("delete", kind, "owned", user, "--dry-run=server", check=False)
+
+    create(api, f"{CORE}/secrets", "owned", {})
+    create(api, f"{CORE}/persistentvolumeclaims", "owned", CLAIM)
+    assert "deleted" in delete("generic-garbage-collector", "secret")
+    for controller, kind in [
+        ("generic-garbage-collector", "persistentvolumeclaim"),
+        ("namespace-controller", "secret"),
+    ]:
+        assert "deleted" not in delete(controller, kind)
+        api.call("PATCH", f"{CORE}/{kind}s/owned", EXEMPTION)
+        assert "deleted" in delete(controller, kind), "the denial came from the policy, and not from RBAC"
