@@ -403,6 +403,7 @@ REMEDIES: Final[Mapping[str, str]] = {
     "CancelRecovery": "Remove `recovery` from the spec.",
     "Compact": "[Delete keys and compact](../alerts.md#raftkvnospace).",
     "CreateClaims": "Create the claims for retained volumes, under their former names.",
+    "CreateCluster": "Set `bootstrap.identity` to `New`, which leaves the existing claims unused.",
     "DeletePod": "Force the deletion of a removed member's pod that is stuck on a lost host.",
     "FixCrash": "Make a crashed container run again in its current pod.",
     "GrowVolumes": "Raise `storage.size`.",

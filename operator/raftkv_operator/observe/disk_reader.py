@@ -10,6 +10,7 @@ from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.disks import APPLICATION, InspectionView, SurvivingDisks, UnexplainedClaim
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, Kube
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.warning_events import WarningEvents
 
 
 class DiskReader:
@@ -17,6 +18,7 @@ class DiskReader:
 
     def __init__(self, kube: Kube) -> None:
         self._kube = kube
+        self._events = WarningEvents(kube)
         self.found = SurvivingDisks()
         self.active = True
         """Whether the result can change without a watch event. An earlier process may have left inspection pods."""
@@ -34,7 +36,10 @@ class DiskReader:
         }
         others = [claim["metadata"] for claim in claims if claim["metadata"]["uid"] not in explained]
         member = f"{re.escape(observed.name)}-([1-9][0-9]{{0,8}})"
-        inspections = filter(None, (InspectionView.read(pod, observed.now) for pod in pods))
+        inspections = [
+            view.explained_by(await self._events.about(observed.namespace, view.uid)) if view.needs_events else view
+            for view in filter(None, (InspectionView.read(pod, observed.now) for pod in pods))
+        ]
         self.found = SurvivingDisks(
             claims={claim.number: claim for claim in _named(f"data-{member}", others)},
             buffer_claims=tuple(_named(f"buffer-{member}-[0-9a-f]{{8}}(m[0-9]+)?", others)),

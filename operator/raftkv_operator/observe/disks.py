@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Final, Self
 
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.containers import container_status, exit_message
-from raftkv_operator.observe.object_views import blocked_reason, controller_uid
+from raftkv_operator.observe.object_views import blocked_reason, controller_uid, one_line
 from raftkv_operator.observe.timestamps import parse_time
 
 APPLICATION: Final = "raftkv-disk-inspection"
@@ -20,6 +20,8 @@ ANNOTATION_INSPECTS: Final = "raftkv.dev/inspects"
 """``NUMBER GENERATION CLAIM-UID``: the member, the spec from which the pod was built, and the claim that it mounts."""
 INSPECTION_TIMEOUT: Final = timedelta(minutes=2)
 """Time after which a disk without a report counts as unreadable. A later report is still used."""
+_UNFORMATTED: Final = "mount unformatted"
+"""Part of the error with which k8s.io/mount-utils, which block drivers use, rejects a read-only mount."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +73,14 @@ class InspectionView:
     deleting: bool
     report: DiskReport | None
     problem: str
+    needs_events: bool = False
+    """Whether the pod is overdue, and only its Events can show why."""
+    unformatted: bool = False
+    """Whether the volume's driver found no file system. That does not prove that the volume never had one."""
+
+    def explained_by(self, warning: str) -> Self:
+        """Returns this view with the message of the pod's latest Warning Event, which may be empty."""
+        return replace(self, problem=one_line(warning).rstrip(".") or self.problem, unformatted=_UNFORMATTED in warning)
 
     @classmethod
     def read(cls, pod: Object, now: datetime) -> Self | None:
@@ -82,7 +92,7 @@ class InspectionView:
         terminated = (container_status(pod, CONTAINER).get("state") or {}).get("terminated") or {}
         report = DiskReport.parse(terminated.get("message", "")) if terminated.get("exitCode") == 0 else None
         late = now - (parse_time(meta.get("creationTimestamp")) or now) > INSPECTION_TIMEOUT
-        problem = ""
+        problem = cause = ""
         if report is None and (terminated or late):
             cause = exit_message(pod, CONTAINER, terminated) or blocked_reason(status)
             problem = cause.rstrip(".") or f"pod {meta['name']} has no result, and its Events may show why"
@@ -96,6 +106,7 @@ class InspectionView:
             deleting="deletionTimestamp" in meta,
             report=report,
             problem=problem,
+            needs_events=late and not terminated and not cause,
         )
 
 

@@ -44,12 +44,13 @@ class WarningEvents:
         found = {}
         for number in observed.sets:
             uid = _uid_to_inspect(observed, number) if observed.unready_for(number) >= LOOKUP_DELAY else ""
-            message = await self._about(observed.namespace, uid) if uid else ""
+            message = await self.about(observed.namespace, uid) if uid else ""
             if message:
-                found[number] = message
+                found[number] = one_line(message)
         return found
 
-    async def _about(self, namespace: str, uid: str) -> str:
+    async def about(self, namespace: str, uid: str) -> str:
+        """Returns the latest Warning message for an object, or an empty string."""
         now = self._clock()
         message, until = self._cache.get(uid, ("", 0.0))
         if now < until:
@@ -87,7 +88,7 @@ def _latest(events: list[Object]) -> str:
         return ""
     # Keeps only the cause from a message such as:
     # "create Pod demo-1-0 in StatefulSet demo-1 failed error: pods "demo-1-0" is forbidden: ..."
-    return one_line((newest.get("message") or newest.get("reason") or "").rpartition(" failed error: ")[2])
+    return str(newest.get("message") or newest.get("reason") or "").rpartition(" failed error: ")[2]
 
 
 def _when(event: Object) -> str:

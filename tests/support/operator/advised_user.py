@@ -29,7 +29,7 @@ class AdvisedUser:
     def __init__(self, world: IncidentWorld) -> None:
         self.world, self.loop = world, world.operator()
         self.steps: list[str] = []
-        self._cluster_id = world.status["clusterID"]
+        self._cluster_id = world.status.get("clusterID")
         self._loss_announced = False
 
     def watch(self, passes: int = 12) -> bool:

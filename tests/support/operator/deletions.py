@@ -30,6 +30,8 @@ class Deletions:
         """Whether the admission policy for deletion protection is installed."""
         self.unreadable: set[str] = set()
         """Names of the claims whose inspection fails."""
+        self.mount_errors: dict[str, str] = {}
+        """The kubelet's error for each claim that cannot be mounted read-only, by name."""
         self.released: dict[str, Object] = {}
         """The deleted claims whose volumes were retained, by name."""
         self._buffer_hosts: dict[str, str] = {}
@@ -99,6 +101,9 @@ class Deletions:
                 raise ViolationError("M3: an inspection may modify the disk")
             claim = world.get(CLAIMS, source["claimName"])
             if "status" in pod or claim is None or world.local_host(claim) in world.dead_hosts:
+                continue
+            if error := self.mount_errors.get(source["claimName"]):
+                world.warnings[pod["metadata"]["uid"]] = [{"metadata": {}, "reason": "FailedMount", "message": error}]
                 continue
             result = {"exitCode": 0, "message": json.dumps(self._report(claim))}
             if source["claimName"] in self.unreadable:

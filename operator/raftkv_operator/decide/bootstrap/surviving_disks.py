@@ -81,13 +81,23 @@ def establish(spec: ClusterSpec, observed: Observed) -> Iterable[RuleResult]:
         return steps
     if pending := [n for n in claims if not (found := _inspection(observed, n)) or not (found.report or found.problem)]:
         return [Wait("InspectDisk", f"waiting for the inspection or deletion of {_claim_names(observed, pending)}")]
-    return _conclude(spec, observed) or [recorded]
+    return _conclude(spec, observed) or [_confirm_unformatted(observed, recorded)]
+
+
+def _confirm_unformatted(observed: Observed, recorded: RuleResult) -> RuleResult:
+    """Replaces the creation of a cluster with a stall if a volume has no file system, which damage can also cause."""
+    unformatted = [number for number in observed.disks.claims if observed.disks.inspections[number].unformatted]
+    if not unformatted or not isinstance(recorded, WriteIdentity) or recorded.step != "IssueIdentity":
+        return recorded
+    command = patch_spec(observed.namespace, observed.name, {"bootstrap": {"identity": "New"}})
+    remedy = Remedy("CreateCluster", "If no data is expected there, create the cluster on other claims", command)
+    return _conflict(f"the storage driver finds no file system on {_claim_names(observed, unformatted)}", remedy)
 
 
 def _conclude(spec: ClusterSpec, observed: Observed) -> list[RuleResult]:
     """Returns the steps that follow from the finished inspections. There are none if the claims' records decide."""
     inspections = [observed.disks.inspections[number] for number in sorted(observed.disks.claims)]
-    unreadable = [found for found in inspections if found.report is None]
+    unreadable = [found for found in inspections if found.report is None and not found.unformatted]
     reports = {found.number: found.report for found in inspections if found.report and found.report.cluster_id}
     for number, report in reports.items():
         if report.number != number and spec.adopt in (None, report.cluster_id):
@@ -177,7 +187,7 @@ def _inspection(observed: Observed, number: int) -> InspectionView | None:
     claim, found = observed.disks.claims[number], observed.disks.inspections.get(number)
     if found is None or claim.deleting or (found.claim_uid, found.owner_uid) != (claim.uid, observed.uid):
         return None
-    return found if found.report is not None or found.generation == observed.generation else None
+    return found if found.report is not None or found.unformatted or found.generation == observed.generation else None
 
 
 def _inspect(observed: Observed, numbers: Collection[int]) -> Iterator[Action]:

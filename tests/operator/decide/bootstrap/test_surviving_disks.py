@@ -8,9 +8,12 @@ from raftkv_operator.api.cluster_defaults import UNREGISTERED_IMAGE
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 
+from tests.support.operator.advised_user import AdvisedUser
 from tests.support.operator.deletions import INSPECTIONS
 from tests.support.operator.log_buffers import edit, numbers, pod_uids, run, settled_on
 from tests.support.operator.world import World, copy_of, sample, settled
+
+UNFORMATTED = f"MountDevice failed at {'/long/path' * 30}: cannot mount unformatted disk /dev/sdb in read-only mode"
 
 
 def recreated(world, *claims, drained=3):
@@ -102,6 +105,36 @@ def test_an_empty_claim_stalls_a_new_cluster_only_while_it_is_unreadable():
     world.deletions.unreadable.clear()
     del world.objects[INSPECTIONS.plural, "demo-2-inspection"]
     check_recovered(world, [1, 3, 4])
+
+
+def add_unmountable_claims(world, errors):
+    for number, error in errors.items():
+        world.store(CLAIMS, {"metadata": {"name": f"data-demo-{number}", "labels": {}}, "spec": {}})
+        world.deletions.mount_errors[f"data-demo-{number}"] = error
+    run(world, 5)
+    world.tick(130)
+
+
+def test_unformatted_volumes_are_left_unused_once_the_user_confirms_a_new_cluster():
+    world = World(sample(1))
+    add_unmountable_claims(world, {1: UNFORMATTED})
+    assert "no file system" in stall(world)
+    AdvisedUser(world).run(world.status["remedy"]["command"])
+    check_recovered(world, [2])
+    assert "ignored" not in world.status["message"]
+
+
+def test_no_new_cluster_is_offered_beside_a_volume_that_fails_to_mount_for_another_reason():
+    world = World(sample(3))
+    add_unmountable_claims(world, {1: UNFORMATTED, 2: "Multi-Attach error"})
+    assert "Multi-Attach error" in stall(world) and world.status["remedy"]["action"] == "RepeatInspection"
+
+
+def test_unformatted_volumes_do_not_block_the_adoption_of_a_readable_disk():
+    world = recreated(settled(1))
+    add_unmountable_claims(world, {2: UNFORMATTED})
+    confirm(world)
+    check_recovered(world, [1])
 
 
 def test_adoption_waits_until_most_disks_are_readable_and_replaces_the_last_member():
