@@ -9,8 +9,11 @@ from typing import Any
 
 import pytest
 import yaml
-from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import ClusterSpec, Names
+from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.resources import member, network_policy, shared
+from raftkv_operator.resources.common import Owner
 
 from tests.chart.helm import render, why_not
 from tests.chart.values import EVERYTHING
@@ -98,6 +101,24 @@ def test_pod_settings_and_the_network_policy_are_accepted_and_stored_as_written(
     policy = network_policy.network_policy(OWNER, parsed.network_policy, operator)
     _, stored = created("/apis/networking.k8s.io/v1/namespaces/default/networkpolicies", policy)
     assert stored["spec"] == policy["spec"], "otherwise the operator would keep rewriting it"
+
+
+def test_managed_fields_reveal_edits_of_a_stateful_set(served: ApiServer) -> None:
+    spec = ClusterSpec.completed({"replicas": 3, "pod": {"env": ENV}, "tls": {}}, {})
+    body = member.stateful_set(spec, Owner(Names("default", "edited"), "uid", 1), 1)
+    path, written = "/apis/apps/v1/namespaces/default/statefulsets", member.template(spec).fields
+
+    def edit(operation: str, field: str, value: object = None) -> StatefulSetView:
+        patch = [{"op": operation, "path": f"/spec/template/spec/containers/0/{field}", "value": value}]
+        return StatefulSetView.read(served.call("PATCH", f"{path}/edited-1?fieldManager=person", patch, "json")[1])
+
+    _, created = served.call("POST", f"{path}?fieldManager={constants.FIELD_MANAGER}", body)
+    created["spec"]["template"]["spec"] = {"containers": [{"name": "node", "image": "none"}]}
+    assert written <= StatefulSetView.read(created).kept_fields, "managedFields alone lists every written field"
+    view = edit("remove", "env/0")
+    variable = body["spec"]["template"]["spec"]["containers"][0]["env"][0]["name"]
+    assert (view.edited_by, written - view.kept_fields) == ("", {f"containers.node.env.{variable}"})
+    assert edit("replace", "image", "other").edited_by == "person"
 
 
 def test_forbidden_spec_changes_are_rejected(served: ApiServer) -> None:

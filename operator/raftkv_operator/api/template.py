@@ -88,6 +88,8 @@ class Template:
     pod_hash: str = ""
     defaulted_settings: frozenset[str] = field(default=frozenset(), compare=False)
     """Settings whose values come from the per-cluster defaults. They do not outdate a pod of release 0.1.0."""
+    fields: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
+    """The fields of the pod spec (``pod_fields``). They are known only for the desired template."""
 
     def outdates(self, existing: Template) -> bool:
         """Returns whether a pod created from ``existing`` must restart because the user has changed a setting since."""

@@ -29,7 +29,7 @@ from raftkv_operator.observe.containers import (
     current_termination,
     exit_message,
 )
-from raftkv_operator.observe.template_edits import template_edits
+from raftkv_operator.observe.template_edits import kept_fields, template_edits
 from raftkv_operator.observe.timestamps import parse_time
 
 RAISE_MEMORY = ". Raise the memory in spec.resources"
@@ -230,6 +230,8 @@ class StatefulSetView:
     that is no longer desired."""
     edited_by: str = ""
     """The field managers other than the operator that have changed the pod spec, such as ``kubectl-set``."""
+    kept_fields: frozenset[str] | None = None
+    """The fields of the pod spec that no client has removed. None if they are unknown."""
     deleting: bool = False
 
     @classmethod
@@ -260,6 +262,7 @@ class StatefulSetView:
             excluded_hosts=_named_hosts(pod.get("spec") or {}, "NotIn"),
             buffers=BufferState.read(_log_buffer(pod.get("spec") or {}), annotations),
             edited_by=one_line(", ".join(sorted({edit.get("manager", "unknown") for edit in template_edits(meta)}))),
+            kept_fields=kept_fields(raw),
             halted=annotations.get(constants.ANNOTATION_HALTED, ""),
             preparation=pod_annotations.get(constants.ANNOTATION_PREPARATION, ""),
             generation_observed=(raw.get("status") or {}).get("observedGeneration", 0) >= meta.get("generation", 1),

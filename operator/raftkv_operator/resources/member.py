@@ -15,6 +15,7 @@ from dataclasses import replace
 from raftkv_operator.api import constants
 from raftkv_operator.api.claims import READ_WRITE_ONCE, missing_protection
 from raftkv_operator.api.log_buffer import VOLUME, BufferState, ClaimTemplate
+from raftkv_operator.api.pod_fields import present_fields
 from raftkv_operator.api.pods import REQUIRED_AFFINITY
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.template import DEFAULT_SECURITY_CONTEXT, Template, settings
@@ -141,11 +142,12 @@ def stateful_set(
 
 def template(spec: ClusterSpec) -> Template:
     """Returns the hashes and settings of the member pod that this spec currently requires."""
-    text = json.dumps(_pod_template(spec, _PATTERN, 0, ""), sort_keys=True, separators=(",", ":"))
+    pod = _pod_template(spec, _PATTERN, 0, "")
+    text = json.dumps(pod, sort_keys=True, separators=(",", ":"))
     pod_hash = hashlib.sha256(text.encode()).hexdigest()[:16]
     own_image = replace(spec, image_repository=ClusterSpec.image_repository)
     first = first_release.template_hash(own_image if "image.repository" in spec.defaulted_settings else spec)
-    return Template(first, settings(spec), pod_hash, spec.defaulted_settings)
+    return Template(first, settings(spec), pod_hash, spec.defaulted_settings, frozenset(present_fields(pod["spec"])))
 
 
 def arguments(spec: ClusterSpec, names: Names, number: int) -> list[str]:

@@ -19,6 +19,7 @@ from raftkv_operator.api.types import ClusterSpec, hex_id
 from raftkv_operator.observe.state import DISK_FULL, Observed
 from raftkv_operator.status.member_problems import member_problem
 from raftkv_operator.status.remedies import absent_members, add_node, member_names, salvage, start_members, undo_edits
+from raftkv_operator.status.risky_settings import editors
 
 _GIBIBYTE: Final = 1 << 30
 SAFE_OVERWRITE_LEVEL: Final = 4
@@ -43,7 +44,7 @@ def diagnose(spec: ClusterSpec | None, observed: Observed) -> list[Incident]:
         return []
     found = (
         _deleted_claims(observed),
-        _broken_by_edit(observed),
+        _broken_by_edit(spec, observed),
         _full_volumes(spec, observed),
         _cannot_restart(spec, observed),
     )
@@ -79,13 +80,14 @@ def _deleted_claims(observed: Observed) -> Incident | None:
     return Incident("ClaimsDeleted", cause, remedy)
 
 
-def _broken_by_edit(observed: Observed) -> Incident | None:
+def _broken_by_edit(spec: ClusterSpec, observed: Observed) -> Incident | None:
+    edited = editors(spec, observed)
     for number in (entry.number for entry in observed.current_members):
         workload = observed.sets.get(number)
-        if workload is None or not workload.edited_by or not observed.may_return(number):
+        if workload is None or number not in edited or not observed.may_return(number):
             continue
         if problem := member_problem(observed, number).message:
-            cause = f"StatefulSet {workload.name} was edited by {workload.edited_by}, and its member is down: {problem}"
+            cause = f"StatefulSet {workload.name} was edited by {edited[number]}, and its member is down: {problem}"
             return Incident("StatefulSetEdited", cause, undo_edits(observed))
     return None
 

@@ -14,9 +14,22 @@ from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.remedies import undo_edits
 
 
+def editors(spec: ClusterSpec, observed: Observed) -> dict[int, str]:
+    """Returns who has edited each StatefulSet directly, by member number (``observe.template_edits``)."""
+    found, desired = {}, observed.template
+    for number, workload in sorted(observed.sets.items()):
+        same_buffer = workload.buffers.current.after_moves(0).place == spec.log_buffer.place
+        kept = workload.kept_fields if same_buffer and workload.template.pod_hash == desired.pod_hash else None
+        if workload.edited_by:
+            found[number] = workload.edited_by
+        elif kept is not None and (removed := desired.fields - kept):
+            found[number] = f"a client that removed {min(removed)}"
+    return found
+
+
 def risky_settings(spec: ClusterSpec, observed: Observed) -> Iterator[tuple[str, str]]:
     """Yields the reason and the message of each such setting."""
-    if edited := [f"{item.name} ({item.edited_by})" for _, item in sorted(observed.sets.items()) if item.edited_by]:
+    if edited := [f"{observed.name}-{number} ({editor})" for number, editor in editors(spec, observed).items()]:
         cause = f"StatefulSets were edited directly, so their next pods differ from the spec: {', '.join(edited)}"
         yield "StatefulSetEdited", with_remedy(cause, undo_edits(observed))
     quota = spec.quota_bytes or DEFAULT_QUOTA_BYTES

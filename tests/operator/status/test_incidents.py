@@ -169,6 +169,22 @@ def test_an_edited_stateful_set_is_reported_before_and_after_the_restart() -> No
     assert "edited" not in str(world.status)
 
 
+@pytest.mark.parametrize("by_webhook", [False, True])
+def test_a_removed_field_is_reported_unless_a_webhook_removed_it(by_webhook: bool) -> None:
+    world = running()
+    user, workload = AdvisedUser(world), world.get(STATEFUL_SETS, f"{NAME}-2")
+    del workload["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]
+    container = {"f:readinessProbe": {}} if by_webhook else {}
+    owned = {"f:spec": {"f:template": {"f:spec": {"f:containers": {'k:{"name":"node"}': container}}}}}
+    workload["metadata"]["managedFields"] = [{"manager": constants.FIELD_MANAGER, "fieldsV1": owned}]
+    user.watch(2)
+    assert ("removed containers.node.readinessProbe)" in world.status["message"]) != by_webhook
+    if not by_webhook:
+        user.run(world.status["message"].rpartition(": ")[2])
+        user.reach_ready()
+    assert "edited" not in str(world.status)
+
+
 def test_a_mutating_webhook_and_a_restore_tool_are_not_mistaken_for_edits() -> None:
     world = running()
     workload = world.get(STATEFUL_SETS, f"{NAME}-2")
