@@ -23,9 +23,10 @@ from raftkv_operator import metrics
 from raftkv_operator.api import constants
 from raftkv_operator.clients.api_connection import ApiConnection
 from raftkv_operator.decide import Rest
-from raftkv_operator.loop import RESYNC_SECONDS, ClusterLoop, MembersFactory
+from raftkv_operator.loop import RESYNC_SECONDS, ClusterLoop
 from raftkv_operator.observe.cache import CHILDREN, Cache, Key
 from raftkv_operator.observe.interfaces import CLUSTERS, Kube, Resource
+from raftkv_operator.observer import MembersFactory
 
 log = logging.getLogger(__name__)
 

@@ -24,9 +24,9 @@ from raftkv_operator import handlers
 from raftkv_operator.api import constants
 from raftkv_operator.backups.watches import Backups
 from raftkv_operator.clients.kube import KubeClient
-from raftkv_operator.loop import MembersFactory
 from raftkv_operator.observe.cache import CHILDREN, Key
 from raftkv_operator.observe.interfaces import CLUSTERS, KubeError
+from raftkv_operator.observer import MembersFactory
 
 log = logging.getLogger(__name__)
 

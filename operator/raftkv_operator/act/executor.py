@@ -5,15 +5,20 @@ from __future__ import annotations
 import json
 import secrets
 import time
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 
 from raftkv_operator.act import adoption, disruption_budget
 from raftkv_operator.act.certificates import CertificateWriter
 from raftkv_operator.act.deletion_protection import delete_protected, set_protection
+from raftkv_operator.act.users import run_step
+from raftkv_operator.act.writes import send
 from raftkv_operator.api import constants, last_backup
 from raftkv_operator.api.bootstrap_requests import encode_requests
+from raftkv_operator.api.follow import FollowerPlan
 from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names, Object, hex_id
+from raftkv_operator.compare.users import AuthPlan
 from raftkv_operator.decide.actions.admin import (
     AddMember,
     Bootstrap,
@@ -48,15 +53,19 @@ from raftkv_operator.decide.actions.objects import (
     UpdateStatefulSet,
     WriteCertificate,
 )
-from raftkv_operator.decide.decisions import Action, MemberAction
+from raftkv_operator.decide.bootstrap.replica_cluster import RunFollower, StopFollower
+from raftkv_operator.decide.decisions import Action
 from raftkv_operator.decide.deletion_protection import SetDeletionProtection
 from raftkv_operator.decide.membership.node_requests import CheckHost, DeleteNodeRequest, RequestNode
 from raftkv_operator.decide.quotas import DeleteQuota, SetQuota
+from raftkv_operator.decide.security.network_policy import SyncNetworkPolicy
+from raftkv_operator.decide.security.users import ChangeAccounts
 from raftkv_operator.decide.storage import buffer_claims, claims
 from raftkv_operator.observe.interfaces import (
     BACKUPS,
     CLAIMS,
     CLUSTERS,
+    DEPLOYMENTS,
     DISRUPTION_BUDGETS,
     PODS,
     SCHEDULES,
@@ -73,6 +82,7 @@ from raftkv_operator.resources import member as member_objects
 from raftkv_operator.resources.common import Owner, metadata_patch, owner_reference
 from raftkv_operator.resources.node_request import host_check, host_check_budget, node_request
 from raftkv_operator.resources.shared import Shared, evictions, in_place, managed_service_fields, shared_objects
+from raftkv_operator.resources.writes import Create, Delete, Patch, Replace, Write
 
 BufferClaimAction = (
     buffer_claims.CreateBufferClaim | buffer_claims.AnnotateBufferClaim | buffer_claims.DeleteBufferClaim
@@ -91,16 +101,21 @@ class ActionDeniedError(Exception):
     """The leader or a disruption budget does not permit an action at the moment. The message gives the reason."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, repr=False)
 class Executor:
-    """Executes actions for one cluster, based on its observed state ``observed``."""
+    """Executes actions for one cluster, from its observed state and the requests that ``compare`` has prepared."""
 
     kube: Kube
     members: Members
     spec: ClusterSpec
     observed: Observed
-    token: str = ""
+    leader: str
+    """The leader's address. Empty if no leader is known."""
+    token: str
     """The admin token that the members know, used to re-create its Secret. If empty, a random token is generated."""
+    auth: AuthPlan
+    policy: Write | KubeError | None
+    follower: Callable[[FollowerPlan], Object] | None
 
     async def run(self, action: Action) -> None:
         """Executes one action.
@@ -135,10 +150,68 @@ class Executor:
             await self._make_last_backup(action)
         elif isinstance(action, BufferClaimAction):
             await self._on_buffer_claim(action)
-        elif isinstance(action, MemberAction) and await self._on_kubernetes(action):
-            return
-        else:
+        elif isinstance(action, ChangeAccounts):
+            await run_step(self.kube, self.observed.namespace, self.members, self.leader, self.auth, action.step)
+        elif (write := self._as_write(action)) is not None:
+            await send(self.kube, self.observed.namespace, write)
+        elif not await self._on_kubernetes(action):
             await self._on_members(action)
+
+    def _as_write(self, action: Action) -> Write | None:
+        """Returns the request of an action that needs only one. Returns None for any other action."""
+        match action:
+            case SyncNetworkPolicy():
+                if isinstance(self.policy, KubeError):
+                    raise self.policy
+                return self.policy
+            case RunFollower(plan, present) if self.follower is not None:
+                body = self.follower(plan)
+                if present is None:
+                    return Create(DEPLOYMENTS, body)
+                body["metadata"] |= {"uid": present.uid, "resourceVersion": present.resource_version}
+                return Replace(DEPLOYMENTS, body)
+            case StopFollower(uid):
+                return Delete(DEPLOYMENTS, self._names.follower, uid)
+            case StampClaim() | NoteRecovery() | NoteConfiguration() | RecordBootstrapRequests():
+                metadata = {"uid": action.claim_uid, "annotations": self._claim_annotations(action)}
+            case claims.ProtectClaim():
+                metadata = {"uid": action.uid, "annotations": action.annotations}
+            case claims.LabelClaim():
+                metadata = {"uid": action.uid, **asdict(self.spec.claim_metadata)}
+            case _:
+                return None
+        return Patch(CLAIMS, self._names.claim(action.number), {"metadata": metadata})
+
+    def _claim_annotations(
+        self, action: StampClaim | NoteRecovery | NoteConfiguration | RecordBootstrapRequests
+    ) -> Object:
+        match action:
+            case StampClaim():
+                defaults = self.observed.cluster_identity.defaults if self.observed.cluster_identity else {}
+                values = {
+                    constants.ANNOTATION_CLUSTER_ID: hex_id(action.cluster_id),
+                    constants.ANNOTATION_MEMBER_ID: hex_id(action.member_id),
+                    constants.ANNOTATION_DISK_UUID: action.disk_uuid,
+                    constants.ANNOTATION_ISSUED_FOR: self.observed.uid,
+                }
+                optional = {
+                    constants.ANNOTATION_SUPERSEDES: ",".join(map(hex_id, action.supersedes)),
+                    constants.ANNOTATION_DEFAULTS: json.dumps(dict(defaults)) if defaults else "",
+                }
+            case NoteConfiguration(oldest_version=oldest):
+                values = {
+                    constants.ANNOTATION_CONFIGURATION: action.configuration.encode(),
+                    constants.ANNOTATION_USED_BUFFERS: action.used_buffers.encode(action.claim_uid),
+                }
+                optional = {constants.ANNOTATION_OLDEST: oldest, constants.ANNOTATION_CLIENTS: action.clients}
+            case NoteRecovery():
+                return {
+                    constants.ANNOTATION_DECLINED: action.declined or None,
+                    constants.ANNOTATION_ABANDONED: hex_id(action.abandoned) if action.abandoned else None,
+                }
+            case RecordBootstrapRequests():
+                return {constants.ANNOTATION_BOOTSTRAP_REQUESTS: encode_requests(action.requests)}
+        return values | {key: value for key, value in optional.items() if value}
 
     async def _write_identity(self, cluster_identity: ClusterIdentity) -> None:
         """Writes ``status.identity`` by compare-and-swap on the resourceVersion that the decision was based on (M2)."""
@@ -204,7 +277,7 @@ class Executor:
         else:
             await writer.write(next(change for change in found.changes if change.secret == action.secret))
 
-    async def _on_kubernetes(self, action: MemberAction) -> bool:
+    async def _on_kubernetes(self, action: Action) -> bool:
         """Executes an action on a Kubernetes object. Returns False, and does nothing, for any other action."""
         namespace = self.observed.namespace
         match action:
@@ -220,51 +293,8 @@ class Executor:
                 await self._create_set(number, body)
             case UpdateStatefulSet():
                 await self._update_set(action)
-            case StampClaim():
-                name = Names(namespace, self.observed.name).claim(action.number)
-                values = {
-                    constants.ANNOTATION_CLUSTER_ID: hex_id(action.cluster_id),
-                    constants.ANNOTATION_MEMBER_ID: hex_id(action.member_id),
-                    constants.ANNOTATION_DISK_UUID: action.disk_uuid,
-                    constants.ANNOTATION_ISSUED_FOR: self.observed.uid,
-                }
-                if action.supersedes:
-                    values[constants.ANNOTATION_SUPERSEDES] = ",".join(map(hex_id, action.supersedes))
-                if self.observed.cluster_identity is not None and self.observed.cluster_identity.defaults:
-                    values[constants.ANNOTATION_DEFAULTS] = json.dumps(dict(self.observed.cluster_identity.defaults))
-                patch = {"metadata": {"uid": action.claim_uid, "annotations": values}}
-                await self.kube.merge(CLAIMS, namespace, name, patch)
-            case NoteRecovery(claim_uid=uid, declined=declined, abandoned=abandoned):
-                name = Names(namespace, self.observed.name).claim(action.number)
-                outcome = {
-                    constants.ANNOTATION_DECLINED: declined or None,
-                    constants.ANNOTATION_ABANDONED: hex_id(abandoned) if abandoned else None,
-                }
-                await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": outcome}})
-            case NoteConfiguration(claim_uid=uid, configuration=configuration, oldest_version=oldest):
-                name = Names(namespace, self.observed.name).claim(action.number)
-                values = {
-                    constants.ANNOTATION_CONFIGURATION: configuration.encode(),
-                    constants.ANNOTATION_USED_BUFFERS: action.used_buffers.encode(uid),
-                }
-                if oldest:
-                    values[constants.ANNOTATION_OLDEST] = oldest
-                if action.clients:
-                    values[constants.ANNOTATION_CLIENTS] = action.clients
-                await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": values}})
-            case RecordBootstrapRequests(claim_uid=uid, requests=requests):
-                name = Names(namespace, self.observed.name).claim(action.number)
-                values = {constants.ANNOTATION_BOOTSTRAP_REQUESTS: encode_requests(requests)}
-                await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": values}})
-            case claims.ProtectClaim(uid=uid, annotations=annotations):
-                name = Names(namespace, self.observed.name).claim(action.number)
-                await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": annotations}})
-            case claims.LabelClaim(uid=uid):
-                name = Names(namespace, self.observed.name).claim(action.number)
-                metadata = {"uid": uid, **asdict(self.spec.claim_metadata)}
-                await self.kube.merge(CLAIMS, namespace, name, {"metadata": metadata})
             case claims.DeleteUnboundClaim(uid=uid, resource_version=version):
-                name = Names(namespace, self.observed.name).claim(action.number)
+                name = self._names.claim(action.number)
                 await delete_protected(self.kube, CLAIMS, namespace, name, uid, version)
             case GrowDisk():
                 await self._grow(action)
@@ -296,7 +326,7 @@ class Executor:
         The request is attempted without a prior check, because an operator that is confined to namespaces may not read
         StorageClasses.
         """
-        place = self.observed.namespace, Names(self.observed.namespace, self.observed.name).claim(action.number)
+        place = self.observed.namespace, self._names.claim(action.number)
         requests = {"requests": {"storage": action.size}}
         try:
             patch = {"metadata": {"uid": action.claim_uid}, "spec": {"resources": requests}}
@@ -343,7 +373,7 @@ class Executor:
         deleted only if the pod's resourceVersion is unchanged since the decision.
         """
         namespace = self.observed.namespace
-        name = Names(namespace, self.observed.name).pod(action.number)
+        name = self._names.pod(action.number)
         await self._hold_host(action.number)
         if action.ticket_request is None:
             pod = self.observed.pods.get(action.number)
@@ -393,7 +423,7 @@ class Executor:
                 raise NameTakenError(number, f"StatefulSet {name}") from error
 
     async def _update_set(self, action: UpdateStatefulSet) -> None:
-        name = Names(self.observed.namespace, self.observed.name).member(action.number)
+        name = self._names.member(action.number)
         actual = await self.kube.get(STATEFUL_SETS, self.observed.namespace, name)
         if actual is None or actual["metadata"]["resourceVersion"] != action.resource_version:
             raise KubeError(409, "Conflict", f"StatefulSet {name} has changed")
@@ -449,11 +479,15 @@ class Executor:
             case _:
                 raise AssertionError(f"no executor for {action!r}")
 
+    @property
+    def _names(self) -> Names:
+        return Names(self.observed.namespace, self.observed.name)
+
     def _owner(self) -> Owner:
         cluster_identity = self.observed.cluster_identity
         if cluster_identity is None:
             raise AssertionError("a cluster without an identity cannot own objects")
-        return Owner(Names(self.observed.namespace, self.observed.name), self.observed.uid, cluster_identity.cluster_id)
+        return Owner(self._names, self.observed.uid, cluster_identity.cluster_id)
 
 
 _RESIZE_REJECTIONS = ((403, "must support resize"), (422, "can not be less than"))

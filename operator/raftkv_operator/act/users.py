@@ -1,283 +1,32 @@
-"""Reconciles a cluster's users and roles through etcd's Auth service, and the Secrets that hold their passwords.
-
-The operator authenticates as root with the password in root's Secret. If someone else changes that password, the
-operator resets it with the token of the members' admin API.
-"""
+"""Changes users and roles through etcd's Auth service, and writes the Secrets that hold their passwords."""
 
 from __future__ import annotations
 
-import secrets
-import time
-from collections.abc import Callable, Collection
-from dataclasses import dataclass, field, replace
-from enum import Enum, auto
-from typing import Any, Final
+from typing import Any
 
 from raftkv_node.pb import auth_pb2, rpc_pb2
 
 from raftkv_operator.act.deletion_protection import delete_protected
-from raftkv_operator.api.auth import ACCESSES, ROOT, Auth, AuthProgress, Permission, Step, User
-from raftkv_operator.api.tls import Tls
-from raftkv_operator.api.types import Object
-from raftkv_operator.certificates.secret_format import CertificateSecret
-from raftkv_operator.certificates.users import certificate_problem, user_certificate, without_shared_roles
-from raftkv_operator.decide.security.users import AuthState, steps
-from raftkv_operator.observe.interfaces import SECRETS, Kube, KubeError, MemberError, Members
-from raftkv_operator.observe.object_views import controller_uid
-from raftkv_operator.resources.common import Owner, covers, metadata_patch, selector
-from raftkv_operator.resources.connection_secret import connection, password_in
-
-NOT_ENABLED: Final = "authentication is not enabled"
-WRONG_PASSWORD: Final = "authentication failed"
-NO_PASSWORD: Final = "password was given for no password user"
-_LOGIN_REQUIRED: Final = ("user name is empty", "permission denied", "user name not found", "invalid auth token")
-PASSWORD_RECHECK_SECONDS: Final = 300.0
-"""Interval after which a verified password is checked again, because someone may have changed it."""
-MAX_PASSWORD_RECHECKS: Final = 20
-"""Maximum number of passwords that are checked again in one pass. Each check costs the leader about 50 ms."""
-_WITH_PASSWORD: Final = ("AddUser", "SetPassword")
-"""Kinds of step that must wait until the user's Secret holds the password."""
+from raftkv_operator.act.writes import send
+from raftkv_operator.api.auth import ACCESSES, ROOT, Permission, Step
+from raftkv_operator.compare.users import WITH_PASSWORD, AuthPlan
+from raftkv_operator.observe.interfaces import SECRETS, Kube, Members
 
 
-class _Rejection(Enum):
-    """The reason why a login failed."""
-
-    MISMATCH = auto()
-    PASSWORDLESS = auto()
-
-
-@dataclass
-class UserReconciler:
-    """Observes one cluster's users and roles, holds the steps that the last observation found due, and runs them."""
-
-    kube: Kube
-    found: AuthProgress = field(default_factory=AuthProgress)
-    clock: Callable[[], float] = time.monotonic
-    _passwords: dict[str, str] = field(default_factory=dict, repr=False)
-    _writes: dict[str, tuple[Object | None, Object]] = field(default_factory=dict, repr=False)
-    """Pending Secret writes by user name, as (existing Secret or None, desired Secret)."""
-    _deletions: dict[str, Object] = field(default_factory=dict, repr=False)
-    """Metadata of the generated Secrets of removed users, by user name."""
-    _certificates: dict[str, Object | None] = field(default_factory=dict, repr=False)
-    """The certificate Secrets that this pass has read, by name."""
-    _verified: dict[str, tuple[int, str, float]] = field(default_factory=dict, repr=False)
-    """Verified passwords by user name, as (cluster ID, password, time of the check)."""
-    _assigned: dict[str, str] = field(default_factory=dict, repr=False)
-    """Passwords that were set in preparation for enabling authentication, by user name."""
-
-    def begin_pass(self, *, forget: bool = False) -> None:
-        """Discards the last pass's steps. ``forget`` also discards its findings, which may be about earlier data."""
-        self.found = AuthProgress() if forget else replace(self.found, due=(), problem="", complete=False)
-        self._writes, self._deletions, self._passwords, self._certificates = {}, {}, {}, {}
-
-    async def observe(
-        self,
-        auth: Auth,
-        owner: Owner,
-        members: Members | None,
-        leader: str,
-        *,
-        by_tls: bool,
-        tls: Tls | None = None,
-        closed: bool = False,
-    ) -> None:
-        """Compares the Secrets, users and roles with ``auth``, and stores the result in ``found``.
-
-        Steps that set a user's password wait until that user's Secret holds it. All changes wait for root's Secret.
-        ``members`` is None while the members reject Auth calls. ``closed`` is set while they reject clients.
-        """
-        self.begin_pass()
-        try:
-            problems = [await self._secret(user, owner, by_tls, tls) for user in auth.users]
-            writes = tuple(Step("WriteSecret", name) for name in self._writes)
-            self.found = replace(self.found, due=writes, problem=next(filter(None, problems), ""))
-            if members is not None:
-                await self._compare(without_shared_roles(auth, tls, owner.names), owner, members, leader, closed)
-        except (KubeError, MemberError) as error:
-            # This failure must not block the reconciliation of members.
-            self.found = replace(self.found, problem=f"cannot read the cluster's users and roles, retrying: {error}")
-
-    async def _compare(self, auth: Auth, owner: Owner, members: Members, leader: str, closed: bool) -> None:
-        ready = set(self._passwords)
-        if ROOT not in ready:
-            await self.probe(members, leader)
-            if self.found.enabled is not False:
-                return
-        state = await self._accounts(ready, owner.cluster_id, members, leader)
-        if auth.enabled and not state.enabled:
-            # No login can verify a password yet, so every password that this process has not set counts as wrong.
-            unset = (name for name in ready & state.users.keys() if self._assigned.get(name) != self._passwords[name])
-            state = replace(state, wrong_passwords=tuple(sorted(unset)))
-        else:
-            self._assigned.clear()
-        self.found = replace(self.found, enabled=state.enabled, undeclared_roots=state.undeclared_roots(auth))
-        if state.passwordless:
-            self.found = replace(self.found, problem=self.found.problem or _passwordless_problem(state.passwordless[0]))
-        if ROOT not in ready or ROOT in state.passwordless:
-            return
-        for name in state.removed_users(auth):
-            secret = await self.kube.get(SECRETS, owner.names.namespace, owner.names.user_secret(name))
-            if secret is not None and _is_disposable(secret, auth, owner):
-                self._deletions[name] = secret["metadata"]
-        wanted = steps(auth, state, self._deletions, closed=closed)
-        due = (*self.found.due, *(step for step in wanted if step.kind not in _WITH_PASSWORD or step.name in ready))
-        self.found = replace(self.found, due=due, complete=ROOT not in state.wrong_passwords)
-
-    async def probe(self, members: Members, leader: str) -> None:
-        """Detects without a password whether authentication is enabled, and stores the result in ``found``.
-
-        An error that is unrelated to authentication leaves the previous result unchanged.
-        """
-        try:
-            enabled = (await members.auth(leader, "AuthStatus", rpc_pb2.AuthStatusRequest(), "")).enabled
-        except MemberError as error:
-            if not any(text in error.message for text in _LOGIN_REQUIRED):
-                return
-            enabled = True
-        self.found = replace(self.found, enabled=enabled)
-
-    async def _secret(self, user: User, owner: Owner, by_tls: bool, tls: Tls | None) -> str:
-        """Plans the write of a user's Secret, and notes the password if it is stored. Returns any problem."""
-        namespace, name = owner.names.namespace, owner.names.user_secret(user.name)
-        present = await self.kube.get(SECRETS, namespace, name)
-        if present is not None and controller_uid(present) != owner.uid:
-            return f"Secret {name} for user {user.name} exists and belongs to another owner"
-        problem = certificate_problem(user.name, tls, owner.names) if user.client_certificate else ""
-        own_certificate = user.client_certificate and not problem
-        password = password_in(present) or secrets.token_urlsafe(24)
-        if user.password_secret:
-            password = password_in(await self.kube.get(SECRETS, namespace, user.password_secret))
-        if not password:
-            problem = (
-                f"waiting for Secret {user.password_secret}, whose key 'password' must hold the password of "
-                f"user {user.name}"
-            )
-            password = password_in(present)  # root's last password keeps revocations working
-            if not password:
-                return problem
-        tls_data = await self._tls_data(user.name, owner, present, own_certificate) if by_tls else None
-        desired = connection(owner, user, password, tls_data)
-        if present is None or not covers(present.get("data"), desired["data"]) or metadata_patch(present, desired):
-            self._writes[user.name] = (present, desired)
-        if password == password_in(present):
-            self._passwords[user.name] = password
-        return problem
-
-    async def _tls_data(self, user: str, owner: Owner, present: Object | None, own_certificate: bool) -> Object:
-        shared = await self._certificate_secret(owner, owner.names.client_tls_secret)
-        if shared is None or not own_certificate:
-            return (shared or {}).get("data") or {}
-        raw_ca = await self._certificate_secret(owner, owner.names.ca_secret)
-        stored, ca = (CertificateSecret.read(raw) if raw is not None else None for raw in (present, raw_ca))
-        return user_certificate(user, stored, CertificateSecret.read(shared), ca)
-
-    async def _certificate_secret(self, owner: Owner, name: str) -> Object | None:
-        if name not in self._certificates:
-            self._certificates[name] = await self.kube.get(SECRETS, owner.names.namespace, name)
-        return self._certificates[name]
-
-    async def _login(self, members: Members, leader: str, name: str) -> str | _Rejection:
-        """Authenticates as ``name`` and returns the auth token.
-
-        Returns an empty string if authentication is disabled, and the reason if the login is rejected.
-        """
-        request = rpc_pb2.AuthenticateRequest(name=name, password=self._passwords[name])
-        try:
-            token: str = (await members.auth(leader, "Authenticate", request, "")).token
-        except MemberError as error:
-            if NOT_ENABLED in error.message:
-                return ""
-            if NO_PASSWORD in error.message:
-                return _Rejection.PASSWORDLESS
-            if WRONG_PASSWORD in error.message:
-                return _Rejection.MISMATCH
-            raise
-        return token
-
-    async def _accounts(self, ready: set[str], cluster_id: int, members: Members, leader: str) -> AuthState:
-        token = await self._login(members, leader, ROOT) if ROOT in ready else ""
-        if token is _Rejection.PASSWORDLESS:
-            return AuthState(enabled=True, passwordless=(ROOT,))
-        if token is _Rejection.MISMATCH:
-            return AuthState(enabled=True, wrong_passwords=(ROOT,))
-
-        async def ask(rpc: str, request: Any) -> Any:
-            return await members.auth(leader, rpc, request, token)
-
-        users, roles = {}, {}
-        for name in (await ask("UserList", rpc_pb2.AuthUserListRequest())).users:
-            users[name] = frozenset((await ask("UserGet", rpc_pb2.AuthUserGetRequest(name=name))).roles)
-        for name in (await ask("RoleList", rpc_pb2.AuthRoleListRequest())).roles:
-            granted = (await ask("RoleGet", rpc_pb2.AuthRoleGetRequest(role=name))).perm
-            roles[name] = frozenset(
-                Permission(permission.key, permission.range_end, ACCESSES[permission.permType])
-                for permission in granted
-            )
-        wrong: list[str] = []
-        passwordless: list[str] = []
-        others = sorted(users.keys() & ready - {ROOT})
-        for name in self._passwords_to_check(others, cluster_id) if token else ():
-            result = await self._login(members, leader, name)
-            if isinstance(result, _Rejection):
-                (wrong if result is _Rejection.MISMATCH else passwordless).append(name)
-                self._verified.pop(name, None)
-            else:
-                self._verified[name] = (cluster_id, self._passwords[name], self.clock())
-        return AuthState(bool(token), users, roles, tuple(wrong), tuple(passwordless), frozenset(users.keys() - ready))
-
-    def _passwords_to_check(self, names: Collection[str], cluster_id: int) -> list[str]:
-        """Returns the users whose passwords to check now.
-
-        These are all users with an unverified password, plus up to ``MAX_PASSWORD_RECHECKS`` of those whose last check
-        has expired.
-        """
-        worked = {
-            name: self._verified[name][2]
-            for name in names
-            if name in self._verified and self._verified[name][:2] == (cluster_id, self._passwords[name])
-        }
-        old = [name for name, when in worked.items() if self.clock() - when >= PASSWORD_RECHECK_SECONDS]
-        return [name for name in names if name not in worked] + sorted(old, key=worked.__getitem__)[
-            :MAX_PASSWORD_RECHECKS
-        ]
-
-    async def run(self, step: Step, members: Members, leader: str) -> None:
-        """Runs one step. Raises ``MemberError`` if the leader rejects it."""
-        if step.kind == "WriteSecret":
-            present, desired = self._writes[step.name]
-            namespace, name = desired["metadata"]["namespace"], desired["metadata"]["name"]
-            if present is None:
-                await self.kube.create(SECRETS, namespace, desired)
-            else:
-                meta = {"uid": present["metadata"]["uid"], **metadata_patch(present, desired)}
-                await self.kube.merge(SECRETS, namespace, name, {"metadata": meta, "data": desired["data"]})
-            return
-        if step.kind == "DeleteSecret":
-            meta = self._deletions[step.name]
-            await delete_protected(self.kube, SECRETS, meta["namespace"], meta["name"], meta["uid"])
-            return
+async def run_step(kube: Kube, namespace: str, members: Members, leader: str, plan: AuthPlan, step: Step) -> None:
+    """Runs one step. Raises ``MemberError`` if the leader rejects it."""
+    if step.kind == "WriteSecret":
+        await send(kube, namespace, plan.writes[step.name])
+    elif step.kind == "DeleteSecret":
+        meta = plan.deletions[step.name]
+        await delete_protected(kube, SECRETS, namespace, meta["name"], meta["uid"])
+    else:
         # Root's password is set with the admin token, because the old password may be unknown.
-        token = "" if step == Step("SetPassword", ROOT) else await self._login(members, leader, ROOT)
-        rpc, request = _call(step, self._passwords.get(step.name, ""))
+        token = "" if step == Step("SetPassword", ROOT) else await plan.login(members, leader, ROOT)
+        rpc, request = _call(step, plan.passwords.get(step.name, ""))
         await members.auth(leader, rpc, request, token if isinstance(token, str) else "")
-        if step.kind in _WITH_PASSWORD:
-            self._assigned[step.name] = self._passwords[step.name]
-
-
-def _passwordless_problem(name: str) -> str:
-    problem = f"user {name} was created with --no-password, so the password in its Secret cannot log in"
-    if name == ROOT:
-        return f"{problem}, and spec.auth is not applied. Remove spec.auth, and create root again with a password"
-    return f"{problem}. Run 'etcdctl user delete {name}', and the operator creates the user again"
-
-
-def _is_disposable(secret: Object, auth: Auth, owner: Owner) -> bool:
-    """Returns whether the operator generated a Secret for this cluster, and no user takes a password from it."""
-    meta = secret["metadata"]
-    # A Secret that was retained with the disks has no controller.
-    generated = covers(meta.get("labels"), selector(owner.names.cluster)) and controller_uid(secret) in ("", owner.uid)
-    supplied = any(user.password_secret == meta["name"] for user in auth.users)
-    return generated and not supplied and "deletionTimestamp" not in meta
+        if step.kind in WITH_PASSWORD:
+            plan.assigned[step.name] = plan.passwords[step.name]
 
 
 def _call(step: Step, password: str) -> tuple[str, Any]:

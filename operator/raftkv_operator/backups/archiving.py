@@ -17,7 +17,6 @@ from raftkv_operator.api.crd_status import (
 )
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import objects
-from raftkv_operator.backups.decision import Create, Delete, Replace
 from raftkv_operator.backups.objects import ARCHIVE_CONTAINER, LABEL_SCHEDULE, Cluster
 from raftkv_operator.backups.spec import ArchiveSpec, ScheduleSpec, duration
 from raftkv_operator.observe.containers import container_spec, container_status, current_termination, exit_message
@@ -27,6 +26,7 @@ from raftkv_operator.observe.object_views import blocked_reason, controller_uid,
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.resources import images
 from raftkv_operator.resources.common import covers
+from raftkv_operator.resources.writes import Create, Delete, Replace
 from raftkv_operator.status.condition import Condition
 
 ARCHIVING: Final = "Archiving"

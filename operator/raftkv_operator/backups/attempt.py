@@ -15,21 +15,15 @@ from raftkv_operator.api.crd_status import (
     BackupStatusPatch,
 )
 from raftkv_operator.api.types import ClusterSpec, Object
-from raftkv_operator.backups.decision import (
-    AFTER_ACTION_SECONDS,
-    POLL_SECONDS,
-    Decision,
-    Delete,
-    Edit,
-    with_transition_time,
-)
+from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, POLL_SECONDS, Decision, with_transition_time
 from raftkv_operator.backups.objects import CONTAINER, FINALIZER, LABEL_BACKUP, LABEL_TASK, OPEN_CONTAINER, Cluster
 from raftkv_operator.backups.record import Record
 from raftkv_operator.observe.containers import container_spec, container_status, exit_message
-from raftkv_operator.observe.interfaces import PODS
+from raftkv_operator.observe.interfaces import BACKUPS, PODS
 from raftkv_operator.observe.object_views import blocked_reason, controller_uid
 from raftkv_operator.observe.timestamps import parse_time
 from raftkv_operator.resources import helper_pods
+from raftkv_operator.resources.writes import Delete, Patch
 from raftkv_operator.status.condition import Condition
 
 TERMINAL_PHASES: Final = ("Completed", "Failed")
@@ -135,12 +129,14 @@ def set_finalizer(observed: ObservedBackup, *, wanted: bool) -> Decision:
         return Decision({})
     others = [item for item in observed.raw["metadata"].get("finalizers") or () if item != FINALIZER]
     patch = {"metadata": {"finalizers": [*others, *([FINALIZER] if wanted else [])]}}
-    return Decision({}, Edit(observed.name, patch), AFTER_ACTION_SECONDS)
+    return Decision({}, Patch(BACKUPS, observed.name, patch), AFTER_ACTION_SECONDS)
 
 
 def annotate(observed: ObservedBackup, annotations: Mapping[str, str]) -> Decision:
     """Adds annotations to the backup."""
-    return Decision({}, Edit(observed.name, {"metadata": {"annotations": dict(annotations)}}), AFTER_ACTION_SECONDS)
+    return Decision(
+        {}, Patch(BACKUPS, observed.name, {"metadata": {"annotations": dict(annotations)}}), AFTER_ACTION_SECONDS
+    )
 
 
 def removable(observed: ObservedBackup) -> bool:

@@ -36,13 +36,14 @@ from raftkv_operator.backups.attempt import (
     report,
     set_finalizer,
 )
-from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, NEVER_SECONDS, POLL_SECONDS, Create, Decision, size
+from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, NEVER_SECONDS, POLL_SECONDS, Decision, size
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, FINALIZER, Task, pod_name
 from raftkv_operator.backups.spec import BackupSpec
 from raftkv_operator.observe.interfaces import PODS
 from raftkv_operator.observe.object_views import blocked_reason
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.resources.images import version_of
+from raftkv_operator.resources.writes import Create
 
 MAX_FAILURES: Final = 6
 """Attempts to save before a backup fails, as for a Job."""

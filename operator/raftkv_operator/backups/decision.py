@@ -12,8 +12,7 @@ from raftkv_operator.api.crd_status import (
     ConditionStatus,
     ScheduleStatusPatch,
 )
-from raftkv_operator.api.types import Object
-from raftkv_operator.observe.interfaces import Resource
+from raftkv_operator.resources.writes import Write
 from raftkv_operator.status.condition import AnyStatus, Condition, find_condition
 
 AFTER_ACTION_SECONDS: Final = 1.0
@@ -25,50 +24,11 @@ NEVER_SECONDS: Final = math.inf
 
 
 @dataclass(frozen=True, slots=True)
-class Create:
-    """The action that creates an object. If the name already exists, the next pass checks who owns that object."""
-
-    resource: Resource
-    body: Object
-
-
-@dataclass(frozen=True, slots=True)
-class Replace:
-    """The action that replaces an object, if it still has the resourceVersion in ``body``."""
-
-    resource: Resource
-    body: Object
-
-
-@dataclass(frozen=True, slots=True)
-class Delete:
-    """The action that deletes an object, if it still has this uid."""
-
-    resource: Resource
-    name: str
-    uid: str
-    version: str = ""
-    """If set, the object is deleted only if it still has this resourceVersion."""
-
-
-@dataclass(frozen=True, slots=True)
-class Edit:
-    """The action that applies a merge patch to a backup.
-
-    A backup's patch of itself is conditional on the version that was read. A schedule's patch carries its own
-    preconditions.
-    """
-
-    name: str
-    patch: Object
-
-
-@dataclass(frozen=True, slots=True)
 class Decision:
     """The result of a decision: the status to write, at most one action, and the delay until the next pass."""
 
     status: BackupStatusPatch | ScheduleStatusPatch
-    action: Create | Replace | Delete | Edit | None = None
+    action: Write | None = None
     requeue_seconds: float = NEVER_SECONDS
     file_left: str = ""
     """A warning to publish before the action, when a deleted backup may leave its file behind."""

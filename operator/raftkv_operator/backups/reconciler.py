@@ -20,13 +20,14 @@ from datetime import UTC, datetime
 from typing import Final
 
 from raftkv_operator import metrics
+from raftkv_operator.act.writes import send
 from raftkv_operator.api.backoff import backoff_seconds
 from raftkv_operator.api.cluster_defaults import IMAGE
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import archiving, backup, removal, retention, schedule
 from raftkv_operator.backups.archiving import Archive, Progress
 from raftkv_operator.backups.attempt import TERMINAL_PHASES, ObservedBackup
-from raftkv_operator.backups.decision import Create, Decision, Delete, Edit, Replace
+from raftkv_operator.backups.decision import Decision
 from raftkv_operator.backups.objects import (
     FILE_CHECKS_VERSION,
     LABEL_BACKUP,
@@ -57,6 +58,7 @@ from raftkv_operator.observe.object_views import one_line
 from raftkv_operator.observe.timestamps import parse_time
 from raftkv_operator.resources import images
 from raftkv_operator.resources.common import selector_text
+from raftkv_operator.resources.writes import Patch
 from raftkv_operator.status.builder import changes
 
 log = logging.getLogger(__name__)
@@ -268,16 +270,12 @@ class BackupReconciler:
             precondition["resourceVersion"] = answer["metadata"]["resourceVersion"]
         if decision.file_left:
             await self._report_file_left(raw, decision.file_left)
-        match decision.action:
-            case Create(kind, body):
-                await self._kube.create(kind, namespace, body)
-            case Replace(kind, body):
-                await self._kube.replace(kind, namespace, body["metadata"]["name"], body)
-            case Delete(kind, name, uid, unchanged):
-                await self._kube.delete(kind, namespace, name, uid, unchanged)
-            case Edit(name, edit):
-                version = {**(precondition if name == meta["name"] and resource is BACKUPS else {}), **edit["metadata"]}
-                await self._kube.merge(BACKUPS, namespace, name, {**edit, "metadata": version})
+        write = decision.action
+        if isinstance(write, Patch) and (write.resource, write.name) == (resource, meta["name"]):
+            # The status write has changed the resourceVersion, so the decision could not supply this precondition.
+            write = replace(write, body={**write.body, "metadata": {**precondition, **write.body["metadata"]}})
+        if write is not None:
+            await send(self._kube, namespace, write)
         return decision.requeue_seconds
 
     # --- in-memory state, updated without API requests ---

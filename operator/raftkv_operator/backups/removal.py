@@ -16,11 +16,12 @@ from raftkv_operator.api.crd_status import (
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import attempt, objects
 from raftkv_operator.backups.attempt import FILE_MISSING, ObservedBackup, remove_pod, report, set_finalizer
-from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, POLL_SECONDS, Create, Decision
+from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, POLL_SECONDS, Decision
 from raftkv_operator.backups.spec import BackupSpec
 from raftkv_operator.observe.interfaces import PODS
 from raftkv_operator.observe.object_views import blocked_reason
 from raftkv_operator.observe.timestamps import format_time, parse_time
+from raftkv_operator.resources.writes import Create
 from raftkv_operator.status.condition import find_condition
 
 TIME_LIMIT: Final = timedelta(minutes=5)

@@ -12,12 +12,12 @@ from raftkv_operator.api.crd_status import (
 )
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups.attempt import FILE_MISSING
-from raftkv_operator.backups.decision import Delete, Edit
 from raftkv_operator.backups.objects import ANNOTATION_DUE, FINALIZER, Cluster
 from raftkv_operator.backups.record import Record, restored_without_record
 from raftkv_operator.backups.spec import ScheduleSpec
 from raftkv_operator.observe.interfaces import BACKUPS
 from raftkv_operator.observe.timestamps import parse_time
+from raftkv_operator.resources.writes import Delete, Patch
 from raftkv_operator.status.condition import find_condition
 
 KEPT_FAILURES: Final = 3
@@ -101,7 +101,7 @@ def _may_have_good_file(failed: ScheduledBackup) -> bool:
     return failed.taken and find_condition(failed.status, "Failed").get("reason") != FILE_MISSING
 
 
-def expire(candidates: Sequence[ScheduledBackup], clusters: Sequence[Cluster]) -> Edit | Delete | None:
+def expire(candidates: Sequence[ScheduledBackup], clusters: Sequence[Cluster]) -> Patch | Delete | None:
     """Returns the next step in deleting, with its file, the first candidate that no cluster waits to restore."""
     chosen = next(
         (backup for backup in candidates if not any(cluster.waits_for(backup.raw) for cluster in clusters)), None
@@ -115,4 +115,6 @@ def expire(candidates: Sequence[ScheduledBackup], clusters: Sequence[Cluster]) -
     # The finalizer must be in place first, or the object would be deleted without its file.
     wanted = [*(name for name in finalizers if name != FINALIZER), FINALIZER]
     version = {"uid": meta["uid"], "resourceVersion": meta["resourceVersion"]}
-    return Edit(meta["name"], {"metadata": {**version, "finalizers": wanted}, "spec": {"deletionPolicy": "Delete"}})
+    return Patch(
+        BACKUPS, meta["name"], {"metadata": {**version, "finalizers": wanted}, "spec": {"deletionPolicy": "Delete"}}
+    )

@@ -22,20 +22,14 @@ from raftkv_operator.backups.archiving import ARCHIVING, RESTORE_VERIFIED, Archi
 from raftkv_operator.backups.attempt import TERMINAL_PHASES
 from raftkv_operator.backups.backup import check_pending
 from raftkv_operator.backups.cron import CronSchedule
-from raftkv_operator.backups.decision import (
-    AFTER_ACTION_SECONDS,
-    POLL_SECONDS,
-    Create,
-    Decision,
-    Edit,
-    with_transition_time,
-)
+from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, POLL_SECONDS, Decision, with_transition_time
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, Cluster
 from raftkv_operator.backups.retention import ScheduledBackup
 from raftkv_operator.backups.spec import ScheduleSpec, duration
 from raftkv_operator.observe.interfaces import BACKUPS
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.resources.images import version_of
+from raftkv_operator.resources.writes import Create, Patch
 from raftkv_operator.status.condition import Condition, find_condition
 
 MAX_REQUEUE_SECONDS: Final = 600.0
@@ -229,7 +223,7 @@ def _backup_failure(observed: ObservedSchedule) -> str:
     return str(previous["message"]) if still_failing else ""
 
 
-def _request_check(observed: ObservedSchedule, spec: ScheduleSpec) -> Edit | None:
+def _request_check(observed: ObservedSchedule, spec: ScheduleSpec) -> Patch | None:
     """Asks each backup once per drill interval, one at a time, to check that its file still exists."""
     if spec.archive is None or not spec.archive.drill_every or spec.suspend:
         return None
@@ -239,7 +233,7 @@ def _request_check(observed: ObservedSchedule, spec: ScheduleSpec) -> Edit | Non
         checked = parse_time(item.status.get("checkedFor")) or item.completed(observed.now)
         if observed.now - checked >= duration(spec.archive.drill_every):
             request = {ANNOTATION_CHECK: format_time(observed.now)}
-            return Edit(item.name, {"metadata": {"uid": item.raw["metadata"]["uid"], "annotations": request}})
+            return Patch(BACKUPS, item.name, {"metadata": {"uid": item.raw["metadata"]["uid"], "annotations": request}})
     return None
 
 

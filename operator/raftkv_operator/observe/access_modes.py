@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -31,12 +30,12 @@ class AccessModes:
         self._offered = ""
         self._listed_at: datetime | None = None
 
-    async def observe(self, spec: ClusterSpec, observed: Observed) -> Observed:
-        """Returns the observed state with the offered mode. Lists volumes only until the first claim is bound."""
+    async def observe(self, spec: ClusterSpec, observed: Observed) -> str:
+        """Returns the offered mode, if any. Lists volumes only until the first claim is bound."""
         claims = list(observed.claims.values())
         if spec.access_mode or any(claim.volume or claim.annotated for claim in claims):
             self._offered, self._listed_at = "", None
-            return observed
+            return ""
         now = self._clock()
         if claims and (self._listed_at is None or not timedelta(0) <= now - self._listed_at < LIST_INTERVAL):
             self._listed_at = now
@@ -51,7 +50,7 @@ class AccessModes:
                 for mode in volume["spec"].get("accessModes") or ()
             }
             self._offered = next((mode for mode in (READ_WRITE_ONCE, READ_WRITE_ONCE_POD) if mode in modes), "")
-        return replace(observed, offered_access_mode=self._offered)
+        return self._offered
 
 
 def _could_bind(volume: Object, claim: ClaimView, namespace: str) -> bool:

@@ -10,18 +10,17 @@ other member. A host that cannot be checked is not a destination, so a running m
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Final
+from typing import Final, TypedDict
 
 from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.affinity import reaches
 from raftkv_operator.observe.hosts import FORBIDDEN, host_view
 from raftkv_operator.observe.interfaces import NODES, PERSISTENT_VOLUMES, Kube, KubeError
-from raftkv_operator.observe.node_requests import read_node_requests
+from raftkv_operator.observe.node_requests import NodeRequestView, read_node_requests
 from raftkv_operator.observe.spread import critical_host, critical_zone, voter_hosts
 from raftkv_operator.observe.state import Observed
 
@@ -34,6 +33,16 @@ RECLAIM_POLICY_TTL: Final = timedelta(seconds=5)
 """How long the volume of a claim that is being deleted is cached."""
 ZONE_CACHE_TTL: Final = timedelta(minutes=10)
 """How long the zones that can run members are cached. A cluster with one or two zones needs them permanently."""
+
+
+class Placement(TypedDict, total=False):
+    """The fields of ``Observed`` that decide where members can run."""
+
+    destinations: Mapping[int, frozenset[str]]
+    can_spread: frozenset[int]
+    node_requests: Mapping[int, NodeRequestView]
+    persistent_volumes: Mapping[str, Object]
+    other_zones: frozenset[str]
 
 
 class Destinations:
@@ -54,15 +63,15 @@ class Destinations:
         """The latest permission error from listing Nodes, and its time. It is cached so that an operator that is
         confined to namespaces does not repeat the request at every step."""
 
-    async def observe(self, spec: ClusterSpec, observed: Observed) -> Observed:
-        """Returns ``observed`` with the hosts, zones, volumes and node requests that decide where members can run."""
+    async def observe(self, spec: ClusterSpec, observed: Observed) -> Placement:
+        """Returns the hosts, zones, volumes and node requests that decide where members can run."""
         in_use = {name for number in observed.claims for name in observed.volumes(number)}
         if observed.deleted_claims and (self._reread_at is None or observed.now >= self._reread_at):
             # The user is asked to change the reclaim policy of these volumes.
             in_use -= {claim.volume for claim in observed.deleted_claims}
             self._reread_at = observed.now + RECLAIM_POLICY_TTL
         self._volumes = {name: volume for name, volume in self._volumes.items() if name in in_use}
-        observed = await self._observe_moves(spec, observed)
+        found = await self._observe_moves(spec, observed)
         if (
             spec.desired_voters == 1
             or len(voter_hosts(observed)) == 1
@@ -71,13 +80,13 @@ class Destinations:
         ):
             await self._read_volumes(observed)
         may_check_host = observed.evictions is not None and not observed.evictions.max_unavailable
-        if observed.destinations or may_check_host or self._may_have_requests:
+        if found.get("destinations") or may_check_host or self._may_have_requests:
             requests = await read_node_requests(self._kube, observed.namespace, observed.name, observed.uid)
-            self._may_have_requests = bool(observed.destinations or may_check_host or requests)
-            observed = replace(observed, node_requests=requests)
+            self._may_have_requests = bool(found.get("destinations") or may_check_host or requests)
+            found["node_requests"] = requests
         zone = critical_zone(observed)
         other_zones = await self._zones_besides(spec, observed, zone) if zone else frozenset()
-        return replace(observed, persistent_volumes=dict(self._volumes), other_zones=other_zones)
+        return found | Placement(persistent_volumes=dict(self._volumes), other_zones=other_zones)
 
     async def _read_volumes(self, observed: Observed) -> None:
         """Caches the volumes of an opened cluster's members. A volume that cannot be read stays unknown."""
@@ -103,12 +112,8 @@ class Destinations:
             self._other_zones = {key: (zones, observed.now + ZONE_CACHE_TTL)}
         return zones.union(observed.zones.values()) - {zone}
 
-    async def _observe_moves(self, spec: ClusterSpec, observed: Observed) -> Observed:
-        """Returns ``observed`` with ``destinations`` and ``can_spread`` filled in.
-
-        These are the destinations of members that must leave their hosts, and the voters that could leave a crowded
-        host.
-        """
+    async def _observe_moves(self, spec: ClusterSpec, observed: Observed) -> Placement:
+        """Returns the destinations of members that must move, and the voters that could leave a crowded host."""
         crowded = critical_host(observed) if spec.log_buffer_path else ""
         leaving = [
             e.number
@@ -117,7 +122,7 @@ class Destinations:
         ]
         if not leaving and not crowded:
             self._hosts, self._read_for = [], None
-            return observed
+            return Placement()
         found: dict[int, frozenset[str]] = {}
         for number in leaving:
             try:
@@ -128,7 +133,7 @@ class Destinations:
             can_spread = await self._can_spread(spec, observed, crowded) if crowded else frozenset()
         except KubeError:
             can_spread = frozenset()
-        return replace(observed, destinations=found, can_spread=can_spread)
+        return Placement(destinations=found, can_spread=can_spread)
 
     async def _can_spread(self, spec: ClusterSpec, observed: Observed, crowded: str) -> frozenset[int]:
         """Returns the voters on the host ``crowded`` that could move to a host with at least two fewer members.

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Final, Literal
+from typing import Final, Literal, TypedDict
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.crd_status import (
@@ -46,18 +46,16 @@ class Objects:
         return self.cluster.get("status") or {}
 
 
-@dataclass(frozen=True, slots=True)
-class ExtraState:
-    """Observations that the caller supplies, such as drift of shared objects and name conflicts."""
+class ExtraState(TypedDict, total=False):
+    """Fields of ``Observed`` that the caller supplies."""
 
-    drift: tuple[str, ...] = ()
-    shared: tuple[str, ...] = ()
-    orphans: tuple[Orphan, ...] = ()
-    taken_numbers: frozenset[int] = frozenset()
-    evictions: EvictionBudget | None = None
-    name_conflict: str = ""
-    zones: Mapping[str, str] = field(default_factory=dict)
-    """The zone of each host, by host name."""
+    drift: tuple[str, ...]
+    shared: tuple[str, ...]
+    orphans: tuple[Orphan, ...]
+    evictions: EvictionBudget | None
+    name_conflict: str
+    zones: Mapping[str, str]
+    consolidated_hosts: frozenset[str]
 
 
 async def observe(
@@ -94,7 +92,6 @@ async def observe(
         invalid_references=tuple(invalid_references(raw.get("spec"))),
         deleting_since=parse_time(meta.get("deletionTimestamp")),
         orphaning="orphan" in (meta.get("finalizers") or ()),
-        orphans=extras.orphans,
         claims=claims,
         buffer_claims=tuple(sorted(filter(None, map(BufferClaimView.read, objects.claims)), key=lambda c: c.name)),
         sets=by_number(StatefulSetView.read(o) for o in objects.sets),
@@ -103,12 +100,6 @@ async def observe(
         integrity=integrity,
         rejecting_token=rejecting_token,
         configuration=conf,
-        drift=extras.drift,
-        shared=extras.shared,
-        taken_numbers=extras.taken_numbers,
-        evictions=extras.evictions,
-        name_conflict=extras.name_conflict,
-        zones=extras.zones,
         oldest_version=_oldest_version(status, claims, nodes, conf),
         unready_since=_unready_since(status),
         missing_since=_since(status, "missingSince"),
@@ -118,14 +109,21 @@ async def observe(
         dispute_choice=(meta.get("annotations") or {}).get(constants.ANNOTATION_RESOLVE_DISPUTE, ""),
         restart_approval=(meta.get("annotations") or {}).get(constants.ANNOTATION_RESTART, ""),
         fresh_ids=tuple(secrets.randbits(64) or 1 for _ in range(FRESH_IDS)),
+        **extras,
     )
+    return with_disk_health(_with_corrected_advice(observed), status)
+
+
+def _with_corrected_advice(observed: Observed) -> Observed:
+    """Returns ``observed`` without the advice in exit messages that the operator knows to be wrong."""
+    pods = dict(observed.pods)
     lost = {number: _with_lost_buffer(pod) for number, pod in pods.items() if observed.lost_memory_buffer(number)}
     edited = {  # the limit of such a pod may not come from the spec
         number: replace(pods[number], exit_message=pods[number].exit_message.removesuffix(RAISE_MEMORY))
         for number, workload in observed.sets.items()
         if workload.edited_by and number in pods
     }
-    return with_disk_health(replace(observed, pods=pods | edited | lost), status)
+    return replace(observed, pods=pods | edited | lost) if edited or lost else observed
 
 
 def _with_lost_buffer(pod: PodView) -> PodView:

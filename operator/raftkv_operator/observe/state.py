@@ -88,8 +88,8 @@ class Observed:
     """Keys of the cluster's shared objects that exist. They are looked up only while the cluster is being deleted."""
     zones: Mapping[str, str] = field(default_factory=dict)
     """The zone of each host whose zone is known, by host name."""
-    on_consolidated_hosts: frozenset[int] = frozenset()
-    """Numbers of the members whose hosts Karpenter may delete."""
+    consolidated_hosts: frozenset[str] = frozenset()
+    """The hosts that Karpenter may delete."""
     hosts: Mapping[str, HostView] = field(default_factory=dict)
     """Hosts of members that are not running, by name. A host that is not listed is unknown, which is no evidence
     (J2)."""
@@ -161,6 +161,11 @@ class Observed:
     """The user's approval to restart a member even if the quorum is lost, as ``MEMBER-TEMPLATE`` (J10)."""
     fresh_ids: tuple[int, ...] = ()
     """Random nonzero 64-bit IDs that a decision may assign."""
+
+    @property
+    def on_consolidated_hosts(self) -> frozenset[int]:
+        """Numbers of the members whose hosts Karpenter may delete."""
+        return frozenset(number for number, pod in self.pods.items() if pod.host in self.consolidated_hosts)
 
     @property
     def member_claims(self) -> list[ClaimView]:

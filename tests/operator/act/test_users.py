@@ -11,10 +11,11 @@ from typing import Any, cast
 import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_operator.act.users import MAX_PASSWORD_RECHECKS, PASSWORD_RECHECK_SECONDS, UserReconciler
+from raftkv_operator.act.users import run_step
 from raftkv_operator.api.auth import Auth, Permission, Step
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.clients.members import Channels
+from raftkv_operator.compare.users import MAX_PASSWORD_RECHECKS, PASSWORD_RECHECK_SECONDS, UserReader
 from raftkv_operator.decide.security.users import MARKER_ROLE, AuthState, steps
 from raftkv_operator.observe.interfaces import SECRETS, Members
 from raftkv_operator.resources.common import Owner
@@ -70,7 +71,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def test_users_are_reconciled_on_a_real_member_and_can_log_in_with_their_secret(node: Cluster) -> None:
     world, address = World(), node.members[0].endpoint
-    keeper, said = UserReconciler(world.kube), list[str]()
+    keeper, said = UserReader(world.kube), list[str]()
 
     async def settle(group: Object) -> None:
         channels = Channels()
@@ -81,7 +82,7 @@ def test_users_are_reconciled_on_a_real_member_and_can_log_in_with_their_secret(
                 if not keeper.found.due:
                     return
                 said.append(keeper.found.due[0].kind)
-                await keeper.run(keeper.found.due[0], members, address)
+                await run_step(world.kube, "default", members, address, keeper.plan, keeper.found.due[0])
             raise AssertionError(f"never done: {said[-5:]}")
         finally:
             await channels.close()
@@ -186,7 +187,7 @@ class _Node:
 
 def test_a_manually_changed_password_is_reset() -> None:
     world, node, now = World(), _Node(), [0.0]
-    keeper, members = UserReconciler(world.kube, clock=lambda: now[0]), cast(Members, node)
+    keeper, members = UserReader(world.kube, clock=lambda: now[0]), cast(Members, node)
     names = [f"u{number:02}" for number in range(MAX_PASSWORD_RECHECKS + 5)]
     wish = declared({"users": [{"name": name} for name in names]})
 
@@ -195,7 +196,7 @@ def test_a_manually_changed_password_is_reset() -> None:
         return list(keeper.found.due)
 
     while found := due():
-        asyncio.run(keeper.run(found[0], members, ""))
+        asyncio.run(run_step(world.kube, "default", members, "", keeper.plan, found[0]))
     node.logins.clear()
     assert not due() and not node.logins, "password checks are expensive and must not run on every pass"
     node.accounts.passwords[names[-1]] = "another"
@@ -204,7 +205,7 @@ def test_a_manually_changed_password_is_reset() -> None:
         found = due()
     assert found == [Step("SetPassword", names[-1])]
     assert set(node.logins) == set(names) and len(node.logins) == 2 * MAX_PASSWORD_RECHECKS
-    asyncio.run(keeper.run(found[0], members, ""))
+    asyncio.run(run_step(world.kube, "default", members, "", keeper.plan, found[0]))
     assert not due()
     # A cluster restored from a backup has the passwords from the time of that backup.
     node.accounts.passwords[names[0]] = "of old"
@@ -215,7 +216,7 @@ def test_a_manually_changed_password_is_reset() -> None:
 
 def test_a_missing_root_password_secret_is_reported() -> None:
     world, keeper = World(), None
-    keeper = UserReconciler(world.kube)
+    keeper = UserReader(world.kube)
     group = {"rootPasswordSecretName": "missing"}
     members = Channels().for_cluster("")
     asyncio.run(keeper.observe(declared(group), OWNER, members, "127.0.0.1:1", by_tls=False))

@@ -19,11 +19,7 @@ def observe_hosts(world: World, hosts: Hosts) -> dict[str, HostView]:
     """Observes the host of the second member, which has been unready for a minute."""
 
     async def observe() -> Observed:
-        operator = world.operator()
-        objects = await operator._fresh_objects()
-        assert objects is not None
-        _, seen = await operator._observe(objects, fresh=True)
-        return await hosts.observe(seen)
+        return await hosts.observe((await world.observe()).observed)
 
     return dict(asyncio.run(observe()).hosts)
 

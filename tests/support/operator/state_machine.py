@@ -16,7 +16,6 @@ from raftkv_operator.decide import Action, decide
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import CLAIMS, NODES, PODS, STATEFUL_SETS, KubeError, MemberError
 
-from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.hosts import HOSTS
 from tests.support.operator.log_buffers import BUFFERS
 from tests.support.operator.spec_cases import on_claim
@@ -322,20 +321,9 @@ class Life:
 
     def _look(self, _: int) -> None:
         """A second operator observes and decides, and is then suspended (SIGSTOP)."""
-        other = self.world.operator()
-
-        async def look() -> None:
-            objects = await other._fresh_objects()
-            if objects is None:
-                return
-            spec, seen = await other._observe(objects, fresh=True)
-            spec, seen = await other._observe(objects, fresh=True)  # with the token from the first pass
-            assert spec is not None
-            decision = decide(spec, seen)
-            if isinstance(decision, Action):
-                self.late = (Executor(self.world.kube, FakeMembers(self.world), spec, seen), decision)
-
-        asyncio.run(look())
+        executor = asyncio.run(self.world.observe())
+        if isinstance(decision := decide(executor.spec, executor.observed), Action):
+            self.late = executor, decision
 
     def _act_late(self, _: int) -> None:
         """The suspended operator resumes and executes its stale action."""

@@ -22,12 +22,14 @@ from typing import Any
 from unittest import mock
 
 from raftkv_node.server.consensus.alarms import FENCES
+from raftkv_operator.act.executor import Executor
 from raftkv_operator.api import constants
 from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.quotas import Quota
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.api.versions import older
 from raftkv_operator.decide import Rest, Wait
+from raftkv_operator.derive import derive
 from raftkv_operator.loop import ClusterLoop, Pass
 from raftkv_operator.observe import reader
 from raftkv_operator.observe.admin_types import NodeIdentity, Role, Settings
@@ -532,6 +534,13 @@ class World(Machines):
         return ClusterLoop(
             (NAMESPACE, NAME), self.kube, lambda *_: FakeMembers(self), clock=lambda: self.now, **options
         )
+
+    async def observe(self) -> Executor:
+        """Lets a new operator observe the cluster. Its executor holds the effective spec and the observed state."""
+        observer = self.operator().observer
+        objects = await observer.fresh_objects()
+        spec, observed = derive(*await observer.read(objects, fresh=True))
+        return observer.executor(spec, await observer.compare(spec, observed, objects, fresh=True))
 
     def step(self, loop: ClusterLoop) -> Pass:
         """Runs one reconcile pass, then advances time by one second."""

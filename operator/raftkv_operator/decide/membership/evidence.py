@@ -193,14 +193,14 @@ def host_lost(observed: Observed, member: MemberView) -> ReplacementCause | None
     return ReplacementCause("Gone", f"its pod is stuck terminating on host {pod.host}", pod.deletion_deadline)
 
 
-def track_missing_since(spec: ClusterSpec, observed: Observed) -> Observed:
-    """Returns ``observed`` with an updated ``missing_since``: when each member's cause for replacement began (J6).
+def track_missing_since(spec: ClusterSpec, observed: Observed) -> dict[int, datetime]:
+    """Returns the updated ``missing_since``: when each member's cause for replacement began (J6).
 
     Any interruption restarts the timer. Time does not count while the cluster is paused, hibernated or without a
     leader, or while the member is halted or scaled to 0. An election is not an interruption.
     """
     if observed.cluster_identity is None:
-        return observed
+        return dict(observed.missing_since)
     kept = {} if _was_leaderless(observed) else observed.missing_since
     since: dict[int, datetime] = {}
     if not spec.paused and not spec.hibernates:
@@ -209,7 +209,7 @@ def track_missing_since(spec: ClusterSpec, observed: Observed) -> Observed:
                 continue
             if observed.configuration is not None or member.number in kept:
                 since[member.number] = kept.get(member.number, observed.now)
-    return replace(observed, missing_since=since)
+    return since
 
 
 def _was_leaderless(observed: Observed) -> bool:

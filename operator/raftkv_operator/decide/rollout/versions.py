@@ -9,36 +9,28 @@ member moves forward while a rollback is intended.
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import replace
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.options import NodeOptions
-from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import latest
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Stall
 from raftkv_operator.observe.state import Observed
 
 
-def startable(spec: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, str]:
-    """Returns the spec with a startable version, and the requested version if it was rejected (otherwise empty)."""
-    if not observed.too_old(spec.version):
-        return spec, ""
-    return replace(spec, version=_present(observed)), spec.version
-
-
-def usable(spec: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, str]:
-    """Returns the spec with valid options, and the reason if the requested options were rejected (otherwise empty)."""
-    validation_error = spec.options.validation_error
-    if not validation_error:
-        return spec, ""
+def usable_options(requested: NodeOptions, observed: Observed) -> NodeOptions:
+    """Returns the requested options if they are valid, and otherwise those of the newest member."""
+    if not requested.validation_error:
+        return requested
     newest = max(observed.sets.values(), key=lambda workload: workload.number, default=None)
     flags = newest.template.settings.get("options") if newest is not None else None
-    return replace(spec, options=NodeOptions(flags or {})), validation_error
+    return NodeOptions(flags or {})
 
 
-def _present(observed: Observed) -> str:
-    """Returns the most common startable version among the StatefulSets, or else the oldest startable version."""
+def startable_version(requested: str, observed: Observed) -> str:
+    """Returns the first startable of these versions: the requested, the StatefulSets' most common, and the oldest."""
+    if not observed.too_old(requested):
+        return requested
     counts = Counter(
         workload.version
         for workload in observed.sets.values()

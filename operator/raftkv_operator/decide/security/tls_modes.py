@@ -15,8 +15,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
-from raftkv_operator.api.tls import Mode, Stage
-from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.api.tls import Mode, Stage, Tls
 from raftkv_operator.api.versions import older
 from raftkv_operator.decide.actions.objects import AskForCertificate, WriteCertificate
 from raftkv_operator.decide.cluster_view import ClusterView
@@ -27,29 +26,26 @@ FIRST_VERSION: Final = "0.2.0"
 """The first version whose members accept connections with and without TLS on the same port."""
 
 
-def staged(spec: ClusterSpec, observed: Observed) -> ClusterSpec:
-    """Returns the spec with ``stage`` set to the TLS modes that the members' ports should use now."""
+def current_stage(tls: Tls | None, version: str, observed: Observed) -> Stage:
+    """Returns the TLS modes that the members' ports should use now."""
     pods = [Stage.read(pod.template.settings) for pod in observed.pods.values()]
     without_pod = [workload for number, workload in observed.sets.items() if number not in observed.pods]
     running = pods + [Stage.read(workload.template.settings) for workload in without_pod if workload.replicas]
     known = running + [Stage.read(workload.template.settings) for workload in without_pod if not workload.replicas]
-    tls = spec.tls
     ready = observed.certificates is not None and observed.certificates.ready
-    if tls is not None and not any(known) and ((known and not ready) or older(spec.version, FIRST_VERSION)):
-        return replace(spec, stage=Stage())  # stay without TLS until certificates and version allow it
-    if tls is None:
-        desired = Stage()
-    else:
-        new = ({stage.clients for stage in known} or _former_clients(observed)) <= {"Required"}
-        desired = Stage("Required", tls.clients or ("Required" if new else "Both"), tls.client_cert_auth)
+    if tls is not None and not any(known) and ((known and not ready) or older(version, FIRST_VERSION)):
+        return Stage()  # stay without TLS until certificates and version allow it
+    desired = _final_stage(tls, known, observed) if tls is not None else Stage()
     return replace(
-        spec,
-        stage=replace(
-            desired,
-            peers=_next(desired.peers, {stage.peers for stage in running}),
-            clients=_next(desired.clients, {stage.clients for stage in running}),
-        ),
+        desired,
+        peers=_next(desired.peers, {stage.peers for stage in running}),
+        clients=_next(desired.clients, {stage.clients for stage in running}),
     )
+
+
+def _final_stage(tls: Tls, known: Collection[Stage], observed: Observed) -> Stage:
+    new = ({stage.clients for stage in known} or _former_clients(observed)) <= {"Required"}
+    return Stage("Required", tls.clients or ("Required" if new else "Both"), tls.client_cert_auth)
 
 
 def _former_clients(observed: Observed) -> set[str]:

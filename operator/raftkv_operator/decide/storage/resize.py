@@ -7,7 +7,6 @@ class, the members are replaced one at a time (``ClusterView.replaced``).
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.remedy import Remedy, patch_spec
@@ -19,8 +18,8 @@ from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import Observed
 
 
-def effective_size(spec: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, str]:
-    """Returns the spec with the effective storage size, and the requested size if it was rejected (otherwise empty).
+def effective_size(spec: ClusterSpec, observed: Observed) -> tuple[str, str]:
+    """Returns the effective storage size, and the requested size if it was rejected (otherwise empty).
 
     If ``storage.size`` is unset or smaller than the existing disks, the size of the smallest existing disk is used.
     Otherwise a new member could get a disk that is too small for the data, and removing the field could expand disks
@@ -30,10 +29,10 @@ def effective_size(spec: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, 
         (claim.granted for claim in _data_claims(observed) if claim.granted), key=quantity, default=spec.storage_size
     )
     if "storage.size" in spec.defaulted_settings:
-        return replace(spec, storage_size=least), ""
+        return least, ""
     if quantity(spec.storage_size) < quantity(least):
-        return replace(spec, storage_size=least), spec.storage_size
-    return spec, ""
+        return least, spec.storage_size
+    return spec.storage_size, ""
 
 
 def _data_claims(observed: Observed) -> list[ClaimView]:

@@ -7,30 +7,19 @@ from dataclasses import replace
 
 import pytest
 from raftkv_operator.api import constants
-from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import disk_being_deleted, replacement_cause
 from raftkv_operator.decide.membership.stop_safety import stop_objection
 from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS
-from raftkv_operator.observe.state import Observed
 
 from tests.support.operator.world import World, sample, settled
 
 
 def observed_state(world: World) -> ClusterView:
     """Returns the observed state of a newly started operator."""
-    loop = world.operator()
-
-    async def look() -> tuple[ClusterSpec | None, Observed]:
-        objects = await loop._fresh_objects()
-        assert objects is not None
-        await loop._observe(objects, fresh=True)
-        return await loop._observe(objects, fresh=True)  # with the token from the first observation
-
-    spec, observed = asyncio.run(look())
-    assert spec is not None and observed.cluster_identity is not None
-    return ClusterView(spec, observed, observed.cluster_identity)
+    found = asyncio.run(world.observe())
+    return ClusterView(found.spec, found.observed, found.observed.cluster_identity)
 
 
 def member(found: ClusterView, number: int) -> MemberView:

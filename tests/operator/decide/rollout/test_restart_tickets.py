@@ -20,14 +20,8 @@ def decided(world: World) -> tuple[Executor, RestartMember]:
     world.apply({**world.cluster["spec"], "version": "0.5.1"})
 
     async def look() -> tuple[Executor, RestartMember] | None:
-        operator = world.operator()
-        for _ in range(2):
-            objects = await operator._fresh_objects()
-            assert objects is not None
-            spec, seen = await operator._observe(objects, fresh=True)
-        assert spec is not None
-        action = decide(spec, seen)
-        executor = Executor(world.kube, FakeMembers(world), spec, seen)
+        executor = await world.observe()
+        action = decide(executor.spec, executor.observed)
         if isinstance(action, RestartMember):
             return executor, action
         assert not isinstance(action, type(None))

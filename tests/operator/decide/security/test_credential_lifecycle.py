@@ -9,10 +9,10 @@ from functools import cache
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_operator.act.users import UserReconciler
 from raftkv_operator.api import constants
 from raftkv_operator.certificates import pem
 from raftkv_operator.clients.members import Channels
+from raftkv_operator.compare.users import UserReader
 from raftkv_operator.observe.cache import CHILDREN, Cache
 from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, SECRETS
 from raftkv_operator.observe.secret_reader import POLL_INTERVAL
@@ -272,7 +272,7 @@ def test_the_probe_detects_auth_on_a_real_member_without_a_password(tmp_path):
     )
 
     async def probe_before_and_after(address):
-        keeper, channels = UserReconciler(World().kube), Channels()
+        keeper, channels = UserReader(World().kube), Channels()
         members = channels.for_cluster("admin")
         try:
             await keeper.probe(members, address)

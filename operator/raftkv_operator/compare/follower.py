@@ -1,9 +1,10 @@
-"""Observes a replica cluster's replication progress and manages the Deployment of its `raftkv follow` pod."""
+"""Observes a replica cluster's replication progress and the Deployment of its `raftkv follow` pod."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from raftkv_operator.api import constants
@@ -12,7 +13,6 @@ from raftkv_operator.api.crd_status import (
 )
 from raftkv_operator.api.follow import FollowerPlan
 from raftkv_operator.api.types import ClusterSpec, Object
-from raftkv_operator.decide.bootstrap.replica_cluster import RunFollower, StopFollower
 from raftkv_operator.observe.containers import (
     MEMBER_CONTAINER,
     container_spec,
@@ -36,16 +36,14 @@ _PERMANENT_ERRORS: Final = (403, 409)
 
 
 @dataclass
-class FollowerReconciler:
-    """Holds one cluster's last observed replication state, and manages its `raftkv follow` pod."""
+class FollowerReader:
+    """Holds one cluster's last observed replication state."""
 
     kube: Kube
     found: Following | None = None
-    _by_tls: bool = False
-    """Whether the members accept TLS from clients."""
+    deployment: Callable[[FollowerPlan], Object] | None = None
+    """Builds the desired Deployment for a plan. None without ``spec.bootstrap.follow``."""
     _member_pods: list[Object] = field(default_factory=list)
-    _credentials: str = ""
-    """Digest of the Secrets for the next `raftkv follow` pod."""
 
     async def observe(
         self, spec: ClusterSpec, owner: Owner, status: ClusterStatus, members: Members, leader: str
@@ -57,7 +55,7 @@ class FollowerReconciler:
         if spec.follow is None and not status.get("follow"):
             self.found = None
             return
-        self._by_tls = accepts_tls(spec, status.get("members") or ())
+        by_tls = accepts_tls(spec, status.get("members") or ())
         state, problem = self.found.state if self.found is not None else None, ""
         if done(status):
             state = FollowState(FollowPhase.OPENED)
@@ -67,64 +65,54 @@ class FollowerReconciler:
             except MemberError as error:
                 problem = error.message if error.code in _UNSUPPORTED else ""
         try:
-            self.found = Following(state, await self._follower(spec, owner, state), problem)
+            self.found = Following(state, await self._follower(spec, owner, state, by_tls), problem)
         except KubeError as error:
             if error.code not in _PERMANENT_ERRORS:
                 raise
             # Not raised, so that the members are still reconciled.
             self.found = Following(None, None, one_line(str(error)))
 
-    async def _follower(self, spec: ClusterSpec, owner: Owner, state: FollowState | None) -> FollowerView | None:
+    async def _follower(
+        self, spec: ClusterSpec, owner: Owner, state: FollowState | None, by_tls: bool
+    ) -> FollowerView | None:
         names = owner.names
         raw = await self.kube.get(DEPLOYMENTS, names.namespace, names.follower)
         if raw is not None and controller_uid(raw) != owner.uid:
             raise KubeError(409, "Conflict", f"Deployment {names.follower} exists and belongs to another owner")
-        current = None
-        if spec.follow is not None and Following(state).in_progress:
-            self._member_pods = await self.kube.select(PODS, names.namespace, selector_text(names.cluster))
-            pod_spec = self._deployment(spec, owner, FollowerPlan())["spec"]["template"]["spec"]
-            current = await digest(self.kube, names.namespace, pod_spec)
+        current, build = None, None
+        if spec.follow is not None:
+            if in_progress := Following(state).in_progress:
+                self._member_pods = await self.kube.select(PODS, names.namespace, selector_text(names.cluster))
+            build = partial(follower, spec, spec.follow, owner, by_tls=by_tls, member_pods=self._member_pods)
+            if in_progress:
+                pod_spec = build(FollowerPlan(), credentials="")["spec"]["template"]["spec"]
+                current = await digest(self.kube, names.namespace, pod_spec)
+        self.deployment = partial(build, credentials=current or "") if build is not None else None
         if raw is None:
-            self._credentials = current or ""
             return None
-        meta, annotations = raw["metadata"], raw["metadata"].get("annotations") or {}
-        plan = FollowerPlan.decode(annotations.get(constants.ANNOTATION_FOLLOWER, ""))
+        meta, plan = raw["metadata"], FollowerPlan.decode(_annotation(raw, constants.ANNOTATION_FOLLOWER))
         text = ",".join(f"{key}={value}" for key, value in selector(names.cluster).items())
         pod = _newest(await self.kube.select(PODS, names.namespace, text), plan)
         pod_error = _pod_error(pod) or _not_created(raw)
         # A restart would discard a snapshot or abort a cutover, so a pod that is working on either keeps running.
         busy = not pod_error and (plan.cutover or state is None or state.phase is not FollowPhase.FOLLOWING)
-        present = (raw["spec"]["template"]["metadata"].get("annotations") or {}).get(ANNOTATION_CREDENTIALS, "")
-        self._credentials = present if current is None or busy else current
-        outdated = False
-        if spec.follow is not None and any(map(_runs, self._member_pods)):  # otherwise the image to use is unknown
-            desired = self._deployment(spec, owner, plan)
-            outdated = (
-                annotations.get(constants.ANNOTATION_POD)
-                != desired["metadata"]["annotations"][constants.ANNOTATION_POD]
-            )
-            if plan.cutover and not pod_error and _is_upgrade(raw["spec"]["template"], desired["spec"]["template"]):
-                outdated = False
+        if build is not None and (current is None or busy):
+            self.deployment = partial(build, credentials=_annotation(raw["spec"]["template"], ANNOTATION_CREDENTIALS))
+        # The image to use is known only while a member runs.
+        outdated = any(map(_runs, self._member_pods)) and self._is_outdated(raw, plan, pod_error)
         return FollowerView(meta["uid"], meta["resourceVersion"], plan, outdated, pod_error, *_failures(pod))
 
-    def _deployment(self, spec: ClusterSpec, owner: Owner, plan: FollowerPlan) -> Object:
-        if spec.follow is None:
-            raise AssertionError("a follower requires spec.bootstrap.follow")
-        pods, credentials = self._member_pods, self._credentials
-        return follower(spec, spec.follow, owner, plan, by_tls=self._by_tls, member_pods=pods, credentials=credentials)
+    def _is_outdated(self, raw: Object, plan: FollowerPlan, pod_error: str) -> bool:
+        if self.deployment is None:
+            return False
+        desired = self.deployment(plan)
+        if plan.cutover and not pod_error and _is_upgrade(raw["spec"]["template"], desired["spec"]["template"]):
+            return False
+        return _annotation(raw, constants.ANNOTATION_POD) != _annotation(desired, constants.ANNOTATION_POD)
 
-    async def run(self, action: RunFollower | StopFollower, spec: ClusterSpec, owner: Owner) -> None:
-        """Creates, replaces or deletes the Deployment, as ``action`` specifies."""
-        names = owner.names
-        if isinstance(action, StopFollower):
-            await self.kube.delete(DEPLOYMENTS, names.namespace, names.follower, action.uid)
-            return
-        body = self._deployment(spec, owner, action.plan)
-        if action.present is None:
-            await self.kube.create(DEPLOYMENTS, names.namespace, body)
-            return
-        body["metadata"] |= {"uid": action.present.uid, "resourceVersion": action.present.resource_version}
-        await self.kube.replace(DEPLOYMENTS, names.namespace, names.follower, body)
+
+def _annotation(raw: Object, key: str) -> str:
+    return str((raw["metadata"].get("annotations") or {}).get(key, ""))
 
 
 def _is_upgrade(actual: Object, desired: Object) -> bool:

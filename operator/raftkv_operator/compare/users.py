@@ -1,0 +1,295 @@
+"""Compares a cluster's users and roles, and the Secrets that hold their passwords, with ``spec.auth``.
+
+The operator authenticates as root with the password in root's Secret. If someone else changes that password, the
+operator resets it with the token of the members' admin API.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
+from typing import Any, Final
+
+from raftkv_node.pb import rpc_pb2
+
+from raftkv_operator.api.auth import ACCESSES, ROOT, Auth, AuthProgress, Permission, Step, User
+from raftkv_operator.api.tls import Tls
+from raftkv_operator.api.types import Object
+from raftkv_operator.certificates.secret_format import CertificateSecret
+from raftkv_operator.certificates.users import certificate_problem, user_certificate, without_shared_roles
+from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.decide.security.users import AuthState, steps
+from raftkv_operator.observe.interfaces import SECRETS, Kube, KubeError, MemberError, Members
+from raftkv_operator.observe.object_views import controller_uid
+from raftkv_operator.observe.replication import Following, FollowPhase
+from raftkv_operator.resources.common import Owner, covers, metadata_patch, selector
+from raftkv_operator.resources.connection_secret import connection, password_in
+from raftkv_operator.resources.writes import Create, Patch, Write
+
+NOT_ENABLED: Final = "authentication is not enabled"
+WRONG_PASSWORD: Final = "authentication failed"
+NO_PASSWORD: Final = "password was given for no password user"
+_LOGIN_REQUIRED: Final = ("user name is empty", "permission denied", "user name not found", "invalid auth token")
+PASSWORD_RECHECK_SECONDS: Final = 300.0
+"""Interval after which a verified password is checked again, because someone may have changed it."""
+MAX_PASSWORD_RECHECKS: Final = 20
+"""Maximum number of passwords that are checked again in one pass. Each check costs the leader about 50 ms."""
+WITH_PASSWORD: Final = ("AddUser", "SetPassword")
+"""Kinds of step that must wait until the user's Secret holds the password."""
+
+
+class _Rejection(Enum):
+    """The reason why a login failed."""
+
+    MISMATCH = auto()
+    PASSWORDLESS = auto()
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class AuthPlan:
+    """The confidential data that the due steps need, by user name. It is kept out of decisions, which are logged."""
+
+    assigned: dict[str, str] = field(default_factory=dict)
+    """Passwords that this process has set in preparation for enabling authentication. They outlast the pass."""
+    passwords: dict[str, str] = field(default_factory=dict)
+    """The passwords that are stored in the users' Secrets."""
+    writes: dict[str, Write] = field(default_factory=dict)
+    deletions: dict[str, Object] = field(default_factory=dict)
+    """Metadata of the generated Secrets of removed users."""
+
+    async def login(self, members: Members, leader: str, name: str) -> str | _Rejection:
+        """Authenticates as ``name`` and returns the auth token.
+
+        Returns an empty string if authentication is disabled, and the reason if the login is rejected.
+        """
+        request = rpc_pb2.AuthenticateRequest(name=name, password=self.passwords[name])
+        try:
+            token: str = (await members.auth(leader, "Authenticate", request, "")).token
+        except MemberError as error:
+            if NOT_ENABLED in error.message:
+                return ""
+            if NO_PASSWORD in error.message:
+                return _Rejection.PASSWORDLESS
+            if WRONG_PASSWORD in error.message:
+                return _Rejection.MISMATCH
+            raise
+        return token
+
+
+@dataclass
+class UserReader:
+    """Observes one cluster's users and roles, and holds the steps that the last observation found due."""
+
+    kube: Kube
+    found: AuthProgress = field(default_factory=AuthProgress)
+    clock: Callable[[], float] = time.monotonic
+    plan: AuthPlan = field(default_factory=AuthPlan)
+    _certificates: dict[str, Object | None] = field(default_factory=dict, repr=False)
+    """The certificate Secrets that this pass has read, by name."""
+    _verified: dict[str, tuple[int, str, float]] = field(default_factory=dict, repr=False)
+    """Verified passwords by user name, as (cluster ID, password, time of the check)."""
+
+    def begin_pass(self, *, forget: bool = False) -> None:
+        """Discards the last pass's steps. ``forget`` also discards its findings, which may be about earlier data."""
+        self.found = AuthProgress() if forget else replace(self.found, due=(), problem="", complete=False)
+        self.plan, self._certificates = AuthPlan(self.plan.assigned), {}
+
+    async def read(
+        self, view: ClusterView, owner: Owner, members: Members, following: Following | None, *, by_tls: bool
+    ) -> None:
+        """Observes as much as the cluster's state allows. Without ``spec.auth``, that is only ``found.enabled``."""
+        auth, tls, conf = view.spec.auth, view.spec.tls, view.configuration
+        if conf is None or view.leader is None or view.spec.hibernates:
+            return
+        leader, is_open = view.leader.address, conf.settings.opened
+        # A replica cluster has its source's users until the cutover is done. If it awaits authentication, its clients
+        # need their Secrets before the cutover, and their users as soon as the source is fenced.
+        needs_secrets = has_source_users = False
+        if following is not None:
+            needs_secrets = conf.settings.awaits_auth and following.is_in(FollowPhase.FOLLOWING)
+            needs_users = conf.settings.awaits_auth and following.is_in(FollowPhase.TAKING_OVER)
+            has_source_users = following.in_progress and not needs_users
+        if auth is None or has_source_users:
+            if is_open:
+                await self.probe(members, leader)
+            if auth is not None and needs_secrets and not self.found.enabled:
+                await self.observe(auth, owner, None, leader, by_tls=by_tls, tls=tls)
+        elif is_open or view.sets_up_auth_while_closed:
+            await self.observe(auth, owner, members, leader, by_tls=by_tls, tls=tls, closed=not is_open)
+
+    async def observe(
+        self,
+        auth: Auth,
+        owner: Owner,
+        members: Members | None,
+        leader: str,
+        *,
+        by_tls: bool,
+        tls: Tls | None = None,
+        closed: bool = False,
+    ) -> None:
+        """Compares the Secrets, users and roles with ``auth``, and stores the result in ``found``.
+
+        Steps that set a user's password wait until that user's Secret holds it. All changes wait for root's Secret.
+        ``members`` is None while the members reject Auth calls. ``closed`` is set while they reject clients.
+        """
+        self.begin_pass()
+        try:
+            problems = [await self._secret(user, owner, by_tls, tls) for user in auth.users]
+            writes = tuple(Step("WriteSecret", name) for name in self.plan.writes)
+            self.found = replace(self.found, due=writes, problem=next(filter(None, problems), ""))
+            if members is not None:
+                await self._compare(without_shared_roles(auth, tls, owner.names), owner, members, leader, closed)
+        except (KubeError, MemberError) as error:
+            # This failure must not block the reconciliation of members.
+            self.found = replace(self.found, problem=f"cannot read the cluster's users and roles, retrying: {error}")
+
+    async def _compare(self, auth: Auth, owner: Owner, members: Members, leader: str, closed: bool) -> None:
+        ready = set(self.plan.passwords)
+        if ROOT not in ready:
+            await self.probe(members, leader)
+            if self.found.enabled is not False:
+                return
+        state = await self._accounts(ready, owner.cluster_id, members, leader)
+        if auth.enabled and not state.enabled:
+            # No login can verify a password yet, so every password that this process has not set counts as wrong.
+            unset = (
+                name for name in ready & state.users.keys() if self.plan.assigned.get(name) != self.plan.passwords[name]
+            )
+            state = replace(state, wrong_passwords=tuple(sorted(unset)))
+        else:
+            self.plan.assigned.clear()
+        self.found = replace(self.found, enabled=state.enabled, undeclared_roots=state.undeclared_roots(auth))
+        if state.passwordless:
+            self.found = replace(self.found, problem=self.found.problem or _passwordless_problem(state.passwordless[0]))
+        if ROOT not in ready or ROOT in state.passwordless:
+            return
+        for name in state.removed_users(auth):
+            secret = await self.kube.get(SECRETS, owner.names.namespace, owner.names.user_secret(name))
+            if secret is not None and _is_disposable(secret, auth, owner):
+                self.plan.deletions[name] = secret["metadata"]
+        wanted = steps(auth, state, self.plan.deletions, closed=closed)
+        due = (*self.found.due, *(step for step in wanted if step.kind not in WITH_PASSWORD or step.name in ready))
+        self.found = replace(self.found, due=due, complete=ROOT not in state.wrong_passwords)
+
+    async def probe(self, members: Members, leader: str) -> None:
+        """Detects without a password whether authentication is enabled, and stores the result in ``found``.
+
+        An error that is unrelated to authentication leaves the previous result unchanged.
+        """
+        try:
+            enabled = (await members.auth(leader, "AuthStatus", rpc_pb2.AuthStatusRequest(), "")).enabled
+        except MemberError as error:
+            if not any(text in error.message for text in _LOGIN_REQUIRED):
+                return
+            enabled = True
+        self.found = replace(self.found, enabled=enabled)
+
+    async def _secret(self, user: User, owner: Owner, by_tls: bool, tls: Tls | None) -> str:
+        """Plans the write of a user's Secret, and notes the password if it is stored. Returns any problem."""
+        namespace, name = owner.names.namespace, owner.names.user_secret(user.name)
+        present = await self.kube.get(SECRETS, namespace, name)
+        if present is not None and controller_uid(present) != owner.uid:
+            return f"Secret {name} for user {user.name} exists and belongs to another owner"
+        problem = certificate_problem(user.name, tls, owner.names) if user.client_certificate else ""
+        own_certificate = user.client_certificate and not problem
+        password = password_in(present) or secrets.token_urlsafe(24)
+        if user.password_secret:
+            password = password_in(await self.kube.get(SECRETS, namespace, user.password_secret))
+        if not password:
+            problem = (
+                f"waiting for Secret {user.password_secret}, whose key 'password' must hold the password of "
+                f"user {user.name}"
+            )
+            password = password_in(present)  # root's last password keeps revocations working
+            if not password:
+                return problem
+        tls_data = await self._tls_data(user.name, owner, present, own_certificate) if by_tls else None
+        desired = connection(owner, user, password, tls_data)
+        if present is None:
+            self.plan.writes[user.name] = Create(SECRETS, desired)
+        elif (meta := metadata_patch(present, desired)) or not covers(present.get("data"), desired["data"]):
+            patch = {"metadata": {"uid": present["metadata"]["uid"], **meta}, "data": desired["data"]}
+            self.plan.writes[user.name] = Patch(SECRETS, name, patch)
+        if password == password_in(present):
+            self.plan.passwords[user.name] = password
+        return problem
+
+    async def _tls_data(self, user: str, owner: Owner, present: Object | None, own_certificate: bool) -> Object:
+        shared = await self._certificate_secret(owner, owner.names.client_tls_secret)
+        if shared is None or not own_certificate:
+            return (shared or {}).get("data") or {}
+        raw_ca = await self._certificate_secret(owner, owner.names.ca_secret)
+        stored, ca = (CertificateSecret.read(raw) if raw is not None else None for raw in (present, raw_ca))
+        return user_certificate(user, stored, CertificateSecret.read(shared), ca)
+
+    async def _certificate_secret(self, owner: Owner, name: str) -> Object | None:
+        if name not in self._certificates:
+            self._certificates[name] = await self.kube.get(SECRETS, owner.names.namespace, name)
+        return self._certificates[name]
+
+    async def _accounts(self, ready: set[str], cluster_id: int, members: Members, leader: str) -> AuthState:
+        token = await self.plan.login(members, leader, ROOT) if ROOT in ready else ""
+        if token is _Rejection.PASSWORDLESS:
+            return AuthState(enabled=True, passwordless=(ROOT,))
+        if token is _Rejection.MISMATCH:
+            return AuthState(enabled=True, wrong_passwords=(ROOT,))
+
+        async def ask(rpc: str, request: Any) -> Any:
+            return await members.auth(leader, rpc, request, token)
+
+        users, roles = {}, {}
+        for name in (await ask("UserList", rpc_pb2.AuthUserListRequest())).users:
+            users[name] = frozenset((await ask("UserGet", rpc_pb2.AuthUserGetRequest(name=name))).roles)
+        for name in (await ask("RoleList", rpc_pb2.AuthRoleListRequest())).roles:
+            granted = (await ask("RoleGet", rpc_pb2.AuthRoleGetRequest(role=name))).perm
+            roles[name] = frozenset(
+                Permission(permission.key, permission.range_end, ACCESSES[permission.permType])
+                for permission in granted
+            )
+        wrong: list[str] = []
+        passwordless: list[str] = []
+        others = sorted(users.keys() & ready - {ROOT})
+        for name in self._passwords_to_check(others, cluster_id) if token else ():
+            result = await self.plan.login(members, leader, name)
+            if isinstance(result, _Rejection):
+                (wrong if result is _Rejection.MISMATCH else passwordless).append(name)
+                self._verified.pop(name, None)
+            else:
+                self._verified[name] = (cluster_id, self.plan.passwords[name], self.clock())
+        return AuthState(bool(token), users, roles, tuple(wrong), tuple(passwordless), frozenset(users.keys() - ready))
+
+    def _passwords_to_check(self, names: Collection[str], cluster_id: int) -> list[str]:
+        """Returns the users whose passwords to check now.
+
+        These are all users with an unverified password, plus up to ``MAX_PASSWORD_RECHECKS`` of those whose last check
+        has expired.
+        """
+        worked = {
+            name: self._verified[name][2]
+            for name in names
+            if name in self._verified and self._verified[name][:2] == (cluster_id, self.plan.passwords[name])
+        }
+        old = [name for name, when in worked.items() if self.clock() - when >= PASSWORD_RECHECK_SECONDS]
+        return [name for name in names if name not in worked] + sorted(old, key=worked.__getitem__)[
+            :MAX_PASSWORD_RECHECKS
+        ]
+
+
+def _passwordless_problem(name: str) -> str:
+    problem = f"user {name} was created with --no-password, so the password in its Secret cannot log in"
+    if name == ROOT:
+        return f"{problem}, and spec.auth is not applied. Remove spec.auth, and create root again with a password"
+    return f"{problem}. Run 'etcdctl user delete {name}', and the operator creates the user again"
+
+
+def _is_disposable(secret: Object, auth: Auth, owner: Owner) -> bool:
+    """Returns whether the operator generated a Secret for this cluster, and no user takes a password from it."""
+    meta = secret["metadata"]
+    # A Secret that was retained with the disks has no controller.
+    generated = covers(meta.get("labels"), selector(owner.names.cluster)) and controller_uid(secret) in ("", owner.uid)
+    supplied = any(user.password_secret == meta["name"] for user in auth.users)
+    return generated and not supplied and "deletionTimestamp" not in meta

@@ -1,0 +1,40 @@
+"""Derives the effective spec: the requested spec, limited to the settings that the members can run with now.
+
+A rejected setting keeps its current value and is reported. The rest of the spec still applies. This module is pure.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.decide.rollout.versions import startable_version, usable_options
+from raftkv_operator.decide.security.tls_modes import current_stage
+from raftkv_operator.decide.storage.buffer_change import runnable
+from raftkv_operator.decide.storage.resize import effective_size
+from raftkv_operator.observe.destinations import closed_hosts
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.resources.member import template
+
+
+def derive(requested: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, Observed]:
+    """Returns the effective spec, and ``observed`` with the members' desired template and the rejected settings."""
+    version = startable_version(requested.version, observed)
+    size, rejected_size = effective_size(requested, observed)
+    spec = replace(
+        requested,
+        version=version,
+        storage_size=size,
+        options=usable_options(requested.options, observed),
+        stage=current_stage(requested.tls, version, observed),
+        closed_hosts=closed_hosts(requested, observed),
+    )
+    spec, rejected_log_buffer = runnable(spec, observed)  # last, because it depends on the version and the options
+    return spec, replace(
+        observed,
+        template=template(spec),
+        rejected_version=requested.version if observed.too_old(requested.version) else "",
+        rejected_size=rejected_size,
+        rejected_options=requested.options.validation_error,
+        rejected_log_buffer=rejected_log_buffer,
+    )

@@ -1,0 +1,259 @@
+"""Reads the state of one cluster. The observer owns the readers, and the results that they keep between passes.
+
+A pass on the watch cache (``fresh=False``) queries the members, but reuses the last results for unwatched objects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from raftkv_operator.act.executor import Executor
+from raftkv_operator.api.cluster_defaults import initial_defaults
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+)
+from raftkv_operator.api.types import ClusterSpec, Names, Object
+from raftkv_operator.clients.admin_tokens import Tokens
+from raftkv_operator.compare.follower import FollowerReader
+from raftkv_operator.compare.network_policy import policy_correction
+from raftkv_operator.compare.users import UserReader
+from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.decide.membership.evidence import track_missing_since
+from raftkv_operator.observe.access_modes import AccessModes
+from raftkv_operator.observe.cache import Cache, Key
+from raftkv_operator.observe.certificate_reader import CertificateReader
+from raftkv_operator.observe.deletion_protection import ProtectionReader
+from raftkv_operator.observe.destinations import Destinations
+from raftkv_operator.observe.disk_reader import DiskReader
+from raftkv_operator.observe.hosts import Hosts
+from raftkv_operator.observe.interfaces import (
+    CERTIFICATES,
+    CLAIMS,
+    CLUSTERS,
+    DEPLOYMENTS,
+    DISRUPTION_BUDGETS,
+    NETWORK_POLICIES,
+    PODS,
+    SECRETS,
+    STATEFUL_SETS,
+    Kube,
+    KubeError,
+    Members,
+)
+from raftkv_operator.observe.object_views import ClaimView, controller_uid
+from raftkv_operator.observe.orphans import Orphan, is_orphan, read_orphans
+from raftkv_operator.observe.probes import Prober
+from raftkv_operator.observe.reader import ExtraState, Objects, observe, read_cluster_identity
+from raftkv_operator.observe.restore_sources import last_backup, located
+from raftkv_operator.observe.secret_reader import SecretReader
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.warning_events import WarningEvents
+from raftkv_operator.observe.zones import Zones
+from raftkv_operator.resources.client_settings import accepts_tls
+from raftkv_operator.resources.common import Owner, selector_text
+from raftkv_operator.resources.network_policy import policy_name
+from raftkv_operator.resources.shared import evictions, in_place, read_token, shared_objects
+from raftkv_operator.resources.writes import Write
+
+MembersFactory = Callable[..., Members]
+"""Creates the client for a cluster's members from its admin token and, if the cluster uses TLS, its certificates."""
+
+
+@dataclass
+class Observer:
+    """Builds the observed state in two steps: ``read``, and ``compare`` once the effective spec is known."""
+
+    key: Key
+    kube: Kube
+    members_for: MembersFactory
+    cache: Cache | None
+    clock: Callable[[], datetime]
+    node_image: str
+    taken_numbers: frozenset[int] = frozenset()
+    _leader_seen_at: datetime | None = None
+    _policy: Write | KubeError | None = None
+
+    def __post_init__(self) -> None:
+        self._names = Names(*self.key)
+        self._tokens = Tokens()
+        self._prober = Prober()
+        self._secrets = SecretReader(self.kube, self._names)
+        self._certificates = CertificateReader(self.kube, self._names)
+        self._zones = Zones(self.kube)
+        self._hosts = Hosts(self.kube, self.clock)
+        self._warning_events = WarningEvents(self.kube)
+        self._destinations = Destinations(self.kube, self.clock)
+        self._access_modes = AccessModes(self.kube, self.clock)
+        self.disks = DiskReader(self.kube)
+        self._protection = ProtectionReader(self.kube, self._names)
+        self._follower = FollowerReader(self.kube)
+        self._users = UserReader(self.kube)
+
+    async def cached_objects(self) -> Objects | None:
+        """Returns the objects from the watch cache. None if it lacks the cluster, or if a Secret has changed."""
+        cache = self.cache
+        if cache is None or (cluster := cache.cluster(self.key)) is None:
+            return None
+        objects = Objects(cluster, *(cache.children(self.key, kind) for kind in (STATEFUL_SETS, PODS, CLAIMS)))
+        return None if await self._secrets.changed(self.clock()) else objects
+
+    async def fresh_objects(self) -> Objects | None:
+        """Returns the objects from the API server, or None if the custom resource is gone."""
+        namespace, name = self.key
+        # List the children first, so that the custom resource is at least as new as the lists. Anything that the
+        # cluster identity records after this read did not yet exist when the children were listed.
+        text = selector_text(name)
+        sets = await self.kube.select(STATEFUL_SETS, namespace, text)
+        pods = await self.kube.select(PODS, namespace, text)
+        claims = await self.kube.select(CLAIMS, namespace, text)
+        cluster = await self.kube.get(CLUSTERS, namespace, name)
+        if cluster is not None and "deletionTimestamp" in cluster["metadata"]:
+            # The garbage collector may have orphaned the members and removed its finalizer since they were listed.
+            sets = await self.kube.select(STATEFUL_SETS, namespace, text)
+        return Objects(cluster, sets, pods, claims) if cluster is not None else None
+
+    async def read(self, objects: Objects, *, fresh: bool) -> tuple[ClusterSpec | None, Observed]:
+        """Returns the requested spec, or None if it is invalid, and the state of the members and their hosts."""
+        cluster, extras = objects.cluster, ExtraState()
+        identity = read_cluster_identity(objects.status, filter(None, map(ClaimView.read, objects.claims)))
+        try:
+            spec = ClusterSpec.completed(cluster["spec"], identity.defaults if identity is not None else {})
+        except (KeyError, TypeError, ValueError):
+            spec = None
+        if fresh and spec is not None:
+            # The calls to the members need the admin token and the certificates.
+            if identity is not None:
+                extras = await self._read_shared(spec, cluster["metadata"], identity.cluster_id)
+            await self._secrets.read(spec, cluster, objects.claims, self.clock())
+            await self._certificates.read(spec, cluster, objects.pods, self._secrets.inherited)
+        elif self.cache is not None:
+            budget = self.cache.child(self.key, DISRUPTION_BUDGETS, self._names.disruption_budget)
+            extras["evictions"] = evictions(budget)
+        hosts = ((pod.get("spec") or {}).get("nodeName") for pod in objects.pods)
+        extras["zones"] = await self._zones.of(filter(None, hosts))
+        extras["consolidated_hosts"] = frozenset(self._zones.consolidated)
+        members = self._members() if self._tokens.present else None
+        observed = await observe(objects, members, self.clock(), extras, self._prober)
+        observed = await self._hosts.observe(observed, spec.leave_hosts if spec is not None else ())
+        warning_events = await self._warning_events.of(observed)
+        if spec is None:
+            return None, replace(observed, warning_events=warning_events)
+        return await located(self.kube, spec, cluster), replace(
+            observed,
+            **await self._destinations.observe(spec, observed),
+            warning_events=warning_events,
+            offered_access_mode=await self._access_modes.observe(spec, observed),
+            last_backup=await last_backup(self.kube, spec, cluster),
+            certificates=self._certificates.observe(spec, cluster, observed.now),
+            secrets=self._secrets.views,
+            defaults=initial_defaults(cluster["spec"], self.node_image),
+            taken_numbers=self.taken_numbers,
+            leader_seen_at=observed.now
+            if observed.configuration and not observed.leaderless_since
+            else self._leader_seen_at,
+        )
+
+    async def compare(self, spec: ClusterSpec, observed: Observed, objects: Objects, *, fresh: bool) -> Observed:
+        """Returns ``observed`` with the findings that depend on the effective spec."""
+        orphans, self._policy = [], None
+        if fresh:
+            await self.disks.read(spec, observed)
+            await self._protection.read(
+                spec.deletion_protection, objects.claims, observed.secrets.values(), observed.now
+            )
+            orphans = await self._orphans(spec, objects)
+            await self._compare_features(spec, observed, objects.status)
+        self._leader_seen_at = observed.leader_seen_at
+        return replace(
+            observed,
+            orphans=(*observed.orphans, *orphans),
+            disks=self.disks.found,
+            protection=self._protection.found,
+            policy_differs=self._policy is not None,
+            following=self._follower.found,
+            auth=self._users.found,
+            missing_since=track_missing_since(spec, observed),
+        )
+
+    def executor(self, spec: ClusterSpec, observed: Observed) -> Executor:
+        """Returns the executor for a decision that is based on the last fresh read."""
+        prepared = self._tokens.present, self._users.plan, self._policy, self._follower.deployment
+        return Executor(self.kube, self._members(), spec, observed, _leader(spec, observed), *prepared)
+
+    def cached_drift(self, spec: ClusterSpec, observed: Observed) -> frozenset[str]:
+        """Returns the keys of the shared objects that are missing or drifted according to the watch cache.
+
+        The result only triggers a full read. It never causes an action directly.
+        """
+        if self.cache is None or observed.cluster_identity is None:
+            return frozenset()
+        owner = Owner(self._names, observed.uid, observed.cluster_identity.cluster_id)
+        watched = [shared for shared in shared_objects(owner, "", spec.service) if shared.resource is not SECRETS]
+        return frozenset(
+            shared.key
+            for shared in watched
+            if not in_place(self.cache.child(self.key, shared.resource, shared.name), shared)
+        )
+
+    async def _compare_features(self, spec: ClusterSpec, observed: Observed, status: ClusterStatus) -> None:
+        """Compares the NetworkPolicy, the follower and the users with the spec."""
+        identity, conf = observed.cluster_identity, observed.configuration
+        self._users.begin_pass(forget=conf is not None and not conf.settings.opened)
+        if identity is None:
+            self._follower.found = None
+            return
+        owner = Owner(self._names, observed.uid, identity.cluster_id)
+        self._policy = await policy_correction(self.kube, spec, owner)
+        active = not spec.paused and observed.deleting_since is None
+        if active and identity.phase == "Opened":
+            await self._follower.observe(spec, owner, status, self._members(), _leader(spec, observed))
+        else:
+            self._follower.found = None
+        if active:
+            view, by_tls = ClusterView(spec, observed, identity), accepts_tls(spec, status.get("members") or ())
+            await self._users.read(view, owner, self._members(), self._follower.found, by_tls=by_tls)
+
+    async def _read_shared(self, spec: ClusterSpec, meta: Object, cluster_id: int) -> ExtraState:
+        """Returns the shared objects' drift, ownership conflicts and allowed evictions, and loads the admin token."""
+        drift, ours, orphans, conflict, allowed = [], [], [], "", None
+        for desired in shared_objects(Owner(self._names, meta["uid"], cluster_id), "", spec.service):
+            actual = await self.kube.get(desired.resource, meta["namespace"], desired.name)
+            if actual is not None:
+                if is_orphan(actual, meta["name"]):
+                    orphans.append(Orphan(desired.resource, desired.name))
+                elif controller_uid(actual) != meta["uid"]:
+                    conflict = conflict or f"{desired.key} exists and belongs to another owner"
+                    continue
+                ours.append(desired.key)
+                if desired.resource is SECRETS:
+                    self._tokens.learn(read_token(actual))
+                elif desired.resource is DISRUPTION_BUDGETS:
+                    allowed = evictions(actual)
+            if not in_place(actual, desired):
+                drift.append(desired.key)
+        if meta.get("deletionTimestamp"):
+            return ExtraState(orphans=tuple(orphans), evictions=allowed, shared=tuple(ours))
+        return ExtraState(orphans=tuple(orphans), evictions=allowed, drift=tuple(drift), name_conflict=conflict)
+
+    async def _orphans(self, spec: ClusterSpec, objects: Objects) -> list[Orphan]:
+        names = self._names
+        optional = [(NETWORK_POLICIES, policy_name(names)), (DEPLOYMENTS, names.follower)]
+        if spec.tls is not None and spec.tls.issuer is not None:
+            optional += [(CERTIFICATES, names.tls_secret), (CERTIFICATES, names.client_tls_secret)]
+        return await read_orphans(self.kube, names, objects.sets, optional)
+
+    def _members(self) -> Members:
+        tls = self._certificates.credentials
+        return self._tokens.members(
+            lambda token: self.members_for(token, tls) if tls is not None else self.members_for(token)
+        )
+
+
+def _leader(spec: ClusterSpec, observed: Observed) -> str:
+    """Returns the leader's address, or an empty string if no leader is known."""
+    leader = (
+        ClusterView(spec, observed, observed.cluster_identity).leader if observed.cluster_identity is not None else None
+    )
+    return leader.address if leader is not None else ""
