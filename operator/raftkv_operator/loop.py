@@ -33,7 +33,6 @@ from raftkv_operator.act.backoff import MAX_TRANSIENT_FAILURES, Backoff, is_conf
 from raftkv_operator.act.executor import ActionDeniedError, NameTakenError
 from raftkv_operator.act.reporter import Reporter
 from raftkv_operator.act.revision_labels import label_as_current
-from raftkv_operator.api.backoff import backoff_seconds
 from raftkv_operator.api.cluster_defaults import IMAGE
 from raftkv_operator.api.crd_status import (
     ClusterStatus,
@@ -49,8 +48,6 @@ from raftkv_operator.observe.cache import Cache, Key
 from raftkv_operator.observe.deletion_protection import PROBE_INTERVAL
 from raftkv_operator.observe.interfaces import (
     Kube,
-    KubeError,
-    MemberError,
 )
 from raftkv_operator.observe.reader import Objects
 from raftkv_operator.observe.state import Observed
@@ -98,17 +95,16 @@ class ClusterLoop:
     clock: Callable[[], datetime] = lambda: datetime.now(UTC)
     node_image: str = field(default_factory=lambda: os.environ.get("RAFTKV_NODE_IMAGE") or IMAGE)
     """The default member image for new clusters whose spec names none. The Helm chart sets it."""
-    _errors: int = 0
     _settled: Decision | None = None
     """The decision from the last full read, or None if that decision was an action."""
     _read_due: float = 0.0
     """The monotonic time at which the next full read is due, regardless of the cache."""
     _last_message: str = ""
-    _backoff: Backoff = field(default_factory=Backoff)
     _known_drift: frozenset[str] = frozenset()
     """Shared objects that appear drifted in the cache but for which a full read found nothing to do."""
 
     def __post_init__(self) -> None:
+        self._backoff = Backoff("/".join(self.key), ERROR_FIRST_SECONDS, ERROR_LIMIT_SECONDS)
         self._reporter = Reporter(self.kube, self.key)
         self.observer = Observer(self.key, self.kube, self.members_for, self.cache, self.clock, self.node_image)
 
@@ -117,14 +113,11 @@ class ClusterLoop:
         started = time.monotonic()
         try:
             result = await self._step()
-            self._errors = 0
-        except (KubeError, MemberError) as error:
-            result = self._failed(str(error))
-        except Exception as error:
-            # An operator bug that affects one cluster must be logged and must not stop that cluster's loop.
-            log.exception("%s/%s: the reconcile pass failed", *self.key)
-            result = self._failed(repr(error))
-        if self._errors > MAX_TRANSIENT_FAILURES:
+            self._backoff.pass_succeeded()
+        except Exception as error:  # not even a bug may stop the loop
+            pause = self._backoff.pass_failed(error)
+            result = Pass(None, pause, error=self._backoff.pass_error)
+        if self._backoff.failed_passes > MAX_TRANSIENT_FAILURES:
             await self._reporter.report_failure(result.error, self.clock())
         metrics.RECONCILE_SECONDS.observe(time.monotonic() - started)
         metrics.RECONCILES.labels(_result_name(result)).inc()
@@ -214,14 +207,12 @@ class ClusterLoop:
             result = "denied"
             self._backoff.denied(action, str(error), observed.now)
             return Pass(action, 0.0)
-        except (KubeError, MemberError) as error:
+        except Exception as error:  # not even a bug may block the other actions
             result = "conflict" if is_conflict(error) else "error"
-            return self._record_failure(action, error, observed)
-        except Exception as error:
-            # An operator bug in one action must be logged and must not block the other actions.
-            log.exception("%s/%s: %s", *self.key, action.describe())
-            result = "error"
-            return self._record_failure(action, error, observed)
+            failure = self._backoff.failed(action, error, observed.now)
+            if is_conflict(error) and not failure.deferred:
+                return Pass(action, PROGRESS_SECONDS)
+            return Pass(action, 0.0 if failure.deferred else failure.pause_seconds, error=failure.message)
         finally:
             metrics.ACTIONS.labels(action.kind, result).inc()
             metrics.ACTION_SECONDS.labels(action.kind).observe(time.monotonic() - started)
@@ -231,15 +222,6 @@ class ClusterLoop:
         if action.event:
             await self._reporter.record(Event(action.event, sentence(action.describe())), observed)
         return Pass(action, 0.0)
-
-    def _record_failure(self, action: Action, error: Exception, observed: Observed) -> Pass:
-        """Records a failed action. The returned pass either retries it after a pause or lets other actions run
-        first."""
-        found = self._backoff.failed(action, error, observed.now)
-        if is_conflict(error) and not found.deferred:
-            return Pass(action, PROGRESS_SECONDS)
-        log.log(logging.WARNING if found.newly_deferred else logging.INFO, "%s/%s: %s", *self.key, found.message)
-        return Pass(action, 0.0 if found.deferred else found.pause_seconds, error=found.message)
 
     def _summarize(self, decision: Decision) -> DecisionSummary:
         return replace(_summarize(decision), errors=self._backoff.errors())
@@ -258,14 +240,6 @@ class ClusterLoop:
         if message != self._last_message:
             log.info("%s/%s: %s", *self.key, message)
             self._last_message = message
-
-    def _failed(self, error: str) -> Pass:
-        self._errors += 1
-        log.log(
-            logging.WARNING if self._errors > MAX_TRANSIENT_FAILURES else logging.INFO, "%s/%s: %s", *self.key, error
-        )
-        pause = backoff_seconds(self._errors, ERROR_FIRST_SECONDS, ERROR_LIMIT_SECONDS)
-        return Pass(None, pause, error=error)
 
 
 def _summarize(decision: Decision) -> DecisionSummary:

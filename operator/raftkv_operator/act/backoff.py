@@ -1,4 +1,4 @@
-"""Tracks failed actions: how long each backs off, and which errors are reported.
+"""Tracks failed passes and actions: how long each backs off, and which errors are reported.
 
 After a transient failure, such as an election or a starting API server, the next pass retries the same action, with
 exponential backoff, and nothing is reported. An action that is rejected or keeps failing is deferred: the loop runs
@@ -10,6 +10,7 @@ sees in the status that it was already reported.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -18,6 +19,8 @@ from typing import Final
 from raftkv_operator.api.backoff import backoff_seconds
 from raftkv_operator.decide.decisions import Action
 from raftkv_operator.observe.interfaces import KubeError, MemberError
+
+log = logging.getLogger(__name__)
 
 FIRST_SECONDS: Final = 0.5
 LIMIT_SECONDS: Final = 60.0
@@ -51,6 +54,10 @@ def is_rejected(error: Exception) -> bool:
     return isinstance(error, KubeError) and 400 <= error.code < 500 and error.code not in (404, 408, 409, 429)
 
 
+def _text(error: Exception) -> str:
+    return (str(error) if isinstance(error, KubeError | MemberError) else repr(error))[:ERROR_LIMIT_CHARACTERS]
+
+
 @dataclass(frozen=True, slots=True)
 class Failure:
     """Failure and backoff state of one action."""
@@ -62,8 +69,6 @@ class Failure:
     attempts: int = 1
     deferred: bool = True
     """Whether the action is deferred: other actions run first during its backoff, and the failure is reported."""
-    newly_deferred: bool = False
-    """Whether this failure is the one that caused the action to be deferred."""
     denied: bool = False
     """Whether the action only lacks permission for now, from the leader or a disruption budget. This is not an
     error."""
@@ -79,11 +84,28 @@ class Failure:
 
 
 class Backoff:
-    """The failing actions of one cluster, oldest first."""
+    """The failures of one cluster, backup or schedule. ``name`` identifies the object in the log."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str, first_pass_seconds: float, limit_pass_seconds: float) -> None:
+        self._name = name
+        self._pass_bounds = first_pass_seconds, limit_pass_seconds
+        self.failed_passes = 0
+        self.pass_error = ""
+        """The error of the last pass. Empty if that pass succeeded."""
         self._failures: dict[str, Failure] = {}
+        """The failing actions, oldest first."""
         self._generation = 0
+
+    def pass_failed(self, error: Exception) -> float:
+        """Records and logs the error that ended a pass. Returns the seconds until the next pass."""
+        self.failed_passes += 1
+        self.pass_error = _text(error)
+        self._log(self.pass_error, error, warn=self.failed_passes > MAX_TRANSIENT_FAILURES)
+        return backoff_seconds(self.failed_passes, *self._pass_bounds)
+
+    def pass_succeeded(self) -> None:
+        """Resets the backoff between passes."""
+        self.failed_passes, self.pass_error = 0, ""
 
     def reset_on_new_generation(self, generation: int) -> None:
         """Resets all backoffs if the spec's generation has changed, because the actions may now succeed."""
@@ -100,32 +122,18 @@ class Backoff:
         known = before is not None and before.deferred
         permanent = is_rejected(error) or not isinstance(error, KubeError | MemberError)
         deferred = known or permanent or attempts > (MAX_CONFLICTS if is_conflict(error) else MAX_TRANSIENT_FAILURES)
-        return self._record(
-            Failure(
-                action,
-                (str(error) if isinstance(error, KubeError | MemberError) else repr(error))[:ERROR_LIMIT_CHARACTERS],
-                now,
-                backoff_seconds(attempts, FIRST_SECONDS, LIMIT_SECONDS),
-                attempts,
-                deferred,
-                newly_deferred=deferred and not known,
-            )
-        )
+        pause = backoff_seconds(attempts, FIRST_SECONDS, LIMIT_SECONDS)
+        failure = self._failures[action.task] = Failure(action, _text(error), now, pause, attempts, deferred)
+        if deferred or not is_conflict(error):
+            self._log(failure.message, error, warn=deferred and not known)
+        return failure
 
-    def denied(self, action: Action, reason: str, now: datetime) -> Failure:
-        """Records that an action is not permitted at the moment, and returns its backoff state."""
+    def denied(self, action: Action, reason: str, now: datetime) -> None:
+        """Records that an action is not permitted at the moment."""
         before = self._before(action, denied=True)
         attempts = before.attempts + 1 if before is not None else 1
-        return self._record(
-            Failure(
-                action,
-                reason,
-                now,
-                backoff_seconds(attempts, FIRST_SECONDS, DENIED_LIMIT_SECONDS),
-                attempts,
-                denied=True,
-            )
-        )
+        pause = backoff_seconds(attempts, FIRST_SECONDS, DENIED_LIMIT_SECONDS)
+        self._failures[action.task] = Failure(action, reason, now, pause, attempts, denied=True)
 
     def done(self, action: Action) -> None:
         """Clears the failure record of an action that has succeeded."""
@@ -168,6 +176,8 @@ class Backoff:
         before = self._failures.get(action.task)
         return before if before is not None and before.denied == denied else None
 
-    def _record(self, failure: Failure) -> Failure:
-        self._failures[failure.action.task] = failure
-        return failure
+    def _log(self, message: str, error: Exception, *, warn: bool) -> None:
+        if isinstance(error, KubeError | MemberError):
+            log.log(logging.WARNING if warn else logging.INFO, "%s: %s", self._name, message)
+        else:  # a bug in the operator
+            log.error("%s: %s", self._name, message, exc_info=error)

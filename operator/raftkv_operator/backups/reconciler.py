@@ -20,8 +20,8 @@ from datetime import UTC, datetime
 from typing import Final
 
 from raftkv_operator import metrics
+from raftkv_operator.act.backoff import Backoff
 from raftkv_operator.act.writes import send
-from raftkv_operator.api.backoff import backoff_seconds
 from raftkv_operator.api.cluster_defaults import IMAGE
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import archiving, backup, removal, retention, schedule
@@ -88,8 +88,7 @@ class BackupReconciler:
         """Held between counting the pods that verify and creating another."""
         self._due: dict[Key, float] = {}
         """Time of each object's next pass, on the monotonic clock."""
-        self._failures: dict[Key, tuple[int, str]] = {}
-        """Number of consecutive failed passes for each object, and the last error."""
+        self._backoffs: dict[Key, Backoff] = {}
         self._wakeup = asyncio.Event()
         self._completed: dict[tuple[str, str], dict[str, datetime]] = {}
         """Completion time of each completed backup, by namespace and cluster name, and then by backup name."""
@@ -148,33 +147,27 @@ class BackupReconciler:
 
     async def step(self, key: Key) -> float:
         """Reconciles one object, and returns the seconds until its next pass. API errors are never raised."""
+        name = "{} {}/{}".format(*key)
+        backoff = self._backoffs.setdefault(key, Backoff(name, 2 * FIRST_RETRY_SECONDS, LAST_RETRY_SECONDS))
         try:
-            pause = await (self._backup(key) if key[0] == BACKUPS.plural else self._schedule(key))
-        except KubeError as error:
-            if error.code in (404, 409) and error.reason != "AlreadyExists":
+            pause = await (self._backup if key[0] == BACKUPS.plural else self._schedule)(key, backoff)
+        except Exception as error:  # not even a bug may stop the reconciliation of the other objects
+            if isinstance(error, KubeError) and error.code in (404, 409) and error.reason != "AlreadyExists":
                 return FIRST_RETRY_SECONDS  # the object was changed or deleted concurrently
-            return self._failed(key, one_line(str(error)))
-        except Exception as error:
-            # A bug that affects one object must be logged, and must not stop the reconciliation of the others.
-            log.exception("%s %s/%s: pass failed", *key)
-            return self._failed(key, repr(error))
-        self._failures.pop(key, None)
+            return backoff.pass_failed(error)
+        backoff.pass_succeeded()
+        if pause == math.inf:
+            self._backoffs.pop(key, None)
         return pause
 
-    def _failed(self, key: Key, message: str) -> float:
-        count = self._failures.get(key, (0, ""))[0] + 1
-        self._failures[key] = (count, message)
-        log.log(logging.WARNING if count == 1 else logging.INFO, "%s %s/%s: %s", *key, message)
-        return backoff_seconds(count, 2 * FIRST_RETRY_SECONDS, LAST_RETRY_SECONDS)
-
-    async def _backup(self, key: Key) -> float:
+    async def _backup(self, key: Key, backoff: Backoff) -> float:
         _, namespace, name = key
         # Read the pod first, so that the backup's status is at least as recent as the pod.
         pod = await self._kube.get(PODS, namespace, pod_name(name))
         raw = await self._kube.get(BACKUPS, namespace, name)
         if raw is None:
             return math.inf
-        last_error = self._failures.get(key, (0, ""))[1]
+        last_error = one_line(backoff.pass_error)
         observed = ObservedBackup(
             raw, self._clock(), pod, await self._cluster(raw), last_error, default_repository=self._repository
         )
@@ -199,7 +192,7 @@ class BackupReconciler:
         )
         return await self._apply(BACKUPS, observed.raw, decision)
 
-    async def _schedule(self, key: Key) -> float:
+    async def _schedule(self, key: Key, backoff: Backoff) -> float:
         _, namespace, name = key
         labelled = await self._kube.select(BACKUPS, namespace, f"{LABEL_SCHEDULE}={name}")
         raw = await self._kube.get(SCHEDULES, namespace, name)
@@ -209,7 +202,7 @@ class BackupReconciler:
         backups = [
             retention.ScheduledBackup(item) for item in labelled if item["spec"]["cluster"] == raw["spec"]["cluster"]
         ]
-        last_error = self._failures.get(key, (0, ""))[1]
+        last_error = one_line(backoff.pass_error)
         observed = schedule.ObservedSchedule(
             raw, self._clock(), backups, await self._cluster(raw), last_error=last_error
         )
@@ -286,7 +279,7 @@ class BackupReconciler:
 
     def _forget(self, key: Key) -> None:
         self._due.pop(key, None)
-        self._failures.pop(key, None)
+        self._backoffs.pop(key, None)
         if key[0] == SCHEDULES.plural:
             metrics.remove_schedule(key[1], key[2])
 
