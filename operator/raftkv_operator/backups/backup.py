@@ -228,6 +228,11 @@ def _watch(observed: ObservedBackup, spec: BackupSpec, task: Task, pod: Object) 
         )
         started = observed.status.get("startedAt") or format_time(observed.now)
         return Decision(report(observed, phase, message, startedAt=started), None, POLL_SECONDS)
+    return _outcome(observed, spec, task, pod)
+
+
+def _outcome(observed: ObservedBackup, spec: BackupSpec, task: Task, pod: Object) -> Decision:
+    """Returns the step that follows from the result of a finished pod."""
     result, files = attempt.result(pod), _files(observed, pod)
     if files is not None and observed.record.file in files:
         return annotate(

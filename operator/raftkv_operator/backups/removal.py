@@ -37,12 +37,8 @@ def decide(observed: ObservedBackup, spec: BackupSpec) -> Decision:
     deleted = pod is not None and observed.task == "delete" and attempt.succeeded(pod)
     if not (observed.has_finalizer and spec.deletes_file) or never_started or missing or deleted:
         return set_finalizer(observed, wanted=False)
-    if not record.own and "place" not in observed.status:
-        return leave_file(observed, spec, "it was not verified to be this backup's file")
-    if spec.to.bucket and record.namespace not in ("", observed.raw["metadata"]["namespace"]):
-        return leave_file(observed, spec, f"it belongs to the backup in namespace {record.namespace}")
-    if spec.to.bucket and not record.own and not record.namespace:
-        return leave_file(observed, spec, "it was found by its name, and may belong to a backup in another namespace")
+    if doubt := _ownership_doubt(observed, spec):
+        return leave_file(observed, spec, doubt)
     if observed.status.get("phase") != "Deleting":
         # The limit counts from here and not from the deletion, since the operator may have been down in between.
         status = report(observed, "Deleting", _IN_PROGRESS, deletionStartedAt=format_time(observed.now), nextTry=None)
@@ -54,6 +50,18 @@ def decide(observed: ObservedBackup, spec: BackupSpec) -> Decision:
         cause = observed.last_error or observed.status.get("message", _IN_PROGRESS)
         return leave_file(observed, spec, "its pod did not finish in time" if cause == _IN_PROGRESS else cause)
     return _start(observed, spec) if pod is None else _watch(observed, pod)
+
+
+def _ownership_doubt(observed: ObservedBackup, spec: BackupSpec) -> str:
+    """Returns why the file may belong to another backup, or an empty string."""
+    record = observed.record
+    if not record.own and "place" not in observed.status:
+        return "it was not verified to be this backup's file"
+    if spec.to.bucket and record.namespace not in ("", observed.raw["metadata"]["namespace"]):
+        return f"it belongs to the backup in namespace {record.namespace}"
+    if spec.to.bucket and not record.own and not record.namespace:
+        return "it was found by its name, and may belong to a backup in another namespace"
+    return ""
 
 
 def leave_file(observed: ObservedBackup, spec: BackupSpec, cause: str) -> Decision:

@@ -330,6 +330,7 @@ class PodView:
         number = _number(meta)
         if number is None:
             return None
+        spec, annotations = raw.get("spec") or {}, meta.get("annotations") or {}
         container = container_status(raw, MEMBER_CONTAINER)
         state: Mapping[str, Any] = container.get("state") or {}
         ready = any(c.get("type") == "Ready" and c.get("status") == "True" for c in status.get("conditions") or ())
@@ -340,10 +341,10 @@ class PodView:
             name=meta["name"],
             uid=meta["uid"],
             number=number,
-            host=(raw.get("spec") or {}).get("nodeName") or "",
-            pinned_to=next(iter(_named_hosts(raw.get("spec") or {}, "In")), ""),
-            excluded_hosts=_named_hosts(raw.get("spec") or {}, "NotIn"),
-            requires_own_host=_requires_own_host(raw.get("spec") or {}),
+            host=spec.get("nodeName") or "",
+            pinned_to=next(iter(_named_hosts(spec, "In")), ""),
+            excluded_hosts=_named_hosts(spec, "NotIn"),
+            requires_own_host=_requires_own_host(spec),
             ip=status.get("podIP") or "",
             ready=ready,
             running="running" in state,
@@ -352,15 +353,15 @@ class PodView:
             started=parse_time((state.get("running") or {}).get("startedAt")),
             deleting="deletionTimestamp" in meta,
             deletion_deadline=parse_time(meta.get("deletionTimestamp")),
-            template=Template.read(meta.get("annotations") or {}),
-            version=_version(raw.get("spec") or {}),
-            log_buffer=_log_buffer(raw.get("spec") or {}),
+            template=Template.read(annotations),
+            version=_version(spec),
+            log_buffer=_log_buffer(spec),
             restarts=int(container.get("restartCount", 0)),
             exit_code=terminated.get("exitCode"),
             exit_message=exit_message(raw, MEMBER_CONTAINER, terminated) + remedy,
             oom_killed=oom_killed,
             blocked_reason="" if ready else blocked_reason(status),
-            preparation=(meta.get("annotations") or {}).get(constants.ANNOTATION_PREPARATION, ""),
+            preparation=annotations.get(constants.ANNOTATION_PREPARATION, ""),
             preparing=_is_preparing(raw),
             mounts_other_claim=_claims(raw) > 1,
             preparation_error=_preparation_error(raw),

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
+from raftkv_operator.api.crd_status import ClusterStatus
 from raftkv_operator.api.follow import Follow, FollowerPlan
 
 MAX_CUTOVER_ATTEMPTS: Final = 3
@@ -122,10 +122,14 @@ def stage(follow: Follow | None, found: Following | None) -> Stage | None:
     if found is None or found.state is None:
         problem = found.problem if found is not None and follow is not None else ""
         return Stage("Waiting", f"{follow.source} cannot be followed: {problem}") if follow and problem else None
-    state, source = found.state, follow.source if follow is not None else "its source"
-    if state.has_own_data:
+    if found.state.has_own_data:
         text = "spec.bootstrap.follow is ignored: only an empty cluster can follow another cluster"
         return Stage("Ignored", text, steady=True) if follow is not None else None
+    return _stage_of_phase(follow, found, found.state)
+
+
+def _stage_of_phase(follow: Follow | None, found: Following, state: FollowState) -> Stage | None:
+    source = follow.source if follow is not None else "its source"
     pod_error = found.follower.pod_error if found.follower is not None else ""
     silent = state.silent_seconds > PROGRESS_TIMEOUT_SECONDS
     match state.phase:
@@ -145,23 +149,28 @@ def stage(follow: Follow | None, found: Following | None) -> Stage | None:
         case FollowPhase.FOLLOWING:
             return _following(follow, found, source, pod_error, silent)
         case FollowPhase.TAKING_OVER:
-            text = (
-                f"this cluster accepts writes, and {source} rejects them. Point the clients to this cluster, and "
-                "then stop the source or close its client ports. Leases do not expire until then"
-            )
-            if follow is not None and not follow.source_is_closed:
-                text += (
-                    ". A DNS failure or a timeout does not prove that the source is closed. "
-                    "When no client can reach it any more, set spec.bootstrap.follow.sourceIsClosed to true"
-                )
-            if follow is None and found.follower is None:
-                text = (
-                    "this cluster accepts writes, but leases do not expire. "
-                    "Add spec.bootstrap.follow again to complete the cutover"
-                )
+            text = _taking_over(follow, found.follower, source)
             return Stage("TakingOver", _with_pod_error(text + _missed_writes(state), pod_error))
         case FollowPhase.OPENED:
             return Stage("Done", f"this cluster has replaced {source}{_missed_writes(state)}", steady=True)
+
+
+def _taking_over(follow: Follow | None, follower: FollowerView | None, source: str) -> str:
+    text = (
+        f"this cluster accepts writes, and {source} rejects them. Point the clients to this cluster, and "
+        "then stop the source or close its client ports. Leases do not expire until then"
+    )
+    if follow is not None and not follow.source_is_closed:
+        text += (
+            ". A DNS failure or a timeout does not prove that the source is closed. "
+            "When no client can reach it any more, set spec.bootstrap.follow.sourceIsClosed to true"
+        )
+    if follow is None and follower is None:
+        text = (
+            "this cluster accepts writes, but leases do not expire. "
+            "Add spec.bootstrap.follow again to complete the cutover"
+        )
+    return text
 
 
 def _missed_writes(state: FollowState) -> str:
@@ -223,6 +232,6 @@ def _with_pod_error(text: str, pod_error: str) -> str:
     return f"{text}. The follower pod reports: {pod_error}" if pod_error else text
 
 
-def done(status: Mapping[str, Any]) -> bool:
+def done(status: ClusterStatus) -> bool:
     """Returns whether the status records the migration as complete, in which case the members need not be queried."""
     return bool((status.get("follow") or {}).get("phase") == "Done")
