@@ -15,7 +15,7 @@ from raftkv_operator.api.crd_status import (
     BackupStatusPatch,
 )
 from raftkv_operator.api.types import ClusterSpec, Object
-from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, POLL_SECONDS, Decision, with_transition_time
+from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, POLL_SECONDS, Decision
 from raftkv_operator.backups.objects import CONTAINER, FINALIZER, LABEL_BACKUP, LABEL_TASK, OPEN_CONTAINER, Cluster
 from raftkv_operator.backups.record import Record
 from raftkv_operator.observe.containers import container_spec, container_status, exit_message
@@ -107,19 +107,15 @@ def report(
     """Returns a backup's status, with the conditions ``Complete`` and ``Failed`` as a Job has them."""
     generation = int(observed.raw["metadata"].get("generation", 1))
     conditions = [
-        with_transition_time(
-            Condition(kind, "True" if phase == terminal_phase else "False", reason or phase, message),
-            observed.status,
-            generation,
-            observed.now,
-        )
+        Condition(kind, "True" if phase == terminal_phase else "False", reason or phase, message)
         for kind, terminal_phase in (("Complete", "Completed"), ("Failed", "Failed"))
     ]
     if phase != "Completed":
         # Helm and Flux read only these two conditions (kstatus).
         abnormal = Condition("Stalled" if phase == "Failed" else "Reconciling", "True", reason or phase, message)
-        conditions.append(with_transition_time(abnormal, observed.status, generation, observed.now))
-    kept: BackupStatusPatch = {} if phase == "Deleting" else {"conditions": conditions}
+        conditions.append(abnormal)
+    entries = [item.entry(observed.status, generation, observed.now) for item in conditions]
+    kept: BackupStatusPatch = {} if phase == "Deleting" else {"conditions": entries}
     return {"observedGeneration": generation, "phase": phase, "message": message, **kept, **more}
 
 

@@ -1,19 +1,16 @@
-"""Types and helpers that backups and schedules share: the result of a decision, and timestamped conditions."""
+"""Types and helpers that backups and schedules share: the result of a decision, and its delays."""
 
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from datetime import datetime
 from typing import Final
 
 from raftkv_operator.api.crd_status import (
     BackupStatusPatch,
-    ConditionStatus,
     ScheduleStatusPatch,
 )
 from raftkv_operator.resources.writes import Write
-from raftkv_operator.status.condition import AnyStatus, Condition, find_condition
 
 AFTER_ACTION_SECONDS: Final = 1.0
 """Delay until the next pass after an action, because the next step depends on its result."""
@@ -32,12 +29,6 @@ class Decision:
     requeue_seconds: float = NEVER_SECONDS
     file_left: str = ""
     """A warning to publish before the action, when a deleted backup may leave its file behind."""
-
-
-def with_transition_time(new: Condition, old: AnyStatus, generation: int, now: datetime) -> ConditionStatus:
-    """Returns a condition as a status entry, with the time of its last transition."""
-    before = find_condition(old, new.type)
-    return new.entry(generation, before["lastTransitionTime"] if before.get("status") == new.status else None, now)
 
 
 def size(count: int) -> str:

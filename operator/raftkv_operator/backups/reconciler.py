@@ -41,7 +41,7 @@ from raftkv_operator.backups.objects import (
     pod_name,
 )
 from raftkv_operator.backups.probe import ProbeError, probe
-from raftkv_operator.backups.spec import BackupSpec, ScheduleSpec
+from raftkv_operator.backups.spec import BackupSpec, ScheduleSpec, status_of
 from raftkv_operator.observe import credentials
 from raftkv_operator.observe.interfaces import (
     BACKUPS,
@@ -285,7 +285,7 @@ class BackupReconciler:
 
     def _count(self, raw: Object, deleted: bool) -> None:
         """Updates the metric for the time of the last completed backup of this backup's cluster."""
-        meta, status = raw["metadata"], raw.get("status") or {}
+        meta, status = raw["metadata"], status_of(raw)
         cluster = (meta["namespace"], raw["spec"]["cluster"])
         completed = self._completed.setdefault(cluster, {})
         done = parse_time(status.get("completedAt")) if status.get("phase") == "Completed" else None

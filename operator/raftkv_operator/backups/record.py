@@ -20,6 +20,7 @@ from typing import Any, Final, Self
 from raftkv_operator.api import constants, last_backup
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups.objects import ANNOTATION_DUE, ANNOTATION_REQUESTED
+from raftkv_operator.backups.spec import status_of
 from raftkv_operator.observe.timestamps import parse_time
 
 ANNOTATION_FILE: Final = f"{constants.GROUP}/file"
@@ -59,7 +60,7 @@ class Record:
         meta, annotations = raw["metadata"], _annotations(raw)
         own = f"{meta['name']}.{meta['uid'][:8]}.db"
         known = (
-            str((raw.get("status") or {}).get("place", "")).rpartition("/")[2],
+            str(status_of(raw).get("place", "")).rpartition("/")[2],
             annotations.get(ANNOTATION_FILE, ""),
         )
         file = next((name_in_record for name_in_record in known if belongs_to(meta["name"], name_in_record)), own)
@@ -93,10 +94,10 @@ def missing_annotations(raw: Object) -> dict[str, str]:
 
     Backups taken by 0.2.0 get theirs from the status.
     """
-    record, status = Record.read(raw), raw.get("status") or {}
+    record, status = Record.read(raw), status_of(raw)
     wanted = {ANNOTATION_FILE: record.file}
     if status.get("phase") == "Completed":
-        result = {name: status[name] for name in _RESULT_FIELDS if status.get(name) is not None}
+        result = {name: status.get(name) for name in _RESULT_FIELDS if status.get(name) is not None}
         # A file that was found by its name may be from another namespace that shares the bucket.
         namespace = record.namespace or (raw["metadata"]["namespace"] if record.own else "")
         origin = {"file": record.file, "namespace": namespace}
@@ -123,7 +124,7 @@ def restored_without_record(raw: Object) -> bool:
     created = parse_time(meta.get("creationTimestamp"))
     late = requested is not None and created is not None and created - requested > _MAX_CREATION_DELAY
     # 0.2.0 recorded only the due time, so a missed run that it made up for is late too. A copy has no status.
-    begun = "runsAs" in (raw.get("status") or {})
+    begun = "runsAs" in status_of(raw)
     return (late and not begun) or LABEL_VELERO_RESTORE in (meta.get("labels") or {})
 
 

@@ -22,7 +22,7 @@ from raftkv_operator.backups.archiving import ARCHIVING, RESTORE_VERIFIED, Archi
 from raftkv_operator.backups.attempt import TERMINAL_PHASES
 from raftkv_operator.backups.backup import check_pending
 from raftkv_operator.backups.cron import CronSchedule
-from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, POLL_SECONDS, Decision, with_transition_time
+from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, POLL_SECONDS, Decision
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, Cluster
 from raftkv_operator.backups.retention import ScheduledBackup
 from raftkv_operator.backups.spec import ScheduleSpec, duration
@@ -253,5 +253,5 @@ def _status(
         "lastSuccessfulTime": newest.get("completedAt") or observed.status.get("lastSuccessfulTime"),
         "lastBackup": successful[0].name if successful else None,
         "lastRevision": newest.get("revision"),
-        "conditions": [with_transition_time(item, observed.status, generation, observed.now) for item in conditions],
+        "conditions": [item.entry(observed.status, generation, observed.now) for item in conditions],
     }

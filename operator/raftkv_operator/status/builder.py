@@ -370,7 +370,6 @@ def _rank(level: str) -> int:
 
 def _with_transition_time(condition: Condition, observed: Observed, old: ClusterStatus) -> ConditionStatus:
     before = find_condition(old, condition.type)
-    same = before.get("status") == condition.status
-    if condition.type == "Available" and before.get("reason") == REASON_CORRUPT:
-        same = condition.reason == REASON_CORRUPT  # the time without a leader is counted from this transition
-    return condition.entry(observed.generation, before["lastTransitionTime"] if same else None, observed.now)
+    if condition.type == "Available" and before.get("reason") == REASON_CORRUPT != condition.reason:
+        old = {}  # the time without a leader is counted from this transition
+    return condition.entry(old, observed.generation, observed.now)

@@ -31,8 +31,10 @@ class Condition:
         """Returns a False condition whose message consists of several statements."""
         return cls(kind, "False", reason, SEPARATOR.join(parts), tuple(parts))
 
-    def entry(self, generation: int, since: str | None, now: datetime) -> ConditionStatus:
-        """Returns the entry for ``status.conditions``. ``since`` is None if the transition happens now."""
+    def entry(self, old: AnyStatus, generation: int, now: datetime) -> ConditionStatus:
+        """Returns the entry for ``status.conditions``. An unchanged value keeps its transition time from ``old``."""
+        before = find_condition(old, self.type)
+        since = before["lastTransitionTime"] if before.get("status") == self.status else None
         return {
             "type": self.type,
             "status": self.status,
