@@ -84,7 +84,7 @@ class Inputs(ExitStack):
     @cached_property
     def cluster(self) -> Cluster:
         """The cluster of ``--endpoints``."""
-        return Cluster(self.enter_context(closing(Remote(access_from(self._args)))), self.keys)
+        return Cluster(self.enter_context(closing(Remote(access_from(self._args), grpc_retries=False))), self.keys)
 
     def state(self, place: str | None, point: Point, source: str | None = None) -> State:
         """Returns a state of the backup at `place`, of the cluster of ``--source``, or else of `cluster`."""

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 APPLICATION_ID: Final = int.from_bytes(b"RKVP")
 FORMAT: Final = 1
-BATCH_KEYS: Final = 500
+BATCH_KEYS: Final = 2000
 BATCH_BYTES: Final = 4 << 20
 
 PENDING, SENT, WRITTEN, REJECTED, CONFLICT = "pending", "sent", "written", "rejected", "conflict"
@@ -121,7 +121,8 @@ class Plan:
 
     def count(self, *statuses: str) -> int:
         """Returns the number of writes that have one of the statuses."""
-        return sum(status in statuses for (status,) in self._database.execute(f"SELECT status FROM {self._table}"))
+        query = f"SELECT count(*) FROM {self._table} WHERE status IN ({', '.join('?' * len(statuses))})"
+        return int(self._database.execute(query, statuses).fetchone()[0])
 
     def batches(self, *statuses: str) -> Iterator[list[Write]]:
         """Yields the writes that have one of the statuses. All writes of a batch have the same stage."""

@@ -15,7 +15,7 @@ from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.remote.client import CALL_SECONDS, PAUSE_SECONDS, Unreachable, stub
 from raftkv_node.remote.failures import NO_SPACE, explain, is_permanent, needs_login
 
-MAX_CALLS_IN_FLIGHT: Final = 128
+MAX_CALLS_IN_FLIGHT: Final = 250
 
 
 def apply_plan(plan: Plan, cluster: Cluster, progress: Progress) -> None:
@@ -41,7 +41,7 @@ def _send(batch: list[Write], plan: Plan, cluster: Cluster, progress: Progress) 
     waiting, deadline = deque(batch), time.monotonic() + RETRY_SECONDS
     while waiting:
         cluster.revision()  # Finds a working member of the same cluster, and renews the login.
-        failed, reason = [], ""
+        finished, failed, reason = [], [], ""
         for write, call in _pipelined(waiting, cluster):
             if (error := call.exception()) is None:
                 outcome = _outcome(write, call.result())
@@ -53,9 +53,10 @@ def _send(batch: list[Write], plan: Plan, cluster: Cluster, progress: Progress) 
                 failed.append(write._replace(status=SENT))
                 reason = explain(error)
                 continue
-            plan.update([outcome])
+            finished.append(outcome)
             progress.count += 1
             deadline = time.monotonic() + RETRY_SECONDS
+        plan.update(finished)
         if failed:
             plan.commit()
             if time.monotonic() >= deadline:
@@ -66,16 +67,19 @@ def _send(batch: list[Write], plan: Plan, cluster: Cluster, progress: Progress) 
 
 
 def _pipelined(waiting: deque[Write], cluster: Cluster) -> Iterator[tuple[Write, Any]]:
-    """Takes writes from the queue, and yields each with its finished call. Takes no more after a failed call."""
+    """Takes writes from the queue, and yields each with its finished call. Takes no more after a failed call.
+
+    The calls are sent in bursts. A sliding window would switch to gRPC's thread and back for each call, and would give
+    the members smaller batches.
+    """
     txn, metadata = stub("KV", cluster.remote.channel()).Txn, cluster.remote.metadata()
-    calls: deque[tuple[Write, Any]] = deque()
-    has_failed = False
-    while calls or (waiting and not has_failed):
-        while waiting and not has_failed and len(calls) < MAX_CALLS_IN_FLIGHT:
-            write = waiting.popleft()
-            calls.append((write, txn.future(_request(write), timeout=CALL_SECONDS, metadata=metadata)))
-        has_failed |= calls[0][1].exception() is not None
-        yield calls.popleft()
+    errors: list[Exception] = []
+    while waiting and not errors:
+        writes = [waiting.popleft() for _ in range(min(len(waiting), MAX_CALLS_IN_FLIGHT))]
+        requests = [_request(write) for write in writes]
+        calls = [txn.future(request, timeout=CALL_SECONDS, metadata=metadata) for request in requests]
+        errors = [error for call in reversed(calls) if (error := call.exception()) is not None]
+        yield from zip(writes, calls, strict=True)
 
 
 def _request(write: Write) -> rpc_pb2.TxnRequest:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import ssl
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -22,7 +22,9 @@ from raftkv_node.util.secret_files import read_password, read_token
 Metadata = list[tuple[str, str]]
 _Result = TypeVar("_Result")
 
+_MAX_RESPONSE: Final = "grpc.max_receive_message_length"
 _OPTIONS: Final = (
+    (_MAX_RESPONSE, -1),
     ("grpc.enable_http_proxy", 0),
     ("grpc.max_send_message_length", -1),
     ("grpc.keepalive_time_ms", 10_000),
@@ -102,11 +104,12 @@ class Remote:
     It is not thread-safe, but a stream that was opened on it may be read by another thread.
     """
 
-    def __init__(self, access: Access) -> None:
+    def __init__(self, access: Access, *, grpc_retries: bool = True) -> None:
+        """A caller that repeats its failed calls can disable `grpc_retries`, which cost CPU time in every call."""
         self.access = access
         self._endpoint_index = 0
         self._has_responded = False
-        self._max_response_bytes = -1
+        self._options = {"grpc.enable_retries": int(grpc_retries)}
         self._channel: grpc.Channel | None = None
         self._token: str | None = None
         """The token from the last login. It is empty if auth was disabled then, and None before the first login."""
@@ -135,7 +138,7 @@ class Remote:
         if self._channel is None:
             access = self.access
             files, fails_over = (access.cacert, access.cert, access.key), len(access.endpoints) > 1
-            self._channel = connect(self.endpoint, *files, fails_over, self._max_response_bytes)
+            self._channel = connect(self.endpoint, *files, fails_over, self._options)
         return self._channel
 
     def detach(self) -> Remote:
@@ -146,7 +149,7 @@ class Remote:
     def limited(self, max_response_bytes: int) -> Remote:
         """Returns a client with the same login and its own connection, which rejects larger responses."""
         other = copy(self)
-        other._channel, other._max_response_bytes = None, max_response_bytes
+        other._channel, other._options = None, {**self._options, _MAX_RESPONSE: max_response_bytes}
         return other
 
     def use_next_endpoint(self) -> None:
@@ -262,15 +265,12 @@ def connect(
     cert: Path | None,
     key: Path | None,
     fails_over: bool = False,
-    max_response_bytes: int = -1,
+    overrides: Mapping[str, int] | None = None,
 ) -> grpc.Channel:
     """Returns a channel to one endpoint. Raises `OSError` if a certificate or the key cannot be read."""
     address, named = grpc_target(url.partition("://")[2].rstrip("/") if "://" in url else url)
-    options = [
-        *_OPTIONS,
-        ("grpc.max_receive_message_length", max_response_bytes),
-        *(_FAILOVER_OPTIONS if fails_over else ()),
-    ]
+    defaults = dict(_OPTIONS + _FAILOVER_OPTIONS if fails_over else _OPTIONS)
+    options = list({**defaults, **(overrides or {})}.items())
     if not url.startswith("https://"):
         return grpc.insecure_channel(address, options)
     files = [None if path is None else path.read_bytes() for path in (cacert, key, cert)]
