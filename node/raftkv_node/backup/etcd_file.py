@@ -55,6 +55,8 @@ DIGEST_BYTES = 32
 _ALIGN_BYTES = 512
 """Page sizes are multiples of this value, so the file size shows whether a digest follows the pages."""
 _BATCH_BYTES = 512 << 10
+_HASH_BYTES = 4 << 20
+"""Hashing waits for the GIL twice per piece, and a thread that encrypts the file meanwhile mostly holds it."""
 _NEWEST_STORAGE = (3, 8)
 """The newest supported etcd storage version. Later versions are rejected, because their additions are unknown."""
 _PACKED = (
@@ -247,9 +249,10 @@ class SnapshotFile:
         hashed = hashlib.sha256()
         with self.path.open("rb") as file:
             left = size - DIGEST_BYTES
-            while left and (piece := file.read(min(left, _BATCH_BYTES))):
-                hashed.update(piece)
-                left -= len(piece)
+            buffer = memoryview(bytearray(min(left, _HASH_BYTES)))
+            while left and (count := file.readinto(buffer[:left])):
+                hashed.update(buffer[:count])
+                left -= count
             if file.read(DIGEST_BYTES) != hashed.digest():
                 raise self._error(Kind.CHANGED, "its SHA-256 digest does not match")
 

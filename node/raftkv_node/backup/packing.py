@@ -7,6 +7,7 @@ also reports damage. Its files are therefore `BlockReader` and `_Writer`, which 
 from __future__ import annotations
 
 import atexit
+import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -33,6 +34,7 @@ else:
 AGE_MAGIC: Final = b"age-encryption.org/"
 ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 BLOCK_BYTES: Final = 1 << 20
+_WRITEBACK_BLOCKS: Final = 16
 _ZSTD_LEVEL: Final = 1
 _EXIT_WAIT_SECONDS: Final = 5.0
 _active: Final[set[_Writer]] = set()
@@ -59,23 +61,34 @@ def pack(blocks: Iterable[bytes], write: Write, keys: KeyFile | None, compress: 
     if compress:
         blocks = _compressed(blocks)
     if keys is not None:
-        _run_age(
-            pyrage.encrypt_io, blocks, write, [keys.recipient()], lambda error: StorageError(f"cannot encrypt: {error}")
-        )
+        # A damaged stanza looks like another key's. With a second stanza, the header's MAC reveals the damage.
+        recipients = [keys.recipient()] * 2
+        _run_age(pyrage.encrypt_io, blocks, write, recipients, lambda error: StorageError(f"cannot encrypt: {error}"))
         return
     for block in blocks:
         write(block)
 
 
 @contextmanager
-def packing_meanwhile(source: Path, target: Path, keys: KeyFile | None, compress: bool) -> Iterator[None]:
-    """Packs a file on another thread while the block checks it. If the block raises, `target` must be discarded."""
+def packing_meanwhile(
+    source: Path, target: Path, keys: KeyFile | None, compress: bool, is_kept: bool
+) -> Iterator[None]:
+    """Packs a file on another thread while the block checks it. If the block raises, `target` must be discarded.
+
+    If `is_kept` is set, the disk receives `target` meanwhile, which leaves little for the caller's sync.
+    """
     canceled = Event()
+
+    def blocks(plain: BinaryIO, packed: BinaryIO) -> Iterator[bytes]:
+        for number, block in enumerate(takewhile(lambda _: not canceled.is_set(), read_blocks(plain)), 1):
+            yield block
+            if is_kept and number % _WRITEBACK_BLOCKS == 0:
+                os.posix_fadvise(packed.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # starts the writeback
 
     def run() -> None:
         target.touch(0o600)
         with source.open("rb") as plain, target.open("wb", BLOCK_BYTES) as packed:
-            pack(takewhile(lambda _: not canceled.is_set(), read_blocks(plain)), packed.write, keys, compress)
+            pack(blocks(plain, packed), packed.write, keys, compress)
 
     with ThreadPoolExecutor(1, "pack") as thread:
         try:

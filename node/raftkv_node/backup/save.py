@@ -177,7 +177,8 @@ def _save_to(storage: Storage, name: str, access: Access, args: argparse.Namespa
         is_packed = args.keys is not None or args.compress
         plain = cleanup.enter_context(scratch_directory("save")) / "snapshot.db" if is_packed else part
         origin = _fetch_first(access, plain)
-        with packing_meanwhile(plain, part, args.keys, args.compress) if is_packed else nullcontext():
+        is_local = not is_remote(args.file)
+        with packing_meanwhile(plain, part, args.keys, args.compress, is_local) if is_packed else nullcontext():
             found = SnapshotFile(plain, has_digest=True)
             if found.revision < last:  # the snapshot came from a member that is cut off from the others
                 raise RemoteError(

@@ -14,7 +14,7 @@ from raftkv_node.backup.archive.cluster_client import ClusterError
 from raftkv_node.backup.archive.drill import compare
 from raftkv_node.backup.archive.packed_storage import PackedStorage
 from raftkv_node.backup.keys import KeyFile, WrongKey
-from raftkv_node.backup.packing import BLOCK_BYTES, Undecodable, pack, unpack
+from raftkv_node.backup.packing import AGE_MAGIC, BLOCK_BYTES, Undecodable, pack, unpack
 from raftkv_node.backup.storage import open_storage
 
 from tests.support.backup.archive_world import Endpoints, World, settle
@@ -49,6 +49,13 @@ def test_a_file_round_trips_and_its_damage_is_detected(keys, encrypt, compress, 
     for damaged in (stored[:-1], stored[: len(stored) // 2], stored + b"x", stored[:-1] + bytes([stored[-1] ^ 1])):
         with pytest.raises(Undecodable):
             original(damaged, keys)
+
+
+def test_a_damaged_header_is_not_taken_for_a_wrong_key(keys):
+    stored = packed(b"data", keys)
+    for at in range(len(AGE_MAGIC), len(stored)):
+        with pytest.raises(Undecodable):
+            original(stored[:at] + bytes([stored[at] ^ 1]) + stored[at + 1 :], keys)
 
 
 @pytest.mark.parametrize("size", [10, 65536 + 10])
