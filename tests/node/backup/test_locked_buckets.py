@@ -67,7 +67,14 @@ def test_revoked_credentials_are_not_mistaken_for_a_lock(world):
 
 
 @pytest.mark.parametrize(
-    ("code", "status"), [("AccessDenied", 403), ("RetentionPolicyNotMet", 403), ("ObjectLockedByBucketPolicy", 409)]
+    ("code", "status"),
+    [
+        ("AccessDenied", 403),
+        ("RetentionPolicyNotMet", 403),
+        ("ObjectLockedByBucketPolicy", 409),
+        ("ObjectUnderActiveHold", 403),
+        ("ObjectUnderRetention", 409),
+    ],
 )
 def test_locked_bucket_errors_are_classified_as_access_denied(s3, code, status):
     response = {"Error": {"Code": code}, "ResponseMetadata": {"HTTPStatusCode": status}}

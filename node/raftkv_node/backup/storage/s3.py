@@ -193,6 +193,8 @@ _CHECKSUM_REJECTED = "the storage may not support AWS's checksums: set AWS_REQUE
 _LOCKED = "the bucket's retention lock forbids replacing or deleting the file: keep backups for longer than the lock"
 _REMEDIES = {
     "RetentionPolicyNotMet": _LOCKED,  # Google Cloud Storage
+    "ObjectUnderActiveHold": _LOCKED,  # Google Cloud Storage
+    "ObjectUnderRetention": _LOCKED,  # some appliances, with status 409
     "ObjectLockedByBucketPolicy": _LOCKED,  # Cloudflare R2
     "InvalidAccessKeyId": "the storage does not know the access key: check AWS_ACCESS_KEY_ID or the profile",
     "SignatureDoesNotMatch": (
