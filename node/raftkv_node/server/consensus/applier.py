@@ -32,6 +32,8 @@ METHOD_OF_KIND: Final = {
     commands.TXN: int(Method.TXN),
 }
 """The gRPC method for each command kind whose response may be deferred."""
+SLOW_APPLY_SECONDS: Final = 0.1
+"""The default of etcd's `--warning-apply-duration`."""
 
 
 def removed_members(stored: bytes, configuration: bytes) -> list[int]:
@@ -123,6 +125,8 @@ class Applier:
         """The first sequence number of the entry that is being applied."""
         self._has_read = False
         """Whether the response to any write has contained records. Until then, entries skip `is_congested`."""
+        self._entry_started = 0.0
+        """The time at which the current entry began to be applied."""
         self._deadline = 0.0
         self._must_pause: Callable[[], bool] = self._is_past_deadline
 
@@ -147,6 +151,7 @@ class Applier:
             if resumes:
                 self._handle_result(store.resume(), committed_at, listener)
             elif self.prefetcher.ready(entry):
+                self._entry_started = now
                 self._apply(entry, committed_at, listener)
             else:
                 # Prefetch for the following entries during the wait, so that their fetches overlap.
@@ -157,6 +162,8 @@ class Applier:
             if store.applied_index < entry.index:
                 break
             committed.popleft()
+            if now - self._entry_started > SLOW_APPLY_SECONDS:
+                self._metrics.slow_applies += 1
             for call_id, error in self._writes.passed(entry.index, entry.term):
                 self._metrics.proposals_failed += 1
                 if call_id != NO_CALL:

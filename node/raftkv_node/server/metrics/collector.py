@@ -17,6 +17,7 @@ Values = dict[str, float | Histogram | Series]
 """The current values, by metric name. A metric without an entry is not exported."""
 
 _PROCESS = ProcessCollector(registry=None)
+_PROCESS_ALIASES = {"process_open_fds": "os_fd_used", "process_max_fds": "os_fd_limit"}
 
 
 class Collector(PrometheusCollector):
@@ -26,12 +27,15 @@ class Collector(PrometheusCollector):
         self._read_values = read_values
 
     def collect(self) -> Iterator[Metric]:
-        values = self._read_values()
+        values, process = self._read_values(), list(_PROCESS.collect())
+        for family in process:
+            if alias := _PROCESS_ALIASES.get(family.name):
+                values[alias] = family.samples[0].value
         for definition in DEFINITIONS:
             value = values.get(definition.name)
             if value is not None:
                 yield _family(definition, value if isinstance(value, Mapping) else {(): value})
-        yield from _PROCESS.collect()
+        yield from process
 
 
 def _family(definition: Definition, series: Series) -> Metric:

@@ -187,6 +187,7 @@ class Metrics:
         self.methods: dict[int, MethodCounters] = {}
         self.turns = 0
         self.proposals_failed = 0
+        self.slow_applies = 0
         self.leader_changes = 0
         self.heartbeat_send_failures = 0
         self.peer_received_bytes: dict[int, int] = {}

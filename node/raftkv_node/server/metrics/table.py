@@ -67,6 +67,7 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         ),
         _histogram("raftkv_batch_requests", "Number of writes per log entry."),
         _histogram("etcd_server_apply_duration_seconds", "Time to apply one batch of committed entries."),
+        _counter("etcd_server_slow_apply_total", "Log entries that took more than 100 ms to apply, including pauses."),
     ),
     "log": (
         _gauge("adr_durability_level", "1 for this member's durability level, and 0 for the other levels.", "level"),
@@ -79,6 +80,7 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         ),
         _counter("adr_log_batches_total", "Batches appended to the log."),
         _counter("adr_log_bytes_total", "Bytes appended to the log."),
+        _gauge("etcd_disk_wal_write_bytes_total", "etcd's name for `adr_log_bytes_total`."),
         _gauge("adr_log_segments", "Number of the log's segment files."),
         _gauge("adr_log_segment_bytes", "Total size of the log's segment files."),
         _gauge("adr_ring_size_bytes", "Size of the log buffer. 0 in disk mode."),
@@ -330,6 +332,8 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         _counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients."),
         _counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients."),
         _gauge("raftkv_connections", "Open client connections."),
+        _gauge("os_fd_used", "etcd's name for `process_open_fds`."),
+        _gauge("os_fd_limit", "etcd's name for `process_max_fds`."),
         _counter(
             "raftkv_partial_requests_cancelled_total",
             "Partially sent requests cancelled because of their [memory budget](../planning.md#memory-limit).",

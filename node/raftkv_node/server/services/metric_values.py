@@ -129,6 +129,7 @@ def _event_loop(metrics: Metrics) -> Values:
         "raftkv_batch_requests": metrics.batch_requests,
         "raft_read_index_duration_seconds": metrics.read_index,
         "etcd_server_apply_duration_seconds": metrics.apply_duration,
+        "etcd_server_slow_apply_total": metrics.slow_applies,
         "etcd_server_proposals_failed_total": metrics.proposals_failed,
         "etcd_server_leader_changes_seen_total": metrics.leader_changes,
         "etcd_server_heartbeat_send_failures_total": metrics.heartbeat_send_failures,
@@ -263,6 +264,7 @@ def _log(values: Values, member: Member) -> None:
     values.update(
         {
             "adr_log_batches_total": float(stats["appended_batches"]),
+            "etcd_disk_wal_write_bytes_total": float(stats["appended_bytes"]),
             "adr_log_bytes_total": float(stats["appended_bytes"]),
             "adr_drain_bytes_total": float(stats["drained_bytes"]),
             "adr_drain_segments_rebuilt_total": float(stats["segment_rebuilds"]),

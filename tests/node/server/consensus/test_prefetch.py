@@ -506,3 +506,16 @@ def test_d17_a_value_in_the_backend_commit_queue_needs_no_disk_read(bench: Bench
     bench.apply()
     assert put(bench.answers.answers[call]).prev_kv.value == b"queued"
     assert bench.misses == 0
+
+
+def test_only_entries_that_take_long_count_as_slow_applies(bench: Bench) -> None:
+    class Slow(Listener):
+        def entry_applied(self, origin: int, writes: int) -> None:
+            bench.now += 0.06 * writes
+
+    bench.applier._clock = lambda: bench.now
+    before = bench.applier._metrics.slow_applies
+    for writes in (1, 1, 2, 1):
+        bench.foreign(*[rpc_pb2.PutRequest(key=b"new")] * writes)
+    bench.applier.run(float("inf"), Slow())
+    assert not bench.replica.committed and bench.applier._metrics.slow_applies == before + 1

@@ -23,7 +23,7 @@ EQUAL = """
 """
 SIMILAR = """
     etcd_network_client_grpc_received_bytes_total etcd_network_client_grpc_sent_bytes_total
-    etcd_network_peer_sent_bytes_total etcd_network_peer_received_bytes_total
+    etcd_network_peer_sent_bytes_total etcd_network_peer_received_bytes_total etcd_disk_wal_write_bytes_total
 """
 
 
@@ -48,7 +48,8 @@ def measure(directory: Path, make: type[NodeProcess]) -> dict[str, float]:
         wait_until("all peer connections", lambda: totals(*running.members)["etcd_network_active_peers"] == 6)
         found = totals(*running.members)
         assert found["etcd_server_health_success"] >= 3
-        assert "etcd_server_health_failures" in found
+        assert {"etcd_server_health_failures", "etcd_server_slow_apply_total"} <= found.keys()
+        assert 0 < found["os_fd_used"] < found["os_fd_limit"] == found["process_max_fds"]
 
         with socket.create_connection(("127.0.0.1", leader.client_port), 30) as connection:
             connection.sendall(b"OPTIONS /health HTTP/1.0\r\n\r\n")  # HAProxy's `option httpchk /health`
