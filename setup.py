@@ -1,8 +1,8 @@
 """Build settings that pyproject.toml cannot express: the modules that mypyc compiles.
 
 See "Compiled modules" in docs/internals/map.md. A wheel contains these modules in compiled form. `pip install
---editable` compiles none of them, so that edits take effect directly. Set RAFTKV_INTERPRETED=1 to build without a C
-compiler. Set MYPYC_OPT_LEVEL=1 for a faster build of slower code.
+--editable` compiles none of them, so that edits take effect directly. Set RAFTKV_INTERPRETED=1 to skip mypyc. The
+engine still requires Rust and a C compiler. Set MYPYC_OPT_LEVEL=1 for a faster build of slower code.
 """
 
 import os
@@ -97,6 +97,7 @@ COMPILED = (
     "store/lease/apply",
     "store/lease/state",
     "store/mvcc/cache",
+    "store/mvcc/cached_reader",
     "store/mvcc/compaction",
     "store/mvcc/entry",
     "store/mvcc/index",
@@ -104,8 +105,10 @@ COMPILED = (
     "store/mvcc/quotas",
     "store/mvcc/state",
     "store/operations",
+    "store/reads/cached_txn",
     "store/store",
     "store/validate",
+    "store/watch/cached_history",
     "store/watch/catch_up",
     "store/watch/codec",
     "store/watch/hub",

@@ -2,6 +2,7 @@
 
 The semantics are etcd's. `count` is the number of keys in the range at the revision, regardless of the limit and
 filters. With a revision filter, or any sort other than ascending by key, all keys are read before the limit is applied.
+Values are read only for the keys in the response, unless they determine the order.
 
 Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
@@ -9,7 +10,7 @@ Never compiled (`docs/internals/map.md`): background threads run this code, and 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from heapq import merge
 from itertools import islice
@@ -140,6 +141,10 @@ class ResponseBuilder:
         self._unsorted: list[bytes] | None = None if in_key_order or not needs_all(request) else []
         self.scan_limit = max(request.limit, 0) if self._unsorted is None else 0
         """The number of records that must be added, or 0 for all."""
+        sorts_values = self._unsorted is not None and request.sort_target == RangeRequest.VALUE
+        selects = self._unsorted is not None and (request.limit > 0 or has_filters(request))
+        self.scans_values = sorts_values or not (request.keys_only or selects)
+        """Whether the added records must have their values. Otherwise they must have none."""
         self.parts: list[bytes] = []
         self.record_bytes = 0
         """The size of the records in `parts`."""
@@ -152,7 +157,7 @@ class ResponseBuilder:
             self._unsorted += _filter(records, self._request) if has_filters(self._request) else records
 
     def _encode(self, records: list[bytes]) -> None:
-        if self._request.keys_only:
+        if self.scans_values and self._request.keys_only:
             records = list(map(without_value, records))
         sizes = list(map(len, records))
         framed = records * 2
@@ -161,11 +166,18 @@ class ResponseBuilder:
         self.record_bytes += size_bytes
         self.parts += [b"".join(framed)] if size_bytes < LARGE_RECORD_BYTES * len(records) else framed
 
-    def finish(self, header: bytes, total: int) -> list[bytes]:
-        """Returns the parts of the response. `header` is the encoded field 1, and `total` the range's key count."""
+    def finish(
+        self, header: bytes, total: int, with_values: Callable[[list[bytes]], list[bytes]] = list
+    ) -> list[bytes]:
+        """Returns the parts of the response. `header` is the encoded field 1, and `total` the range's key count.
+
+        `with_values` completes the records that a filter, or a sort with a limit, has selected.
+        """
         request, matching = self._request, total
         if self._unsorted is not None:
             matching, records = len(self._unsorted), _sort(self._unsorted, request, max(request.limit, 0))
+            if not (self.scans_values or request.keys_only):
+                records = with_values(records)
             for start in range(0, len(records), SLICE_RECORDS):
                 self._encode(records[start : start + SLICE_RECORDS])
         more = 0 < request.limit < matching and not request.count_only

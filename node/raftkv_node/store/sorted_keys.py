@@ -200,6 +200,17 @@ class SortedKeys:
             self.merge()
             return self._slice(start, end, limit)
 
+    def tail(self, start: bytes, end: bytes | None, limit: int) -> list[bytes]:
+        """Returns the last `limit` keys in [start, end), in order. `limit` must be positive."""
+        with self._read_lock:
+            self.merge()
+            totals = self._totals()
+            rank = (totals[-1] if end is None else self._rank(end)) - limit
+            if rank > 0:
+                i = bisect_right(totals, rank) - 1
+                start = max(start, self._sorted(i)[rank - totals[i]])
+            return self._slice(start, end, limit)
+
     def _slice(self, start: bytes, end: bytes | None, limit: int) -> list[bytes]:
         chunks = self._chunks
         if not chunks or (end is not None and end <= start):

@@ -35,11 +35,13 @@ from raftkv_node.store.errors import (
     StoreUnusable,
 )
 from raftkv_node.store.lease.state import Leases
+from raftkv_node.store.mvcc.cached_reader import CachedReader
 from raftkv_node.store.mvcc.compaction import SWEEP_KEYS, PendingCompaction
-from raftkv_node.store.mvcc.cursor import INLINE_KEYS, AllowanceExceeded, CachedView, read_range
+from raftkv_node.store.mvcc.cursor import read_range
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.mvcc.quotas import Quotas
-from raftkv_node.store.ranges import has_filters, interval_end, resolve_revision, scan_limit
+from raftkv_node.store.ranges import has_filters, interval_end, resolve_revision
+from raftkv_node.store.reads.cached_txn import read_cached_txn
 from raftkv_node.store.reads.cold import ColdKeys, ColdRead, PinnedView, oldest_revision, read_deferred, read_only_txn
 from raftkv_node.store.reads.hash_kv import hash_records, no_pause
 from raftkv_node.store.reads.range_stream import RangePieces
@@ -378,14 +380,11 @@ class Store(StateMachine):
                 record = entry.record
                 return entry if record is None else one_record_response(self._header.field(mvcc.revision), record)
         header = self.header()
+        revision = resolve_revision(request.revision, mvcc.revision, mvcc.compact_revision)
+        response = CachedReader(mvcc).read(request, header, revision)
+        if response is not None:
+            return response
         revision, total = self._resolve(request)
-        # At a past revision, even a small range may have to examine any number of other keys.
-        if total is not None and (revision >= mvcc.read_revision or not request.range_end):
-            try:
-                if total <= INLINE_KEYS or request.count_only or 0 < scan_limit(request) <= INLINE_KEYS:
-                    return b"".join(read_range(CachedView(mvcc), request, header, revision, total))
-            except AllowanceExceeded:
-                pass
         view = PinnedView(mvcc)
         return ColdRead(self._pins, revision, partial(read_range, view, request, header, revision, total), view)
 
@@ -421,6 +420,23 @@ class Store(StateMachine):
             resolve_revision(cursor.revision, self.revision, self.compact_revision)
         view = PinnedView(self.mvcc, cursor.drops_total)
         return ColdRead(self._pins, cursor.revision, partial(cursor.read, view, piece_bytes), view)
+
+    def cached_txn(self, request: rpc_pb2.TxnRequest) -> bytes | None:
+        """Returns the response to a read-only transaction, or None if it requires `start_txn`.
+
+        A caller that sends the response must count it in `txns_total`.
+        """
+        return read_cached_txn(self.mvcc, self._view, request, self.header())
+
+    def trim_cache(self) -> None:
+        """Evicts the records that reads have displaced from a full cache.
+
+        Call it only while no entry waits to be applied, because that entry's prefetch relies on the cache (D17).
+        """
+        cache = self.mvcc.cache
+        if cache.used_bytes > cache.capacity_bytes and not self.paused:
+            with self.mvcc.lock:
+                cache.evict()
 
     def start_txn(self, request: rpc_pb2.TxnRequest) -> ColdRead:
         """Returns a job that runs a read-only transaction (`validate.is_read_only`) on the applied state.

@@ -34,3 +34,13 @@ def test_bulk_removal_rejects_non_consecutive_keys() -> None:
     order.build([b"a", b"b", b"c"])
     with pytest.raises(KeyError):
         order.remove_run([b"a", b"c"])
+
+
+def test_tail_returns_the_last_keys_of_a_range_across_chunks() -> None:
+    keys = SortedKeys()
+    assert keys.tail(b"", None, 1) == []
+    keys.build(b"%04d" % number for number in range(3000))
+    keys.add(b"1023x")
+    for start, end in (b"", None), (b"1000", b"1025"), (b"0500", b"2048"), (b"2", b"1"), (b"4", None), (b"", b"0"):
+        for limit in 1, 2, 1024, 5000:
+            assert keys.tail(start, end, limit) == keys.slice(start, end)[-limit:]

@@ -39,9 +39,11 @@ THRESHOLDS: Mapping[str, Mapping[str, tuple[float, ...]]] = {
     },
     "cold reads": {
         "store.mvcc.cache.INITIAL_CAPACITY_BYTES": (256, 4 * KIB),
+        "store.mvcc.cache.SMALL_RECORDS_CAPACITY_BYTES": (256, 4 * KIB),
+        "store.mvcc.cache.MISS_WINDOW_KEYS": (2, 20),
         "store.reads.cold.SCAN_BYTES": (256, 4 * KIB),
-        "store.mvcc.cursor.INLINE_KEYS": (2, 8),
-        "store.mvcc.cursor.INLINE_BYTES": (256, 8 * KIB),
+        "store.mvcc.cached_reader.INLINE_KEYS": (2, 20),
+        "store.mvcc.cached_reader.INLINE_BYTES": (256, 8 * KIB),
         "store.mvcc.cursor.SLICE_KEYS": (1, 3, 16),
         "store.mvcc.cursor.SLICE_BYTES": (KIB, 64 * KIB),
         "store.reads.cold.PART_BYTES": (64, 4 * KIB),
@@ -57,6 +59,7 @@ THRESHOLDS: Mapping[str, Mapping[str, tuple[float, ...]]] = {
         "store.reads.range_stream.FIRST_KEYS": (1, 3),
     },
     "watch replays": {
+        "store.watch.cached_history.MAX_CACHED_EVENTS": (1, 4),
         "store.watch.catch_up.RETAINED_EVENTS": (2, 50),
         "store.watch.catch_up.RESYNC_WATCHERS": (1, 3),
         "store.watch.resync_job.SLICE_RECORDS": (2, 10),

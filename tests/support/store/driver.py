@@ -210,10 +210,15 @@ class Driver:
         return finish
 
     def read_txn(self, request: rpc_pb2.TxnRequest) -> Any:
+        """Returns a worker's response to a read-only Txn. The event loop's response, if any, must be the same."""
+        cached = self.store.cached_txn(request)
         try:
-            return rpc_pb2.TxnResponse.FromString(self.run(self.store.start_txn(request)))
+            response = self.store.start_txn(request).run()
         except EtcdError as error:
+            assert cached is None
             return error
+        assert cached in (None, response)
+        return rpc_pb2.TxnResponse.FromString(response)
 
     def hash(self, revision: int = 0) -> Any:
         try:

@@ -74,6 +74,8 @@ class Frontend(Listener):
         writes.release(now)
         work_left = self._member.advance(now, self)
         reads = self._reads
+        if reads.reads_left and not self._member.replica.committed:
+            self._member.store.trim_cache()
         if reads.reads_left and reads.serve(self._member.clock() + READ_BUDGET_SECONDS, self.scheduler.reads_yield):
             return True
         return work_left or writes.may_release(now)

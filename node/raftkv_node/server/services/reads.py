@@ -134,7 +134,10 @@ class ReadService:
                         user = calls.current_user_of(call_id)
                     authorize_read(store.accounts, store.leases, user, request)
                 if not isinstance(request, rpc_pb2.RangeRequest):
-                    workers.submit(calls.method, call_id, store.start_txn(request), request, user)
+                    if (response := self._start_txn(calls.method, call_id, request, user)) is not None:
+                        ids.append(call_id)
+                        messages.append(response)
+                    has_time = monotonic() < range_deadline
                     continue
                 result = store.start_one_of_many(request)
             except EtcdError as error:
@@ -160,6 +163,16 @@ class ReadService:
         self._answers.ok(ids, messages)
         batch.call_ids, batch.reads = batch.call_ids[started:], batch.reads[started:]
         return has_time
+
+    def _start_txn(self, method: int, call_id: int, request: rpc_pb2.TxnRequest, user: str) -> bytes | None:
+        """Returns the response to a read-only transaction, or None if a worker will respond."""
+        store, workers = self._store, self._worker_reads
+        response = store.cached_txn(request)
+        if response is None or (len(response) > SMALL_RESPONSE_BYTES and workers.unread.is_congested(call_id, user)):
+            workers.submit(method, call_id, store.start_txn(request), request, user)
+            return None
+        store.txns_total += 1
+        return response
 
     def _submit_keys(self) -> None:
         if self._cold_ids:

@@ -332,6 +332,7 @@ class Watches(ClientStreams[WatchStream]):
         self.hub.output.set_congested(self._transport.streams_queued_bytes() >= MAX_QUEUED_BYTES)
 
     def _catch_up(self) -> None:
+        self.hub.resync_from_memory()
         job = self.hub.start_resync(self.short_replays)
         if job is None:
             return

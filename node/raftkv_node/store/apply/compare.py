@@ -35,7 +35,7 @@ def compare_holds(compare: Compare, view: View) -> bool:
         if target == Compare.CREATE:
             return _holds(compare.result, create, compare.create_revision)
         return _holds(compare.result, mod, compare.mod_revision)
-    records = read_records(view, compare.key, interval_end(compare.range_end, compare.key))
+    records = read_records(view, compare.key, interval_end(compare.range_end, compare.key), target == Compare.VALUE)
     if not records:
         return _holds_without_keys(compare)
     return all(_compare_kv(compare, parse_record(record)) for record in records)

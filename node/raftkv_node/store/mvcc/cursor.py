@@ -1,4 +1,4 @@
-"""The cursor that reads every range: for Range, RangeStream, transactions and the responses to writes.
+"""The cursor that reads ranges of any size: for Range, RangeStream, transactions and the responses to writes.
 
 A `Cursor` reads one slice at a time. It looks up the next keys in the index, takes their records from the value cache,
 and asks a `View` for the others. The view holds everything that depends on the reading thread:
@@ -6,8 +6,9 @@ and asks a `View` for the others. The view holds everything that depends on the 
 | view | reader | an uncached record |
 | --- | --- | --- |
 | `View` | apply | is prefetched, or read synchronously |
-| `CachedView` | the event loop | stops the read, which a worker then repeats |
 | `reads.cold.PinnedView` | a worker | is read from the backend |
+
+The event loop first tries `cached_reader`, which answers a small read from memory in one step.
 
 Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
@@ -17,12 +18,14 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from itertools import accumulate
 from typing import cast
 
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.store.encoding import record_key
 from raftkv_node.store.mvcc.state import Mvcc
-from raftkv_node.store.ranges import UNLIMITED, ResponseBuilder, interval_end
+from raftkv_node.store.ranges import UNLIMITED, ResponseBuilder, interval_end, without_value
 from raftkv_node.store.yielding import LONG_READS
 
 SLICE_KEYS = 2000
@@ -33,9 +36,6 @@ SLICE_BYTES = 4 << 20
 """Maximum size of a slice's records, plus one record. A `keys_only` range drops the values between slices."""
 MIN_LOOKUP_KEYS = 100
 """Keys that a further slice looks up even if fewer are needed. Some may not exist at the revision being read."""
-INLINE_KEYS = 512
-INLINE_BYTES = 1 << 20
-"""A read above `INLINE_KEYS` or `INLINE_BYTES` is not served on the event loop, even if it is fully cached."""
 NO_LOCK: AbstractContextManager[object] = nullcontext()
 _Add = Callable[[list[bytes]], object]
 
@@ -67,7 +67,7 @@ class View:
     def fetch(self, rids: list[bytes], limit_bytes: int) -> list[bytes]:
         """Returns uncached records in order. It may stop after the one that reaches `limit_bytes`."""
         records = list(map(self.mvcc.read, rids))
-        self.mvcc.refill(rids, records)
+        self.mvcc.cache.offer(self.mvcc.index.entries, rids, records)
         return records
 
     def charge(self, records: int, size_bytes: int) -> None:
@@ -78,31 +78,26 @@ class View:
         return NO_LOCK
 
 
-class CachedView(View):
-    """The view for one small read on the event loop, which must not wait for the disk."""
-
-    def __init__(self, mvcc: Mvcc) -> None:
-        self.mvcc, self.lock, self._read_bytes = mvcc, mvcc.lock, 0
-
-    def fetch(self, rids: list[bytes], limit_bytes: int) -> list[bytes]:
-        raise AllowanceExceeded
-
-    def charge(self, records: int, size_bytes: int) -> None:
-        self._read_bytes += size_bytes
-        if self._read_bytes > INLINE_BYTES:
-            raise AllowanceExceeded
-
-
 class Cursor:
     """A position in the range [start, end) at one revision. It keeps no reference to the state."""
 
     def __init__(
-        self, start: bytes, end: bytes | None, revision: int, limit: int = 0, total: int | None = None, changes: int = 0
+        self,
+        start: bytes,
+        end: bytes | None,
+        revision: int,
+        limit: int = 0,
+        total: int | None = None,
+        changes: int = 0,
+        *,
+        values: bool = True,
     ) -> None:
         """A `limit` of 0 means all keys. `total` is the number of keys in the range, if it is known.
 
         The cursor also sees the first `changes` of the next revision, like a range in the middle of a transaction.
+        Without `values`, the records have no values. Only keys that have changed since `revision` are then fetched.
         """
+        self._values = values
         self.keys_read = 0
         self._start, self._end, self._revision, self._changes = start, end, revision, changes
         self._next: bytes | None = start
@@ -126,12 +121,15 @@ class Cursor:
         assert self._next is not None
         max_bytes = min(max_bytes, SLICE_BYTES)
         longest = YIELDING_SLICE_KEYS if LONG_READS.must_yield else SLICE_KEYS
+        if not self._values:  # Encoding a record under the lock takes several times as long as finding one.
+            longest = min(longest, YIELDING_SLICE_KEYS)
         lookups = min(max_keys, longest)
         if self._bytes_per_key:
             lookups = min(max(max_keys, MIN_LOOKUP_KEYS), max_bytes // self._bytes_per_key + 1, longest)
         with view.lock:
             candidates, following = self._candidates(view.mvcc, self._next, lookups)
-            keys, cached, missing = view.mvcc.index.rows(candidates, self._revision, self._changes)
+            lease_of = None if self._values else view.mvcc.leases.lease_of
+            keys, cached, missing = view.mvcc.index.rows(candidates, self._revision, self._changes, lease_of)
         if len(keys) > max_keys:
             del cached[max_keys:], missing[cached.count(None) :]
         records = _filled(cached, view.fetch(missing, max_bytes)) if missing else cast("list[bytes]", cached)
@@ -147,7 +145,7 @@ class Cursor:
         self._bytes_per_key = size_bytes // (count if count < len(keys) else lookups) or 1
         self.keys_read += count
         self.finished = following is None or self.keys_read == self._limit
-        add(records)
+        add(list(map(without_value, records)) if missing and not self._values else records)
         return size_bytes
 
     def _candidates(self, mvcc: Mvcc, start: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
@@ -188,10 +186,10 @@ def _filled(cached: list[bytes | None], fetched: list[bytes]) -> list[bytes]:
     return records if all(records) else records[: records.index(b"")]
 
 
-def read_records(view: View, start: bytes, end: bytes | None) -> list[bytes]:
-    """Returns all records of [start, end) at the view's revision."""
+def read_records(view: View, start: bytes, end: bytes | None, values: bool = True) -> list[bytes]:
+    """Returns all records of [start, end) at the view's revision, with or without their values."""
     records: list[bytes] = []
-    Cursor(start, end, view.read_revision).read(view, records.extend)
+    Cursor(start, end, view.read_revision, values=values).read(view, records.extend)
     return records
 
 
@@ -200,7 +198,22 @@ def read_range(
 ) -> list[bytes]:
     """Reads a range, and returns the parts of its RangeResponse. `Cursor` describes the last three arguments."""
     key, response = request.key, ResponseBuilder(request)
-    cursor = Cursor(key, interval_end(request.range_end, key), revision, response.scan_limit, total, changes)
+    end = interval_end(request.range_end, key)
+    cursor = Cursor(key, end, revision, response.scan_limit, total, changes, values=response.scans_values)
     if not request.count_only:
         cursor.read(view, response.add)
-    return response.finish(header, cursor.count(view))
+    return response.finish(header, cursor.count(view), partial(_with_values, view, revision, changes))
+
+
+def _with_values(view: View, revision: int, changes: int, selected: list[bytes]) -> list[bytes]:
+    """Returns the complete records for `selected`, which a cursor has read without their values."""
+    records: list[bytes] = []
+    while keys := list(map(record_key, selected[len(records) : len(records) + YIELDING_SLICE_KEYS])):
+        with view.pause() if records else NO_LOCK:
+            with view.lock:
+                view.charge(0, 0)  # Raises if keys were dropped from the index meanwhile.
+                _, cached, missing = view.mvcc.index.rows(keys, revision, changes)
+            found = _filled(cached, view.fetch(missing, SLICE_BYTES) if missing else [])
+            view.charge(len(found), sum(map(len, found)))
+        records += found
+    return records

@@ -11,7 +11,16 @@ from typing import Final, final
 
 from mypy_extensions import i16, i32, mypyc_attr
 
-from raftkv_node.store.encoding import RECORD_ID, RECORD_ID_BYTES, TOMBSTONE, is_tombstone, main_of, record_id, sub_of
+from raftkv_node.store.encoding import (
+    RECORD_ID,
+    RECORD_ID_BYTES,
+    TOMBSTONE,
+    is_tombstone,
+    main_of,
+    record,
+    record_id,
+    sub_of,
+)
 
 History = bytes | bytearray | None
 """Concatenated record ids, oldest first: `bytes` for a single id and `bytearray` for more. Ids sort bytewise, so they
@@ -101,6 +110,23 @@ class Entry:
         """Returns the id of the key's record at `revision`, or None if the key did not exist then."""
         rid = self.newest_at(revision, changes)
         return None if rid is None or is_tombstone(rid) else rid
+
+    def ids_between(self, first: int, last: int, limit: int) -> list[bytes]:
+        """Returns the ids of the key's first `limit` records from revision `first` to `last`, inclusive."""
+        ids: list[bytes] = []
+        history = self.history
+        if history is not None and self.main >= first:
+            start = visible(history, first - 1)
+            part = bytes(history[start * _N : min(visible(history, last), start + limit) * _N])
+            ids = [part[at : at + _N] for at in range(0, len(part), _N)]
+        if first <= self.main <= last and len(ids) < limit:
+            ids.append(self.rid)
+        return ids
+
+    def without_value(self, lease_of: dict[bytes, int]) -> bytes:
+        """Encodes the newest record of a live key with every field except the value, without reading it."""
+        lease = lease_of.get(self.key, 0) if lease_of else 0
+        return record(self.key, self.create, self.main, self.version, value=b"", lease=lease)
 
     def older_ids(self) -> bytes:
         """Returns the concatenated ids of all records except the newest."""

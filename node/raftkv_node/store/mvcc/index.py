@@ -9,7 +9,6 @@ compaction must visit: those with a history or a tombstone.
 
 from __future__ import annotations
 
-from heapq import merge
 from typing import Final
 
 from raftkv_node.store.encoding import RECORD_ID_BYTES, is_tombstone, main_of, sub_of
@@ -138,7 +137,7 @@ class Index:
         dead = self.dead.slice(start, end, limit)
         if not dead:
             return live
-        keys = list(merge(live, dead))
+        keys = sorted(live + dead)
         return keys[:limit] if limit else keys
 
     def select(self, keys: list[bytes], revision: int) -> list[tuple[bytes, bytes]]:
@@ -160,18 +159,21 @@ class Index:
         return found
 
     def rows(
-        self, keys: list[bytes], revision: int, changes: int
+        self, keys: list[bytes], revision: int, changes: int, lease_of: dict[bytes, int] | None = None
     ) -> tuple[list[bytes], list[bytes | None], list[bytes]]:
         """Looks up `keys` at `revision`, including the first `changes` of the next revision.
 
         Returns the keys that exist, their records (None where not cached), and the ids of the uncached records.
+        If `lease_of` is given, a key's newest record is built from the index and has no value.
         """
         existing: list[bytes] = []
         records: list[bytes | None] = []
         missing: list[bytes] = []
         for key in keys:
             entry = self.entries[key]
-            record = entry.record if entry.main <= revision else None
+            record: bytes | None = None
+            if entry.main <= revision and entry.version:
+                record = entry.record if lease_of is None else entry.without_value(lease_of)
             if record is None:
                 rid = entry.at(revision, changes)
                 if rid is None:

@@ -48,12 +48,12 @@ class PinnedView(View):
         return self._revision
 
     def key_metadata(self, key: bytes) -> tuple[int, int, int] | None:
-        for kv in map(parse_record, read_records(self, key, key + b"\0")):
+        for kv in map(parse_record, read_records(self, key, key + b"\0", values=False)):
             return kv.create_revision, kv.mod_revision, kv.version
         return None
 
     def fetch(self, rids: list[bytes], limit_bytes: int, is_range: bool = True) -> list[bytes]:
-        """Reads records, and caches them if there is space. No other function reads the backend for a client's read."""
+        """Reads records, and offers them to the cache. No other function reads the backend for a client's read."""
         mvcc = self.mvcc
         self.check()
         try:
@@ -62,9 +62,9 @@ class PinnedView(View):
             self._check_drops()  # A dropped record is missing, but the store is not damaged.
             raise
         is_scan = is_range and sum(map(len, records)) >= max(SCAN_BYTES, LARGE_RECORD_BYTES * len(records))
-        if not is_scan and mvcc.cache.has_space(records[0]):
+        if not is_scan:
             with mvcc.lock:
-                mvcc.refill(rids, records)
+                mvcc.cache.offer(mvcc.index.entries, rids, records)
         return records
 
     def charge(self, records: int, size_bytes: int) -> None:

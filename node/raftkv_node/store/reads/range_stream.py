@@ -41,7 +41,7 @@ class RangePieces:
         self._header = header
         self._is_stream = pins is None
         end = interval_end(request.range_end, request.key)
-        self._cursor = Cursor(request.key, end, revision, max(request.limit, 0), total)
+        self._cursor = Cursor(request.key, end, revision, max(request.limit, 0), total, values=not request.keys_only)
         self.drops_total = drops_total
         self.response_bytes = 0
         """If the pieces form one RangeResponse, its length. Reading the first piece reads all to compute it."""

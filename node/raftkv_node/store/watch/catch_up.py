@@ -3,6 +3,8 @@
 A watcher is unsynced because it started at a past revision, or because its client did not keep up. No further events
 are buffered for it, since they can be read from history. A worker reads one slice for many watchers at once (`start`,
 `ResyncJob.run`, `finish`). A watcher that has caught up joins the synced watchers.
+
+A watcher of a single key needs no worker if its few events are in memory (`deliver_cached`).
 """
 
 from __future__ import annotations
@@ -14,7 +16,8 @@ from typing import Final
 from raftkv_node.store.errors import StoreDamaged, StoreError
 from raftkv_node.store.mvcc.state import RevisionEvents
 from raftkv_node.store.store import Store
-from raftkv_node.store.watch.codec import Encoded, ResponsePlan, plan_responses
+from raftkv_node.store.watch.cached_history import MAX_CACHED_EVENTS, cached_events, next_change
+from raftkv_node.store.watch.codec import Encoded, ResponsePlan, plan_responses, select
 from raftkv_node.store.watch.large_revision_sender import LargeRevisionSender
 from raftkv_node.store.watch.resync_job import JOB_RECORDS, Matcher, ResyncJob, SizeLimits, WatchSpec
 from raftkv_node.store.watch.watchers import Output, SyncedWatchers, Watcher
@@ -22,6 +25,10 @@ from raftkv_node.store.watch.watchers import Output, SyncedWatchers, Watcher
 RESYNC_WATCHERS: Final = 512
 """Maximum number of watchers served by one resync job."""
 RESYNC_CANDIDATES: Final = 2048
+CACHED_EVENTS_PER_TURN: Final = 1024
+"""Limit on the work of one `deliver_cached`. Each watcher counts as one more event."""
+CACHED_WATCHER_BYTES: Final = 32 << 10
+"""Maximum size of the past events that the event loop collects for a watcher."""
 RETAINED_EVENTS: Final = 20_000
 RETAINED_BYTES: Final = 8 << 20
 """Limits on the events that are retained while a slice is read. They bridge the gap between the end of the slice and
@@ -50,6 +57,12 @@ class CatchUp:
         self._compacted = compacted
         self._job: ResyncJob | None = None
         self._in_job: list[Watcher] = []
+        self._unexamined: dict[Watcher, None] = {}
+        """The unsynced watchers of single keys that `deliver_cached` will examine. None of them is in a running job."""
+        self._last_query: object = None
+        """The request and store state of the last delivery from memory. An equal watcher reuses its encoded events."""
+        self._last_events: Encoded = []
+        self._last_plans: dict[int, ResponsePlan] = {}
         self._far_next = False
         self._far_jobs = 0
         self._turn_of_client: dict[str | int, int] = {}
@@ -62,15 +75,19 @@ class CatchUp:
         """Registers a watcher as unsynced. It needs all events from its `next_revision` on."""
         self.unsynced[watcher] = None
         self._shared.ready[watcher] = None
+        if watcher.end == watcher.key + b"\0":
+            self._unexamined[watcher] = None
 
     def remove(self, watcher: Watcher) -> None:
         """Removes a watcher that was cancelled or has caught up."""
         self.unsynced.pop(watcher, None)
+        self._unexamined.pop(watcher, None)
         self._shared.ready.pop(watcher, None)
         watcher.stream.waiting.pop(watcher, None)
 
     def invalidate(self) -> None:
         """Invalidates the running job, because the store's state was replaced."""
+        self._last_query = None
         if self._job is not None:
             self._job.stale = True
         self._job, self._in_job, self._retained = None, [], None
@@ -92,6 +109,26 @@ class CatchUp:
         """Discards the retained events, because they would have a gap."""
         self._retained = None
 
+    def deliver_cached(self) -> bool:
+        """Brings watchers of single keys up to date from memory, if possible. Returns whether it did so for any."""
+        mvcc, budget, unsynced = self._store.mvcc, CACHED_EVENTS_PER_TURN, len(self.unsynced)
+        limit_bytes = min(CACHED_WATCHER_BYTES, self._sizes.large_revision_bytes)
+        while self._unexamined and budget > 0 and self._shared.budget_bytes >= limit_bytes:
+            watcher = self._unexamined.popitem()[0]
+            budget -= 1
+            if watcher.next_revision <= mvcc.compact_revision or not watcher.stream.has_capacity:
+                continue
+            query = watcher.key, watcher.next_revision, watcher.variant, self._store.header(), mvcc.drops_total
+            if query != self._last_query:
+                events = cached_events(mvcc, watcher.key, watcher.next_revision, watcher.variant.prev, limit_bytes)
+                budget -= MAX_CACHED_EVENTS if events is None else len(events)
+                if events is None:  # A job need not scan the revisions before the watcher's first event.
+                    watcher.next_revision = next_change(mvcc, watcher.key, watcher.next_revision)
+                    continue
+                self._last_query, self._last_events, self._last_plans = query, select(events, watcher.variant, {}), {}
+            self._deliver([watcher], {watcher: self._last_events}, mvcc.revision, self._last_plans)
+        return len(self.unsynced) < unsynced
+
     def start(self, short: bool = False) -> ResyncJob | None:
         """Returns the next resync job for a worker.
 
@@ -104,6 +141,8 @@ class CatchUp:
         if not chosen:
             return None
         self._in_job = chosen
+        for watcher in chosen:
+            self._unexamined.pop(watcher, None)
         self._job = ResyncJob(self._store, _specs(chosen), revision, self._sizes, short)
         self._retained, self._retained_events, self._retained_bytes = [], 0, 0
         return self._job
@@ -170,10 +209,12 @@ class CatchUp:
             raise StoreError(f"failed to read past events for a watch: {job.failed}") from job.failed
         # Some watchers may have been cancelled meanwhile. Nothing else changes an unsynced watcher during a job.
         waiting = [watcher for watcher in waiting if watcher in self.unsynced]
-        self._deliver([watcher for watcher in waiting if watcher not in job.large], job.found, job.through)
+        self._deliver([watcher for watcher in waiting if watcher not in job.large], job.found, job.through, {})
         for watcher in waiting:
             if watcher in job.large:
                 self.large_revisions.add(watcher, job.large[watcher])
+            elif watcher in self.unsynced and watcher.end == watcher.key + b"\0":
+                self._unexamined[watcher] = None
         if retained is None or job.through < job.target:
             return
         bridged = [watcher for watcher in waiting if watcher in self.unsynced and watcher.next_revision > job.through]
@@ -182,15 +223,17 @@ class CatchUp:
             for event in events:
                 matcher.add(revision, event, matcher.intervals(event.key))
         if retained:
-            self._deliver(bridged, matcher.found(), retained[-1][0])
+            self._deliver(bridged, matcher.found(), retained[-1][0], {})
 
-    def _deliver(self, watchers: Iterable[Watcher], found: dict[Hashable, Encoded], through: int) -> None:
+    def _deliver(
+        self, watchers: Iterable[Watcher], found: dict[Hashable, Encoded], through: int, plans: dict[int, ResponsePlan]
+    ) -> None:
         """Sends each watcher its events up to revision `through`, or requeues it if there is no capacity.
 
         The first delivery ignores the hub's shared output budget, so that catching up always makes progress.
+        `plans` holds the responses that are already built, by the identity of their events.
         """
         shared = self._shared
-        plans: dict[int, ResponsePlan] = {}
         delivered = False
         for watcher in watchers:
             selected = found.get(watcher)

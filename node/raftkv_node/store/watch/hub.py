@@ -365,6 +365,10 @@ class WatchHub:
 
     # Catching up.
 
+    def resync_from_memory(self) -> None:
+        """Brings up to date the unsynced watchers that need no worker. Call it before `start_resync`."""
+        self._catch_up.deliver_cached()
+
     def start_resync(self, short: bool = False) -> ResyncJob | None:
         """Returns the next resync job for unsynced watchers, or None if there is nothing to do.
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from raftkv_node.store.encoding import is_tombstone, main_of, record_id, record_key, record_numbers
 from raftkv_node.store.errors import StoreDamaged, StoreError
 from raftkv_node.store.mvcc.state import Event, Mvcc, RevisionEvents
+from raftkv_node.store.watch.cached_history import MAX_CACHED_EVENTS
 from raftkv_node.store.watch.codec import Encoded, Memo, Variant, select
 from raftkv_node.store.watch.interval_map import IntervalMap
 from raftkv_node.store.watch.large_revision import LargeRevision
@@ -141,6 +142,9 @@ class ResyncJob:
         self.stale = False
         """Whether the store's state was replaced while the job ran, which invalidates the results."""
         self._sizes = sizes
+        self._keys = {spec.key for spec in specs if spec.end == spec.key + b"\0"}
+        self._to_cache: dict[bytes, bytes] = {}
+        """The first records of `_keys` by id, with which their next watchers can catch up from memory."""
         self._mvcc: Mvcc = store.mvcc
         self._compacted = store.compact_revision
         self._close = store.pin(max(self.first - 1, self._compacted))
@@ -155,6 +159,9 @@ class ResyncJob:
             self._read_revisions()
             if self.through < self.first:
                 self._read_large()
+            elif self._to_cache:
+                with self._mvcc.lock:
+                    self._mvcc.cache.offer(self._mvcc.index.entries, [*self._to_cache], [*self._to_cache.values()])
         except Exception as error:
             self.failed = error
 
@@ -195,7 +202,9 @@ class ResyncJob:
             key = record_key(data)
             intervals = matcher.intervals(key)
             if intervals:
-                event, _ = self._event(rid, key, data, matcher.wants_prev(intervals))
+                event, before_id = self._event(rid, key, data, matcher.wants_prev(intervals))
+                if key in self._keys and len(self._to_cache) <= MAX_CACHED_EVENTS:
+                    self._note_for_cache(rid, event, before_id)
                 taken.append((event, intervals))
                 size += len(data) + len(event.prev or b"")
                 if size - size_before > self._sizes.large_revision_bytes:
@@ -204,6 +213,12 @@ class ResyncJob:
             matcher.add_all(open_revision, taken)
             self.through = self.target
         self.found = matcher.found()
+
+    def _note_for_cache(self, rid: bytes, event: Event, before_id: bytes | None) -> None:
+        if before_id is not None and event.prev is not None:
+            self._to_cache[before_id] = event.prev
+        if not event.deleted:
+            self._to_cache[rid] = event.record
 
     def _read_large(self) -> None:
         """Reads only the first revision, which is too large to buffer, and builds a `LargeRevision` per watcher type.

@@ -71,8 +71,9 @@ class SyncedWatchers:
         has_ranges = len(ranges) > 0
         if not (keys or has_ranges):
             return touched
+        many_changes = max(MANY_CHANGES, len(keys) + len(ranges))  # `_match_ordered` visits every group.
         for revision, changes in events:
-            if len(changes) >= MANY_CHANGES and self._match_ordered(revision, changes, touched):
+            if len(changes) >= many_changes and self._match_ordered(revision, changes, touched):
                 continue
             for event in changes:
                 group = keys.get(event.key)

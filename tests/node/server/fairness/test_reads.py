@@ -176,7 +176,7 @@ def test_queued_reads_do_not_see_a_partly_loaded_snapshot(server: Server) -> Non
 
 
 def test_a_read_on_a_worker_fails_if_a_reload_drops_keys_of_its_revision(server: Server) -> None:
-    server.send(FLOOD, rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=range_of(limit=10))]))
+    server.send(FLOOD, rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=range_of(limit=10))] * 100))
     server.turn()
     reload_replica(server.store, [b"k0001"])
     server.finish()

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store.mvcc.cache import INITIAL_CAPACITY_BYTES, ValueCache
+from raftkv_node.store.mvcc.cache import (
+    INITIAL_CAPACITY_BYTES,
+    MAX_EXCESS_BYTES,
+    SMALL_RECORD_BYTES,
+    SMALL_RECORDS_CAPACITY_BYTES,
+    ValueCache,
+)
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.reads.cold import PART_BYTES, SCAN_BYTES, ColdRead
 
@@ -41,11 +47,35 @@ def test_unread_values_do_not_grow_the_cache(driver) -> None:
     assert cached(driver) == KEYS[-len(cached(driver)) :]
 
 
-def test_new_small_records_do_not_grow_the_cache() -> None:
-    cache, record = ValueCache(128 << 20), bytes(256)
-    for _ in range(2 * INITIAL_CAPACITY_BYTES // len(record)):
-        cache.written(Entry(b"key", 2, 0, 2, 1), record)
+@pytest.mark.parametrize("limit_bytes", [16 << 20, 128 << 20])
+def test_small_records_grow_a_full_cache_without_a_miss(limit_bytes) -> None:
+    cache, record = ValueCache(limit_bytes), bytes(SMALL_RECORD_BYTES)
+    for _ in range(2 * INITIAL_CAPACITY_BYTES // SMALL_RECORD_BYTES):
+        cache.written(entry := Entry(b"deleted", 2, 0, 2, 1), record)
+        cache.forget(entry)
     assert cache.capacity_bytes == INITIAL_CAPACITY_BYTES
+    for _ in range(SMALL_RECORDS_CAPACITY_BYTES // SMALL_RECORD_BYTES):
+        cache.written(Entry(b"kept", 2, 0, 2, 1), record)
+    assert cache.capacity_bytes == pytest.approx(min(SMALL_RECORDS_CAPACITY_BYTES, limit_bytes), abs=2 * len(record))
+
+
+def test_full_cache_admits_keys_on_their_second_read(make_driver) -> None:
+    driver, hot = write_all(make_driver(value_cache_bytes=INITIAL_CAPACITY_BYTES)), KEYS[:50]
+    for expected in set(), set(hot):
+        for key in hot:
+            driver.range(key)
+            driver.store.trim_cache()
+        assert set(cached(driver)) & set(hot) == expected
+        assert driver.store.metrics()["cache_bytes"] <= INITIAL_CAPACITY_BYTES
+
+
+def test_reads_evict_nothing_and_add_a_bounded_excess_until_the_cache_is_trimmed(make_driver) -> None:
+    driver = write_all(make_driver(value_cache_bytes=INITIAL_CAPACITY_BYTES))
+    before = set(cached(driver))
+    for key in KEYS[:50] * 2:
+        driver.range(key)
+    assert before < set(cached(driver))
+    assert driver.store.metrics()["cache_bytes"] < INITIAL_CAPACITY_BYTES + MAX_EXCESS_BYTES + 2 * len(VALUE)
 
 
 @pytest.mark.parametrize(

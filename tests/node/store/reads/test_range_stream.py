@@ -249,12 +249,13 @@ def test_stream_with_a_limit_at_a_past_revision_matches_range(driver: Driver, li
         assert reader.merged == expected
 
 
-def test_keys_only_stream_batches_keys_of_large_uncached_values(make_driver: Callable[..., Driver]) -> None:
+def test_keys_only_stream_batches_keys_of_large_past_values(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver(value_cache_bytes=0)
     for n in range(200):
         driver.put(b"k%03d" % n, bytes(5000))
+    driver.delete(b"k", b"l")
     driver.commit()
-    reader = Reader(driver, Range(key=b"k", range_end=b"l", keys_only=True), 10_000)
+    reader = Reader(driver, Range(key=b"k", range_end=b"l", keys_only=True, revision=201), 10_000)
     while reader.read(driver):
         pass
     assert [kv.key for kv in reader.merged.kvs] == [b"k%03d" % n for n in range(200)]

@@ -381,6 +381,7 @@ def _play(watching: Watching, model: Model, script: list[Any]) -> None:
         elif action == "read":
             read(argument)
         elif action == "start":
+            hub.resync_from_memory()
             job = hub.start_resync() if job is None else job
         elif action == "run" and job is not None:
             job.run()
