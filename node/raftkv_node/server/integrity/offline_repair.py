@@ -20,6 +20,7 @@ from raftkv_node.raft import Snapshot
 from raftkv_node.server.consensus.log_replay import open_for_replay, replay_log
 from raftkv_node.server.datadir import damage
 from raftkv_node.server.datadir.damage import DamageMarker
+from raftkv_node.server.datadir.dispute import REPLACE_FILE, StoredDispute
 from raftkv_node.server.integrity.records import (
     BLOCKED_SECONDS,
     FAILED_RETRY_SECONDS,
@@ -175,8 +176,17 @@ class OfflineRepair:
                 return True
         return False
 
-    def replace_rejected(self) -> Steps[int]:
-        """Replaces an intact backend with a kept member's snapshot (D31). Returns that member, or 0 on failure."""
+    def replace_rejected(self, dispute: StoredDispute) -> Steps[int]:
+        """Copies a kept member's snapshot if the last process has requested that (D31). Returns that member, or 0."""
+        if not (request := self._config.data_dir / REPLACE_FILE).exists():
+            return 0
+        request.unlink()  # After a failure the member runs on its own data, and retries later.
+        if dispute.entry(dispute.member_id).rejected and (source := (yield from self._copy_kept_data())):
+            dispute.copied(source, dispute.member_id)
+            return source
+        return 0
+
+    def _copy_kept_data(self) -> Steps[int]:
         deadline = self._runner.now + BLOCKED_SECONDS
         for pause_seconds in retry_seconds():
             states = yield from self._exchange.peer_states()

@@ -20,7 +20,7 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.pb import admin_pb2, peer_pb2
 from raftkv_node.raft import Configuration
 from raftkv_node.server.datadir import damage
-from raftkv_node.server.datadir.dispute import REPLACE_FILE, StoredDispute
+from raftkv_node.server.datadir.dispute import StoredDispute
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.integrity.dispute_exchange import DISPUTES_LEVEL, DisputeExchange
 from raftkv_node.server.integrity.offline_repair import OfflineRepair, confirm_crash, review_crash
@@ -146,17 +146,10 @@ class RepairMode:
                 self._report.damaged(marker.reason)
                 systemd.notify("READY=1", self._logger)  # The repair may take longer than a start is allowed to.
             yield from self._repair.run(marker)
-        if (data_dir / REPLACE_FILE).exists():
-            (data_dir / REPLACE_FILE).unlink()  # After a failure the member runs on its own data, and retries later.
-            yield from self._replace_rejected_data()
-        self._is_finished = True
-
-    def _replace_rejected_data(self) -> Steps[None]:
-        dispute = self._dispute
-        if dispute.entry(dispute.member_id).rejected and (source := (yield from self._repair.replace_rejected())):
-            dispute.copied(source, dispute.member_id)
+        if source := (yield from self._repair.replace_rejected(self._dispute)):
             yield from self._dispute_exchange.await_stored()
             self._logger.info("replaced the rejected data", source=f"{source:x}")
+        self._is_finished = True
 
     def _save_deleted_files(self) -> None:
         """The repair starts no step meanwhile, so it cannot append to the log or swap the backend."""
