@@ -258,7 +258,7 @@ e2e: venv
 ## Upgrade, roll back and finalize clusters of released versions under load.
 ## SEED=N. SHORT=1 tests only the previous release.
 test-upgrade: compiled releases
-	$(if $(SHORT),SHORT=1) $(if $(SEED),SEED=$(SEED)) TEST_COMPILED=all $(WITH_COMPILED) \
+	$(if $(SHORT),SHORT=1,LONG=1) $(if $(SEED),SEED=$(SEED)) TEST_COMPILED=all $(WITH_COMPILED) \
 	  $(PYTEST) $(if $(SHORT),-n 3,-s) tests/upgrade/standalone_scenarios.py tests/upgrade/operator_scenarios.py
 
 ## Migrate live clusters between etcd and RaftKV under load and crashes.
