@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Final
 from urllib.parse import parse_qsl, urlsplit
 
+from raftkv_operator.api.objects import backup_status
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.interfaces import BACKUPS
 
@@ -68,7 +69,7 @@ def backup(cluster: str, to: Object, now: datetime, *, allow_incomplete: bool = 
 
 def sentence(raw: Object) -> str:
     """Returns a one-line description of a backup's progress or result."""
-    status = raw.get("status") or {}
+    status = backup_status(raw)
     phase, message = (
         status.get("phase", "Pending"),
         status.get("message", "the operator has not processed the backup yet"),

@@ -7,6 +7,8 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.crd_status import ConditionStatus
+from raftkv_operator.api.objects import cluster_status
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.kubectl.edits import Edit, EditRejectedError, address
 from raftkv_operator.kubectl.table import Cell, Colour, Column, Screen, table
@@ -22,9 +24,9 @@ _CLIENT_MODES: Final = {
 
 def build_document(cluster: Object) -> Object:
     """Returns the TLS information in the cluster's status, as the document for JSON output."""
-    status = cluster.get("status") or {}
-    conditions: list[Object] = status.get("conditions") or []
-    condition = next((entry for entry in conditions if entry["type"] == "CertificatesReady"), {})
+    status = cluster_status(cluster)
+    conditions = status.get("conditions") or []
+    condition = next((entry for entry in conditions if entry["type"] == "CertificatesReady"), ConditionStatus())
     return {
         "name": cluster["metadata"]["name"],
         "namespace": cluster["metadata"]["namespace"],

@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.location import scheduled_key_secret
+from raftkv_operator.api.objects import backup_status, cluster_status
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.api.wording import count
 from raftkv_operator.clients.api_connection import KubeconfigError
@@ -153,7 +154,7 @@ async def _top(client: ApiClient, options: argparse.Namespace) -> None:
         await asyncio.sleep(options.interval)
         cluster = await _cluster(client, options)
         after = await _counts(client, cluster)
-        reported = {item["name"]: item for item in (cluster.get("status") or {}).get("members") or ()}
+        reported = {item["name"]: item for item in cluster_status(cluster).get("members") or ()}
         members = [
             {"name": name, "role": reported.get(name, {}).get("role", ""), **rates.between(before.get(name, now), now)}
             for name, now in after.items()
@@ -252,7 +253,7 @@ async def _certificates(client: ApiClient, options: argparse.Namespace) -> None:
 
 async def _zones(client: ApiClient, cluster: Object) -> dict[str, str]:
     """Returns each member's zone from its Kubernetes node's labels. The result is empty if nodes cannot be read."""
-    members = (cluster.get("status") or {}).get("members") or ()
+    members = cluster_status(cluster).get("members") or ()
     hosts = {item["name"]: item["host"] for item in members if item.get("host")}
     try:
         nodes = {host: await client.get(NODES, "", host) for host in sorted({*hosts.values()})}
@@ -357,7 +358,7 @@ async def _backup(client: ApiClient, options: argparse.Namespace) -> None:
     name = found["metadata"]["name"]
     if options.wait:
         found = await _wait_for_backup(client, options, name)
-    status = found.get("status") or {}
+    status = backup_status(found)
     if options.output == "json":
         _print_json(options, {"backup": name, "to": to, "status": status})
     elif not options.wait:
@@ -397,7 +398,7 @@ async def _wait_for_backup(client: ApiClient, options: argparse.Namespace, name:
         found = await client.get(BACKUPS, options.namespace, name)
         if found is None:
             raise BackupFailedError(f"RaftKVBackup {name} was deleted before it finished")
-        progress, phase = backups.sentence(found), (found.get("status") or {}).get("phase")
+        progress, phase = backups.sentence(found), backup_status(found).get("phase")
         if progress != printed and phase != "Failed" and options.output == "text":
             print(progress, flush=True)
             printed = progress

@@ -12,9 +12,11 @@ import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.crd_status import ClusterStatus, ConditionStatus, MemberStatus
+from raftkv_operator.api.objects import cluster_status
 from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterIdentity, ClusterSpec, Names, Object, milliseconds
 from raftkv_operator.kubectl.status_document import pod_of
 
@@ -56,7 +58,7 @@ def wake(cluster: Object, replicas: int | None = None) -> Edit:
     """Returns the edit that resumes a hibernated cluster. `replicas` defaults to the number of retained members."""
     if cluster["spec"]["replicas"]:
         raise EditRejectedError(f"the cluster is not hibernated: spec.replicas is {cluster['spec']['replicas']}")
-    cluster_identity = ClusterIdentity.parse(_status(cluster))
+    cluster_identity = ClusterIdentity.parse(cluster_status(cluster))
     kept = (
         sum(1 for entry in cluster_identity.members if not entry.replacement_reason)
         if cluster_identity is not None
@@ -101,7 +103,7 @@ def move_leader(cluster: Object, places: Sequence[str], zones: Mapping[str, str]
 
     ``zones`` maps member names to their zones, where known.
     """
-    desired, status = list(places), _status(cluster)
+    desired, status = list(places), cluster_status(cluster)
     names = {member["name"] for member in status.get("members") or ()}
     if named := next((place for place in desired if place in names), None):
         if len(desired) > 1:
@@ -115,8 +117,8 @@ def move_leader(cluster: Object, places: Sequence[str], zones: Mapping[str, str]
     return Edit({"spec": {"consensus": {"leaderPreference": desired}}}, _leader_effect(desired, status, zones))
 
 
-def _transfer_leadership(cluster: Object, member: Object) -> Edit:
-    name, status, spec = member["name"], _status(cluster), cluster["spec"]
+def _transfer_leadership(cluster: Object, member: MemberStatus) -> Edit:
+    name, status, spec = member["name"], cluster_status(cluster), cluster["spec"]
     if not status.get("leader"):
         raise EditRejectedError("leadership cannot be transferred because the cluster has no leader")
     if name == status["leader"]:
@@ -136,14 +138,14 @@ def _transfer_leadership(cluster: Object, member: Object) -> Edit:
     return Edit({"spec": {"consensus": {"moveLeader": {"memberID": member["id"], "term": status["term"]}}}}, effect)
 
 
-def _member(cluster: Object, reference: str) -> Object:
+def _member(cluster: Object, reference: str) -> MemberStatus:
     """Returns the status entry of a member given by name, pod name or number. The member must have joined."""
-    meta, members = cluster["metadata"], _status(cluster).get("members") or ()
+    meta, members = cluster["metadata"], cluster_status(cluster).get("members") or ()
     try:
         name = pod_of(Names(meta["namespace"], meta["name"]), reference).removesuffix("-0")
     except ValueError as error:
         raise EditRejectedError(str(error)) from error
-    found: Object | None = next((entry for entry in members if entry["name"] == name), None)
+    found = next((entry for entry in members if entry["name"] == name), None)
     if found is None:
         raise EditRejectedError(
             f"{name} is not a member of the cluster. Its members are: "
@@ -154,7 +156,7 @@ def _member(cluster: Object, reference: str) -> Object:
     return found
 
 
-def _leader_effect(desired: Sequence[str], status: Mapping[str, Any], zones: Mapping[str, str]) -> str:
+def _leader_effect(desired: Sequence[str], status: ClusterStatus, zones: Mapping[str, str]) -> str:
     leader = status.get("leader") or ""
     if not desired:
         return f"The leader{f', {leader},' if leader else ''} does not move, and no zone is preferred any more."
@@ -184,7 +186,7 @@ def leave_hosts(cluster: Object, hosts: Sequence[str], allowed: Sequence[str] = 
     if not hosts:
         free = f"{' and '.join(sorted({*before} - {*desired}))} again" if desired else "any host again"
         return Edit(patch, f"Members can be scheduled on {free}. No member is moved now.")
-    present = [entry["name"] for entry in _status(cluster).get("members") or () if entry.get("host") in desired]
+    present = [entry["name"] for entry in cluster_status(cluster).get("members") or () if entry.get("host") in desired]
     effect = (
         f"{', '.join(present)}: will move to other hosts, one at a time, as hosts become available. A member keeps its "
         "disk, unless the disk is local to the host. In that case a new member replaces it first."
@@ -202,7 +204,7 @@ def replace_members(cluster: Object, members: Sequence[str], kept: Sequence[str]
     IDs of members that no longer exist are dropped, so that the list does not grow indefinitely.
     """
     selected = {entry["id"]: entry["name"] for entry in (_member(cluster, reference) for reference in members or kept)}
-    present = {entry.get("id") for entry in _status(cluster).get("members") or ()}
+    present = {entry.get("id") for entry in cluster_status(cluster).get("members") or ()}
     before = {entry for entry in cluster["spec"].get("replaceMembers") or () if entry in present}
     desired = before | selected.keys() if members else before - selected.keys()
     if desired == before:
@@ -230,7 +232,7 @@ def replace(cluster: Object, after: str | None) -> Edit:
     policy = {"nodeLossPolicy": cluster["spec"].get("nodeLossPolicy") or {}}
     before = ClusterSpec.parse({"replicas": 0, **policy}).replace_after
     desired = timedelta(milliseconds=_milliseconds(after)) if after else MIN_REPLACE_AFTER
-    missing = [entry["name"] for entry in _status(cluster).get("members") or () if entry.get("missingSince")]
+    missing = [entry["name"] for entry in cluster_status(cluster).get("members") or () if entry.get("missingSince")]
     if not missing and after is None:
         raise EditRejectedError(
             "no member has lost its host, disk or log buffer, so none would be replaced. A member whose data is "
@@ -282,9 +284,7 @@ def address(cluster: Object) -> str:
     return f"{cluster['metadata']['name']} -n {cluster['metadata']['namespace']}"
 
 
-def _status(cluster: Object) -> Mapping[str, Any]:
-    return cluster.get("status") or {}
-
-
-def _condition(cluster: Object, kind: str) -> Mapping[str, Any]:
-    return next((entry for entry in _status(cluster).get("conditions") or () if entry["type"] == kind), {})
+def _condition(cluster: Object, kind: str) -> ConditionStatus:
+    return next(
+        (entry for entry in cluster_status(cluster).get("conditions") or () if entry["type"] == kind), ConditionStatus()
+    )

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from raftkv_operator.api.crd_status import ClusterStatus
+from raftkv_operator.api.objects import cluster_status
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.kubectl.member_metrics import MemberMetrics
 from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_status
@@ -49,7 +51,7 @@ def build_document(
     ``answers`` maps member names to their parsed metrics. ``unknown`` lists the sources that could not be read, with
     the reasons.
     """
-    meta, status = cluster["metadata"], cluster.get("status") or {}
+    meta, status = cluster["metadata"], cluster_status(cluster)
     spec, by_member = cluster.get("spec") or {}, answers or {}
     members = _members(meta["name"], status, pods, claims, by_member)
     return {
@@ -59,7 +61,7 @@ def build_document(
         "paused": bool(spec.get("paused", False)),
         "deleted": "deletionTimestamp" in meta,
         "noted": status.get("observedGeneration", 0) >= meta.get("generation", 0) and bool(status),
-        **{name: status[name] for name in _COPIED_FIELDS if status.get(name) is not None},
+        **{name: status.get(name) for name in _COPIED_FIELDS if status.get(name) is not None},
         "members": members,
         "alarms": _alarms(members, by_member.values()),
         "events": [_event(item) for item in sorted(events, key=_order)[-EVENTS_KEPT:]],
@@ -69,7 +71,7 @@ def build_document(
 
 def _members(
     cluster: str,
-    status: Mapping[str, Any],
+    status: ClusterStatus,
     pods: Iterable[Object],
     claims: Iterable[Object],
     answers: Mapping[str, MemberMetrics],
@@ -82,7 +84,7 @@ def _members(
     found = []
     # A pod counts as a member even if the status does not list it yet. A retained volume claim alone does not.
     for name in sorted(reported.keys() | running.keys(), key=lambda item: _number(cluster, item)):
-        member = {"ready": running.get(name, {}).get("ready", False), **reported.get(name, {"name": name})}
+        member: Object = {"ready": running.get(name, {}).get("ready", False), **reported.get(name, {"name": name})}
         if name in running:
             member["pod"] = running[name]
             member.setdefault("host", running[name]["host"])
