@@ -61,3 +61,14 @@ def test_the_page_of_known_bugs_names_every_test_that_is_named_after_one() -> No
     written = {name for name in _tests() if re.match(r"test_(etcd|raft|thesis)_[\d_]+[a-z]|test_etcd_nested_", name)}
     assert len(written) > 10
     assert written <= named
+
+
+def test_field_descriptions_agree_with_the_operator_about_restarts() -> None:
+    schema = reference._schema("spec")
+    claims = {
+        path: found[1] == "the members"
+        for path, field in reference._fields(schema)
+        if (found := re.search(r"restarts (the members|no member)", field["description"]))
+    }
+    assert claims["auth.users[].weight"] and not claims["quotas"]
+    assert {path: reference.restarts(schema, path) for path in claims} == claims

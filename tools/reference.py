@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +20,7 @@ from raftkv_operator.api import reasons
 from raftkv_operator.metrics import REGISTRY
 
 from tools import suites
+from tools.restart_fields import children, restarts
 
 ROOT = Path(__file__).parents[1]
 CHART = ROOT / "charts" / "raftkv-operator"
@@ -27,6 +28,7 @@ PAGES = [*sorted((ROOT / "docs" / "reference").glob("*.md")), CHART / "README.md
 _TABLE = re.compile(r"(<!-- table ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
+@cache
 def _schema(part: str, kind: str = "RaftKVCluster") -> dict[str, Any]:
     texts = [(ROOT / "deploy" / name).read_text() for name in ("crd.yaml", "crd-backups.yaml")]
     definitions = [one for text in texts for one in yaml.safe_load_all(text)]
@@ -36,12 +38,11 @@ def _schema(part: str, kind: str = "RaftKVCluster") -> dict[str, Any]:
 
 
 def _fields(schema: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yields the path and schema of each leaf field."""
-    for name, field in schema.get("properties", {}).items():
-        if "properties" in field:
-            yield from _fields(field, f"{path}{name}.")
-        else:
-            yield f"{path}{name}", field
+    """Yields the path and schema of each field that is not a mere group of other fields."""
+    for name, field in children(schema, path):
+        if "properties" not in field:
+            yield name, field
+        yield from _fields(field, name)
 
 
 def _default(field: dict[str, Any]) -> str:
@@ -57,6 +58,21 @@ def spec(kind: str = "RaftKVCluster") -> str:
     for path, field in _fields(_schema("spec", kind)):
         rows.append(f"| `{path}` | {_default(field)} | {field['description']} |")
     return "\n".join(rows)
+
+
+def _restarting(schema: dict[str, Any], path: str) -> list[str]:
+    """Returns the fields at and below ``path`` that restart members. A group stands for all of its fields."""
+    if not restarts(_schema("spec"), path):
+        return []
+    fields = dict(children(schema, path))
+    found = [inner for name, field in fields.items() for inner in _restarting(field, name)]
+    return [path] if found == list(fields) else found
+
+
+def restarting_fields() -> str:
+    """Returns the list of the fields that restart members, with one item for each top-level field."""
+    groups = (_restarting(field, name) for name, field in children(_schema("spec"), ""))
+    return "\n".join(f"- {_names(' '.join(group))}" for group in groups if group)
 
 
 def status() -> str:
@@ -152,6 +168,7 @@ def explained_reasons() -> str:
 
 TABLES: dict[str, Callable[[], str]] = {
     "backup": partial(spec, "RaftKVBackup"),
+    "backup-conditions": partial(conditions, reasons.BACKUP_CONDITIONS),
     "calls": calls,
     "conditions": partial(conditions, reasons.CONDITIONS),
     "events": lambda: _table(
@@ -164,6 +181,7 @@ TABLES: dict[str, Callable[[], str]] = {
     "remedies": lambda: _table(
         ("Action", "Meaning"), ((_names(name), text) for name, text in reasons.REMEDIES.items())
     ),
+    "restarts": restarting_fields,
     "schedule-conditions": partial(conditions, reasons.SCHEDULE_CONDITIONS),
     "stalls": lambda: _table(
         ("Reason", "Cause", "Remedy"), ((_names(name), *row) for name, row in reasons.STALLS.items())
