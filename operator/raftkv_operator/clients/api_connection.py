@@ -22,7 +22,7 @@ from kubernetes.aio import client
 from kubernetes.aio import config as untyped_config
 from yarl import URL
 
-from raftkv_operator.clients.proxy import bypasses_proxy
+from raftkv_operator.clients.proxy import bypasses_proxy, proxy_without_scheme
 
 log = logging.getLogger(__name__)
 
@@ -70,11 +70,13 @@ class ApiConnection:
 
     def session(self, max_connections: int) -> aiohttp.ClientSession:
         """Returns a new session, which the caller must close. ``max_connections`` is 0 for no limit."""
+        direct = bypasses_proxy(self._origin, os.environ)
         return aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=max_connections),
             middlewares=(self._authenticate,),
-            proxy=self._credentials.settings.proxy,
-            trust_env=not bypasses_proxy(self._origin, os.environ),
+            proxy=self._credentials.settings.proxy
+            or (None if direct else proxy_without_scheme(self._origin, os.environ)),
+            trust_env=not direct,
         )
 
     async def _authenticate(

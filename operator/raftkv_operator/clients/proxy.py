@@ -12,6 +12,13 @@ from ipaddress import ip_address, ip_network
 from yarl import URL
 
 
+def proxy_without_scheme(server: URL, environment: Mapping[str, str]) -> str | None:
+    """Returns the URL of a proxy that is set as ``HOST:PORT``, which kubectl accepts and aiohttp does not."""
+    name = f"{server.scheme}_proxy"
+    proxy = environment.get(name) or environment.get(name.upper())
+    return f"http://{proxy}" if proxy and "://" not in proxy else None
+
+
 def bypasses_proxy(server: URL, environment: Mapping[str, str]) -> bool:
     """Returns whether the connection must be direct, even if ``HTTPS_PROXY`` is set."""
     no_proxy = environment.get("NO_PROXY") or environment.get("no_proxy", "")

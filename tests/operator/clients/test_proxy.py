@@ -33,12 +33,15 @@ def test_no_proxy_accepts_networks_addresses_domains_and_ports(host, no_proxy, d
     assert bypasses_proxy(URL(f"https://{host}"), {"NO_PROXY": no_proxy}) == direct
 
 
-@pytest.mark.parametrize("direct", [True, False])
-def test_the_kube_client_uses_the_proxy_unless_the_host_is_exempt(server, direct, monkeypatch):
+@pytest.mark.parametrize(
+    ("form", "direct"), [("http://{}", True), ("http://{}", False), ("{}", False), ("me:secret@{}", False)]
+)
+def test_the_kube_client_uses_the_proxy_unless_the_host_is_exempt(server, form, direct, monkeypatch):
     """The server also acts as the proxy. A request to a proxy has an absolute URL."""
-    address, targets, handle = f"http://127.0.0.1:{server.server_address[1]}", [], server.RequestHandlerClass.do_GET
-    monkeypatch.setattr(server.RequestHandlerClass, "do_GET", lambda self: (targets.append(self.path), handle(self)))
-    monkeypatch.setenv("http_proxy", address)
+    address, targets, handle = f"127.0.0.1:{server.server_address[1]}", [], server.RequestHandlerClass.do_GET
+    monkeypatch.setattr(server.RequestHandlerClass, "do_GET", lambda self: (targets.append(self), handle(self)))
+    for name in ("HTTP_PROXY", "http_proxy"):
+        monkeypatch.setenv(name, form.format(address))
     monkeypatch.setenv("no_proxy", "127.0.0.0/8")
     if not direct:  # loopback is always exempt
         monkeypatch.setattr("raftkv_operator.clients.api_connection.bypasses_proxy", lambda *_: False)
@@ -48,4 +51,5 @@ def test_the_kube_client_uses_the_proxy_unless_the_host_is_exempt(server, direct
             return await kube.get(CLUSTERS, "shop", "demo")
 
     assert asyncio.run(read())
-    assert [target.startswith("/") for target in targets] == [direct]
+    assert [target.path.startswith("/") for target in targets] == [direct]
+    assert ("Proxy-Authorization" in targets[0].headers) == ("@" in form)
