@@ -29,6 +29,8 @@ from raftkv_operator.watches import WatchFailureError, WatchSupervisor
 
 log = logging.getLogger(__name__)
 
+KOPF_WATCH_LOGGERS = ("kopf._core.reactor.orchestration", "kopf._core.reactor.running")
+
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Runs the operator until SIGTERM or SIGINT. Returns 0 after a signal and 1 after a failure."""
@@ -46,8 +48,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         if options.log_level != "debug":
             logging.getLogger(noisy).setLevel(max(logging.WARNING, logging.getLogger().level))
     logging.getLogger("kopf.objects").addFilter(handlers.drop_deletion_retries)
-    for module in ("orchestration", "running"):
-        logging.getLogger(f"kopf._core.reactor.{module}").addFilter(handlers.drop_watch_tracebacks)
+    for name in KOPF_WATCH_LOGGERS:
+        logging.getLogger(name).addFilter(handlers.drop_watch_tracebacks)
     try:
         if options.check:
             return asyncio.run(check(options))
