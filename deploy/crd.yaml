@@ -1047,6 +1047,8 @@ spec:
                       message: tls.issuerRef and tls.secretName are mutually exclusive
                     - rule: has(self.secretName) == has(self.clientSecretName)
                       message: tls.secretName and tls.clientSecretName must be set together
+                    - rule: "!has(self.privateKey) || !has(self.secretName)"
+                      message: tls.privateKey and tls.secretName are mutually exclusive
                   properties:
                     clients:
                       description: >-
@@ -1071,6 +1073,25 @@ spec:
                         type: string
                         maxLength: 253
                         pattern: ^((\*\.)?[a-z0-9]([-a-z0-9.]*[a-z0-9])?|[0-9a-fA-F.]*:[0-9a-fA-F:.]+)$
+                    privateKey:
+                      description: Type of the keys that the operator or cert-manager generates.
+                      type: object
+                      required: [algorithm]
+                      x-kubernetes-validations:
+                        - rule: "!has(self.size) || (self.algorithm == 'RSA') == (self.size >= 2048)"
+                          message: tls.privateKey.size must be 256 or 384 for ECDSA, and 2048, 3072 or 4096 for RSA
+                      properties:
+                        algorithm:
+                          description: >-
+                            Key algorithm, ECDSA or RSA. If privateKey is unset, the operator uses ECDSA and cert-manager
+                            uses its own default. Changing it reissues the certificates and restarts no member. An
+                            existing CA keeps its key until it is rotated.
+                          type: string
+                          enum: [ECDSA, RSA]
+                        size:
+                          description: Key size in bits, which is 256 or 384 for ECDSA, and 2048, 3072 or 4096 for RSA. Defaults to the smallest size.
+                          type: integer
+                          enum: [256, 384, 2048, 3072, 4096]
                     issuerRef:
                       description: >-
                         Reference to a cert-manager issuer that issues the certificates instead of the operator.

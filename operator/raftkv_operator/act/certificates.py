@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
@@ -40,13 +41,13 @@ class CertificateWriter:
         desired = DesiredTls(self.tls, self._names)
         stored = await self._read(change.secret, change.observed)
         if change.role == "authority":
-            content = self._ca(stored)
+            content = await asyncio.to_thread(self._ca, stored)
         else:
             name = desired.external(change.role) or desired.secret("authority")
             source = await self._read(name, change.source)
             if source is None:
                 raise KubeError(409, "Conflict", f"Secret {name} no longer exists")
-            content = self._leaf(desired, change, stored, source)
+            content = await asyncio.to_thread(self._leaf, desired, change, stored, source)
         annotations = dict(change.notes)
         if stored is None:
             await self.kube.create(SECRETS, self._names.namespace, self._new(change.secret, content, annotations))
@@ -64,7 +65,7 @@ class CertificateWriter:
         known = stored is not None and stored.chain and pem.fits(stored.chain[0], stored.key)
         old = (stored.chain[0], stored.key) if stored is not None and known else None
         name = f"RaftKV {self._names.namespace}/{self._names.cluster}"
-        certificate, key, cross_signed = pem.new_ca(name, self.now, old)
+        certificate, key, cross_signed = pem.new_ca(name, self.now, old, self.tls.key_type)
         before = stored.cross_signed if stored is not None else ()
         # A client that trusts only an earlier CA reaches the new CA through the cross-signed certificates in between.
         intermediates = tuple(
@@ -83,7 +84,7 @@ class CertificateWriter:
             return data(source.chain, source.key, change.authorities)
         hosts = desired.hosts if change.role == "members" else ()
         name = desired.common_name(change.role)
-        certificate, key = pem.issue(source.chain[0], source.key, name, hosts, self.now)
+        certificate, key = pem.issue(source.chain[0], source.key, name, hosts, self.now, self.tls.key_type)
         return data((certificate, *source.cross_signed), key, change.authorities)
 
     def _new(self, name: str, content: dict[str, str], annotations: dict[str, str]) -> Object:

@@ -24,6 +24,19 @@ class Issuer:
 
 
 @dataclass(frozen=True, slots=True)
+class KeyType:
+    """The algorithm and the size in bits of a private key, with cert-manager's names."""
+
+    algorithm: str = "ECDSA"
+    size: int = 256
+
+    @classmethod
+    def parse(cls, group: Mapping[str, Any]) -> Self:
+        """Parses ``tls.privateKey``."""
+        return cls(group["algorithm"], group.get("size", 2048 if group["algorithm"] == "RSA" else 256))
+
+
+@dataclass(frozen=True, slots=True)
 class Tls:
     """The parsed ``spec.tls``."""
 
@@ -38,6 +51,8 @@ class Tls:
     """Name of an externally managed Secret with the members' certificate."""
     client_secret: str = ""
     """Name of an externally managed Secret with the certificate for clients, including the operator."""
+    key_type: KeyType | None = None
+    """If None, existing keys of any type are kept, and new keys have the issuer's default type."""
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self | None:
@@ -53,6 +68,7 @@ class Tls:
             issuer=Issuer(**issuer) if issuer is not None else None,
             secret=group.get("secretName", ""),
             client_secret=group.get("clientSecretName", ""),
+            key_type=KeyType.parse(group["privateKey"]) if "privateKey" in group else None,
         )
 
 

@@ -5,19 +5,24 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
+from functools import lru_cache
 from typing import Final
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from raftkv_operator.api.tls import KeyType
+
 Certificate = x509.Certificate
+_Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 CA_LIFETIME: Final = timedelta(days=3650)
 LIFE: Final = timedelta(days=90)
 CLOCK_SKEW: Final = timedelta(minutes=5)
 """Allowance for clock skew. A new certificate's validity starts this much in the past."""
+_CURVES: Final = {256: ec.SECP256R1(), 384: ec.SECP384R1()}
 _BOTH_SIDES: Final = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 
 
@@ -72,6 +77,17 @@ def names(certificate: Certificate) -> frozenset[str]:
     return frozenset({*found.get_values_for_type(x509.DNSName), *addresses})
 
 
+def key_type_of(certificate: Certificate) -> KeyType | None:
+    """Returns the type of a certificate's key, or None if the operator cannot generate such a key."""
+    key = certificate.public_key()
+    if isinstance(key, rsa.RSAPublicKey) and key.key_size in (2048, 3072, 4096):
+        return KeyType("RSA", key.key_size)
+    if isinstance(key, ec.EllipticCurvePublicKey) and key.key_size in _CURVES:
+        return KeyType("ECDSA", key.key_size)
+    return None
+
+
+@lru_cache(maxsize=2048)  # every pass asks, and loading an RSA key tests its primes
 def fits(certificate: Certificate, key: bytes) -> bool:
     """Returns whether the private key can be parsed and matches the certificate."""
     try:
@@ -129,34 +145,39 @@ def for_clients(certificate: Certificate) -> bool:
 
 
 def new_ca(
-    name: str, now: datetime, old: tuple[Certificate, bytes] | None = None
+    name: str, now: datetime, old: tuple[Certificate, bytes] | None = None, key_type: KeyType | None = None
 ) -> tuple[Certificate, bytes, Certificate | None]:
     """Creates a CA, and returns its certificate, its key and its cross-signed certificate.
 
     The cross-signed certificate is signed by the ``old`` CA, for peers that trust only that CA. It is None if ``old``
     is None.
     """
-    key = ec.generate_private_key(ec.SECP256R1())
+    key = _generate(key_type or KeyType())
     subject = _name(f"{name} {now:%Y-%m-%dT%H:%M:%S}")
 
-    def sign(issuer: x509.Name, signer: ec.EllipticCurvePrivateKey) -> Certificate:
+    def sign(issuer: x509.Name, signer: _Key) -> Certificate:
         usage = x509.KeyUsage(
             digital_signature=True, content_commitment=False, key_encipherment=False, data_encipherment=False,
             key_agreement=False, key_cert_sign=True, crl_sign=True, encipher_only=False, decipher_only=False,
         )  # fmt: skip
         builder = _builder(subject, issuer, key, signer, now, CA_LIFETIME)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        return builder.add_extension(usage, critical=True).sign(signer, hashes.SHA256())
+        return builder.add_extension(usage, critical=True).sign(signer, _digest(signer))
 
     cross_signed = sign(old[0].subject, _signer(old[1])) if old is not None else None
     return sign(subject, key), _pem(key), cross_signed
 
 
 def issue(
-    authority: Certificate, authority_key: bytes, common_name: str, hosts: Sequence[str], now: datetime
+    authority: Certificate,
+    authority_key: bytes,
+    common_name: str,
+    hosts: Sequence[str],
+    now: datetime,
+    key_type: KeyType | None = None,
 ) -> tuple[Certificate, bytes]:
     """Issues a certificate and returns it with its key. Without ``hosts``, it allows only client authentication."""
-    key = ec.generate_private_key(ec.SECP256R1())
+    key = _generate(key_type or KeyType())
     signer = _signer(authority_key)
     builder = _builder(_name(common_name), authority.subject, key, signer, now, LIFE)
     usage = _BOTH_SIDES if hosts else _BOTH_SIDES[1:]
@@ -164,14 +185,25 @@ def issue(
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
     if hosts:
         builder = builder.add_extension(x509.SubjectAlternativeName([_host(item) for item in hosts]), critical=False)
-    return builder.sign(signer, hashes.SHA256()), _pem(key)
+    return builder.sign(signer, _digest(signer)), _pem(key)
+
+
+def _generate(key_type: KeyType) -> _Key:
+    """Generates a key. That can take seconds for RSA, so callers must not run on the event loop."""
+    if key_type.algorithm == "RSA":
+        return rsa.generate_private_key(65537, key_type.size)
+    return ec.generate_private_key(_CURVES[key_type.size])
+
+
+def _digest(signer: _Key) -> hashes.SHA256 | hashes.SHA384:
+    return hashes.SHA256() if signer.key_size in (256, 2048) else hashes.SHA384()
 
 
 def _builder(
     subject: x509.Name,
     issuer: x509.Name,
-    key: ec.EllipticCurvePrivateKey,
-    signer: ec.EllipticCurvePrivateKey,
+    key: _Key,
+    signer: _Key,
     now: datetime,
     life: timedelta,
 ) -> x509.CertificateBuilder:
@@ -191,14 +223,14 @@ def _host(name: str) -> x509.GeneralName:
     return x509.IPAddress(ipaddress.ip_address(name)) if is_address(name) else x509.DNSName(name)
 
 
-def _signer(key: bytes) -> ec.EllipticCurvePrivateKey:
+def _signer(key: bytes) -> _Key:
     found = serialization.load_pem_private_key(key, None)
-    if not isinstance(found, ec.EllipticCurvePrivateKey):
-        raise ValueError("the CA's key is not an elliptic curve key, so the operator did not generate it")
+    if not isinstance(found, _Key):
+        raise ValueError("the CA's key is neither an ECDSA nor an RSA key, so the operator did not generate it")
     return found
 
 
-def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+def _pem(key: _Key) -> bytes:
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from typing import Any, Final, Literal
 
@@ -255,6 +255,8 @@ def _outdated(
         return f"the certificate expires on {leaf.not_valid_after_utc:%Y-%m-%d}"
     if role == "members" and pem.names(leaf) != frozenset(desired.hosts):
         return "the certificate's host names have changed"
+    if desired.tls.key_type not in (None, pem.key_type_of(leaf)):
+        return "spec.tls.privateKey has changed"
     if desired.renew and stored.notes.get(constants.ANNOTATION_LAST_REQUEST) != desired.renew:
         return f"{constants.ANNOTATION_RENEW} requests a renewal"
     return _CA_CHANGED if changed else ""
@@ -305,7 +307,10 @@ def _requests(desired: DesiredTls, secrets: ObservedSecrets) -> Iterator[Role]:
     if desired.tls.issuer is not None:
         for role in LEAVES:
             actual: Mapping[str, Any] = secrets.requests.get(role, {}).get("spec") or {}
-            if any(actual.get(key) != value for key, value in request(desired, role).items()):
+            wanted = request(desired, role)
+            # The update is a merge patch, so it keeps the key settings that a user or a policy has added.
+            wanted["privateKey"] = {**actual.get("privateKey", {}), **wanted["privateKey"]}
+            if any(actual.get(key) != value for key, value in wanted.items()):
                 yield role
 
 
@@ -320,7 +325,7 @@ def request(desired: DesiredTls, role: Role) -> Object:
         "commonName": desired.common_name(role),
         "issuerRef": {"name": issuer.name, "kind": issuer.kind, "group": issuer.group},
         "usages": ["digital signature", "key encipherment", *(["server auth"] if hosts else []), "client auth"],
-        "privateKey": {"rotationPolicy": "Always"},
+        "privateKey": {"rotationPolicy": "Always", **(asdict(desired.tls.key_type) if desired.tls.key_type else {})},
     }
     if hosts:
         found |= {"dnsNames": [item for item in hosts if item not in addresses], "ipAddresses": addresses}

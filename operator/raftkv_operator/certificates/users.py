@@ -1,8 +1,8 @@
 """Client certificates that identify one user.
 
-Such a certificate is valid only for client authentication, so the peer port rejects it. It has the validity period and
-the CA of the shared client certificate. It therefore follows every renewal and CA rotation, and the status covers its
-expiry.
+Such a certificate is valid only for client authentication, so the peer port rejects it. It has the validity period, the
+key type and the CA of the shared client certificate. It therefore follows every renewal and CA rotation, and the status
+covers its expiry.
 """
 
 from __future__ import annotations
@@ -55,11 +55,12 @@ def user_certificate(
         return only_cas  # during a rotation, the members may not trust the new CA yet
     if not pem.fits(ca.chain[0], ca.key):
         return only_cas  # the CA is about to be replaced
-    since = shared.chain[0].not_valid_before_utc
+    since, key_type = shared.chain[0].not_valid_before_utc, pem.key_type_of(shared.chain[0])
     if stored is not None and stored.chain:
         leaf = stored.chain[0]
         current = leaf.not_valid_before_utc == since and pem.signed_by(leaf, ca.chain[:1])
-        if current and leaf.subject.rfc4514_string() == f"CN={user}" and pem.fits(leaf, stored.key):
+        matches = leaf.subject.rfc4514_string() == f"CN={user}" and key_type in (None, pem.key_type_of(leaf))
+        if current and matches and pem.fits(leaf, stored.key):
             return only_cas
-    leaf, key = pem.issue(ca.chain[0], ca.key, user, (), since + pem.CLOCK_SKEW)
+    leaf, key = pem.issue(ca.chain[0], ca.key, user, (), since + pem.CLOCK_SKEW, key_type)
     return data((leaf, *ca.cross_signed), key, shared.authorities)

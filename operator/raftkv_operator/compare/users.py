@@ -6,6 +6,7 @@ operator resets it with the token of the members' admin API.
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 import time
 from collections.abc import Callable, Collection
@@ -89,6 +90,8 @@ class UserReader:
     plan: AuthPlan = field(default_factory=AuthPlan)
     _certificates: dict[str, Object | None] = field(default_factory=dict, repr=False)
     """The certificate Secrets that this pass has read, by name."""
+    _issued: dict[str, tuple[object, Object]] = field(default_factory=dict, repr=False)
+    """Each user's TLS keys, with the versions of their inputs. A pass writes one Secret, and RSA keys are slow."""
     _verified: dict[str, tuple[int, str, float]] = field(default_factory=dict, repr=False)
     """Verified passwords by user name, as (cluster ID, password, time of the check)."""
 
@@ -137,6 +140,7 @@ class UserReader:
         ``members`` is None while the members reject Auth calls. ``closed`` is set while they reject clients.
         """
         self.begin_pass()
+        self._issued = {user.name: self._issued[user.name] for user in auth.users if user.name in self._issued}
         try:
             problems = [await self._secret(user, owner, by_tls, tls) for user in auth.users]
             writes = tuple(Step("WriteSecret", name) for name in self.plan.writes)
@@ -224,7 +228,11 @@ class UserReader:
             return (shared or {}).get("data") or {}
         raw_ca = await self._certificate_secret(owner, owner.names.ca_secret)
         stored, ca = (CertificateSecret.read(raw) if raw is not None else None for raw in (present, raw_ca))
-        return user_certificate(user, stored, CertificateSecret.read(shared), ca)
+        versions = [raw and raw["metadata"]["resourceVersion"] for raw in (present, shared, raw_ca)]
+        if user not in self._issued or self._issued[user][0] != versions:
+            found = await asyncio.to_thread(user_certificate, user, stored, CertificateSecret.read(shared), ca)
+            self._issued[user] = versions, found
+        return self._issued[user][1]
 
     async def _certificate_secret(self, owner: Owner, name: str) -> Object | None:
         if name not in self._certificates:

@@ -80,6 +80,7 @@ VALID_SPECS = [
     {"replicas": 3, "image": {"repository": "raftkv"}},
     {"replicas": 3, "scheduling": {"nodeSelector": {"example.com/disk": "fast", "cheap": ""}}},
     {"replicas": 3, "tls": {}},
+    {"replicas": 3, "tls": {"privateKey": {"algorithm": "RSA", "size": 4096}}},
     {"replicas": 3, "tls": {"clients": "Both", "clientCertAuth": True, "names": ["db.example.com", "10.0.0.9"]}},
     {"replicas": 3, "tls": {"names": ["*.example.com", "fd00::1"], "issuerRef": {"name": "ca"}}},
     {"replicas": 3, "tls": {"secretName": "a", "clientSecretName": "b"}},
@@ -189,6 +190,11 @@ RULE_VIOLATIONS = [
         crd_messages.MESSAGE_RETENTION,
     ),
     ({"replicas": 3, "tls": {"secretName": "a"}}, crd_messages.MESSAGE_TLS_SECRETS),
+    ({"replicas": 3, "tls": {"privateKey": {"algorithm": "RSA", "size": 256}}}, crd_messages.MESSAGE_KEY_SIZE),
+    (
+        {"replicas": 3, "tls": {"privateKey": {"algorithm": "RSA"}, "secretName": "a", "clientSecretName": "b"}},
+        crd_messages.MESSAGE_KEY_SOURCE,
+    ),
     (
         {"replicas": 3, "tls": {"issuerRef": {"name": "x"}, "secretName": "a", "clientSecretName": "b"}},
         crd_messages.MESSAGE_TLS_SOURCE,
