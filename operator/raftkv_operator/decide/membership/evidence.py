@@ -52,6 +52,13 @@ class ReplacementCause:
         return self.reason in FINAL
 
 
+_FINAL_EXITS: Final = {
+    constants.EXIT_PROVEN_LOST: ReplacementCause("ProvenLost", "its log buffer has lost acknowledged entries"),
+    constants.EXIT_CORRUPT: ReplacementCause("Corrupt", "its data files are corrupt (they are kept for inspection)"),
+}
+"""The exit codes by which a member proves that its data is lost (J4)."""
+
+
 def replacement_cause(observed: Observed, member: MemberView) -> ReplacementCause | None:
     """Returns the reason why a member may be replaced, or None. The grace period is not checked here."""
     pod = member.pod
@@ -64,15 +71,16 @@ def replacement_cause(observed: Observed, member: MemberView) -> ReplacementCaus
         return None
     code = observed.last_exit(pod) if pod is not None else None
     # A member that is running again may have been repaired. Its earlier exit code must not cause an irreversible step.
-    final = code if pod is not None and not pod.running else None
-    if final == constants.EXIT_PROVEN_LOST:
-        return ReplacementCause("ProvenLost", "its log buffer has lost acknowledged entries")
-    if final == constants.EXIT_CORRUPT:
-        return ReplacementCause("Corrupt", "its data files are corrupt (they are kept for inspection)")
-    if member.active:
-        return None
-    absent = code == constants.EXIT_ABSENT and not member.has_other_buffer
-    if absent and pod is not None and pod.log_buffer.volatile:
+    if pod is not None and not pod.running and code in _FINAL_EXITS:
+        return _FINAL_EXITS[code]
+    return None if member.active else _missing_storage(observed, member, code)
+
+
+def _missing_storage(observed: Observed, member: MemberView, exit_code: int | None) -> ReplacementCause | None:
+    """Returns the evidence that the disk, the log buffer or the host of an unresponsive member is missing."""
+    volatile = member.pod is not None and member.pod.log_buffer.volatile
+    absent = exit_code == constants.EXIT_ABSENT and not member.has_other_buffer
+    if absent and volatile:
         return ReplacementCause("Absent", "its log buffer in memory was lost before it was drained", urgent=True)
     if member.other_disk or (absent and not _away_from_buffer(observed, member)):
         return ReplacementCause("Absent", "its disk or log buffer is missing")
@@ -80,7 +88,7 @@ def replacement_cause(observed: Observed, member: MemberView) -> ReplacementCaus
     if buffer_claim is not None and buffer_claim.lost:
         return ReplacementCause("Gone", "the PersistentVolume of its log buffer was deleted")
     lost = host_lost(observed, member)
-    if lost is not None and pod is not None and pod.log_buffer.volatile:
+    if lost is not None and volatile:
         lost = replace(lost, volatile=True)
     return _volume_gone(member) or lost
 
