@@ -30,10 +30,12 @@ def test_the_operator_process_reconciles_backups_and_schedules(api: Api, start: 
         found: dict[str, Any] = api.ask(lambda client: client.get(resource(one), "nightly", "default"))
         return found.get("status") or {}
 
-    operator = start(api.config)
     for one, more in ((BACKUPS, {"deletionPolicy": "Delete"}), (SCHEDULES, {"schedule": "@daily"})):
         body = {"metadata": {"name": "nightly"}, "spec": {"cluster": "demo", "to": TO, **more}}
         api.ask(lambda client, one=one, body=body: client.create(resource(one), body, "default"))
+        assert status(one) == {"observedGeneration": -1}, "Helm would treat a resource without a status as ready"
+    operator = start(api.config)
+    for one in (BACKUPS, SCHEDULES):
         until(
             f"the status of {one.plural}",
             lambda one=one: "RaftKVCluster demo does not exist" in status(one).get("message", ""),

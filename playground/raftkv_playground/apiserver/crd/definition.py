@@ -72,6 +72,7 @@ class CustomStrategy(Strategy):
     def prepare_create(self, item: Object, resources: Resources) -> None:
         if self.custom.has_status:
             item.pop("status", None)
+            self.default(item)  # a real server restores the default status whenever it reads the object
 
     def prepare_update(self, item: Object, old: Object, subresource: str) -> None:
         if subresource == "status":
