@@ -19,6 +19,7 @@ from raftkv_client.tasks import Tasks
 from raftkv_client.threads import Threads
 
 from tests.support.client.clusters import endpoints
+from tests.support.polling import async_wait_until
 
 TTL = 3000
 POLL_SECONDS = 0.003
@@ -41,7 +42,9 @@ class Environment:
             return self._record(step, self.now, in_thread(threads, self._inject(step), pause))
 
         async def do_async(tasks, step):
-            await until(lambda: not (isinstance(step, Pause) and self.fault == "stall"))
+            await async_wait_until(
+                lambda: not (isinstance(step, Pause) and self.fault == "stall"), WAIT_SECONDS, POLL_SECONDS
+            )
             return self._record(step, self.now, await in_task(tasks, self._inject(step)))
 
         monkeypatch.setattr(Threads, "_do", do)
@@ -58,13 +61,6 @@ class Environment:
             if response.TTL > 0:
                 self.renewed_at[response.ID] = sent_at
         return result
-
-
-async def until(condition):
-    deadline = time.monotonic() + WAIT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline
-        await asyncio.sleep(POLL_SECONDS)
 
 
 async def call(method, *arguments, **options):
@@ -137,7 +133,11 @@ class Machine:
     async def renew(self, _):
         environment = self.environment
         environment.now += TTL * 0.4
-        await until(lambda: all(environment.renewed_at[held.lease.id] == environment.now for held in self.holding()))
+        await async_wait_until(
+            lambda: all(environment.renewed_at[held.lease.id] == environment.now for held in self.holding()),
+            WAIT_SECONDS,
+            POLL_SECONDS,
+        )
 
     async def expire(self, _):
         self.environment.fault = self.random.choice(("stall", "outage"))

@@ -19,6 +19,7 @@ from typing import Any
 
 import yaml
 
+from tests.support import polling
 from tools import PackageUnavailable
 
 ROOT = Path(__file__).parents[2]
@@ -96,16 +97,11 @@ def wait_until(what: str, condition: Callable[[], bool], timeout_seconds: float)
     A kubectl failure counts as an unmet condition, because the API server may be busy or the object may not exist yet.
     """
     start = time.monotonic()
-    last = ""
-    while True:
-        try:
-            if condition():
-                return time.monotonic() - start
-        except (ScenarioError, KeyError, IndexError, ValueError) as error:
-            last = f" (last error: {error})"
-        if time.monotonic() - start > timeout_seconds:
-            raise ScenarioError(f"waited {timeout_seconds:.0f} s for {what}{last}")
-        time.sleep(_POLL_SECONDS)
+    errors = (ScenarioError, KeyError, IndexError, ValueError)
+    polling.wait_until(
+        what, condition, timeout_seconds, interval_seconds=_POLL_SECONDS, retry_on=errors, failure=ScenarioError
+    )
+    return time.monotonic() - start
 
 
 @contextmanager

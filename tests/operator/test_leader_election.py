@@ -19,6 +19,8 @@ from raftkv_operator.clients.write_guard import WriteGuard
 from raftkv_operator.handlers import Health
 from raftkv_operator.observe.interfaces import LEASES, PODS, Kube, KubeError, MemberError, Resource
 
+from tests.support.polling import async_wait_until
+
 P = ParamSpec("P")
 PLACE = ("raftkv-system", "raftkv-operator")
 
@@ -126,12 +128,6 @@ class Working:
         self.active -= 1
 
 
-async def _until(true: Callable[[], object]) -> None:
-    async with asyncio.timeout(10):
-        while not true():
-            await asyncio.sleep(0.005)
-
-
 @asynccontextmanager
 async def _operator(api: Api, name: str, working: Working) -> AsyncIterator[tuple[WriteGuard, Health, asyncio.Event]]:
     guard, health, stop = WriteGuard(), Health(), asyncio.Event()
@@ -153,13 +149,13 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_the_standby_operator_takes_over_after_a_clean_shutdown(quick: None) -> None:
     api, first, second = Api(), Working(), Working()
     async with _operator(api, "one", first) as (_, _, stop):
-        await _until(lambda: first.active)
+        await async_wait_until(lambda: first.active, seconds=10)
         async with _operator(api, "two", second) as (guard, health, _):
-            await _until(lambda: health.standby)
+            await async_wait_until(lambda: health.standby, seconds=10)
             assert (health.message(), health.waiting, guard.holds()) == ("standing by: one holds the Lease", "", False)
             assert (first.active, second.times) == (1, 0)
             stop.set()
-            await _until(lambda: second.active)
+            await async_wait_until(lambda: second.active, seconds=10)
             assert first.active == 0
             assert (health.message(), guard.holds()) == ("ok", True)
 
@@ -168,17 +164,17 @@ async def test_the_standby_operator_takes_over_after_a_clean_shutdown(quick: Non
 async def test_an_operator_stops_when_it_loses_the_lease_and_resumes_when_it_regains_it(quick: None) -> None:
     api, working = Api(), Working()
     async with _operator(api, "one", working) as (guard, health, _):
-        await _until(lambda: working.active)
+        await async_wait_until(lambda: working.active, seconds=10)
         api.away = True
-        await _until(lambda: not guard.holds())
-        await _until(lambda: not working.active)
-        await _until(lambda: "no answer" in health.waiting)
+        await async_wait_until(lambda: not guard.holds(), seconds=10)
+        await async_wait_until(lambda: not working.active, seconds=10)
+        await async_wait_until(lambda: "no answer" in health.waiting, seconds=10)
         api.away = False
-        await _until(lambda: working.active)
+        await async_wait_until(lambda: working.active, seconds=10)
         assert working.times == 2
         assert api.lease is not None
         api.lease["spec"]["holderIdentity"] = "two"
-        await _until(lambda: not working.active)
+        await async_wait_until(lambda: not working.active, seconds=10)
         assert not guard.holds()
 
 

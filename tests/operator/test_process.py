@@ -25,8 +25,9 @@ from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, STATEFUL_SETS, 
 from raftkv_playground.client import Resource as ApiResource
 
 from tests.support.operator.fakes import FakeKube, FakeMembers
-from tests.support.operator.processes import RAFTKV, TIMEOUT_SECONDS, Api, Operator, api, start, until
+from tests.support.operator.processes import RAFTKV, TIMEOUT_SECONDS, Api, Operator, api, start
 from tests.support.operator.world import NAME, NAMESPACE, World, sample, settled
+from tests.support.polling import wait_until
 
 __all__ = ["api", "start"]  # fixtures
 
@@ -39,15 +40,15 @@ DEFINITIONS = ApiResource("apiextensions.k8s.io", "v1", "customresourcedefinitio
 def test_the_operator_waits_for_its_crd_and_survives_its_deletion(api: Api, start: Callable[[Path], Operator]) -> None:
     operator = start(api.config)
     absent = (200, "waiting: the custom resource definition is not installed")
-    until("it waits, and is healthy", lambda: operator.health() == absent)
+    wait_until("it waits, and is healthy", lambda: operator.health() == absent)
     for _ in range(2):
         api.install()
         body = {"metadata": {"name": NAME}, "spec": {**sample(1), "paused": True}}
         api.ask(lambda client, body=body: client.create(RAFTKV, body, NAMESPACE))
-        until("the cluster is cared for", lambda: api.status().get("phase") == "Paused")
+        wait_until("the cluster is cared for", lambda: api.status().get("phase") == "Paused")
         assert operator.health() == (200, "ok")
         api.ask(lambda client: client.delete(DEFINITIONS, f"{constants.PLURAL}.{constants.GROUP}"))
-        until("the cluster and its definition go, and it waits again", lambda: operator.health() == absent)
+        wait_until("the cluster and its definition go, and it waits again", lambda: operator.health() == absent)
     assert operator.stop() == 0
     assert "Traceback" not in operator.log.read_text()
     assert "the custom resource definition is not installed" in operator.log.read_text()
@@ -65,21 +66,21 @@ def test_the_standby_operator_takes_over_when_the_leader_freezes_or_exits(
     body = {"metadata": {"name": NAME}, "spec": {**sample(1), "paused": True}}
     api.ask(lambda client: client.create(RAFTKV, body, NAMESPACE))
     first = start(api.config, lease)
-    until("the first one acts", lambda: leads(first) and api.status().get("phase") == "Paused")
+    wait_until("the first one acts", lambda: leads(first) and api.status().get("phase") == "Paused")
     second = start(api.config, lease)
-    until("the second one stands by, ready", lambda: second.health("readyz")[1].startswith("standing by"))
+    wait_until("the second one stands by, ready", lambda: second.health("readyz")[1].startswith("standing by"))
     assert second.health("readyz")[0] == 200
     assert not leads(second)
     first.process.send_signal(signal.SIGSTOP)
     began = time.monotonic()
-    until("the second one acts", lambda: leads(second))
+    wait_until("the second one acts", lambda: leads(second))
     assert time.monotonic() - began < TAKEOVER_SECONDS
     first.process.send_signal(signal.SIGCONT)
-    until("the first one wakes up and stands by", lambda: first.health()[1].startswith("standing by"))
+    wait_until("the first one wakes up and stands by", lambda: first.health()[1].startswith("standing by"))
     assert not leads(first)
     assert second.stop() == 0
     began = time.monotonic()
-    until("the first one acts again", lambda: leads(first))
+    wait_until("the first one acts again", lambda: leads(first))
     assert time.monotonic() - began < DURATION_SECONDS / 2, "a released Lease is available immediately"
 
 
@@ -95,7 +96,7 @@ def test_the_operator_waits_for_an_unreachable_api_server_and_stops_cleanly(
             "users: [{name: u, user: {}}], contexts: [{name: x, context: {cluster: c, user: u}}], current-context: x}"
         )
         operator = start(config)
-        code, words = until(
+        code, words = wait_until(
             "it says what it waits for", lambda: "waiting" in operator.health()[1] and operator.health()
         )
         assert code == 200 and "Unreachable" in words

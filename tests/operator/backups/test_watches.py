@@ -11,7 +11,8 @@ from raftkv_playground.apply import apply, documents
 from raftkv_playground.client import Resource as ApiResource
 
 from tests.support.operator.backup_world import TO
-from tests.support.operator.processes import ROOT, Api, Operator, api, start, until
+from tests.support.operator.processes import ROOT, Api, Operator, api, start
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -36,11 +37,11 @@ def test_the_operator_process_reconciles_backups_and_schedules(api: Api, start: 
         assert status(one) == {"observedGeneration": -1}, "Helm would treat a resource without a status as ready"
     operator = start(api.config)
     for one in (BACKUPS, SCHEDULES):
-        until(
+        wait_until(
             f"the status of {one.plural}",
             lambda one=one: "RaftKVCluster demo does not exist" in status(one).get("message", ""),
         )
     api.ask(lambda client: client.delete(resource(BACKUPS), "nightly", "default"))
-    until("it goes", lambda: not api.ask(lambda client: client.list(resource(BACKUPS), "default"))[0])
+    wait_until("it goes", lambda: not api.ask(lambda client: client.list(resource(BACKUPS), "default"))[0])
     assert operator.stop() == 0
     assert "Traceback" not in operator.log.read_text()

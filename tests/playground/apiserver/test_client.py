@@ -11,18 +11,11 @@ import pytest
 from raftkv_playground.client import CONFIG_MAPS, NAMESPACES, ApiClient, ApiError, Informer, WatchEvent
 
 from tests.playground.apiserver.harness import Cluster
+from tests.support.polling import async_wait_until
 
 
 def _map(name: str, **data: str) -> dict[str, Any]:
     return {"metadata": {"name": name, "labels": {"app": "t"}}, "data": data}
-
-
-async def _until(condition: Callable[[], bool]) -> None:
-    for _ in range(500):
-        if condition():
-            return
-        await asyncio.sleep(0.01)
-    raise AssertionError("the condition did not come true")
 
 
 def test_client_creates_patches_replaces_lists_and_deletes_objects(run: Callable[..., None]) -> None:
@@ -70,13 +63,13 @@ def test_informer_tracks_changes_and_survives_compaction(run: Callable[..., None
         await asyncio.wait_for(informer.synced.wait(), 10)
         assert seen == [("ADDED", "a")]
         await c.admin.patch(CONFIG_MAPS, "a", "default", {"data": {"k": "2"}})
-        await _until(lambda: seen[-1] == ("MODIFIED", "a"))
+        await async_wait_until(lambda: seen[-1] == ("MODIFIED", "a"), seconds=5)
         # Close the informer's watch, and drop the history that it needs before it reconnects.
         c.server.store.close_watchers()
         for n in range(20):
             await c.admin.create(CONFIG_MAPS, _map(f"b{n}"), "default")
         await c.admin.delete(CONFIG_MAPS, "a", "default")
-        await _until(lambda: len(informer.store) == 20 and ("DELETED", "a") in seen)
+        await async_wait_until(lambda: len(informer.store) == 20 and ("DELETED", "a") in seen, seconds=5)
         assert informer.get("b7", "default") is not None
         await informer.stop()
 

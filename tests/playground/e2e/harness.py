@@ -7,7 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable
@@ -17,6 +16,8 @@ from typing import Any
 import pytest
 import yaml
 
+from tests.support.polling import wait_until
+
 APP = Path(__file__).with_name("app.py")
 TIMEOUT_SECONDS = 60.0
 """Timeout for every wait. It is generous, because the machine may be busy."""
@@ -24,15 +25,10 @@ TIMEOUT_SECONDS = 60.0
 
 def eventually(what: str, check: Callable[[], Any]) -> Any:
     """Retries ``check`` after an exception or a false value, and returns its first true value."""
-    deadline, last = time.monotonic() + TIMEOUT_SECONDS, None
-    while time.monotonic() < deadline:
-        try:
-            if value := check():
-                return value
-        except (AssertionError, LookupError, OSError, urllib.error.URLError, subprocess.CalledProcessError) as error:
-            last = error
-        time.sleep(0.1)
-    pytest.fail(f"{what} did not come true: {last}")
+    errors = (AssertionError, LookupError, OSError, subprocess.CalledProcessError)
+    return wait_until(
+        what, check, TIMEOUT_SECONDS, interval_seconds=0.1, retry_on=errors, failure=pytest.fail.Exception
+    )
 
 
 def fetch(url: str) -> str:

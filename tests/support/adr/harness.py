@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,6 +16,8 @@ from raftkv_node.adr.records import RECORD_ALIGN_BYTES
 from raftkv_node.adr.ring_file import RingFile, find_rings, ring_directory
 from raftkv_node.adr.ring_log import DrainedLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
+
+from tests.support.polling import wait_until
 
 KIB = 1 << 10
 #: Small enough to enumerate, large enough for a few records: two header pages and the data.
@@ -168,10 +169,7 @@ def append_durably(log: Log, batch: Iterable[Record]) -> int:
 
 
 def until(condition: Any) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, "it did not happen"
-        time.sleep(0.001)
+    wait_until("the condition", condition, TIMEOUT_SECONDS, interval_seconds=0.001)
 
 
 def last_lsn(segment: Path, start_lsn: int) -> int:

@@ -10,6 +10,8 @@ from typing import Any
 import grpc
 from raftkv_node import _engine as native
 
+from tests.support.polling import wait_until
+
 ECHO = "/test.Service/Echo"  # unary: returns the request
 FAIL = "/test.Service/Fail"  # unary: returns PERMISSION_DENIED with the request as the message
 HANG = "/test.Service/Hang"  # unary: never responds
@@ -23,12 +25,7 @@ _STREAMING = {CHAT, FLOOD, MUTE}
 
 def wait_for(condition: Callable[[], Any], what: str, seconds: float = 20.0) -> Any:
     """Waits until `condition` is true and returns its value."""
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
-        if value := condition():
-            return value
-        time.sleep(0.005)
-    raise AssertionError(f"not within {seconds} s: {what}")
+    return wait_until(what, condition, seconds, interval_seconds=0.005)
 
 
 class Harness:

@@ -7,7 +7,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Awaitable, Callable, Iterator
@@ -21,21 +20,12 @@ from raftkv_playground.client import ApiClient
 from raftkv_playground.client import Resource as ApiResource
 
 from tests.support.operator.world import NAME, NAMESPACE
+from tests.support.polling import wait_until
 
 ROOT = Path(__file__).parents[3]
 TIMEOUT_SECONDS = 60.0
 
 RAFTKV = ApiResource(constants.GROUP, constants.VERSION, constants.PLURAL, constants.KIND, True)
-
-
-def until(what: str, true: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while time.monotonic() < deadline:
-        found = true()
-        if found:
-            return found
-        time.sleep(0.1)
-    raise AssertionError(f"not within {TIMEOUT_SECONDS:.0f} s: {what}")
 
 
 class Api:
@@ -67,7 +57,7 @@ def api(tmp_path: Path) -> Iterator[Api]:
     state = tmp_path / "api"
     process = subprocess.Popen([sys.executable, "-m", "raftkv_playground.apiserver", "--state-dir", str(state)])
     try:
-        until("a kubeconfig", (state / "kubeconfig").is_file)
+        wait_until("a kubeconfig", (state / "kubeconfig").is_file)
         found = Api(state / "kubeconfig")
         found.ask(lambda client: client.wait_ready())
         yield found

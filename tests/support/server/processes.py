@@ -10,7 +10,6 @@ import signal
 import ssl
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -21,18 +20,11 @@ from pathlib import Path
 import grpc
 
 from tests.support.machine import cpu_seconds, free_ports, memory_bytes, thread_seconds
+from tests.support.polling import wait_until
 
 RAFTKV = str(Path(sys.executable).with_name("raftkv"))
 START_SECONDS = 60.0
 """Timeout of every wait. It is long enough to distinguish a hang from slow progress on a small, busy machine."""
-
-
-def wait_until(what: str, condition: Callable[[], bool], seconds: float = START_SECONDS) -> None:
-    """Waits for a condition. On timeout, raises an AssertionError that includes `what`."""
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, f"no {what} within {seconds:.0f} s"
-        time.sleep(0.05)
 
 
 @dataclass

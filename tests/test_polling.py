@@ -1,0 +1,30 @@
+"""The shared polling helpers fail when their condition stays false. Many tests have no other assertion."""
+
+import asyncio
+from unittest.mock import Mock
+
+import pytest
+
+from tests.support.polling import async_wait_until, wait_until
+
+
+def test_the_first_true_value_is_returned() -> None:
+    condition = Mock(side_effect=[None, KeyError(), "m1"])
+    assert wait_until("a leader", condition, interval_seconds=0, retry_on=(KeyError,)) == "m1"
+
+
+def test_a_condition_that_stays_false_fails() -> None:
+    with pytest.raises(AssertionError, match="for a leader"):
+        wait_until("a leader", lambda: False, 0.01)
+    with pytest.raises(AssertionError):
+        asyncio.run(async_wait_until(lambda: False, 0.01))
+
+
+def test_a_timeout_reports_the_last_retried_error() -> None:
+    with pytest.raises(RuntimeError, match="last error: refused"):
+        wait_until("a leader", Mock(side_effect=OSError("refused")), 0, retry_on=(OSError,), failure=RuntimeError)
+
+
+def test_an_unlisted_error_is_not_retried() -> None:
+    with pytest.raises(KeyError):
+        wait_until("a leader", Mock(side_effect=[KeyError(), True]), retry_on=(OSError,))
