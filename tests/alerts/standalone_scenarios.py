@@ -21,6 +21,7 @@ from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel
 from tests.support.server.volumes import on_volumes
 from tests.support.store.divergence import diverge
 from tests.support.values import incompressible
+from tests.support.writer import Writer
 
 _STALLING = Path(__file__).parents[2] / "playground" / "raftkv_playground" / "page" / "stalling"
 _VALUE = incompressible(100_000)
@@ -50,25 +51,12 @@ def members(
         yield made
 
 
-@contextmanager
-def writing(endpoint: str, value: bytes = b"x") -> Iterator[None]:
-    """Runs a client that writes continuously and ignores errors."""
-    stopped = threading.Event()
-
-    def put() -> None:
-        with channel(endpoint) as connection:
-            stub = rpc_pb2_grpc.KVStub(connection)  # type: ignore[no-untyped-call]
-            while not stopped.wait(0.01):
-                with suppress(grpc.RpcError):
-                    stub.Put(rpc_pb2.PutRequest(key=b"k", value=value), timeout=5)
-
-    thread = threading.Thread(target=put)
-    thread.start()
-    try:
-        yield
-    finally:
-        stopped.set()
-        thread.join()
+def writing(endpoint: str, value: bytes = b"x") -> Writer:
+    """Returns a client that continuously overwrites one key and ignores errors."""
+    entry = "k", value.decode("latin-1")
+    return Writer(
+        endpoint, prefix="", threads=1, deadline_seconds=5, pause_seconds=0.01, connect=channel, entry=lambda _: entry
+    )
 
 
 def killed(stage: Stage) -> None:

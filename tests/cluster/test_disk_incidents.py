@@ -18,7 +18,7 @@ from tests.cluster.shell import shell
 from tests.e2e.host_control import real_hosts
 from tests.e2e.kube import member_pods, settled
 from tests.e2e.trials import DISK, Trial
-from tests.e2e.writer import check_writes
+from tests.e2e.write_checks import check_writes
 from tests.support import procedures
 
 _SMALL_MIB = 192

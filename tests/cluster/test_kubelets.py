@@ -17,7 +17,7 @@ from tests.cluster.helpers import ONE_PER_HOST
 from tests.e2e.kube import START_SECONDS, Kubectl, member_pods
 from tests.e2e.restore_checks import CLAIM, claim_volume, resource, save
 from tests.e2e.trials import DISK, PMEM_BUFFER, Trial
-from tests.e2e.writer import check_writes
+from tests.e2e.write_checks import check_writes
 
 NewCluster = Callable[..., Trial]
 _HOSTNAME = "kubernetes.io/hostname"

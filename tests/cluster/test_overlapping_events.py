@@ -27,7 +27,7 @@ from tests.e2e.kube import CLIENT_PORT, Kubectl, ScenarioError, member_pods
 from tests.e2e.media import LOCAL_CLAIM, LOCAL_DISK, MEMORY
 from tests.e2e.secure_clients import client_of, tls_client
 from tests.e2e.trials import DISK, PMEM_BUFFER, Trial
-from tests.e2e.writer import Connect, insecure_channel
+from tests.support.writer import Connect, insecure_channel
 
 BUFFERS = (MEMORY, PMEM_BUFFER, DISK, LOCAL_CLAIM, LOCAL_DISK)
 WORKERS = [hosts.worker_name(number) for number in range(1, 5)]

@@ -11,7 +11,8 @@ from tests.cluster.setup import NAMESPACE, RELEASE, VERSION
 from tests.e2e.kube import Kubectl, ScenarioError, member_pods, wait_until
 from tests.e2e.restore_checks import claim_volume, save
 from tests.e2e.trials import DISK, Trial
-from tests.e2e.writer import History, check_writes
+from tests.e2e.write_checks import check_writes
+from tests.support.writer import History
 
 
 def _images(kubectl: Kubectl, selector: str) -> set[str]:

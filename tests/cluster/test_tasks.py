@@ -27,9 +27,10 @@ from tests.e2e.kube import START_SECONDS, Kubectl, member_pods, settled, wait_un
 from tests.e2e.load import Load, under_load
 from tests.e2e.secure_clients import as_user, client_of, tls_client
 from tests.e2e.trials import Trial
-from tests.e2e.writer import History, Writer, check_writes
+from tests.e2e.write_checks import check_writes
 from tests.support import procedures
 from tests.support.backup.s3_server import use_test_credentials
+from tests.support.writer import History, Writer
 from tools.releases import PREVIOUS
 
 _HOSTS = 5

@@ -36,7 +36,8 @@ from tests.e2e.kube import (
     settled,
     wait_until,
 )
-from tests.e2e.writer import Writer, check_writes
+from tests.e2e.write_checks import check_writes
+from tests.support.writer import Writer
 
 # The timeouts are generous enough for a small, busy machine. They detect hangs, not slowness.
 _STEP_SECONDS = 180.0

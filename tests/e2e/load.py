@@ -11,7 +11,8 @@ from typing import Any
 import grpc
 
 from tests.e2e.kube import CLIENT_PORT, Kubectl, member_pods, wait_until
-from tests.e2e.writer import LostWritesError, Writer, check_writes, insecure_channel
+from tests.e2e.write_checks import LostWritesError, check_writes
+from tests.support.writer import Writer, insecure_channel
 
 SERVING_TIMEOUT_SECONDS = 480.0
 """A timeout that only detects hangs, even with many members on two CPUs."""

@@ -8,7 +8,8 @@ from typing import Any
 
 from tests.e2e.kube import CLIENT_PORT, START_SECONDS, Kubectl, member_pods, settled, wait_until
 from tests.e2e.trials import DISK, Trial
-from tests.e2e.writer import History, Writer, check_writes
+from tests.e2e.write_checks import check_writes
+from tests.support.writer import History, Writer
 
 CLAIM = "saved"
 """The claim for the backup volume, which several hosts can use."""

@@ -11,7 +11,7 @@ import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.e2e.kube import CLIENT_PORT, Kubectl
-from tests.e2e.writer import CHANNEL_OPTIONS, Connect, insecure_channel
+from tests.support.writer import CHANNEL_OPTIONS, Connect, insecure_channel
 
 SECRET_RELOAD_SECONDS = 300.0
 """The timeout for a changed Secret to take effect. Kubelets update mounted Secrets only periodically."""

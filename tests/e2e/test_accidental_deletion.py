@@ -13,8 +13,9 @@ from tests.e2e.host_control import own_namespace, require_disposable_cluster
 from tests.e2e.kube import CLIENT_PORT, member_pods
 from tests.e2e.secure_clients import client_of, tls_client
 from tests.e2e.trials import Trial
-from tests.e2e.writer import check_writes, insecure_channel
+from tests.e2e.write_checks import check_writes
 from tests.support import procedures
+from tests.support.writer import insecure_channel
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

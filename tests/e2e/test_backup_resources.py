@@ -19,7 +19,8 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.e2e.host_control import FOREIGN
 from tests.e2e.kube import CLIENT_PORT, NAME, Kubectl, member_pods, settled, wait_until
 from tests.e2e.load import under_load
-from tests.e2e.writer import History, missing_writes
+from tests.e2e.write_checks import missing_writes
+from tests.support.writer import History
 
 _SECONDS = 180.0
 _RAFTKV = str(Path(sys.executable).with_name("raftkv"))

@@ -12,7 +12,7 @@ from tests.e2e.host_control import require_disposable_cluster
 from tests.e2e.kube import Kubectl, default_class, member_pods
 from tests.e2e.load import under_load
 from tests.e2e.trials import DISK, Trial
-from tests.e2e.writer import check_writes
+from tests.e2e.write_checks import check_writes
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 NewCluster = Callable[..., Trial]

@@ -10,7 +10,7 @@ from tests.e2e.host_control import FOREIGN
 from tests.e2e.kube import START_SECONDS, Kubectl, member_pods
 from tests.e2e.restore_checks import CLAIM, check_saved, claim_volume, resource, wait_for_new_cluster, writing
 from tests.e2e.trials import DISK, Trial
-from tests.e2e.writer import check_writes
+from tests.e2e.write_checks import check_writes
 from tests.support.backup.keys import new_key
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

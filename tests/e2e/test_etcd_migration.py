@@ -13,9 +13,10 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.e2e.kube import CLIENT_PORT, START_SECONDS, Kubectl, ScenarioError, member_pods, wait_until
 from tests.e2e.secure_clients import client_of
 from tests.e2e.trials import DISK, Trial
-from tests.e2e.writer import Writer, check_writes, insecure_channel
+from tests.e2e.write_checks import check_writes
 from tests.support.machine import free_ports
 from tests.support.server.etcd_process import EtcdProcess
+from tests.support.writer import Writer, insecure_channel
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

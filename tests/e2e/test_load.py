@@ -10,8 +10,9 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.e2e.kube import Kubectl
 from tests.e2e.load import REPORT_PROPERTIES, Row, table, under_load
-from tests.e2e.writer import LostWritesError, insecure_channel
+from tests.e2e.write_checks import LostWritesError
 from tests.support.server.processes import cluster
+from tests.support.writer import insecure_channel
 
 
 class _Kubectl:

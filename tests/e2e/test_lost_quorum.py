@@ -19,7 +19,8 @@ from tests.e2e.restore_checks import check_kept, claim_volume, save, wait_for_mo
 from tests.e2e.timeouts import NODE_GRACE_SECONDS
 from tests.e2e.trials import DISK, Trial
 from tests.e2e.watch_checks import first_response_after_resume
-from tests.e2e.writer import History, Writer, check_writes
+from tests.e2e.write_checks import check_writes
+from tests.support.writer import History, Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

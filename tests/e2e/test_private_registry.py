@@ -10,7 +10,8 @@ import pytest
 
 from tests.e2e.kube import Kubectl, member_pods
 from tests.e2e.trials import DISK, Trial
-from tests.e2e.writer import History, check_writes
+from tests.e2e.write_checks import check_writes
+from tests.support.writer import History
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -30,7 +30,8 @@ from tests.e2e.restore_checks import (
 )
 from tests.e2e.trials import DISK, Trial
 from tests.e2e.watch_checks import first_response_after_resume
-from tests.e2e.writer import History, check_writes
+from tests.e2e.write_checks import check_writes
+from tests.support.writer import History
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -11,9 +11,10 @@ from raftkv_node import __version__
 
 from tests.e2e.kube import START_SECONDS, Kubectl, cluster, member_pods, settled, wait_until
 from tests.e2e.trials import DISK, Trial
-from tests.e2e.writer import History, check_writes
+from tests.e2e.write_checks import check_writes
 from tests.support.machine import free_ports
 from tests.support.server.etcd_process import EtcdProcess
+from tests.support.writer import History
 
 pytestmark = pytest.mark.slow
 

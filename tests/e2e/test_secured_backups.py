@@ -13,7 +13,8 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.e2e.kube import CLIENT_PORT, START_SECONDS, Kubectl, member_pods, wait_until
 from tests.e2e.secure_clients import client_of
 from tests.e2e.trials import DISK, Trial
-from tests.e2e.writer import History, check_writes
+from tests.e2e.write_checks import check_writes
+from tests.support.writer import History
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

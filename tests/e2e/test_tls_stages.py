@@ -13,7 +13,7 @@ from tests.e2e.kube import CLIENT_PORT, Kubectl, member_pods, wait_until
 from tests.e2e.load import SERVING_TIMEOUT_SECONDS
 from tests.e2e.secure_clients import SECRET_RELOAD_SECONDS, presented_certificate, tls_client
 from tests.e2e.trials import Trial
-from tests.e2e.writer import Connect, Writer
+from tests.support.writer import Connect, Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -22,6 +22,7 @@ from raftkv_node.remote.client import Access, Remote
 
 from tests.support.server.etcd_process import EtcdProcess, etcd_programs
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.writer import Writer
 
 ALL = {"key": b"\0", "range_end": b"\0"}
 
@@ -60,35 +61,27 @@ class Client:
         self._channel.close()
 
 
-class Writer(threading.Thread):
-    """Continuously changes keys on a switchable cluster, and records the acknowledged writes."""
+def start_writer(endpoint: str, seed: int) -> Writer:
+    """Starts a client that continuously overwrites 50 keys under `w/` in random order."""
+    rng = random.Random(seed)
+    writer = Writer(
+        endpoint,
+        "w/",
+        threads=1,
+        deadline_seconds=20,
+        pause_seconds=0.002,
+        connect=channel,
+        entry=lambda number: (str(rng.randrange(50)), str(number)),
+        wait_for_ready=True,
+    )
+    writer.start()
+    return writer
 
-    def __init__(self, endpoint: str, seed: int) -> None:
-        super().__init__(daemon=True)
-        self.endpoint = endpoint
-        self.last: dict[bytes, tuple[bytes, int]] = {}
-        """Maps each key to its last acknowledged value and revision."""
-        self.refused = 0
-        self._random = random.Random(seed)
-        self._stopped = threading.Event()
-        self.start()
 
-    def run(self) -> None:
-        at, client = self.endpoint, Client(self.endpoint)
-        number = 0
-        while not self._stopped.wait(0.002):
-            if at != self.endpoint:
-                at, client = self.endpoint, Client(self.endpoint)
-            number += 1
-            key, value = b"w/%d" % self._random.randrange(50), b"%d" % number
-            try:
-                self.last[key] = value, client.put(key, value)
-            except grpc.RpcError:
-                self.refused += 1
-
-    def stop(self) -> None:
-        self._stopped.set()
-        self.join()
+def last_writes(writer: Writer) -> dict[bytes, tuple[bytes, int]]:
+    """Maps each of the writer's keys to its last acknowledged value and revision."""
+    history = writer.history
+    return {key.encode(): (value.encode(), history.served[key][1]) for key, value in history.acknowledged.items()}
 
 
 class Watcher(threading.Thread):

@@ -24,11 +24,12 @@ from tests.moves.harness import (
     Follow,
     LeaseHolder,
     Watcher,
-    Writer,
     assert_same,
     etcd_from,
     fill,
     history,
+    last_writes,
+    start_writer,
     urls,
     wait_until_caught_up,
 )
@@ -59,7 +60,7 @@ def test_migration_from_etcd_loses_no_write_or_watch_event(etcd: Cluster, here: 
     fill(source, 1, KEYS)
     source.compact(KEYS // 3)
     watcher = Watcher(etcd.members[0].endpoint, KEYS // 3)
-    writer = Writer(etcd.members[0].endpoint, 1)
+    writer = start_writer(etcd.members[0].endpoint, 1)
     buffer = tmp_path / "own"
     follow = Follow(etcd, here, tmp_path / "first", "--buffer", str(buffer))
     follow.wait_for("serves reads")
@@ -77,7 +78,7 @@ def test_migration_from_etcd_loses_no_write_or_watch_event(etcd: Cluster, here: 
     cutover.wait_for("close the client ports")
     opened = time.monotonic()
     assert follow.process.wait(30) == 0, follow.log_text()
-    writer.endpoint = here.members[0].endpoint
+    writer.address = here.members[0].endpoint
     watcher.move(here.members[0].endpoint)
     with pytest.raises(grpc.RpcError, match="corrupt cluster"):
         source.put(b"k")
@@ -99,7 +100,7 @@ def test_migration_from_etcd_loses_no_write_or_watch_event(etcd: Cluster, here: 
     assert len(watcher.events) == len(set(watcher.events)), "something came twice"
     assert sorted({revision for revision, _, _ in watcher.events}) == list(range(KEYS // 3, newest + 1))
     now = {one.key: (one.value, one.mod_revision) for one in target.range(key=b"w/", range_end=b"w0").kvs}
-    assert now == writer.last
+    assert now == last_writes(writer)
 
 
 @long
@@ -230,7 +231,7 @@ def test_a_migration_resumes_after_kills_at_random_times(etcd: Cluster, here: Cl
     source, target = Client(etcd.members[0].endpoint), Client(here.members[0].endpoint)
     rng = random.Random(6)
     fill(source, 6, KEYS)
-    writer = Writer(etcd.members[0].endpoint, 6)
+    writer = start_writer(etcd.members[0].endpoint, 6)
     for number in range(KILLS):
         follow = Follow(etcd, here, tmp_path / "follow")
         time.sleep(rng.uniform(0.6, 1.6))
@@ -287,7 +288,7 @@ def test_a_replica_cluster_is_promoted_after_its_source_is_lost(here: Cluster, t
         source.compact(KEYS // 2)
         follow = Follow(first, here, tmp_path / "follow")
         follow.wait_for("serves reads")
-        writer = Writer(first.members[0].endpoint, 4)
+        writer = start_writer(first.members[0].endpoint, 4)
         level = wait_until_caught_up(source, target)
         assert_same(source, target, level)
         writer.stop()
@@ -299,7 +300,7 @@ def test_a_replica_cluster_is_promoted_after_its_source_is_lost(here: Cluster, t
     assert promoted.process.wait(30) == 0, promoted.log_text()
     assert "0 revisions are known to be missing" in promoted.log_text()
     assert {one.key: one.mod_revision for one in target.range(key=b"w/", range_end=b"w0").kvs} == {
-        key: revision for key, (_, revision) in writer.last.items()
+        key: revision for key, (_, revision) in last_writes(writer).items()
     }
     assert target.put(b"k") > last
     wait_until("end of the lock", lambda: not target.range(key=b"lock", range_end=b"").count)

@@ -2,56 +2,21 @@
 
 from __future__ import annotations
 
-import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
-import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.server.processes import START_SECONDS, Cluster, NodeProcess, channel, cluster, free_ports, wait_until
+from tests.support.writer import Writer
 
 SMALL_LOG = ("--log-retention-entries", "10", "--log-retention-bytes", "256Ki")
 VALUE_BYTES = 1000
 
 
-class Writer:
-    """A client that writes numbered keys without pause, and remembers the longest wait of one write."""
-
-    def __init__(self, endpoint: str) -> None:
-        self.written = 0
-        self.longest_seconds = 0.0
-        self.failures: list[str] = []
-        self._endpoint = endpoint
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._run)
-
-    def _run(self) -> None:
-        with channel(self._endpoint) as connection:
-            stub = rpc_pb2_grpc.KVStub(connection)
-            while not self._stop.is_set():
-                began = time.monotonic()
-                try:
-                    stub.Put(rpc_pb2.PutRequest(key=b"w/%d" % self.written, value=bytes(VALUE_BYTES)), timeout=30)
-                except grpc.RpcError as error:
-                    self.failures.append(str(error))  # A busy machine may cause a leader change.
-                    if len(self.failures) > 100:
-                        return
-                    continue
-                self.longest_seconds = max(self.longest_seconds, time.monotonic() - began)
-                self.written += 1
-
-    @contextmanager
-    def running(self) -> Iterator[Writer]:
-        self._thread.start()
-        try:
-            yield self
-        finally:
-            self._stop.set()
-            self._thread.join()
+def _large_entry(number: int) -> tuple[str, str]:
+    return str(number), "\0" * VALUE_BYTES
 
 
 def fill(node: NodeProcess, first: int, count: int) -> None:
@@ -121,10 +86,13 @@ def leader_and_lagging_follower(started: Cluster) -> tuple[NodeProcess, NodeProc
 def test_a_lagging_member_catches_up_from_a_snapshot_under_load(tmp_path: Path, mode: str) -> None:
     with cluster(tmp_path, 3, mode, SMALL_LOG) as started:
         leader, follower = leader_and_lagging_follower(started)
-        with Writer(leader.endpoint).running() as writer:
+        with Writer(
+            leader.endpoint, "w/", threads=1, deadline_seconds=30, connect=channel, entry=_large_entry
+        ) as writer:
             follower.start()
             wait_until("healthy follower", follower.healthy)
-            wait_until("writes", lambda: writer.written > 50)
+            wait_until("writes", lambda: writer.count() > 50)
+            assert len(writer.history.maybe) <= 100, writer.history.errors  # A busy machine may cause a leader change.
             # The installed backend was opened under the snapshot's name, and its directory is renamed meanwhile.
             with channel(follower.endpoint) as connection:
                 rpc_pb2_grpc.MaintenanceStub(connection).Defragment(rpc_pb2.DefragmentRequest(), timeout=120)

@@ -1,4 +1,4 @@
-"""A client that continuously writes numbered keys and records the outcome of each write.
+"""A client that continuously writes keys and records the outcome of each write.
 
 A write has one of two outcomes. An *acknowledged* write must persist forever. A *maybe* write (after an error, a
 deadline or a broken connection) is either stored completely or not at all. No write is sent twice.
@@ -15,8 +15,6 @@ from dataclasses import dataclass, field
 import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.e2e.kube import CLIENT_PORT, ScenarioError
-
 CHANNEL_OPTIONS = [
     ("grpc.initial_reconnect_backoff_ms", 50),
     # gRPC uses the minimum reconnect backoff as the timeout of a connection attempt.
@@ -26,20 +24,8 @@ CHANNEL_OPTIONS = [
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 10_000),
 ]
-
-
-LOST = "acknowledged"
-"""The prefix of the message for a lost write."""
 Connect = Callable[[str], grpc.Channel]
 """Creates a channel to HOST:PORT."""
-
-
-class LostWritesError(ScenarioError):
-    """A member lacks acknowledged writes, or has keys that were never written. ``lost`` counts the former."""
-
-    def __init__(self, lost: int, message: str) -> None:
-        super().__init__(message)
-        self.lost = lost
 
 
 def insecure_channel(address: str) -> grpc.Channel:
@@ -77,8 +63,17 @@ class History:
         return max((b - a for a, b in itertools.pairwise(times)), default=0.0)
 
 
+def _numbered_entry(number: int) -> tuple[str, str]:
+    return f"{number:08d}", f"value-{number}"
+
+
 class Writer:
-    """Threads that put numbered keys through one address until they are stopped."""
+    """Threads that put keys through one address until they are stopped. As a context manager, it runs during the block.
+
+    `entry` maps the number of a write to its key, without the prefix, and its value. Values are sent as Latin-1, so
+    they can hold any bytes. If keys repeat, use one thread, so that the history has the last write of each key.
+    Assigning to `address` redirects the following writes.
+    """
 
     def __init__(
         self,
@@ -88,10 +83,14 @@ class Writer:
         deadline_seconds: float = 2,
         pause_seconds: float = 0,
         connect: Connect = insecure_channel,
+        entry: Callable[[int], tuple[str, str]] = _numbered_entry,
+        wait_for_ready: bool = False,
     ) -> None:
         self.history = History(prefix=prefix)
         self._pause_seconds = pause_seconds
-        self._address = address
+        self.address = address
+        self._entry = entry
+        self._wait_for_ready = wait_for_ready
         self._connect = connect
         self._prefix = prefix
         self._deadline_seconds = deadline_seconds
@@ -99,6 +98,13 @@ class Writer:
         self._next = 0
         self._stop = threading.Event()
         self._threads = [threading.Thread(target=self._write, daemon=True) for _ in range(threads)]
+
+    def __enter__(self) -> Writer:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
 
     def start(self) -> None:
         """Starts writing."""
@@ -114,22 +120,27 @@ class Writer:
 
     def count(self) -> int:
         """Acknowledged writes so far."""
-        return len(self.history.acknowledged)
+        return len(self.history.acknowledged_at)
 
     def _write(self) -> None:
-        with self._connect(self._address) as channel:
+        while not self._stop.is_set():
+            self._write_to(self.address)
+
+    def _write_to(self, address: str) -> None:
+        with self._connect(address) as channel:
             stub = rpc_pb2_grpc.KVStub(channel)
-            while not self._stop.is_set():
+            while not self._stop.is_set() and address == self.address:
                 with self._lock:
                     number, self._next = self._next, self._next + 1
-                self._put(stub, f"{self._prefix}{number:08d}", f"value-{number}")
+                key, value = self._entry(number)
+                self._put(stub, self._prefix + key, value)
                 if self._pause_seconds:
                     self._stop.wait(self._pause_seconds)
 
     def _put(self, stub: rpc_pb2_grpc.KVStub, key: str, value: str) -> None:
-        request = rpc_pb2.PutRequest(key=key.encode(), value=value.encode())
+        request = rpc_pb2.PutRequest(key=key.encode(), value=value.encode("latin-1"))
         try:
-            header = stub.Put(request, timeout=self._deadline_seconds).header
+            header = stub.Put(request, timeout=self._deadline_seconds, wait_for_ready=self._wait_for_ready).header
         except grpc.RpcError as error:
             with self._lock:
                 self.history.maybe[key] = value
@@ -141,55 +152,3 @@ class Writer:
             self.history.acknowledged[key] = value
             self.history.served[key] = header.cluster_id, header.revision
             self.history.acknowledged_at.append(time.monotonic())
-
-
-def missing_writes(
-    address: str, history: History, *, serializable: bool, connect: Connect = insecure_channel
-) -> list[str]:
-    """Returns one member's problems: acknowledged keys that are missing or differ, and keys that were never written."""
-    problems: list[str] = []
-    found: dict[str, str] = {}
-    key = history.prefix.encode()
-    end = key[:-1] + bytes([key[-1] + 1])
-    with connect(address) as channel:
-        stub = rpc_pb2_grpc.KVStub(channel)
-        while True:
-            request = rpc_pb2.RangeRequest(key=key, range_end=end, limit=5000, serializable=serializable)
-            answer = stub.Range(request, timeout=30)
-            found.update({kv.key.decode(): kv.value.decode() for kv in answer.kvs})
-            if not answer.more:
-                break
-            key = answer.kvs[-1].key + b"\0"
-    for name, value in history.acknowledged.items():
-        if found.get(name) != value:
-            problems.append(f"{LOST} {name} is {found.get(name)!r}, not {value!r}")
-    for name, value in found.items():
-        if name not in history.acknowledged and history.maybe.get(name) != value:
-            problems.append(f"{name} = {value!r} was never written")
-    return problems
-
-
-def check_writes(members: dict[str, str], history: History, connect: Connect = insecure_channel) -> list[str]:
-    """Checks that each member has every acknowledged write, and that the members' hashes agree.
-
-    Uses both serializable and linearizable reads. ``members`` maps names to addresses. Raises LostWritesError, or
-    ScenarioError if the hashes differ.
-    """
-    hashes: dict[str, tuple[int, int]] = {}
-    revision = 0
-    for name, host in members.items():
-        address = f"{host}:{CLIENT_PORT}"
-        for serializable in (False, True):
-            problems = missing_writes(address, history, serializable=serializable, connect=connect)
-            if problems:
-                kind = "serializable" if serializable else "linearizable"
-                lost = sum(problem.startswith(LOST) for problem in problems)
-                raise LostWritesError(lost, f"{name}, {kind}: {len(problems)} problems, e.g. {problems[:3]}")
-        with connect(address) as channel:
-            if not revision:
-                revision = rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"x")).header.revision
-            answer = rpc_pb2_grpc.MaintenanceStub(channel).HashKV(rpc_pb2.HashKVRequest(revision=revision), timeout=30)
-            hashes[name] = (answer.hash, answer.compact_revision)
-    if len(set(hashes.values())) != 1:
-        raise ScenarioError(f"the members' hashes differ at revision {revision}: {hashes}")
-    return list(members)
