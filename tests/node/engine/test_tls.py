@@ -14,7 +14,7 @@ from raftkv_node import _engine as native
 
 from tests.support.engine.certificates import Authority, Pair
 from tests.support.engine.harness import CHAT, ECHO, Harness, wait_for
-from tests.support.engine.tls_client import client_context
+from tests.support.engine.tls_client import client_context, status
 
 
 @pytest.fixture
@@ -113,6 +113,17 @@ def test_client_certificate_is_optional_unless_required(
     for client in (None, authority.pair("client")):
         with grpc.secure_channel(f"localhost:{server.port}", credentials(authority, client)) as channel:
             assert channel.unary_unary(ECHO)(b"x", timeout=10) == b"x"
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=lambda version: version.name)
+def test_untrusted_client_certificate_is_rejected_even_when_optional(
+    launch: Callable[..., Harness], authority: Authority, server_pair: Pair, tmp_path: Path, version: ssl.TLSVersion
+) -> None:
+    server = launch().start(tls=native.TlsConfig(server_pair.cert, server_pair.key, authority.file))
+    (tmp_path / "other").mkdir()
+    untrusted = Authority(tmp_path / "other").pair("client")  # The names match the trusted ones, but the keys differ.
+    clients = (untrusted, None, authority.pair("client"))
+    assert [status(server.port, client_context(client, version), "/health") for client in clients] == [0, 200, 200]
 
 
 def test_stalled_handshake_times_out(launch: Callable[..., Harness], server_pair: Pair) -> None:

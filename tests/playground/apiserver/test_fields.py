@@ -6,7 +6,7 @@ import copy
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from raftkv_playground.apiserver import fields
 from raftkv_playground.apiserver.errors import Failure
@@ -165,12 +165,20 @@ def _type_change(a: Any, b: Any) -> bool:
     return type(a) is not type(b)
 
 
+def _overlay(live: Any, config: Any) -> Any:
+    """Returns the expected result of a first apply without a schema: maps are merged, and other values are replaced."""
+    if isinstance(live, dict) and isinstance(config, dict):
+        return live | {key: _overlay(live.get(key), value) for key, value in config.items()}
+    return live if config is None and isinstance(live, dict) else config  # A null does not clear a map.
+
+
 @given(_objects, _objects)
+@example({"a": {"b": 1, "c": [1]}}, {"a": {"c": [2], "d": 3}})
 def test_applying_the_same_configuration_twice_changes_nothing(live: dict[str, Any], config: dict[str, Any]) -> None:
     managers: Managers = {}
-    first = Manager("m", "Apply", "v1", "", "t")
-    merged = fields.apply(live, config, ANY, managers, first, set(), True) or live
-    # Whatever the configuration says is in the result.
-    assert fields.field_set(config, ANY) <= fields.field_set(merged, ANY) | fields.field_set(config, ANY)
-    again = fields.apply(merged, config, ANY, managers, Manager("m", "Apply", "v1", "", "t"), set(), True)
-    assert again is None or again == merged
+    expected = copy.deepcopy(_overlay(live, config))
+    merged = fields.apply(live, config, ANY, managers, Manager("m", "Apply", "v1", "", "t"), set(), True) or live
+    assert merged == expected
+    owned = {identity: set(manager.paths) for identity, manager in managers.items()}
+    assert fields.apply(merged, config, ANY, managers, Manager("m", "Apply", "v1", "", "t"), set(), True) is None
+    assert {identity: manager.paths for identity, manager in managers.items()} == owned
