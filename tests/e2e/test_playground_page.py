@@ -18,6 +18,11 @@ from tests.e2e.kube import Kubectl
 from tests.support.browser import PROGRAM, Tab, browser
 
 SECONDS = 60.0
+PICTURE = os.environ.get("PICTURE")
+_RECORD_LABELS = """
+    const labels = new Set(), pen = document.getElementById('chart').getContext('2d'), fillText = pen.fillText;
+    pen.fillText = (text, ...position) => { labels.add(text); fillText.call(pen, text, ...position); };
+"""
 _NUMBER = "Number(document.getElementById('{}').textContent.replaceAll(',', ''))"
 _MEMBERS = "document.querySelectorAll('.member{}').length"
 
@@ -37,12 +42,15 @@ async def _wait_until_serving(tab: Tab) -> None:
     await tab.until(f"{_MEMBERS.format('')} == 3 && {_MEMBERS.format('.gone')} == 0", SECONDS)
     before, rounds = await tab.ask(_number("acknowledged")), await tab.ask("lastChecked")
     await tab.until(f"{_number('acknowledged')} > {before + 100} && lastChecked > {rounds + 1}", SECONDS)
+    if PICTURE:
+        await asyncio.sleep(6)  # Separates the faults on the chart.
 
 
 async def _inject_faults_and_check(address: str, folder: Path) -> None:
     async with browser(folder) as tab:
         await tab.open(address)
         await _wait_until_serving(tab)
+        await tab.ask(_RECORD_LABELS)
         await tab.ask("document.querySelector('.member.leads button').click()")
         await tab.until(_MEMBERS.format(".gone"), SECONDS)
         await _wait_until_serving(tab)
@@ -50,13 +58,15 @@ async def _inject_faults_and_check(address: str, folder: Path) -> None:
         await tab.until("document.getElementById('stall').className == 'on'", SECONDS)
         await _wait_until_serving(tab)  # the log buffers absorb the writes meanwhile
         await tab.ask("document.getElementById('stall').click()")
+        if PICTURE:
+            await _wait_until_serving(tab)
         await tab.ask("document.getElementById('kill-all').click()")
         await tab.until(_MEMBERS.format(".gone"), SECONDS)
         await _wait_until_serving(tab)
         assert await tab.ask("document.getElementById('lost').textContent") == "0"
-        if picture := os.environ.get("PICTURE"):
-            await asyncio.sleep(20)
-            await tab.screenshot(Path(picture))
+        assert {"leader killed", "disks stalled", "all members killed"} <= set(await tab.ask("[...labels]"))
+        if PICTURE:
+            await tab.screenshot(Path(PICTURE))
 
 
 def test_members_killed_from_the_page_recover_without_losing_writes(live_cluster: Kubectl, tmp_path: Path) -> None:
