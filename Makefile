@@ -50,6 +50,65 @@ WITH_PROGRESS = set -o pipefail; mkdir -p build; $(PIP_INSTALL) --verbose --no-d
 .DEFAULT_GOAL := help
 .PHONY: $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' $(MAKEFILE_LIST))
 
+##@ Everyday work (CONTRIBUTING.md)
+
+## Create .venv with the development packages, build the Rust engine, and install the package in editable mode.
+venv: $(VENV)/.built $(VENV)/.deps
+
+## Run the playground with a sample cluster until Ctrl-C.
+up: $(VENV)/.built
+	@printf 'export KUBECONFIG=%q PATH=%q:"$$PATH"\n' "$(CURDIR)/build/kubeconfig" "$(CURDIR)/$(BIN):$(CURDIR)/build/bin" >build/env
+	@echo "To use kubectl and etcdctl in another terminal, first run: source build/env"
+	@$(BIN)/raftkv playground up --sample deploy/samples/three-nodes.yaml --kubeconfig build/kubeconfig
+
+## Format the Python and Rust sources.
+format: venv
+	$(BIN)/ruff format .
+	$(BIN)/ruff check --fix .
+	for crate in $(CRATES); do cargo fmt --manifest-path $$crate/Cargo.toml; done
+
+## Check formatting, lint rules, types and import contracts.
+lint: venv
+	$(BIN)/ruff format --check .
+	$(BIN)/ruff check .
+	$(BIN)/mypy
+	$(BIN)/lint-imports
+	cd client && ../$(BIN)/lint-imports
+	$(BIN)/python -m pytest -q tests/test_source_rules.py
+	for crate in $(CRATES); do cargo fmt --manifest-path $$crate/Cargo.toml --check || exit 1; done
+	cargo clippy --quiet --locked --manifest-path node/native/Cargo.toml --all-targets -- -D warnings
+
+## Run lint and the unit tests.
+check: venv
+	@$(RUN_LEVEL)
+
+## Run the quick tests and the demo. This requires neither root nor Docker.
+## SUITES=NAME,...
+test: venv
+	@$(RUN_LEVEL)
+
+## Run the suites that CI runs after `make test`.
+## SUITES=NAME,...
+test-ci: venv
+	@$(RUN_LEVEL)
+
+## Regenerate the chart's CRDs and the operator's defaults from deploy/crd*.yaml.
+generate: venv
+	$(BIN)/python -m tools.generate
+
+## Regenerate the reference tables, check the manual, and build its site into build/docs/site.
+docs: generate $(DOCS_VENV)/.deps
+	$(BIN)/python -m tools.reference
+	$(BIN)/python -m pytest -q tests/test_documentation.py tests/docs tests/node/adr/test_log_library.py
+	$(BIN)/python -m tools.docs_site
+	$(DOCS_VENV)/bin/zensical build --clean --strict --config-file build/docs/mkdocs.yml
+	@echo "To read the site, run: python3 -m http.server --bind 127.0.0.1 --directory build/docs/site"
+
+## Delete .venv, all build output, and the cluster of `make cluster`.
+clean:
+	[ ! -d build/cluster ] || $(CLUSTER) down
+	rm -rf $(VENV) build dist node/native/target
+
 ##@ Set up
 
 ## List the targets.
@@ -64,9 +123,6 @@ binaries: $(VENV)/.runtime
 
 prerequisites:
 	@tools/prerequisites.sh $(if $(wildcard $(VENV)/.runtime),$(BIN)/python,$(PYTHON))
-
-## Create .venv with the development packages, build the Rust engine, and install the package in editable mode.
-venv: $(VENV)/.built $(VENV)/.deps
 
 $(VENV)/.runtime: requirements-runtime.lock | prerequisites
 	@echo "Installing the Python packages into $(VENV)"
@@ -86,72 +142,30 @@ $(VENV)/.built: $(VENV)/.runtime pyproject.toml $(NATIVE) | binaries
 	@echo "$(CURDIR)" > "$$($(BIN)/python -c 'import site; print(site.getsitepackages()[0])')/raftkv-checkout.pth"
 	@touch $@
 
-## Install the Debian packages that CI and the long suites require. Run it as root.
-packages:
-	command -v apt-get >/dev/null || { echo "apt-get was not found. Install these packages manually: $(PACKAGES)"; exit 1; }
-	apt-get -qq update
-	DEBIAN_FRONTEND=noninteractive apt-get -qq install --yes --no-install-recommends $(PACKAGES) >/dev/null
-
-## Run the playground with a sample cluster until Ctrl-C.
-up: $(VENV)/.built
-	@printf 'export KUBECONFIG=%q PATH=%q:"$$PATH"\n' "$(CURDIR)/build/kubeconfig" "$(CURDIR)/$(BIN):$(CURDIR)/build/bin" >build/env
-	@echo "To use kubectl and etcdctl in another terminal, first run: source build/env"
-	@$(BIN)/raftkv playground up --sample deploy/samples/three-nodes.yaml --kubeconfig build/kubeconfig
-
-## Run the end-to-end demo unattended.
-## INTERPRETED=1 omits the compilation.
-demo: $(if $(INTERPRETED),venv,compiled)
-	$(if $(INTERPRETED),,$(WITH_COMPILED)) $(BIN)/python -m tests.e2e.demo
-
-## Delete .venv, all build output, and the cluster of `make cluster`.
-clean:
-	[ ! -d build/cluster ] || $(CLUSTER) down
-	rm -rf $(VENV) build dist node/native/target
-
-##@ Develop
-
-## Format the Python and Rust sources.
-format: venv
-	$(BIN)/ruff format .
-	$(BIN)/ruff check --fix .
-	for crate in $(CRATES); do cargo fmt --manifest-path $$crate/Cargo.toml; done
-
-## Check formatting, lint rules, types and import contracts.
-lint: venv
-	$(BIN)/ruff format --check .
-	$(BIN)/ruff check .
-	$(BIN)/mypy
-	$(BIN)/lint-imports
-	cd client && ../$(BIN)/lint-imports
-	$(BIN)/python -m pytest -q tests/test_source_rules.py
-	for crate in $(CRATES); do cargo fmt --manifest-path $$crate/Cargo.toml --check || exit 1; done
-	cargo clippy --quiet --locked --manifest-path node/native/Cargo.toml --all-targets -- -D warnings
-
-## Regenerate the chart's CRDs and the operator's defaults from deploy/crd*.yaml.
-generate: venv
-	$(BIN)/python -m tools.generate
-
-## Regenerate the reference tables, check the manual, and build its site into build/docs/site.
-docs: generate $(DOCS_VENV)/.deps
-	$(BIN)/python -m tools.reference
-	$(BIN)/python -m pytest -q tests/test_documentation.py tests/docs tests/node/adr/test_log_library.py
-	$(BIN)/python -m tools.docs_site
-	$(DOCS_VENV)/bin/zensical build --clean --strict --config-file build/docs/mkdocs.yml
-	@echo "To read the site, run: python3 -m http.server --bind 127.0.0.1 --directory build/docs/site"
-
 # Only `make docs` needs the site generator, so .venv and CI do not install it.
 $(DOCS_VENV)/.deps: requirements-docs.lock
 	$(PYTHON) -m venv $(DOCS_VENV)
 	$(DOCS_VENV)/bin/python -m pip install --quiet --requirement requirements-docs.lock
 	touch $@
 
+## Install the Debian packages that CI and the long suites require. Run it as root.
+packages:
+	command -v apt-get >/dev/null || { echo "apt-get was not found. Install these packages manually: $(PACKAGES)"; exit 1; }
+	apt-get -qq update
+	DEBIAN_FRONTEND=noninteractive apt-get -qq install --yes --no-install-recommends $(PACKAGES) >/dev/null
+
+## Run the end-to-end demo unattended.
+## INTERPRETED=1 omits the compilation.
+demo: $(if $(INTERPRETED),venv,compiled)
+	$(if $(INTERPRETED),,$(WITH_COMPILED)) $(BIN)/python -m tests.e2e.demo
+
+##@ Build and release
+
 ## Regenerate the protobuf code from node/raftkv_node/pb/*.proto.
 protocol: venv
 	cd node && ../$(BIN)/python -m grpc_tools.protoc -I . --python_out=. --pyi_out=. --grpc_python_out=. raftkv_node/pb/*.proto
 	rm -f node/raftkv_node/pb/{kv,auth,peer}_pb2_grpc.py
 	$(BIN)/python -m tools.client_protocol
-
-##@ Build and release
 
 ## Build the mypyc-compiled modules into build/compiled.
 compiled: $(COMPILED)/.built
@@ -190,28 +204,12 @@ releases: venv
 freeze-release: venv
 	PYTHONPATH=client $(BIN)/python -m tests.compat.freeze
 
-##@ Test levels (docs/internals/testing.md)
-
-## Run lint and the unit tests.
-check: venv
-	@$(RUN_LEVEL)
-
-## Run the quick tests and the demo. This requires neither root nor Docker.
-## SUITES=NAME,...
-test: venv
-	@$(RUN_LEVEL)
-
-## Run the suites that CI runs after `make test`.
-## SUITES=NAME,...
-test-ci: venv
-	@$(RUN_LEVEL)
+##@ Test suites (docs/internals/testing.md)
 
 ## Run the long form of each suite that has not yet passed on this commit. All of them take several hours.
 ## STATUS=1 only prints the recorded results. SUITES=NAME,... PARALLEL=N
 test-all: venv
 	@$(RUN_LEVEL) $(if $(STATUS),--status)
-
-##@ Test suites
 
 ## Run the fast unit tests.
 test-unit: venv
@@ -221,6 +219,13 @@ test-unit: venv
 ## PART=quick|slow. LONG=1 adds the long tests. ONCE=1 omits the tests that test-compiled runs.
 test-sources: venv
 	$(if $(ONCE),TESTED_COMPILED="$(LEFT_TO_COMPILED)") $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder
+
+## Measure branch coverage of the member, the operator and the client into build/coverage/html.
+## TESTS='PATH ...' defaults to the quick tests. JOBS=2
+coverage: venv
+	rm -rf build/coverage
+	$(BIN)/coverage run -m pytest -q -n $(or $(JOBS),2) --dist loadfile $(or $(TESTS),$(MARKS_quick)); code=$$?; \
+	  $(BIN)/coverage combine --quiet && $(BIN)/coverage report && $(BIN)/coverage html && exit $$code
 
 ## Run the node's tests and the simulation on the compiled modules.
 test-compiled: test-compiled-node test-compiled-core

@@ -22,6 +22,7 @@ import grpc
 from tests.support.machine import cpu_seconds, free_ports, memory_bytes, thread_seconds
 from tests.support.polling import wait_until
 
+_SAVE_COVERAGE_SECONDS = 15.0
 RAFTKV = str(Path(sys.executable).with_name("raftkv"))
 START_SECONDS = 60.0
 """Timeout of every wait. It is long enough to distinguish a hang from slow progress on a small, busy machine."""
@@ -253,6 +254,19 @@ class Cluster:
                 one.wait()
 
 
+def _save_coverage(members: list[NodeProcess]) -> None:
+    """Stops the members cleanly under `make coverage`, because a killed process saves no measurements."""
+    if "COVERAGE_PROCESS_CONFIG" not in os.environ:
+        return
+    running = [one for one in members if one.running]
+    for one in running:
+        one.signal(signal.SIGCONT)
+        one.signal(signal.SIGTERM)
+    for one in running:
+        with suppress(subprocess.TimeoutExpired):
+            one.wait(_SAVE_COVERAGE_SECONDS)
+
+
 @contextmanager
 def cluster(
     root: Path,
@@ -276,6 +290,7 @@ def cluster(
         made.wait_for_feature_level()
         yield made
     finally:
+        _save_coverage(made.members)
         made.kill_all()
         if rings is not None:
             shutil.rmtree(rings, ignore_errors=True)
