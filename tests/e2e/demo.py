@@ -126,7 +126,7 @@ def _restarts(kubectl: Kubectl, pod: str) -> int:
 
 
 def delete_and_check_cleanup(kubectl: Kubectl, state: Path) -> None:
-    """Deleting the resource leaves no pod, no process, and no file but what the retention policy keeps."""
+    """Deleting the resource removes all pods and processes, and all files that the retention policy does not keep."""
     policy = cluster(kubectl)["spec"]["storage"]["retentionPolicy"]["whenDeleted"]
     kubectl.run("delete", "rkv", NAME, "--timeout=180s")
     wait_until("no pods", lambda: not kubectl.pods(f"raftkv.dev/cluster={NAME}"), _STEP_SECONDS)

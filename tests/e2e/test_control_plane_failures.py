@@ -146,7 +146,7 @@ def the_api_server_is_down(trial: Trial) -> None:
         end = time.monotonic() + AWAY_SECONDS
         while time.monotonic() < end:
             trial.wait_for_writes()
-    trial.wait("state as wished", trial.matches_spec)
+    trial.wait("the desired state", trial.matches_spec)
     trial.scale(4)
     trial.wait("a fourth member, by an operator that works again", trial.matches_spec)
     assert before.items() <= trial.pods().items()

@@ -29,7 +29,7 @@ def host_drained(kubectl: Kubectl) -> None:
     with trial.under_writes():
         host = trial.host_of("drained-3-0")
         kubectl.run("drain", host, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=120s")
-        trial.wait("what the scheduler says", lambda: trial.status_contains("were unschedulable"))
+        trial.wait("the scheduler's message", lambda: trial.status_contains("were unschedulable"))
         trial.wait_without_replacement()
         kubectl.run("uncordon", host)
     trial.check_no_member_replaced()
@@ -40,7 +40,7 @@ def image_misspelt(kubectl: Kubectl) -> None:
     trial = Trial(kubectl, "misspelt", "for-others")
     with trial.under_writes():
         trial.patch({"image": {"repository": "raftvk"}})
-        trial.wait("what the kubelet says", lambda: trial.status_contains("failed to pull", "raftvk"))
+        trial.wait("the kubelet's message", lambda: trial.status_contains("failed to pull", "raftvk"))
         trial.wait_without_replacement()
         trial.patch({"image": {"repository": "raftkv"}})
     trial.check_no_member_replaced()

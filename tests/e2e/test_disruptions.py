@@ -181,7 +181,7 @@ def members_restart_for_an_edit(trial: Trial) -> None:
     before = trial.pods()
     asked = {"requests": {"cpu": f"{next(_loads) + 1}m"}}
     trial.patch({"resources": asked})
-    trial.wait("all pods anew", lambda: not set(before.values()) & set(trial.pods().values()) and trial.matches_spec())
+    trial.wait("new pods", lambda: not set(before.values()) & set(trial.pods().values()) and trial.matches_spec())
 
 
 def the_leader_is_killed_while_members_restart(trial: Trial) -> None:
@@ -189,7 +189,7 @@ def the_leader_is_killed_while_members_restart(trial: Trial) -> None:
     trial.patch({"resources": {"requests": {"cpu": f"{next(_loads) + 101}m"}}})
     trial.wait("the first restart", lambda: trial.pods() != before)
     trial.kubectl.run("delete", "pod", trial.leader())
-    trial.wait("all pods anew", lambda: not set(before.values()) & set(trial.pods().values()) and trial.matches_spec())
+    trial.wait("new pods", lambda: not set(before.values()) & set(trial.pods().values()) and trial.matches_spec())
 
 
 def a_scale_out_is_reverted(trial: Trial) -> None:

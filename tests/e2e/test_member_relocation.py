@@ -84,5 +84,5 @@ def test_a_member_without_its_log_buffer_never_votes_again(placed: Trial) -> Non
         placed.signal(pod, signal.SIGSTOP)
         shutil.rmtree(buffer)
         placed.signal(pod, signal.SIGKILL)
-        placed.wait("what it misses", lambda: placed.status_contains("LogBufferAbsent", "is missing in"))
+        placed.wait("the missing buffer", lambda: placed.status_contains("LogBufferAbsent", "is missing in"))
         placed.wait("another member", lambda: f"data-{member}" not in placed.claims() and placed.matches_spec())

@@ -29,7 +29,7 @@ def test_members_backups_and_restores_pull_with_the_secret(
     image: dict[str, object] = {"repository": f"{_HOST}/team/raftkv"}
     trial = new_cluster("private", logBuffer=DISK, image=image)
     trial.apply()
-    trial.wait("what the registry says", lambda: trial.status_contains(_HOST, "401 Unauthorized"))
+    trial.wait("the registry's message", lambda: trial.status_contains(_HOST, "401 Unauthorized"))
     logins = {"auths": {_HOST: {"auth": base64.b64encode(_LOGIN.encode()).decode()}}}
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "registry"}}
     kubectl.apply(

@@ -86,7 +86,7 @@ class Trial:
         self.disks = self.claims()
         with under_load(self.kubectl, self.name, **options) as self._load:
             yield self._load
-            self.wait("state as wished", self.matches_spec)
+            self.wait("the desired state", self.matches_spec)
 
     def remove(self) -> None:
         """Deletes the cluster and waits until none of its pods is running."""

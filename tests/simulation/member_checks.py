@@ -189,7 +189,7 @@ class MemberChecks(Checks):
         self.demand("STATE_MACHINE_SAFETY", list(found.kvs) == expected, detail)
 
     def store_committed(self, node: MemberNode) -> None:
-        """D14: a backend commit never passes what is durable in the member's own log."""
+        """D14: a backend commit never passes the durable index of the member's own log."""
         index = node.committed_index = node.member.store.committed_index
         kept = f"{node.id} has committed {index}, its log begins at {node.member.log.first_index}"
         replaced = node.member.replica.installing  # then a snapshot that is durable explains the gap (D15)

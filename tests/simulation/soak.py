@@ -6,7 +6,7 @@
     make soak WORLD=combined         only the combined test
     make soak REPLAY='...'           one run, as a failure has printed it
 
-What counts is not the number of steps but what happened in them: the table says how often each event occurred.
+Events matter more than the number of steps, so the table reports how often each event occurred.
 `GOAL=1000` fails unless each of the main ones happened so often, and all others at all. `INTO=FILE` adds the figures to
 those of the file, so that a long soak can be made of short ones (`soak_record`).
 

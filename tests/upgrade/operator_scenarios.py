@@ -61,7 +61,7 @@ def _is_refused(trial: Trial, version: str) -> None:
     trial.wait("refusal", lambda: trial.status_contains("VersionTooOld", FIRST_RELEASE[FEATURE_LEVEL]))
     trial.wait_without_replacement(UNTOUCHED_SECONDS)
     trial.patch({"version": PRESENT})
-    trial.wait("state as wished", trial.matches_spec)
+    trial.wait("the desired state", trial.matches_spec)
     assert trial.pods() == pods
 
 
@@ -80,5 +80,5 @@ def test_an_operator_upgrade_or_rollback_restarts_no_member(tmp_path: Path, rele
             for version in (PRESENT, released, PRESENT):
                 operator.switch_to(version)
                 trial.wait_without_replacement(UNTOUCHED_SECONDS)
-                trial.wait("state as wished", trial.matches_spec)
+                trial.wait("the desired state", trial.matches_spec)
                 assert trial.pods() == pods, f"the operator of {version} has restarted members"
