@@ -11,6 +11,7 @@ from raftkv_node.store.apply.prefetch import MAX_PREFETCH_BYTES
 from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes
 from raftkv_node.store.encoding import record_id
 from raftkv_node.store.reads.hash_kv import no_pause
+from raftkv_node.store.reads.prefix_stats import prefix_stats
 from raftkv_node.store.reads.usage import usage_by_prefix
 
 from tests.support.store.pauses import slices
@@ -59,11 +60,11 @@ def test_prefix_metrics_count_small_slices_at_startup_and_in_a_purge(make_driver
     listed = MonitoredPrefixes([b"k"])
     with heap_below(6 * MIB):
         driver = make_driver(listed=listed)
-        assert listed.stats(driver.store.mvcc)[b"k"].bytes // MIB == VERSIONS
+        assert prefix_stats(listed, driver.store.mvcc)[b"k"].bytes // MIB == VERSIONS
         driver.compact(driver.store.revision)
         driver.sweep()
         driver.commit()
-    assert listed.stats(driver.store.mvcc)[b"k"].bytes // MIB == 1
+    assert prefix_stats(listed, driver.store.mvcc)[b"k"].bytes // MIB == 1
 
 
 def test_a_prefetch_of_past_values_stops_at_its_limit(driver):

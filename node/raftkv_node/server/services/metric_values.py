@@ -25,6 +25,7 @@ from raftkv_node.server.services.admin import log_buffer_bytes, own_role
 from raftkv_node.server.services.host import NodeContext
 from raftkv_node.store.backend.prefix_metrics import PrefixStats
 from raftkv_node.store.mvcc.quotas import Quota
+from raftkv_node.store.reads.prefix_stats import prefix_stats
 from raftkv_node.store.watch.hub import WatchHub
 from raftkv_node.util.key_text import key_text
 
@@ -310,7 +311,7 @@ def _store(values: Values, member: Member, hub: WatchHub) -> None:
         }
     )
     if store.listed is not None:
-        _prefixes(values, store.listed.stats(store.mvcc))
+        _prefixes(values, prefix_stats(store.listed, store.mvcc))
     _quotas(values, store.quotas.ordered)
     values["raftkv_follows"] = float(store.follows)
     behind = max(0, store.following.source_revision - store.revision) if store.follows else 0

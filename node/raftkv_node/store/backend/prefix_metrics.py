@@ -12,12 +12,9 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftkv_node.store.backend.prefix_matcher import PrefixMatcher
-
-if TYPE_CHECKING:
-    from raftkv_node.store.mvcc.state import Mvcc
 
 Record = tuple[bytes, bytes]
 BATCH_RECORDS: Final = 256
@@ -57,10 +54,9 @@ class MonitoredPrefixes:
         if i >= 0:
             self._watches[i] += change
 
-    def stats(self, mvcc: Mvcc) -> dict[bytes, PrefixStats]:
-        """Returns the metrics of every prefix, each including the longer prefixes under it. Safe on any thread."""
-        prefix_usage, prefixes = mvcc.backend.prefix_usage, self.prefixes
-        assert prefix_usage is not None
+    def stats(self, prefix_usage: PrefixUsage) -> dict[bytes, PrefixStats]:
+        """Returns the metrics of every prefix, except `keys`. Each includes the longer prefixes under it."""
+        prefixes = self.prefixes
         with self.lock:
             counters = list(zip(prefix_usage.bytes, self.writes, self.written_bytes, self._watches, strict=True))
         found = [PrefixStats(0, *batch) for batch in counters]
@@ -70,9 +66,6 @@ class MonitoredPrefixes:
                 found[parent].writes += found[i].writes
                 found[parent].written_bytes += found[i].written_bytes
                 found[parent].watches += found[i].watches
-        with mvcc.lock:
-            for prefix, prefix_stats in zip(prefixes.all, found, strict=True):
-                prefix_stats.keys = mvcc.index.live.count(prefix, prefix_end(prefix))
         return dict(zip(prefixes.all, found, strict=True))
 
 

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from raftkv_node.store.backend.prefix_matcher import PrefixMatcher
 from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes, prefix_end
 from raftkv_node.store.encoding import record_id, record_key
+from raftkv_node.store.reads.prefix_stats import prefix_stats
 from raftkv_node.util.key_text import key_text, text_key
 
 from tests.support.store.driver import Driver
@@ -33,7 +34,7 @@ def _counted(driver: Driver) -> dict[bytes, tuple[int, int]]:
 
 
 def _reported(driver: Driver, listed: MonitoredPrefixes) -> dict[bytes, tuple[int, int]]:
-    return {prefix: (one.keys, one.bytes) for prefix, one in listed.stats(driver.store.mvcc).items()}
+    return {prefix: (one.keys, one.bytes) for prefix, one in prefix_stats(listed, driver.store.mvcc).items()}
 
 
 def test_prefix_metrics_match_the_stored_records(make_driver: Callable[..., Driver]) -> None:
@@ -56,13 +57,13 @@ def test_prefix_metrics_match_the_stored_records(make_driver: Callable[..., Driv
         if step % 10 == 9:
             driver.commit()
             assert _reported(driver, listed) == _counted(driver)
-    assert {prefix: one.writes for prefix, one in listed.stats(driver.store.mvcc).items()} == written
+    assert {prefix: one.writes for prefix, one in prefix_stats(listed, driver.store.mvcc).items()} == written
     assert all(written.values())
     driver.close()
     again = MonitoredPrefixes(PREFIXES)
     opened = make_driver(listed=again)
     assert _reported(opened, again) == _counted(opened)
-    assert not any(one.writes for one in again.stats(opened.store.mvcc).values())
+    assert not any(one.writes for one in prefix_stats(again, opened.store.mvcc).values())
 
 
 @given(st.lists(st.binary(min_size=1, max_size=4), min_size=1, max_size=8), st.binary(max_size=6))
