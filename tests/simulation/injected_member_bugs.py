@@ -66,7 +66,7 @@ class DurableIndexNeverLowered(SimStore):
     """D14: the backend's durable index is not lowered when the log's tail is dropped."""
 
     def set_durable_index(self, index: int) -> None:
-        super().set_durable_index(max(self.backend.durable_index, index))
+        super().set_durable_index(max(self.backend.queue.durable_index, index))
 
 
 class CommitsBeyondDurableIndex(SimStore):

@@ -29,9 +29,9 @@ from raftkv_node.server.datadir.dispute import StoredDispute
 from raftkv_node.server.recovery.recreate import REVISION_STEP
 from raftkv_node.store.auth.state import ENABLED_KEY
 from raftkv_node.store.backend import install, schema
-from raftkv_node.store.backend.database import TRANSACTION_BYTES
 from raftkv_node.store.backend.environment import Database
 from raftkv_node.store.backend.pages import PageFile
+from raftkv_node.store.backend.writer import TRANSACTION_BYTES
 from raftkv_node.util.scratch import scratch_directory
 
 
@@ -137,7 +137,7 @@ def _build(scratch: Path, commits: list[Commit], log: SalvagedLog, report: Repor
             pass
         if store.failed is not None:
             raise store.failed
-        stored = dict(store.backend.load_accounts())
+        stored = dict(store.backend.contents.load_accounts())
     if base is not None:
         base.report(report, store)
     if store.following.loading:

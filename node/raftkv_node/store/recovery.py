@@ -90,7 +90,7 @@ def recover(backend: Backend, mvcc: Mvcc) -> Recovered:
 def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
     found = Recovered()
     try:
-        meta = backend.load_meta()
+        meta = backend.contents.load_meta()
         if APPLIED_KEY in meta:
             found.applied_index, found.applied_term = APPLIED.unpack(meta[APPLIED_KEY])
             backend.committed_index = found.applied_index
@@ -100,13 +100,13 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
             found.configuration = stored[_INDEX_BYTES:]
         if REVISION_KEY in meta:
             mvcc.revision, mvcc.compact_revision = REVISIONS.unpack(meta[REVISION_KEY])
-        found.members = backend.load_members()
+        found.members = backend.contents.load_members()
         found.alarms = Alarms(meta.get(ALARMS_KEY, b""))
         found.following = ReplicaState(meta.get(FOLLOWING_KEY, b""))
         mvcc.quotas.restore(meta.get(QUOTAS_KEY, b""))
-        for key, value in backend.load_leases():
+        for key, value in backend.contents.load_leases():
             mvcc.leases.restore(signed(LEASE_ID.unpack(key)[0]), *LEASE.unpack(value))
-        for key, value in backend.load_accounts():
+        for key, value in backend.contents.load_accounts():
             mvcc.accounts.restore(key, value)
     except (struct.error, ValueError, DecodeError) as error:
         raise StoreCorrupt(f"the backend's metadata cannot be read: {error}") from error
@@ -137,7 +137,7 @@ def _load_records(backend: Backend, mvcc: Mvcc, following: ReplicaState) -> int:
     has_leases = bool(leases)
     rid = b""
     try:
-        with backend.all_records() as records:
+        with backend.contents.all_records() as records:
             for rid, data in records:
                 if rid >= first_staged:
                     following.staged.append((rid, data))

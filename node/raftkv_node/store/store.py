@@ -194,7 +194,7 @@ class Store(StateMachine):
     @property
     def backpressure(self) -> bool:
         """Whether the uncommitted data has reached its limit, in which case applying must pause."""
-        return self.backend.backlog_bytes >= self.buffer_limit_bytes
+        return self.backend.queue.backlog_bytes >= self.buffer_limit_bytes
 
     @property
     def leases(self) -> Leases:
@@ -274,15 +274,15 @@ class Store(StateMachine):
 
         After a log truncation, call this with the lower index before applying any replacement entry.
         """
-        self.backend.set_durable_index(index)
+        self.backend.queue.set_durable_index(index)
 
     def request_digest(self, index: int) -> Future[Digest | None]:
         """Returns the digest of the state at `index`, which is available once the backend has committed that index.
 
         The result is None if the backend is already beyond `index`, if it is retired, or if another request follows.
         """
-        is_purged = not (self.compacting or self.paused or self.backend.queued_deletes)
-        return self.backend.request_digest(index, self.compact_revision if is_purged else None)
+        is_purged = not (self.compacting or self.paused or self.backend.queue.queued_deletes)
+        return self.backend.digests.request(index, self.compact_revision if is_purged else None)
 
     def metrics(self) -> dict[str, Any]:
         """Returns counters and gauges for an exporter. Names end in their unit, and counters in `_total`."""
@@ -299,7 +299,7 @@ class Store(StateMachine):
             "compacted_records_total": self.compacted_keys_total,
             "cache_bytes": mvcc.cache.used_bytes,
             "cache_misses_total": mvcc.cache_misses_total,
-            "buffered_bytes": backend.buffered_bytes,
+            "buffered_bytes": backend.queue.buffered_bytes,
             "commits_total": backend.commits_total,
             "db_size_bytes": backend.size_bytes,
             "db_size_in_use_bytes": backend.size_in_use_bytes,

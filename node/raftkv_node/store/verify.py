@@ -89,7 +89,7 @@ def _main(directory: Path, access: Access) -> None:
     try:
         verdict = _verify_contents(directory, problems, access)
         if verdict.has_checksums and not verdict.problems:  # A start reads the file through LMDB.
-            with closing(Backend(directory, readonly=True)) as backend, backend.all_records() as records:
+            with closing(Backend(directory, readonly=True)) as backend, backend.contents.all_records() as records:
                 deque(records, maxlen=0)
         _print(verdict)
     except StoreCorrupt as error:

@@ -48,7 +48,7 @@ def test_built_backend_has_a_format_version_that_0_1_0_refuses(tmp_path: Path) -
     """Release 0.1.0 reads only format version 1. Even a backend without leases and users must have version 2."""
     build(tmp_path / "built", Content([], 1, -1))
     store = Store.open(tmp_path / "built", start_thread=False)
-    assert store.backend.version == 2
+    assert store.backend.contents.version == 2
     store.close(commit=False)
 
 

@@ -29,7 +29,7 @@ def test_a_snapshot_restores_its_quotas_and_all_keys_above_their_limits(tmp_path
     assert quota.limits == admin_pb2.Quota(prefix=b"\xff", max_keys=1, declared=True)
     assert restored.quota_usage() == {b"\xff": (3, 21)}
     assert restored.put(b"\xffd") == quota_exceeded(b"\xff", "1 keys")
-    assert restored.store.backend.version == QUOTAS_VERSION
+    assert restored.store.backend.contents.version == QUOTAS_VERSION
     restored.close()
 
 
@@ -38,5 +38,5 @@ def test_backups_that_differ_only_in_their_quotas_have_different_digests(tmp_pat
     stored = admin_pb2.StoredQuotas(quotas=[admin_pb2.Quota(prefix=b"k", max_keys=1)]).SerializeToString()
     assert build(plain, tmp_path / "plain") != build(replace(plain, stored_quotas=stored), tmp_path / "limited")
     restored = Driver(tmp_path / "plain")
-    assert (restored.store.backend.version, restored.quota_usage()) == (SECOND_VERSION, {})
+    assert (restored.store.backend.contents.version, restored.quota_usage()) == (SECOND_VERSION, {})
     restored.close()

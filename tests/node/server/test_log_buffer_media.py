@@ -20,13 +20,13 @@ NEVER_DRAIN = ("--adr-drain-interval=60s", "--adr-drain-size=100Mi")
 EVICTED_WHILE_LOADING = """
 import signal, sys
 from raftkv_node.server import lifecycle
-from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.backend.contents import Contents
 
-def load_meta(backend, original=Backend.load_meta):
+def load_meta(backend, original=Contents.load_meta):
     signal.raise_signal(signal.SIGTERM)
     return original(backend)
 
-Backend.load_meta = load_meta
+Contents.load_meta = load_meta
 sys.exit(lifecycle.main(sys.argv[1:]))
 """
 EVICTED_WHILE_IMPORTING = """

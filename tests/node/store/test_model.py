@@ -127,7 +127,13 @@ def dump(driver: Driver) -> list[list[tuple[bytes, bytes]]]:
     member that committed in between has version 2.
     """
     backend = driver.store.backend
-    databases = (backend.revisions, backend.meta, backend.members, backend.leases, backend.accounts)
+    databases = (
+        backend.database.revisions,
+        backend.database.tables[b"meta"],
+        backend.database.tables[b"members"],
+        backend.database.tables[b"leases"],
+        backend.database.tables[b"accounts"],
+    )
     with backend.env.begin() as txn:
         return [[(key, value) for key, value in txn.cursor(db) if key != VERSION_KEY] for db in databases]
 
@@ -185,7 +191,7 @@ def test_lease_revoked_before_a_backend_commit_keeps_the_format_version() -> Non
                 driver.commit()
             driver.apply(revoke)
             driver.commit()
-        assert (one.store.backend.version, two.store.backend.version) == (1, 2)
+        assert (one.store.backend.contents.version, two.store.backend.contents.version) == (1, 2)
         assert dump(one) == dump(two)
         one.close()
         two.close()

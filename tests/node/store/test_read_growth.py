@@ -31,7 +31,7 @@ def fill(driver: Driver, keys: int) -> int:
 def backend_reads(driver: Driver) -> Iterator[list[bytes]]:
     """Provides the ids of the records that were requested from the backend, once the block has ended."""
     ids: list[bytes] = []
-    reader = driver.store.backend
+    reader = driver.store.backend.reader
     with patch.object(reader, "_read", wraps=reader._read) as read:
         yield ids
     ids += [rid for call in read.call_args_list for rid in call.args[0]]

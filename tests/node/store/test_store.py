@@ -27,8 +27,8 @@ from raftkv_node.store import (
     sorted_keys,
 )
 from raftkv_node.store import errors as e
+from raftkv_node.store.backend import contents, install, writer
 from raftkv_node.store.backend import database as backend
-from raftkv_node.store.backend import install
 from raftkv_node.store.encoding import record_id
 from raftkv_node.store.mvcc import compaction, range_counts
 from raftkv_node.store.mvcc import cursor as cursor_module
@@ -179,7 +179,7 @@ def test_compaction_removes_history_below_its_revision(driver: Driver) -> None:
     driver.commit()
     assert driver.store.finished_compactions() == [waiting]
     assert driver.store.finished_compactions() == []
-    with driver.store.backend.all_records() as records:
+    with driver.store.backend.contents.all_records() as records:
         assert len(list(records)) == 1, "only the newest record of the one live key is left"
     assert driver.store.mvcc.index.entries.keys() == {b"other"}
 
@@ -226,7 +226,7 @@ def test_d13_backend_commit_is_synced_and_atomic(driver: Driver, monkeypatch: py
         def pack(self, *_: int) -> bytes:
             raise OSError("in the middle of the transaction, after the records")
 
-    monkeypatch.setattr(backend, "APPLIED", Broken())
+    monkeypatch.setattr(writer, "APPLIED", Broken())
     driver.store.set_durable_index(driver.index)
     assert not driver.store.backend.commit_now()
     assert driver.store.failed is not None
@@ -274,7 +274,7 @@ def test_d14_commit_during_log_truncation_excludes_the_replacement_entries(drive
 
     driver.put(b"k")
     driver.store.set_durable_index(2)
-    backend._chunks = Watched(backend._chunks)
+    backend.queue.chunks = Watched(backend.queue.chunks)
     backend.commit_now()
     assert driver.store.committed_index == 1
 
@@ -314,9 +314,9 @@ def test_d15_failed_commit_fails_the_store_and_is_not_retried(driver: Driver, mo
 
 def test_commit_fails_if_lmdb_skips_a_record(driver: Driver) -> None:
     driver.put(b"a")
-    later = record_id(99), driver.store.backend.chunks[0].records[record_id(2)]
+    later = record_id(99), driver.store.backend.queue.chunks[0].records[record_id(2)]
     with driver.store.backend.env.begin(write=True) as txn:
-        txn.put(*later, db=driver.store.backend.revisions)
+        txn.put(*later, db=driver.store.backend.database.revisions)
     driver.store.set_durable_index(1)
     assert not driver.store.backend.commit_now()
     assert "LMDB stored only 0 of 1 records" in str(driver.store.failed)
@@ -443,7 +443,7 @@ def seconds_to_commit(driver: Driver, then: Callable[[], None] | None = None) ->
 
 
 def puts(slices: int, value: bytes = b"v") -> list[rpc_pb2.PutRequest]:
-    return [rpc_pb2.PutRequest(key=b"k%06d" % n, value=value) for n in range(slices * backend.SLICE_RECORDS)]
+    return [rpc_pb2.PutRequest(key=b"k%06d" % n, value=value) for n in range(slices * writer.SLICE_RECORDS)]
 
 
 def test_commit_pauses_between_slices_unless_the_store_is_closing(make_resting: Callable[..., Driver]) -> None:
@@ -473,7 +473,7 @@ def test_commit_of_a_single_slice_does_not_pause(make_resting: Callable[..., Dri
 def test_commit_does_not_pause_under_backpressure(make_resting: Callable[..., Driver]) -> None:
     """No entry is added while apply waits, so no new write can signal that the commit is urgent."""
     value = bytes(100)
-    size = 4 * backend.SLICE_RECORDS * len(value)
+    size = 4 * writer.SLICE_RECORDS * len(value)
     driver = make_resting("s", buffer_limit_bytes=size)
     driver.apply(*puts(4, value))
     assert driver.store.backpressure
@@ -484,7 +484,7 @@ def test_commit_does_not_pause_under_backpressure(make_resting: Callable[..., Dr
 
 def test_commit_stops_pausing_when_the_write_buffer_fills(make_resting: Callable[..., Driver]) -> None:
     value = bytes(100)
-    size = 8 * backend.SLICE_RECORDS * len(value)
+    size = 8 * writer.SLICE_RECORDS * len(value)
     driver = make_resting("s", buffer_limit_bytes=size)
     driver.apply(*puts(3, value))
 
@@ -533,7 +533,7 @@ def test_entries_that_store_nothing_cause_backpressure_and_an_urgent_commit(
     driver = make_driver("s", commit_interval_seconds=60.0, buffer_limit_bytes=100_000)
     for _ in range(entries):
         driver.apply(rpc_pb2.DeleteRangeRequest(key=b"k" * key_bytes))
-    assert driver.store.backpressure and not driver.store.backend.buffered_bytes
+    assert driver.store.backpressure and not driver.store.backend.queue.buffered_bytes
     assert seconds_to_commit(driver, driver.store.backend.start) < 30
     assert not driver.store.backpressure
 
@@ -592,7 +592,7 @@ def test_newer_backend_format_version_is_rejected(driver: Driver) -> None:
     driver.commit()
     backend = driver.store.backend
     with backend.env.begin(write=True) as txn:
-        txn.put(b"version", (9).to_bytes(4, "big"), db=backend.meta)
+        txn.put(b"version", (9).to_bytes(4, "big"), db=backend.database.tables[b"meta"])
     driver.crash()
     with pytest.raises(StoreNewer, match=r"\(format version 9\) was written by a newer release"):
         Driver(driver.path)
@@ -608,7 +608,7 @@ def test_malformed_database_file_or_record_is_rejected(tmp_path: Path, driver: D
     driver.commit()
     backend = driver.store.backend
     with backend.env.begin(write=True) as txn:
-        txn.put(bytes(7) + b"\x02" + bytes(4), b"\xff\xff", db=backend.revisions)
+        txn.put(bytes(7) + b"\x02" + bytes(4), b"\xff\xff", db=backend.database.revisions)
     with pytest.raises(StoreCorrupt, match="record"):
         driver.reopen()
 
@@ -625,7 +625,7 @@ def test_damaged_page_is_reported_as_corruption_at_every_startup_step(
     def damaged(*_: object) -> None:
         raise lmdb.CorruptedError("mdb_cursor_get: MDB_CORRUPTED: Located page was wrong type")
 
-    monkeypatch.setattr(backend.Backend, where, damaged)
+    monkeypatch.setattr(backend.Backend if where == "_measure" else contents.Contents, where, damaged)
     with pytest.raises(StoreCorrupt, match=r"cannot be read: .*MDB_CORRUPTED"):
         Driver(driver.path)
 
@@ -766,11 +766,11 @@ def test_interrupted_compaction_does_not_resurrect_deleted_keys(driver: Driver) 
         driver.commit()
         driver = driver.reopen()
         assert {kv.key for kv in driver.range(b"a", b"\xff").kvs} == {b"a", b"c", b"z"}
-        while driver.store.background() and not driver.store.backend.queued_deletes:
+        while driver.store.background() and not driver.store.backend.queue.queued_deletes:
             pass  # Purge one chunk, then crash.
-        if not driver.store.backend.queued_deletes:
+        if not driver.store.backend.queue.queued_deletes:
             break
-        deleted += [rid for chunk in driver.store.backend.chunks for rid in chunk.deletes]
+        deleted += [rid for chunk in driver.store.backend.queue.chunks for rid in chunk.deletes]
         stops += 1
     driver.close()
     assert deleted == sorted(deleted) and len(deleted) == 2 * (turns - 1) + turns + 1
@@ -786,10 +786,10 @@ def test_back_to_back_compactions_still_delete_records(driver: Driver) -> None:
             driver.put(key)
         driver.compact(driver.store.revision)
         driver.store.background(1)
-    assert driver.store.backend.queued_deletes
+    assert driver.store.backend.queue.queued_deletes
     driver.sweep()
     driver.commit()
-    assert len(driver.store.backend.scan(b"", b"\xff" * 12, 1000)) == len(keys)
+    assert len(driver.store.backend.reader.scan(b"", b"\xff" * 12, 1000)) == len(keys)
 
 
 def test_compaction_outpaces_writes_even_with_slow_commits(driver: Driver) -> None:
@@ -804,7 +804,7 @@ def test_compaction_outpaces_writes_even_with_slow_commits(driver: Driver) -> No
     assert driver.store.compacting, "the deletes queued for one commit are bounded"
     write(written)
     driver.sweep()
-    assert driver.store.backend.queued_deletes > written
+    assert driver.store.backend.queue.queued_deletes > written
 
 
 def test_large_backend_loads_at_low_priority_and_reports_corruption(

@@ -91,4 +91,4 @@ class DamageInjector:
             if main_of(rid) % 5 == node.id - 1
             if all(rid in other.member.store.backend.checksums.records for other in stored)
         ]
-        return (backend.read(self._rng.choice(ids[-4:])) or b"") if ids else b""
+        return (backend.reader.read(self._rng.choice(ids[-4:])) or b"") if ids else b""

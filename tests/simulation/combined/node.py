@@ -211,7 +211,9 @@ class CombinedNode(LeaseNode):
         """Runs the drain thread and the backend thread. The node schedules its own ticks."""
         log, store = self.member.log, self.member.store
         is_urgent, self._is_commit_urgent = self._is_commit_urgent, False
-        has_grown = store.backend.buffered_bytes > max(self._measured_buffer_bytes, self._config.memory_limit // 4)
+        has_grown = store.backend.queue.buffered_bytes > max(
+            self._measured_buffer_bytes, self._config.memory_limit // 4
+        )
         if self._config.memory_limit and (has_grown or self.rng.random() < MEASURED_TICK_SHARE):
             self._check_memory()
         if store.backpressure:
@@ -222,7 +224,7 @@ class CombinedNode(LeaseNode):
             self.drain(log)
         while store.backend.step_task() and self.rng.random() < 0.8:
             pass
-        if store.backend.chunks or self.rng.random() < 0.3:  # A digest needs no chunks.
+        if store.backend.queue.chunks or self.rng.random() < 0.3:  # A digest needs no chunks.
             self.commit_store()
             while store.backpressure and store.backend.commit_now():
                 pass
@@ -330,7 +332,7 @@ class CombinedNode(LeaseNode):
         )
         unread_bytes = self.engine.streams_queued_bytes() + self.engine.answers_queued_bytes()
         self.used_bytes = INTERPRETER_BYTES + held_bytes + unread_bytes
-        self._measured_buffer_bytes = self.member.store.backend.buffered_bytes
+        self._measured_buffer_bytes = self.member.store.backend.queue.buffered_bytes
         self.world.checks.count("memory measurements")
         self.world.checks.demand(
             "MEMORY_LIMIT",

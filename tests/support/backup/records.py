@@ -56,10 +56,13 @@ def content(store: Store) -> Content:
     store.set_durable_index(store.applied_index)
     while store.backend.commit_now():
         pass
-    with store.backend.all_records() as records:
+    with store.backend.contents.all_records() as records:
         found = list(records)
     leases = [(one, ttl, 0) for one, ttl in store.leases.ttls.items()]
-    accounts, quotas = dict(store.backend.load_accounts()), store.backend.load_meta().get(QUOTAS_KEY, b"")
+    accounts, quotas = (
+        dict(store.backend.contents.load_accounts()),
+        store.backend.contents.load_meta().get(QUOTAS_KEY, b""),
+    )
     return Content(found, store.revision, store.compact_revision, leases, accounts, quotas)
 
 

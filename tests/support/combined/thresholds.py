@@ -74,7 +74,7 @@ THRESHOLDS: Mapping[str, Mapping[str, tuple[float, ...]]] = {
         "store.sorted_keys.UNSORTED_KEYS": (2, 4),
         "store.mvcc.compaction.SWEEP_KEYS": (2, 10),
         "store.mvcc.compaction.SWEEP_RECORDS": (10, 50),
-        "store.backend.database.SLICE_RECORDS": (4, 32),
+        "store.backend.reader.SLICE_RECORDS": (4, 32),
     },
     "lease batches": {
         "server.leases.lessor.MAX_EXPIRING": (2, 8),

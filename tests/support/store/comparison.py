@@ -134,7 +134,7 @@ class Pair:
         self.driver.commit()
         expected = {(kv.key, kv.mod_revision) for kv in model.history[-1].values()}
         deleted = {kv.key for kind, kv, _ in model.changes[-1] if kind == "delete" and kv.key not in model.history[-1]}
-        with self.driver.store.backend.all_records() as records:
+        with self.driver.store.backend.contents.all_records() as records:
             found = {(record_key(data), main_of(rid)) for rid, data in records}
         assert found == expected | {(key, model.revision) for key in deleted}
         assert {key for key, _ in found} == set(self.driver.store.mvcc.index.entries)

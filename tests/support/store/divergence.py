@@ -36,8 +36,8 @@ def diverge(backend: Path) -> None:
 def set_mark(backend: Backend, mark: bytes) -> None:
     """Commits a mark with valid checksums. The backend's thread must not be running."""
     with backend.env.begin(write=True) as txn:
-        backend._write_items(txn, META_TABLE, {MARK_KEY: mark})
-        backend._write_checksums(txn)
+        backend.writer()._write_items(txn, META_TABLE, {MARK_KEY: mark})
+        backend.writer()._write_checksums(txn, migrates=False)
 
 
 def mark_of(backend: Backend) -> bytes:

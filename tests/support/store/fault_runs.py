@@ -35,7 +35,7 @@ from tests.support.store.page_faults import KINDS, inject
 OUTCOMES = ("harmless", "FAILED", "repaired", "needs a snapshot", "crash confirmed")
 ROUTES: tuple[Callable[[Driver], object], ...] = (
     lambda driver: driver.range(b"\0", b"\0").SerializeToString(),
-    lambda driver: driver.store.backend.scan(b"", b"\xff", 10_000),
+    lambda driver: driver.store.backend.reader.scan(b"", b"\xff", 10_000),
     lambda driver: SnapshotSource(driver.store.backend, CLUSTER, b"").read(1 << 30),
 )
 FAULT_ROUND, LAST_ROUND = 6, 9
@@ -81,7 +81,7 @@ class Reference:
                 advance(driver)
                 self.results[driver.index] = [route(driver) for route in ROUTES]
                 self.items.append(driver.store.backend.checksums.items)
-                self.records.update(driver.store.backend.scan(b"", b"\xff", 10_000))
+                self.records.update(driver.store.backend.reader.scan(b"", b"\xff", 10_000))
             self.files.append((path / "data.mdb").read_bytes())
             self.backups[driver.index] = backup(path, 0)
 
@@ -117,9 +117,9 @@ class Reference:
                 find_damage(backend)
                 backend.supply({rid: self.records[rid] for rid in backend.damaged_ids()})
                 for tables in self.items:
-                    for table in list(backend.damaged_tables):
-                        backend.supply_items(table, tables[table])
-                if backend.damaged_tables:  # Their checksums are damaged.
+                    for table in list(backend.contents.damaged_tables):
+                        backend.contents.supply_items(table, tables[table])
+                if backend.contents.damaged_tables:  # Their checksums are damaged.
                     return "needs a snapshot"
                 defragment.rewrite(backend, path, Files())
         except StoreDamaged as error:

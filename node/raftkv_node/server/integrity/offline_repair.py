@@ -161,7 +161,7 @@ class OfflineRepair:
             yield from self._exchange.fetch(backend)
             yield from self._exchange.fetch_items(backend)
             yield from self._runner.work(partial(verify_again, backend))
-            missing = [f"the table {table.decode()}" for table in backend.damaged_tables]
+            missing = [f"the table {table.decode()}" for table in backend.contents.damaged_tables]
             if ids := backend.damaged_ids():
                 missing.append(name_records(ids, backend.database.damage.names))
             self._missing = " and ".join(missing) or self._missing

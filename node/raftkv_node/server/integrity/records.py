@@ -111,9 +111,9 @@ class RecordExchange:
     def fetch_items(self, backend: Backend) -> Steps[None]:
         """Corrects the damaged tables of items, as far as any peer's copy allows."""
         for peer in self._peers():
-            for table in list(backend.damaged_tables):
+            for table in list(backend.contents.damaged_tables):
                 items = yield from self._fetch_table(peer, table)
-                yield from self._runner.work(partial(backend.supply_items, table, items))
+                yield from self._runner.work(partial(backend.contents.supply_items, table, items))
 
     def _fetch_table(self, peer: int, table: bytes) -> Steps[dict[bytes, bytes]]:
         items: dict[bytes, bytes] = {}
@@ -154,7 +154,9 @@ def _read_requested(request: RecordsRequest, source: Backend | Path) -> RecordsR
     if isinstance(source, Path):
         return _read_pages(request, PageReader(DataFile(source)))
     if request.ids:  # This also shows the member whether it has the same damage.
-        return RecordsResponse(records=[one or b"" for one in source.read_intact(list(request.ids), RESPONSE_BYTES)])
+        return RecordsResponse(
+            records=[one or b"" for one in source.reader.read_intact(list(request.ids), RESPONSE_BYTES)]
+        )
     database = source.database
     with database.env.begin():
         return _read_pages(request, database.page_reader())

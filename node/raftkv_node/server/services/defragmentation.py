@@ -128,7 +128,7 @@ class Defragmenter:
             return False  # The directory still holds the backend that a snapshot has replaced.
         if store.backend.awaits_rewrite:
             return True  # No purge can finish before the file is replaced.
-        return waited_seconds >= MAX_PURGE_WAIT_SECONDS or not (store.compacting or store.backend.queued_deletes)
+        return waited_seconds >= MAX_PURGE_WAIT_SECONDS or not (store.compacting or store.backend.queue.queued_deletes)
 
     def _start(self, now: float) -> None:
         store = self._member.store

@@ -61,7 +61,9 @@ def list_records(member: Member, call: Call, request: admin_pb2.FollowedRecordsR
 
     def build() -> bytes:
         response = admin_pb2.FollowedRecordsResponse()
-        for record in member.store.backend.scan(max(request.start, record_id(0)), b"\xff", KEYS_PER_PAGE, PAGE_BYTES):
+        for record in member.store.backend.reader.scan(
+            max(request.start, record_id(0)), b"\xff", KEYS_PER_PAGE, PAGE_BYTES
+        ):
             rid, key_digest, digest = record_digests(record)
             response.records.add(id=rid, key_digest=key_digest, digest=digest)
         return response.SerializeToString()

@@ -297,7 +297,7 @@ def _store(values: Values, member: Member, hub: WatchHub) -> None:
             "etcd_debugging_mvcc_watch_stream_total": float(len(hub.streams)),
             "etcd_debugging_mvcc_watcher_total": float(hub.watchers_total),
             "etcd_debugging_mvcc_slow_watcher_total": float(hub.slow_watchers),
-            "raftkv_backend_buffered_bytes": float(store.backend.buffered_bytes),
+            "raftkv_backend_buffered_bytes": float(store.backend.queue.buffered_bytes),
             "raftkv_backend_no_space": float(member.quota.exceeded),
             **member.space.metrics(),
         }

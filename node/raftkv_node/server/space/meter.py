@@ -115,7 +115,7 @@ class Meter:
         if volume is self._volumes[-1]:
             space = space._replace(log_bytes=self._log.stored_bytes, unwritten_log_bytes=self._log.unwritten_bytes)
         if volume is self._volumes[0]:
-            queued_bytes = backend.buffered_bytes + RECORD_OVERHEAD_BYTES * backend.queued_records
+            queued_bytes = backend.queue.buffered_bytes + RECORD_OVERHEAD_BYTES * backend.queue.queued_records
             reserved_bytes = max(backend.reservation.end_bytes - backend.size_bytes, 0)
             space = space._replace(
                 free_page_bytes=backend.size_bytes - backend.size_in_use_bytes,

@@ -31,7 +31,7 @@ from raftkv_node.store.apply.compare_and_put import (
 )
 from raftkv_node.store.apply.deferred import is_large
 from raftkv_node.store.apply.txn import holds_in_index
-from raftkv_node.store.backend.database import find
+from raftkv_node.store.backend.commit_queue import find
 from raftkv_node.store.commands import Batch
 from raftkv_node.store.encoding import simple_put
 from raftkv_node.store.lease.apply import EXPIRY_BYTES, expiring_lease_id
@@ -193,7 +193,7 @@ class _UncachedIds:
         """Adds one uncached record. If it is still in the commit queue, it is copied to `have` instead."""
         if rid in self._have or rid in self.ids or self.remaining <= 0:
             return
-        queued = find(self._mvcc.backend.chunks, rid)
+        queued = find(self._mvcc.backend.queue.chunks, rid)
         if queued is not None:
             self._have[rid] = queued
         else:
@@ -307,7 +307,7 @@ def read_records(mvcc: Mvcc, ids: Sequence[bytes]) -> dict[bytes, bytes]:
     size = 0
     for at in range(0, len(ids), _SLICE_RECORDS):
         piece = list(ids[at : at + _SLICE_RECORDS])
-        for rid, record in zip(piece, mvcc.backend.read_many(piece, MAX_PREFETCH_BYTES - size), strict=False):
+        for rid, record in zip(piece, mvcc.backend.reader.read_many(piece, MAX_PREFETCH_BYTES - size), strict=False):
             if record is not None:
                 found[rid] = record
                 size += len(record)

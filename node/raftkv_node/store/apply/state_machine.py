@@ -369,7 +369,7 @@ class StateMachine:
         chunk = mvcc.chunk
         if chunk.record_bytes:
             chunk.revision, chunk.compact_revision = mvcc.revision, mvcc.compact_revision
-        self.backend.add(chunk)
+        self.backend.queue.add(chunk)
         self._compactor.chunks_added += 1
         # From now on, reads find the chunk's records in the commit queue.
         mvcc.chunk = mvcc.no_chunk

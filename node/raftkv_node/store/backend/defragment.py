@@ -42,8 +42,10 @@ import lmdb
 
 from raftkv_node.adr.files import Files, SyncFailed, sync_file
 from raftkv_node.adr.volume import Volume
-from raftkv_node.store.backend.database import SLICE_BYTES, SLICE_RECORDS, Backend, Changes, Chunks, write_table
+from raftkv_node.store.backend.commit_queue import Chunks
+from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.environment import Access, Commit, Database
+from raftkv_node.store.backend.reader import SLICE_BYTES, SLICE_RECORDS
 from raftkv_node.store.backend.schema import (
     AFTER_LAST_ID,
     CHECKSUMS_TABLE,
@@ -54,6 +56,7 @@ from raftkv_node.store.backend.schema import (
     ROOT_KEY,
     TABLES,
 )
+from raftkv_node.store.backend.writer import Changes, write_table
 from raftkv_node.store.errors import StoreDamaged, StoreError
 
 LOCK_FILE = "lock.mdb"
@@ -129,7 +132,7 @@ def _remove_copy(directory: Path) -> None:
 
 def rewrite(backend: Backend, directory: Path, files: Files) -> None:
     """Defragments a backend whose thread is not running. Raises the error for which the copy was abandoned."""
-    if backend.damaged_tables:  # The copy would get valid checksums for the damaged items.
+    if backend.contents.damaged_tables:  # The copy would get valid checksums for the damaged items.
         raise StoreDamaged(str(backend.damage))
     task, original = Defragmentation(backend, directory, files), weakref.ref(backend.database)
     try:
@@ -199,7 +202,7 @@ class Defragmentation:
         files, directory, backend = self._files, self._directory, self._backend
         purge: Chunks = []
         if omitted := copy.database.omitted:
-            if not (purge := backend.chunks_that_purge(omitted)):
+            if not (purge := backend.queue.chunks_that_purge(omitted)):
                 return False
             reservation = backend.reservation
             require_space(files, directory, reservation.growth_bytes(purge), reservation.volume)
@@ -308,7 +311,7 @@ class _Copy:
         for chunk in commit:
             revisions.update(dict.fromkeys(chunk.deletes))
         later = 0
-        for name, changes in {REVISIONS_TABLE: revisions, **self._backend.table_changes(commit)}.items():
+        for name, changes in {REVISIONS_TABLE: revisions, **self._backend.writer().table_changes(commit)}.items():
             copied = changes
             if name in self._remaining:
                 last_key = self._last_key if name == self._remaining[0] else b""
@@ -335,7 +338,7 @@ class _Copy:
 
     @property
     def _is_repair(self) -> bool:
-        return self._backend.damage is not None or self._backend.access is not Access.MAPPED
+        return self._backend.damage is not None or self._backend.contents.access is not Access.MAPPED
 
     def _read_records(self, start: bytes) -> tuple[list[tuple[bytes, bytes]], bool]:
         ids = self._backend.checksums.records.ids(start, AFTER_LAST_ID, SLICE_RECORDS)
@@ -345,7 +348,7 @@ class _Copy:
         if ids and (omitted := self.database.omitted):
             self._last_key = ids[-1]  # The copy must advance even if it omits the whole slice.
             ids = [rid for rid in ids if rid not in omitted]
-        records = backend.read_some(ids, SLICE_BYTES)
+        records = backend.reader.read_some(ids, SLICE_BYTES)
         return list(zip(ids, records, strict=False)), is_last and len(records) == len(ids)
 
     def _read_items(self, source: lmdb.Transaction, start: bytes) -> tuple[list[tuple[bytes, bytes]], bool]:

@@ -39,7 +39,7 @@ def scrub_step(backend: Backend, position: bytes = b"", access: Access = Access.
             commit.verify_list()
         return FIRST_ID, 0
     ids = backend.checksums.records.ids(position, AFTER_LAST_ID, STEP_RECORDS)
-    records = backend.read_intact(ids, STEP_BYTES, access)
+    records = backend.reader.read_intact(ids, STEP_BYTES, access)
     following = ids[len(records) - 1] + b"\0" if len(records) < len(ids) or len(ids) == STEP_RECORDS else None
     return following, sum(map(len, filter(None, records)))
 
@@ -79,7 +79,7 @@ def check_structure(backend: Backend, path: Path, pause: Callable[[], None]) -> 
 def verify_again(backend: Backend) -> None:
     """Clears the findings for records that verify now, because a read error has ended or their page is cached."""
     damage = backend.database.damage
-    for rid, record in backend.each_intact(backend.damaged_ids()):
+    for rid, record in backend.reader.each_intact(backend.damaged_ids()):
         if not damage.supply(rid, record):  # The next read may fail again, so the copy is kept if it fits.
             damage.clear(rid)
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Final, final
 
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store.backend.database import find
+from raftkv_node.store.backend.commit_queue import find
 from raftkv_node.store.encoding import parse_record, record_numbers, varint
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.mvcc.state import Mvcc
@@ -38,7 +38,7 @@ def record_in_memory(mvcc: Mvcc, entry: Entry, rid: bytes) -> bytes | None:
     """Returns record `rid` of the entry's key from the cache or the commit queue, or None if it is in neither."""
     if entry.is_newest(rid):
         return entry.record
-    return mvcc.cache.past(rid) or find(mvcc.backend.chunks, rid)
+    return mvcc.cache.past(rid) or find(mvcc.backend.queue.chunks, rid)
 
 
 @final

@@ -130,13 +130,13 @@ class Compactor:
                     if self._purge.waiting - before >= SWEEP_RECORDS:
                         break
             self.removed_total += self._purge.waiting - before
-        elif backend.queued_deletes < MAX_QUEUED_DELETES + DELETES_PER_RECORD * backend.queued_records:
+        elif backend.queue.queued_deletes < MAX_QUEUED_DELETES + DELETES_PER_RECORD * backend.queue.queued_records:
             ids = self._purge.take(SWEEP_RECORDS)
             for start in range(0, len(ids), CHUNK_DELETES):
                 chunk = Chunk(applied_index, applied_term, mvcc.revision + 1)
                 chunk.deletes = ids[start : start + CHUNK_DELETES]
                 with mvcc.lock:
-                    backend.add(chunk)
+                    backend.queue.add(chunk)
                 self.chunks_added += 1
         else:
             return False

@@ -453,7 +453,7 @@ class Mvcc:
         """
         found = self.chunk.records.get(rid) or self.fetched.get(rid)
         if found is None:
-            found = self.backend.read(rid)
+            found = self.backend.reader.read(rid)
             self.cache_misses_total += 1
             if found is None:
                 raise StoreError(f"record {rid.hex()} is in the index but is missing from the backend")

@@ -57,7 +57,7 @@ class PinnedView(View):
         mvcc = self.mvcc
         self.check()
         try:
-            records = mvcc.backend.read_some(rids, min(limit_bytes, self.allowance_bytes))
+            records = mvcc.backend.reader.read_some(rids, min(limit_bytes, self.allowance_bytes))
         except StoreError:
             self._check_drops()  # A dropped record is missing, but the store is not damaged.
             raise

@@ -40,7 +40,7 @@ def hash_records(
     start, end = record_id(0), record_id(revision + 1)
     while True:
         began = time.monotonic()
-        records = mvcc.backend.scan(start, end, SLICE_RECORDS, SLICE_BYTES)
+        records = mvcc.backend.reader.scan(start, end, SLICE_RECORDS, SLICE_BYTES)
         if not records:
             break
         start = records[-1][0] + b"\0"

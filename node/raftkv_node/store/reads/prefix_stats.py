@@ -11,7 +11,7 @@ from raftkv_node.store.mvcc.state import Mvcc
 
 def prefix_stats(listed: MonitoredPrefixes, mvcc: Mvcc) -> dict[bytes, PrefixStats]:
     """Returns the metrics of every prefix, each including the longer prefixes under it. Safe on any thread."""
-    usage = mvcc.backend.prefix_usage
+    usage = mvcc.backend.contents.prefix_usage
     assert usage is not None
     found = listed.stats(usage)
     with mvcc.lock:

@@ -76,7 +76,7 @@ def usage_by_prefix(
     start, end = record_id(0), record_id(revision + 1)
     while True:
         began = time.monotonic()
-        records = mvcc.backend.scan(start, end, SLICE_RECORDS, SLICE_BYTES)
+        records = mvcc.backend.reader.scan(start, end, SLICE_RECORDS, SLICE_BYTES)
         if not records:
             return found
         start = records[-1][0] + b"\0"

@@ -77,7 +77,7 @@ class LargeRevision:
         bounds = [0, *self._ends, self.events]
         first, end = (2 * RECORD_ID_BYTES * i for i in bounds[number : number + 2])
         ids = [bytes(self._ids[i : i + RECORD_ID_BYTES]) for i in range(first, end, RECORD_ID_BYTES)]
-        pairs = zip(ids, backend.read_many(ids), strict=True)
+        pairs = zip(ids, backend.reader.read_many(ids), strict=True)
         encoded = []
         for (rid, record), (before_id, before) in zip(pairs, pairs, strict=True):
             if record is None or before is None:

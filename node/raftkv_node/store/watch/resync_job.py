@@ -181,7 +181,7 @@ class ResyncJob:
     def _records(self, first: int, last: int) -> Iterator[tuple[bytes, bytes]]:
         """Yields the (id, record) pairs of revisions `first` to `last`, reading them in small slices."""
         start, end = record_id(first), record_id(last + 1)
-        while piece := self._mvcc.backend.scan(start, end, SLICE_RECORDS, SLICE_BYTES):
+        while piece := self._mvcc.backend.reader.scan(start, end, SLICE_RECORDS, SLICE_BYTES):
             yield from piece
             start = piece[-1][0] + b"\0"
             time.sleep(0)  # Yield the GIL to other threads.
@@ -271,7 +271,7 @@ class ResyncJob:
             record = mvcc.cached_record(key, rid) if rid is not None else None
         if rid is not None and record is None:
             try:
-                record = mvcc.backend.read(rid)
+                record = mvcc.backend.reader.read(rid)
             except StoreDamaged:
                 if not self._needing_prev(key, main):
                     return None, None

@@ -364,8 +364,8 @@ def test_d17_a_read_error_during_apply_marks_the_store_as_failed(bench: Bench, m
     def broken(*_: object) -> Any:
         raise OSError("EIO")
 
-    monkeypatch.setattr(bench.store.backend, "read", broken)
-    monkeypatch.setattr(bench.store.backend, "read_many", broken)
+    monkeypatch.setattr(bench.store.backend.reader, "read", broken)
+    monkeypatch.setattr(bench.store.backend.reader, "read_many", broken)
     bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
     with pytest.raises(OSError, match="EIO"):
         for _ in range(3):

@@ -194,7 +194,7 @@ def txn_of(request: rpc_pb2.RangeRequest) -> rpc_pb2.TxnRequest:
 def before_backend_read(server: Server, number: int, action: Callable[[], object]) -> list[list[bytes]]:
     """Runs `action` before one read of the backend. Returns the growing list of all reads."""
     reads: list[list[bytes]] = []
-    read_some = server.store.backend.read_some
+    read_some = server.store.backend.reader.read_some
 
     def recorded(rids: list[bytes], limit_bytes: int) -> list[bytes]:
         reads.append(rids)
@@ -202,7 +202,7 @@ def before_backend_read(server: Server, number: int, action: Callable[[], object
             action()
         return read_some(rids, limit_bytes)
 
-    server.store.backend.read_some = recorded
+    server.store.backend.reader.read_some = recorded
     return reads
 
 

@@ -25,14 +25,14 @@ import sys, time
 from pathlib import Path
 from raftkv_node.server import lifecycle
 from raftkv_node.server.services import startup_probes
-from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.backend.contents import Contents
 
-def load_meta(backend, original=Backend.load_meta):
+def load_meta(backend, original=Contents.load_meta):
     while not Path(sys.argv[1]).exists():
         time.sleep(0.05)
     return original(backend)
 
-Backend.load_meta = load_meta
+Contents.load_meta = load_meta
 startup_probes.SLOW_START_SECONDS = startup_probes.LARGE_BYTES = 0
 sys.exit(lifecycle.main(sys.argv[2:]))
 """

@@ -45,7 +45,7 @@ def test_alarms_survive_restarts_and_snapshots(make_driver: Callable[..., Driver
     assert len(raised) == 2
     driver = driver.reopen()
     assert driver.store.alarms.raised == raised
-    assert driver.store.backend.version == SECOND_VERSION, "a release without alarms would respond incorrectly"
+    assert driver.store.backend.contents.version == SECOND_VERSION, "a release without alarms would respond incorrectly"
     source = SnapshotSource(driver.store.backend, CLUSTER, initial_configuration([1]).encode())
     sink = SnapshotSink(tmp_path / "taken", CLUSTER, 1 << 30)
     sink.feed(source.read(1 << 30))
@@ -71,7 +71,7 @@ def test_number_of_active_alarms_is_limited(driver: Driver) -> None:
 def test_malformed_stored_alarms_are_reported_as_corruption(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver()
     backend = driver.store.backend
-    with backend.env.begin(write=True, db=backend.meta) as txn:
+    with backend.env.begin(write=True, db=backend.database.tables[b"meta"]) as txn:
         txn.put(ALARMS_KEY, b"short")
     with pytest.raises(StoreCorrupt, match="cannot be read"):
         driver.reopen()

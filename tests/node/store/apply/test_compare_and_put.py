@@ -163,7 +163,7 @@ def _apply(store: Store, requests: list[bytes | None], want: bool, parse: bool) 
 
 def _state(store: Store) -> object:
     mvcc = store.mvcc
-    chunks = [(chunk.records, chunk.record_bytes, chunk.revision) for chunk in store.backend.chunks]
+    chunks = [(chunk.records, chunk.record_bytes, chunk.revision) for chunk in store.backend.queue.chunks]
     entries = {
         key: (one.rid, one.create, one.version, one.history, one.record) for key, one in mvcc.index.entries.items()
     }

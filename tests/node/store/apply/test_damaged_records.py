@@ -39,7 +39,7 @@ def damaged(make_driver):
     driver.put(b"k", b"value")
     driver.commit()
     backend = driver.store.backend
-    with backend.env.begin(write=True, db=backend.revisions) as txn:
+    with backend.env.begin(write=True, db=backend.database.revisions) as txn:
         txn.put(record_id(2), txn.get(record_id(2)).replace(b"\x05value", b"\x07value"))
     return driver
 

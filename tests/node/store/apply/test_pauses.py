@@ -48,7 +48,7 @@ def fill(driver: Driver) -> Driver:
 
 def stored(driver: Driver) -> list[tuple[bytes, bytes]]:
     driver.commit()
-    with driver.store.backend.all_records() as found:
+    with driver.store.backend.contents.all_records() as found:
         return list(found)
 
 
@@ -85,7 +85,7 @@ def test_d13_partly_applied_entry_is_not_committed_to_the_backend(make_driver: C
     progress = slices(driver.store, Put(key=b"a", value=b"1"), Delete(**ALL))
     next(progress)
     driver.commit(index + 1)
-    assert driver.store.backend.chunks, "the put is queued for readers"
+    assert driver.store.backend.queue.chunks, "the put is queued for readers"
     assert driver.range(b"a").header.revision == revision + 1
     with pytest.raises(StoreError, match="paused"):
         driver.put(b"b")

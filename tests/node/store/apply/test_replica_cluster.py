@@ -42,7 +42,7 @@ def step(driver: Driver, phase: int = FOLLOWING, records: list[Record] = [], **m
 def records_of(source: Driver, after: bytes = b"") -> list[Record]:
     """Returns the stored records that follow the ID `after`."""
     source.commit()
-    return [one for one in source.store.backend.scan(b"", b"\xff" * 12, 1 << 30) if one[0] > after]
+    return [one for one in source.store.backend.reader.scan(b"", b"\xff" * 12, 1 << 30) if one[0] > after]
 
 
 def write_randomly(source: Driver, seed: int, operations: int = 60) -> None:
@@ -159,11 +159,11 @@ def test_replica_reloads_a_snapshot_after_the_source_compacts(make_driver: Calla
     reading = driver.store.pin(driver.store.revision)
     load(driver, source)
     driver.commit()
-    assert driver.store.backend.buffered_bytes, "records were deleted during a read"
+    assert driver.store.backend.queue.buffered_bytes, "records were deleted during a read"
     reading()
     assert_same(driver, source)
     driver.commit()
-    assert not driver.store.backend.buffered_bytes
+    assert not driver.store.backend.queue.buffered_bytes
     driver = driver.reopen()
     assert_same(driver, source)
     assert driver.range(b"goes").count == 0
@@ -180,7 +180,7 @@ def test_key_dropped_during_a_compaction_does_not_reappear_after_a_restart(
     assert step(driver, compact_revision=source.store.revision).taken
     assert driver.store.background(), "the older record is out of the index but still on disk"
     assert step(driver, LOADING).taken and step(driver, LOADING, gone=[b"goes"]).taken
-    driver.store.backend.chunks[-1].held = False  # There is no reader, and the crash precedes the next slice.
+    driver.store.backend.queue.chunks[-1].held = False  # There is no reader, and the crash precedes the next slice.
     driver.commit()
     driver = driver.reopen()
     assert b"goes" not in driver.store.mvcc.index.entries
@@ -333,7 +333,7 @@ def test_replicated_roles_replace_the_existing_roles(make_driver: Callable[..., 
     for name in ("one", "two"):
         source.apply(rpc_pb2.AuthRoleAddRequest(name=name))
         source.commit()
-        stored = [{"key": key, "value": value} for key, value in source.store.backend.load_accounts()]
+        stored = [{"key": key, "value": value} for key, value in source.store.backend.contents.load_accounts()]
         assert step(driver, accounts={"records": stored}).taken
         source.apply(rpc_pb2.AuthRoleDeleteRequest(role=name))
     driver.commit()
@@ -351,7 +351,7 @@ def test_new_member_resumes_replication_from_a_snapshot(make_driver: Callable[..
     left = records_of(source, driver.store.following.position)
     step(driver, FOLLOWING, left[:1])
     driver.commit()
-    assert driver.store.backend.version == SECOND_VERSION, "an older release would accept writes"
+    assert driver.store.backend.contents.version == SECOND_VERSION, "an older release would accept writes"
     stream = SnapshotSource(driver.store.backend, CLUSTER, initial_configuration([1]).encode())
     sink = SnapshotSink(tmp_path / "taken", CLUSTER, 1 << 30)
     sink.feed(stream.read(1 << 30))

@@ -148,7 +148,7 @@ def test_malformed_auth_record_is_reported_as_corruption(
 ) -> None:
     driver = make_driver()
     backend = driver.store.backend
-    with backend.env.begin(write=True, db=backend.accounts) as txn:
+    with backend.env.begin(write=True, db=backend.database.tables[b"accounts"]) as txn:
         txn.put(*record)
     with pytest.raises(StoreCorrupt, match="cannot be read"):
         driver.reopen()

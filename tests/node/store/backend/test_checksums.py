@@ -90,7 +90,10 @@ def test_d21_no_checksums_are_stored_before_the_migration(driver: Driver) -> Non
     backend = fill(driver).store.backend
     rewrite(backend, driver.path, Files())
     with backend.env.begin() as txn:
-        assert (backend.version, txn.stat(backend.database.tables[CHECKSUMS_TABLE])["entries"]) == (FIRST_VERSION, 0)
+        assert (backend.contents.version, txn.stat(backend.database.tables[CHECKSUMS_TABLE])["entries"]) == (
+            FIRST_VERSION,
+            0,
+        )
 
 
 @pytest.mark.parametrize("interruption", ["none", "crash", "defragmentation"])
@@ -186,10 +189,10 @@ def test_d22_digest_is_computed_at_exactly_the_requested_index(make_driver: Make
 
 def test_the_error_of_a_read_does_not_keep_the_damaged_file_open(driver: Driver) -> None:
     backend, rid = fill(driver).store.backend, record_id(300)
-    record, damaged_file = backend.read(rid), weakref.ref(backend.database)
+    record, damaged_file = backend.reader.read(rid), weakref.ref(backend.database)
     assert replace_bytes(driver.path / "data.mdb", record, bytes(len(record)))
     with pytest.raises(StoreDamaged) as kept:
-        backend.read(rid)
+        backend.reader.read(rid)
     backend.supply({rid: record})
     rewrite(backend, driver.path, Files())
     assert kept.tb is not None and damaged_file() is None

@@ -16,6 +16,7 @@ from raftkv_node.store.backend.defragment import rewrite
 from raftkv_node.store.backend.environment import Access
 from raftkv_node.store.backend.scrub import find_damage
 from raftkv_node.store.backend.snapshot import SnapshotSource
+from raftkv_node.store.backend.writer import commit_failure
 from raftkv_node.store.encoding import record_id
 from raftkv_node.store.errors import StoreDamaged
 from raftkv_node.store.recovery import read_last_commit
@@ -58,9 +59,9 @@ def test_d19_no_route_returns_a_changed_record_or_skips_a_lost_one(make_filled, 
     backend = driver.store.backend
     source = SnapshotSource(backend, 1, b"")
     for route in (
-        lambda: backend.read(rid),
-        lambda: backend.read_some([rid]),
-        lambda: backend.read_many([rid]),
+        lambda: backend.reader.read(rid),
+        lambda: backend.reader.read_some([rid]),
+        lambda: backend.reader.read_many([rid]),
         driver.hash,
         *[lambda: source.read(1 << 20)] * 2,
         lambda: rewrite(backend, driver.path, Files()),
@@ -103,7 +104,7 @@ def test_d29_a_defragmentation_finds_a_damaged_lease_and_the_next_writes_it_from
         rewrite(driver.store.backend, driver.path, Files())
     rewrite(driver.store.backend, driver.path, Files())
     with closing(driver.reopen()) as reopened:
-        assert reopened.store.backend.load_leases() == [((1).to_bytes(8), original)]
+        assert reopened.store.backend.contents.load_leases() == [((1).to_bytes(8), original)]
 
 
 def test_d20_nothing_builds_on_a_stale_meta_page(make_filled):
@@ -123,10 +124,10 @@ def test_d20_nothing_builds_on_a_stale_meta_page(make_filled):
 def test_d24_a_failed_commit_is_damage_only_if_the_file_is_malformed(make_filled):
     driver = make_filled()
     backend, error = driver.store.backend, lmdb.Error("mdb_txn_commit: Input/output error")
-    assert not isinstance(backend._commit_failure(error), StoreDamaged)
+    assert not isinstance(commit_failure(error, backend.database, backend.path, backend.quota_bytes), StoreDamaged)
     with (driver.path / "data.mdb").open("r+b") as file:
         file.write(b"\7")  # The first page's number.
-    assert isinstance(backend._commit_failure(error), StoreDamaged)
+    assert isinstance(commit_failure(error, backend.database, backend.path, backend.quota_bytes), StoreDamaged)
 
 
 def test_d24_a_failed_commit_checks_the_file_in_its_renamed_directory(make_filled, tmp_path):
@@ -135,7 +136,9 @@ def test_d24_a_failed_commit_checks_the_file_in_its_renamed_directory(make_fille
     backend.renamed_to("backend")
     with (directory / "data.mdb").open("r+b") as file:
         file.write(b"\7")
-    assert f"{directory} is damaged" in str(backend._commit_failure(lmdb.Error("Input/output error")))
+    assert f"{directory} is damaged" in str(
+        commit_failure(lmdb.Error("Input/output error"), backend.database, backend.path, backend.quota_bytes)
+    )
 
 
 def test_d23_a_damaged_list_is_computed_again(make_filled, make_driver):
@@ -157,7 +160,7 @@ def test_d23_a_damaged_peer_supplies_its_intact_records_without_an_index(make_fi
         driver.crash()
     with closing(Backend(first.path)) as backend, closing(Backend(second.path)) as peer:
         find_damage(backend)
-        balance, tombstone, other, unknown = peer.read_intact([*backend.damaged_ids(), TOMBSTONE, DELETED, b""])
+        balance, tombstone, other, unknown = peer.reader.read_intact([*backend.damaged_ids(), TOMBSTONE, DELETED, b""])
         assert (tombstone, unknown, backend.supply({BALANCE: other})) == (None, None, 0)
         assert (backend.supply({BALANCE: balance}), backend.damaged_ids()) == (1, [])
         rewrite(backend, first.path, Files())
@@ -182,7 +185,7 @@ def test_d24_a_purged_record_is_not_damage(make_filled):
     driver.sweep()
     driver.commit()
     find_damage(driver.store.backend)
-    assert (driver.store.backend.read(DELETED), driver.store.backend.damage) == (None, None)
+    assert (driver.store.backend.reader.read(DELETED), driver.store.backend.damage) == (None, None)
 
 
 def test_d19_seeded_page_faults_cause_no_wrong_result():

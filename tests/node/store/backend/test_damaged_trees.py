@@ -95,12 +95,12 @@ def test_d28_a_flipped_length_is_not_copied(make_driver):
         driver.put(b"key", bytes(1 << 20))
     driver.commit()
     rid = record_id(2)
-    record = driver.store.backend.read(rid)
+    record = driver.store.backend.reader.read(rid)
     nodes = [struct.pack("=IHH", len(record) | bit, 1, len(rid)) + rid for bit in (0, flipped)]
     assert replace_bytes(driver.path / "data.mdb", *nodes)
     tracemalloc.start()
     try:
-        for route in (lambda: driver.store.backend.read(rid), driver.reopen):
+        for route in (lambda: driver.store.backend.reader.read(rid), driver.reopen):
             with pytest.raises(StoreDamaged):
                 route()
         with closing(Backend(driver.path, readonly=True, access=Access.CACHE)) as backend:

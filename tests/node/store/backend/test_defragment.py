@@ -147,7 +147,7 @@ def test_the_file_shrinks_and_keeps_its_contents_and_format_version(sparse: Driv
     sparse.commit()
     with closing(sparse.reopen()) as again:
         assert again.range(b"after").kvs[0].value == b"1"
-        assert again.store.backend.version == FIRST_VERSION
+        assert again.store.backend.contents.version == FIRST_VERSION
 
 
 def test_a_paused_entry_and_quotas_survive_repeated_defragmentations(sparse: Driver) -> None:
@@ -317,8 +317,8 @@ def test_reads_on_other_threads_succeed_while_the_backend_thread_defragments(roo
 
         def read() -> None:
             while not stop.wait(0.0005):
-                assert backend.read_some(ids) == backend.read_many(ids) == values
-                assert backend.scan(ids[0], ids[-1], 1000) == records[:-1]
+                assert backend.reader.read_some(ids) == backend.reader.read_many(ids) == values
+                assert backend.reader.scan(ids[0], ids[-1], 1000) == records[:-1]
             outcomes.append("stopped")
 
         readers = [threading.Thread(target=read) for _ in range(2)]

@@ -24,7 +24,7 @@ KEYS += [b"\xff", b"\xff\xff", b"\xff\xff\xff1", b"other"]
 def _counted(driver: Driver) -> dict[bytes, tuple[int, int]]:
     """Counts live keys and record bytes per prefix with a full scan."""
     mvcc = driver.store.mvcc
-    records = mvcc.backend.scan(record_id(0), record_id(1 << 40), 1 << 20)
+    records = mvcc.backend.reader.scan(record_id(0), record_id(1 << 40), 1 << 20)
     found = {}
     for prefix in PREFIXES:
         mine = [(rid, data) for rid, data in records if record_key(data).startswith(prefix)]

@@ -22,7 +22,7 @@ def test_concurrent_writes_deletes_and_shrinking_values_are_no_damage(backend, t
 
     def commit_sometimes():
         if rng.random() < 0.1:
-            with backend.env.begin(write=True, db=backend.revisions) as txn:
+            with backend.env.begin(write=True, db=backend.database.revisions) as txn:
                 for _ in range(rng.randrange(20)):
                     txn.put(b"%d" % rng.randrange(30), bytes(rng.choice((10, 1000, 5000, 50_000))))
                     txn.delete(b"%d" % rng.randrange(60))

@@ -139,7 +139,7 @@ def test_key_attached_to_a_missing_lease_is_reported_as_corruption(make_driver: 
     driver.put(b"k", lease=7)
     driver.commit()
     backend = driver.store.backend
-    with backend.env.begin(write=True, db=backend.revisions) as txn:
+    with backend.env.begin(write=True, db=backend.database.revisions) as txn:
         ((rid, _),) = txn.cursor()
         txn.put(rid, record(b"k", 2, 2, 1, value=b"", lease=8))
     with pytest.raises(StoreCorrupt, match="attached to lease 8, which is not in the backend"):
@@ -180,7 +180,7 @@ def test_snapshot_without_leases_is_compatible_with_older_releases(driver: Drive
     assert end[:1] == b"\0" and hashlib.sha256(data[:-32]).digest() == data[-32:]
     with driver.store.backend.env.begin() as txn:
         backend = driver.store.backend
-        (last,) = txn.cursor(backend.revisions)
+        (last,) = txn.cursor(backend.database.revisions)
     assert records.endswith(last[1]), "nothing follows the revisions"
 
 
@@ -190,7 +190,7 @@ def test_first_lease_permanently_raises_the_backend_format_version(
     """Release 0.1.0 reads only version 1. A backend without leases keeps that version, which allows a rollback."""
 
     def version(driver: Driver) -> int:
-        return int(VERSION.unpack(driver.store.backend.load_meta()[VERSION_KEY])[0])
+        return int(VERSION.unpack(driver.store.backend.contents.load_meta()[VERSION_KEY])[0])
 
     driver = make_driver()
     driver.put(b"k", b"v")

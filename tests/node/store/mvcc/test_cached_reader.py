@@ -48,7 +48,7 @@ def test_event_loop_and_worker_both_match_the_model(tmp_path, seed) -> None:
             compare = {"key": rng.choice(KEYS), "target": rng.randrange(5), "result": rng.randrange(4)}
             txn = Txn(compare=[compare], success=[{"request_range": request}] * 2)
             arguments = request, store.header(), request.revision or store.revision
-            with patch.object(store.backend, "database", None):  # Any access to LMDB fails.
+            with patch.object(store.backend.contents, "database", None):  # Any access to LMDB fails.
                 cached = CachedReader(store.mvcc).read(*arguments)
                 inline += cached is not None and store.cached_txn(txn) is not None
             response = b"".join(read_range(PinnedView(store.mvcc), *arguments))

@@ -201,12 +201,12 @@ def test_only_a_backend_that_has_had_quotas_has_their_format_version(store: Driv
     store.put(b"a")
     store.apply(admin_pb2.DeleteQuotaRequest(prefix=b"a"))
     store.commit()
-    assert store.store.backend.version == FIRST_VERSION
+    assert store.store.backend.contents.version == FIRST_VERSION
     store.set_quota(b"a", max_keys=1)
     store.commit()
     store.grant(7)
     store.commit()
-    assert store.store.backend.version == QUOTAS_VERSION
+    assert store.store.backend.contents.version == QUOTAS_VERSION
 
 
 def test_a_member_that_installs_a_snapshot_has_the_same_quotas(store: Driver, tmp_path: Path) -> None:
@@ -228,7 +228,7 @@ def test_a_member_that_installs_a_snapshot_has_the_same_quotas(store: Driver, tm
 
 def test_damaged_stored_quotas_stop_the_store_from_opening(store: Driver) -> None:
     backend = store.store.backend
-    with backend.env.begin(write=True, db=backend.meta) as stored:
+    with backend.env.begin(write=True, db=backend.database.tables[b"meta"]) as stored:
         stored.put(QUOTAS_KEY, b"\x0a\x7f")
     with pytest.raises(StoreCorrupt, match="a quota is invalid"):
         store.reopen()

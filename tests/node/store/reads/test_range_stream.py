@@ -154,14 +154,14 @@ def test_chunk_exceeds_the_size_limit_by_at_most_one_record(
         driver.put(b"k%04d" % n, bytes(size))
     driver.commit()
     read_bytes: list[int] = []
-    real = driver.store.backend.read_some
+    real = driver.store.backend.reader.read_some
 
     def read_some(rids: list[bytes], room_bytes: int) -> list[bytes]:
         found = real(rids, room_bytes)
         read_bytes.append(sum(map(len, found)))
         return found
 
-    driver.store.backend.read_some = read_some  # type: ignore[method-assign]
+    driver.store.backend.reader.read_some = read_some  # type: ignore[method-assign]
     reader = Reader(driver, Range(key=b"k", range_end=b"l"), 100_000)
     while reader.read(driver):
         pass
