@@ -174,7 +174,7 @@ def test_m1_reusing_a_member_number_is_detected(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_m11_a_restart_that_loses_the_quorum_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(restarts, "_is_healthy", lambda member: True)
+    monkeypatch.setattr(restarts, "_is_healthy", lambda view, member: True)
     monkeypatch.setattr(restarts, "_is_down", lambda member, known: known)
     world = settled(3)
     claim = world.get(CLAIMS, f"data-{NAME}-2")
