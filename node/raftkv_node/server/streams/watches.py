@@ -128,7 +128,7 @@ class Watches(ClientStreams[WatchStream]):
 
     def notify(self, events: Sequence[RevisionEvents]) -> None:
         """Publishes applied events to the watchers, after rechecking permissions if they have changed."""
-        if self._store.accounts.permissions_cache is not self._checked_permissions:
+        if self._store.accounts.epoch is not self._checked_permissions:
             self._recheck_permissions()
         self.hub.publish(events)
 
@@ -215,7 +215,7 @@ class Watches(ClientStreams[WatchStream]):
         """Rechecks all watches after users or roles have changed, so that none reports keys that its user may not
         read."""
         accounts = self._store.accounts
-        self._checked_permissions = accounts.permissions_cache
+        self._checked_permissions = accounts.epoch
         if not accounts.enabled:
             return
         for call_id, stream in list(self._streams.items()):
@@ -303,7 +303,7 @@ class Watches(ClientStreams[WatchStream]):
         Returns True if an internal listener was notified, which may create more work.
         """
         hub = self.hub
-        if self._store.accounts.permissions_cache is not self._checked_permissions:
+        if self._store.accounts.epoch is not self._checked_permissions:
             self._recheck_permissions()
         if hub.unsynced:
             self._catch_up()

@@ -200,8 +200,8 @@ def _delete_role(request: rpc_pb2.AuthRoleDeleteRequest, accounts: AuthState, ch
     if request.role not in accounts.roles:
         return ROLE_NOT_FOUND
     accounts.delete_role(request.role, chunk)
-    for user in [user for user in accounts.users.values() if request.role in user.roles]:
-        _remove_role(request.role, user, accounts, chunk)
+    for name in accounts.holders(request.role):
+        _remove_role(request.role, accounts.users[name], accounts, chunk)
     accounts.bump(chunk)
     return None
 

@@ -60,10 +60,11 @@ def revision_of(proof: bytes) -> int:
 class Sessions:
     """The login sessions by token hash, ordered from least to most recently used."""
 
-    __slots__ = ("_by_hash", "now")
+    __slots__ = ("_by_hash", "_by_user", "now")
 
     def __init__(self) -> None:
         self._by_hash: dict[bytes, Session] = {}
+        self._by_user: dict[str, set[bytes]] = {}
         self.now = 0.0
         """The time of the last `tick`, or 0 before the first. Sessions created before then start at that first tick."""
 
@@ -72,9 +73,18 @@ class Sessions:
 
     def begin(self, hashed: bytes, user: str) -> None:
         """Creates a session for `user` under the token hash `hashed`."""
-        if len(self._by_hash) >= MAX_SESSIONS:
-            del self._by_hash[next(iter(self._by_hash))]
+        if hashed in self._by_hash:
+            self._remove(hashed)
+        elif len(self._by_hash) >= MAX_SESSIONS:
+            self._remove(next(iter(self._by_hash)))
         self._by_hash[hashed] = Session(user, self.now)
+        self._by_user.setdefault(user, set()).add(hashed)
+
+    def _remove(self, hashed: bytes) -> None:
+        user = self._by_hash.pop(hashed).user
+        self._by_user[user].remove(hashed)
+        if not self._by_user[user]:
+            del self._by_user[user]
 
     def user_of(self, hashed: bytes) -> str:
         """Returns the user of a token hash or proof, or "" if it is invalid. Resets the session's idle time."""
@@ -91,12 +101,13 @@ class Sessions:
 
     def end(self, user: str) -> None:
         """Invalidates all sessions of `user`."""
-        for hashed in [token_hash for token_hash, session in self._by_hash.items() if session.user == user]:
+        for hashed in self._by_user.pop(user, set()):
             del self._by_hash[hashed]
 
     def clear(self) -> None:
         """Invalidates all sessions."""
         self._by_hash.clear()
+        self._by_user.clear()
         self.now = 0.0
 
     def items(self) -> list[tuple[bytes, str]]:
@@ -109,8 +120,11 @@ class Sessions:
             for session in self._by_hash.values():
                 session.last_used = now
         self.now = now
-        while self._by_hash:
-            hashed = next(iter(self._by_hash))
-            if now - self._by_hash[hashed].last_used < idle_seconds:
+        # One pass, because each new iterator over a dict first skips all items that were deleted from its front.
+        idle: list[bytes] = []
+        for hashed, session in self._by_hash.items():
+            if now - session.last_used < idle_seconds:
                 break
-            del self._by_hash[hashed]
+            idle.append(hashed)
+        for hashed in idle:
+            self._remove(hashed)

@@ -31,7 +31,7 @@ STATE: Final = Struct(">Q")
 class AuthState:
     """All users, roles and login sessions. Only the apply thread modifies them."""
 
-    __slots__ = ("enabled", "permissions_cache", "revision", "roles", "sessions", "users")
+    __slots__ = ("_holders", "_permissions", "enabled", "epoch", "revision", "roles", "sessions", "users")
 
     def __init__(self) -> None:
         self.revision = 1
@@ -42,13 +42,20 @@ class AuthState:
         self.enabled = False
         """Whether authentication is enabled, so that users must log in and permissions are enforced."""
         self.sessions: Final = Sessions()
-        self.permissions_cache: dict[str, UserPermissions] = {}
-        """Cache of permissions by user name. Every change replaces the dict, so a holder can detect that it is
-        stale."""
+        self.epoch = object()
+        """Replaced by every change, so that a stream can detect that its permissions must be checked again."""
+        self._permissions: Final[dict[str, UserPermissions]] = {}
+        """Cache of permissions by user name. A change of a user or a role removes the items that depend on it."""
+        self._holders: Final[dict[str, set[str]]] = {}
+        """The names of the users who have each role. A role without users is omitted."""
+
+    def holders(self, role: str) -> list[str]:
+        """Returns the names of the users who have `role`, in order."""
+        return sorted(self._holders[role]) if role in self._holders else []
 
     def permissions(self, name: str) -> UserPermissions | None:
         """Returns the combined permissions of a user's roles, or None if the user does not exist."""
-        cached = self.permissions_cache.get(name)
+        cached = self._permissions.get(name)
         if cached is not None:
             return cached
         user = self.users.get(name)
@@ -56,41 +63,63 @@ class AuthState:
             return None
         roles = [self.roles[role] for role in user.roles if role in self.roles]
         granted = [permission for role in roles for permission in role.keyPermission]
-        cached = self.permissions_cache[name] = UserPermissions(ROOT in user.roles, granted)
+        cached = self._permissions[name] = UserPermissions(ROOT in user.roles, granted)
         return cached
 
     # Mutations. Each is recorded in the chunk. The command then calls `bump` once to advance the auth revision.
 
     def put_user(self, user: auth_pb2.User, chunk: Chunk) -> None:
         """Creates or replaces a user."""
-        self.users[user.name.decode()] = user
+        self._set_user(user.name.decode(), user)
         _persist(USER_TAG + user.name, user.SerializeToString(deterministic=True), chunk)
 
     def delete_user(self, name: str, chunk: Chunk) -> None:
         """Deletes an existing user."""
-        del self.users[name]
+        self._set_user(name, None)
         _persist(USER_TAG + name.encode(), None, chunk)
 
     def put_role(self, role: auth_pb2.Role, chunk: Chunk) -> None:
         """Creates or replaces a role."""
-        self.roles[role.name.decode()] = role
+        self._set_role(role.name.decode(), role)
         _persist(ROLE_TAG + role.name, role.SerializeToString(deterministic=True), chunk)
 
     def delete_role(self, name: str, chunk: Chunk) -> None:
         """Deletes an existing role."""
-        del self.roles[name]
+        self._set_role(name, None)
         _persist(ROLE_TAG + name.encode(), None, chunk)
+
+    def _set_user(self, name: str, user: auth_pb2.User | None) -> None:
+        self._permissions.pop(name, None)
+        if name in self.users:
+            for role in set(self.users[name].roles):
+                self._holders[role].remove(name)
+                if not self._holders[role]:
+                    del self._holders[role]
+        if user is None:
+            del self.users[name]
+            return
+        self.users[name] = user
+        for role in user.roles:
+            self._holders.setdefault(role, set()).add(name)
+
+    def _set_role(self, name: str, role: auth_pb2.Role | None) -> None:
+        for holder in self.holders(name):
+            self._permissions.pop(holder, None)
+        if role is None:
+            del self.roles[name]
+        else:
+            self.roles[name] = role
 
     def enable(self, enabled: bool, chunk: Chunk) -> None:
         """Enables or disables authentication, and clears all login sessions."""
         self.enabled = enabled
-        self.permissions_cache = {}
+        self.epoch = object()
         self.sessions.clear()
         _persist(ENABLED_KEY, b"\1" if enabled else None, chunk)
 
     def bump(self, chunk: Chunk) -> None:
-        """Increments the auth revision and invalidates the cached permissions."""
-        self.permissions_cache = {}
+        """Increments the auth revision."""
+        self.epoch = object()
         self.revision += 1
         _persist(STATE_KEY, STATE.pack(self.revision), chunk)
 
@@ -108,9 +137,9 @@ class AuthState:
         elif key == ENABLED_KEY:
             self.enabled = True
         elif tag == USER_TAG:
-            self.users[name] = auth_pb2.User.FromString(value)
+            self._set_user(name, auth_pb2.User.FromString(value))
         elif tag == ROLE_TAG:
-            self.roles[name] = auth_pb2.Role.FromString(value)
+            self._set_role(name, auth_pb2.Role.FromString(value))
         else:
             raise ValueError("an auth record has an unknown key prefix")
 

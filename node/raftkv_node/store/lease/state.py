@@ -51,8 +51,8 @@ class Leases:
         """The lease id of each key that is attached to a lease."""
         self._keys: Final[dict[int, bytes | set[bytes] | SortedKeys]] = {}
         self._within: Final[dict[int, IntervalSet]] = {}
-        """For a lease with a set of keys, the last permission that contained all of them. Without it, every keep-alive
-        and put would check up to `MAX_UNORDERED_KEYS` keys."""
+        """For a lease with several keys, the last permission that contained all of them. Without it, every keep-alive
+        and put would check up to `MAX_UNORDERED_KEYS` keys, or every gap between the permitted ranges."""
         self.changed: list[int] | None = None
         """Leases granted or deleted since the observer last read this list. None while there is no observer."""
 
@@ -130,14 +130,14 @@ class Leases:
             return
         self.detach(key)
         self.lease_of[key] = lease
+        allowed = self._within.get(lease) if self._within else None
+        if allowed is not None and key not in allowed:
+            del self._within[lease]
         keys = self._keys.get(lease)
         if keys is None:
             self._keys[lease] = key
         elif isinstance(keys, set):
             keys.add(key)
-            allowed = self._within.get(lease)
-            if allowed is not None and key not in allowed:
-                del self._within[lease]
             if len(keys) > MAX_UNORDERED_KEYS:
                 ordered = SortedKeys()
                 ordered.build(keys)
@@ -183,13 +183,15 @@ class Leases:
             return True
         if isinstance(keys, bytes):
             return keys in allowed
-        if isinstance(keys, set):
-            if self._within.get(lease) is not allowed:
-                if not all(key in allowed for key in keys):
-                    return False
-                self._within[lease] = allowed
+        if self._within.get(lease) is allowed:
             return True
-        return not any(keys.slice(start, end, 1) for start, end in allowed.gaps())
+        if isinstance(keys, set):
+            is_within = all(key in allowed for key in keys)
+        else:
+            is_within = not any(keys.slice(start, end, 1) for start, end in allowed.gaps())
+        if is_within:
+            self._within[lease] = allowed
+        return is_within
 
     def max_checked_keys(self, lease: int) -> int:
         """Returns an estimate of the keys that `keys_within` may have to visit, in constant time."""

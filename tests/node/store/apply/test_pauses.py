@@ -265,8 +265,10 @@ def test_the_keys_of_a_lease_of_any_size_are_listed_and_checked(driver: Driver, 
         assert not leases.keys_within(LEASE, IntervalSet([(b"a", key), (key + b"\0", b"z")]))
 
 
-def test_a_repeated_permission_check_sees_every_change_of_the_lease(driver: Driver) -> None:
+@pytest.mark.parametrize("count", [0, lease_state.MAX_UNORDERED_KEYS - 2])
+def test_a_repeated_permission_check_sees_every_change_of_the_lease(driver: Driver, count: int) -> None:
     driver.grant(LEASE)
+    driver.apply(*[Put(key=key, lease=LEASE) for key in KEYS[:count]], want=False)
     leases, allowed = driver.store.leases, IntervalSet([(b"k", b"l")])
 
     def attach(*keys: bytes) -> bool:
@@ -274,7 +276,7 @@ def test_a_repeated_permission_check_sees_every_change_of_the_lease(driver: Driv
         return leases.keys_within(LEASE, allowed)
 
     assert attach(b"k1", b"k2") and attach(b"k3")
-    assert not leases.keys_within(LEASE, IntervalSet([(b"k1", b"k3")]))
+    assert not leases.keys_within(LEASE, IntervalSet([(b"k", b"k3")]))
     assert not attach(b"x") and not attach(b"k4")
     driver.delete(b"x")
     assert attach(b"k5")

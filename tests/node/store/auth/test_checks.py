@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -341,3 +342,28 @@ def test_adjacent_permission_ranges_are_merged(guarded: Driver) -> None:
     assert not (
         permissions.may_read(b"a", b"c\0") or permissions.may_read(b"a", b"\0") or permissions.may_read(b"`", b"b")
     )
+
+
+def test_cached_permissions_follow_every_change_of_users_and_roles(driver: Driver) -> None:
+    choose, names, keys = random.Random(1).choice, ("root", "x", "y"), (b"a", b"b")
+    for step in range(1500):
+        user, role, key = choose(names), choose(names), choose(keys)
+        additions = [add_user(user), add_role(role), grant_role(user, role), grant(role, key)]
+        removals = [delete_user(user), delete_role(role), revoke_role(user, role), revoke(role, key)]
+        driver.apply(choose([*additions * 3, *removals]))
+        if step % 500 == 250:
+            driver.commit()
+            driver = driver.reopen()
+        accounts = driver.store.accounts
+        assert accounts.holders(role) == sorted(name for name, found in accounts.users.items() if role in found.roles)
+        for name in names:
+            permissions = accounts.permissions(name)
+            assert (permissions is None) == (name not in accounts.users)
+            if permissions is not None:
+                roles = accounts.users[name].roles
+                granted = {
+                    p.key for held in roles if held in accounts.roles for p in accounts.roles[held].keyPermission
+                }
+                assert permissions.is_root == ("root" in roles)
+                assert {item for item in keys if item in permissions.writes} == granted
+    driver.close()
