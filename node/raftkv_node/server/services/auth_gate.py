@@ -86,10 +86,18 @@ class AuthGate:
 
         The other calls are passed to `resume` after a linearizable read, and are rejected only if they fail again.
         """
-        by_user: dict[str, list[int]] = {}
-        denied: list[int] = []
         same_for_all = ACCESS.get(calls.method) == Access.PER_RESOURCE  # the result then does not depend on the message
         seen: dict[_engine.Metadata, str | EtcdError] = {}
+        if same_for_all and calls.metadata:
+            # Usually one user has sent the whole batch, which then needs no step per call.
+            for values in dict.fromkeys(calls.metadata):
+                seen[values] = self._user(calls.method, b"", values, calls.has_caught_up)
+            first = seen[calls.metadata[0]]
+            if isinstance(first, str) and all(other == first for other in seen.values()):
+                calls.user, calls.current_user_of = first, self._current_user_of(calls, first)
+                return [calls]
+        by_user: dict[str, list[int]] = {}
+        denied: list[int] = []
         for at, values in enumerate(calls.metadata or [None] * len(calls.call_ids)):
             user = seen.get(values)
             if user is None or not same_for_all:
