@@ -66,8 +66,8 @@ class Listener:
         """Whether clients wait for events, so that the member must learn of each commit without delay."""
         return False
 
-    def entry_applied(self, origin: int, writes: int) -> None:
-        """Reports an entry with `writes` writes that arrived through the member `origin`."""
+    def entry_applied(self, origin: int, payloads: list[bytes], txn_operations: int) -> None:
+        """Reports writes that arrived through the member `origin`. After a pause, only further operations follow."""
 
     def keys_changed(self, events: Sequence[RevisionEvents]) -> None:
         """Reports the events of applied revisions."""
@@ -150,6 +150,7 @@ class Applier:
             resumes = store.paused
             if resumes:
                 self._handle_result(store.resume(), committed_at, listener)
+                listener.entry_applied(commands.origin_of(entry.data)[0], [], store.txn_operations)
             elif self.prefetcher.ready(entry):
                 self._entry_started = now
                 self._apply(entry, committed_at, listener)
@@ -206,7 +207,7 @@ class Applier:
             entry.index, entry.term, batch, decoded, proposal is not None, fetched, self._must_pause, defer_reads
         )
         self._count_origin(origin, len(batch.kinds))
-        listener.entry_applied(origin, len(batch.kinds))
+        listener.entry_applied(origin, batch.payloads, store.txn_operations)
         self._handle_result(applied, committed_at, listener)
 
     def _handle_result(self, applied: ApplyResult, committed_at: float, listener: Listener) -> None:

@@ -74,7 +74,7 @@ class WriteLoad:
         self._usage: dict[Client, float] = {}
         """The recent cost of each client's writes, divided by its weight."""
         self._member_usage: dict[int, float] = {}
-        """The recent number of applied writes that arrived through each other member."""
+        """The recent cost of the applied writes that arrived through each other member."""
         self._highest_usage = 0.0
         self._recent_cost = 0
         self._cost_in_progress = 0
@@ -106,9 +106,9 @@ class WriteLoad:
             self._unequal_until = now + UNEQUAL_SECONDS
         return self._check_light(usage, now)
 
-    def record_member(self, member_id: int, writes: int, now: float) -> None:
+    def record_member(self, member_id: int, cost: int, now: float) -> None:
         """Records applied writes that arrived through another member."""
-        usage = self._member_usage.get(member_id, 0.0) + writes
+        usage = self._member_usage.get(member_id, 0.0) + cost
         self._member_usage[member_id] = usage
         self._check_light(usage, now)
 

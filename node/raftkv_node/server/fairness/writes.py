@@ -121,6 +121,12 @@ class FairWrites:
                 run = _Run(kind, run_ids, run_payloads, now, caller, run_cost // length)
                 self.queue.push(client, run, bytes_of(run_payloads))
 
+    def record_member(self, member_id: int, payloads: list[bytes], txn_operations: int, now: float) -> None:
+        """Charges another member for its applied writes. With a mere count, a busy member could appear to be light."""
+        cost = txn_operations + (_cost_by_size(len(payloads), bytes_of(payloads)) if payloads else 0)
+        if cost:
+            self.load.record_member(member_id, cost, now)
+
     def _pass(self, kind: int, call_ids: list[int], payloads: list[bytes], received_at: float, caller: bytes) -> None:
         for call_id, error in self._writes.accept(kind, call_ids, payloads, received_at, caller):
             self._fail([call_id], error)

@@ -128,10 +128,10 @@ class Frontend(Listener):
     def has_watchers(self) -> bool:
         return self.watches.count > 0
 
-    def entry_applied(self, origin: int, writes: int) -> None:
-        load = self.scheduler.writes.load
-        if load.saturated and origin not in (self._member.identity.member_id, NO_MEMBER):
-            load.record_member(origin, writes, self._member.clock())
+    def entry_applied(self, origin: int, payloads: list[bytes], txn_operations: int) -> None:
+        writes = self.scheduler.writes
+        if writes.load.saturated and origin not in (self._member.identity.member_id, NO_MEMBER):
+            writes.record_member(origin, payloads, txn_operations, self._member.clock())
 
     def keys_changed(self, events: Sequence[RevisionEvents]) -> None:
         self.watches.notify(events)

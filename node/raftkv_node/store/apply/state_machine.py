@@ -156,6 +156,8 @@ class StateMachine:
         self.newest_time = 0
         """The latest timestamp applied from the log since the store was opened, in Unix milliseconds."""
         self.txns_total = 0
+        self.txn_operations = 0
+        """The top-level comparisons and operations of the transactions that the last `apply` or `resume` evaluated."""
         self._cluster_id = 0
         self._member_id = 0
         self._header = HeaderEncoder(0, 0, 0)
@@ -226,6 +228,7 @@ class StateMachine:
             if fetched:
                 mvcc.fetched = fetched
             budget.must_pause, budget.spent_keys = must_pause, 0
+            self.txn_operations = 0
             budget.response_bytes = MAX_INLINE_BYTES if defer_reads else 0
             # Equivalent to None. With a literal None, the compiler would treat the attribute as constant.
             self._caller = decode_caller(b"")
@@ -246,6 +249,7 @@ class StateMachine:
         mvcc, entry = self.mvcc, self._paused
         assert entry is not None
         self._check_usable()
+        self.txn_operations = 0
         with mvcc.lock:
             try:
                 mvcc.resume(entry.collected[0], entry.collected[1])
@@ -572,6 +576,7 @@ class StateMachine:
                     yield None
         self.txns_total += 1
         yield from choose_path(txn, mvcc, budget)
+        self.txn_operations += len(txn.comparisons()) + len(txn.chosen())
         revisions: dict[int, None] = {}
         copied_bytes = yield from check_puts(txn, mvcc, budget, revisions)
         check_revisions(revisions, mvcc.revision, mvcc.compact_revision)

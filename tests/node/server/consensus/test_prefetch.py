@@ -510,8 +510,8 @@ def test_d17_a_value_in_the_backend_commit_queue_needs_no_disk_read(bench: Bench
 
 def test_only_entries_that_take_long_count_as_slow_applies(bench: Bench) -> None:
     class Slow(Listener):
-        def entry_applied(self, origin: int, writes: int) -> None:
-            bench.now += 0.06 * writes
+        def entry_applied(self, origin: int, payloads: list[bytes], txn_operations: int) -> None:
+            bench.now += 0.06 * len(payloads)
 
     bench.applier._clock = lambda: bench.now
     before = bench.applier._metrics.slow_applies
