@@ -38,6 +38,7 @@ from raftkv_node.store.errors import (
     StoreDamaged,
     StoreError,
 )
+from raftkv_node.store.mvcc.cached_reader import CachedReader
 from raftkv_node.store.mvcc.cursor import View, read_range
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.store.operations import CREATE, MOD, VALUE, Comparison, Delete, Put, Txn
@@ -261,12 +262,14 @@ def apply_path(txn: Txn, mvcc: Mvcc, view: View, want_results: bool, budget: Bud
 
 
 def _read_or_defer(request: rpc_pb2.RangeRequest, mvcc: Mvcc, view: View, budget: Budget) -> Part:
+    header = inner_header(mvcc.read_revision)
     if must_defer(request, mvcc, budget):
-        return DeferredRange(request, inner_header(view.read_revision), mvcc)
+        return DeferredRange(request, header, mvcc)
+    cached = CachedReader(mvcc).read(request, header, request.revision or mvcc.read_revision)
     try:
-        response = range_in_path(request, view)
+        response = range_in_path(request, view) if cached is None else cached
     except StoreDamaged:
-        return DeferredRange(request, inner_header(view.read_revision), mvcc)
+        return DeferredRange(request, header, mvcc)
     budget.count_response(len(response))
     if request.range_end:
         budget.spent_keys += MAX_INLINE_KEYS
