@@ -211,6 +211,8 @@ class Prefetcher:
         store, needs = self._store, plan.needs
         assert needs is not None
         plan.examined = True
+        if not needs.may_read:
+            return
         before = len(plan.records)
         ids = store.cold_records(needs, plan.records)
         if len(plan.records) != before:

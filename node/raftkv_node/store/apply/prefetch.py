@@ -70,6 +70,11 @@ class ReadSet:
         self.decoded: list[Write | None] | None = None
         """The requests that had to be parsed, by position in the batch. `Store.apply` reuses them."""
 
+    @property
+    def may_read(self) -> bool:
+        """Whether any request may read a record. If not, the set only carries `decoded` to apply."""
+        return len(self.keys) + len(self.deletes) + len(self.txns) + len(self.leases) > 0
+
 
 def is_plain(data: bytes) -> bool:
     """Returns whether an encoded entry contains only puts without flags and compare-and-puts, as nearly all do.
@@ -129,7 +134,7 @@ def needs_of(batch: Batch, want_results: bool, mvcc: Mvcc) -> ReadSet | None:
             if needs.decoded is None:
                 needs.decoded = [None] * len(payloads)
             needs.decoded[at] = request
-    return needs if needs.decoded is not None or needs.keys or needs.leases else None
+    return needs if needs.decoded is not None or needs.may_read else None
 
 
 def _ends_in_flag(data: bytes, start: i64, end: i64) -> bool:
