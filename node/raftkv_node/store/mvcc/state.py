@@ -471,16 +471,3 @@ class Mvcc:
         """Returns record `rid` if it is the newest of `key` and is cached, otherwise None. Workers must hold `lock`."""
         entry = self.index.entries.get(key)
         return None if entry is None or entry.record is None or not entry.is_newest(rid) else entry.record
-
-    def refill(self, rids: list[bytes], records: list[bytes]) -> None:
-        """Caches records that were read from the backend, if they are still the newest of their keys.
-
-        The records must not be tombstones. Workers must hold `lock`.
-        """
-        cache, entries = self.cache, self.index.entries
-        for i, data in enumerate(records):
-            if not cache.has_space(data):
-                return
-            entry = entries.get(record_key(data))
-            if entry is not None and entry.is_newest(rids[i]):
-                cache.refill(entry, data)
