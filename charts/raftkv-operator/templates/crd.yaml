@@ -1948,6 +1948,7 @@ spec:
                           message: {description: Why it failed., type: string}
                       repairs: {description: Number of times that the member has repaired damaged data on its disk., type: integer}
                       cannotRestart: {description: "Why this running member could not start again. While it is set, the member is not restarted, hibernated or evicted.", type: string}
+                      retainedVolume: {description: "The volume of the member's deleted claim, if its reclaim policy was Retain.", type: string}
                       diskProblem:
                         description: Present while the member's volume is known to be full, damaged or empty. A recovery from this member is then rejected.
                         type: object

@@ -126,6 +126,7 @@ class MemberStatus(TypedDict, total=False):
     defragmentation: MemberDefragmentationStatus
     repairs: int
     cannotRestart: str
+    retainedVolume: str
     diskProblem: MemberDiskProblemStatus
     missingSince: str
 

@@ -79,13 +79,16 @@ class ClusterView:
             return {}
         found: dict[int, ReplacementCause] = {}
         in_progress = any(m.entry.replacement_reason and votes(m) for m in self.present)
-        for member in sorted(self.unmarked, key=lambda m: m.active):
+        for member in sorted(self.unmarked, key=lambda m: (self.is_held_by_dispute(m), m.active)):
             why = self.due_for_replacement.get(member.number)
             if why is None or why.final or (in_progress and votes(member)):
                 continue
             in_progress = in_progress or votes(member)
             found[member.number] = why
-        return found or self._healthy_replacement
+        if all(self.is_held_by_dispute(m) for m in self.unmarked if m.number in found):
+            # A postponed replacement must not block the one that ends the dispute (J19).
+            return self._healthy_replacement or found
+        return found
 
     @cached_property
     def needs_new_disk(self) -> Mapping[int, ReplacementCause]:
@@ -126,7 +129,12 @@ class ClusterView:
         candidates = (m for m in self.unmarked if m.number in self.needs_new_disk)
         first = min(
             candidates,
-            key=lambda m: (not self._is_unwanted_and_unhealthy(m), m.entry.member_id == conf.leader_id, m.number),
+            key=lambda m: (
+                self.is_held_by_dispute(m),
+                not self._is_unwanted_and_unhealthy(m),
+                m.entry.member_id == conf.leader_id,
+                m.number,
+            ),
         )
         return {first.number: self.needs_new_disk[first.number]}
 

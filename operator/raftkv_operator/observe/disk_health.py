@@ -36,8 +36,9 @@ def _restart_risk(observed: Observed, number: int, before: MemberStatus) -> str:
     if report is None:
         still_runs = pod is not None and pod.running and pod.exit_code is None and not pod.deleting
         return before.get("cannotRestart", "") if still_runs else ""
-    # Release 0.4.0 reports only ``damage``. A member in repair mode has already restarted, and has nothing to lose.
-    return one_line(report.missing_files or report.cannot_restart or report.damage) if number in observed.nodes else ""
+    if number not in observed.nodes:
+        return one_line(report.missing_files)  # a member in repair mode can lose only the files that it holds open
+    return one_line(report.missing_files or report.cannot_restart or report.damage)  # 0.4.0 reports only ``damage``
 
 
 def _disk_problem(

@@ -34,6 +34,8 @@ def _reported(observed: Observed, stored: DisputeStatus) -> DisputeStatus:
         return {}
     # The longest report includes the reason why a rejected member waits.
     best = max(reports, key=lambda report: (report.dispute is not None, len(report.divergence)))
+    if best.dispute is None and "id" in stored:
+        return stored  # a member in repair mode reports no details
     if best.dispute is None:
         names = sorted(f"{observed.name}-{entry.number}" for entry in observed.current_members)
         return {"message": best.divergence, "members": names}

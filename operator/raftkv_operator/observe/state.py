@@ -325,6 +325,17 @@ class Observed:
             host = self.buffer_hosts.get(number, workload.host)
         return f"host {host} was deleted" if host in self.hosts and not self.hosts[host].exists else ""
 
+    def obstacle(self, number: int) -> str:
+        """Returns in a few words why a member cannot work again on its disk. Empty if it may."""
+        report, claim = self.integrity.get(number), self.claims.get(number)
+        if loss := self.permanent_loss(number):
+            return loss
+        if claim is not None and claim.denied_size and self.is_out_of_space(number):
+            return "disk full"
+        others = (entry.number for entry in self.current_members)
+        all_asked = all(other in self.integrity or self.permanent_loss(other) for other in others)
+        return "data damaged" if report is not None and report.repair_error and all_asked else ""
+
     def is_occupied(self, host: str) -> bool:
         """Returns whether a member runs on ``host`` and anti-affinity forbids a second member there."""
         shared = self.template.settings.get("scheduling.antiAffinity") == "Preferred"

@@ -32,7 +32,7 @@ from raftkv_operator.status.alarms import REASON_CORRUPT, active_alarm
 from raftkv_operator.status.condition import Condition, Truth, find_condition
 from raftkv_operator.status.credentials import secret_list
 from raftkv_operator.status.events import RECONCILE_ERROR
-from raftkv_operator.status.incidents import Incident, diagnose, quorum_needs
+from raftkv_operator.status.incidents import Incident, diagnose, quorum_needs, retained_volume
 from raftkv_operator.status.member_problems import STARTUP_FAILURES, MemberProblem, member_problem
 from raftkv_operator.status.message import describe_state, full_message
 from raftkv_operator.status.next_step import next_step
@@ -229,6 +229,8 @@ def member_list(observed: Observed, old: ClusterStatus, hibernated: bool) -> lis
             state["cannotRestart"] = observed.restart_risks[entry.number]
         if entry.number in observed.disk_problems:
             state["diskProblem"] = observed.disk_problems[entry.number]
+        if volume := retained_volume(observed, entry.number, before.get(name, {})):
+            state["retainedVolume"] = volume
         found.append(state)
     return found
 

@@ -2,37 +2,56 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from raftkv_operator.api.constants import ANNOTATION_RESOLVE_DISPUTE
 from raftkv_operator.api.remedy import Remedy
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.observe.disputes import DISPUTES_LEVEL
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status.remedies import absent_members, member_names, start_members
+from raftkv_operator.status.remedies import absent_members, member_names, replace_members, start_members
 
 
-def describe_dispute(observed: Observed) -> tuple[str, Remedy | None]:
+def describe_dispute(spec: ClusterSpec, observed: Observed) -> tuple[str, Remedy | None]:
     """Returns the state of the open dispute, and its remedy. There is none while the members make progress."""
-    dispute = observed.dispute
-    text, remedy = dispute.get("message", ""), None
+    text = observed.dispute.get("message", "")
     if not any(report.divergence or report.dispute for report in observed.integrity.values()):
-        text, remedy = f"the members have not all been compared since this report: {text}", _discard_lost(observed)
-    elif "id" not in dispute:
-        text = f"members hold different data, and none is overwritten automatically: {text}"
-        # A replacement receives the leader's data.
-        instruction = "Compare their keys, move the leadership to a correct member, and then replace those that differ"
-        remedy = Remedy("ChooseData", instruction, data_loss="The replaced members' data is discarded")
-    elif observed.chosen_members:
-        text += ". The rejected members copy the kept data, one at a time"
+        text = f"the members have not all been compared since this report: {text}"
+        remedy = _discard_lost(spec, observed)
+    elif "id" in observed.dispute:
+        text, remedy = _choose_by_annotation(observed)
     else:
-        text, remedy = _undecided(observed)
-    absent = absent_members(observed)
-    return text, start_members(observed, absent) if absent else remedy
+        text = f"members hold different data, and none is overwritten automatically: {text}"
+        remedy = _choose_by_replacement(spec, observed)
+    if absent := absent_members(observed):
+        return text, start_members(observed, absent)
+    # A member that is about to return may have the correct data.
+    settled = all(e.number in observed.integrity or observed.obstacle(e.number) for e in observed.current_members)
+    return text, remedy if settled else None
 
 
-def _undecided(observed: Observed) -> tuple[str, Remedy | None]:
+def _choose_by_replacement(spec: ClusterSpec, observed: Observed) -> Remedy | None:
+    """Returns the remedy for release 0.4.0, where a replacement receives the leader's data."""
+    if all(node.highest_feature_level >= DISPUTES_LEVEL for node in observed.nodes.values()):
+        return None
+    if any(entry.member_id in spec.replace_members for entry in observed.current_members):
+        return _discard_lost(spec, observed)
+    instruction = "Compare their keys, move the leadership to a correct member, and then replace those that differ"
+    return Remedy("ChooseData", instruction, data_loss="The replaced members' data is discarded")
+
+
+def _choose_by_annotation(observed: Observed) -> tuple[str, Remedy | None]:
     dispute, choice = observed.dispute, observed.dispute_choice
     text = dispute["message"]
-    if choice in (f"{dispute['id']}/{name}" for name in dispute["members"]):
+    lasting = {f"{observed.name}-{e.number}" for e in observed.current_members if not observed.permanent_loss(e.number)}
+    if observed.chosen_members & lasting:
+        return f"{text}. The rejected members copy the kept data, one at a time", None
+    named = next((name for name in dispute["members"] if choice == f"{dispute['id']}/{name}"), "")
+    if named in lasting:
         return f"{text}. The choice {choice} takes effect when that member responds", None
-    if choice:
+    if named or observed.chosen_members:
+        text += ". No chosen member can start, so only raftkv salvage can still read that data"
+    elif choice:
         text += f". The choice {choice!r} has no effect, because it does not name this dispute and one of these members"
     annotation = f"{ANNOTATION_RESOLVE_DISPUTE}={dispute['id']}/MEMBER"
     return text, Remedy(
@@ -43,11 +62,14 @@ def _undecided(observed: Observed) -> tuple[str, Remedy | None]:
     )
 
 
-def _discard_lost(observed: Observed) -> Remedy | None:
+def _discard_lost(spec: ClusterSpec, observed: Observed) -> Remedy | None:
     """Returns the remedy for members that can never be compared again, or None if there are none."""
-    lost = [entry.number for entry in observed.current_members if observed.permanent_loss(entry.number)]
+    unnamed = (entry for entry in observed.current_members if entry.member_id not in spec.replace_members)
+    lost = [e.number for e in unnamed if e.number not in observed.nodes and observed.obstacle(e.number)]
     if not lost or observed.configuration is None:
         return None
-    names = member_names(observed, lost)
-    instruction = f"If the running members' keys are correct, list the ID of {names} in spec.replaceMembers"
-    return Remedy("ReplaceMembers", instruction, data_loss="Data that only a replaced member holds is lost")
+    return replace(
+        replace_members(spec, observed, lost),
+        instruction=f"If the running members' keys are correct, replace {member_names(observed, lost)}",
+        data_loss="Data that only a replaced member holds is lost",
+    )

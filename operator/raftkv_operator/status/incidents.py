@@ -13,12 +13,21 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from raftkv_operator.api.cluster_defaults import DEFAULT_QUOTA_BYTES, recommended_size
+from raftkv_operator.api.crd_status import MemberStatus
 from raftkv_operator.api.quantities import quantity, whole_bytes
 from raftkv_operator.api.remedy import Remedy, patch_spec
-from raftkv_operator.api.types import ClusterSpec, hex_id
+from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.state import DISK_FULL, Observed
 from raftkv_operator.status.member_problems import member_problem
-from raftkv_operator.status.remedies import absent_members, add_node, member_names, salvage, start_members, undo_edits
+from raftkv_operator.status.remedies import (
+    absent_members,
+    add_node,
+    member_names,
+    replace_members,
+    salvage,
+    start_members,
+    undo_edits,
+)
 from raftkv_operator.status.risky_settings import editors
 
 _GIBIBYTE: Final = 1 << 30
@@ -57,6 +66,19 @@ def quorum_needs(observed: Observed, numbers: Collection[int]) -> bool:
     return conf is None or len(observed.lasting_voters.difference(numbers)) < conf.quorum
 
 
+def retained_volume(observed: Observed, number: int, before: MemberStatus) -> str:
+    """Returns the volume that outlives a member's deleted claim. Only the status remembers it after the deletion."""
+    claim = observed.claims.get(number)
+    if claim is None:
+        return before.get("retainedVolume", "")
+    return claim.volume if claim.deleting and _is_retained(observed, claim.volume) else ""
+
+
+def _is_retained(observed: Observed, volume: str) -> bool:
+    raw = observed.persistent_volumes.get(volume) or {"spec": {}}
+    return bool(raw["spec"].get("persistentVolumeReclaimPolicy") == "Retain")
+
+
 def _deleted_claims(observed: Observed) -> Incident | None:
     claims = observed.deleted_claims
     if not claims:
@@ -66,9 +88,7 @@ def _deleted_claims(observed: Observed) -> Incident | None:
         "Each is removed as soon as its pod stops, so do not delete pods or drain nodes"
     )
     volumes = {claim.volume: observed.persistent_volumes.get(claim.volume) for claim in claims if claim.volume}
-    unprotected = [
-        name for name, raw in volumes.items() if not raw or raw["spec"].get("persistentVolumeReclaimPolicy") != "Retain"
-    ]
+    unprotected = [name for name in volumes if not _is_retained(observed, name)]
     remedy = add_node(observed) if observed.configuration is not None else None
     if unprotected and (observed.is_disputed or quorum_needs(observed, [claim.number for claim in claims])):
         patch = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}, separators=(",", ":"))
@@ -129,18 +149,19 @@ def _cannot_restart(spec: ClusterSpec, observed: Observed) -> Incident | None:
     reports = {number: report for number, report in observed.integrity.items() if number in risks}
     # A member repairs its database and saves deleted files by itself, but it cannot repair its log.
     stuck = {n for n, r in reports.items() if (r.repair_error if r.damage else not r.missing_files)}
-    if not stuck or conf is None or observed.is_disputed:
+    intact = len(reports) < len(observed.nodes) or not all(report.damage for report in reports.values())
+    # A replacement could decide a dispute. Members that are all damaged cannot be compared, or supply each other.
+    if not stuck or conf is None or (observed.is_disputed and not observed.chosen_members and intact):
         return incident
     if absent := absent_members(observed):
         return replace(incident, remedy=start_members(observed, absent))
     voters = [observed.integrity.get(member.number) for member in conf.voters]
     if any(report is not None and not report.damage for report in voters):
+        stuck = {number for number in stuck if f"{observed.name}-{number}" not in observed.chosen_members}
         ids = {entry.member_id for entry in observed.current_members if entry.number in stuck}
         if ids <= spec.replace_members:
             return replace(incident, remedy=add_node(observed))
-        request = {"replaceMembers": sorted(map(hex_id, ids | (spec.replace_members - conf.removed)))}
-        command = patch_spec(observed.namespace, observed.name, request)
-        return replace(incident, remedy=Remedy("ReplaceMembers", f"Replace {member_names(observed, stuck)}", command))
+        return replace(incident, remedy=replace_members(spec, observed, stuck))
     if stuck != risks.keys() or any(observed.may_return(member.number) for member in conf.voters):
         return incident
     cause += ". No member has an intact copy"

@@ -7,6 +7,7 @@ from typing import Final
 
 from raftkv_operator.api.crd_status import ClusterStatus
 from raftkv_operator.api.remedy import with_remedy
+from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.wording import count
 from raftkv_operator.observe.admin_types import Integrity
 from raftkv_operator.observe.state import Observed
@@ -20,14 +21,14 @@ TYPES: Final = (DATA_INTACT, DATA_CONSISTENT, DATA_SCRUBBED)
 _BY_SEVERITY: Final = ("RepairFailed", "DataDamaged", "RepeatedDamage")
 
 
-def conditions(observed: Observed) -> Iterator[Condition]:
+def conditions(spec: ClusterSpec, observed: Observed) -> Iterator[Condition]:
     """Yields the conditions that are False."""
     reports = {f"{observed.name}-{number}": report for number, report in sorted(observed.integrity.items())}
     if found := list(_damage(reports)):
         reason = min((reason for reason, _ in found), key=_BY_SEVERITY.index)
         yield Condition(DATA_INTACT, "False", reason, ". ".join(text for _, text in found))
     if observed.is_disputed:
-        yield Condition(DATA_CONSISTENT, "False", "MembersDiverged", with_remedy(*describe_dispute(observed)))
+        yield Condition(DATA_CONSISTENT, "False", "MembersDiverged", with_remedy(*describe_dispute(spec, observed)))
     if overdue := ", ".join(name for name, report in reports.items() if report.scrub_overdue):
         text = f"the scrub of {overdue} is overdue, so damage may go unnoticed. Check the member's log and disk speed"
         yield Condition(DATA_SCRUBBED, "False", "ScrubOverdue", text)

@@ -42,8 +42,8 @@ def next_step(
     if summary.remedy is None and summary.reconciling and not summary.errors and observed.deleting_since is None:
         summary = replace(summary, remedy=_unblock(observed, summary))
     step = _choose(summary, incidents, outage, recovering=_is_recovering(spec, observed))
-    if step.remedy is None and observed.is_disputed and observed.configuration is not None:
-        cause, remedy = describe_dispute(observed)
+    if spec is not None and step.remedy is None and observed.is_disputed and observed.configuration is not None:
+        cause, remedy = describe_dispute(spec, observed)
         step = NextStep(remedy, cause) if remedy is not None else step
     if spec is None or not spec.paused or not step.cause:
         return step

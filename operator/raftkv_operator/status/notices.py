@@ -34,7 +34,7 @@ def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[SecretSt
     """Returns the current notices. ``secrets`` is the new ``status.secrets``."""
     if spec is None or observed.deleting_since is not None:
         return []
-    found = list(integrity.conditions(observed))
+    found = list(integrity.conditions(spec, observed))
     ignored = list(ignored_requests(spec, observed))
     risky = dict(risky_settings(spec, observed))
     if messages := [*observed.invalid_references, *(item.message for item in ignored), *risky.values()]:

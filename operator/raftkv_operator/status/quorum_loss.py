@@ -23,7 +23,7 @@ from raftkv_operator.api.crd_status import (
     RecoveryStatus,
 )
 from raftkv_operator.api.remedy import Remedy, patch_spec, with_remedy
-from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Object, hex_id
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Names, Object, hex_id
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.state import DISK_EMPTY, Observed
@@ -89,8 +89,9 @@ def find_outage(
     }
     if best is not None and last_resort is not None:
         report |= {"member": best["name"], "command": shlex.join(last_resort.command)}
-    if awaited:
-        remedy = _resume(spec, observed, awaited)
+    rebind = _create_claims(observed, members)
+    if awaited or rebind or any(m["number"] in observed.disks.claims for m in members if "retainedVolume" in m):
+        remedy = _resume(spec, observed, awaited) if awaited else rebind
         return Outage(report, f"{cause}. status.recovery has the last resort" if remedy else cause, remedy, True)
     if absent := _unexamined(observed, voters - responding) if best is None else ():
         return Outage(report, cause, start_members(observed, absent), True)
@@ -128,6 +129,15 @@ def _resume(spec: ClusterSpec | None, observed: Observed, awaited: Collection[in
         return Remedy("ReturnToHosts", instruction, patch_spec(observed.namespace, observed.name, request))
     absent = _unexamined(observed, awaited)
     return start_members(observed, absent) if absent else None
+
+
+def _create_claims(observed: Observed, members: Sequence[MemberStatus]) -> Remedy | None:
+    """Returns the step that brings back the retained volumes of deleted claims, or None if none is known."""
+    names, known = Names(observed.namespace, observed.name), {*observed.claims, *observed.disks.claims}
+    missing = [m for m in members if "retainedVolume" in m and m["number"] not in known and m.get("role") != "Removed"]
+    pairs = ", ".join(f"{names.claim(m['number'])} for {m['retainedVolume']}" for m in missing)
+    instruction = f"Create the claims for the retained volumes ({pairs}), as docs/accidental-deletion.md describes"
+    return Remedy("CreateClaims", instruction) if missing else None
 
 
 def _last_resort(
@@ -226,16 +236,8 @@ def _outlook(observed: Observed, voters: set[int], responding: set[int]) -> tupl
 
 def _obstacle(observed: Observed, number: int) -> str:
     """Returns in a few words why a member cannot return without a quorum. Empty if it may."""
-    report, claim = observed.integrity.get(number), observed.claims.get(number)
-    if loss := observed.permanent_loss(number):
-        return loss
-    if ExitReport.parse(member_problem(observed, number).message).copied_disk:
-        return "disk copied from another cluster"
-    if claim is not None and claim.denied_size and observed.is_out_of_space(number):
-        return "disk full"
-    others = (entry.number for entry in observed.current_members)
-    all_asked = all(other in observed.integrity or observed.permanent_loss(other) for other in others)
-    return "data damaged" if report is not None and report.repair_error and all_asked else ""
+    is_copy = ExitReport.parse(member_problem(observed, number).message).copied_disk
+    return observed.obstacle(number) or ("disk copied from another cluster" if is_copy else "")
 
 
 def _member(

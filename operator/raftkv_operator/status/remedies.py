@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from datetime import timedelta
 from typing import Final
 
-from raftkv_operator.api.remedy import Remedy
+from raftkv_operator.api.remedy import Remedy, patch_spec
+from raftkv_operator.api.types import ClusterSpec, hex_id
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.member_problems import REPORT_AFTER
 
@@ -44,6 +45,13 @@ def absent_members(observed: Observed) -> list[int]:
 def start_members(observed: Observed, numbers: Iterable[int]) -> Remedy:
     """Returns the remedy for members that are down although their disks may be intact."""
     return Remedy("StartMembers", f"Bring back {member_names(observed, numbers)}, which loses no data")
+
+
+def replace_members(spec: ClusterSpec, observed: Observed, numbers: Collection[int]) -> Remedy:
+    """Returns the remedy that adds members to ``spec.replaceMembers``."""
+    ids = (e.member_id for e in observed.current_members if e.number in numbers or e.member_id in spec.replace_members)
+    command = patch_spec(observed.namespace, observed.name, {"replaceMembers": sorted(map(hex_id, ids))})
+    return Remedy("ReplaceMembers", f"Replace {member_names(observed, numbers)}", command)
 
 
 def add_node(observed: Observed, *, quote_scheduler: bool = True) -> Remedy | None:

@@ -14,6 +14,7 @@ from raftkv_operator.api.quantities import quantity
 from raftkv_operator.kubectl import status_text
 from raftkv_operator.kubectl.status_document import build_document
 from raftkv_operator.kubectl.table import Screen
+from raftkv_operator.observe.admin_types import Integrity, NodePhase, NodeView
 from raftkv_operator.observe.interfaces import PODS, STATEFUL_SETS, MemberError
 
 from tests.support.fixed_seeds import choose_seed
@@ -58,6 +59,20 @@ def test_a_damaged_member_stays_protected_from_eviction_when_a_call_times_out(mo
     monkeypatch.setattr(FakeMembers, "describe", time_out)
     AdvisedUser(world).watch(3)
     assert world.evict_pods() == 0
+
+
+def test_repair_mode_hides_neither_deleted_files_nor_the_details_of_a_dispute(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def repairing(*_: object) -> NodeView:
+        return NodeView(NodePhase.LOADING, 0, "", integrity=Integrity(missing_files="wal/", divergence="a dispute"))
+
+    world = running()
+    world.diverge(3)
+    AdvisedUser(world).watch(1)
+    dispute = dict(world.status["dispute"])
+    monkeypatch.setattr(FakeMembers, "describe", repairing)
+    AdvisedUser(world).watch(2)
+    assert world.status["dispute"] == dispute
+    assert [member.get("cannotRestart") for member in world.status["members"]] == ["wal/"] * 3
 
 
 def test_the_annotation_restarts_a_damaged_member_and_a_deletion_completes() -> None:
@@ -157,6 +172,24 @@ def test_deleted_claims_are_reported_and_the_remedies_retain_their_volumes(repli
     assert metrics.REGISTRY.get_sample_value("raftkv_operator_cluster_deleted_claims", labels) == 0
 
 
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_retained_volumes_are_brought_back_before_a_recovery_is_offered(replicas: int) -> None:
+    user = AdvisedUser(running(replicas))
+    user.commit("delete_claims", 1, 2)
+    user.watch(3)
+    user.run(user.world.status["remedy"]["command"])
+    user.watch()
+    user.commit("delete_pods", 1, 2)
+    assert user.reach_ready() == ["CreateClaims"]
+
+
+def test_an_adopted_cluster_whose_members_cannot_start_can_be_salvaged() -> None:
+    user = AdvisedUser(running(1))
+    user.commit("damage_record")
+    user.commit("delete_namespace")
+    assert user.reach_ready() == ["Adopt", "Salvage"]
+
+
 def test_an_edited_stateful_set_is_reported_before_and_after_the_restart() -> None:
     world = running()
     user = AdvisedUser(world)
@@ -218,7 +251,7 @@ def test_every_sample_has_room_for_its_quota() -> None:
 
 MISTAKES = """
     fill_volumes damage_record damage_log delete_claims delete_pods evict_pods break_webhook stop_hosts drain_hosts
-    set_resources edit_annotation
+    set_resources edit_annotation diverge diverge scale_in delete_namespace orphan
 """.split()  # noqa: SIM905
 QUICK = (*range(10), 48, 102, 108, 142, 171)
 """The histories that CI runs. With the fixed seed, the last ones need rare remedies."""
@@ -233,7 +266,6 @@ def test_following_the_advice_reaches_ready_after_random_mistakes(history: int) 
     for mistake in chance.choices(MISTAKES, k=3):
         numbers = chance.sample((1, 2, 3), chance.randint(1, 3))
         print(world.spec.replicas, world.spec.version, world.fixed_classes, mistake, numbers)
-        getattr(world, mistake)(*numbers)
-        world.tick()
+        user.commit(mistake, *numbers)
         user.watch(chance.randint(1, 8))
     user.reach_ready()

@@ -8,16 +8,19 @@ import shlex
 
 from raftkv_operator.api import reasons
 from raftkv_operator.api.location import BackupLocation
-from raftkv_operator.api.types import Object
+from raftkv_operator.api.types import Object, hex_id
 from raftkv_operator.decide import Action, Rest
 from raftkv_operator.observe.interfaces import CLAIMS, NODES, PERSISTENT_VOLUMES, PODS, STATEFUL_SETS
 
+from tests.support.operator.deletions import INSPECTIONS
 from tests.support.operator.fakes import _merge
+from tests.support.operator.hosts import Disk
 from tests.support.operator.incidents import IncidentWorld
+from tests.support.operator.ledger import DAMAGED_WRITE, DISPUTED_WRITE
 from tests.support.operator.world import NAME, NAMESPACE, copy_of, highest_level, quorum, raft_voters
 
 MAX_MESSAGE_CHARACTERS = 600
-MAX_PASSES = 600
+MAX_PASSES = 300
 READING_PASSES = 3
 """The user acts on a remedy once it has been shown for this many passes."""
 SNAPSHOT = {"s3": {"bucket": "rescue", "path": "demo.db"}}
@@ -31,6 +34,17 @@ class AdvisedUser:
         self.steps: list[str] = []
         self._cluster_id = world.status.get("clusterID")
         self._loss_announced = False
+        self._excused: set[int] = set()
+        """The writes whose last copy a mistake destroyed, or whose loss a remedy announced."""
+
+    def commit(self, mistake: str, *numbers: int) -> None:
+        """Applies a mistake or a fault, which is a method of the world."""
+        world, held, uid = self.world, self.world.ledger.held(), self.world.cluster["metadata"]["uid"]
+        getattr(world, mistake)(*numbers)
+        world.tick()
+        self._excused |= held - world.ledger.held()
+        if world.cluster["metadata"]["uid"] != uid:
+            self.loop = world.operator()
 
     def watch(self, passes: int = 12) -> bool:
         """Runs passes without acting. Returns whether the last one found the cluster reconciled and Ready."""
@@ -47,11 +61,14 @@ class AdvisedUser:
         world, shown = self.world, []
         world.tick()
         for _ in range(MAX_PASSES):
-            if self.watch(1):
+            if self.watch(1) and not world.status.keys() & {"remedy", "dispute"}:
                 world.check_settled()
+                for _, disk in world.members():
+                    lost = world.ledger.acknowledged - disk.writes - self._excused
+                    assert not lost, f"{disk.identity.name} lacks the writes {sorted(lost)} after {self.steps}"
                 assert world.status["clusterID"] == self._cluster_id or self._loss_announced
                 return self.steps
-            remedy = world.status.get("remedy")
+            remedy = copy_of(world.status.get("remedy"))
             shown = [*shown, remedy] if remedy and shown[-1:] in ([], [remedy]) else []
             if len(shown) == READING_PASSES:
                 self._follow(remedy)
@@ -70,7 +87,11 @@ class AdvisedUser:
         assert self.steps.count(remedy["action"]) <= 5, f"{self.steps} do not help: {self.world.status['message']}"
         if remedy["action"] in ("Recover", "Salvage", "RestoreBackup"):
             self._check_abandonment(remedy)
-        if "command" in remedy:
+        if remedy["action"] == "Recover":
+            self._excuse_recovery(remedy)
+        if remedy["action"] == "ReplaceMembers" and "dataLoss" in remedy:
+            self._accept_data(self.world.members()[0][1], remedy)
+        if "command" in remedy and remedy["action"] != "ChooseData":
             self.run(remedy["command"])
         else:
             getattr(self, re.sub("(?=[A-Z])", "_", remedy["action"]).lower())(remedy)
@@ -79,8 +100,7 @@ class AdvisedUser:
         """A cluster is abandoned once, with a warning, and only if no quorum of usable disks is left."""
         world = self.world
         raft = world.clusters[int(world.status["clusterID"], 16)]
-        disks = [world.disks.get(claim["metadata"]["uid"]) for claim in world.of(CLAIMS)]
-        disks = [disk for disk in disks if disk and disk.identity and disk.identity.member_id in raft_voters(raft)]
+        disks = [disk for disk in world.ledger.disks() if disk.identity.member_id in raft_voters(raft)]
         intact = [disk for disk in disks if not (disk.integrity.damage or disk.integrity.cannot_restart)]
         usable = [disk for disk in intact if not (disk.volume_full and world.fixed_classes)]
         message = f"{self.steps}: {world.status['message']}"
@@ -88,6 +108,14 @@ class AdvisedUser:
         assert remedy["action"] != "RestoreBackup" or not disks, f"a disk still holds newer writes: {message}"
         assert remedy.get("dataLoss") and not self._loss_announced, message
         self._loss_announced = True
+
+    def _excuse_recovery(self, remedy: Object) -> None:
+        ledger = self.world.ledger
+        (disk,) = (disk for disk in ledger.disks() if f'"{disk.identity.name}"' in remedy["command"])
+        if "did not receive" in remedy["dataLoss"]:
+            self._excused.update(range(disk.last_write + 1, ledger.last_write + 1))
+        if "different data" in remedy["dataLoss"]:
+            self._excused.add(DISPUTED_WRITE)
 
     def run(self, command: str) -> None:
         """Runs a command from the status."""
@@ -102,6 +130,11 @@ class AdvisedUser:
                 world.edit_annotation()
             case ["kubectl", "delete", "pod", name, "--force"]:
                 del world.objects[PODS.plural, name]
+            case ["kubectl", "delete", "pod", name] if world.get(INSPECTIONS, name):
+                self._start_members({"instruction": name})
+                del world.objects[INSPECTIONS.plural, name]
+            case ["kubectl", "annotate", "rkv", name, "--overwrite", annotation] if name == NAME:
+                world.cluster["metadata"].setdefault("annotations", {}).update([annotation.split("=")])
             case ["kubectl", "uncordon", host]:
                 world.cordon(host, unschedulable=False)
             case _:
@@ -127,7 +160,34 @@ class AdvisedUser:
                 world.dead_hosts.discard(host)
                 world.cordon(host, unschedulable=False)
 
-    def _overwrite_keys(self, _: Object) -> None:
+    def _create_claims(self, remedy: Object) -> None:
+        self.world.recreate_claims(*re.findall(rf"data-{NAME}-\d+", remedy["instruction"]))
+
+    def _choose_data(self, remedy: Object) -> None:
+        """Compares the running members' keys, and keeps the best data among them."""
+        disks = [disk for _, disk in self.world.members()]
+        best = max(disks, key=lambda disk: DISPUTED_WRITE in disk.writes)
+        self._accept_data(best, remedy)
+        if "command" in remedy:
+            self.run(remedy["command"].replace("MEMBER", best.identity.name))
+            return
+        wrong = [disk.identity.name for disk in disks if disk.diverged != best.diverged]
+        move = {"memberID": hex_id(best.identity.member_id), "term": self.world.status["term"]}
+        self.patch({"consensus": {"moveLeader": move}})
+        self.watch(3)
+        self._replace(wrong)
+
+    def _accept_data(self, disk: Disk, remedy: Object) -> None:
+        assert remedy["dataLoss"]
+        self._excused |= {DISPUTED_WRITE} - disk.writes
+
+    def _replace(self, names: list[str]) -> None:
+        ids = {member["id"] for member in self.world.status["members"] if member["name"] in names}
+        self.patch({"replaceMembers": sorted(ids.union(self.world.cluster["spec"].get("replaceMembers", ())))})
+
+    def _overwrite_keys(self, remedy: Object) -> None:
+        assert remedy["dataLoss"]
+        self._excused.add(DAMAGED_WRITE)
         assert all(highest_level(pod) >= 4 for pod in self.world.of(PODS)), "this can stop release 0.4.0"
         for _pod, disk in self.world.members():
             self.world.heal(disk)
@@ -139,9 +199,19 @@ class AdvisedUser:
             workload["spec"]["replicas"] = 0
             self.world.touch(workload)
         self.watch(3)
-        self._restore_backup(remedy)
+        ledger, warned = self.world.ledger, "different data" in remedy["dataLoss"]
+        # Without a warning, the user does not compare the disks' keys, and picks the wrong side.
+        disk = max(ledger.disks(), key=lambda disk: ((DISPUTED_WRITE in disk.writes) == warned, disk.last_write))
+        self._excused |= {DAMAGED_WRITE, *range(disk.last_write + 1, ledger.last_write + 1)}  # the report lists these
+        self._restore(disk.writes)
 
     def _restore_backup(self, _: Object) -> None:
+        self._excused |= self.world.ledger.acknowledged
+        self._restore(frozenset())
+
+    def _restore(self, writes: frozenset[int]) -> None:
+        self.world.ledger.snapshot = writes
+        self.patch({"bootstrap": None, "recovery": None})
         self.world.backups.places.add(BackupLocation.parse(SNAPSHOT).place())
         recovery = {"clusterID": self.world.status["clusterID"]}
         self.patch({"paused": False, "recovery": recovery, "bootstrap": {"restore": {"from": SNAPSHOT}}})

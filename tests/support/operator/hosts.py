@@ -63,9 +63,13 @@ class Disk:
     diverged: bool = False
     volume_full: bool = False
     awaits_snapshot: bool = False
+    writes: frozenset[int] = frozenset()
+    """The numbers of the client writes of which the disk has an intact copy (``ledger.py``)."""
+    last_write: int = 0
 
     def install_snapshot(self, source: Disk) -> None:
         self.diverged, self.awaits_snapshot = source.diverged, False
+        self.writes, self.last_write = source.writes, source.last_write
 
 
 class Machines:

@@ -10,10 +10,18 @@ from typing import Any
 from raftkv_operator.api import constants
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS, PODS, STATEFUL_SETS, KubeError
+from raftkv_operator.observe.interfaces import (
+    CLAIMS,
+    DISRUPTION_BUDGETS,
+    PERSISTENT_VOLUMES,
+    PODS,
+    STATEFUL_SETS,
+    KubeError,
+)
 
 from tests.support.operator.hosts import HOSTS, Disk
-from tests.support.operator.world import World, highest_level, sample
+from tests.support.operator.ledger import DAMAGED_WRITE, DISPUTED_WRITE, Ledger
+from tests.support.operator.world import Raft, World, highest_level, sample
 
 NO_SPACE = (72, 'exiting after a fatal error reason="mdb_txn_commit: No space left on device"')
 NO_COPY = (constants.EXIT_CORRUPT, "raftkv node: the database is damaged, and no other member can supply revision 7")
@@ -30,13 +38,18 @@ class IncidentWorld(World):
         """The capacity that the data has filled, by the uid of the claim."""
         self.damaged_in: dict[str, str] = {}
         """The pod in which each disk was damaged, by the uid of the claim. No later pod can load that disk."""
+        self.ledger = Ledger(self)
         self.gatekeeper = False
         """Whether writes of StatefulSets are denied while the budget has ``minAvailable``."""
 
     def members(self, *numbers: int) -> list[tuple[Object, Disk]]:
         """Returns the pod and disk of the given running members, or of all of them."""
         running = self.running().items()
-        return [(self.pod_of(n), disk) for n, disk in running if disk.identity and (n in numbers or not numbers)]
+        return [
+            (self.pod_of(n), disk)
+            for n, disk in running
+            if disk.identity and disk.last_write and (n in numbers or not numbers)
+        ]
 
     def fill_volumes(self, *numbers: int) -> None:
         for pod, _ in self.members(*numbers):
@@ -45,6 +58,7 @@ class IncidentWorld(World):
     def damage_record(self, *numbers: int) -> None:
         for pod, disk in self.members(*numbers):
             disk.integrity = replace(disk.integrity, damage="the checksum of revision 7 failed")
+            disk.writes -= {DAMAGED_WRITE}
             self.damaged_in[self.claim_uid(pod)] = pod["metadata"]["uid"]
 
     def damage_log(self, *numbers: int) -> None:
@@ -94,6 +108,57 @@ class IncidentWorld(World):
     def edit_annotation(self, *_: int) -> None:
         self.apply({**self.cluster["spec"], "pod": {"annotations": {"edit": str(self.next())}}})
 
+    def diverge(self, *numbers: int) -> None:
+        """Drops a write from some running members without a failed checksum, if a leader can notice that."""
+        raft, members = [*self.clusters.values()][-1], self.members()
+        if not raft.leader or "identity" not in self.status or any(disk.diverged for disk in self.disks.values()):
+            return
+        raft.verified = 0, frozenset()
+        voters = [disk for _, disk in members if disk.identity.member_id in raft.members]
+        for disk in [disk for disk in voters if disk.identity.number in numbers][: len(voters) - 1]:
+            disk.diverged, disk.writes = True, disk.writes - {DISPUTED_WRITE}
+
+    def scale_in(self, *_: int) -> None:
+        self.scale(1)
+
+    def delete_namespace(self, *numbers: int) -> None:
+        """Deletes the namespace of retained volumes, and performs the manual's steps up to applying the manifest."""
+        spec = self.deletions.delete_namespace(drained=len(numbers))
+        self.recreate_claims()
+        self.apply(spec)
+
+    def recreate_claims(self, *names: str) -> None:
+        old = {name: self.deletions.released[name]["metadata"]["uid"] for name in names or self.deletions.released}
+        self.deletions.recreate_claims(*names)
+        for name, uid in old.items():
+            for by_claim in (self.filled, self.damaged_in):
+                if uid in by_claim:
+                    by_claim[self.get(CLAIMS, name)["metadata"]["uid"]] = by_claim.pop(uid)
+
+    def orphan(self, *_: int) -> None:
+        """Deletes the resource with ``--cascade=orphan``, and applies it again."""
+        self.deletions.delete_with_orphans()
+        self.step(self.operator())
+        self.deletions.orphan_dependents()
+        self.step(self.operator())
+        self.deletions.reapply()
+
+    def end_pod(self, pod: Object, clean: bool = True) -> None:
+        claim = self.claim_of(pod)
+        super().end_pod(pod, clean)
+        if claim is not None and self.claim_of(pod) is None:
+            volume = self.get(PERSISTENT_VOLUMES, claim["spec"]["volumeName"])
+            if volume["spec"].get("persistentVolumeReclaimPolicy") == "Retain":
+                self.deletions.released[claim["metadata"]["name"]] = claim
+
+    def live_ids(self, raft: Raft) -> set[int]:
+        waiting = {disk.identity.member_id for disk in self.disks.values() if disk.identity and disk.awaits_snapshot}
+        return super().live_ids(raft) - waiting
+
+    def _run_raft(self, raft: Raft) -> None:
+        self.ledger.replicate(raft)
+        super()._run_raft(raft)
+
     def side_effect(self, words: str, run: Callable[[], Any]) -> Any:
         writes_set = words.startswith(("create StatefulSet", "replace StatefulSet"))
         if self.gatekeeper and writes_set and any("minAvailable" in b["spec"] for b in self.of(DISRUPTION_BUDGETS)):
@@ -123,7 +188,8 @@ class IncidentWorld(World):
     def _react_to_damage(self, pod: Object, uid: str) -> None:
         disk = self.disks[uid]
         if disk.integrity.damage and disk.identity and uid not in self.refusals:
-            if self.good_copies(self.clusters[disk.identity.cluster_id]):
+            if sources := [other for _, other in self.members() if not other.integrity.damage]:
+                disk.writes |= sources[0].writes & {DAMAGED_WRITE}
                 self.heal(disk)
             else:
                 disk.integrity = replace(disk.integrity, repair_error="no reachable member has an intact copy")

@@ -126,12 +126,14 @@ def record_first_start(view: ClusterView) -> Action | None:
     """Clears the ``awaiting_first_start`` flag once the members of an adopted cluster have run.
 
     They have run if there is a leader, or if a member has been running without one for longer than an election takes.
-    Members that refuse to start on a copied disk never run, so they are not awaited.
+    Members that refuse to start on a copied disk never run, so they are not awaited. Neither is a cluster in which
+    every disk is unusable, because only a recovery can help it.
     """
     if not view.cluster_identity.awaiting_first_start:
         return None
     ran = view.configuration is not None or (view.leaderless and any(_ran(view, other) for other in view.members))
-    if not ran and not any(map(_is_copy, view.members)):
+    unusable = view.leaderless and all(view.observed.obstacle(m.number) for m in view.members if m.entry.bound)
+    if not ran and not unusable and not any(map(_is_copy, view.members)):
         return None
     return WriteIdentity(
         "NoteTried",
