@@ -203,8 +203,7 @@ def _following(follow: Follow | None, found: Following, source: str, pod_error: 
         return Stage("Following", text, steady=True)
     if follow.cutover and plan.failed:
         text = (
-            f"the cutover failed {MAX_CUTOVER_ATTEMPTS} times ({plan.failed}), and this cluster still follows "
-            f"{source}. To retry, set spec.bootstrap.follow.cutover to false and then to true"
+            f"the cutover failed {MAX_CUTOVER_ATTEMPTS} times ({plan.failed}), and this cluster still follows {source}"
         )
         return Stage("CutoverFailed", text)
     if follow.cutover:

@@ -85,6 +85,8 @@ def active_alarm(observed: Observed) -> Alarm | None:
                 reason, cause, remedy = REASON_VOLUME_FULL, "The volumes have no space for more data", None
             if alarm == "NOSPACE" and observed.restart_risks:
                 remedy = None  # compacting a damaged database can stop a member
+            if observed.is_disputed:
+                remedy = None  # the choice of the correct data comes first
             effect = "Writes may be blocked" if alarm.startswith(_LOG_ALARM_PREFIX) else "Writes are refused"
             return Alarm(reason, f"{effect}: alarm {alarm} is active for {affected}. {cause}", remedy)
     return None

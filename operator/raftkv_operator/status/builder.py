@@ -81,6 +81,7 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
     text = with_remedy(cause, summary.remedy)
     secrets = secret_list(spec, observed, old)
     current_notices = notices(spec, observed, secrets)
+    message = full_message(cause, summary, current_notices)
     current_phase = phase(spec, observed, summary, quorum, old)
     conditions = [
         *_conditions(spec, observed, summary, quorum, text, _degraded(observed, members, current_phase, incidents)),
@@ -94,8 +95,8 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
     status: ClusterStatus = {
         "observedGeneration": observed.generation,
         "phase": current_phase,
-        "message": full_message(cause, summary.remedy, current_notices),
-        "remedy": summary.remedy.to_status() if summary.remedy is not None else None,
+        "message": message.text,
+        "remedy": message.remedy.to_status() if message.remedy is not None else None,
         "dispute": observed.dispute or None,
         "secrets": secrets,
         "replicas": len(members),

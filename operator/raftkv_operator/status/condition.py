@@ -8,11 +8,25 @@ from datetime import datetime
 from typing import Final, Literal, Self
 
 from raftkv_operator.api.crd_status import BackupStatus, ClusterStatus, ConditionStatus, ScheduleStatus
+from raftkv_operator.api.remedy import Remedy, with_remedy
 from raftkv_operator.observe.timestamps import format_time
 
 SEPARATOR: Final = "; "
 AnyStatus = ClusterStatus | BackupStatus | ScheduleStatus
 Truth = Literal["True", "False", "Unknown"]
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """One problem in a condition's message."""
+
+    cause: str
+    remedy: Remedy | None = None
+
+    @property
+    def text(self) -> str:
+        """The cause with its remedy."""
+        return with_remedy(self.cause, self.remedy)
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,13 +37,18 @@ class Condition:
     status: Truth
     reason: str
     message: str
-    parts: tuple[str, ...] = ()
+    parts: tuple[Finding, ...] = ()
     """The independent statements in ``message``, if it was built by ``listing``."""
 
     @classmethod
-    def listing(cls, kind: str, reason: str, parts: Sequence[str]) -> Self:
+    def listing(cls, kind: str, reason: str, parts: Sequence[Finding]) -> Self:
         """Returns a False condition whose message consists of several statements."""
-        return cls(kind, "False", reason, SEPARATOR.join(parts), tuple(parts))
+        return cls(kind, "False", reason, SEPARATOR.join(part.text for part in parts), tuple(parts))
+
+    @property
+    def findings(self) -> tuple[Finding, ...]:
+        """The parts, or the whole message if it has none."""
+        return self.parts or (Finding(self.message),)
 
     def entry(self, old: AnyStatus, generation: int, now: datetime) -> ConditionStatus:
         """Returns the entry for ``status.conditions``. An unchanged value keeps its transition time from ``old``."""

@@ -8,6 +8,7 @@ from typing import Final
 
 from raftkv_operator.api.auth import ROOT, Auth
 from raftkv_operator.api.crd_status import ClusterStatus, SecretStatus
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.certificates.rotation import OLD_CA_TRUSTED_FOR
 from raftkv_operator.certificates.users import shared_names
@@ -15,7 +16,7 @@ from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.secrets import generated
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time, parse_time
-from raftkv_operator.status.condition import Condition, find_condition
+from raftkv_operator.status.condition import Condition, Finding, find_condition
 
 AUTH_MANAGED: Final = "AuthManaged"
 AUTH_ENFORCED: Final = "AuthEnforced"
@@ -41,8 +42,8 @@ def secret_list(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus
     return found or None
 
 
-def deleted_secrets(spec: ClusterSpec, observed: Observed, secrets: list[SecretStatus]) -> Iterator[str]:
-    """Yields one message for each Secret that is missing, or that was created again recently."""
+def deleted_secrets(spec: ClusterSpec, observed: Observed, secrets: list[SecretStatus]) -> Iterator[Finding]:
+    """Yields one finding for each Secret that is missing, or that was created again recently."""
     names = Names(observed.namespace, observed.name)
     users = spec.auth.users if spec.auth is not None else ()
     supplied = {names.user_secret(user.name) for user in users if user.password_secret}
@@ -51,17 +52,20 @@ def deleted_secrets(spec: ClusterSpec, observed: Observed, secrets: list[SecretS
         if deleted_at is None:
             continue
         if name not in observed.secrets:
-            yield _missing_text(name)
+            yield Finding(_missing_text(name))
         elif name == names.ca_secret:
             if observed.now < deleted_at + OLD_CA_TRUSTED_FOR:
                 deadline = format_time(deleted_at + OLD_CA_TRUSTED_FOR)
-                yield (
-                    f"Secret {name} was deleted, and the cluster has a new CA. Give clients the ca.crt from Secret "
-                    f"{names.client_tls_secret} before {deadline}, when the old CA is retired"
+                instruction = (
+                    f"Give clients the ca.crt from Secret {names.client_tls_secret} before {deadline}, "
+                    "when the old CA is retired"
                 )
+                cause = f"Secret {name} was deleted, and the cluster has a new CA"
+                yield Finding(cause, Remedy("UpdateClients", instruction))
         elif observed.now < deleted_at + USER_SECRET_REPORTED_FOR:
-            effect = "the same password" if name in supplied else "a new password. Give it to the user's clients"
-            yield f"Secret {name} was deleted and has been created again with {effect}"
+            remedy = None if name in supplied else Remedy("UpdateClients", "Give it to the user's clients")
+            password = "a new password" if remedy else "the same password"
+            yield Finding(f"Secret {name} was deleted and has been created again with {password}", remedy)
 
 
 def unenforced_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
@@ -84,8 +88,8 @@ def _undeclared_roots(users: tuple[str, ...]) -> Condition:
     # An anonymous client may have chosen the names and their number.
     named = ", ".join(repr(name[:MAX_NAME_CHARACTERS]) for name in users[:MAX_NAMED_USERS])
     more = f" and {len(users) - MAX_NAMED_USERS} more" if len(users) > MAX_NAMED_USERS else ""
-    text = f"users that spec.auth does not declare hold the role root: {named}{more}. Declare them or revoke the role"
-    return Condition(AUTH_MANAGED, "False", "UndeclaredRootUsers", text)
+    text = f"users that spec.auth does not declare hold the role root: {named}{more}"
+    return _unmanaged("UndeclaredRootUsers", text, "Declare them or revoke the role")
 
 
 def _undeclared_access(spec: ClusterSpec, auth: Auth, observed: Observed) -> Iterator[Condition]:
@@ -96,17 +100,17 @@ def _undeclared_access(spec: ClusterSpec, auth: Auth, observed: Observed) -> Ite
         if user.name in shared and user.roles and not user.client_certificate:
             text = (
                 f"user {user.name} has the common name of a shared certificate, so every holder of that certificate "
-                "has the user's roles. Rename the user and set its clientCertificate"
+                "has the user's roles"
             )
-            yield Condition(AUTH_MANAGED, "False", "SharedCertificateUser", text)
+            yield _unmanaged("SharedCertificateUser", text, "Rename the user and set its clientCertificate")
 
 
 def unmanaged_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
     """Returns the condition for access or enabled authentication that the spec does not declare, otherwise None."""
     if spec.auth is not None:
         found = list(_undeclared_access(spec, spec.auth, observed))
-        text = ". Also, ".join(item.message for item in found)
-        return Condition(AUTH_MANAGED, "False", found[0].reason, text) if found else None
+        parts = [part for item in found for part in item.parts]
+        return Condition.listing(AUTH_MANAGED, found[0].reason, parts) if found else None
     if not observed.auth.enabled or observed.cluster_identity is None:
         return None
     root = observed.secrets.get(Names(observed.namespace, observed.name).user_secret(ROOT))
@@ -121,7 +125,11 @@ def unmanaged_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
     else:
         reason, problem = "AuthNotInSpec", "authentication is enabled, but spec.auth is unset"
     remedy = "Set spec.auth to manage the users, or set spec.auth.enabled to false to turn authentication off"
-    return Condition(AUTH_MANAGED, "False", reason, f"{problem}. {remedy}")
+    return _unmanaged(reason, problem, remedy)
+
+
+def _unmanaged(reason: str, cause: str, instruction: str) -> Condition:
+    return Condition.listing(AUTH_MANAGED, reason, [Finding(cause, Remedy("CorrectSpec", instruction))])
 
 
 def _missing_text(name: str) -> str:

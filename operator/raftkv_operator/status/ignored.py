@@ -6,10 +6,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from raftkv_operator.api.bootstrap_requests import NEW, superseded_id
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, hex_id
 from raftkv_operator.observe.admin_types import Configuration
 from raftkv_operator.observe.replication import FollowPhase
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.status.condition import Finding
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,11 +23,15 @@ class Ignored:
     expected: bool = False
     """Whether this is part of a documented procedure, such as a request that stays in the spec after it was applied."""
     state: str = "ignored"
+    fix: str = ""
+    """The instruction for the user. Empty if there is no single step."""
 
     @property
-    def message(self) -> str:
-        """The text for the status."""
-        return f"spec.{self.field} is {self.state}: {self.why}"
+    def finding(self) -> Finding:
+        """The problem for the status. An expected request needs no remedy."""
+        remedy = Remedy("CorrectSpec", self.fix) if self.fix else None
+        found = Finding(f"spec.{self.field} is {self.state}: {self.why}", remedy)
+        return Finding(found.text) if self.expected else found
 
 
 def ignored_requests(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
@@ -68,11 +74,11 @@ def _recovery(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
     actual = hex_id(cluster_identity.cluster_id)
     if request.cluster_id == cluster_identity.cluster_id:
         if spec.hibernates:
-            yield Ignored("recovery", "the cluster is hibernated. Set spec.replicas above 0")
+            yield Ignored("recovery", "the cluster is hibernated", fix="Set spec.replicas above 0")
         elif cluster_identity.phase != "Opened" and not cluster_identity.abandoned:
             yield Ignored("recovery", "the cluster is still bootstrapping, so it has no data to recover")
     elif request.cluster_id not in cluster_identity.superseded:
-        yield Ignored("recovery", f"its clusterID is {named}, but this cluster is {actual}. Correct or remove it")
+        yield Ignored("recovery", f"its clusterID is {named}, but this cluster is {actual}", fix="Correct or remove it")
     elif request.cluster_id != cluster_identity.abandoned or (
         cluster_identity.phase == "Opened" and cluster_identity.origin
     ):
@@ -91,14 +97,11 @@ def _recovery(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
 
 def _identity(spec: ClusterSpec, observed: Observed, cluster_identity: ClusterIdentity) -> Iterator[Ignored]:
     named = spec.adopt if spec.adopt is not None else superseded_id(spec)
-    why = (
-        f"it is read only when the object is created, and this cluster is {hex_id(cluster_identity.cluster_id)}. "
-        "Remove it"
-    )
+    why = f"it is read only when the object is created, and this cluster is {hex_id(cluster_identity.cluster_id)}"
     if spec.adopt is not None and named != cluster_identity.cluster_id:
-        yield Ignored("bootstrap.identity", why, expected=named in cluster_identity.superseded)
+        yield Ignored("bootstrap.identity", why, expected=named in cluster_identity.superseded, fix="Remove it")
     elif spec.adopt is None and named is not None and named not in cluster_identity.superseded:
-        yield Ignored("bootstrap.identity", why)
+        yield Ignored("bootstrap.identity", why, fix="Remove it")
     elif (
         spec.bootstrap_identity == NEW
         and spec.restore is None
@@ -107,14 +110,14 @@ def _identity(spec: ClusterSpec, observed: Observed, cluster_identity: ClusterId
     ):
         claims = observed.member_claims
         if claims and not any(claim.bootstrap_requests for claim in claims):
-            yield Ignored("bootstrap.identity", why)
+            yield Ignored("bootstrap.identity", why, fix="Remove it")
 
 
 def _members(spec: ClusterSpec, cluster_identity: ClusterIdentity, configuration: Configuration) -> Iterator[Ignored]:
     known = {entry.member_id for entry in cluster_identity.members} | configuration.removed
     if unknown := sorted(spec.replace_members - known):
-        why = f"no member has the ID {', '.join(map(hex_id, unknown))}. Use an ID from status.members"
-        yield Ignored("replaceMembers", why)
+        why = f"no member has the ID {', '.join(map(hex_id, unknown))}"
+        yield Ignored("replaceMembers", why, fix="Use an ID from status.members")
     zones = {zone for _, zone in configuration.settings.zones}
     if empty := [zone for zone in spec.leader_preference if zone not in zones and zone != "Writers"]:
         yield Ignored(f"consensus.leaderPreference {', '.join(empty)}", "no member is known to run in that zone")
@@ -122,8 +125,8 @@ def _members(spec: ClusterSpec, cluster_identity: ClusterIdentity, configuration
     if move is None or move.member_id == configuration.leader_id:
         return
     if move.term != configuration.term:
-        why = f"it applies only to term {move.term}, which is not status.term. Update or remove it"
-        yield Ignored("consensus.moveLeader", why, expected=move.term < configuration.term)
+        why = f"it applies only to term {move.term}, which is not status.term"
+        yield Ignored("consensus.moveLeader", why, expected=move.term < configuration.term, fix="Update or remove it")
     elif move.member_id in spec.replace_members or all(m.member_id != move.member_id for m in configuration.voters):
         yield Ignored("consensus.moveLeader", f"{hex_id(move.member_id)} is not a voter that stays in the cluster")
 
@@ -133,7 +136,7 @@ def _follow(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
     if follow is None or state is None:
         return
     if state.phase is FollowPhase.TAKING_OVER and follow.promote and not follow.source_is_closed:
-        yield Ignored("bootstrap.follow.promote", "a cutover is in progress. Set sourceIsClosed to finish it")
+        yield Ignored("bootstrap.follow.promote", "a cutover is in progress", fix="Set sourceIsClosed to finish it")
     if state.phase is not FollowPhase.FOLLOWING:
         return
     if follow.promote and follow.cutover:
@@ -157,4 +160,4 @@ def _settings(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
         yield Ignored(f"options.extraArgs --{flag}", "members accept this etcd flag, but it has no effect")
     if observed.certificates is not None and observed.certificates.missing_names:
         names = ", ".join(observed.certificates.missing_names)
-        yield Ignored("tls.names", f"the certificate in tls.secretName does not include {names}. Reissue it")
+        yield Ignored("tls.names", f"the certificate in tls.secretName does not include {names}", fix="Reissue it")

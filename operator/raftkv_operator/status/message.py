@@ -6,13 +6,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv_operator.api.crd_status import MemberStatus
-from raftkv_operator.api.remedy import Remedy, with_remedy
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.wording import sentence
 from raftkv_operator.observe.spread import critical_host
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status.condition import Condition
-from raftkv_operator.status.notices import with_notices
+from raftkv_operator.status.condition import SEPARATOR, Condition, Finding
+from raftkv_operator.status.notices import first_remedy, with_notices
 from raftkv_operator.status.remarks import ignored_restore, remarks
 from raftkv_operator.status.summary import DecisionSummary
 
@@ -62,15 +61,18 @@ def _with_member_cause(summary: DecisionSummary, members: list[MemberStatus]) ->
     return f"{summary.text}; {blocked['name']}: {blocked['message']}"
 
 
-def full_message(cause: str, remedy: Remedy | None, found: Sequence[Condition]) -> str:
-    """Returns the cause with the notices and the remedy.
+def full_message(cause: str, summary: DecisionSummary, found: Sequence[Condition]) -> Finding:
+    """Returns the cause with the notices, and the one remedy.
 
-    Notices contain remedies of their own. Beside a remedy, the message therefore only names their conditions. The
-    exception is an ignored request, which may be the user's attempt at that remedy.
+    Notices contain remedies of their own, and a reconciled cluster offers the first. Beside any other remedy, the
+    message only names their conditions. The exception is an ignored request, which may be an attempt at that remedy.
     """
-    if remedy is None:
-        return with_notices(cause, found)
+    if summary.remedy is None and summary.rest and (first := first_remedy(found)):
+        causes = [part.cause for notice in found for part in notice.findings if part is not first]
+        return Finding(SEPARATOR.join([cause, *causes, first.cause]), first.remedy)
+    if summary.remedy is None:
+        return Finding(with_notices(cause, found))
     cause = with_notices(cause, [notice for notice in found if notice.reason in _QUOTED_NOTICES])
     if others := [notice.type for notice in found if notice.reason not in _QUOTED_NOTICES]:
         cause = f"{cause.removesuffix('.')}. See also the condition{'s' if len(others) > 1 else ''} {', '.join(others)}"
-    return with_remedy(cause, remedy)
+    return Finding(cause, summary.remedy)

@@ -12,11 +12,11 @@ from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.dispute import describe_dispute
 from raftkv_operator.status.incidents import Incident
 from raftkv_operator.status.quorum_loss import Outage
-from raftkv_operator.status.remedies import add_node, admit_pods, delete_stuck_pod
+from raftkv_operator.status.remedies import add_node, admit_pods, delete_stuck_pod, stall_remedy
 from raftkv_operator.status.summary import DecisionSummary
 
-_PREREQUISITES: Final = ("CancelHibernation", "CancelRecovery")
-"""Remedies that withdraw a request under which the operator would not carry out any other remedy."""
+_PREREQUISITES: Final = ("CancelHibernation", "CancelRecovery", "RemoveConflict")
+"""Remedies that remove a request or a conflict under which the operator would not carry out any other remedy."""
 _NEED_OPERATOR: Final = ("AddNode", "ChooseData", "GrowVolumes", "Recover", "ReplaceMembers", "UndoEdit")
 
 
@@ -42,6 +42,8 @@ def next_step(
     if summary.remedy is None and summary.reconciling and not summary.errors and observed.deleting_since is None:
         summary = replace(summary, remedy=_unblock(observed, summary))
     step = _choose(summary, incidents, outage, recovering=_is_recovering(spec, observed))
+    if step.remedy is None and summary.stalled:
+        step = replace(step, remedy=stall_remedy(spec, observed, summary.kind))
     if spec is not None and step.remedy is None and observed.is_disputed and observed.configuration is not None:
         cause, remedy = describe_dispute(spec, observed)
         step = NextStep(remedy, cause) if remedy is not None else step
@@ -81,7 +83,7 @@ def _choose(
     if steps:
         return steps[0]
     if outage is not None:
-        return NextStep(outage.remedy, outage.cause, outage.stall_reason)
+        return NextStep(outage.remedy or own, outage.cause, outage.stall_reason)
     return NextStep(own, incidents[0].cause if incidents else "")
 
 

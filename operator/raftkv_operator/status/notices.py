@@ -14,7 +14,7 @@ from raftkv_operator.api.crd_status import ClusterStatus, SecretStatus
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status import integrity
-from raftkv_operator.status.condition import SEPARATOR, Condition, find_condition
+from raftkv_operator.status.condition import SEPARATOR, Condition, Finding, find_condition
 from raftkv_operator.status.credentials import (
     SECRETS_INTACT,
     deleted_secrets,
@@ -37,7 +37,7 @@ def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[SecretSt
     found = list(integrity.conditions(spec, observed))
     ignored = list(ignored_requests(spec, observed))
     risky = dict(risky_settings(spec, observed))
-    if messages := [*observed.invalid_references, *(item.message for item in ignored), *risky.values()]:
+    if messages := [*map(Finding, observed.invalid_references), *(item.finding for item in ignored), *risky.values()]:
         reason = next(iter(risky), _NOT_APPLICABLE) if all(item.expected for item in ignored) else "RequestIgnored"
         reason = "InvalidName" if observed.invalid_references else reason
         found.append(Condition.listing(SPEC_APPLIED, reason, messages))
@@ -56,12 +56,17 @@ def with_notices(message: str, found: Iterable[Condition]) -> str:
     return SEPARATOR.join([message, *(item.message for item in found)])
 
 
+def first_remedy(found: Iterable[Condition]) -> Finding | None:
+    """Returns the first finding that has a remedy. A reconciled cluster offers it as the next step."""
+    return next((part for notice in found for part in notice.parts if part.remedy is not None), None)
+
+
 def new_notices(found: Iterable[Condition], old: ClusterStatus) -> Iterator[tuple[str, str]]:
     """Yields the reason and message of each warning that the stored status does not contain."""
     for notice in found:
         stored = find_condition(old, notice.type)
         reported = _fingerprint(notice.type, stored["message"]) if stored.get("reason") == notice.reason else ""
-        for part in notice.parts or (notice.message,):
+        for part in (finding.text for finding in notice.findings):
             if notice.reason != _NOT_APPLICABLE and _fingerprint(notice.type, part) not in reported:
                 yield notice.reason, part
 

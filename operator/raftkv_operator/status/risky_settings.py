@@ -7,10 +7,11 @@ from collections.abc import Iterator
 from raftkv_operator.api.cluster_defaults import DEFAULT_QUOTA_BYTES, recommended_size
 from raftkv_operator.api.pods import DO_NOT_DISRUPT
 from raftkv_operator.api.quantities import mebibytes, quantity
-from raftkv_operator.api.remedy import with_remedy
+from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.affinity import is_node_local
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.status.condition import Finding
 from raftkv_operator.status.remedies import undo_edits
 
 
@@ -27,30 +28,27 @@ def editors(spec: ClusterSpec, observed: Observed) -> dict[int, str]:
     return found
 
 
-def risky_settings(spec: ClusterSpec, observed: Observed) -> Iterator[tuple[str, str]]:
-    """Yields the reason and the message of each such setting."""
+def risky_settings(spec: ClusterSpec, observed: Observed) -> Iterator[tuple[str, Finding]]:
+    """Yields the reason and the finding for each such setting."""
     if edited := [f"{observed.name}-{number} ({editor})" for number, editor in editors(spec, observed).items()]:
         cause = f"StatefulSets were edited directly, so their next pods differ from the spec: {', '.join(edited)}"
-        yield "StatefulSetEdited", with_remedy(cause, undo_edits(observed))
+        yield "StatefulSetEdited", Finding(cause, undo_edits(observed))
     quota = spec.quota_bytes or DEFAULT_QUOTA_BYTES
     smallest = min((claim.capacity for claim in observed.member_claims if claim.capacity), key=quantity, default="")
     if smallest and max(quantity(smallest), quantity(spec.storage_size)) <= quota:
-        text = (
-            f"the volumes ({smallest}) fill up before the database reaches its quota ({mebibytes(quota)}). "
-            f"Raise spec.storage.size to {recommended_size(quota)}"
-        )
-        yield "QuotaExceedsVolume", text
+        text = f"the volumes ({smallest}) fill up before the database reaches its quota ({mebibytes(quota)})"
+        size = recommended_size(quota)
+        command = patch_spec(observed.namespace, observed.name, {"storage": {"size": size}})
+        yield "QuotaExceedsVolume", Finding(text, Remedy("GrowVolumes", f"Raise spec.storage.size to {size}", command))
     if observed.evictions is not None and observed.evictions.min_available_denied:
         text = (
             "an admission policy denies minAvailable in the PodDisruptionBudget, so two quick evictions can lose the "
             "quorum while pods cannot be created (docs/node-pools.md#the-disruption-budget)"
         )
-        yield "BudgetDenied", text
+        yield "BudgetDenied", Finding(text)
     volumes = (claim.volume for claim in observed.member_claims if claim.number in observed.on_consolidated_hosts)
     is_local = any(is_node_local(observed.persistent_volumes.get(name, {})) for name in volumes)
     if is_local and spec.pod.annotations.get(DO_NOT_DISRUPT) != "true":
-        text = (
-            "Karpenter may delete a node together with a member's local volume. "
-            f'Add {DO_NOT_DISRUPT}: "true" to spec.pod.annotations'
-        )
-        yield "NodeMayBeConsolidated", text
+        text = "Karpenter may delete a node together with a member's local volume"
+        remedy = Remedy("CorrectSpec", f'Add {DO_NOT_DISRUPT}: "true" to spec.pod.annotations')
+        yield "NodeMayBeConsolidated", Finding(text, remedy)

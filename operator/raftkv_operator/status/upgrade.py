@@ -17,7 +17,7 @@ from raftkv_operator.api.wording import count
 from raftkv_operator.observe.admin_types import Configuration
 from raftkv_operator.observe.object_views import PodView
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status.condition import Condition, find_condition
+from raftkv_operator.status.condition import Condition, Finding, find_condition
 
 UPDATED: Final = "MembersUpdated"
 FINAL: Final = "UpgradeFinal"
@@ -43,7 +43,7 @@ def updated(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) ->
         reason = _change_reason(spec.version, [pod for pod in pods if pod is not None], find_condition(old, UPDATED))
         if reason and updated_count < len(pods):
             text = f"{MOVING[reason]} to {spec.version}: {updated_count} of {count(len(pods), 'member')}"
-            return Condition.listing(UPDATED, reason, [part for part in (text, pending) if part])
+            return Condition.listing(UPDATED, reason, [Finding(part) for part in (text, pending) if part])
     return (
         Condition(UPDATED, "False", "RestartNeeded", pending.capitalize())
         if pending
@@ -53,7 +53,7 @@ def updated(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) ->
 
 def progress(condition: Condition) -> str:
     """Returns the progress of a version change, taken from the ``MembersUpdated`` condition. Empty if there is none."""
-    return condition.parts[0] if condition.reason in MOVING else ""
+    return condition.parts[0].cause if condition.reason in MOVING else ""
 
 
 def _pods(observed: Observed) -> list[PodView | None]:

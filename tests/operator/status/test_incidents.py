@@ -212,9 +212,7 @@ def test_a_removed_field_is_reported_unless_a_webhook_removed_it(by_webhook: boo
     workload["metadata"]["managedFields"] = [{"manager": constants.FIELD_MANAGER, "fieldsV1": owned}]
     user.watch(2)
     assert ("removed containers.node.readinessProbe)" in world.status["message"]) != by_webhook
-    if not by_webhook:
-        user.run(world.status["message"].rpartition(": ")[2])
-        user.reach_ready()
+    assert user.reach_ready() == ([] if by_webhook else ["UndoEdit"])
     assert "edited" not in str(world.status)
 
 
@@ -232,11 +230,10 @@ def test_a_quota_that_the_volumes_cannot_hold_causes_one_warning() -> None:
     world = running(1)
     user = AdvisedUser(world)
     user.patch({"options": {"quotaBackendBytes": "8Gi"}})
-    user.reach_ready()
+    world.settle(user.loop)
     assert "Raise spec.storage.size to 17Gi" in world.status["message"]
     assert [event["type"] for event in world.events if event["reason"] == "QuotaExceedsVolume"] == ["Warning"]
-    world.fill_volumes()
-    user.reach_ready()
+    assert user.reach_ready() == ["GrowVolumes"]
     assert "quota" not in world.status["message"]
 
 

@@ -152,6 +152,8 @@ class FakeKube:
                 if not largest or quantity(asked["storage"]) <= quantity(largest):
                     current["status"]["capacity"] = asked
             _merge(current, patch)
+            if subresource == "status":
+                _check_remedy(current["status"])
             self.world.touch(current)
             return copy_of(current)
 
@@ -291,6 +293,16 @@ EXPANSION_FORBIDDEN = (
 )
 """The message that Kubernetes returns."""
 SHRINKING_FORBIDDEN = "spec.resources.requests.storage: Forbidden: field can not be less than previous value"
+
+
+def _check_remedy(status: Object) -> None:
+    """J18: a stall has a remedy, unless it is an alarm that waits for another step."""
+    by_type = {condition["type"]: condition["reason"] for condition in status.get("conditions", ())}
+    if remedy := status.get("remedy"):
+        if remedy["action"] not in reasons.REMEDIES or remedy["instruction"] not in status["message"]:
+            raise ViolationError(f"J18: {remedy} is unknown, or is not in the message")
+    elif status.get("phase") == "Stalled" and by_type["Ready"] not in ("ReconcileError", by_type["Degraded"]):
+        raise ViolationError(f"J18: a stall has no remedy: {status['message']}")
 
 
 def _stored_as(resource: Resource, name_or_selector: str) -> Resource:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftkv_operator.api.preparation import Preparation, changes_disk
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.decide.actions.objects import RestartMember
 from raftkv_operator.decide.bootstrap.from_backup import restore_preparation
 from raftkv_operator.decide.bootstrap.restore_placement import passed_over, placement, unschedulable
@@ -67,8 +68,8 @@ def _next_step(view: ClusterView, member: MemberView, pod: PodView, desired: Pre
         holds_volume = pod.mounts_other_claim and not pod.preparing and view.cluster_identity.phase == "Latched"
         return restart("the restore is complete, and its pod must release the backup's volume", when=holds_volume)
     if pod.preparation_error:
-        text = f"{member.name} cannot be restored from {title}: {pod.preparation_error}. {desired.remedy}"
-        return Stall("PreparationFailed", text)
+        text = f"{member.name} cannot be restored from {title}: {pod.preparation_error}"
+        return Stall("PreparationFailed", text, Remedy("CorrectSpec", desired.remedy))
     if member.empty and not changes_disk(pod.preparation):
         return restart(f"its disk must be restored from {title}")
     return Wait("Preparing", f"restoring the disk of {member.name} from {title}", member.name)

@@ -15,6 +15,7 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.preparation import Preparation, changes_disk
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec
 from raftkv_operator.decide.actions.identity import WriteIdentity
@@ -135,7 +136,7 @@ def await_backup(view: ClusterView) -> Wait | Stall | None:
     if restore is None or restore.location is not None:
         return None
     if restore.problem:
-        return Stall("PreparationFailed", f"{restore.problem}. {_remedy(view.cluster_identity)}")
+        return Stall("PreparationFailed", restore.problem, Remedy("CorrectSpec", _remedy(view.cluster_identity)))
     text = f"waiting for the RaftKVBackup {restore.backup} to exist in this namespace and to complete"
     return Wait("Preparing", text)
 

@@ -29,7 +29,7 @@ count as conflicts.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from raftkv_operator.api.bootstrap_requests import superseded_id
 from raftkv_operator.api.remedy import Remedy
@@ -43,16 +43,16 @@ from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import Observed
 
 IDENTITY_CONFLICT = "IdentityConflict"
-_REMEDY = (
-    "Set spec.bootstrap.identity to 'Adopt CLUSTER-ID' to continue with that data, or to 'New' to create a new "
-    "cluster and leave that data unused"
-)
+_NEW = "With spec.bootstrap.identity set to 'New', a new cluster would leave that data unused"
+_CREATE_CLAIMS = Remedy("CreateClaims", "Create the claims for its volumes, as docs/accidental-deletion.md describes")
 
 
 def conflict(observed: Observed) -> Stall | None:
     """Returns a stall if an object has this cluster's name but another owner or a conflicting cluster ID."""
     if observed.name_conflict:
-        return Stall("NameConflict", observed.name_conflict)
+        return Stall(
+            "NameConflict", observed.name_conflict, Remedy("RemoveConflict", "Delete that object if it is unused")
+        )
     cluster_identity = observed.cluster_identity
     if cluster_identity is None:
         return None
@@ -65,9 +65,10 @@ def conflict(observed: Observed) -> Stall | None:
         return None
     return Stall(
         IDENTITY_CONFLICT,
-        f"{_describe(foreign)}, but this cluster's ID is {hex_id(cluster_identity.cluster_id)}. "
-        "Give this cluster another name, or delete the objects that are no longer needed. "
-        "Deleting a claim destroys its data",
+        f"{_describe(foreign)}, but this cluster's ID is {hex_id(cluster_identity.cluster_id)}",
+        Remedy(
+            "RemoveConflict", "Delete those objects if they are unused", data_loss="Deleting a claim destroys its data"
+        ),
     )
 
 
@@ -81,7 +82,7 @@ def establish(spec: ClusterSpec, observed: Observed) -> Action | Stall:
         return Stall(
             IDENTITY_CONFLICT,
             f"spec.bootstrap.identity requests the adoption of cluster {hex_id(spec.adopt)}, but no claim has its data",
-            Remedy("CreateClaims", "Create the claims for its volumes, as docs/accidental-deletion.md describes"),
+            _CREATE_CLAIMS,
         )
     if not holders:
         return _issue(observed, ())
@@ -120,13 +121,14 @@ def _requested_adoption(spec: ClusterSpec, observed: Observed, found: _Candidate
     if spec.adopt is None:
         return None
     if stale := repeated_requests.repeated_adopt(observed, spec.adopt, found.current):
-        return None if found.own else Stall(IDENTITY_CONFLICT, stale)
+        return None if found.own else _ambiguous(observed, found, stale)
     if spec.adopt in {claim.cluster_id for claim in annotated_claims(observed)}:
         return _adopt(observed, spec.adopt)
     return Stall(
         IDENTITY_CONFLICT,
         f"spec.bootstrap.identity requests the adoption of cluster {hex_id(spec.adopt)}, but no claim has "
         f"that cluster ID. Found instead: {_describe(found.holders)}",
+        _CREATE_CLAIMS,
     )
 
 
@@ -135,7 +137,7 @@ def _requested_new(spec: ClusterSpec, observed: Observed, found: _Candidates) ->
     if not requested or found.own or _has_workloads(observed):
         return None
     why = _reason_against_new(spec, observed, found.current)
-    return Stall(IDENTITY_CONFLICT, why) if why else _issue(observed, tuple(sorted({*found.holders.values()})))
+    return _ambiguous(observed, found, why) if why else _issue(observed, tuple(sorted({*found.holders.values()})))
 
 
 def _resume(observed: Observed, found: _Candidates) -> Action | Stall:
@@ -149,7 +151,18 @@ def _resume(observed: Observed, found: _Candidates) -> Action | Stall:
         problem = f"but {why}"
     else:
         return _adopt(observed, chosen[0])
-    return Stall(IDENTITY_CONFLICT, f"{_describe(found.holders)}, {problem}. {_REMEDY}")
+    return _ambiguous(observed, found, f"{_describe(found.holders)}, {problem}. {_NEW}")
+
+
+def _ambiguous(observed: Observed, found: _Candidates, problem: str) -> Stall:
+    """Returns the stall that proposes the most recent data, which is the choice that leaves the least unused."""
+    newest = repeated_requests.newest(observed, found.current)
+    if not newest:
+        return Stall(IDENTITY_CONFLICT, problem, _CREATE_CLAIMS)
+    remedy = repeated_requests.adopt(observed, newest)
+    if newest not in found.current:
+        remedy = replace(remedy, data_loss="It lacks the writes of the cluster that replaced it")
+    return Stall(IDENTITY_CONFLICT, problem, remedy)
 
 
 def _reason_against_new(spec: ClusterSpec, observed: Observed, current: list[int]) -> str:

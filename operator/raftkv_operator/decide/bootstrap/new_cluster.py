@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.quantities import quantity
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.types import MemberIdentity, hex_id
 from raftkv_operator.api.wording import count
 from raftkv_operator.decide.actions.admin import Bootstrap
@@ -43,8 +44,8 @@ def numbers(view: ClusterView) -> Action | Stall | None:
         if taken:
             return Stall(
                 "NameConflict",
-                f"an object named {member.name} belongs to another owner. "
-                "Delete that object so that the member can run",
+                f"an object named {member.name} belongs to another owner",
+                Remedy("RemoveConflict", "Delete that object so that the member can run"),
             )
     if cluster_identity.phase == "Opened" and view.configuration is None:
         return None  # the membership is unknown, and a new member could not join
@@ -154,12 +155,16 @@ def bootstrap(view: ClusterView) -> Action | Wait | Stall | None:
         return await_backup(view) or Wait("Starting", "waiting for the first member to start")
     lost = _lost_before_opening(view, first_member)
     if lost:
-        remedy = "Delete this cluster and its claims, and create it again"
+        remedy = Remedy("RecreateCluster", "Delete this cluster and its claims, and create it again")
         if cluster_identity.abandoned:
-            remedy = f"Set spec.recovery.clusterID to {hex_id(cluster_identity.cluster_id)} to repeat the recovery"
+            remedy = Remedy(
+                "CorrectSpec",
+                f"Set spec.recovery.clusterID to {hex_id(cluster_identity.cluster_id)} to repeat the recovery",
+            )
         return Stall(
             "BootstrapFailed",
-            f"{lost} lost before bootstrap completed. The cluster never accepted a write. {remedy}",
+            f"{lost} lost before bootstrap completed. The cluster never accepted a write",
+            remedy,
         )
     if any(m.runs_with_identity for m in view.present):
         return None
@@ -179,7 +184,8 @@ def bootstrap(view: ClusterView) -> Action | Wait | Stall | None:
         return Stall(
             "RecoveryImpossible",
             f"cluster {hex_id(cluster_identity.abandoned)} was abandoned in order to restore a backup, but "
-            f"spec.{field} no longer names a backup. Set the field again",
+            f"spec.{field} no longer names a backup",
+            Remedy("CorrectSpec", "Set the field again"),
         )
     settings = first_settings(view.spec)
     return Bootstrap(

@@ -14,6 +14,7 @@ from collections.abc import Collection
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.bootstrap_requests import MAX_REQUESTS, NEW, adopt_key, restore_key
+from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import ClusterSpec, hex_id
 from raftkv_operator.decide.actions.objects import RecordBootstrapRequests
 from raftkv_operator.decide.cluster_view import ClusterView
@@ -109,7 +110,7 @@ def repeated_adopt(observed: Observed, cluster_id: int, current: Collection[int]
     old, new = hex_id(cluster_id), hex_id(successors[-1].cluster_id)
     return (
         f"spec.bootstrap.identity names cluster {old}, which was already adopted and then replaced by cluster {new}. "
-        f"Set it to 'Adopt {new}' to continue with the newer data. To return to {old}, remove the annotation "
+        f"A return to {old} requires the removal of the annotation "
         f"{constants.ANNOTATION_BOOTSTRAP_REQUESTS} from the claims of {new}"
     )
 
@@ -122,13 +123,16 @@ def newest(observed: Observed, current: Collection[int]) -> int:
 
 
 def choices(spec: ClusterSpec, observed: Observed, current: Collection[int]) -> str:
-    """Returns a message with the two values of ``spec.bootstrap.identity`` that resolve the conflict."""
+    """Returns the sentence that explains how to confirm the request."""
     cluster_id = hex_id(newest(observed, current))
     again = "restore the backup again" if spec.restore is not None else "create another cluster"
-    return (
-        f"Set spec.bootstrap.identity to 'Adopt {cluster_id}' to continue with the data on the claims, or to "
-        f"'Supersede {cluster_id}' to {again} and leave that data unused"
-    )
+    return f"The value 'Supersede {cluster_id}' would {again} and leave that data unused"
+
+
+def adopt(observed: Observed, cluster_id: int) -> Remedy:
+    """Returns the remedy that continues with a cluster's data."""
+    command = patch_spec(observed.namespace, observed.name, {"bootstrap": {"identity": f"Adopt {hex_id(cluster_id)}"}})
+    return Remedy("Adopt", f"Continue with cluster {hex_id(cluster_id)}", command)
 
 
 def _claims(observed: Observed) -> list[ClaimView]:

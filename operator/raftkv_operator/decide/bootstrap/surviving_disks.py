@@ -18,7 +18,7 @@ from raftkv_operator.api.log_buffer import UsedBuffers, claim_suffix, split_suff
 from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import ClusterSpec, MemberIdentity, Names, hex_id
 from raftkv_operator.decide.actions.identity import WriteIdentity
-from raftkv_operator.decide.bootstrap import identity
+from raftkv_operator.decide.bootstrap import identity, repeated_requests
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, MemberAction, RuleResult, Stall, Wait
 from raftkv_operator.observe.disks import DiskReport, InspectionView, UnexplainedClaim
@@ -144,8 +144,7 @@ def _choice(spec: ClusterSpec, observed: Observed, reports: Mapping[int, DiskRep
         parts.append(f"{_claim_names(observed, unreadable)} cannot be read")
     if spec.adopt is not None:
         parts.append(f"no readable disk belongs to cluster {hex_id(spec.adopt)}")
-    command = patch_spec(observed.namespace, observed.name, {"bootstrap": {"identity": f"Adopt {hex_id(newest)}"}})
-    return _conflict(", and ".join(parts), Remedy("Adopt", f"Continue with cluster {hex_id(newest)}", command))
+    return _conflict(", and ".join(parts), repeated_requests.adopt(observed, newest))
 
 
 def _conflict(problem: str, remedy: Remedy) -> Stall:

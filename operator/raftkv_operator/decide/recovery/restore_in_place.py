@@ -28,6 +28,7 @@ from raftkv_operator.api.auth import CLOSED_SETUP_RELEASE
 from raftkv_operator.api.last_backup import LastBackup, goal, name_of
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.recovery import Recovery
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterIdentity, hex_id
 from raftkv_operator.api.versions import leads_to, older
@@ -127,18 +128,16 @@ def _final_backup_step(view: ClusterView, leader: MemberView, back_to: Restore) 
         return _resume_writes(leader) or _next(view, leader, last, to, goal(back_to))
     advice = DAMAGE_ADVICE if any(report.repair_error for report in view.observed.integrity.values()) else ""
     if last.failed:
-        message = (
-            f"the restore in place has not started: the final backup failed ({last.message}). "
-            f"Fix the cause and delete the RaftKVBackup {last.name} to retry, or remove spec.recovery to cancel{advice}"
-        )
-        return _resume_writes(leader) or Stall("LastBackupFailed", message)
+        message = f"the restore in place has not started: the final backup failed ({last.message}){advice}"
+        retry = f"Fix the cause and delete the RaftKVBackup {last.name} to retry, or remove spec.recovery to cancel"
+        return _resume_writes(leader) or Stall("LastBackupFailed", message, Remedy("FixBackup", retry))
     overdue = "" if last.done else _overdue_reason(view, last)
     if overdue:
         message = (
-            f"the restore in place has not started: the final backup {last.name} {overdue}. Clients can still "
-            "write. Fix the cause and the restore continues automatically, or remove spec.recovery to cancel"
+            f"the restore in place has not started: the final backup {last.name} {overdue}. Clients can still write"
         )
-        return _resume_writes(leader) or Stall("LastBackupFailed", message)
+        fix = "Fix the cause and the restore continues automatically, or remove spec.recovery to cancel"
+        return _resume_writes(leader) or Stall("LastBackupFailed", message, Remedy("FixBackup", fix))
     if not last.done:
         writes = "clients cannot write" if node.writes_stopped else "clients can still write"
         reported = f": {last.message}{advice}" if last.message else ""
@@ -189,9 +188,10 @@ def _next(
     if last is not None and last.total >= MAX_BACKUPS:
         message = (
             f"the restore in place has not started: the maximum number of final backups is reached ({last.total} "
-            f"exist, for example the RaftKVBackup {last.name}). Delete those that you no longer need"
+            f"exist, for example the RaftKVBackup {last.name})"
         )
-        return _resume_writes(leader) or Stall("LastBackupFailed", message)
+        remedy = Remedy("FixBackup", "Delete those that you no longer need")
+        return _resume_writes(leader) or Stall("LastBackupFailed", message, remedy)
     cluster_id = hex_id(view.cluster_identity.cluster_id)
     return MakeLastBackup(name_of(view.observed.name, cluster_id, number), number, to, goal, opened)
 

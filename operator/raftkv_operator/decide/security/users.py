@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftkv_operator.api.auth import CLOSED_SETUP_RELEASE, ROOT, Auth, Permission, Step, StepKind, User
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Stall, Wait
 
@@ -173,9 +174,8 @@ def upgrade_required(effect: str) -> Stall:
     """Returns the stall for members that cannot enforce ``spec.auth`` on new or restored data."""
     return Stall(
         "AuthRequiresUpgrade",
-        f"{effect}: members older than {CLOSED_SETUP_RELEASE} would admit clients before spec.auth is enforced. "
-        f"Set spec.version to {CLOSED_SETUP_RELEASE} or later. To accept that risk instead, remove spec.auth until "
-        "the new cluster is ready",
+        f"{effect}: members older than {CLOSED_SETUP_RELEASE} would admit clients before spec.auth is enforced",
+        Remedy("SetVersion", f"Set spec.version to {CLOSED_SETUP_RELEASE} or later"),
     )
 
 
