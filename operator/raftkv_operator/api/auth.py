@@ -67,6 +67,8 @@ class Step:
     permission: Permission | None = None
     replaces: bool = False
     """Whether a grant replaces the role's access type for the same keys, for example ReadWrite with Read."""
+    unknown_role: bool = False
+    """Whether ``role`` neither exists nor is declared. The grant is retried, because a person may create the role."""
 
     @property
     def restricts(self) -> bool:

@@ -128,6 +128,8 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
         "Final Held Waiting NotOpened NotObserved",
     ),
     "SpecApplied": ConditionType(
+        "This generation of the spec was reconciled, and none of its requests is ignored or risky.",
+        "Applied",
         explained={
             "NodeMayBeConsolidated": "[Karpenter](../node-pools.md#autoscalers) may delete a node with a local volume.",
             "BudgetDenied": "An admission policy forces a [weaker budget](../node-pools.md#the-disruption-budget).",
@@ -140,15 +142,17 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
             "InvalidName": (
                 "A field refers to a name that no Kubernetes object can have. The object counts as missing."
             ),
-        }
+        },
     ),
     "AuthEnforced": ConditionType(
+        "Authentication is enabled, as `auth` requires.",
+        "Enforced",
         explained={
             "AuthNotEnforced": ("`auth` requires authentication, but the cluster still serves anonymous clients."),
             "ClientsRejected": (
                 "A new replica cluster rejects clients until its source or `auth` enables authentication."
             ),
-        }
+        },
     ),
     "AuthManaged": ConditionType(
         explained={
@@ -173,6 +177,8 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
         }
     ),
     "DataIntact": ConditionType(
+        "All members have reported no damage, and none has reported damage since.",
+        "NoDamage",
         explained={
             "DataDamaged": "A member is repairing damaged data from its peers.",
             "RepairFailed": "A member's last repair attempt failed. The message gives the remedy.",
@@ -180,15 +186,17 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
                 "A member's disk keeps damaging data. The member is replaced once all other voters hold a verified "
                 "copy. To keep the new disk off that host, list it in `scheduling.leaveHosts`."
             ),
-        }
+        },
     ),
     "DataConsistent": ConditionType(
+        "All members have had the same digest, and none has differed since.",
+        "DigestsMatch",
         explained={
             "MembersDiverged": (
                 "[Members hold different data](../troubleshoot.md#members-hold-different-data). None is replaced "
                 "automatically."
             ),
-        }
+        },
     ),
     "DataScrubbed": ConditionType(
         explained={
@@ -296,6 +304,7 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "A member is down, and its StatefulSet was edited directly.",
         "[Undo the edit](../troubleshoot.md#statefulsetedited).",
     ),
+    "UnknownRole": ("A user in `auth` has a role that does not exist.", "Correct its name, or declare it."),
     "VersionTooOld": ("`version` is older than `status.oldestVersion`.", "Set that version or a newer one."),
     "VersionWithoutTLS": (
         "`tls` is set, but this `version` cannot migrate to TLS. The members keep running without TLS.",

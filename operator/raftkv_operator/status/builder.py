@@ -30,6 +30,7 @@ from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.status import defragmentation, replication, tls, upgrade
 from raftkv_operator.status.alarms import REASON_CORRUPT, active_alarm
 from raftkv_operator.status.condition import Condition, Truth, find_condition
+from raftkv_operator.status.confirmations import confirmations
 from raftkv_operator.status.credentials import secret_list
 from raftkv_operator.status.events import RECONCILE_ERROR
 from raftkv_operator.status.incidents import Incident, diagnose, quorum_needs, retained_volume
@@ -91,6 +92,7 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
         *tls.condition(observed),
         *quota_conditions(spec, observed, old),
         *current_notices,
+        *confirmations(spec, observed, current_notices, old, reconciled=summary.rest and not summary.errors),
     ]
     status: ClusterStatus = {
         "observedGeneration": observed.generation,
@@ -274,7 +276,7 @@ def _conditions(
     )
     yield (
         Condition("Reconciling", "True", summary.kind or RECONCILE_ERROR, text)
-        if summary.reconciling or summary.errors
+        if summary.reconciling or (summary.errors and not summary.stalled)
         else Condition("Reconciling", "False", "Stalled" if summary.stalled else "AsWished", "")
     )
     yield (

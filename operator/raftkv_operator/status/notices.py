@@ -1,7 +1,7 @@
 """Notices: problems that do not stop the operator, but that the user would otherwise not learn about.
 
-A notice is a condition that is present only while it is False. Its message is also appended to ``status.message`` in
-every phase, and each new part of it causes one Warning event.
+A notice is a False condition. Its message is also appended to ``status.message`` in every phase, and each new part of
+it causes one Warning event. Without a problem the condition is absent, unless ``confirmations`` reports it as True.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ def warnings(world):
 
 
 def has_notice(world):
-    return any(one["type"] == "SpecApplied" for one in world.status["conditions"])
+    return any(one["type"] == "SpecApplied" and one["status"] == "False" for one in world.status["conditions"])
 
 
 @pytest.mark.parametrize(

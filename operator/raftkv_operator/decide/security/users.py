@@ -87,14 +87,14 @@ def steps(auth: Auth, found: AuthState, with_secret: Collection[str] = (), *, cl
         kept = {(permission.key, permission.end) for permission in desired}
         yield from (Step("Revoke", role, permission=p) for p in sorted(present) if (p.key, p.end) not in kept)
     for user in auth.users:
-        yield from _user_steps(user, found, closed)
+        yield from _user_steps(user, found, {*auth.roles, *found.roles, *_RESERVED_ROLES}, closed)
     yield from _delete_roles(auth, found)
     yield from (Step("SetPassword", name) for name in found.wrong_passwords)
     if auth.enabled != found.enabled:
         yield Step("Enable" if auth.enabled else "Disable")
 
 
-def _user_steps(user: User, found: AuthState, closed: bool) -> Iterator[Step]:
+def _user_steps(user: User, found: AuthState, known_roles: Collection[str], closed: bool) -> Iterator[Step]:
     if user.name not in found.users:
         yield Step("AddUser", user.name)
     elif closed and user.name in found.unchecked:
@@ -105,7 +105,8 @@ def _user_steps(user: User, found: AuthState, closed: bool) -> Iterator[Step]:
         # An unknown password gains no role. It keeps the declared roles that it has, because clients may depend on it.
         unknown = user.name in found.unchecked or user.name in found.wrong_passwords
         grantable = frozenset({MARKER_ROLE}) if unknown else roles
-        yield from (Step("GrantRole", user.name, role) for role in sorted(grantable - present))
+        for role in sorted(grantable - present):
+            yield Step("GrantRole", user.name, role, unknown_role=role not in known_roles)
         yield from (Step("RevokeRole", user.name, role) for role in sorted(present - roles))
 
 
@@ -186,7 +187,11 @@ def accounts(view: ClusterView) -> Iterator[Action | Wait | Stall]:
         yield upgrade_required("the cluster stays closed")
     if view.observed.auth.problem:
         yield Wait("Users", view.observed.auth.problem)
-    yield from map(ChangeAccounts, view.observed.auth.due)
+    for step in view.observed.auth.due:
+        yield ChangeAccounts(step)
+        if step.unknown_role:
+            remedy = Remedy("CorrectSpec", "Correct that name, or declare the role in spec.auth.roles")
+            yield Stall("UnknownRole", f"user {step.name} has the role {step.role}, which does not exist", remedy)
 
 
 def allows_opening(view: ClusterView) -> bool:

@@ -50,7 +50,8 @@ def test_each_finding_has_a_condition_and_one_event() -> None:
         "DataRepaired",
         "MembersDiverged",
     ]
-    assert [c["type"] for c in world.status["conditions"] if c["type"].startswith("Data")] == ["DataConsistent"]
+    data = {c["type"]: c["status"] for c in world.status["conditions"] if c["type"].startswith("Data")}
+    assert data == {"DataConsistent": "False", "DataIntact": "True"}
     world.end_pod(world.pod_of(2))
     world.settle()
     assert _warnings(world).count("DataRepaired") == 1 and numbers(world) == [1, 2, 3]

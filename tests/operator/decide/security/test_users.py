@@ -71,6 +71,23 @@ def test_a_new_cluster_with_a_bad_entry_opens_with_authentication(bad: Object) -
     assert "user bad" in world.status["message"].lower()
 
 
+@pytest.mark.parametrize("created_manually", [False, True])
+def test_a_mistyped_role_stalls_the_cluster_until_the_role_exists(created_manually: bool) -> None:
+    auth = {"users": [{"name": "app", "roles": ["typo"]}]}
+    world = World({**sample(1), "auth": auth})
+    loop = world.operator()
+    for passes in range(130):
+        world.step(loop)
+        states = world.condition("Stalled")["reason"], world.condition("Reconciling")["status"]
+        assert passes < 60 or states == ("UnknownRole", "False")
+    if created_manually:
+        world.accounts.roles["typo"] = {}
+    else:
+        _edit(world, auth={**auth, "roles": [{"name": "typo", "permissions": []}]})
+    world.settle(loop)
+    assert "typo" in world.accounts.users["app"]
+
+
 @pytest.mark.parametrize("adopted", [False, True])
 def test_a_cluster_stays_closed_without_the_root_password(adopted: bool) -> None:
     world = World({**sample(1), "auth": NO_ROOT})
