@@ -42,4 +42,4 @@ def _message(trial: Trial) -> str:
 
 
 def _is_complete(message: str) -> bool:
-    return "split-2" in message and "split-3" in message
+    return "split-2" in message and "split-3" in message and "kubectl" in message

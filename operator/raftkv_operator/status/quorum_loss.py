@@ -219,7 +219,8 @@ def _outlook(observed: Observed, voters: set[int], responding: set[int]) -> tupl
     """Describes the missing voters, and lists those that may return. The list is empty if they are too few."""
     needed = len(voters) // 2 + 1 - len(responding)
     if not voters or needed <= 0:
-        return "No leader responds", []
+        # The roles are unknown after an adoption, and outdated if the voters changed just before the outage.
+        return "No leader responds", _unexamined(observed, [entry.number for entry in observed.current_members])
     lost: list[str] = []
     awaited: list[str] = []
     for number in sorted(voters - responding):

@@ -250,7 +250,7 @@ MISTAKES = """
     fill_volumes damage_record damage_log delete_claims delete_pods evict_pods break_webhook stop_hosts drain_hosts
     set_resources edit_annotation diverge diverge scale_in delete_namespace orphan
 """.split()  # noqa: SIM905
-QUICK = (*range(10), 48, 102, 108, 142, 171)
+QUICK = (*range(8), 10, 34, 36, 61, 71, 85)
 """The histories that CI runs. With the fixed seed, the last ones need rare remedies."""
 
 

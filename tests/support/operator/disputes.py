@@ -43,6 +43,9 @@ class Disputes:
 
     def tick(self) -> None:
         """Lets the running rejected members copy the data of a running, intact kept member."""
+        if any(disk.diverged for disk in self._world.disks.values()) and self.current() is None:
+            for disk in self._disks().values():
+                disk.diverged = False  # only this group is left
         if self._decided is None or self._world.now - self._decided[1] < COPY_TIME:
             return
         running = [disk for disk in self._world.running().values() if disk in self._disks().values()]

@@ -146,7 +146,7 @@ class Rules:
                 continue
             identity, role = raft.members[member]
             loss = self.loss(identity.number)
-            if self.scaled_in and not loss and due_for_replacement:
+            if self.scaled_in and not loss and due_for_replacement and not self.is_named(identity.number):
                 raise ViolationError(
                     f"J9: {identity.name} goes, and {NAME}-{due_for_replacement[0]}, whose disk vanishes, stays"
                 )

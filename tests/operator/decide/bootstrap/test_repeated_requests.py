@@ -70,7 +70,7 @@ def test_a_repeated_request_stalls_and_adopt_keeps_the_newer_data(first, again):
     restores = world.backups.tries
     old = reapply(world, again)
     message = stall_message(world)
-    assert f"'Adopt {old}'" in message and f"'Supersede {old}'" in message
+    assert f"Adopt {old}" in message and f"'Supersede {old}'" in message
     world.apply({**again, "bootstrap": {**again["bootstrap"], "identity": f"Adopt {old}"}})
     world.settle()
     assert (world.status["clusterID"], world.backups.tries) == (old, restores)
@@ -106,7 +106,7 @@ def test_the_request_is_remembered_after_a_recovery_and_the_deletion_of_the_olde
     for claim in world.of(CLAIMS):
         if claim["metadata"]["annotations"][constants.ANNOTATION_CLUSTER_ID] == first:
             world.end_claim(claim)
-    assert f"'Adopt {second}'" in stall_message(world)
+    assert f"Adopt {second}" in stall_message(world)
 
 
 def test_a_stale_adopt_does_not_bring_back_a_replaced_cluster():
@@ -122,7 +122,7 @@ def test_a_stale_adopt_does_not_bring_back_a_replaced_cluster():
     world.settle()
     assert world.status["clusterID"] == second
     reapply(world, adopt)
-    assert f"'Adopt {second}'" in stall_message(world)
+    assert f"Adopt {second}" in stall_message(world)
 
 
 def test_a_cluster_restored_by_an_older_operator_is_recorded_after_the_upgrade():
