@@ -22,7 +22,7 @@ from raftkv_operator.decide.membership.evidence import (
 from raftkv_operator.decide.membership.removal import replaceable, surplus
 from raftkv_operator.observe.admin_types import Configuration, NodeIdentity, Settings
 from raftkv_operator.observe.replication import FollowPhase
-from raftkv_operator.observe.state import DISK_FULL, Observed
+from raftkv_operator.observe.state import DISK_EMPTY, DISK_FULL, Observed
 
 
 @dataclass(frozen=True)
@@ -174,11 +174,13 @@ class ClusterView:
         """Returns whether a member is a voter, or may be one if there is no leader.
 
         Without a leader, a member may be a voter if any member's log or the newest record on the claims lists it as one
-        (M3). If no member reports its voters, every member that has an identity is assumed to be a voter.
+        (M3). If no member reports its voters, every member with an identity and data is assumed to be a voter.
         """
         if self.configuration is not None:
             return votes(member)
-        return member.entry.bound and (not self._voters or member.entry.member_id in self._voters)
+        if self._voters:
+            return member.entry.bound and member.entry.member_id in self._voters
+        return member.entry.bound and member.number not in self.observed.disks_that_are(DISK_EMPTY)
 
     @cached_property
     def _voters(self) -> frozenset[int]:
