@@ -189,8 +189,8 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
         },
     ),
     "DataConsistent": ConditionType(
-        "All members have had the same digest, and none has differed since.",
-        "DigestsMatch",
+        "All members have reported no dispute, and none has reported one since. Digests are compared every 15 seconds.",
+        "NoDispute",
         explained={
             "MembersDiverged": (
                 "[Members hold different data](../troubleshoot.md#members-hold-different-data). None is replaced "

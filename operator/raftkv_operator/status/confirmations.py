@@ -1,6 +1,6 @@
 """Reports True for the notices that a user may wait for, once the healthy state is observed.
 
-The absence of a problem is no such observation, so a condition is absent until then. It stays True until a notice
+A missing report is no such observation, so a condition is absent until then. It stays True until a notice
 contradicts it, so that a restart of a member or of the operator causes no transition.
 """
 
@@ -33,7 +33,7 @@ def confirmations(
         (SPEC_APPLIED, "Applied", reconciled or (None if same_spec else False)),
         (AUTH_ENFORCED, "Enforced", spec.requires_auth and identity.phase == "Opened" and observed.auth.enabled),
         (DATA_INTACT, "NoDamage", not observed.disks_that_are(DISK_DAMAGED) and (_all_verify(observed) or None)),
-        (DATA_CONSISTENT, "DigestsMatch", _digests_match(observed) or None),
+        (DATA_CONSISTENT, "NoDispute", (observed.configuration is not None and _all_verify(observed)) or None),
     )
     same_cluster = old.get("clusterID") == hex_id(identity.cluster_id)
     for kind, reason, holds in evidence:
@@ -43,14 +43,6 @@ def confirmations(
 
 
 def _all_verify(observed: Observed) -> bool:
-    """Returns whether all members respond, and run a release that would report damage."""
+    """Returns whether all members respond, and run a release that would report damage and a dispute."""
     nodes = [observed.nodes.get(entry.number) for entry in observed.current_members]
     return bool(nodes) and all(n and n.member_id and n.highest_feature_level >= _CHECKSUMS_LEVEL for n in nodes)
-
-
-def _digests_match(observed: Observed) -> bool:
-    conf = observed.configuration
-    if conf is None or not conf.settings.opened:
-        return False
-    ids = {member.member_id for member in conf.members}
-    return len(ids) == 1 or any(ids <= report.verified_ids for report in observed.integrity.values())
