@@ -21,8 +21,8 @@ from raftkv_node.store.store import Store
 INTERVAL_SECONDS: Final = 1.0
 """Interval between measurements while space is plentiful."""
 BALLAST_DELAY_SECONDS: Final = 600.0
-SMALL_VOLUME_BYTES: Final = 2 << 30
-"""On a larger volume, the ballast waits for `BALLAST_DELAY_SECONDS` or for a database of its own size. Short-lived
+LOW_SPACE_BYTES: Final = 2 << 30
+"""With more free space, the ballast waits for `BALLAST_DELAY_SECONDS` or for a database of its own size. Short-lived
 members that share a disk therefore create none."""
 
 
@@ -93,7 +93,7 @@ class Meter:
         if has_log and self._log.lacks_space and usage.free_bytes > BALLAST_UNITS * unit:
             volume.release(unit // 4)  # A disk quota is not part of the reported free space.
         may_grow = (
-            usage.total_bytes <= SMALL_VOLUME_BYTES
+            usage.free_bytes <= LOW_SPACE_BYTES
             or self._store.db_size_bytes >= BALLAST_UNITS * unit
             or self._measured_at - self._started_at >= BALLAST_DELAY_SECONDS
         )
