@@ -40,12 +40,12 @@ BACKEND = "data/backend"
 SNAPSHOTS = tuple(f"data/{name}" for name in (install.PARTIAL, install.COMPLETE, install.REPLACED))
 
 
-DISPUTE = f"data/{dispute.FILE_NAME}"
+DISPUTE = (f"data/{dispute.FILE_NAME}", f"data/{dispute.REPLACE_FILE}")
 """Replaced atomically and outside the model, like a commit of the store."""
 
 
 def _is_backend(name: str) -> bool:
-    return any(name == one or name.startswith(one + "/") for one in (BACKEND, DISPUTE, *SNAPSHOTS))
+    return any(name == one or name.startswith(one + "/") for one in (BACKEND, *DISPUTE, *SNAPSHOTS))
 
 
 class SimFiles(Traced):

@@ -56,11 +56,14 @@ def combined(rng: random.Random) -> Setup:
     )
     faults = dataclasses.replace(faults, fill=0.7 if setup.features_seed % 4 == 0 else 0.0)
     faults = dataclasses.replace(faults, damage=sometimes(0.7))
-    # Two of these faults together can destroy the last copy that a member may use.
+    # Most runs have only one of these three faults, because each of them excuses errors for a long time.
     if not faults.damage and rng.random() < 0.4:
         faults = dataclasses.replace(faults, deletion=0.7)
     elif not (faults.damage or faults.change) and setup.members > 1 and rng.random() < 0.5:
         faults = dataclasses.replace(faults, dispute=1.0, away=0.7, fault_every=400 * pace)
+    if (faults.damage or faults.deletion or faults.dispute) and setup.members > 1 and rng.random() < 0.3:
+        dispute = 0.0 if faults.change else 0.5  # A removal could delete the only member of a group.
+        faults = dataclasses.replace(faults, damage=0.7, deletion=0.5, dispute=dispute, fault_every=400 * pace)
     return dataclasses.replace(setup, faults=faults)
 
 

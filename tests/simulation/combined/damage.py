@@ -59,7 +59,7 @@ class DamageInjector:
 
     def _damage(self, node: CombinedNode, stored: list[CombinedNode]) -> bool:
         backend, rng = node.member.store.backend, self._rng
-        if node.damaged_file is backend.database.damage:
+        if node.damaged_file is backend.database.damage or not node.data_file.exists():
             return False
         kind = {self._unreadable_member: READ_ERROR, self._items_member: DAMAGED_ITEM}.get(node.id, "")
         kind = rng.choice((kind, ""))

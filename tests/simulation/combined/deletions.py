@@ -7,7 +7,11 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
+from unittest.mock import patch
+
+from raftkv_node.server.integrity import file_saver
 
 from tests.simulation.combined.calls import SECOND
 
@@ -37,6 +41,19 @@ class DeletionFault:
                 shutil.rmtree(path) if path.is_dir() else path.unlink()
                 if path.name != "identity":  # That file is not written through the disk model.
                     _forget(node, path.relative_to(root))
+
+    def save_before_restart(self, node: CombinedNode) -> None:
+        """Saves the files without the event loop, as `lifecycle` does."""
+        files = node.node.integrity.deleted_files
+
+        def fail(_seconds: float) -> None:
+            self._world.checks.demand("FILES_ARE_SAVED", False, f"{node.id}: {files.describe()}")
+
+        if files.needs_saving_after_failure():
+            node.make_durable(node.member.log)
+            with patch.object(file_saver, "time", SimpleNamespace(monotonic=self._world.seconds, sleep=fail)):
+                files.save_after_failure()
+        self.pending.pop(node.id, None)
 
     def each_second(self) -> None:
         world = self._world

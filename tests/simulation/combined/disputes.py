@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from unittest.mock import Mock
 
 from raftkv_node.pb import admin_pb2
-from raftkv_node.server.datadir.dispute import REPLACE_FILE
 
 from tests.support.store.divergence import mark_of, set_mark
 
@@ -18,6 +17,7 @@ if TYPE_CHECKING:
     from tests.simulation.combined.node import CombinedNode
     from tests.simulation.combined.world import CombinedWorld
 
+ALL_DISK_FAULTS = "dispute with damage and deleted files"
 CHOICE_CHANCE = 0.03
 """Probability per second that a person decides an open dispute while the faults continue."""
 
@@ -44,7 +44,7 @@ class DisputeFault:
         )
 
     def inject(self, node: CombinedNode) -> None:
-        if not self.was_injected:
+        if not self.was_injected and node.damaged_file is not node.member.store.backend.database.damage:
             self.was_injected = True
             self._world.note(f"{node.id} holds different data")
             set_mark(node.member.store.backend, b"diverged")
@@ -57,6 +57,8 @@ class DisputeFault:
         if not self.is_active:
             return
         world.disturb()  # A member that nobody may supply cannot serve.
+        is_damaged = any(node.repair or (node.up and node.member.store.backend.damage) for node in world.nodes.values())
+        world.coverage.ran(ALL_DISK_FAULTS, bool(is_damaged and world.deletions.pending))
         if self._chosen is not None:
             self._protected |= {member: mark for member, mark in marks.items() if member in self._protected}
         elif len(members) == len(world.nodes) and all(self._has_stored(node, marks) for node in members):
@@ -69,11 +71,14 @@ class DisputeFault:
         dispute = node.member.dispute
         is_exact = all(len({marks.get(member) for member in group}) == 1 for group in dispute.groups().values())
         is_idle = not node.member.snapshot_receiver.in_progress
-        return dispute.is_open and dispute.stored == dispute.entries and is_exact and is_idle
+        return dispute.is_open and dispute.is_stored and is_exact and is_idle
 
     def _choose(self, marks: dict[int, bytes]) -> None:
-        """Keeps the leader's data, because the leader has every committed entry."""
-        for node in self._world.leaders():
+        """Keeps the leader's data, which has every committed entry. Blocked repairs may leave no leader."""
+        world = self._world
+        newest = sorted(self._members(), key=lambda node: node.raft.commit_index)[-1:]
+        is_blocked = not world.faulty and any(node.repair for node in world.nodes.values())
+        for node in world.leaders() or (newest if is_blocked else []):
             dispute = node.member.dispute
             if node.id in marks and dispute.is_open and not dispute.is_decided:
                 if self._chosen not in (None, marks[node.id]):
@@ -83,9 +88,5 @@ class DisputeFault:
                 request = admin_pb2.ResolveDisputeRequest(dispute_id=dispute.id, member_id=node.id)
                 self._world.act(node, node.node.integrity.resolve_dispute, Mock(), request)
 
-    def replace_data(self, node: CombinedNode) -> None:
-        """Takes the place of repair mode, which runs only in real processes."""
+    def require_choice(self, node: CombinedNode) -> None:
         self._world.checks.demand("DISPUTE_KEEPS_DATA", self._chosen is not None, f"{node.id} discards its data")
-        (node.member.config.data_dir / REPLACE_FILE).unlink()
-        set_mark(node.member.store.backend, self._chosen or b"")
-        self._world.coverage.ran("rejected data")

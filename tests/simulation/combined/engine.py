@@ -226,6 +226,8 @@ class LoopWorkers:
 
     def pause(self, seconds: float) -> None: ...
 
+    def close(self) -> None: ...
+
 
 class AuditOutput:
     """Implements the `Output` of the audit log. It checks that each line is JSON, and discards it."""

@@ -18,6 +18,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Message
 from raftkv_node.server.datadir.damage import DamageMarker, read_marker, write_marker
+from raftkv_node.server.datadir.dispute import REPLACE_FILE
 from raftkv_node.server.integrity.disputes import DataRejected
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
@@ -265,9 +266,9 @@ class CombinedNode(LeaseNode):
         return self._config.data_dir / BACKEND / DATA_FILE
 
     def start(self) -> None:
-        """Starts in repair mode if the database is damaged, as `lifecycle` does."""
+        """Starts in repair mode if the database is damaged or rejected, as `lifecycle` does."""
         marker, self._marker = self._marker or read_marker(self._config.data_dir), None
-        if marker is not None:
+        if marker is not None or (self._config.data_dir / REPLACE_FILE).exists():
             self.incarnation += 1
             self.world.starting, self.files = self, self.make_files()
             self.repair = SimulatedRepair(self, self._config, self._identity(), marker)
@@ -301,11 +302,13 @@ class CombinedNode(LeaseNode):
         try:
             action(*arguments)
         except DataRejected:
-            self.world.disputes.replace_data(self)
+            self.world.disputes.require_choice(self)
+            self.world.deletions.save_before_restart(self)
             raise CrashError from None
         except (Failure, StoreDamaged):
             if not (self.up and self._has_found_damage()):
                 raise
+            self.world.deletions.save_before_restart(self)
             write_marker(self._config.data_dir, DamageMarker(str(self.member.store.backend.damage)))
             raise CrashError from None
 

@@ -21,8 +21,9 @@ from raftkv_node.server.datadir.damage import DamageMarker
 from raftkv_node.server.datadir.dispute import StoredDispute
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.integrity import offline_repair, report
+from raftkv_node.server.integrity.dispute_exchange import DisputeExchange
 from raftkv_node.server.integrity.records import RecordExchange
-from raftkv_node.server.integrity.steps import RECORDS, Runner, Steps
+from raftkv_node.server.integrity.steps import DISPUTE, RECORDS, Runner, Steps
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.peers.links import ForwardedResponse
@@ -64,7 +65,7 @@ def simulated_repairs(world: CombinedWorld) -> Iterator[None]:
 class SimulatedRepair:
     """One process in repair mode. It also stands in for the process's peers and workers."""
 
-    def __init__(self, node: CombinedNode, config: NodeConfig, identity: Identity, marker: DamageMarker) -> None:
+    def __init__(self, node: CombinedNode, config: NodeConfig, identity: Identity, marker: DamageMarker | None) -> None:
         self._node, self._world = node, node.world
         self._log, recovered = node.open_log(replace(log_options(config, identity), committed_index=lambda: 0))
         resolve_snapshot_install(node.files, config.data_dir, recovered)
@@ -74,6 +75,8 @@ class SimulatedRepair:
         self._requests = PendingRequests(stand_in)
         self._runner = Runner(stand_in, self._requests, stand_in)
         dispute = StoredDispute(config.data_dir, identity.member_id)
+        logger = Logger("error", stream=io.StringIO())
+        self._disputes = DisputeExchange(dispute, self._runner, logger, lambda: sorted(self.connected), tuple, tuple)
         self._exchange = RecordExchange(self._runner, lambda: sorted(self.connected), dispute, is_offline=True)
         repair = offline_repair.OfflineRepair(
             config,
@@ -81,15 +84,21 @@ class SimulatedRepair:
             (self._log, recovered),
             runner=self._runner,
             exchange=self._exchange,
-            report=report.Report(config.data_dir, Logger("error", stream=io.StringIO())),
+            report=report.Report(config.data_dir, logger),
             may_have_source=lambda: True,
         )
         self._later(1, self._tick)
-        self._later(2, self._runner.start, self._then_restart(repair.run(marker)))
+        self._later(2, self._runner.start, self._run(repair, marker, dispute))
 
-    def _then_restart(self, repair: Steps[None]) -> Steps[None]:
-        yield from repair
-        self._world.coverage.ran(REPAIR_MODE)
+    def _run(
+        self, repair: offline_repair.OfflineRepair, marker: DamageMarker | None, dispute: StoredDispute
+    ) -> Steps[None]:
+        if marker is not None:
+            yield from repair.run(marker)
+            self._world.coverage.ran(REPAIR_MODE)
+        if (yield from repair.replace_rejected(dispute)):
+            yield from self._disputes.await_stored()
+            self._world.coverage.ran("rejected data")
         raise CrashError
 
     def _later(self, delay: int, action: Callable[..., None], *arguments: Any) -> None:
@@ -124,6 +133,8 @@ class SimulatedRepair:
         peer, delay = self._world.nodes[to], self._world.delay(self._node.id, to)
         if peer.up:
             self._world.later(peer, delay, delay, peer.serve_repair, call, self._node.id, message)
+        elif peer.repair and method == DISPUTE:
+            peer.repair._later(delay, peer.repair._disputes.serve, call, message)
         elif peer.repair and method == RECORDS:
             steps = peer.repair._exchange.serve(
                 call, RecordsRequest.FromString(message), peer.data_file, RecordsResponse()

@@ -39,7 +39,7 @@ from tests.simulation.combined.calls import CONNECTION_LOST, DEADLINE_EXCEEDED, 
 from tests.simulation.combined.configuration import MEDIA, Features
 from tests.simulation.combined.damage import DAMAGE_MECHANISMS, DamageInjector
 from tests.simulation.combined.deletions import DeletionFault
-from tests.simulation.combined.disputes import DisputeFault
+from tests.simulation.combined.disputes import ALL_DISK_FAULTS, DisputeFault
 from tests.simulation.combined.load import Load, Steps
 from tests.simulation.combined.model import CombinedChecks
 from tests.simulation.combined.node import CombinedNode
@@ -76,7 +76,7 @@ COMBINED_RUNS = "combined runs"
 MECHANISMS = (
     *coverage.PROBES,
     "volumes fill together",
-    *("deleted files", "dispute", "rejected data"),
+    *("deleted files", "dispute", "rejected data", ALL_DISK_FAULTS),
     *DAMAGE_MECHANISMS,
     *(f"medium {medium}" for medium in MEDIA),
     *("backpressure", "lock", "prefix quota", "stalled client", "stalled volume", "full volume", "long round trip"),
@@ -244,6 +244,7 @@ class CombinedWorld(LeaseWorld):
         running = [node for node in self.nodes.values() if node.up]
         if len(running) > 2 and self.strikes("damage", self.setup.faults.damage):
             self.damage.strike(running)
+            running = [node for node in running if node.up]
         if running and self.strikes("dispute", self.setup.faults.dispute):
             self.disputes.inject(self.rng.choice(running))
         if running and self.strikes("deletion", self.setup.faults.deletion):
