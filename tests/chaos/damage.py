@@ -40,8 +40,8 @@ def make_unreadable(disk: Disk, file: Path, page: int, evict: bool = True) -> No
             os.posix_fadvise(cached.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def flip_shared_record(file: Path, intact_file: Path, rng: random.Random) -> None:
-    """Flips a bit in a record of which `intact_file` has a copy. Raises `IndexError` if there is none."""
+def flip_shared_record(file: Path, intact_file: Path, rng: random.Random) -> tuple[bytes, bytes]:
+    """Flips a bit in a record that `intact_file` also has, and returns its new and old bytes. May raise IndexError."""
     own, intact = PageReader(DataFile(file)), PageReader(DataFile(intact_file))
     ids = [
         rid
@@ -49,4 +49,6 @@ def flip_shared_record(file: Path, intact_file: Path, rng: random.Random) -> Non
         if MIN_RECORD_BYTES <= len(record) <= PAGE_BYTES and intact.get(REVISIONS_TABLE, rid) == record
     ]
     record = own.get(REVISIONS_TABLE, rng.choice(ids)) or b""
-    replace_bytes(file, record, record[:-1] + bytes([record[-1] ^ 1]))
+    flipped = record[:-1] + bytes([record[-1] ^ 1])
+    replace_bytes(file, record, flipped)
+    return flipped, record

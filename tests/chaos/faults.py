@@ -25,6 +25,7 @@ from functools import partial
 from itertools import permutations
 from pathlib import Path
 
+import grpc
 from raftkv_node.adr import EXIT_ABSENT, EXIT_UNUSABLE
 from raftkv_node.adr.manifest import State, read_manifest
 from raftkv_node.pb.rpc_pb2 import DefragmentRequest
@@ -41,6 +42,7 @@ from tests.chaos.load import Record, Watcher
 from tests.chaos.members import CALL_SECONDS, HEAL_SECONDS, ChaosCluster, ChaosMember, Patience, host_name, log_in
 from tests.chaos.schedule import Kind, PlannedFault, Struck
 from tests.support.server.processes import wait_until
+from tests.support.store.page_faults import replace_bytes
 
 EXIT_FAILED = 72
 LEADER_WAIT_SECONDS = 3.0
@@ -422,6 +424,9 @@ class Injector:
             victims = self._take(stack, protected, rng.randint(1, max(len(protected) - 1, 1)))
             if not victims:
                 return
+            if len(self._cluster.members) == 1:
+                self._damage_only_member(planned, rng, victims[0])
+                return
             with self._active_fault(planned.kind, ", ".join(one.name for one in victims), *victims) as struck:
                 with suppress(OSError, IndexError):  # The disk has another fault, or no page has changed.
                     earlier = data_file(victims[0]).read_bytes()
@@ -439,6 +444,28 @@ class Injector:
                     Patience(f"repair of {member.name}").until(partial(self._is_rewritten, member, victims), 0.5)
                 for member in victims:
                     member.life, member.is_damaged = member.life + 1, False
+
+    def _damage_only_member(self, planned: PlannedFault, rng: random.Random, member: ChaosMember) -> None:
+        """Flips a bit under a running member. It is restored later, as the record may have no other copy (D24)."""
+        file, flipped, original = data_file(member), b"", b""
+
+        def is_healed() -> bool:
+            member.freeze()
+            with suppress(OSError):  # Repeated, because a commit may have been copying the damaged page.
+                replace_bytes(file, flipped, original)
+            member.thaw()
+            return self._is_rewritten(member, [member])
+
+        with self._active_fault(planned.kind, member.name, member):
+            member.freeze()
+            with suppress(OSError, IndexError):
+                flipped, original = flip_shared_record(file, file, rng)
+            member.thaw()
+            if flipped:
+                with suppress(grpc.RpcError):  # A defragmentation finds the damage.
+                    self._is_rewritten(member, [])
+                self._hold_fault(planned)
+                Patience(f"repair of {member.name}").until(is_healed, 0.5)
 
     def _is_rewritten(self, member: ChaosMember, victims: list[ChaosMember]) -> bool:
         """Defragments a member, which succeeds only once all of its data is intact. Restarts crashed `victims`."""

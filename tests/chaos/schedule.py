@@ -56,10 +56,10 @@ DISK_KINDS = frozenset({*SPACE_KINDS, Kind.DISK_SLOW, Kind.DISK_FAILING, Kind.DI
 LARGE_VALUE_KINDS = frozenset({Kind.LARGE_VALUES, Kind.WATCHERS_STOPPED})
 """The faults that write up to 75 MB. The other load is too small to fill a queue or a memory limit."""
 PEER_KINDS = frozenset(
-    {Kind.KILL_SEVERAL, Kind.STOP_FOLLOWERS, Kind.RING_LOST, Kind.DAMAGE, Kind.DISPUTE}
+    {Kind.KILL_SEVERAL, Kind.STOP_FOLLOWERS, Kind.RING_LOST, Kind.DISPUTE}
     | {Kind.LINK_CUT, Kind.LINK_ONE_WAY, Kind.LINK_RESET, Kind.LINK_SLOW, Kind.LINK_LOSSY}
 )
-"""The faults that require a peer, as their target or for their repair. `make damage` damages single members."""
+"""The faults that require a peer, as their target or for their repair."""
 SECONDS: dict[Kind, tuple[float, float]] = {
     Kind.KILL_ONE: (0.2, 4.0),
     Kind.KILL_SEVERAL: (0.2, 4.0),
