@@ -66,27 +66,31 @@ def active_alarm(observed: Observed) -> Alarm | None:
     if cluster_identity is None or observed.deleting_since is not None:
         return None
     members = {entry.member_id: f"{observed.name}-{entry.number}" for entry in cluster_identity.members}
-    names = members | {0: "the cluster"}
     raised = {
         item
         for node in observed.nodes.values()
         if node.cluster_id == cluster_identity.cluster_id
         for item in node.alarms
     }
-    for alarm, row in _ALARMS.items():
-        reason, cause, remedy = row
+    for alarm in _ALARMS:
         ids = {member_id for name, member_id in raised if name == alarm and member_id not in _FENCE_IDS}
         if ids:
-            affected = ", ".join(sorted(names.get(item, f"unknown member {item:x}") for item in ids))
-            # Only a member's alarm clears automatically, when its cause is gone or the member is replaced.
-            if remedy is not None and not ids <= members.keys():
-                remedy = replace(remedy, instruction=f"{remedy.instruction}. Then run etcdctl alarm disarm")
-            if alarm == "NOSPACE" and any(node.volume_full for node in observed.nodes.values()):
-                reason, cause, remedy = REASON_VOLUME_FULL, "The volumes have no space for more data", None
-            if alarm == "NOSPACE" and observed.restart_risks:
-                remedy = None  # compacting a damaged database can stop a member
-            if observed.is_disputed:
-                remedy = None  # the choice of the correct data comes first
-            effect = "Writes may be blocked" if alarm.startswith(_LOG_ALARM_PREFIX) else "Writes are refused"
-            return Alarm(reason, f"{effect}: alarm {alarm} is active for {affected}. {cause}", remedy)
+            return _describe(observed, alarm, ids, members)
     return None
+
+
+def _describe(observed: Observed, alarm: str, ids: set[int], members: dict[int, str]) -> Alarm:
+    reason, cause, remedy = _ALARMS[alarm]
+    names = members | {0: "the cluster"}
+    affected = ", ".join(sorted(names.get(item, f"unknown member {item:x}") for item in ids))
+    # Only a member's alarm clears automatically, when its cause is gone or the member is replaced.
+    if remedy is not None and not ids <= members.keys():
+        remedy = replace(remedy, instruction=f"{remedy.instruction}. Then run etcdctl alarm disarm")
+    if alarm == "NOSPACE" and any(node.volume_full for node in observed.nodes.values()):
+        reason, cause, remedy = REASON_VOLUME_FULL, "The volumes have no space for more data", None
+    if alarm == "NOSPACE" and observed.restart_risks:
+        remedy = None  # compacting a damaged database can stop a member
+    if observed.is_disputed:
+        remedy = None  # the choice of the correct data comes first
+    effect = "Writes may be blocked" if alarm.startswith(_LOG_ALARM_PREFIX) else "Writes are refused"
+    return Alarm(reason, f"{effect}: alarm {alarm} is active for {affected}. {cause}", remedy)

@@ -24,19 +24,20 @@ from raftkv_operator.api.log_buffer import DURABILITY_LEVELS
 from raftkv_operator.api.remedy import with_remedy
 from raftkv_operator.api.types import ClusterSpec, Object, hex_id
 from raftkv_operator.api.wording import sentence
-from raftkv_operator.observe.admin_types import Configuration, NodePhase, Role
+from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
-from raftkv_operator.status import defragmentation, replication, tls, upgrade
-from raftkv_operator.status.alarms import REASON_CORRUPT, active_alarm
+from raftkv_operator.status import replication, tls, upgrade
+from raftkv_operator.status.alarms import REASON_CORRUPT, Alarm, active_alarm
 from raftkv_operator.status.condition import Condition, Truth, find_condition
 from raftkv_operator.status.confirmations import confirmations
 from raftkv_operator.status.credentials import secret_list
 from raftkv_operator.status.events import RECONCILE_ERROR
-from raftkv_operator.status.incidents import Incident, diagnose, quorum_needs, retained_volume
-from raftkv_operator.status.member_problems import STARTUP_FAILURES, MemberProblem, member_problem
+from raftkv_operator.status.incidents import Incident, diagnose, quorum_needs
+from raftkv_operator.status.member_problems import STARTUP_FAILURES
+from raftkv_operator.status.members import member_list
 from raftkv_operator.status.message import describe_state, full_message
-from raftkv_operator.status.next_step import next_step
+from raftkv_operator.status.next_step import NextStep, next_step
 from raftkv_operator.status.notices import notices
 from raftkv_operator.status.phase import phase
 from raftkv_operator.status.planned import REASON_PLANNED, is_planned
@@ -53,27 +54,17 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
 
     Transition times are carried over from the ``old`` status. ``spec`` is None if it could not be parsed.
     """
-    quorum = "Unknown" if spec is not None and spec.hibernates else quorum_state(observed, old)
-    conf = observed.configuration
     hibernated = spec is not None and spec.hibernates
+    quorum = "Unknown" if hibernated else quorum_state(observed, old)
     members = member_list(observed, old, hibernated)
     ready_count = sum(1 for m in members if m["ready"])
     updated = upgrade.updated(spec, observed, old)
     alarm = active_alarm(observed)
-    # A CORRUPT alarm makes every pod unready, so waits for readiness last until the alarm is cleared.
-    awaits_readiness = summary.kind in ("Starting", "Restart") and len(observed.nodes) == len(members)
-    if alarm is not None and (summary.rest or (alarm.reason == REASON_CORRUPT and awaits_readiness)):
-        summary = replace(
-            summary, kind=alarm.reason, text=alarm.cause, remedy=alarm.remedy, stalled=alarm.needs_action, rest=False
-        )
+    summary = _with_alarm(summary, alarm, all_respond=len(observed.nodes) == len(members))
     incidents = diagnose(spec, observed)
     outage = find_outage(spec, observed, members, old) if not hibernated else None
     step = next_step(spec, observed, summary, incidents, outage)
-    if step.stall_reason:
-        summary = DecisionSummary(step.stall_reason, step.cause, stalled=True, errors=summary.errors)
-    elif incidents and summary.rest:
-        summary = DecisionSummary("Recovery", step.cause, errors=summary.errors)
-    summary = replace(summary, remedy=step.remedy or (alarm.remedy if alarm is not None else None))
+    summary = _with_step(summary, step, alarm, incidents)
     cause = describe_state(spec, observed, summary, quorum, members, upgrade.progress(updated))
     if alarm is not None and alarm.cause != summary.text:
         cause = f"{alarm.cause}. {cause}"
@@ -108,6 +99,41 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
         "members": members,
         "conditions": [_with_transition_time(c, observed, old) for c in conditions],
     }
+    status |= _known_facts(observed, members)
+    status["follow"] = replication.report(spec, observed, old)
+    status["tls"] = tls.report(spec, observed)
+    status["recovery"] = outage.report if outage is not None else None
+    status["currentOperation"] = _operation(observed, summary, old)
+    has_remarks = summary.rest and not (summary.errors or hibernated) and observed.deleting_since is None
+    restore_ignored = has_remarks and bool(ignored_restore(spec, observed))
+    return Report(status, tuple(current_notices), upgrade.progress(updated), restore_ignored)
+
+
+def _with_alarm(summary: DecisionSummary, alarm: Alarm | None, *, all_respond: bool) -> DecisionSummary:
+    """Returns the summary of the alarm instead, if the operator has nothing else to wait for."""
+    # A CORRUPT alarm makes every pod unready, so waits for readiness last until the alarm is cleared.
+    awaits_readiness = summary.kind in ("Starting", "Restart") and all_respond
+    if alarm is not None and (summary.rest or (alarm.reason == REASON_CORRUPT and awaits_readiness)):
+        return replace(
+            summary, kind=alarm.reason, text=alarm.cause, remedy=alarm.remedy, stalled=alarm.needs_action, rest=False
+        )
+    return summary
+
+
+def _with_step(
+    summary: DecisionSummary, step: NextStep, alarm: Alarm | None, incidents: Sequence[Incident]
+) -> DecisionSummary:
+    """Returns the summary with the chosen remedy. A cluster with an incident does not count as reconciled."""
+    if step.stall_reason:
+        summary = DecisionSummary(step.stall_reason, step.cause, stalled=True, errors=summary.errors)
+    elif incidents and summary.rest:
+        summary = DecisionSummary("Recovery", step.cause, errors=summary.errors)
+    return replace(summary, remedy=step.remedy or (alarm.remedy if alarm is not None else None))
+
+
+def _known_facts(observed: Observed, members: Sequence[MemberStatus]) -> ClusterStatus:
+    """Returns the leader, and those fields that are known now. An omitted field keeps its stored value."""
+    status, conf = ClusterStatus(), observed.configuration
     if observed.cluster_identity is not None:
         status["clusterID"] = hex_id(observed.cluster_identity.cluster_id)
     if conf is not None:
@@ -124,13 +150,7 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
     versions = sorted({n.version for n in observed.nodes.values() if n.version})
     if versions:
         status["version"] = ", ".join(versions)
-    status["follow"] = replication.report(spec, observed, old)
-    status["tls"] = tls.report(spec, observed)
-    status["recovery"] = outage.report if outage is not None else None
-    status["currentOperation"] = _operation(observed, summary, old)
-    has_remarks = summary.rest and not (summary.errors or hibernated) and observed.deleting_since is None
-    restore_ignored = has_remarks and bool(ignored_restore(spec, observed))
-    return Report(status, tuple(current_notices), upgrade.progress(updated), restore_ignored)
+    return status
 
 
 def unobserved_status(observed: Observed, error: str, old: ClusterStatus) -> ClusterStatus:
@@ -180,77 +200,6 @@ def quorum_state(observed: Observed, old: ClusterStatus) -> str:
     reachable = {hex_id(n.member_id) for n in observed.nodes.values() if n.phase is NodePhase.OPENED}
     alive = sum(1 for m in voters if m.get("id") in reachable or m.get("number") in observed.rejecting_token)
     return "Lost" if voters and alive < len(voters) // 2 + 1 else "Unknown"
-
-
-def member_list(observed: Observed, old: ClusterStatus, hibernated: bool) -> list[MemberStatus]:
-    """Returns ``status.members``, ordered by member number and matched with the Raft configuration by member ID.
-
-    A hibernated member does not count as missing. Its replacement grace period starts when the cluster wakes (M17).
-    """
-    before = {m["name"]: m for m in old.get("members", ())}
-    conf = observed.configuration
-    found: list[MemberStatus] = []
-    for entry in sorted(observed.cluster_identity.members if observed.cluster_identity else (), key=lambda e: e.number):
-        name = f"{observed.name}-{entry.number}"
-        pod, node = observed.pods.get(entry.number), observed.nodes.get(entry.number)
-        ready = pod is not None and pod.ready and not pod.deleting
-        state: MemberStatus = {"name": name, "number": entry.number, "ready": ready}
-        if entry.bound:
-            state["id"] = hex_id(entry.member_id)
-        role = _role(conf, entry.member_id) if conf is not None else _role_without_leader(before.get(name, {}))
-        if role:
-            state["role"] = role
-        if pod is not None and pod.host:
-            state["host"] = pod.host
-        if tls.accepts_tls(pod):
-            state["tls"] = True
-        if node is not None and node.version:
-            state["version"] = node.version
-        if node is not None and node.durability:
-            state["durability"] = node.durability
-            state["medium"] = node.medium
-        problem = member_problem(observed, entry.number)
-        if pod is None and not problem.reason and not hibernated:
-            # Between two pods no reason is reported. Keep the previous one, because it will block the next pod too.
-            problem = MemberProblem(before.get(name, {}).get("reason", ""), before.get(name, {}).get("message", ""))
-        if (problem.reason or entry.replacement_reason) and not ready:
-            state["reason"] = problem.reason or entry.replacement_reason
-        if problem.message and not ready:
-            state["message"] = problem.message
-        if not ready and not hibernated:
-            state["notReadySince"] = before.get(name, {}).get("notReadySince") or format_time(observed.now)
-        if role == "Removed":
-            state["removedSince"] = before.get(name, {}).get("removedSince") or format_time(observed.now)
-        if entry.number in observed.missing_since:
-            state["missingSince"] = format_time(observed.missing_since[entry.number])
-        if report := defragmentation.report(node, before.get(name, {}).get("defragmentation", {})):
-            state["defragmentation"] = report
-        integrity = observed.integrity.get(entry.number)
-        if repairs := integrity.repairs if integrity is not None else before.get(name, {}).get("repairs"):
-            state["repairs"] = repairs
-        if entry.number in observed.restart_risks:
-            state["cannotRestart"] = observed.restart_risks[entry.number]
-        if entry.number in observed.disk_problems:
-            state["diskProblem"] = observed.disk_problems[entry.number]
-        if volume := retained_volume(observed, entry.number, before.get(name, {})):
-            state["retainedVolume"] = volume
-        found.append(state)
-    return found
-
-
-def _role(conf: Configuration, member_id: int) -> str:
-    if member_id and member_id == conf.leader_id:
-        return "Leader"
-    member = conf.member(member_id)
-    if member is None:
-        return "Removed" if member_id in conf.removed else ""
-    return {Role.VOTER: "Voter", Role.LEARNER: "Learner", Role.STANDBY: "Standby"}[member.role]
-
-
-def _role_without_leader(before: MemberStatus) -> str:
-    """Returns a member's last reported role. No leader responds, so the former leader is only known to be a voter."""
-    role = before.get("role", "")
-    return "Voter" if role == "Leader" else role
 
 
 def _operation(observed: Observed, summary: DecisionSummary, old: ClusterStatus) -> CurrentOperationStatus | None:

@@ -73,6 +73,21 @@ _QUORUM: Final[dict[str, str]] = {"Critical": "QuorumCritical", "Lost": "QuorumL
 def transitions(report: Report, old: ClusterStatus) -> Iterator[Event]:
     """Yields the Events for the transition from the old status to the new one."""
     status, before = report.status, {c["type"]: c for c in old.get("conditions", ())}
+    yield from _conditions(status, before)
+    yield from _errors(status, before)
+    yield from _upgrade(report, old, before)
+    already_reported = any(text in old.get("message", "") for text in _BOOTSTRAP_IGNORED_TEXTS)
+    if report.restore_ignored and not already_reported:
+        yield Event("BootstrapIgnored", status["message"])
+    yield from _follow(status, old)
+    yield from (Event(reason, message) for reason, message in new_notices(report.notices, old))
+    yield from _members(status, old)
+    yield from (Event("DataRepaired", message) for message in integrity.repairs(status, old))
+    yield from (Event(*outcome) for outcome in defragmentation.outcomes(status, old))
+    yield from _quorum(status, old)
+
+
+def _conditions(status: ClusterStatus, before: Mapping[str, ConditionStatus]) -> Iterator[Event]:
     buffer = find_condition(status, "LogBufferReady")
     degraded = find_condition(status, "Degraded")
     for condition in status.get("conditions", ()):
@@ -91,21 +106,18 @@ def transitions(report: Report, old: ClusterStatus) -> Iterator[Event]:
             continue
         if reported is not None and changed:
             yield Event(condition["reason"] if kind in _BY_REASON else reported, condition["message"])
-    yield from _errors(status, before)
-    yield from _upgrade(report, old, before)
-    already_reported = any(text in old.get("message", "") for text in _BOOTSTRAP_IGNORED_TEXTS)
-    if report.restore_ignored and not already_reported:
-        yield Event("BootstrapIgnored", status["message"])
+
+
+def _follow(status: ClusterStatus, old: ClusterStatus) -> Iterator[Event]:
     follow = status.get("follow") or {}
     phase = follow.get("phase", "")
     if phase in _FOLLOW_EVENTS and phase != (old.get("follow") or {}).get("phase"):
         yield Event(_FOLLOW_EVENTS[phase], follow["message"])
     if MISSED_WRITES in follow.get("message", "") and MISSED_WRITES not in (old.get("follow") or {}).get("message", ""):
         yield Event("CutoverMissedWrites", follow["message"])
-    yield from (Event(reason, message) for reason, message in new_notices(report.notices, old))
-    yield from _members(status, old)
-    yield from (Event("DataRepaired", message) for message in integrity.repairs(status, old))
-    yield from (Event(*outcome) for outcome in defragmentation.outcomes(status, old))
+
+
+def _quorum(status: ClusterStatus, old: ClusterStatus) -> Iterator[Event]:
     recovery = status.get("recovery") or {}
     if recovery and not old.get("recovery"):
         command = f": {recovery['command']}" if "command" in recovery else ""

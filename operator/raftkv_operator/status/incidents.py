@@ -146,22 +146,14 @@ def _cannot_restart(spec: ClusterSpec, observed: Observed) -> Incident | None:
         return None
     cause = f"{member_names(observed, risks)} could not start again and must keep running: {risks[min(risks)]}"
     incident, conf = Incident("CannotRestart", cause), observed.configuration
-    reports = {number: report for number, report in observed.integrity.items() if number in risks}
-    # A member repairs its database and saves deleted files by itself, but it cannot repair its log.
-    stuck = {n for n, r in reports.items() if (r.repair_error if r.damage else not r.missing_files)}
-    intact = len(reports) < len(observed.nodes) or not all(report.damage for report in reports.values())
-    # A replacement could decide a dispute. Members that are all damaged cannot be compared, or supply each other.
-    if not stuck or conf is None or (observed.is_disputed and not observed.chosen_members and intact):
+    stuck = _stuck_members(observed)
+    if not stuck or conf is None:
         return incident
     if absent := absent_members(observed):
         return replace(incident, remedy=start_members(observed, absent))
     voters = [observed.integrity.get(member.number) for member in conf.voters]
     if any(report is not None and not report.damage for report in voters):
-        stuck = {number for number in stuck if f"{observed.name}-{number}" not in observed.chosen_members}
-        ids = {entry.member_id for entry in observed.current_members if entry.number in stuck}
-        if ids <= spec.replace_members:
-            return replace(incident, remedy=add_node(observed))
-        return replace(incident, remedy=replace_members(spec, observed, stuck))
+        return replace(incident, remedy=_replace_stuck(spec, observed, stuck))
     if stuck != risks.keys() or any(observed.may_return(member.number) for member in conf.voters):
         return incident
     cause += ". No member has an intact copy"
@@ -175,3 +167,22 @@ def _cannot_restart(spec: ClusterSpec, observed: Observed) -> Incident | None:
         cause,
         Remedy("OverwriteKeys", instruction, data_loss="Their old values and the history are lost"),
     )
+
+
+def _stuck_members(observed: Observed) -> set[int]:
+    """Returns the members that could not start again, and for which a person can do something now."""
+    reports = {number: report for number, report in observed.integrity.items() if number in observed.restart_risks}
+    intact = len(reports) < len(observed.nodes) or not all(report.damage for report in reports.values())
+    # A replacement could decide a dispute. Members that are all damaged cannot be compared, or supply each other.
+    if observed.is_disputed and not observed.chosen_members and intact:
+        return set()
+    # A member repairs its database and saves deleted files by itself, but it cannot repair its log.
+    return {n for n, r in reports.items() if (r.repair_error if r.damage else not r.missing_files)}
+
+
+def _replace_stuck(spec: ClusterSpec, observed: Observed, stuck: set[int]) -> Remedy | None:
+    stuck = {number for number in stuck if f"{observed.name}-{number}" not in observed.chosen_members}
+    ids = {entry.member_id for entry in observed.current_members if entry.number in stuck}
+    if ids <= spec.replace_members:
+        return add_node(observed)
+    return replace_members(spec, observed, stuck)

@@ -30,6 +30,11 @@ class NextStep:
     stall_reason: str = ""
     """If set, the cluster stalls with this reason, and ``cause`` replaces the description of the decision."""
 
+    @property
+    def action(self) -> str:
+        """The remedy's action. Empty if there is no remedy."""
+        return self.remedy.action if self.remedy is not None else ""
+
 
 def next_step(
     spec: ClusterSpec | None,
@@ -70,14 +75,13 @@ def _choose(
 ) -> NextStep:
     own = summary.remedy
     steps = [NextStep(item.remedy, item.cause, item.reason) for item in incidents if item.remedy is not None]
-    if steps and steps[0].remedy is not None and steps[0].remedy.action == "RetainVolumes":
+    if steps and steps[0].action == "RetainVolumes":
         return steps[0]
-    if recovering or (own is not None and own.action in _PREREQUISITES):
+    if recovering or NextStep(own).action in _PREREQUISITES:
         return NextStep(own)
     if safe := [step for step in steps if step.remedy is not None and not step.remedy.data_loss]:
         # The decision may know exactly what keeps a member down.
-        is_general = safe[0].remedy is not None and safe[0].remedy.action == "StartMembers"
-        return NextStep(own, safe[0].cause) if is_general and own is not None else safe[0]
+        return NextStep(own, safe[0].cause) if safe[0].action == "StartMembers" and own is not None else safe[0]
     if outage is not None and outage.can_resume:
         return NextStep(own or outage.remedy, outage.cause)
     if steps:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv_operator.api.crd_status import ClusterStatus
-from raftkv_operator.api.types import ClusterSpec, MemberIdentity
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status import replication
 from raftkv_operator.status.quorum_loss import REPORT_AFTER
@@ -39,9 +39,16 @@ def phase(
         return replication_phase
     if summary.rest:
         return "Running"
-    if observed.cluster_identity.hibernated:
+    return _unreconciled(spec, observed, observed.cluster_identity, quorum, old)
+
+
+def _unreconciled(
+    spec: ClusterSpec | None, observed: Observed, identity: ClusterIdentity, quorum: str, old: ClusterStatus
+) -> str:
+    """Returns the phase of an opened cluster that does not match its spec."""
+    if identity.hibernated:
         return "Waking"
-    if any(entry.replacement_reason for entry in observed.cluster_identity.members):
+    if any(entry.replacement_reason for entry in identity.members):
         return "Recovering"
     before, conf = str(old.get("phase", "")), observed.configuration
     if _has_outage(observed, quorum, old):
@@ -50,15 +57,19 @@ def phase(
         return before
     if spec is not None and conf is not None and conf.settings.replicas != spec.replicas:
         return "Scaling"
-    to_leave = spec.leave_hosts if spec is not None else ()
-    if any(observed.template.outdates(pod.template) or pod.host in to_leave for pod in observed.pods.values()):
-        return "Updating"
-    if spec is not None and any(entry.member_id in spec.replace_members for entry in observed.cluster_identity.members):
+    if _is_updating(spec, observed, identity):
         return "Updating"
     if before in _UNFINISHED:
         return before
-    unready = any(_unready(observed, entry) for entry in observed.cluster_identity.members)
+    unready = any(_unready(observed, entry) for entry in identity.members)
     return "Recovering" if unready or (conf is None and not observed.token_rejected) else "Running"
+
+
+def _is_updating(spec: ClusterSpec | None, observed: Observed, identity: ClusterIdentity) -> bool:
+    to_leave = spec.leave_hosts if spec is not None else ()
+    if any(observed.template.outdates(pod.template) or pod.host in to_leave for pod in observed.pods.values()):
+        return True
+    return spec is not None and any(entry.member_id in spec.replace_members for entry in identity.members)
 
 
 def _has_outage(observed: Observed, quorum: str, old: ClusterStatus) -> bool:

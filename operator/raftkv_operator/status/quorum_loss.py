@@ -53,32 +53,54 @@ def find_outage(
 
     ``members`` is the new ``status.members``, which contains the members' exit messages.
     """
-    cluster_identity, since = observed.cluster_identity, observed.leaderless_since
-    if (
-        cluster_identity is None
-        or cluster_identity.phase != "Opened"
-        or observed.configuration is not None
-        or observed.deleting_since is not None
-    ):
-        return None
-    if since is None or observed.now - since < REPORT_AFTER or cluster_identity.restoring_in_place:
+    cluster_identity = observed.cluster_identity
+    if cluster_identity is None or not _is_leaderless(observed, cluster_identity):
         return None
     previous = old.get("recovery") or {}
     reported = previous.get("clusterID") == hex_id(cluster_identity.cluster_id)
-    voters = {member["number"] for member in members if member.get("role") in ("Leader", "Voter")}
-    responding = {n for n, node in observed.nodes.items() if n in voters and node.phase is NodePhase.OPENED}
-    expected = {number for number in voters - responding if _is_held_up(spec, observed, number, len(members))}
-    if not reported:
-        expected |= {number for number in voters if _may_be_starting(observed, number)}
-    if len(responding - expected) <= len(voters) // 2 < len(responding | expected):
+    if _quorum_is_expected(spec, observed, members, reported=reported):
         return None
     if not reported and _successor_is_starting(observed, cluster_identity):
         return None
     before = {member_status["name"]: member_status for member_status in previous.get("members", ())}
     messages = {member_status["name"]: member_status.get("message", "") for member_status in members}
     remaining = [_member(observed, entry, messages, before) for entry in cluster_identity.members if entry.bound]
-    if not remaining:
-        return None
+    return _describe(spec, observed, cluster_identity, members, remaining) if remaining else None
+
+
+def _is_leaderless(observed: Observed, identity: ClusterIdentity) -> bool:
+    """Returns whether a cluster that should have a leader has had none for ``REPORT_AFTER``."""
+    since = observed.leaderless_since
+    if identity.phase != "Opened" or identity.restoring_in_place or observed.deleting_since is not None:
+        return False
+    return observed.configuration is None and since is not None and observed.now - since >= REPORT_AFTER
+
+
+def _voters(observed: Observed, members: Sequence[MemberStatus]) -> tuple[set[int], set[int]]:
+    """Returns the numbers of the last known voters, and of those among them that respond."""
+    voters = {member["number"] for member in members if member.get("role") in ("Leader", "Voter")}
+    return voters, {n for n, node in observed.nodes.items() if n in voters and node.phase is NodePhase.OPENED}
+
+
+def _quorum_is_expected(
+    spec: ClusterSpec | None, observed: Observed, members: Sequence[MemberStatus], *, reported: bool
+) -> bool:
+    """Returns whether voters that have not failed are about to complete a quorum."""
+    voters, responding = _voters(observed, members)
+    expected = {number for number in voters - responding if _is_held_up(spec, observed, number, len(members))}
+    if not reported:
+        expected |= {number for number in voters if _may_be_starting(observed, number)}
+    return len(responding - expected) <= len(voters) // 2 < len(responding | expected)
+
+
+def _describe(
+    spec: ClusterSpec | None,
+    observed: Observed,
+    cluster_identity: ClusterIdentity,
+    members: Sequence[MemberStatus],
+    remaining: list[RecoveryMemberStatus],
+) -> Outage:
+    voters, responding = _voters(observed, members)
     best = _best_disk(observed, remaining)
     cause, awaited = _outlook(observed, voters, responding)
     last_resort = _last_resort(spec, observed, cluster_identity, best)

@@ -99,20 +99,29 @@ def _conclude(spec: ClusterSpec, observed: Observed) -> list[RuleResult]:
     inspections = [observed.disks.inspections[number] for number in sorted(observed.disks.claims)]
     unreadable = [found for found in inspections if found.report is None and not found.unformatted]
     reports = {found.number: found.report for found in inspections if found.report and found.report.cluster_id}
-    for number, report in reports.items():
-        if report.number != number and spec.adopt in (None, report.cluster_id):
-            return [_misplaced(observed, number, report)]
+    if stall := _first_misplaced(spec, observed, reports):
+        return [stall]
     chosen = [number for number, report in reports.items() if report.cluster_id == spec.adopt]
     known = len(chosen) + sum(claim.cluster_id == spec.adopt for claim in identity.annotated_claims(observed))
     # Without a majority, the status would offer a forced recovery although the other disks may be intact.
     if known > len(unreadable):
         return [_adopt_disk(spec, observed, number, reports[number]) for number in chosen]
     if unreadable and (known or len(reports) <= len(unreadable)):
-        first = unreadable[0]
-        problem = f"{_claim_names(observed, [first.number])} may hold data, but cannot be read: {first.problem}"
-        command = ("kubectl", "delete", "pod", first.name, "-n", observed.namespace)
-        return [_conflict(problem, Remedy("RepeatInspection", "Correct that, and repeat the inspection", command))]
+        return [_unreadable(observed, unreadable[0])]
     return [_choice(spec, observed, reports, [found.number for found in unreadable])] if reports else []
+
+
+def _unreadable(observed: Observed, inspection: InspectionView) -> Stall:
+    problem = f"{_claim_names(observed, [inspection.number])} may hold data, but cannot be read: {inspection.problem}"
+    command = ("kubectl", "delete", "pod", inspection.name, "-n", observed.namespace)
+    return _conflict(problem, Remedy("RepeatInspection", "Correct that, and repeat the inspection", command))
+
+
+def _first_misplaced(spec: ClusterSpec, observed: Observed, reports: Mapping[int, DiskReport]) -> Stall | None:
+    for number, report in reports.items():
+        if report.number != number and spec.adopt in (None, report.cluster_id):
+            return _misplaced(observed, number, report)
+    return None
 
 
 def _misplaced(observed: Observed, number: int, report: DiskReport) -> Stall:
