@@ -64,6 +64,8 @@ class Epoch:
     database_quota_mib: int = 0
     round_trip_ms: int = 0
     archive: bool = False
+    encrypted: bool = False
+    """The archive and a final snapshot are encrypted and compressed. Each archiver gets a new first key."""
     replica: str = ""
     """How the replica cluster is opened after the last round: "cutover" or "promote". If empty, there is none."""
     replica_memory_limit_mib: int = 0
@@ -92,6 +94,7 @@ class Epoch:
             "TLS": self.tls,
             "long round trips": bool(self.round_trip_ms),
             "archive": self.archive,
+            "encrypted backups": self.encrypted,
             "replica cluster": bool(self.replica),
         }
 
@@ -123,6 +126,7 @@ def draw_epoch(seed: int, number: int, has_previous_release: bool) -> Epoch:
         database_quota_mib=quota_mib,
         round_trip_ms=rng.randint(300, 450) if peers == "distant" else 0,
         archive=archive,
+        encrypted=archive and deal("encrypted", False, True, True),
         replica=deal("replica", "", "cutover", "cutover", "promote"),
         replica_memory_limit_mib=deal("replica memory", 0, 160),
         backlog_mib=backlog_mib,

@@ -11,8 +11,10 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 import grpc
+from raftkv_node.backup.packing import AGE_MAGIC
 from raftkv_node.follow.target import FOLLOWING
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.store.encoding import main_of
@@ -21,6 +23,7 @@ from raftkv_node.store.errors import LEASE_EXISTS
 from tests.chaos.api_clients import Administrator
 from tests.chaos.load import ALL, Op, Put, Range, Record, Session, Txn
 from tests.chaos.members import PASSWORD, ChaosCluster, NotHealed, Patience
+from tests.support.backup.keys import key_file, new_key
 from tests.support.combined.requests import Requests
 from tests.support.histories.checker import Contradiction, check
 from tests.support.server.processes import NodeProcess, channel, free_ports
@@ -69,6 +72,9 @@ class Copies(ExitStack):
         self._archive, self._password_file = cluster.root / "archived", cluster.root / "password"
         self._password_file.write_text(PASSWORD)
         self._replica = self._member("replica", f"--memory-limit={self._epoch.replica_memory_limit_mib << 20}")
+        self._keys: list[str] = []
+        self._key_file = cluster.root / "backup-keys"
+        self._key_flags = [f"--encryption-key-file={self._key_file}"] if self._epoch.encrypted else []
         self._commands: list[Command] = []
         self.lock = threading.Lock()
 
@@ -102,8 +108,15 @@ class Copies(ExitStack):
         return command
 
     def _start_archiver(self) -> Command:
-        flags = [f"--endpoints={self._urls()}", *self._tls("--"), *self._login("--"), "--every=1s"]
-        return self._start("archive", [*program(""), "archive", str(self._archive), *flags])
+        self._keys.insert(0, new_key())
+        key_file(self._key_file, *self._keys)
+        return self._start(
+            "archive", [*program(""), "archive", str(self._archive), "--every=1s", *self._backup_flags()]
+        )
+
+    def _backup_flags(self) -> list[str]:
+        packing = [*self._key_flags, "--compress"] if self._epoch.encrypted else []
+        return [f"--endpoints={self._urls()}", *self._tls("--"), *self._login("--"), *packing]
 
     def _follow(self, replica: SingleMember, *flags: str) -> list[str]:
         target = [f"--endpoints=http://{replica.endpoint}", f"--buffer={replica.folder / 'buffer'}", *self._login("--")]
@@ -139,6 +152,8 @@ class Copies(ExitStack):
                 with self._restored(self._member("restored"), revision) as restored:
                     self._compare(restored, revision, timeline.history[revision], granted)
                 self._record.mechanisms.append("archive restored")
+        if self._epoch.encrypted:
+            self._check_encrypted(timeline.revision)
         if self._epoch.replica:
             self._open_replica(timeline.revision)
             self._compare(self._session(self._replica), 0, timeline.newest, leases)
@@ -146,6 +161,18 @@ class Copies(ExitStack):
         if self._epoch.source_restored:
             self._follow_restored_source(timeline.revision)
             self._record.mechanisms.append("source restored")
+
+    def _check_encrypted(self, revision: int) -> None:
+        """Compares a snapshot with the archive, and searches for plaintext, also in unfinished files."""
+        snapshot = self._cluster.root / "encrypted.db"
+        _run([*program(""), "snapshot", "save", str(snapshot), *self._backup_flags()])
+        states = [f"--from={self._archive}", f"--from-revision={revision}", f"--to={snapshot}"]
+        if "No keys differ" not in (text := _run([*program(""), "diff", "", *states, *self._key_flags]).stdout):
+            raise Contradiction("COPY_HAS_THE_KEYS", f"the snapshot differs from the archive:\n{text}")
+        for file in filter(Path.is_file, (snapshot, *self._archive.rglob("*"))):
+            data = file.read_bytes()
+            if data and not data.startswith((AGE_MAGIC, b"{")):
+                raise Contradiction("COPY_IS_ENCRYPTED", f"{file} is neither encrypted nor a JSON document")
 
     def _write_backlog(self) -> list[int]:
         """Writes leases and values while no copy is updated, and returns the lease IDs."""
@@ -202,7 +229,7 @@ class Copies(ExitStack):
             f"--initial-cluster={member.name}={member.peer_url}",
             f"--initial-advertise-peer-urls={member.peer_url}",
         ]
-        _run([*program(""), "snapshot", "restore", str(self._archive), *flags])
+        _run([*program(""), "snapshot", "restore", str(self._archive), *flags, *self._key_flags])
         member.start()
         yield self._session(member)
         member.kill()

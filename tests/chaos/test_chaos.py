@@ -59,7 +59,9 @@ def test_a_minute_of_faults_causes_no_data_loss_or_inconsistency() -> None:
         MemberSetup(Medium.LOCAL_DISK, audit_log=True, flags=checks),
         MemberSetup(Medium.DISK, wal_dir=True, probed=True, thresholds=thresholds.draw(random.Random(seed), 1.0)),
     )
-    epochs = (Epoch(members, tls=True, auth=True, prefix_quota_keys=4, archive=True, replica="cutover"),)
+    epochs = (
+        Epoch(members, tls=True, auth=True, prefix_quota_keys=4, archive=True, encrypted=True, replica="cutover"),
+    )
     kinds = frozenset(Kind) - LARGE_VALUE_KINDS - {Kind.DISPUTE}  # They take too long here. `make chaos` injects them.
     totals = run(Settings(seed, epochs=epochs, round_seconds=18.0, only=kinds, disks=not NO_DISKS, calm_seconds=0))
     assert not totals.findings, f"seed {seed}:\n{table(totals)}\n" + "\n".join(totals.findings)
