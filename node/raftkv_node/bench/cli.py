@@ -22,7 +22,7 @@ from .options import bounded_integer, common, node_count, ratio, seconds
 from .templates import Shape
 
 EXIT_ERRORS = 1
-"""Exit code when calls failed or the workload could not run."""
+"""Exit code when calls failed, an endpoint was skipped, or the workload could not run."""
 EXIT_INTERRUPTED = 130
 _STAMP_BYTES = 16
 _TRIAL_SECONDS = 30.0
@@ -197,7 +197,10 @@ def _access(parser: argparse.ArgumentParser, args: argparse.Namespace) -> Access
 
 def _target(access: Access, timeout_seconds: float) -> Target:
     endpoints, secure = parse_endpoints(",".join(access.endpoints))
-    target = Target(endpoints, secure, access.cacert, access.cert, access.key, timeout_seconds)
+    requested = Target(endpoints, secure, access.cacert, access.cert, access.key, timeout_seconds)
+    target, errors = requested.without_unresponsive()
+    for error in errors:
+        print(f"raftkv bench: skipping {error}", file=sys.stderr)
     return target.logged_in(access.user, access.current_password()) if access.user else target
 
 
@@ -228,7 +231,9 @@ def main(arguments: Sequence[str]) -> int:
         args = parser.parse_args(arguments)
         shape = Shape(args.key_prefix.encode(), args.key_size, args.val_size)
         _check(parser, args, shape)
-        return _run(_target(_access(parser, args), args.dial_timeout), args, shape)
+        access = _access(parser, args)
+        target = _target(access, args.dial_timeout)
+        return _run(target, args, shape) or (EXIT_ERRORS if len(target.endpoints) < len(access.endpoints) else 0)
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
     except BrokenPipeError:

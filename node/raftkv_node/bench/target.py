@@ -14,6 +14,7 @@ import grpc
 from raftkv_node._engine import TlsConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import Access, Remote, RemoteError, describe, log_in, stub, system_ca_file
+from raftkv_node.remote.failures import is_transient
 from raftkv_node.remote.flags import Endpoint
 from raftkv_node.util.addresses import host_port
 
@@ -73,6 +74,22 @@ class Target:
         metadata = (("token", self.token),) if self.token else ()
         with self._checked(endpoint or self.endpoints[0]) as channel:
             return getattr(stub(service, channel), method)(request, timeout=self.timeout_seconds, metadata=metadata)
+
+    def without_unresponsive(self) -> tuple[Target, list[str]]:
+        """Returns a copy with the endpoints that respond, and the others' errors. Raises `RemoteError` if none does."""
+        if len(self.endpoints) == 1:
+            return self, []
+        errors = {}
+        for endpoint in self.endpoints:
+            try:
+                with self.channel(endpoint) as channel:
+                    stub("Maintenance", channel).Status(rpc_pb2.StatusRequest(), timeout=self.timeout_seconds)
+            except grpc.RpcError as error:
+                if is_transient(error):
+                    errors[endpoint] = f"{endpoint}: {describe(error)}"
+        if not (responsive := tuple(endpoint for endpoint in self.endpoints if endpoint not in errors)):
+            raise RemoteError("; ".join(errors.values()))
+        return replace(self, endpoints=responsive), list(errors.values())
 
     def addresses(self) -> list[tuple[str, str, str]]:
         """Checks that each endpoint accepts connections and returns the addresses for the native clients.

@@ -282,10 +282,11 @@ def test_a_frozen_first_endpoint_is_skipped(start, world, tmp_path):
     connection = LOGIN.replace("{plain}", "{frozen},{plain}")
     with cluster(tmp_path / "fenced", 1, "adr") as fenced:
         stopping = start("snapshot save", f"--endpoints={{frozen}},{fenced.members[0].endpoint} --stop-writes")
-        # A benchmark of fewer members than requested would be a wrong result.
-        for name, command in [(name, start(name, connection)) for name in CONNECTING if name != "bench put"]:
+        for name, command in [(name, start(name, connection)) for name in CONNECTING]:
             if name == "contents":  # Its report lacks the frozen member's watches.
                 assert command.finish() == 1 and "/a/" in command.output and world["frozen"] in command.output
+            elif name == "bench put":  # It has measured fewer members than requested.
+                assert command.finish() == 1 and command.stdout.read_text() and world["frozen"] in command.output
             else:
                 assert_works(name, command)
         assert stopping.finish() == 0
