@@ -11,6 +11,8 @@ LEASE_VARIABLE = "RAFTKV_OPERATOR_LEASE"
 def _address(text: str) -> str:
     if text and not text.rpartition(":")[2].isdigit():
         raise argparse.ArgumentTypeError(f"{text} has no port. Use HOST:PORT")
+    if text and int(text.rpartition(":")[2]) > 65535:
+        raise argparse.ArgumentTypeError(f"{text} has a port above 65535")
     return text
 
 

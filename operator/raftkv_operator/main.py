@@ -24,6 +24,7 @@ from raftkv_operator.clients.lease import Lease
 from raftkv_operator.clients.members import Channels
 from raftkv_operator.clients.write_guard import WriteGuard
 from raftkv_operator.leader_election import lead
+from raftkv_operator.observe.interfaces import KubeError
 from raftkv_operator.resources.network_policy import OPERATOR_PODS_VARIABLE, operator_peer
 from raftkv_operator.watches import WatchFailureError, WatchSupervisor
 
@@ -57,7 +58,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         asyncio.run(run(options))
     except KeyboardInterrupt:
         pass
-    except (OSError, KubeconfigError, WatchFailureError) as error:
+    except (OSError, KubeconfigError, KubeError, WatchFailureError) as error:
         log.error("%s", error)
         return 1
     return 0

@@ -24,10 +24,19 @@ def documents(paths: Iterable[Path]) -> list[dict[str, Any]]:
     for path in paths:
         files = sorted(path.glob("*.yaml")) if path.is_dir() else [path]
         for file in files:
-            for document in yaml.safe_load_all(file.read_text()):
-                if document:
-                    found += document["items"] if document.get("kind", "").endswith("List") else [document]
+            with file.open("rb") as stream:  # Errors would quote the lines of a string, which may hold a Secret.
+                for document in filter(None, yaml.safe_load_all(stream)):
+                    found += _objects(file, document)
     return found
+
+
+def _objects(file: Path, document: Any) -> list[dict[str, Any]]:
+    match document:
+        case {"kind": str(kind), "items": list(items)} if kind.endswith("List"):
+            return [found for item in items for found in _objects(file, item)]
+        case {"apiVersion": str(), "kind": str(), "metadata": {"name": str()}}:
+            return [dict(document)]
+    raise yaml.YAMLError(f"{file} is not a manifest: each object requires apiVersion, kind and metadata.name")
 
 
 async def find_resource(client: ApiClient, item: Mapping[str, Any]) -> Resource:

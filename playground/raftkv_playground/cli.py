@@ -121,6 +121,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         options.apply = [DEPLOY / "crd.yaml", DEPLOY / "crd-backups.yaml", DEPLOY / "rbac.yaml"]
     if not 1 <= options.nodes <= 9:
         parser().error("--nodes must be between 1 and 9")
+    if not 0 <= options.port <= 65535 or options.page > 65535:
+        parser().error("--port and --page must be port numbers up to 65535")
     missing = [str(path) for path in [*options.apply, *options.samples] if not path.exists()]
     if missing:
         known = "" if all(path.exists() for path in options.samples) else f"; the samples are {_samples()}"

@@ -168,6 +168,14 @@ class Supervisor:
         path.mkdir(exist_ok=True)
         return path
 
+    def _check_files(self) -> None:
+        """Raises an error if a manifest is invalid, or if the start would replace a file that no playground created."""
+        documents([*self.options.apply, *self.options.samples])
+        if (self.state / "apiserver").exists() and not (self.state / "lock").exists():
+            raise StartError(f"the playground would replace {self.state / 'apiserver'}. Set another --state-dir.")
+        if self.kubeconfig.exists() and not _is_own_kubeconfig(self.kubeconfig):
+            raise StartError(f"the playground would replace {self.kubeconfig}. Set --kubeconfig to a new file.")
+
     def _lock_state(self) -> None:
         self._lock = (self.state / "lock").open("w")
         try:
@@ -302,6 +310,7 @@ class Supervisor:
         self.progress.print_line(f"state directory: {self.state}")
         if self.options.ready_file is not None:
             self.options.ready_file.unlink(missing_ok=True)
+        self._check_files()
         self._lock_state()
         self._start_janitor()
         try:
@@ -481,6 +490,15 @@ class Supervisor:
   node file systems (hostPath):  {self.state / "nodes"}
 """
         print(text, file=self._out, flush=True)
+
+
+def _is_own_kubeconfig(path: Path) -> bool:
+    """Returns whether the file is empty, or names no other cluster than a playground."""
+    with contextlib.suppress(yaml.YAMLError):
+        match path.is_file() and yaml.safe_load(path.read_bytes()):
+            case None | {"clusters": [{"name": "raftkv-playground"}]}:
+                return True
+    return False
 
 
 def read_kubeconfig(path: Path) -> dict[str, object]:

@@ -18,7 +18,10 @@ from tests.support.server.processes import wait_until
 
 OWN_PARSERS = {name: factory for name, factory in PARSERS.items() if factory.startswith("raftkv_node.")}
 _CONTEXT = multiprocessing.get_context("forkserver")
-_CONTEXT.set_forkserver_preload(["pytest", __name__, *(factory.partition(":")[0] for factory in OWN_PARSERS.values())])
+_SLOW_IMPORTS = ("pytest", "raftkv_operator.main", "raftkv_operator.kubectl.commands")
+_CONTEXT.set_forkserver_preload(
+    [*_SLOW_IMPORTS, __name__, *(factory.partition(":")[0] for factory in OWN_PARSERS.values())]
+)
 
 
 class Command:

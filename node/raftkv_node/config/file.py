@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from io import BytesIO
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -117,7 +118,7 @@ def _document(path: Path) -> tuple[Mapping[Any, Any], list[str]]:
             text = file.read(_MAX_BYTES + 1)
         if len(text) > _MAX_BYTES:
             raise ValueError("the file is larger than 1 MiB")
-        found = yaml.load(text, Loader)
+        found = yaml.load(BytesIO(text), Loader)  # Errors quote the lines of a string, but not of a stream.
     except OSError as error:
         raise ValueError(error.strerror or str(error)) from None
     except yaml.YAMLError as error:
