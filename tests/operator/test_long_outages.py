@@ -11,11 +11,24 @@ from tests.support.operator.backup_world import BackupWorld
 from tests.support.operator.world import settled
 
 WEEK = timedelta(days=7)
-LONG = [pytest.param(code, marks=pytest.mark.long) for code in (401, 403, 429, 500)]
-pytestmark = pytest.mark.parametrize("code", [0, *LONG])
+REQUESTS = {
+    "reads": ("get", "select"),
+    "writes": ("create", "replace", "merge", "json_patch", "delete"),
+    "creations": ("create",),
+}
+STEP = timedelta(minutes=4)
+"""Limits the number of passes. A week still has more than the 1,024 failures at which a power of two overflows."""
+pytestmark = pytest.mark.parametrize(
+    ("requests", "code"),
+    [
+        pytest.param(requests, code, marks=() if (requests, code) == ("reads", 0) else pytest.mark.long)
+        for requests in REQUESTS
+        for code in (0, 401, 403, 404, 409, 422, 429, 500)
+    ],
+)
 
 
-def fail_for_a_week(world, kube, code, step):
+def fail_for_a_week(world, kube, requests, code, step):
     async def fail(*_):
         raise KubeError(code, "Injected", "failure")
 
@@ -23,32 +36,37 @@ def fail_for_a_week(world, kube, code, step):
         end = world.now + WEEK
         while world.now < end:
             pause_seconds = await step()
-            assert 0 < pause_seconds <= 60
-            world.now += timedelta(seconds=pause_seconds)
+            assert pause_seconds <= 60
+            assert pause_seconds > 0 or requests != "reads"  # other actions follow a failed action at once
+            world.now += STEP
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(logging.Logger, "isEnabledFor", lambda *_: False)
-        for method in ("get", "select"):
+        for method in REQUESTS[requests]:
             patch.setattr(kube, method, fail)
         asyncio.run(run())
 
 
-def test_a_schedule_takes_a_backup_after_a_week_of_api_errors(code):
+def test_a_schedule_takes_a_backup_after_a_week_of_api_errors(requests, code):
     world = BackupWorld()
-    world.schedule()
-    fail_for_a_week(world, world, code, lambda: world.reconciler.step((SCHEDULES.plural, "default", "nightly")))
+    world.schedule(immediate=True)
+    fail_for_a_week(
+        world, world, requests, code, lambda: world.reconciler.step((SCHEDULES.plural, "default", "nightly"))
+    )
     world.run(86400)
     assert world.files
 
 
-def test_a_cluster_is_reconciled_after_a_week_of_api_errors(code):
+def test_a_cluster_is_reconciled_after_a_week_of_api_errors(requests, code):
     world = settled(1)
     loop = world.operator()
+    world.scale(3)
 
     async def step():
-        return (await loop.step()).pause_seconds
+        result = await loop.step()
+        assert not result.error or "Injected" in result.error
+        return result.pause_seconds
 
-    fail_for_a_week(world, world.kube, code, step)
-    world.scale(3)
+    fail_for_a_week(world, world.kube, requests, code, step)
     world.settle(loop)
     world.check_settled()
