@@ -199,6 +199,7 @@ class ClusterLoop:
         if isinstance(action, RestartMember) and action.pauses and not self._backoff.repeats(action):
             await self._reporter.record(Event("ClusterPauses", sentence(action.describe())), observed)
         try:
+            self._backoff.check_effect(action)
             await self.observer.executor(spec, observed).run(action)
         except NameTakenError as error:
             self.observer.taken_numbers |= {error.number}
@@ -217,6 +218,8 @@ class ClusterLoop:
             metrics.ACTIONS.labels(action.kind, result).inc()
             metrics.ACTION_SECONDS.labels(action.kind).observe(time.monotonic() - started)
         self._backoff.done(action)
+        if self._backoff.repeats(action):
+            return Pass(action, 0.0)  # an earlier success without effect has recorded the Event
         if isinstance(action, WriteIdentity) and action.replaced:
             metrics.REPLACEMENTS.labels(action.replaced).inc()
         if action.event:

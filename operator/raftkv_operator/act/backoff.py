@@ -4,6 +4,10 @@ After a transient failure, such as an election or a starting API server, the nex
 exponential backoff, and nothing is reported. An action that is rejected or keeps failing is deferred: the loop runs
 other actions and retries this one with exponential backoff.
 
+An action can also succeed without effect, for example if an admission webhook undoes it. The same action is then due
+again. After ``MAX_REPEATS`` successes it is deferred like a failed action. The error is reported only later, because
+some effects take time, such as a deletion that waits for a finalizer.
+
 Only backoff state is kept here, so an operator restart loses nothing important. The new process hits the same error and
 sees in the status that it was already reported.
 """
@@ -11,14 +15,17 @@ sees in the status that it was already reported.
 from __future__ import annotations
 
 import logging
+import math
+from collections import deque
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, is_dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
 from raftkv_operator.api.backoff import backoff_seconds
 from raftkv_operator.decide.decisions import Action
 from raftkv_operator.observe.interfaces import KubeError, MemberError
+from raftkv_operator.resources.writes import Write
 
 log = logging.getLogger(__name__)
 
@@ -37,6 +44,29 @@ ERROR_LIMIT_CHARACTERS: Final = 800
 """Maximum length of an error in the status. An Event allows 1,024 characters, including the surrounding text."""
 MAX_REPORTED_ERRORS: Final = 3
 """Maximum number of distinct errors in one status message."""
+MAX_REPEATS: Final = 3
+"""Successes of the same action, without an idle pass in between, after which it counts as ineffective."""
+MAX_QUIET_RETRIES: Final = 7
+"""Retries of an ineffective action before it is reported. Their pauses add up to about a minute."""
+MAX_RECENT_ACTIONS: Final = 64
+_PRECONDITIONS: Final = ("resource_version", "resourceVersion", "version", "decided_at", "uid")
+"""Fields that may differ between two attempts at the same change."""
+
+
+class IneffectiveError(Exception):
+    """An action has succeeded repeatedly, and is still due."""
+
+
+_EXPECTED: Final = (KubeError, MemberError, IneffectiveError)
+
+
+def _intent(value: object) -> object:
+    """Returns the content of an action without its preconditions, for comparison."""
+    if is_dataclass(value):
+        value = {field.name: getattr(value, field.name) for field in fields(value)}
+    if isinstance(value, dict):
+        return {key: _intent(item) for key, item in value.items() if key not in _PRECONDITIONS}
+    return value
 
 
 def is_conflict(error: Exception) -> bool:
@@ -55,14 +85,14 @@ def is_rejected(error: Exception) -> bool:
 
 
 def _text(error: Exception) -> str:
-    return (str(error) if isinstance(error, KubeError | MemberError) else repr(error))[:ERROR_LIMIT_CHARACTERS]
+    return (str(error) if isinstance(error, _EXPECTED) else repr(error))[:ERROR_LIMIT_CHARACTERS]
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
     """Failure and backoff state of one action."""
 
-    action: Action
+    action: Action | Write
     error: str
     failed_at: datetime
     pause_seconds: float
@@ -72,6 +102,11 @@ class Failure:
     denied: bool = False
     """Whether the action only lacks permission for now, from the leader or a disruption budget. This is not an
     error."""
+    ineffective: bool = False
+    reported: bool = False
+    """Whether the error appears in the status."""
+    retried: bool = False
+    """Whether an ineffective action has succeeded again. The next decisions show whether that had an effect."""
 
     @property
     def message(self) -> str:
@@ -94,6 +129,8 @@ class Backoff:
         """The error of the last pass. Empty if that pass succeeded."""
         self._failures: dict[str, Failure] = {}
         """The failing actions, oldest first."""
+        self._recent: deque[tuple[str, object]] = deque(maxlen=MAX_RECENT_ACTIONS)
+        """The task and intent of each action that has succeeded since the last idle pass."""
         self._generation = 0
 
     def pass_failed(self, error: Exception) -> float:
@@ -111,11 +148,13 @@ class Backoff:
         """Resets all backoffs if the spec's generation has changed, because the actions may now succeed."""
         if generation != self._generation:
             self._generation = generation
+            self._recent.clear()
             self._failures = {
-                task: replace(failure, pause_seconds=0.0, attempts=0) for task, failure in self._failures.items()
+                task: replace(failure, pause_seconds=0.0, attempts=0, retried=False)
+                for task, failure in self._failures.items()
             }
 
-    def failed(self, action: Action, error: Exception, now: datetime) -> Failure:
+    def failed(self, action: Action | Write, error: Exception, now: datetime) -> Failure:
         """Records a failure, and returns the resulting backoff state, including whether the action is deferred."""
         before = self._before(action, denied=False)
         attempts = before.attempts + 1 if before is not None else 1
@@ -123,21 +162,39 @@ class Backoff:
         permanent = is_rejected(error) or not isinstance(error, KubeError | MemberError)
         deferred = known or permanent or attempts > (MAX_CONFLICTS if is_conflict(error) else MAX_TRANSIENT_FAILURES)
         pause = backoff_seconds(attempts, FIRST_SECONDS, LIMIT_SECONDS)
-        failure = self._failures[action.task] = Failure(action, _text(error), now, pause, attempts, deferred)
+        ineffective, was_reported = isinstance(error, IneffectiveError), before is not None and before.reported
+        reported = was_reported or (attempts > MAX_QUIET_RETRIES if ineffective else deferred)
+        failure = Failure(
+            action, _text(error), now, pause, attempts, deferred, ineffective=ineffective, reported=reported
+        )
+        self._failures[action.task] = failure
         if deferred or not is_conflict(error):
-            self._log(failure.message, error, warn=deferred and not known)
+            self._log(failure.message, error, warn=reported and not was_reported)
         return failure
 
-    def denied(self, action: Action, reason: str, now: datetime) -> None:
+    def denied(self, action: Action | Write, reason: str, now: datetime) -> None:
         """Records that an action is not permitted at the moment."""
         before = self._before(action, denied=True)
         attempts = before.attempts + 1 if before is not None else 1
         pause = backoff_seconds(attempts, FIRST_SECONDS, DENIED_LIMIT_SECONDS)
         self._failures[action.task] = Failure(action, reason, now, pause, attempts, denied=True)
 
-    def done(self, action: Action) -> None:
-        """Clears the failure record of an action that has succeeded."""
-        self._failures.pop(action.task, None)
+    def check_effect(self, action: Action | Write) -> None:
+        """Raises ``IneffectiveError`` if a due action should back off, because its last attempts changed nothing."""
+        known = self._ineffective(action)
+        if known.retried if known is not None else self._recent.count((action.task, _intent(action))) >= MAX_REPEATS:
+            raise IneffectiveError(
+                "the request succeeds but has no effect. Check whether an admission webhook, another controller or a "
+                "finalizer prevents the change"
+            )
+
+    def done(self, action: Action | Write) -> None:
+        """Records a success. It clears the action's failure, unless earlier successes had no effect."""
+        if (known := self._ineffective(action)) is not None:
+            self._failures[action.task] = replace(known, retried=True)
+        else:
+            self._failures.pop(action.task, None)
+            self._recent.append((action.task, _intent(action)))
 
     def drop_obsolete(self, now: datetime) -> None:
         """Drops obsolete failure records after a pass that found no action to run.
@@ -145,6 +202,7 @@ class Backoff:
         An action that was eligible for a retry but was not chosen is no longer needed. Nothing is dropped while a
         deferred action has ``founding`` set, because it blocks all later actions, so those were not evaluated.
         """
+        self._recent.clear()
         waiting = {
             task: failure for task, failure in self._failures.items() if failure.deferred and failure.is_waiting(now)
         }
@@ -159,7 +217,12 @@ class Backoff:
             if failure.deferred and failure.is_waiting(now)
         }
 
-    def repeats(self, action: Action) -> bool:
+    def seconds_until_retry(self, now: datetime) -> float:
+        """Returns the time until the first backoff ends. It is infinite if no action has failed."""
+        left = (item.pause_seconds - (now - item.failed_at).total_seconds() for item in self._failures.values())
+        return min(left, default=math.inf)
+
+    def repeats(self, action: Action | Write) -> bool:
         """Returns whether the action has a failure record."""
         return action.task in self._failures
 
@@ -167,17 +230,21 @@ class Backoff:
         """Returns the errors to report. An error that affects several members is reported only for the first."""
         found: dict[str, str] = {}
         for failure in self._failures.values():
-            if failure.deferred and not failure.denied:
+            if failure.reported:
                 subject = failure.action.subject
                 found.setdefault(failure.error.replace(subject, "") if subject else failure.error, failure.message)
         return tuple(found.values())[:MAX_REPORTED_ERRORS]
 
-    def _before(self, action: Action, *, denied: bool) -> Failure | None:
+    def _ineffective(self, action: Action | Write) -> Failure | None:
+        found = self._failures.get(action.task)
+        return found if found is not None and found.ineffective and _intent(found.action) == _intent(action) else None
+
+    def _before(self, action: Action | Write, *, denied: bool) -> Failure | None:
         before = self._failures.get(action.task)
         return before if before is not None and before.denied == denied else None
 
     def _log(self, message: str, error: Exception, *, warn: bool) -> None:
-        if isinstance(error, KubeError | MemberError):
+        if isinstance(error, _EXPECTED):
             log.log(logging.WARNING if warn else logging.INFO, "%s: %s", self._name, message)
         else:  # a bug in the operator
             log.error("%s: %s", self._name, message, exc_info=error)

@@ -20,14 +20,14 @@ from datetime import UTC, datetime
 from typing import Final
 
 from raftkv_operator import metrics
-from raftkv_operator.act.backoff import Backoff
+from raftkv_operator.act.backoff import MAX_CONFLICTS, Backoff, IneffectiveError, is_conflict
 from raftkv_operator.act.writes import send
 from raftkv_operator.api.cluster_defaults import IMAGE
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import archiving, backup, removal, retention, schedule
 from raftkv_operator.backups.archiving import Archive, Progress
 from raftkv_operator.backups.attempt import TERMINAL_PHASES, ObservedBackup
-from raftkv_operator.backups.decision import Decision
+from raftkv_operator.backups.decision import POLL_SECONDS, Decision
 from raftkv_operator.backups.objects import (
     FILE_CHECKS_VERSION,
     LABEL_BACKUP,
@@ -58,7 +58,7 @@ from raftkv_operator.observe.object_views import one_line
 from raftkv_operator.observe.timestamps import parse_time
 from raftkv_operator.resources import images
 from raftkv_operator.resources.common import selector_text
-from raftkv_operator.resources.writes import Patch
+from raftkv_operator.resources.writes import Patch, Write
 from raftkv_operator.status.builder import changes
 
 log = logging.getLogger(__name__)
@@ -152,9 +152,11 @@ class BackupReconciler:
         try:
             pause = await (self._backup if key[0] == BACKUPS.plural else self._schedule)(key, backoff)
         except Exception as error:  # not even a bug may stop the reconciliation of the other objects
-            if isinstance(error, KubeError) and error.code in (404, 409) and error.reason != "AlreadyExists":
-                return FIRST_RETRY_SECONDS  # the object was changed or deleted concurrently
-            return backoff.pass_failed(error)
+            pause = backoff.pass_failed(error)
+            if is_conflict(error) and backoff.failed_passes <= MAX_CONFLICTS:
+                backoff.pass_error = ""  # the object was changed or deleted concurrently
+                return FIRST_RETRY_SECONDS
+            return pause
         backoff.pass_succeeded()
         if pause == math.inf:
             self._backoffs.pop(key, None)
@@ -167,30 +169,30 @@ class BackupReconciler:
         raw = await self._kube.get(BACKUPS, namespace, name)
         if raw is None:
             return math.inf
-        last_error = one_line(backoff.pass_error)
+        backoff.reset_on_new_generation(raw["metadata"].get("generation", 1))
+        last_error = one_line(backoff.pass_error or "; ".join(backoff.errors()))
         observed = ObservedBackup(
             raw, self._clock(), pod, await self._cluster(raw), last_error, default_repository=self._repository
         )
         if observed.status.get("phase") in (*TERMINAL_PHASES, "Deleting"):
-            return await self._advance(observed)
+            return await self._advance(backoff, observed)
         observed = replace(observed, waiting=[item for item in await self._clusters(namespace) if item.waits_for(raw)])
         if pod is not None or not observed.record.taken:
-            return await self._advance(observed)
+            return await self._advance(backoff, observed)
         async with self._starting_verification:
             verifying = await self._kube.select(PODS, namespace, f"{LABEL_TASK}=verify")
-            return await self._advance(replace(observed, verifying=len(verifying)))
+            return await self._advance(backoff, replace(observed, verifying=len(verifying)))
 
-    async def _advance(self, observed: ObservedBackup) -> float:
+    async def _advance(self, backoff: Backoff, observed: ObservedBackup) -> float:
         try:
-            return await self._apply(BACKUPS, observed.raw, backup.decide(observed))
+            return await self._apply(backoff, BACKUPS, observed.raw, backup.decide(observed))
         except KubeError as error:
-            terminating = error.code == 403 and "being terminated" in error.message
-            if not terminating or observed.status.get("phase") != "Deleting":
+            if not _is_namespace_terminating(error) or observed.status.get("phase") != "Deleting":
                 raise
         decision = removal.leave_file(
             observed, BackupSpec.parse(observed.raw["spec"]), "the namespace is being deleted"
         )
-        return await self._apply(BACKUPS, observed.raw, decision)
+        return await self._apply(backoff, BACKUPS, observed.raw, decision)
 
     async def _schedule(self, key: Key, backoff: Backoff) -> float:
         _, namespace, name = key
@@ -202,9 +204,15 @@ class BackupReconciler:
         backups = [
             retention.ScheduledBackup(item) for item in labelled if item["spec"]["cluster"] == raw["spec"]["cluster"]
         ]
-        last_error = one_line(backoff.pass_error)
+        backoff.reset_on_new_generation(raw["metadata"].get("generation", 1))
+        last_error = one_line(backoff.pass_error or "; ".join(backoff.errors()))
         observed = schedule.ObservedSchedule(
-            raw, self._clock(), backups, await self._cluster(raw), last_error=last_error
+            raw,
+            self._clock(),
+            backups,
+            await self._cluster(raw),
+            last_error=last_error,
+            deferred=backoff.deferred(self._clock()),
         )
         try:
             spec = ScheduleSpec.parse(raw["spec"])
@@ -215,7 +223,7 @@ class BackupReconciler:
             if retention.expired(backups, spec, observed.now):
                 observed = replace(observed, clusters=await self._clusters(namespace))
         metrics.backup_due(namespace, raw["spec"]["cluster"], name, schedule.late_since(observed))
-        return await self._apply(SCHEDULES, raw, schedule.decide(observed))
+        return await self._apply(backoff, SCHEDULES, raw, schedule.decide(observed))
 
     async def _archive(self, namespace: str, name: str, spec: ScheduleSpec, cluster: Cluster | None) -> Archive:
         observed = Archive(await self._kube.get(DEPLOYMENTS, namespace, archive_name(name)))
@@ -251,7 +259,7 @@ class BackupReconciler:
         with contextlib.suppress(KubeError):
             await self._kube.create(EVENTS, meta["namespace"], file_left_event(raw, message, self._clock()))
 
-    async def _apply(self, resource: Resource, raw: Object, decision: Decision) -> float:
+    async def _apply(self, backoff: Backoff, resource: Resource, raw: Object, decision: Decision) -> float:
         """Writes the status and then acts, so that a pod's outcome is stored before the pod is deleted."""
         meta = raw["metadata"]
         namespace, precondition = meta["namespace"], {"uid": meta["uid"], "resourceVersion": meta["resourceVersion"]}
@@ -267,9 +275,25 @@ class BackupReconciler:
         if isinstance(write, Patch) and (write.resource, write.name) == (resource, meta["name"]):
             # The status write has changed the resourceVersion, so the decision could not supply this precondition.
             write = replace(write, body={**write.body, "metadata": {**precondition, **write.body["metadata"]}})
-        if write is not None:
+        now = self._clock()
+        if write is not None and write.task not in backoff.deferred(now):
+            return await self._send(namespace, write, backoff) or decision.requeue_seconds
+        retry_seconds = max(FIRST_RETRY_SECONDS, backoff.seconds_until_retry(now))
+        backoff.drop_obsolete(now)
+        return min(retry_seconds, decision.requeue_seconds if write is None else POLL_SECONDS)
+
+    async def _send(self, namespace: str, write: Write, backoff: Backoff) -> float | None:
+        """Sends a write. If it fails, returns the seconds until the pass that retries or reports it."""
+        try:
+            backoff.check_effect(write)
             await send(self._kube, namespace, write)
-        return decision.requeue_seconds
+        except (KubeError, IneffectiveError) as error:
+            if _is_namespace_terminating(error):
+                raise
+            backoff.failed(write, error, self._clock())
+            return FIRST_RETRY_SECONDS
+        backoff.done(write)
+        return None
 
     # --- in-memory state, updated without API requests ---
 
@@ -296,6 +320,10 @@ class BackupReconciler:
         metrics.backup_done(*cluster, max(completed.values(), default=None))
         if not completed:
             del self._completed[cluster]
+
+
+def _is_namespace_terminating(error: Exception) -> bool:
+    return isinstance(error, KubeError) and error.code == 403 and "being terminated" in error.message
 
 
 def _parsed(cluster: Object, repository: str, member_pods: Sequence[Object] = ()) -> Cluster | None:

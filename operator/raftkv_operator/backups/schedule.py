@@ -6,7 +6,7 @@ operator is down or the cluster hibernates, only the latest one is made up for.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final
@@ -29,7 +29,7 @@ from raftkv_operator.backups.spec import ScheduleSpec, duration
 from raftkv_operator.observe.interfaces import BACKUPS
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.resources.images import version_of
-from raftkv_operator.resources.writes import Create, Patch
+from raftkv_operator.resources.writes import Create, Patch, Write
 from raftkv_operator.status.condition import Condition, find_condition
 
 MAX_REQUEUE_SECONDS: Final = 600.0
@@ -58,6 +58,8 @@ class ObservedSchedule:
     """Why the last step of this operator failed; empty if it succeeded."""
     clusters: Sequence[Cluster] = ()
     """All clusters in the namespace. They are read only if a backup has expired."""
+    deferred: Collection[str] = ()
+    """The tasks of the writes that are backing off."""
 
     @property
     def status(self) -> ScheduleStatus:
@@ -105,15 +107,16 @@ def decide(observed: ObservedSchedule) -> Decision:
     starts = (
         objects.scheduled_backup(observed.raw, spec.backup, due, observed.now) if due and state == "Scheduled" else None
     )
-    # Expiry frees quota for the due backup, and a rejected Deployment must not prevent that backup.
-    action = (
-        retention.expire(retention.expired(observed.backups, spec, observed.now), observed.clusters)
-        or (Create(BACKUPS, starts) if starts else None)
-        or archiving.reconcile(observed.raw, spec, observed.cluster, observed.archive)
-        or _request_check(observed, spec)
+    # Expiry frees quota for the due backup. A write that is backing off does not delay the others.
+    writes: tuple[Write | None, ...] = (
+        retention.expire(retention.expired(observed.backups, spec, observed.now), observed.clusters),
+        Create(BACKUPS, starts) if starts else None,
+        archiving.reconcile(observed.raw, spec, observed.cluster, observed.archive),
+        _request_check(observed, spec),
     )
-    if action is not None:
-        return Decision(status, action, AFTER_ACTION_SECONDS)
+    possible: list[Write] = [write for write in writes if write is not None and write.task not in observed.deferred]
+    if possible:
+        return Decision(status, possible[0], AFTER_ACTION_SECONDS)
     delays = [_POLL_SECONDS_BY_STATE.get(state, MAX_REQUEUE_SECONDS)]
     if next_run is not None:
         delays.append(max((next_run - observed.now).total_seconds(), 0.0))

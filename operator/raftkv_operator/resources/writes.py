@@ -3,32 +3,51 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import ClassVar, cast
 
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.interfaces import Resource
 
 
 @dataclass(frozen=True, slots=True)
-class Create:
+class _Request:
+    """The attributes by which ``act.backoff`` tracks a request like an ``Action``."""
+
+    founding: ClassVar[bool] = False
+    subject: ClassVar[str] = ""
+    resource: Resource
+
+    @property
+    def task(self) -> str:
+        """The key under which failures are tracked."""
+        return self.describe()
+
+    def describe(self) -> str:
+        """Returns the description for logs and the status."""
+        verb = "creating" if isinstance(self, Create) else "deleting" if isinstance(self, Delete) else "updating"
+        write = cast(Write, self)
+        name = write.body["metadata"]["name"] if isinstance(write, Create | Replace) else write.name
+        return f"{verb} {self.resource.kind} {name}"
+
+
+@dataclass(frozen=True, slots=True)
+class Create(_Request):
     """Creates an object. If the name already exists, the next pass checks who owns that object."""
 
-    resource: Resource
     body: Object
 
 
 @dataclass(frozen=True, slots=True)
-class Replace:
+class Replace(_Request):
     """Replaces an object, if it still has the resourceVersion in ``body``."""
 
-    resource: Resource
     body: Object
 
 
 @dataclass(frozen=True, slots=True)
-class Delete:
+class Delete(_Request):
     """Deletes an object, if it still has this uid."""
 
-    resource: Resource
     name: str
     uid: str
     version: str = ""
@@ -36,10 +55,9 @@ class Delete:
 
 
 @dataclass(frozen=True, slots=True)
-class Patch:
+class Patch(_Request):
     """Applies a merge patch. A uid or resourceVersion in the patch's metadata is a precondition."""
 
-    resource: Resource
     name: str
     body: Object
 

@@ -44,6 +44,8 @@ class BackupWorld:
         self.unpullable: set[str] = set()
         self.rejected: dict[str, str] = {}
         """Why the API server refuses to create objects, by the plural of their kind."""
+        self.webhooks: dict[Resource, Callable[[Object], object]] = {}
+        """Mutating admission webhooks, which change each object of a kind before it is stored."""
         self.sidecar = False
         """Whether a service mesh adds a container that never exits."""
         self.archivers = Archivers(self)
@@ -237,6 +239,12 @@ class BackupWorld:
 
     # --- the API ---
 
+    def admit(self, resource: Resource, body: Object) -> Object:
+        """Applies the mutating webhook for a kind of object, if there is one."""
+        if resource in self.webhooks:
+            self.webhooks[resource](body)
+        return body
+
     def _touch(self, body: Object) -> Object:
         self._count += 1
         body["metadata"]["resourceVersion"] = str(self._count)
@@ -276,7 +284,7 @@ class BackupWorld:
             if (resource.plural, name) in self.objects:
                 raise KubeError(409, "AlreadyExists", f"{name} already exists")
             status = {"status": {"phase": "Pending"}} if resource is PODS else {}
-            return deepcopy(self.put(resource, name, {**body, **status}))
+            return deepcopy(self.put(resource, name, self.admit(resource, deepcopy({**body, **status}))))
 
         return self._write(run)
 
@@ -285,7 +293,7 @@ class BackupWorld:
             current = self._current(resource, name, body["metadata"])
             current["spec"] = deepcopy(body["spec"])
             current["metadata"]["ownerReferences"] = body["metadata"]["ownerReferences"]
-            return self._touch(current)
+            return self._touch(self.admit(resource, current))
 
         return self._write(run)
 
@@ -296,7 +304,7 @@ class BackupWorld:
             current = self._current(resource, name, patch["metadata"])
             meta = {key: value for key, value in patch["metadata"].items() if key in ("finalizers", "annotations")}
             merge_into(current, {**patch, "metadata": meta})
-            return self._touch(current)
+            return self._touch(self.admit(resource, current))
 
         return self._write(run)
 

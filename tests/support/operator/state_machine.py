@@ -20,6 +20,7 @@ from tests.support.operator.hosts import HOSTS
 from tests.support.operator.log_buffers import BUFFERS
 from tests.support.operator.spec_cases import on_claim
 from tests.support.operator.status_claims import StatusClaims
+from tests.support.operator.webhooks import OVERRIDES
 from tests.support.operator.world import OperatorCrash, World, quorum, raft_voters
 
 LOG_BUFFERS = (*BUFFERS.values(), on_claim(storageClassName="standard"))
@@ -39,6 +40,7 @@ OPERATIONS = st.one_of(
     st.tuples(st.just("crash_after"), st.integers(1, 6)),
     st.tuples(st.just("look"), st.just(0)),
     st.tuples(st.just("act_late"), st.just(0)),
+    st.tuples(st.just("install_webhook"), st.integers(0, len(OVERRIDES) - 1)),
     st.tuples(st.just("request_fails"), st.integers(1, 3)),
 )
 
@@ -316,6 +318,12 @@ class Life:
     def _crash_after(self, at: int) -> None:
         self.world.crash_at = (self.world.side_effects + at, "after")
 
+    def _install_webhook(self, which: int) -> None:
+        resource, webhook = OVERRIDES[which]
+        self.world.webhooks[resource] = webhook
+        for body in self.world.of(resource):
+            self.world.touch(body)
+
     def _request_fails(self, times: int) -> None:
         self.world.fail_next = [KubeError(500, "InternalError", "x")] * times
 
@@ -349,6 +357,7 @@ class Life:
                 world.refusals.pop(uid)
         world.dead_hosts &= set(HOSTS) - {node["metadata"]["name"] for node in world.of(NODES)}
         world.bad_versions.clear()
+        world.webhooks.clear()
         self._repair_all(0)
         for node in world.of(NODES):
             node["spec"]["unschedulable"] = False

@@ -106,6 +106,8 @@ class World(Machines):
         self.fail_next: list[Exception] = []
         self.refused: dict[str, Exception] = {}
         """Side effects that fail for as long as they are listed here, by the prefix of their description."""
+        self.webhooks: dict[Resource, Callable[[Object], object]] = {}
+        """Mutating admission webhooks, which change each object of a kind before it is stored."""
         self.sidecar = False
         """Whether a service mesh injects its proxy into new pods, before the member's container."""
         self.out_of_memory: set[str] = set()
@@ -210,9 +212,15 @@ class World(Machines):
 
     # --- the store ---
 
+    def admit(self, resource: Resource, body: Object) -> Object:
+        """Applies the mutating webhook for a kind of object, if there is one."""
+        if resource in self.webhooks:
+            self.webhooks[resource](body)
+        return body
+
     def store(self, resource: Resource, body: Object) -> Object:
         """Creates an object with the metadata that an API server assigns."""
-        body = copy_of(body)
+        body = self.admit(resource, copy_of(body))
         meta = body["metadata"]
         number = self.next()
         meta.update(uid=f"uid-{number}", resourceVersion=str(number), generation=1)
@@ -222,7 +230,10 @@ class World(Machines):
         return body
 
     def touch(self, body: Object) -> None:
-        """Assigns a new resourceVersion after a write."""
+        """Applies the webhooks and assigns a new resourceVersion after a write."""
+        for resource, webhook in self.webhooks.items():
+            if resource.kind == body.get("kind"):
+                webhook(body)
         body["metadata"]["resourceVersion"] = str(self.next())
 
     def of(self, resource: Resource) -> list[Object]:

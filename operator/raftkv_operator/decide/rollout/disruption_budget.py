@@ -21,7 +21,7 @@ from typing import Final
 
 from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.versions import older
-from raftkv_operator.decide.actions.objects import AllowEvictions, CreateStatefulSet, UpdateStatefulSet
+from raftkv_operator.decide.actions.objects import AllowEvictions, ApplyShared, CreateStatefulSet, UpdateStatefulSet
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult
 from raftkv_operator.decide.member_view import MemberView
@@ -119,9 +119,9 @@ def _is_portable(view: ClusterView, volume_name: str) -> bool:
 
 
 def block_evictions_first(view: ClusterView, result: RuleResult) -> Iterator[RuleResult]:
-    """Yields ``result``. If it stops a voter, first yields an action that blocks evictions.
+    """Yields ``result``, or the change of the budget that must precede it.
 
-    A result that adds a pod is withheld until ``minAvailable`` counts that pod.
+    Stopping a voter is withheld until evictions are blocked, and adding a pod until ``minAvailable`` counts that pod.
     """
     current = view.observed.evictions
     if isinstance(result, CreateStatefulSet | UpdateStatefulSet) and current is not None and current.min_available:
@@ -133,11 +133,26 @@ def block_evictions_first(view: ClusterView, result: RuleResult) -> Iterator[Rul
         if adds_pod and needed > current.min_available and result.task not in view.observed.deferred_actions:
             yield AllowEvictions(replace(current, min_available=needed))
             return
-    if isinstance(result, UpdateStatefulSet) and not result.replicas and view.observed.evictions not in (None, BLOCKED):
-        member = next((m for m in view.present if m.number == result.number), None)
-        if member is not None and member.set is not None and member.set.replicas and _may_be_in_quorum(view, member):
-            yield AllowEvictions(BLOCKED)
+    if _stops_voter(view, result) and (block := _blocking_action(view)) is not None:
+        yield block
+        if view.configuration is not None and not view.spec.hibernates:  # otherwise there is no quorum to protect
+            return
     yield result
+
+
+def _stops_voter(view: ClusterView, result: RuleResult) -> bool:
+    if not isinstance(result, UpdateStatefulSet) or result.replicas:
+        return False
+    member = next((m for m in view.present if m.number == result.number), None)
+    return bool(member and member.set and member.set.replicas and _may_be_in_quorum(view, member))
+
+
+def _blocking_action(view: ClusterView) -> Action | None:
+    """Returns the next step toward a budget that blocks all evictions, or None if the budget does."""
+    if view.observed.evictions is None:
+        key = f"PodDisruptionBudget {view.names.disruption_budget}"
+        return ApplyShared(key) if key in view.observed.drift else None
+    return AllowEvictions(BLOCKED) if view.observed.evictions != BLOCKED else None
 
 
 def _may_be_in_quorum(view: ClusterView, member: MemberView) -> bool:

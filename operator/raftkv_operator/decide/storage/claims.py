@@ -72,7 +72,7 @@ def correct_access_mode(view: ClusterView) -> Iterator[Action]:
 
 
 def label(view: ClusterView) -> Iterator[Action]:
-    """Applies the user's metadata to existing claims. This rule runs last, because a webhook may undo its write."""
+    """Applies the user's metadata to existing claims."""
     for member in view.present:
         if member.claim is not None and not member.claim.metadata.covers(view.spec.claim_metadata):
             yield LabelClaim(member.number, member.name, member.claim.uid)

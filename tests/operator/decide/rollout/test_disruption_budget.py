@@ -12,6 +12,7 @@ from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import CLAIMS, DISRUPTION_BUDGETS, PODS, KubeError
 
 from tests.support.operator.incidents import running
+from tests.support.operator.webhooks import enforcing
 from tests.support.operator.world import NAME, World, quorum, settled
 
 
@@ -166,3 +167,44 @@ def test_a_policy_that_denies_the_budget_itself_gets_max_unavailable(monkeypatch
     world.scale(5)
     world.settle()
     assert allowed(world) == 1 and world.condition("SpecApplied")["reason"] == "BudgetDenied"
+
+
+def with_unchangeable_budget(limit: int | str | None) -> World:
+    """Returns a cluster whose budget a webhook holds at ``limit``. None rejects each write instead."""
+    world = settled(3)
+    if limit is None:
+        world.refused["merge PodDisruptionBudget"] = KubeError(403, "Forbidden", "denied")
+    else:
+        world.webhooks[DISRUPTION_BUDGETS] = enforcing(spec={"minAvailable": None, "maxUnavailable": limit})
+    return world
+
+
+@pytest.mark.parametrize("limit", [None, 1, "50%"])
+def test_m19_no_voter_is_stopped_until_the_budget_blocks_evictions(limit: int | str | None) -> None:
+    world = with_unchangeable_budget(limit)
+    halt(world)
+    loop = world.operator()
+    for _ in range(30):
+        world.step(loop)
+        assert len(world.of(PODS)) == 3
+    world.refused.clear()
+    world.webhooks.clear()
+    for _ in range(40):
+        world.step(loop)
+    assert len(world.of(PODS)) == 2 and allowed(world) == 0
+
+
+def test_hibernation_does_not_wait_for_the_budget() -> None:
+    world = with_unchangeable_budget(1)
+    world.scale(0)
+    world.settle()
+    assert not world.of(PODS)
+
+
+def test_a_lost_voter_is_replaced_although_the_budget_cannot_block_evictions() -> None:
+    world = with_unchangeable_budget(1)
+    lose(world)
+    loop = world.operator()
+    for _ in range(100):
+        world.step(loop)
+    assert [member["number"] for member in world.status["members"] if member["ready"]] == [1, 3, 4]

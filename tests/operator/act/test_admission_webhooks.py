@@ -1,0 +1,131 @@
+"""An action that repeats without effect counts as failed. Independent actions continue, and dependent ones wait."""
+
+from datetime import timedelta
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.observe.interfaces import (
+    BACKUPS,
+    CERTIFICATES,
+    CLAIMS,
+    DEPLOYMENTS,
+    DISRUPTION_BUDGETS,
+    NETWORK_POLICIES,
+    PODS,
+    SCHEDULES,
+    SECRETS,
+    SERVICES,
+    STATEFUL_SETS,
+)
+
+from tests.support.operator.backup_world import BackupWorld
+from tests.support.operator.move import SOURCE
+from tests.support.operator.webhooks import OVERRIDES, add_defaults, enforcing
+from tests.support.operator.world import World, sample, settled
+
+NO_EFFECT = "has no effect"
+FOLLOW = {"bootstrap": {"follow": {"endpoints": [SOURCE]}}}
+LABELLED_USER = {"auth": {"users": [{"name": "app", "secretTemplate": {"labels": {"team": "a"}}}]}}
+
+
+def run(world, loop, passes):
+    for _ in range(passes):
+        if world.step(loop).pause_seconds:
+            world.now += timedelta(seconds=8)
+
+
+def warnings(world):
+    return [event["message"] for event in world.events if event["reason"] == "ReconcileError"]
+
+
+def test_fields_that_webhooks_add_cause_no_writes():
+    world = World({**sample(1), **FOLLOW, "tls": {}, "auth": {}, "networkPolicy": {"clients": []}})
+    kinds = (CLAIMS, DEPLOYMENTS, DISRUPTION_BUDGETS, NETWORK_POLICIES, PODS, SECRETS, SERVICES, STATEFUL_SETS)
+    world.webhooks = dict.fromkeys(kinds, add_defaults)
+    loop = world.settle()
+    assert all(world.of(kind) for kind in kinds)
+    world.writes.clear()
+    run(world, loop, 3)
+    assert not world.writes and not warnings(world)
+
+
+@pytest.mark.parametrize(
+    ("resource", "webhook", "settings"),
+    [
+        *((resource, webhook, {}) for resource, webhook in OVERRIDES),
+        (CERTIFICATES, enforcing(spec={"issuerRef": {"name": "other"}}), {"tls": {"issuerRef": {"name": "ca"}}}),
+        (NETWORK_POLICIES, enforcing(spec={"policyTypes": ["Ingress", "Egress"]}), {"networkPolicy": {"clients": []}}),
+        (SECRETS, enforcing(metadata={"labels": {"team": "b"}}), LABELLED_USER),
+        (DEPLOYMENTS, enforcing(metadata={"annotations": {constants.ANNOTATION_POD: None}}), FOLLOW),
+        (STATEFUL_SETS, enforcing(metadata={"annotations": {constants.ANNOTATION_HOST: None}}), {}),
+    ],
+    ids=lambda value: getattr(value, "kind", ""),
+)
+def test_a_write_that_a_webhook_undoes_is_reported_and_does_not_block_scaling(resource, webhook, settings):
+    world = World({**sample(1), **FOLLOW}) if settings is FOLLOW else settled(1)
+    world.webhooks[resource] = webhook
+    for body in world.of(resource):
+        webhook(body)
+    world.apply({**sample(2), **settings, "disruptionBudget": {"singleVoter": "Allow"}})
+    loop = world.operator()
+    run(world, loop, 130)
+    assert world.status["readyReplicas"] == 2
+    assert world.condition("Ready")["reason"] == "ReconcileError" and NO_EFFECT in world.status["message"]
+    assert len(warnings(world)) == 1
+    world.writes.clear()
+    events = len(world.events)
+    run(world, loop, 15)
+    assert sum(resource.kind in write for write in world.writes) <= 6 and len(world.events) == events
+    world.webhooks.clear()
+    run(world, loop, 20)
+    assert world.condition("Ready")["reason"] != "ReconcileError"
+
+
+def test_a_deletion_that_waits_for_a_finalizer_is_not_reported_as_failed(monkeypatch):
+    world, delays = settled(1), iter(range(6))
+    delete = world.kube.delete
+
+    async def slowly(resource, *arguments):
+        if resource is not SERVICES or next(delays, None) is None:
+            await delete(resource, *arguments)
+
+    monkeypatch.setattr(world.kube, "delete", slowly)
+    world.delete_cluster()
+    world.settle()
+    assert not world.of(SERVICES) and not warnings(world)
+
+
+@pytest.mark.parametrize("fault", ["root's Secret", "AuthEnable"])
+def test_m2_a_cluster_stays_closed_while_enabling_authentication_has_no_effect(fault, monkeypatch):
+    world = World({**sample(1), "auth": {}})
+    if fault == "AuthEnable":
+        monkeypatch.setattr(world.accounts, "_AuthEnable", lambda _: None)
+    else:
+        world.webhooks[SECRETS] = enforcing(data={"password": None})
+    loop = world.operator()
+    run(world, loop, 70)
+    assert world.status["identity"]["phase"] == "Latched" and NO_EFFECT in world.status["message"]
+    monkeypatch.undo()
+    world.webhooks.clear()
+    world.settle(loop)
+    assert world.accounts.enabled and world.status["identity"]["phase"] == "Opened"
+
+
+def test_a_schedule_takes_backups_while_expiry_has_no_effect():
+    world = BackupWorld()
+    world.webhooks[BACKUPS] = enforcing(spec={"deletionPolicy": "Retain"})
+    world.schedule(schedule="*/2 * * * *", retention={"maxCount": 1})
+    world.run(600)
+    assert len(world.files) == 5
+    assert NO_EFFECT in world.condition(SCHEDULES, "nightly", "Ready")[2]
+    world.webhooks.clear()
+    world.run(120)
+    assert len(world.files) == 1 and world.condition(SCHEDULES, "nightly", "Ready")[0] == "True"
+
+
+def test_a_schedule_reports_that_its_archive_is_overridden():
+    world = BackupWorld()
+    world.webhooks[DEPLOYMENTS] = enforcing(spec={"strategy": {"type": "RollingUpdate"}})
+    world.schedule(archive={})
+    world.run(300)
+    assert NO_EFFECT in world.condition(SCHEDULES, "nightly", "Ready")[2] and world.writes < 30
