@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from raftkv_operator.api import constants
 from raftkv_operator.decide.actions.objects import ApplyShared, DeleteClaim, DeleteStatefulSet, NoteConfiguration
-from raftkv_operator.decide.bootstrap.new_cluster import annotate_claim
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Wait
+from raftkv_operator.decide.membership.scale_up import annotate_claim
 from raftkv_operator.decide.storage import buffer_claims
 from raftkv_operator.decide.storage.buffer_change import used_buffers
 from raftkv_operator.observe.object_views import RecordedConfiguration

@@ -38,7 +38,7 @@ from raftkv_operator.decide.bootstrap import (
 from raftkv_operator.decide.bootstrap.orphans import AdoptObject
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Decision, Rest, RuleResult, Stall, Wait
-from raftkv_operator.decide.membership import node_requests, reconfiguration, relocation, replacement
+from raftkv_operator.decide.membership import node_requests, reconfiguration, relocation, replacement, scale_up
 from raftkv_operator.decide.recovery import quorum_loss, restore_in_place
 from raftkv_operator.decide.rollout import disruption_budget, restarts
 from raftkv_operator.decide.security import network_policy, secret_owners, tls_modes, users
@@ -48,20 +48,29 @@ from raftkv_operator.decide.workloads import misplaced, workloads
 from raftkv_operator.observe.state import Observed
 
 Rule = Callable[[ClusterView], RuleResult | Iterable[RuleResult] | None]
+Rules = tuple[Rule, ...]
 
-RULES: Final[tuple[Rule, ...]] = (
+_PREREQUISITES: Final[Rules] = (
     maintenance.shared_objects,
     network_policy.sync,
     maintenance.token,
     secret_owners.adopt,
     tls_modes.certificates,
+)
+"""Pods mount these Secrets and rely on these Services, and the NetworkPolicy should exist before any pod does."""
+
+_PROTECTION: Final[Rules] = (
     disruption_budget.hold,
     dispute.resolve,
     dispute.postponed_removals,
     users.revocations,
     surviving_disks.reclaim,
     deletion_protection.sync,
-    new_cluster.numbers,
+)
+"""These steps protect data or reduce access, so they must not queue behind a long scaling or rollout."""
+
+_RECORDS: Final[Rules] = (
+    scale_up.numbers,
     quorum_loss.record_first_start,
     quorum_loss.record_outcome,
     quorum_loss.clear_declined,
@@ -72,6 +81,10 @@ RULES: Final[tuple[Rule, ...]] = (
     from_backup.record_revision_steps,
     maintenance.restore_annotations,
     maintenance.record_configuration,
+)
+"""The status and the claims record each decision before objects are created from it, so that it survives a crash."""
+
+_WORKLOADS: Final[Rules] = (
     maintenance.orphans,
     claims.protect,
     claims.correct_access_mode,
@@ -80,13 +93,21 @@ RULES: Final[tuple[Rule, ...]] = (
     buffer_claims.maintain,
     workloads,
     misplaced,
+)
+"""Claims precede the StatefulSets that mount them. A member that has recovered is unmarked before it can be stopped."""
+
+_REPLACEMENT: Final[Rules] = (
     reconfiguration.clean_up,
     replacement.mark,
     replacement.missing,
     relocation.blocked_moves,
     node_requests.maintain,
+)
+"""A member is marked for replacement only after the rules above have had the chance to start it."""
+
+_MEMBERSHIP: Final[Rules] = (
     reconfiguration.restore_entries,
-    new_cluster.bind,
+    scale_up.bind,
     restore_placement.change_first_member,
     disk_preparation.prepare,
     new_cluster.bootstrap,
@@ -96,16 +117,30 @@ RULES: Final[tuple[Rule, ...]] = (
     reconfiguration.add,
     reconfiguration.settings,
     new_cluster.open_cluster,
+)
+"""A disk is bound to an ID before its member enters Raft. Leadership moves before a removal, an added member joins
+before the next is added, and the cluster opens last."""
+
+_CONFIGURATION: Final[Rules] = (
     resize.grow,
     resize.shrinking,
     quotas.sync,
     users.accounts,
     secret_owners.retain,
     replica_cluster.follower,
+)
+"""These changes need no restart, and most need a leader. A replica cluster gets its users before its cutover."""
+
+_ROLLOUT: Final[Rules] = (
     disruption_budget.release,
     restarts.restart_down_members,
     restarts.postponed,
     restarts.restart,
+)
+"""A restart reduces redundancy, so it follows all repairs. Its eviction requires the budget. Members that are already
+down restart first."""
+
+_COMPLETION: Final[Rules] = (
     maintenance.failing,
     replacement.postponed,
     reconfiguration.requested_leader,
@@ -115,8 +150,21 @@ RULES: Final[tuple[Rule, ...]] = (
     quotas.unsupported,
     claims.label,
 )
+"""The remaining waits, and steps on which nothing depends. The first wait is reported, so causes precede symptoms."""
 
-IDLE_RULES: Final[tuple[Rule, ...]] = (defragmentation.defragment,)
+RULES: Final[Rules] = (
+    *_PREREQUISITES,
+    *_PROTECTION,
+    *_RECORDS,
+    *_WORKLOADS,
+    *_REPLACEMENT,
+    *_MEMBERSHIP,
+    *_CONFIGURATION,
+    *_ROLLOUT,
+    *_COMPLETION,
+)
+
+IDLE_RULES: Final[Rules] = (defragmentation.defragment,)
 """Optional maintenance. These rules are evaluated only if the cluster matches its spec."""
 
 

@@ -16,11 +16,11 @@ from raftkv_operator.decide import decide, rules
 from raftkv_operator.decide.actions.admin import RemoveMember, Retire
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import DeleteStatefulSet
-from raftkv_operator.decide.bootstrap import identity, new_cluster
+from raftkv_operator.decide.bootstrap import identity
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action
 from raftkv_operator.decide.member_view import MemberView
-from raftkv_operator.decide.membership import reconfiguration
+from raftkv_operator.decide.membership import reconfiguration, scale_up
 from raftkv_operator.decide.rollout import restarts
 from raftkv_operator.observe.admin_types import Retirement
 from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS
@@ -145,7 +145,7 @@ def test_m3_assigning_an_identity_before_recording_it_on_the_claim_is_detected(m
 
 
 def test_m1_reusing_a_member_number_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    right = new_cluster.numbers
+    right = scale_up.numbers
 
     def reuse(view: ClusterView) -> Any:
         answer = right(view)

@@ -44,11 +44,11 @@ from raftkv_operator.api.types import MemberIdentity, hex_id
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import NoteRecovery, UpdateStatefulSet
 from raftkv_operator.decide.bootstrap.from_backup import next_steps
-from raftkv_operator.decide.bootstrap.new_cluster import annotate_claim
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import ELECTION_GRACE_PERIOD
+from raftkv_operator.decide.membership.scale_up import annotate_claim
 from raftkv_operator.decide.membership.stop_safety import crashed_pod_remedy, holds_volatile_entries
 from raftkv_operator.decide.recovery import restore_in_place
 from raftkv_operator.decide.recovery.stuck_pods import is_stuck, is_switched_off, remedy_for
