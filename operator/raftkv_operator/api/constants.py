@@ -50,6 +50,8 @@ ANNOTATION_CANNOT_GROW: Final = f"{GROUP}/cannot-grow-to"
 # Claim annotation: "true" if the spec named the claim's storage class. On other claims, the API server fills in the
 # default class.
 ANNOTATION_CLASS_NAMED: Final = f"{GROUP}/class-named"
+# Claim annotation: the size and storage class that the operator requested, which a webhook may have changed.
+ANNOTATION_REQUESTED: Final = f"{GROUP}/requested"
 # Claim annotation: a copy of ``status.identity.defaults``, the per-cluster defaults for unset spec fields.
 ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"
 # Claim annotation: a copy of ``status.identity.declined``, the data source of a declined ``spec.recovery``.

@@ -108,6 +108,9 @@ class ClaimView:
     storage_class: str = ""
     class_named: bool = False
     """Whether the spec named ``storage_class``, as opposed to Kubernetes filling in its default."""
+    requested_size: str = ""
+    requested_class: str = ""
+    """The values with which the claim was created, before admission. Empty if they are unknown."""
     denied_size: str = ""
     """A size that was requested for this claim and rejected. Empty if there is none."""
     resize: str = ""
@@ -132,6 +135,10 @@ class ClaimView:
         A volume may be larger than requested, or may never reach the requested size.
         """
         return min(self.size, self.capacity, key=quantity) if self.size and self.capacity else ""
+
+    def has_class(self, name: str) -> bool:
+        """Returns whether the claim has this storage class, or the class that a webhook substituted for it."""
+        return name == self.storage_class or name == self.requested_class != ""
 
     def needs_resize_to(self, size: str) -> bool:
         """Returns whether the claim's request must be changed for the disk to reach ``size``.
@@ -186,6 +193,8 @@ class ClaimView:
             capacity=str((status.get("capacity") or {}).get("storage", "")),
             storage_class=spec.get("storageClassName") or "",
             class_named=constants.ANNOTATION_CLASS_NAMED in annotations,
+            requested_size=annotations.get(constants.ANNOTATION_REQUESTED, "").partition(",")[0],
+            requested_class=annotations.get(constants.ANNOTATION_REQUESTED, "").partition(",")[2],
             denied_size=annotations.get(constants.ANNOTATION_CANNOT_GROW, ""),
             resize="; ".join(
                 condition["message"] for condition in status.get("conditions") or () if condition.get("message")

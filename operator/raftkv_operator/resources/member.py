@@ -48,6 +48,7 @@ def claim(spec: ClusterSpec, owner: common.Owner, number: int, access_mode: str 
                 **missing_protection({}),
                 **spec.claim_metadata.annotations,
                 constants.ANNOTATION_ISSUED_FOR: owner.uid,
+                constants.ANNOTATION_REQUESTED: f"{spec.storage_size},{spec.storage_class or ''}",
                 **named,
             },
         },

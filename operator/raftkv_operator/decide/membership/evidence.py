@@ -120,7 +120,7 @@ def needs_new_disk(spec: ClusterSpec, observed: Observed, member: MemberView) ->
     host = observed.disk_hosts.get(member.number, "")
     if host in spec.leave_hosts and not can_leave_claim(spec, observed, member):
         return ReplacementCause("OtherDisk", f"its disk is on host {host}, which is listed in scheduling.leaveHosts")
-    if spec.storage_class is not None and claim.storage_class != spec.storage_class:
+    if spec.storage_class is not None and not claim.has_class(spec.storage_class):
         return ReplacementCause(
             "OtherDisk", f"its disk has storage class {claim.storage_class}, but the spec requires {spec.storage_class}"
         )

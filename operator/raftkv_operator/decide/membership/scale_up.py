@@ -82,8 +82,10 @@ def _is_unusable(view: ClusterView, member: MemberView) -> bool:
     if claim is not None and claim.deleting:
         return True
     if claim is not None and not claim.volume and claim.size:
-        other_class = claim.class_named if spec.storage_class is None else claim.storage_class != spec.storage_class
-        if other_class or quantity(claim.size) != quantity(spec.storage_size):
+        other_class = claim.class_named if spec.storage_class is None else not claim.has_class(spec.storage_class)
+        if other_class or quantity(spec.storage_size) not in map(
+            quantity, (claim.size, claim.requested_size or claim.size)
+        ):
             return True
     late = view.observed.unready_for(member.number) >= view.spec.replace_after
     return late and host_lost(view.observed, member) is not None

@@ -4,6 +4,7 @@ import pytest
 from raftkv_operator.observe.interfaces import CLAIMS, PERSISTENT_VOLUMES, PODS, KubeError
 
 from tests.support.operator.fakes import FakeKube
+from tests.support.operator.webhooks import enforcing
 from tests.support.operator.world import World, sample, settled
 
 ONCE, ONCE_POD = "ReadWriteOnce", "ReadWriteOncePod"
@@ -167,3 +168,13 @@ def test_existing_and_retained_claims_are_protected_and_keep_the_users_options(r
     world.settle()
     assert protection(world) == [("Delete=confirm,Prune=false", "IgnoreExtraneous")] * 4
     assert uids(world, PODS) == pods
+
+
+@pytest.mark.parametrize("change", [{"storageClassName": "gold"}, {"resources": {"requests": {"storage": "50Gi"}}}])
+def test_a_claim_that_a_webhook_has_changed_is_not_replaced(change: dict) -> None:
+    spec = sample(1)
+    spec["storage"]["storageClassName"] = "standard"
+    world = World(spec)
+    world.webhooks[CLAIMS] = enforcing(spec=change)
+    world.settle(passes=60)
+    assert [member["number"] for member in world.status["members"]] == [1]
