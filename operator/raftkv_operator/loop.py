@@ -148,12 +148,14 @@ class ClusterLoop:
             self._settled = None
             self._backoff.reset_on_new_generation(observed.generation)
         decision = decide(spec, replace(observed, deferred_actions=self._backoff.deferred(observed.now)))
+        if fresh and not isinstance(decision, Action):
+            self._backoff.drop_obsolete(observed.now)
+        if errors := self._backoff.errors_by_task():
+            observed = replace(observed, action_errors=errors)
         if not fresh:
             return self._if_unchanged(spec, observed, objects.status, decision)
 
         # Report. The first attempt of an action has reported it, so retries do not write the status.
-        if not isinstance(decision, Action):
-            self._backoff.drop_obsolete(observed.now)
         reported: Observed | None = observed
         if not (isinstance(decision, Action) and self._backoff.repeats(decision)):
             reported = await self._reporter.report(spec, observed, objects.status, self._summarize(decision))

@@ -226,6 +226,10 @@ class Backoff:
         """Returns whether the action has a failure record."""
         return action.task in self._failures
 
+    def errors_by_task(self) -> Mapping[str, str]:
+        """Returns the message of each reported failure, keyed by ``Action.task``."""
+        return {task: failure.message for task, failure in self._failures.items() if failure.reported}
+
     def errors(self) -> tuple[str, ...]:
         """Returns the errors to report. An error that affects several members is reported only for the first."""
         found: dict[str, str] = {}

@@ -155,6 +155,8 @@ class Observed:
     """Status messages for failed actions that are backing off, keyed by ``Action.task``."""
     dispute: DisputeStatus = field(default_factory=DisputeStatus)
     """The open dispute, even if no member reports it now (J19). Empty if there is none."""
+    action_errors: Mapping[str, str] = field(default_factory=dict)
+    """The reported errors of failing actions, keyed by ``Action.task``."""
     dispute_choice: str = ""
     """The value of ``ANNOTATION_RESOLVE_DISPUTE``."""
     restart_approval: str = ""

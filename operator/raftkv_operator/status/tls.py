@@ -49,9 +49,7 @@ def condition(observed: Observed) -> list[Condition]:
     found = observed.certificates
     if found is None:
         return []
-    failed = [
-        error for task, error in observed.deferred_actions.items() if task.startswith(("WriteCert", "AskForCert"))
-    ]
+    failed = [error for task, error in observed.action_errors.items() if task.startswith(("WriteCert", "AskForCert"))]
     expired = next((entry for entry in found.listed if entry.until <= observed.now), None)
     if expired is not None:
         text = f"The certificate in Secret {expired.secret} has expired, so members and clients reject it"

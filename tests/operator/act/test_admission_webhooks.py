@@ -72,6 +72,7 @@ def test_a_write_that_a_webhook_undoes_is_reported_and_does_not_block_scaling(re
     assert world.status["readyReplicas"] == 2
     assert world.condition("Ready")["reason"] == "ReconcileError" and NO_EFFECT in world.status["message"]
     assert len(warnings(world)) == 1
+    assert resource is not CERTIFICATES or NO_EFFECT in world.condition("CertificatesReady")["message"]
     world.writes.clear()
     events = len(world.events)
     run(world, loop, 15)
