@@ -24,6 +24,7 @@ from raftkv_operator.api.crd_status import (
     BackupStatusPatch,
 )
 from raftkv_operator.api.last_backup import OPENS, opens
+from raftkv_operator.api.objects import backup_status
 from raftkv_operator.api.references import invalid_references
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import attempt, objects, record, removal
@@ -38,7 +39,7 @@ from raftkv_operator.backups.attempt import (
 )
 from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, NEVER_SECONDS, POLL_SECONDS, Decision, size
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, FINALIZER, Task, pod_name
-from raftkv_operator.backups.spec import BackupSpec, status_of
+from raftkv_operator.backups.spec import BackupSpec
 from raftkv_operator.observe.interfaces import PODS
 from raftkv_operator.observe.object_views import blocked_reason
 from raftkv_operator.observe.timestamps import format_time, parse_time
@@ -66,14 +67,14 @@ _ACTIVITY: Final = {
 def is_reconciled(raw: Object) -> bool:
     """Returns whether the backup object itself needs no action. A remaining pod triggers its own pass."""
     meta, has_finalizer = raw["metadata"], FINALIZER in (raw["metadata"].get("finalizers") or ())
-    finished = status_of(raw).get("phase") in TERMINAL_PHASES and "deletionTimestamp" not in meta
+    finished = backup_status(raw).get("phase") in TERMINAL_PHASES and "deletionTimestamp" not in meta
     settled = has_finalizer == (raw["spec"].get("deletionPolicy") == "Delete") and not check_pending(raw)
     return finished and settled and not record.missing_annotations(raw)
 
 
 def check_pending(raw: Object) -> bool:
     """Returns whether a completed backup has a pending request to check that its file still exists."""
-    status, request = status_of(raw), (raw["metadata"].get("annotations") or {}).get(ANNOTATION_CHECK)
+    status, request = backup_status(raw), (raw["metadata"].get("annotations") or {}).get(ANNOTATION_CHECK)
     return status.get("phase") == "Completed" and request is not None and request != status.get("checkedFor")
 
 

@@ -17,9 +17,10 @@ from raftkv_operator.api.crd_status import (
     ClusterStatus,
 )
 from raftkv_operator.api.location import BackupLocation
+from raftkv_operator.api.objects import backup_status
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names, Object
-from raftkv_operator.backups.spec import ArchiveSpec, status_of
+from raftkv_operator.backups.spec import ArchiveSpec
 from raftkv_operator.observe.interfaces import BACKUPS, SCHEDULES, Resource
 from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.resources import helper_pods, images
@@ -91,7 +92,7 @@ class Cluster:
         )
         if self.opened and not recovers:
             return False
-        place = status_of(backup).get("place")
+        place = backup_status(backup).get("place")
         return any(
             source.backup == backup["metadata"]["name"]
             or (source.location is not None and source.location.shown() == place)

@@ -23,6 +23,7 @@ from raftkv_operator import metrics
 from raftkv_operator.act.backoff import MAX_CONFLICTS, Backoff, IneffectiveError, is_conflict
 from raftkv_operator.act.writes import send
 from raftkv_operator.api.cluster_defaults import IMAGE
+from raftkv_operator.api.objects import backup_status
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import archiving, backup, removal, retention, schedule
 from raftkv_operator.backups.archiving import Archive, Progress
@@ -41,7 +42,7 @@ from raftkv_operator.backups.objects import (
     pod_name,
 )
 from raftkv_operator.backups.probe import ProbeError, probe
-from raftkv_operator.backups.spec import BackupSpec, ScheduleSpec, status_of
+from raftkv_operator.backups.spec import BackupSpec, ScheduleSpec
 from raftkv_operator.observe import credentials
 from raftkv_operator.observe.interfaces import (
     BACKUPS,
@@ -309,7 +310,7 @@ class BackupReconciler:
 
     def _count(self, raw: Object, deleted: bool) -> None:
         """Updates the metric for the time of the last completed backup of this backup's cluster."""
-        meta, status = raw["metadata"], status_of(raw)
+        meta, status = raw["metadata"], backup_status(raw)
         cluster = (meta["namespace"], raw["spec"]["cluster"])
         completed = self._completed.setdefault(cluster, {})
         done = parse_time(status.get("completedAt")) if status.get("phase") == "Completed" else None

@@ -18,9 +18,9 @@ from datetime import timedelta
 from typing import Any, Final, Self
 
 from raftkv_operator.api import constants, last_backup
+from raftkv_operator.api.objects import backup_status
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups.objects import ANNOTATION_DUE, ANNOTATION_REQUESTED
-from raftkv_operator.backups.spec import status_of
 from raftkv_operator.observe.timestamps import parse_time
 
 ANNOTATION_FILE: Final = f"{constants.GROUP}/file"
@@ -60,7 +60,7 @@ class Record:
         meta, annotations = raw["metadata"], _annotations(raw)
         own = f"{meta['name']}.{meta['uid'][:8]}.db"
         known = (
-            str(status_of(raw).get("place", "")).rpartition("/")[2],
+            str(backup_status(raw).get("place", "")).rpartition("/")[2],
             annotations.get(ANNOTATION_FILE, ""),
         )
         file = next((name_in_record for name_in_record in known if belongs_to(meta["name"], name_in_record)), own)
@@ -94,7 +94,7 @@ def missing_annotations(raw: Object) -> dict[str, str]:
 
     Backups taken by 0.2.0 get theirs from the status.
     """
-    record, status = Record.read(raw), status_of(raw)
+    record, status = Record.read(raw), backup_status(raw)
     wanted = {ANNOTATION_FILE: record.file}
     if status.get("phase") == "Completed":
         result = {name: status.get(name) for name in _RESULT_FIELDS if status.get(name) is not None}
@@ -124,7 +124,7 @@ def restored_without_record(raw: Object) -> bool:
     created = parse_time(meta.get("creationTimestamp"))
     late = requested is not None and created is not None and created - requested > _MAX_CREATION_DELAY
     # 0.2.0 recorded only the due time, so a missed run that it made up for is late too. A copy has no status.
-    begun = "runsAs" in status_of(raw)
+    begun = "runsAs" in backup_status(raw)
     return (late and not begun) or LABEL_VELERO_RESTORE in (meta.get("labels") or {})
 
 

@@ -9,7 +9,6 @@ from datetime import timedelta
 from typing import Any, Final, Self
 
 from raftkv_operator.api import crd_defaults
-from raftkv_operator.api.crd_status import BackupStatus
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.types import Object
 
@@ -119,8 +118,3 @@ class ScheduleSpec:
             archive=ArchiveSpec.parse(spec["archive"]) if "archive" in spec else None,
             backup={name: spec[name] for name in ("cluster", "to", "deadline", "resources") if name in spec},
         )
-
-
-def status_of(backup: Object) -> BackupStatus:
-    """Returns the stored status of a RaftKVBackup. Empty if it has none."""
-    return backup.get("status") or {}
