@@ -71,6 +71,8 @@ format: venv
 lint: venv
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	@# Rank D is a complexity above 20. Unlike ruff, radon counts boolean operators and comprehensions.
+	found=$$($(BIN)/radon cc --min D --show-complexity operator) && echo "$$found" && test -z "$$found"
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	cd client && ../$(BIN)/lint-imports
