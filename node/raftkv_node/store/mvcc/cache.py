@@ -27,6 +27,8 @@ SMALL_RECORDS_CAPACITY_BYTES: Final = 48 << 20
 """The capacity up to which new records of at most `SMALL_RECORD_BYTES` grow a full cache."""
 MISS_WINDOW_KEYS: Final = 1 << 16
 """Maximum keys whose first miss is remembered. The window also ends once their records would fill half of the cache."""
+MAX_OFFERED_RECORDS: Final = 256
+"""A full cache ignores the further misses of one slice, which would slow down a long list."""
 MAX_EXCESS_BYTES: Final = 1 << 20
 """Reads add no record while the cache exceeds its limit by this much. The event loop must evict first."""
 PAST_SHARE: Final = 128
@@ -144,6 +146,8 @@ class ValueCache:
     def offer(self, entries: dict[bytes, Entry], rids: list[bytes], records: list[bytes]) -> None:
         """Handles the misses of a read. The records must be verified (D19), and must not be tombstones."""
         for i, record in enumerate(records):
+            if i >= MAX_OFFERED_RECORDS and not self.has_space(record):
+                return
             entry = entries.get(record_key(record))
             if entry is not None and entry.is_newest(rids[i]):
                 self.refill(entry, record)

@@ -7,6 +7,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.mvcc.cache import (
     INITIAL_CAPACITY_BYTES,
     MAX_EXCESS_BYTES,
+    MAX_OFFERED_RECORDS,
     SMALL_RECORD_BYTES,
     SMALL_RECORDS_CAPACITY_BYTES,
     ValueCache,
@@ -161,3 +162,17 @@ def test_finished_reads_release_their_pinned_revisions_without_a_compaction(make
         driver.put(b"key", b"value")
         assert driver.range(b"key").count == 1
     assert len(driver.store._pins._counts) <= 1 and len(driver.store._pins._released) <= 1
+
+
+def test_full_cache_admits_a_repeated_list_gradually(make_driver) -> None:
+    driver, keys = (
+        make_driver(value_cache_bytes=1 << 20),
+        [b"a%03d" % number for number in range(2 * MAX_OFFERED_RECORDS)],
+    )
+    driver.apply(*(Put(key=key) for key in keys), *(Put(key=key, value=VALUE) for key in KEYS[:20]))
+    mvcc, counts = driver.store.mvcc, []
+    mvcc.cache.limit_bytes = mvcc.cache.used_bytes
+    for _ in range(4):
+        driver.range(b"a", b"b")
+        counts.append(sum(mvcc.index.entries[key].record is not None for key in keys))
+    assert counts == [0, MAX_OFFERED_RECORDS, MAX_OFFERED_RECORDS, len(keys)]
