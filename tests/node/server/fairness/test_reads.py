@@ -149,6 +149,18 @@ def test_only_small_responses_are_built_while_too_much_is_unread(server: Server)
     assert len(server.keys_of(FLOOD)) == KEYS
 
 
+def test_cached_transaction_needs_no_worker_unless_too_much_is_unread(server: Server) -> None:
+    server.engine.unread_by_connection = {1: MEMORY.unread_response_bytes}
+    for call_id, request in (FLOOD, GET_LARGE), (FLOOD + 1, range_of(limit=5)), (OTHER, GET_LARGE):
+        server.send(call_id, rpc_pb2.TxnRequest(success=[{"request_range": request}]))
+        server.turn()
+    assert set(server.engine.responses) == {FLOOD + 1, OTHER}
+    server.engine.unread_by_connection = {}
+    server.finish()
+    assert server.engine.responses[FLOOD] == server.engine.responses[OTHER]
+    assert server.store.txns_total == 3
+
+
 def test_a_read_does_not_wait_for_memory_indefinitely(server: Server) -> None:
     server.engine.unread_by_connection = {1: MEMORY.unread_response_bytes}
     server.send(FLOOD, SORTED)

@@ -9,6 +9,7 @@ import pytest
 from raftkv_node.api.errors import STOPPED
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
+from raftkv_node.server.services import worker_reads
 from raftkv_node.server.streams import chunked_ranges, range_streams
 from raftkv_node.server.streams.chunked_ranges import (
     MAX_CHUNKED_RESPONSES,
@@ -47,7 +48,10 @@ def server(tmp_path: Path) -> Iterator[Server]:
         rpc_pb2.RangeRequest(key=b"k01", range_end=b"\0", serializable=True),
     ],
 )
-def test_a_chunked_response_equals_the_unchunked_response(server: Server, request_: rpc_pb2.RangeRequest) -> None:
+def test_a_chunked_response_equals_the_unchunked_response(
+    server: Server, request_: rpc_pb2.RangeRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(worker_reads, "SMALL_RESPONSE_BYTES", 10_000)  # The keys alone are below the default.
     server.send(1, request_)
     server.finish()
     assert server.engine.responses and not server.engine.parts, "no chunks while memory is available"

@@ -7,12 +7,15 @@ from unittest.mock import patch
 
 import pytest
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.store.budget import SLICE_KEYS
 from raftkv_node.store.mvcc.cache import PAST_SHARE
 from raftkv_node.store.mvcc.cached_reader import INLINE_BYTES, INLINE_KEYS, CachedReader
 from raftkv_node.store.mvcc.cursor import read_range
 from raftkv_node.store.reads.cold import PinnedView
+from raftkv_node.store.watch.cached_history import cached_events
 
 from tests.support.store.comparison import Pair, plain
+from tests.support.store.driver import TERM, batch_of
 
 Get, Put, Txn = rpc_pb2.RangeRequest, rpc_pb2.PutRequest, rpc_pb2.TxnRequest
 KEYS = [b"k%d" % number for number in range(8)]
@@ -75,3 +78,19 @@ def test_only_the_most_recently_read_past_records_stay_in_memory(make_driver) ->
         driver.range(b"key", revision=revision)
     started = {revision: driver.store.start_range(Get(key=b"key", revision=revision)) for revision in revisions}
     assert [revision for revision, read in started.items() if isinstance(read, bytes)] == revisions[-8:]
+
+
+def test_reads_from_memory_do_not_see_a_paused_revision(driver) -> None:
+    store, key = driver.store, b"k0000"
+    driver.grant(LEASE)
+    driver.apply(*(Put(key=b"k%04d" % number, value=b"v", lease=LEASE) for number in range(2 * SLICE_KEYS)))
+    read = Txn(success=[{"request_range": Get(key=key, range_end=b"k0003", keys_only=True)}])
+    compare = Txn(compare=[{"key": key, "target": "VERSION", "version": 1}])
+
+    def results() -> tuple[object, ...]:
+        return store.cached_txn(read), driver.read_txn(compare), cached_events(store.mvcc, key, 1, True, 1000)
+
+    before = results()
+    store.apply(driver.index + 1, TERM, batch_of(rpc_pb2.LeaseRevokeRequest(ID=LEASE)), must_pause=lambda: True)
+    assert store.paused and store.deletes_total
+    assert all(before) and results() == before
