@@ -6,10 +6,14 @@ pytest does not collect this directory, because no file name begins with `test_`
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node import cli
+from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb.admin_pb2_grpc import AdminStub
 
 from tests.chaos.load import Record
 from tests.chaos.members import Patience
@@ -18,6 +22,7 @@ from tests.support.engine.certificates import Authority
 from tests.support.fixed_seeds import choose_seed
 from tests.support.histories.checker import check
 from tests.support.server.processes import Cluster, cluster, wait_until
+from tests.support.store.divergence import diverge
 from tests.support.store.page_faults import replace_bytes
 from tests.support.values import incompressible
 from tests.upgrade.members import (
@@ -117,3 +122,83 @@ def test_d21_checksums_are_stored_only_after_finalization_and_never_certify_old_
         restart(first, PRESENT, b"balance=9000", b"balance=1000")
         wait_until("stored checksums", lambda: total("raftkv_checksums_stored") == 3)
         wait_until("the end of the dispute on every member", lambda: total("raftkv_digest_mismatch") == 0)
+
+
+def _restart(member: Member, version: str, change_backend: Callable[[Path], object] = lambda _: None) -> None:
+    member.end(kill=False)
+    change_backend(member.data_dir / "backend")
+    member.version = version
+    member.start()
+    wait_until(f"start of {member.name}", member.healthy)
+
+
+def _has_key(member: Member, key: bytes) -> bool:
+    with member.line() as line:
+        return bool(rpc_pb2_grpc.KVStub(line).Range(rpc_pb2.RangeRequest(key=key), timeout=30).count)
+
+
+def _dispute_id(member: Member) -> str:
+    with member.line() as line:
+        return AdminStub(line).Describe(admin_pb2.DescribeRequest(), timeout=30).integrity.dispute.id
+
+
+@pytest.fixture
+def level_3(tmp_path: Path) -> Iterator[Cluster]:
+    """A cluster of release 0.4.0 that stores checksums."""
+    program("0.4.0")
+    with cluster(tmp_path, 3, "disk", (), lambda *place: Member(*place, version="0.4.0")) as made:
+        wait_until("stored checksums", lambda: all(one.metric("raftkv_checksums_stored") for one in made.members))
+        yield made
+
+
+@pytest.mark.long
+def test_d22_a_dispute_allows_a_rollback_and_survives_it(level_3: Cluster, capsys) -> None:
+    wrong, kept, other = members = level_3.members
+    _restart(kept, PRESENT)
+    _restart(other, PRESENT)
+    _restart(wrong, PRESENT, diverge)
+    wait_until("the stored dispute", lambda: all((one.data_dir / "dispute").exists() for one in members))
+
+    def resolve() -> int:
+        return cli.main(["dispute", "resolve", _dispute_id(kept), "--keep", kept.name, "--endpoints", kept.endpoint])
+
+    _restart(wrong, "0.4.0")
+    for leader in (wrong, kept):
+        UpgradeRun(level_3, Record(), "").transfer_leadership(leader)
+        _write(other)
+    assert resolve() != 0 and "upgrade it first" in capsys.readouterr().err
+    _restart(kept, "0.4.0")
+    _restart(other, "0.4.0")
+    wait_until("the report of 0.4.0", lambda: any(one.metric("raftkv_digest_mismatch") for one in members))
+    assert [_has_key(one, b"bug") for one in members] == [True, False, False]
+
+    for member in members:
+        _restart(member, PRESENT)
+        assert _dispute_id(member)
+    wait_until("the choice", lambda: resolve() == 0)  # The member must first learn of the last upgrade.
+    wait_until("the copy", lambda: "replaced the rejected data" in wrong.log_text() and wrong.healthy())
+    _restart(wrong, "0.4.0")
+    assert [(_has_key(one, b"bug"), _has_key(one, b"k")) for one in members] == [(False, True)] * 3
+    _check_identical_data(level_3)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("damaged_version", [PRESENT, "0.4.0"])
+def test_d29_a_member_is_repaired_by_peers_of_another_release(level_3: Cluster, damaged_version: str) -> None:
+    """The value is fetched as a record. 0.4.0 exchanges no items, so the role requires a snapshot."""
+
+    def damage(content: bytes, backend: Path) -> None:
+        assert replace_bytes(backend / "data.mdb", content, content.upper())
+
+    damaged, *peers = level_3.members
+    with damaged.line() as line:
+        rpc_pb2_grpc.KVStub(line).Put(rpc_pb2.PutRequest(key=b"k", value=b"stored value"), timeout=30)
+        rpc_pb2_grpc.AuthStub(line).RoleAdd(rpc_pb2.AuthRoleAddRequest(name="stored role"), timeout=30)
+    for member in [damaged] if damaged_version == PRESENT else peers:
+        _restart(member, PRESENT)
+    for repairs, content in enumerate((b"stored value", b"stored role"), 1):
+        _restart(damaged, damaged_version, partial(damage, content))
+        assert damaged.metric("raftkv_repairs_total") == repairs
+        assert content in (damaged.data_dir / "backend" / "data.mdb").read_bytes()
+        _restart(damaged, "0.4.0")
+        _check_identical_data(level_3)
