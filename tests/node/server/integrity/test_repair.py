@@ -23,7 +23,7 @@ from tests.support.store.divergence import diverge
 from tests.support.store.page_faults import page_of, replace_bytes, zero_page
 
 VALUES = {revision: b"balance=%d000" % revision for revision in (2, 3, 4, 5)}
-"""The values of the key `account`, by revision. Only the last one is cached."""
+"""The values of the key `account`, by revision. Only the last one is cached before it is read."""
 
 
 def call(member: NodeProcess, stub: type, rpc: str, request: Any) -> Any:
@@ -100,10 +100,14 @@ def test_a_different_damaged_record_on_each_member_is_repaired(running: Cluster)
         assert not integrity(member).repeated_damage
 
     leader = running.leader()
-    damage(leader, 2)
+    # The reads above have cached all of `VALUES`.
+    unread = kv(leader, "Put", rpc_pb2.PutRequest(key=b"account", value=b"balance=6000")).header.revision
+    put(leader, b"account", b"overwritten")
+    await_commit(running)
+    assert replace_bytes(file_of(leader), b"balance=6000", b"balance=9999")
     # The repair must not finish yet, because the other members decline the leadership shortly after their own repairs.
     with stable_files(file_of(leader).parent):
-        assert not can_read(leader, 2)
+        assert not can_read(leader, unread)
         wait_until("transfer", lambda: not leader.leads() and "cause=damage" in leader.log_text())
     await_repair(leader, 3)
     assert integrity(leader).repeated_damage
