@@ -18,7 +18,7 @@ from raftkv_node.bench.templates import Shape
 from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.flags import Endpoint
 
-from tests.support.engine.certificates import Authority, Pair
+from tests.support.engine.certificates import CertificateAuthority, Pair
 from tests.support.server import processes
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import RAFTKV, START_SECONDS, NodeProcess, wait_until
@@ -31,14 +31,14 @@ _LEVEL = re.compile(r'^adr_durability_level\{[^}]*level="(\w+)"[^}]*\} 1(?:\.0)?
 class Certificates:
     """The certificates of the members and clients of a TLS cluster."""
 
-    ca: Authority
+    ca: CertificateAuthority
     member: Pair
     client: Pair
 
     @staticmethod
     def make(directory: Path) -> Certificates:
         """Creates temporary certificates in a directory."""
-        ca = Authority(directory)
+        ca = CertificateAuthority(directory)
         return Certificates(ca, ca.pair("member"), ca.pair("client"))
 
     def flags(self) -> list[str]:

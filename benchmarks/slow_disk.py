@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.chaos.disks import Disk, Trouble, usable
+from tests.chaos.disks import Disk, DiskFault, usable
 
 _NOTICE_SECONDS = 0.05
 """The time within which the file system picks up a change of its settings."""
@@ -46,8 +46,8 @@ class SlowDisk:
         shutil.rmtree(self._root, ignore_errors=True)
 
     @contextmanager
-    def _while(self, trouble: Trouble) -> Iterator[None]:
-        with self._disk.trouble(trouble):
+    def _while(self, trouble: DiskFault) -> Iterator[None]:
+        with self._disk.inject(trouble):
             time.sleep(_NOTICE_SECONDS)
             yield
         time.sleep(_NOTICE_SECONDS)
@@ -55,11 +55,11 @@ class SlowDisk:
     @contextmanager
     def flushes_take(self, milliseconds: int) -> Iterator[None]:
         """Adds a delay to each flush within the block."""
-        with self._while(Trouble(flush_ms=milliseconds)):
+        with self._while(DiskFault(flush_ms=milliseconds)):
             yield
 
     @contextmanager
     def stalled(self) -> Iterator[None]:
         """Blocks all flushes until the block exits."""
-        with self._while(Trouble(stalled=True)):
+        with self._while(DiskFault(stalled=True)):
             yield

@@ -21,7 +21,7 @@ _CALM: Final = {"nodeLossPolicy": {"replaceAfter": "1h"}}
 def hosts_down(stage: Stage, kubectl: Kubectl) -> None:
     """Two of three hosts lose power, one after the other."""
     trial = Trial(kubectl, "outage", "for-outage", **_CALM)
-    trial.found()
+    trial.create()
     leader, (one, other) = trial.leader(), trial.followers()
     assert leader not in (one, other)
     first, second = trial.host_of(one), trial.host_of(other)
@@ -64,7 +64,7 @@ def restored(stage: Stage, kubectl: Kubectl) -> None:
     """A healthy cluster is restored in place."""
     trial = Trial(kubectl, "restored", "for-others", replicas=1, logBuffer=DISK, **_CALM)
     claim_volume(kubectl)
-    trial.found()
+    trial.create()
     old, (backup, _) = trial.status()["clusterID"], save(kubectl, trial.name)
     trial.patch({"recovery": {"clusterID": old, "backTo": {"backup": backup}}})
     wait_for_new_cluster(trial, old)
@@ -74,7 +74,7 @@ def restored(stage: Stage, kubectl: Kubectl) -> None:
 def weak_durability(stage: Stage, kubectl: Kubectl) -> None:
     """A cluster requires a higher durability level than volatile memory provides."""
     trial = Trial(kubectl, "weak", "for-others", replicas=1, **_CALM)
-    trial.found()
+    trial.create()
     with stage.expect_firing("hosts give less than is asked for", "RaftKVDurabilityTooWeak", cluster=trial.name):
         trial.patch({"logBuffer": {"minimumDurability": "power"}})
     with stage.expect_resolved("RaftKVDurabilityTooWeak", cluster=trial.name):
@@ -85,7 +85,7 @@ def claim_deleted(stage: Stage, kubectl: Kubectl) -> None:
     """The only member's claim is deleted, and the operator is paused, so that it cannot replace the member yet."""
     trial = Trial(kubectl, "unclaimed", replicas=1, logBuffer=DISK, **_CALM)
     trial.resource["spec"]["scheduling"]["nodeSelector"] = {"for-others": "yes"}
-    trial.found()
+    trial.create()
     trial.patch({"paused": True})
     with stage.expect_firing("a claim is being deleted", "RaftKVClaimsDeleted", cluster=trial.name):
         kubectl.run("delete", "pvc", *trial.claims(), "--wait=false")
@@ -96,7 +96,7 @@ def claim_deleted(stage: Stage, kubectl: Kubectl) -> None:
 def backups_failing(stage: Stage, kubectl: Kubectl) -> None:
     """Backups are scheduled every minute, but their PersistentVolumeClaim is missing."""
     trial = Trial(kubectl, "saved", "for-others", replicas=1, logBuffer=DISK, **_CALM)
-    trial.found()
+    trial.create()
     to = {"volume": {"claimName": "forgotten"}}
     schedule = {"cluster": trial.name, "schedule": "* * * * *", "to": to}
     with stage.expect_firing("the volume for backups is missing", "RaftKVBackupMissing", cluster=trial.name):
@@ -110,7 +110,7 @@ def backups_failing(stage: Stage, kubectl: Kubectl) -> None:
 def operator_forbidden(stage: Stage, kubectl: Kubectl) -> None:
     """The operator has read-only permissions during a scale-up. Runs last, because it would affect other scenarios."""
     trial = Trial(kubectl, "forbidden", "for-others", replicas=1, logBuffer=DISK, **_CALM)
-    trial.found()
+    trial.create()
     role = json.loads(kubectl.everywhere("get", "clusterrole", "raftkv-operator", "-o", "json"))
     looking = [{**rule, "verbs": [one for one in rule["verbs"] if one in LOOKING]} for rule in role["rules"]]
     with stage.expect_firing("the operator's rights are taken", "RaftKVOperatorCannotAct", pod=OPERATOR["pod"]):

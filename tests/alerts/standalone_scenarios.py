@@ -16,7 +16,7 @@ import grpc
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
 from tests.alerts.harness import Stage, listen
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster
 from tests.support.server.volumes import on_volumes
 from tests.support.store.divergence import diverge
@@ -238,7 +238,7 @@ def audit_full(stage: Stage) -> None:
 def expiring(stage: Stage) -> None:
     """A certificate is replaced with one that expires in three days, and then with one that is valid for 90 days."""
     (stage.folder / "pki").mkdir()
-    authority = Authority(stage.folder / "pki")
+    authority = CertificateAuthority(stage.folder / "pki")
     pair = authority.pair("member", (-1, 90))
     tls = ("--cert-file", pair.cert, "--key-file", pair.key, "--client-tls", "both")
     with members(stage, "expiring", 1, *tls):

@@ -42,13 +42,13 @@ def configure(cluster: ChaosCluster, record: Record) -> None:
     epoch = cluster.epoch
     with Session("setup", record).at(cluster.members[0]) as session:
         if epoch.prefix_quota_keys:
-            session.insist(admin_pb2.Quota(prefix=QUOTA_PREFIX, max_keys=epoch.prefix_quota_keys))
+            session.call_with_retries(admin_pb2.Quota(prefix=QUOTA_PREFIX, max_keys=epoch.prefix_quota_keys))
         if epoch.auth:
             for name in ("root", TENANT):
-                session.insist(rpc_pb2.AuthUserAddRequest(name=name, password=PASSWORD), errors.USER_EXISTS)
-                session.insist(rpc_pb2.AuthRoleAddRequest(name=name), errors.ROLE_EXISTS)
-                session.insist(rpc_pb2.AuthUserGrantRoleRequest(user=name, role=name))
-            session.insist(rpc_pb2.AuthEnableRequest(), errors.USER_EMPTY, errors.PERMISSION)
+                session.call_with_retries(rpc_pb2.AuthUserAddRequest(name=name, password=PASSWORD), errors.USER_EXISTS)
+                session.call_with_retries(rpc_pb2.AuthRoleAddRequest(name=name), errors.ROLE_EXISTS)
+                session.call_with_retries(rpc_pb2.AuthUserGrantRoleRequest(user=name, role=name))
+            session.call_with_retries(rpc_pb2.AuthEnableRequest(), errors.USER_EMPTY, errors.PERMISSION)
             record.auth = True
     cluster.wait_healthy()
     record.failures.clear()
@@ -60,13 +60,15 @@ def check_service(cluster: ChaosCluster, record: Record) -> None:
     for member in cluster.members:
         with Session("driver", record).at(member) as session:
             for request in (Delete(key=b"absent"), Range(key=KEYS[0]), rpc_pb2.LeaseKeepAliveRequest(ID=-1)):
-                session.insist(request)
+                session.call_with_retries(request)
 
 
 def wait_for_expiry(cluster: ChaosCluster, record: Record) -> None:
     """Checks that all leases expire once the clients have stopped."""
     with Session("driver", record).at(cluster.members[0]) as session:
-        Patience("expiry of all leases").until(lambda: not session.insist(rpc_pb2.LeaseLeasesRequest()).leases)
+        Patience("expiry of all leases").until(
+            lambda: not session.call_with_retries(rpc_pb2.LeaseLeasesRequest()).leases
+        )
 
 
 def check_prefix_quota(timeline: Timeline, max_keys: int) -> None:

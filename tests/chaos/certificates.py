@@ -8,7 +8,7 @@ from pathlib import Path
 
 import grpc
 
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.server.processes import CHANNEL_OPTIONS
 
 HANDSHAKE_SECONDS = 5.0
@@ -18,7 +18,7 @@ class Certificates:
     """A CA, a client key pair, and one key pair per member for both client and peer connections."""
 
     def __init__(self, folder: Path) -> None:
-        self._authority = Authority(folder)
+        self._authority = CertificateAuthority(folder)
         self._client = self._authority.pair("client")
 
     def renew(self, name: str, host: str) -> None:
@@ -40,7 +40,7 @@ class Certificates:
         files = {"cacert": self._authority.file, "cert": self._client.cert, "key": self._client.key}
         return [f"{prefix}{name}={file}" for name, file in files.items()]
 
-    def line(self, endpoint: str, *options: tuple[str, int]) -> grpc.Channel:
+    def open_channel(self, endpoint: str, *options: tuple[str, int]) -> grpc.Channel:
         """Opens a client channel."""
         key, chain = self._client.pem()
         credentials = grpc.ssl_channel_credentials(Path(self._authority.file).read_bytes(), key, chain)

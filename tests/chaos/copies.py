@@ -55,10 +55,10 @@ class Command(NodeProcess):
 class SingleMember(NodeProcess):
     """A cluster of one member, which holds a copy of the data."""
 
-    life: int = 0
+    incarnation: int = 0
     is_damaged: bool = False
 
-    def line(self) -> grpc.Channel:
+    def open_channel(self) -> grpc.Channel:
         return channel(self.endpoint, ("grpc.max_receive_message_length", -1))
 
 
@@ -179,7 +179,7 @@ class Copies(ExitStack):
         administrator = Administrator("administrator", self._record, self._cluster, str(self._rng.random()))
         with Session("backlog", self._record).at(self._cluster.members[0]) as session:
             if self._epoch.replica:  # Otherwise the backlog would usually arrive in a snapshot.
-                revision = session.insist(Range(key=ALL)).header.revision
+                revision = session.call_with_retries(Range(key=ALL)).header.revision
                 self._follow_until(self._replica, self._source(), revision, served=True).kill()
             administrator.start()  # The backlog may reach the database quota.
             try:
@@ -193,17 +193,17 @@ class Copies(ExitStack):
         leases = [next(self._record.lease_ids) for _ in range(self._epoch.backlog_leases)]
         grants = (rpc_pb2.LeaseGrantRequest(ID=lease, TTL=LEASE_SECONDS) for lease in leases)
         with ThreadPoolExecutor(CONCURRENT_CALLS) as pool:
-            list(pool.map(lambda grant: session.insist(grant, LEASE_EXISTS), grants))
+            list(pool.map(lambda grant: session.call_with_retries(grant, LEASE_EXISTS), grants))
         puts = [Op(request_put=Put(key=b"leased/%d" % lease, value=b"v", lease=lease)) for lease in leases]
         for start in range(0, len(puts), PUTS_PER_TXN):
-            session.insist(Txn(success=puts[start : start + PUTS_PER_TXN]))
+            session.call_with_retries(Txn(success=puts[start : start + PUTS_PER_TXN]))
         return leases
 
     def _write_values(self, session: Session, size_mib: int) -> int:
         """Writes new values to the same keys at each call, and returns the last revision."""
         values = Requests(self._rng, str(self._rng.random()), ())
         for number in range((size_mib << 20) // VALUE_BYTES):
-            response = session.insist(Put(key=b"values/%d" % number, value=values.value(VALUE_BYTES)))
+            response = session.call_with_retries(Put(key=b"values/%d" % number, value=values.value(VALUE_BYTES)))
         return response.header.revision
 
     def _wait_for_archive(self, revision: int) -> list[tuple[int, int]]:
@@ -247,7 +247,7 @@ class Copies(ExitStack):
         follow, session = self._start("follow", self._follow(replica, *source)), self._session(replica)
 
         def has_revision() -> bool:
-            state = session.insist(admin_pb2.FollowStep())
+            state = session.call_with_retries(admin_pb2.FollowStep())
             reached = state.revision * (state.phase == FOLLOWING) if served else main_of(state.position or bytes(16))
             return reached >= revision or not follow.running
 
@@ -278,14 +278,14 @@ class Copies(ExitStack):
             text = f"{len(keys)} keys of {name} differ at revision {revision}, for example {keys[:5]}"
             raise Contradiction("COPY_HAS_THE_KEYS", text)
         for lease in self._rng.sample(leases, min(len(leases), MAX_COMPARED_TTLS)):
-            seconds = session.insist(rpc_pb2.LeaseTimeToLiveRequest(ID=lease)).grantedTTL
+            seconds = session.call_with_retries(rpc_pb2.LeaseTimeToLiveRequest(ID=lease)).grantedTTL
             if seconds != LEASE_SECONDS:
                 text = f"lease {lease} of {name} has a TTL of {seconds} s instead of {LEASE_SECONDS} s"
                 raise Contradiction("COPY_HAS_THE_LEASES", text)
 
 
 def _contents(session: Session, revision: int = 0) -> State:
-    return {kv.key: kv for kv in session.insist(Range(key=ALL, range_end=ALL, revision=revision)).kvs}
+    return {kv.key: kv for kv in session.call_with_retries(Range(key=ALL, range_end=ALL, revision=revision)).kvs}
 
 
 def _run(command: list[str], may_fail: bool = False) -> subprocess.CompletedProcess[str]:

@@ -60,7 +60,7 @@ def settle_dispute(cluster: ChaosCluster) -> bool:
     """Keeps the leader's data if a choice is needed. Returns whether all members agree again, and know that."""
     is_open = False
     for member in list(cluster.members):
-        with member.line() as line:
+        with member.open_channel() as line:
             options = {"metadata": log_in(line, "root", CALL_SECONDS) if cluster.epoch.auth else ()}
             state = AdminStub(line).Describe(admin_pb2.DescribeRequest(), timeout=CALL_SECONDS, **options)
             dispute = state.integrity.dispute

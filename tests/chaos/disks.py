@@ -24,7 +24,7 @@ MOUNT_SECONDS = 20.0
 
 
 @dataclass(frozen=True)
-class Trouble:
+class DiskFault:
     """A disk fault."""
 
     flush_ms: int = 0
@@ -33,7 +33,7 @@ class Trouble:
     """No flush returns."""
     fail_flushes: int = 0
     """Number of flushes that fail with EIO."""
-    room_bytes: int | None = None
+    free_bytes: int | None = None
     """Bytes that can still be written before writes fail with ENOSPC."""
     permits_exit: bool = True
 
@@ -67,7 +67,7 @@ class Disk:
         self._backing = folder / "backing"
         self._control = folder / "disk-control"
         self._lock = threading.Lock()
-        self._active_faults: list[Trouble] = []
+        self._active_faults: list[DiskFault] = []
         self._healed_at = float("-inf")
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -104,7 +104,7 @@ class Disk:
             return is_troubled or time.monotonic() - self._healed_at < RECENT_FAULT_SECONDS
 
     @contextmanager
-    def trouble(self, trouble: Trouble) -> Iterator[None]:
+    def inject(self, trouble: DiskFault) -> Iterator[None]:
         """Applies a fault for the duration of the block."""
         with self._lock:
             self._active_faults.append(trouble)
@@ -120,7 +120,7 @@ class Disk:
 
     def _write_control_file(self) -> None:
         """Rewrites the control file, which `slowfs` polls many times per second."""
-        rooms = [one.room_bytes for one in self._active_faults if one.room_bytes is not None]
+        rooms = [one.free_bytes for one in self._active_faults if one.free_bytes is not None]
         lines = [
             f"flush_ms {max((one.flush_ms for one in self._active_faults), default=0)}",
             f"stalled {int(any(one.stalled for one in self._active_faults))}",

@@ -17,7 +17,7 @@ from raftkv_node.store import errors
 
 from tests.chaos.configuration import Epoch
 from tests.chaos.members import ChaosMember
-from tests.chaos.schedule import DISK_KINDS, LARGE_VALUE_KINDS, SPACE_KINDS, Kind, Struck
+from tests.chaos.schedule import DISK_KINDS, LARGE_VALUE_KINDS, SPACE_KINDS, InjectedFault, Kind
 from tests.support.combined.requests import STATE_ERRORS
 
 NEVER_SENT = "failed to connect to all addresses"
@@ -78,7 +78,7 @@ class Failure:
         return f"{call} failed after {self.seconds:.2f} s with {self.code.name}: {self.message}"
 
 
-def explanation(failure: Failure, epoch: Epoch, faults: Sequence[Struck] | None) -> str | None:
+def explanation(failure: Failure, epoch: Epoch, faults: Sequence[InjectedFault] | None) -> str | None:
     """Returns the cause of a failure, or None if the cluster should have served the call.
 
     `faults` holds the faults of the round. It is None for a call that began after the recovery.

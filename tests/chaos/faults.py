@@ -36,11 +36,11 @@ from tests.chaos import data_faults
 from tests.chaos.client_faults import LargeValues, idle_connections, stalled_senders
 from tests.chaos.copies import Copies
 from tests.chaos.damage import damage_page, data_file, flip_shared_record
-from tests.chaos.disks import RECENT_FAULT_SECONDS, Trouble
-from tests.chaos.links import FREE, Links, Rule, listen_host
+from tests.chaos.disks import RECENT_FAULT_SECONDS, DiskFault
+from tests.chaos.links import NO_FAULT, Links, Rule, listen_host
 from tests.chaos.load import Record, Watcher
 from tests.chaos.members import CALL_SECONDS, HEAL_SECONDS, ChaosCluster, ChaosMember, Patience, host_name, log_in
-from tests.chaos.schedule import Kind, PlannedFault, Struck
+from tests.chaos.schedule import InjectedFault, Kind, PlannedFault
 from tests.support.server.processes import wait_until
 from tests.support.store.page_faults import replace_bytes
 
@@ -82,10 +82,10 @@ class Effects:
 
     def _update_links(self, pairs: list[tuple[int, int]]) -> None:
         for pair in pairs:
-            self.links.set([pair], together(self.active_rules[pair]))
+            self.links.set([pair], combine_rules(self.active_rules[pair]))
 
 
-def together(rules: list[Rule]) -> Rule:
+def combine_rules(rules: list[Rule]) -> Rule:
     """Combines several rules for one direction into a single rule."""
     rates = [one.bytes_per_second for one in rules if one.bytes_per_second]
     return (
@@ -97,12 +97,12 @@ def together(rules: list[Rule]) -> Rule:
             bytes_per_second=min(rates, default=0),
         )
         if rules
-        else FREE
+        else NO_FAULT
     )
 
 
 @contextmanager
-def closed(place: Path, rng: random.Random) -> Iterator[None]:
+def inaccessible(place: Path, rng: random.Random) -> Iterator[None]:
     """Makes a file or directory tree inaccessible for the duration of the block, by changing its owner or mode."""
     places = [place, *place.rglob("*")]
     before = [(one, one.stat()) for one in places]
@@ -129,7 +129,7 @@ class Injector:
         self._effects = Effects(cluster.links)
         self._lock = threading.Lock()
         self._ring = threading.Lock()
-        self.injected_faults: list[Struck] = []
+        self.injected_faults: list[InjectedFault] = []
         self._must_not_exit: set[str] = set()
         """The members whose processes hold the last copy of a file. Failing flushes spare them."""
         self.skipped = 0
@@ -201,9 +201,9 @@ class Injector:
                 self.problems.append(f"{planned.kind}: {type(error).__name__}: {error}")
 
     @contextmanager
-    def _active_fault(self, kind: Kind, detail: str = "", *members: ChaosMember) -> Iterator[Struck]:
+    def _active_fault(self, kind: Kind, detail: str = "", *members: ChaosMember) -> Iterator[InjectedFault]:
         """Records a fault as active for the duration of the block."""
-        struck = Struck(kind, time.monotonic(), detail=detail, members=tuple(one.name for one in members))
+        struck = InjectedFault(kind, time.monotonic(), detail=detail, members=tuple(one.name for one in members))
         with self._lock:
             self.injected_faults.append(struck)
         try:
@@ -374,18 +374,18 @@ class Injector:
         if planned.kind is not Kind.DISKS_FILL:
             members = members[: rng.randint(1, most)]
         trouble = {
-            Kind.DISKS_FILL: Trouble(room_bytes=FILLING_FREE_BYTES, permits_exit=False),
-            Kind.DISK_FULL: Trouble(room_bytes=rng.choice((0, 4096, 100_000))),
-            Kind.DISK_SLOW: Trouble(flush_ms=rng.choice((5, 50, 500))),
-            Kind.DISK_FAILING: Trouble(fail_flushes=rng.choice((1, 2, 1000))),
-            Kind.DISK_STALLED: Trouble(stalled=True),
+            Kind.DISKS_FILL: DiskFault(free_bytes=FILLING_FREE_BYTES, permits_exit=False),
+            Kind.DISK_FULL: DiskFault(free_bytes=rng.choice((0, 4096, 100_000))),
+            Kind.DISK_SLOW: DiskFault(flush_ms=rng.choice((5, 50, 500))),
+            Kind.DISK_FAILING: DiskFault(fail_flushes=rng.choice((1, 2, 1000))),
+            Kind.DISK_STALLED: DiskFault(stalled=True),
         }[planned.kind]
         with ExitStack() as stack:
             detail = f"{' '.join(one.name for one in members)} {trouble}"
             stack.enter_context(self._active_fault(planned.kind, detail, *members))
             for member in members:
                 if member.disk is not None and not (trouble.fail_flushes and member.name in self._must_not_exit):
-                    stack.enter_context(member.disk.trouble(trouble))
+                    stack.enter_context(member.disk.inject(trouble))
             self._hold_fault(planned)
 
     def _lose_ring(self, planned: PlannedFault, rng: random.Random) -> None:
@@ -443,7 +443,7 @@ class Injector:
                 for member in reversed(victims):  # The first may need a snapshot from the others.
                     Patience(f"repair of {member.name}").until(partial(self._is_rewritten, member, victims), 0.5)
                 for member in victims:
-                    member.life, member.is_damaged = member.life + 1, False
+                    member.incarnation, member.is_damaged = member.incarnation + 1, False
 
     def _damage_only_member(self, planned: PlannedFault, rng: random.Random, member: ChaosMember) -> None:
         """Flips a bit under a running member. It is restored later, as the record may have no other copy (D24)."""
@@ -474,7 +474,7 @@ class Injector:
                 if -victim.wait() not in CRASH_SIGNALS:
                     self._check_exit(victim)
                 victim.start()
-        with member.line() as line:
+        with member.open_channel() as line:
             token = log_in(line, "root", CALL_SECONDS) if self._cluster.epoch.auth else ()
             MaintenanceStub(line).Defragment(DefragmentRequest(), metadata=token, timeout=HEAL_SECONDS)
         return True
@@ -498,7 +498,7 @@ class Injector:
                 self._hold_fault(planned)
                 Patience("end of the dispute").until(partial(data_faults.settle_dispute, self._cluster), 0.5)
                 for member in members:
-                    member.life, member.is_damaged = member.life + 1, False
+                    member.incarnation, member.is_damaged = member.incarnation + 1, False
 
     def _delete_files(self, planned: PlannedFault, rng: random.Random) -> None:
         """Deletes files under one or all members, and kills the members once they have saved them."""
@@ -615,7 +615,7 @@ class Injector:
                 place = (member.folder if name == "wal" and member.setup.wal_dir else member.data_dir) / name
                 with self._active_fault(planned.kind, f"{member.name}, {place.name}"):
                     member.kill()
-                    with closed(place, rng):
+                    with inaccessible(place, rng):
                         self._hold_fault(planned)
                         self._expect_refusal(member, "without the right to its files", EXIT_UNUSABLE)
                     member.start()

@@ -50,7 +50,7 @@ class Rule:
 
 
 RETRANSMISSION_SECONDS = 0.2
-FREE = Rule()
+NO_FAULT = Rule()
 
 
 def listen_host(member: int) -> str:
@@ -74,7 +74,7 @@ class Proxy:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def rule(self, sender: int, receiver: int) -> Rule:
-        return self._rules.get((sender, receiver), FREE)
+        return self._rules.get((sender, receiver), NO_FAULT)
 
     async def add(self, member: int) -> None:
         """Opens the links between a member and all others."""

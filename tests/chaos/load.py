@@ -123,14 +123,14 @@ class Record:
             return min(one for one in self.acknowledged if one >= moment) - moment
 
 
-def lean(message: Message) -> None:
+def digest_large_values(message: Message) -> None:
     """Replaces each large value with its digest, which preserves equality and keeps the record small."""
     if message.ByteSize() < LARGE_BYTES:
         return
     for one_field, content in message.ListFields():
         if one_field.type == one_field.TYPE_MESSAGE:
             for one in (content,) if isinstance(content, Message) else content:
-                lean(one)
+                digest_large_values(one)
         elif one_field.name == "value" and len(content) >= LARGE_BYTES:
             message.value = content[:KEPT_BYTES] + hashlib.sha256(content).digest()  # type: ignore[attr-defined]
 
@@ -158,7 +158,7 @@ class Session:
 
     def connect_to(self, member: ChaosMember) -> None:
         self.close()
-        self.member, self._channel = member, member.line()
+        self.member, self._channel = member, member.open_channel()
 
     def close(self) -> None:
         if self._channel is not None:
@@ -182,7 +182,7 @@ class Session:
         """Reads a range with RangeStream, after not reading for some time. The history records it as a Range."""
         return self._exchange("RangeStream", request, CALL_SECONDS + 2 * stall_seconds, stall_seconds)
 
-    def insist(self, request: Message, *repeated: EtcdError) -> Any:
+    def call_with_retries(self, request: Message, *repeated: EtcdError) -> Any:
         """Retries a request and returns its response. The `repeated` errors show that an attempt has succeeded."""
         attempts: list[Operation] = []
 
@@ -198,7 +198,7 @@ class Session:
 
     def _exchange(self, rpc: str, request: Message, seconds: float, stall_seconds: float = 0.0) -> Operation:
         assert self.member is not None and self._channel is not None
-        life, login, tokens = self.member.life, (self.member.name, self._user), self._record.tokens
+        life, login, tokens = self.member.incarnation, (self.member.name, self._user), self._record.tokens
         operation = Operation(self.name, request, time.monotonic())
         seconds = max(seconds, self._record.min_call_seconds)
         sent, status = "Authenticate", "OK"
@@ -210,7 +210,7 @@ class Session:
             operation.response = _send(self._channel, rpc, request, stall_seconds, timeout=seconds, metadata=token)
             operation.outcome = Outcome.OK
             operation.returned = time.monotonic()
-            if self.member.life == life and not self.member.is_damaged:
+            if self.member.incarnation == life and not self.member.is_damaged:
                 operation.session = f"{self.name}/{self.member.name}/{life}"
         except grpc.RpcError as error:
             operation.error, now = str(error.details()), time.monotonic()
@@ -230,9 +230,9 @@ class Session:
     def _keep(self, operation: Operation) -> None:
         if not isinstance(operation.request, _IN_HISTORY) or NEVER_SENT in operation.error:
             return  # the call constrains nothing in the history
-        lean(operation.request)
+        digest_large_values(operation.request)
         if operation.response is not None:
-            lean(operation.response)
+            digest_large_values(operation.response)
         with self._record.lock:
             self._record.history.operations.append(operation)
             if operation.outcome is Outcome.OK and isinstance(operation.request, (Put, Delete, Txn)):
@@ -400,7 +400,7 @@ class Watcher(threading.Thread):
     def _watch_on(self, member: ChaosMember) -> None:
         """Runs one stream, and records its error unless this watcher has ended it."""
         rpc, invoked, code = "Authenticate", time.monotonic(), grpc.StatusCode.OK
-        with member.line() as line:
+        with member.open_channel() as line:
             try:
                 seconds = max(CALL_SECONDS, self._record.min_call_seconds)
                 token = log_in(line, "root", seconds) if self._record.auth else ()
@@ -445,7 +445,7 @@ class Watcher(threading.Thread):
             self._call.cancel()
 
     def _take(self, watch: Watch, response: rpc_pb2.WatchResponse) -> None:
-        lean(response)
+        digest_large_values(response)
         with self._record.lock:
             if not watch.responses:
                 self._record.history.watches.append(watch)

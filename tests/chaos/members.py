@@ -1,7 +1,7 @@
 """The members under test: real processes, each with its own view of the network, clock, log buffer and disk.
 
 Member numbers are never reused, so the replacement for a member that lost its log buffer gets a new number. A member's
-`life` counts the starts of its process, because a restart ends a session of serializable reads.
+`incarnation` counts the starts of its process, because a restart ends a session of serializable reads.
 """
 
 from __future__ import annotations
@@ -93,8 +93,8 @@ class ChaosMember(NodeProcess):
     disk: Disk | None = None
     certificates: Certificates | None = None
     metrics_port: int = 0
-    life: int = 0
-    #: Whether the process may replace itself for a repair, which `life` does not count.
+    incarnation: int = 0
+    #: Whether the process may replace itself for a repair, which `incarnation` does not count.
     is_damaged: bool = False
     stopped: bool = False
     #: Held by faults that must not overlap on the same member.
@@ -145,10 +145,10 @@ class ChaosMember(NodeProcess):
             command = [part for part in command if part not in newer]
         return [*LIMITED, *self._program(), *command[1:]]
 
-    def line(self) -> grpc.Channel:
+    def open_channel(self) -> grpc.Channel:
         """Opens a client channel to this member."""
         if self.certificates is not None:
-            return self.certificates.line(self.endpoint, _ANY_SIZE)
+            return self.certificates.open_channel(self.endpoint, _ANY_SIZE)
         return channel(self.endpoint, _ANY_SIZE)
 
     def get(self, path: str) -> tuple[int, str]:
@@ -181,7 +181,7 @@ class ChaosMember(NodeProcess):
             file.write(seconds.to_bytes(8, sys.byteorder, signed=True))
 
     def start(self) -> None:
-        self.life += 1
+        self.incarnation += 1
         self.stopped = False
         super().start()
 
@@ -351,7 +351,7 @@ class ChaosCluster:
             target = self.members[turn % len(self.members)]
             if not target.running or target.stopped:
                 return False
-            with target.line() as line:
+            with target.open_channel() as line:
                 token = log_in(line, "root", CALL_SECONDS) if self.epoch.auth else ()
                 return request(Service(rpc_pb2_grpc.ClusterStub(line), SimpleNamespace(metadata=token)))
 

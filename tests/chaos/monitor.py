@@ -62,5 +62,5 @@ def _check_memory(member: ChaosMember, record: Record) -> None:
     if limit_mib and not member.setup.previous_release and process is not None and process.returncode is None:
         used_mib = resident_bytes(Path(f"/proc/{process.pid}")) >> 20
         if used_mib > limit_mib:
-            text = f"{member.name} uses {used_mib} MiB in run {member.life} of its process ({member.setup})"
+            text = f"{member.name} uses {used_mib} MiB in run {member.incarnation} of its process ({member.setup})"
             record.problems.append(Contradiction("MEMORY_WITHIN_LIMIT", text))

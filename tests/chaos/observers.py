@@ -121,7 +121,7 @@ class Observers:
         for member in self._cluster.members:
             session.connect_to(member)
             for request in (Range(key=ALL, range_end=ALL), self._range_at(revision)):
-                answer = session.insist(request)
+                answer = session.call_with_retries(request)
             contents[member.name] = [one.SerializeToString() for one in answer.kvs]
             self._count(answer)
         if len({tuple(one) for one in contents.values()}) != 1:

@@ -9,7 +9,7 @@ from tests.chaos import api_clients, copies
 from tests.chaos.configuration import Epoch
 from tests.chaos.faults import Injector
 from tests.chaos.load import Record
-from tests.chaos.schedule import Kind, Struck
+from tests.chaos.schedule import InjectedFault, Kind
 from tests.support.combined.coverage import PROBES, Coverage
 from tests.support.histories.checker import Checked
 
@@ -32,7 +32,7 @@ class Totals:
     skipped: int = 0
     overlapping: int = 0
     """Faults that were injected while at least two others were active."""
-    most_at_once: int = 0
+    max_concurrent: int = 0
     longest_gap: float = 0.0
     gap_by_kind: dict[Kind, float] = field(default_factory=dict)
     longest_recovery: float = 0.0
@@ -63,7 +63,7 @@ class Totals:
         for one in struck:
             others = sum(other is not one and other.began <= one.began < other.ended for other in struck)
             self.overlapping += others + 1 >= MIN_OVERLAPPING_FAULTS
-            self.most_at_once = max(self.most_at_once, others + 1)
+            self.max_concurrent = max(self.max_concurrent, others + 1)
         for start, end in record.gaps(began, healed):
             self.longest_gap = max(self.longest_gap, end - start)
             for one in struck:
@@ -83,7 +83,7 @@ class Totals:
         self.watch_events += checked.watch_events
         self.bookmarks += checked.bookmarks
 
-    def add_finding(self, rule: str, text: str, struck: list[Struck]) -> None:
+    def add_finding(self, rule: str, text: str, struck: list[InjectedFault]) -> None:
         """Records a violation, which stops the run."""
         faults = "\n".join(f"  {one.began:.2f}-{one.ended:.2f} {one.kind}: {one.detail}" for one in struck)
         self.rules.append(rule)
@@ -117,7 +117,7 @@ def table(totals: Totals) -> str:
         f"seed {totals.seed}, {totals.seconds:.0f} s, {totals.rounds} rounds; {totals.skipped} faults skipped, whose "
         "targets others had taken",
         f"overlapping: {totals.overlapping} faults struck while two or more others stood, at most "
-        f"{totals.most_at_once} at once",
+        f"{totals.max_concurrent} at once",
         f"members that ended by themselves for their disk, and were started again: {totals.ended}",
         f"after the last fault of a round was healed, a write was acknowledged within {totals.longest_recovery:.1f} s",
         f"checked: {totals.writes} acknowledged writes, {totals.linearizable_reads} linearizable and "

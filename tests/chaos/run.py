@@ -83,7 +83,7 @@ class Settings:
     calm_seconds: float = 3.0
     """Time under load after each recovery. If 0, calls may time out or be unavailable even after the recovery."""
     round_seconds: float = ROUND_SECONDS
-    faults_a_round: int = FAULTS_PER_ROUND
+    faults_per_round: int = FAULTS_PER_ROUND
     only: frozenset[Kind] = frozenset()
     disks: bool = True
     session: Callable[[str, Record], Session] = Session
@@ -113,7 +113,7 @@ class Round:
 
     def play(self, deck: Deck) -> None:
         """Injects faults under load, heals them, and runs all checks."""
-        planned = plan_round(self.name, deck, self._settings.round_seconds, self._settings.faults_a_round)
+        planned = plan_round(self.name, deck, self._settings.round_seconds, self._settings.faults_per_round)
         self.began, self._record.min_call_seconds = time.monotonic(), 0.0
         self._copies.start()
         with self.injector.long_round_trips(), self._observers:

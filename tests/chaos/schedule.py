@@ -103,7 +103,7 @@ class PlannedFault:
 
 
 @dataclass
-class Struck:
+class InjectedFault:
     """A fault that was injected."""
 
     kind: Kind

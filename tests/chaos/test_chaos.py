@@ -24,17 +24,26 @@ from raftkv_node.store.errors import NO_SPACE, TOO_MANY_REQUESTS
 
 from tests.chaos import disks
 from tests.chaos.configuration import Epoch, Medium, MemberSetup, draw_epoch
-from tests.chaos.disks import Disk, Trouble
+from tests.chaos.disks import Disk, DiskFault
 from tests.chaos.errors import NO_RESPONSE, Failure, explanation
-from tests.chaos.faults import closed, together
+from tests.chaos.faults import combine_rules, inaccessible
 from tests.chaos.injected_bugs import PLANTS
-from tests.chaos.links import FREE, Links, Rule, link_host, listen_host
-from tests.chaos.load import LARGE_BYTES, Client, lean
+from tests.chaos.links import NO_FAULT, Links, Rule, link_host, listen_host
+from tests.chaos.load import LARGE_BYTES, Client, digest_large_values
 from tests.chaos.members import LIMITED, ChaosMember, build_clock, free_peer_port
 from tests.chaos.report import table
 from tests.chaos.response_counters import compare
 from tests.chaos.run import Settings, run
-from tests.chaos.schedule import LARGE_VALUE_KINDS, SECONDS, SPACE_KINDS, Deck, Kind, Struck, plan_round, usable_kinds
+from tests.chaos.schedule import (
+    LARGE_VALUE_KINDS,
+    SECONDS,
+    SPACE_KINDS,
+    Deck,
+    InjectedFault,
+    Kind,
+    plan_round,
+    usable_kinds,
+)
 from tests.support.combined import thresholds
 from tests.support.combined.coverage import never_ran
 from tests.support.histories.checker import Contradiction
@@ -67,7 +76,7 @@ def test_a_minute_of_faults_causes_no_data_loss_or_inconsistency() -> None:
     assert not totals.findings, f"seed {seed}:\n{table(totals)}\n" + "\n".join(totals.findings)
     assert totals.injected == totals.survived
     assert totals.injected.total() > 16, table(totals)
-    assert totals.most_at_once >= 3, table(totals)
+    assert totals.max_concurrent >= 3, table(totals)
     assert totals.writes > 50 and totals.linearizable_reads > 20 and totals.watch_events > 100, table(totals)
     assert totals.bookmarks > 5, table(totals)
     assert not never_ran(totals.coverage.counts, ("paused entry", "authorized call", "archive restored", "cutover"))
@@ -82,7 +91,7 @@ def test_members_of_two_releases_survive_faults_together() -> None:
         SEEDS.randrange(1 << 32),
         epochs=(Epoch(members, rounds=1, replica="promote"),),
         round_seconds=8.0,
-        faults_a_round=4,
+        faults_per_round=4,
         only=frozenset({Kind.KILL_ONE, Kind.STOP_LEADER, Kind.LINK_CUT, Kind.KILL_COPIERS}),
         disks=False,
         calm_seconds=0,
@@ -98,7 +107,7 @@ def test_single_member_survives_faults() -> None:
         1,
         epochs=(Epoch((MemberSetup(),), rounds=1),),
         round_seconds=6.0,
-        faults_a_round=5,
+        faults_per_round=5,
         only=frozenset({Kind.KILL_ONE, Kind.STOP_LEADER, Kind.DISK_FAILING, Kind.DISK_STALLED, Kind.LINK_SLOW}),
         disks=not NO_DISKS,
         calm_seconds=0,
@@ -131,7 +140,7 @@ def test_chaos_finds_the_injected_bug(name: str) -> None:
         clients=(Client,) * 6,
         calm_seconds=0,
         round_seconds=8.0,
-        faults_a_round=6,
+        faults_per_round=6,
         only=only,
         disks=False,
         **PLANTS[name],
@@ -218,7 +227,7 @@ def test_a_member_of_a_release_gets_only_the_flags_that_it_knows() -> None:
 @pytest.mark.parametrize("rpc", ["Put", "Lock"])
 def test_an_error_requires_a_matching_fault_or_limit(rpc, code, message, epoch, faults, cause) -> None:
     failure = Failure(ChaosMember("n1", Path(), 0, 0), "root", rpc, 0.0, 0.01, code, message)
-    assert explanation(failure, epoch, faults and [Struck(kind, 0.0) for kind in faults]) == cause
+    assert explanation(failure, epoch, faults and [InjectedFault(kind, 0.0) for kind in faults]) == cause
 
 
 @pytest.mark.parametrize(
@@ -226,9 +235,9 @@ def test_an_error_requires_a_matching_fault_or_limit(rpc, code, message, epoch, 
 )
 def test_a_storage_error_requires_an_earlier_fault_on_the_same_member(message, kind) -> None:
     failure = Failure(ChaosMember("n1", Path(), 0, 0), "root", "Defragment", 1.0, 2.0, StatusCode.UNAVAILABLE, message)
-    assert explanation(failure, Epoch(), [Struck(kind, 2.0, members=("n1",))])
+    assert explanation(failure, Epoch(), [InjectedFault(kind, 2.0, members=("n1",))])
     for other_kind, began, member in ((Kind.DISK_SLOW, 2.0, "n1"), (kind, 4.0, "n1"), (kind, 2.0, "n2")):
-        assert not explanation(failure, Epoch(), [Struck(other_kind, began, members=(member,))])
+        assert not explanation(failure, Epoch(), [InjectedFault(other_kind, began, members=(member,))])
 
 
 # -- links -----------------------------------------------------------------------------------------------------------
@@ -273,7 +282,7 @@ def test_a_one_way_partition_holds_back_data_in_that_direction_only() -> None:
         assert silent(two)
         two.sendall(b"other way")
         assert one.recv(100) == b"other way"
-        links.set([(1, 2)], FREE)
+        links.set([(1, 2)], NO_FAULT)
         assert two.recv(100) == b"held"
 
 
@@ -308,8 +317,8 @@ def test_a_slow_link_adds_latency_and_limits_bandwidth() -> None:
 
 
 def test_link_rules_of_concurrent_faults_are_combined() -> None:
-    assert together([]) == FREE
-    both = together([Rule(delay_ms=5, bytes_per_second=10), Rule(cut=True, delay_ms=7, loss=0.5)])
+    assert combine_rules([]) == NO_FAULT
+    both = combine_rules([Rule(delay_ms=5, bytes_per_second=10), Rule(cut=True, delay_ms=7, loss=0.5)])
     assert both == Rule(cut=True, delay_ms=12, loss=0.5, bytes_per_second=10)
 
 
@@ -354,7 +363,7 @@ def test_a_permission_fault_denies_file_access_and_then_restores_it(tmp_path: Pa
     file.chmod(0o640)
     before = [(one.stat().st_mode, one.stat().st_uid) for one in (tmp_path / "data", inside, file)]
     read = [*LIMITED, "cat", str(file)]
-    with closed(tmp_path / "data", random.Random(seed)):
+    with inaccessible(tmp_path / "data", random.Random(seed)):
         assert subprocess.run(read, capture_output=True, check=False).returncode != 0
     assert subprocess.run(read, capture_output=True, check=True).stdout == b"kept"
     assert before == [(one.stat().st_mode, one.stat().st_uid) for one in (tmp_path / "data", inside, file)]
@@ -365,7 +374,7 @@ def test_large_values_are_recorded_as_distinct_digests() -> None:
         response = rpc_pb2.WatchResponse()
         response.events.add().kv.value = value
         response.events.add().prev_kv.value = b"small"
-        lean(response)
+        digest_large_values(response)
         return response
 
     large = event(b"a" * LARGE_BYTES)
@@ -388,7 +397,7 @@ def disk(tmp_path: Path) -> Iterator[Disk]:
 
 
 def test_slowfs_delays_each_flush_by_the_configured_time(disk: Disk) -> None:
-    with (disk.mount / "file").open("wb", buffering=0) as file, disk.trouble(Trouble(flush_ms=50)):
+    with (disk.mount / "file").open("wb", buffering=0) as file, disk.inject(DiskFault(flush_ms=50)):
         time.sleep(0.1)
         began = time.monotonic()
         for _ in range(10):
@@ -398,7 +407,7 @@ def test_slowfs_delays_each_flush_by_the_configured_time(disk: Disk) -> None:
 
 
 def test_slowfs_fails_only_the_configured_number_of_flushes(disk: Disk) -> None:
-    with (disk.mount / "file").open("wb", buffering=0) as file, disk.trouble(Trouble(fail_flushes=2)):
+    with (disk.mount / "file").open("wb", buffering=0) as file, disk.inject(DiskFault(fail_flushes=2)):
         time.sleep(0.1)
         for _ in range(2):
             with pytest.raises(OSError, match="Input/output error"):
@@ -408,7 +417,7 @@ def test_slowfs_fails_only_the_configured_number_of_flushes(disk: Disk) -> None:
 
 def test_slowfs_returns_enospc_beyond_the_configured_free_space(disk: Disk) -> None:
     with (disk.mount / "file").open("wb", buffering=0) as file:
-        with disk.trouble(Trouble(room_bytes=5000)):
+        with disk.inject(DiskFault(free_bytes=5000)):
             time.sleep(0.1)
             file.write(bytes(4096))
             with pytest.raises(OSError, match="No space left"):
@@ -422,7 +431,7 @@ def test_slowfs_returns_enospc_beyond_the_configured_free_space(disk: Disk) -> N
 def test_slowfs_stalls_flushes_and_nothing_else(disk: Disk) -> None:
     with (disk.mount / "file").open("wb", buffering=0) as file:
         flushing = threading.Thread(target=os.fsync, args=(file.fileno(),))
-        with disk.trouble(Trouble(stalled=True)):
+        with disk.inject(DiskFault(stalled=True)):
             time.sleep(0.1)
             flushing.start()
             flushing.join(QUIET_SECONDS)

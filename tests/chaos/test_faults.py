@@ -23,10 +23,10 @@ def test_a_member_killed_between_two_generations_keeps_its_data_without_its_log_
     record = Record()
     with running_cluster(Epoch((MemberSetup(Medium.MEMORY),)), Settings(1)) as cluster:
         (member,) = cluster.members
-        with member.line() as line:
+        with member.open_channel() as line:
             KVStub(line).Put(PutRequest(key=b"k", value=b"acknowledged"), timeout=CALL_SECONDS)
         member.kill()
-        with member.disk.trouble(disks.Trouble(flush_ms=500)):
+        with member.disk.inject(disks.DiskFault(flush_ms=500)):
             member.start()
             wait_until("prepared manifest", lambda: read_manifest(member.data_dir).state is State.PREPARED)
             member.freeze()
@@ -35,5 +35,5 @@ def test_a_member_killed_between_two_generations_keeps_its_data_without_its_log_
         assert injector.injected_faults and not injector.problems
         cluster.wait_healthy()
         assert " row=8 " in member.log_text()
-        with member.line() as line:
+        with member.open_channel() as line:
             assert KVStub(line).Range(RangeRequest(key=b"k"), timeout=CALL_SECONDS).kvs[0].value == b"acknowledged"

@@ -27,7 +27,7 @@ def program() -> str:
     return shutil.which("helm") or str(installed(_PACKAGE) / "helm")
 
 
-def why_not() -> str | None:
+def missing_prerequisite() -> str | None:
     """Why charts cannot be rendered here, or None."""
     try:
         program()

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.chart.helm import Release, RenderError, render, why_not
+from tests.chart.helm import Release, RenderError, missing_prerequisite, render
 from tests.chart.values import EVERYTHING
 from tools.debian import unpacked
 
-pytestmark = pytest.mark.skipif(why_not() is not None, reason=why_not() or "")
+pytestmark = pytest.mark.skipif(missing_prerequisite() is not None, reason=missing_prerequisite() or "")
 
 
 @pytest.fixture(scope="module")

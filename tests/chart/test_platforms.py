@@ -7,9 +7,9 @@ import pytest
 import yaml
 from raftkv_operator.resources.network_policy import OPERATOR_PODS_VARIABLE, operator_peer
 
-from tests.chart.helm import CHART, helm, render, why_not
+from tests.chart.helm import CHART, helm, missing_prerequisite, render
 
-pytestmark = pytest.mark.skipif(why_not() is not None, reason=why_not() or "")
+pytestmark = pytest.mark.skipif(missing_prerequisite() is not None, reason=missing_prerequisite() or "")
 LABEL_VALUE = re.compile(r"[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?")
 
 

@@ -10,11 +10,11 @@ import pytest
 import yaml
 from raftkv_operator.arguments import LEASE_VARIABLE
 
-from tests.chart.helm import CHART, Release, RenderError, helm, render, why_not
+from tests.chart.helm import CHART, Release, RenderError, helm, missing_prerequisite, render
 from tests.chart.values import EVERYTHING
 
 ROOT = Path(__file__).parents[2]
-pytestmark = pytest.mark.skipif(why_not() is not None, reason=why_not() or "")
+pytestmark = pytest.mark.skipif(missing_prerequisite() is not None, reason=missing_prerequisite() or "")
 OPENSHIFT = "security.openshift.io/v1"
 
 

@@ -11,7 +11,7 @@ from raftkv_client import Client, PermissionDenied, Tls, Unavailable
 from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
 
 from tests.support.client.clusters import endpoints, make_member, members
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.machine import free_ports
 from tests.support.server.processes import Cluster, channel
 
@@ -71,7 +71,7 @@ def test_client_logs_in_again_after_a_member_restart(guarded: Cluster) -> None:
 
 
 def test_mutual_tls_requires_a_client_certificate_and_a_trusted_ca(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     server, mine = authority.pair("server"), authority.pair("client")
     member = make_member("n1", tmp_path / "n1", *free_ports(2))
     address = f"https://{member.endpoint}"

@@ -13,7 +13,7 @@ import pytest
 from raftkv_client import protocol
 
 from tests.support.client.clusters import endpoints
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.server.processes import START_SECONDS, Cluster
 from tools import client_protocol
 
@@ -26,7 +26,7 @@ PRINTED = ("b'blue'", "PUT b'config/colour' b'green'", "b'10.0.0.7:80 ready'", "
 def run_examples(under_test: Cluster, folder: Path, python: str, first: str = "", **environment: str) -> None:
     """Runs the README examples in order, as one script. The certificates are loaded but not used to connect."""
     assert len(EXAMPLES) > 8
-    Authority(folder).pair("client")
+    CertificateAuthority(folder).pair("client")
     text = "\n".join([first, *EXAMPLES]).replace("demo:2379", ",".join(endpoints(under_test)))
     command = [python, "-c", text]
     done = subprocess.run(

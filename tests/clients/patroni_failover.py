@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.clients.patroni_members import TTL_SECONDS, Database
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import Cluster, NodeProcess, cluster, wait_until
 
@@ -114,7 +114,7 @@ def without_each_member(store: Cluster, primary: Database) -> None:
 
 def main(folder: Path, *, secure: bool) -> None:
     databases: list[Database] = []
-    authority = Authority(folder)
+    authority = CertificateAuthority(folder)
     authority.pair("server")
     with cluster(folder, 3, "adr", (), SecureMember if secure else NodeProcess) as store:
         address: dict[str, Any] = {"hosts": [one.endpoint for one in store.members]}

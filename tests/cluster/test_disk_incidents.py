@@ -91,7 +91,7 @@ def test_the_procedure_salvages_a_disk_and_its_undrained_buffer(
 ) -> None:
     pause, stop, stopped, manifest, start, finished, report, release, restore, wait = procedures.SALVAGE.steps()
     trial, marker = new_cluster("demo", replicas=1), os.urandom(32)
-    trial.found()
+    trial.create()
     _put(trial, (b"/overwritten", marker), (b"/overwritten", b"current"))
     with trial.under_more_writes() as load:
         cluster_id, host = trial.status()["clusterID"], trial.host_of("demo-1-0")

@@ -42,7 +42,7 @@ def _forwarded(kubectl: Kubectl, service: str) -> Iterator[str]:
 @pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
 def test_port_forward_reaches_a_member(tls: bool, kubectl: Kubectl, new_cluster: NewCluster, tmp_path: Path) -> None:
     trial = new_cluster("forwarded", replicas=1, **({"tls": {}} if tls else {}))
-    trial.found()
+    trial.create()
     options = ["--command-timeout=60s", "--dial-timeout=60s"]
     if tls:
         ca = tmp_path / "ca.crt"
@@ -94,7 +94,7 @@ def test_a_backup_on_a_node_local_claim_is_restored(kubectl: Kubectl, new_cluste
     # Unless the operator prevents it, the scheduler now binds the first member's disk away from the backup.
     elsewhere = {"weight": 100, "preference": _on_host("NotIn", host)}
     scheduling = {**ONE_PER_HOST, "nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [elsewhere]}}
-    new_cluster("restored", scheduling=scheduling, bootstrap={"restore": {"backup": backup}}).found()
+    new_cluster("restored", scheduling=scheduling, bootstrap={"restore": {"backup": backup}}).create()
     check_writes(member_pods(kubectl, "restored"), load.writer.history)
 
 
@@ -151,6 +151,6 @@ def test_all_pods_run_under_a_resource_quota(kubectl: Kubectl, new_cluster: NewC
         kubectl.run("wait", "rkvbs/archive", "--for=condition=Archiving", f"--timeout={START_SECONDS:.0f}s")
     kubectl.apply(resource("RaftKVBackup", "last", "limited", deletionPolicy="Delete"))
     kubectl.run("wait", "rkvb/last", "--for=condition=Complete", f"--timeout={START_SECONDS:.0f}s")
-    new_cluster("restored", bootstrap={"restore": {"backup": "last"}}, **spec).found()
+    new_cluster("restored", bootstrap={"restore": {"backup": "last"}}, **spec).create()
     check_writes(member_pods(kubectl, "restored"), load.writer.history)
     kubectl.run("delete", "rkvb/last", f"--timeout={START_SECONDS:.0f}s")  # a pod deletes the file

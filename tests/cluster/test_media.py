@@ -112,7 +112,7 @@ def test_a_cluster_in_memory_stops_when_most_hosts_crash_and_recovers_on_request
     kubectl: Kubectl, new_cluster: NewCluster
 ) -> None:
     trial = new_cluster("forgetful", logBuffer=MEMORY, scheduling=ONE_PER_HOST)
-    trial.found()
+    trial.create()
     # The leader has every acknowledged write. `under_writes` would count the retained disks of the lost members.
     with under_load(kubectl, trial.name):
         survivor = trial.leader()

@@ -66,7 +66,7 @@ def _run_seed(kubectl: Kubectl, seed: int) -> None:
     )
     trial.apply()
     with _rejecting_anonymous_calls(trial):
-        trial.found()
+        trial.create()
         client, pods = client_of(kubectl, trial.name), sorted(trial.pods())
         with trial.under_more_writes(connect=client):
             for _ in range(ROUNDS_PER_SEED):

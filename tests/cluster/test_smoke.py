@@ -50,7 +50,7 @@ def test_no_write_is_lost_by_scaling_a_host_crash_and_a_restore(
     print(f"{len(history.acknowledged)} writes were acknowledged, longest gap {history.longest_gap_seconds():.1f} s")
 
     restored = new_cluster("restored", replicas=1, logBuffer=DISK, bootstrap={"restore": {"backup": backup}})
-    restored.found()
+    restored.create()
     saved = history.of_cluster(trial.status()["clusterID"], revision)
     assert saved
     check_writes(member_pods(kubectl, restored.name), History(saved, history.maybe))

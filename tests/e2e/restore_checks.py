@@ -89,7 +89,7 @@ def check_saved(trial: Trial, old: str, *histories: History) -> None:
     saved = Trial(
         trial.kubectl, f"{trial.name}-saved", replicas=1, logBuffer=DISK, bootstrap={"restore": {"backup": last}}
     )
-    saved.found()
+    saved.create()
     try:
         for one in histories:
             history = History(one.of_cluster(old), one.maybe, prefix=one.prefix)

@@ -22,12 +22,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 def test_orphaned_members_keep_serving_and_are_adopted_without_a_restart(kubectl, new_cluster):
     trial = new_cluster("orphaned", tls={}, auth={})
-    trial.found()
+    trial.create()
     with trial.under_more_writes(connect=client_of(kubectl, trial.name)):
         pods = trial.pods()
         kubectl.run("delete", "rkv", trial.name, "--cascade=orphan", "--timeout=120s")
         trial.wait_for_writes()
-        trial.found()
+        trial.create()
         assert trial.pods() == pods
     trial.remove()
     assert not trial.claims(), "the new resource controls the members, so whenDeleted applies again"
@@ -45,7 +45,7 @@ def test_the_procedure_recovers_a_deleted_namespace_with_undrained_log_buffers(k
             return shell(command, {"kubectl ": place, **(placeholders or {})})
 
         trial = Trial(inside, "demo", storage={}, tls={}, auth={})
-        trial.found()
+        trial.create()
         with trial.under_more_writes(connect=client_of(inside, "demo")) as load:
             run(retain)
         cluster_id, claims = trial.status()["clusterID"], inside.get("pvc")["items"]

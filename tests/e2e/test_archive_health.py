@@ -21,7 +21,7 @@ def test_a_schedule_reports_drills_and_progress(kubectl, new_cluster):
     claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
     kubectl.apply({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": _CLAIM}, "spec": claim})
     trial = new_cluster("drilled", replicas=1, logBuffer=DISK, auth={})
-    trial.found()
+    trial.create()
 
     def condition(name, kind):
         conditions = kubectl.get("rkvbs", name).get("status", {}).get("conditions", ())

@@ -44,7 +44,7 @@ def test_cert_manager_issues_renews_and_fails(
     assert not trial.status().get("readyReplicas"), "no member starts without a certificate"
     issuer = {"apiVersion": f"{GROUP}/v1", "kind": "Issuer", "metadata": {"name": "company"}}
     kubectl.apply({**issuer, "spec": {"ca": {"secretName": "company"}}})
-    trial.found()
+    trial.create()
     pods = trial.pods()
     with trial.under_more_writes(connect=tls_client(kubectl, trial.name)) as load:
         before = _certificates(trial)

@@ -7,14 +7,17 @@ from collections.abc import Iterator
 import pytest
 import yaml
 
-from tests.chart.helm import CHART, helm, why_not
+from tests.chart.helm import CHART, helm, missing_prerequisite
 from tests.e2e.host_control import EXISTING, own_namespace, require_disposable_cluster
 from tests.e2e.kube import NAME, SAMPLE, START_SECONDS, Kubectl, playground, settled, wait_until
 
 _SPACE = "raftkv-system"
 _RELEASE = "raftkv"
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(why_not() is not None, reason=why_not() or "")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(missing_prerequisite() is not None, reason=missing_prerequisite() or ""),
+]
 
 
 @pytest.fixture(scope="module")

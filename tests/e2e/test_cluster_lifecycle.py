@@ -28,7 +28,7 @@ def test_a_recreated_cluster_adopts_its_retained_disks(new_cluster: NewCluster) 
     assert trial.claims() == disks
     place = {"volume": {"claimName": "backups", "path": "never-read.db"}}
     trial.resource["spec"]["bootstrap"] = {"restore": {"from": place}}
-    trial.found()
+    trial.create()
     assert trial.claims() == disks
     assert trial.status_contains("has no effect", "adopted the disks of an earlier cluster with the same name")
     check_writes(member_pods(trial.kubectl, trial.name), history)

@@ -29,7 +29,7 @@ def file_sizes(trial):
 
 def test_the_operator_shrinks_every_member_under_writes_without_a_restart(kubectl, new_cluster):
     trial = new_cluster(NAME, logBuffer=DISK)
-    trial.found()
+    trial.create()
     service = kubectl.get("service", NAME)["spec"]["clusterIP"]
     with grpc.insecure_channel(f"{service}:{CLIENT_PORT}") as channel:
         kv = rpc_pb2_grpc.KVStub(channel)

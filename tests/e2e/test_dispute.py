@@ -20,7 +20,7 @@ def test_d31_the_advised_annotation_ends_a_dispute_without_replacing_a_member(tm
     with own_hosts(tmp_path, 3) as kubectl:
         kubectl.run("label", "node", "--all", "for-split=yes")
         trial = Trial(kubectl, "split", "for-split")
-        trial.found()
+        trial.create()
         claims, (backend,) = trial.claims(), trial.volume_of("split-1-0").rglob("backend")
         trial.scale(0)
         trial.wait("hibernation", lambda: not trial.pods())

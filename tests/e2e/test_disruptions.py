@@ -26,7 +26,7 @@ def running(kubectl: Kubectl) -> Iterator[Trial]:
     """A cluster of three with log buffers."""
     trial = Trial(kubectl, "disrupted")
     trial.resource["spec"]["storage"]["size"] = "1Gi"
-    trial.found()
+    trial.create()
     yield trial
     trial.remove()
 

@@ -25,7 +25,7 @@ def test_a_restore_in_place_stops_no_member_until_it_has_the_key(
         secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}}
         kubectl.apply({**secret, "stringData": {"keys.txt": new_key()}})
     trial = new_cluster("sealed", replicas=1, logBuffer=DISK)
-    trial.found()
+    trial.create()
     old, pod = trial.status()["clusterID"], kubectl.get("pod", "sealed-1-0")["metadata"]["uid"]
     with writing(trial) as writer:
         history = writer.stop()

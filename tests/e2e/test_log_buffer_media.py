@@ -64,7 +64,7 @@ def test_a_buffer_in_memory_survives_a_crash_and_an_eviction_but_not_a_killed_po
 
 def test_a_cluster_that_loses_most_buffers_in_memory_offers_a_recovery(new_cluster: NewCluster) -> None:
     trial = new_cluster("forgetful", logBuffer=MEMORY)
-    trial.found()
+    trial.create()
     survivor, lost = trial.leader(), trial.followers()
     for pod in lost:
         trial.signal(pod, signal.SIGSTOP)

@@ -158,7 +158,7 @@ def test_disks_copied_to_another_namespace_become_a_separate_cluster(hosts: Kube
 def test_a_disk_copied_under_another_name_bootstraps_a_separate_cluster(hosts: Kubectl) -> None:
     """Follows docs/backup.md: one claim is copied with a new name and labels, and the copy's spec requests recovery."""
     original = Trial(hosts, "first", "for-lost", logBuffer=DISK)
-    original.found()
+    original.create()
     history, old = written(hosts, "first"), original.status()["clusterID"]
     check_writes(member_pods(hosts, "first"), history)
     original.scale(0)  # cp is not atomic, so the files must not change
@@ -171,7 +171,7 @@ def test_a_disk_copied_under_another_name_bootstraps_a_separate_cluster(hosts: K
     original.wait("the original", original.matches_spec)
     copy = Trial(hosts, "second", "for-lost", logBuffer=DISK, recovery={"clusterID": old, "member": "second-3"})
     with original.under_more_writes(prefix="/meanwhile/"):
-        copy.found()
+        copy.create()
         original.check_no_member_replaced()
     check_writes(member_pods(hosts, "second"), history)
     assert copy.status()["identity"]["givenUp"] == original.status()["clusterID"] == old != copy.status()["clusterID"]

@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 def test_creation_restart_and_scale_in_cause_no_warning(new_cluster):
     trial = new_cluster("quiet", logBuffer=DISK)
-    trial.found()
+    trial.create()
     trial.patch({"pod": {"annotations": {"raftkv.dev/restarted-at": "now"}}})
     trial.wait("the restart", trial.matches_spec)
     trial.scale(1)

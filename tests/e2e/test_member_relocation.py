@@ -26,7 +26,7 @@ def placed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trial]:
     with own_hosts(tmp_path_factory.mktemp("playground"), 6) as kubectl:
         kubectl.run("label", "node", "--all", "for-placed=yes")
         trial = Trial(kubectl, "placed", "for-placed")
-        trial.found()
+        trial.create()
         yield trial
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chart.helm import CHART, helm, why_not
+from tests.chart.helm import CHART, helm, missing_prerequisite
 from tests.e2e.host_control import EXISTING
 from tests.e2e.kube import Kubectl, ScenarioError, playground
 from tests.e2e.trials import Trial
@@ -15,7 +15,7 @@ from tests.e2e.trials import Trial
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.long,
-    pytest.mark.skipif(why_not() is not None, reason=why_not() or ""),
+    pytest.mark.skipif(missing_prerequisite() is not None, reason=missing_prerequisite() or ""),
     pytest.mark.skipif(EXISTING is not None, reason="installs its own operator on a playground"),
 ]
 POD = "single-1-0"
@@ -33,7 +33,7 @@ def namespaced(tmp_path: Path) -> Iterator[Kubectl]:
 
 def test_a_drain_completes_neither_before_nor_during_a_restart(namespaced: Kubectl) -> None:
     kubectl, trial = namespaced, Trial(namespaced, "single", replicas=1)
-    trial.found()
+    trial.create()
     host, before = trial.host_of(POD), trial.pods()
     trial.wait("a current revision", lambda: kubectl.get("sts", "single-1")["status"]["updatedReplicas"] == 1, 60)
 

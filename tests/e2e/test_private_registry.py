@@ -48,7 +48,7 @@ def test_members_backups_and_restores_pull_with_the_secret(
         kubectl.apply({**backup, "spec": {"cluster": "private", "to": {"volume": {"claimName": _CLAIM}}}})
         kubectl.run("wait", "rkvb/private", "--for=condition=Complete", "--timeout=180s")
         again = new_cluster("pulled", replicas=1, image=image, bootstrap={"restore": {"backup": "private"}})
-        again.found()
+        again.create()
     later = {**load.writer.history.acknowledged, **load.writer.history.maybe}
     may = {key: value for key, value in later.items() if key not in saved}
     check_writes(member_pods(kubectl, "pulled"), History(saved, may))

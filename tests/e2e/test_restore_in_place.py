@@ -47,7 +47,7 @@ def _volume(kubectl: Kubectl) -> None:
 
 def test_a_healthy_cluster_is_restored_in_place_from_a_backup(new_cluster: Callable[..., Trial]) -> None:
     trial = new_cluster("regret", logBuffer=DISK)
-    trial.found()
+    trial.create()
     old, disks = trial.status()["clusterID"], trial.claims()
     with writing(trial) as writer:
         backup, revision = save(trial.kubectl, trial.name)
@@ -72,7 +72,7 @@ def test_a_healthy_cluster_is_restored_in_place_to_a_point_in_time(
     kubectl: Kubectl, new_cluster: Callable[..., Trial]
 ) -> None:
     trial = new_cluster("earlier", replicas=1, logBuffer=DISK)
-    trial.found()
+    trial.create()
     old = trial.status()["clusterID"]
     kubectl.apply(resource("RaftKVBackupSchedule", "earlier", trial.name, archive={"every": "1s"}))
     kubectl.run("wait", "rkvbs/earlier", "--for=condition=Archiving", f"--timeout={START_SECONDS:.0f}s")

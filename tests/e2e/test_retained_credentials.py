@@ -19,10 +19,10 @@ def test_clients_keep_their_credentials_until_the_disks_are_deleted(kubectl, new
 
     storage = {"retentionPolicy": {"whenDeleted": "Retain"}}
     trial = new_cluster("kept", replicas=1, logBuffer=DISK, storage=storage, tls={}, auth={})
-    trial.found()
+    trial.create()
     connect = client_of(kubectl, "kept")
     trial.remove()
-    trial.found()
+    trial.create()
     with trial.under_more_writes(connect=connect):
         trial.wait_for_writes()
     trial.patch({"storage": {"retentionPolicy": {"whenDeleted": "Delete"}}})

@@ -43,7 +43,7 @@ def test_a_cluster_under_writes_is_saved_to_s3_and_restored_from_there(
     assert before and place.startswith("s3://backups/prod/uploaded/")
     restore = {"from": {"s3": {**bucket, "path": place.removeprefix("s3://backups/")}}}
     again = new_cluster("downloaded", logBuffer=DISK, bootstrap={"restore": restore})
-    again.found()
+    again.create()
     later = {key: value for key, value in {**history.acknowledged, **history.maybe}.items() if key not in before}
     check_writes(member_pods(kubectl, again.name), History(before, later))
     assert place in again.status()["identity"]["origin"]

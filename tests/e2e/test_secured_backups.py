@@ -69,7 +69,7 @@ def test_a_secured_cluster_is_backed_up_archived_and_restored(
     """The restored cluster requires the same kinds of credentials."""
     spec = {"logBuffer": DISK, **GUARDS[guard]}
     trial = new_cluster(f"asks-{guard}", **spec)
-    trial.found()
+    trial.create()
     with trial.under_more_writes(connect=client_of(kubectl, trial.name)) as load:
         acknowledged = load.writer.history.acknowledged
         saved = dict(acknowledged)
@@ -92,7 +92,7 @@ def test_a_secured_cluster_is_backed_up_archived_and_restored(
         (f"log-{guard}", {"from": {"volume": {"claimName": claim, "path": place}}}, archived),
     ):
         again = new_cluster(name, replicas=1, bootstrap={"restore": source}, **spec)
-        again.found()
+        again.create()
         may = {key: value for key, value in {**history.acknowledged, **history.maybe}.items() if key not in must}
         check_writes(member_pods(kubectl, name), History(must, may), client_of(kubectl, name))
         again.remove()

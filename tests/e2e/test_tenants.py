@@ -30,7 +30,7 @@ def test_a_declared_quota_rejects_a_write_and_the_audit_log_names_its_user(
     kubectl: Kubectl, new_cluster: Callable[..., Trial]
 ) -> None:
     trial = new_cluster(NAME, replicas=1, auth=AUTH)
-    trial.found()
+    trial.create()
     before = trial.pods()
     trial.patch({"audit": {"writePrefixes": [PREFIX], "readPrefixes": [PREFIX]}})
     trial.wait("a restart", lambda: trial.pods() != before and trial.matches_spec())

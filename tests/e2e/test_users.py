@@ -24,7 +24,7 @@ AUTH = {
 
 def test_an_application_connects_with_its_secret(kubectl: Kubectl, new_cluster: Callable[..., Trial]) -> None:
     trial = new_cluster("users", auth=AUTH)
-    trial.found()
+    trial.create()
     with trial.under_more_writes(connect=client_of(kubectl, "users")):
         password = _connect_with_nothing_but_the_secret(kubectl)
         # The operator can still transfer leadership and restart members when authentication is enabled.

@@ -67,7 +67,7 @@ class Trial:
         Afterwards, the cluster must match its spec, and every member must have every acknowledged write. The options
         are those of ``under_load``.
         """
-        self.found()
+        self.create()
         with self.under_more_writes(**options) as load:
             yield load
 
@@ -75,7 +75,7 @@ class Trial:
         """Applies the custom resource."""
         self.kubectl.apply(self.resource)
 
-    def found(self) -> None:
+    def create(self) -> None:
         """Creates the cluster and waits for its members."""
         self.apply()
         self.wait("members", self.matches_spec, ALL_START_SECONDS)

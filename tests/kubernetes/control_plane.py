@@ -18,7 +18,7 @@ from typing import Any
 import yaml
 
 from tests.e2e.kube import Kubectl
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.machine import free_ports
 from tools.conda import installed
 
@@ -77,7 +77,7 @@ class ApiServer(Process):
 
     def __init__(self, folder: Path, endpoints: Sequence[str], extra: Sequence[str] = ()) -> None:
         folder.mkdir(parents=True, exist_ok=True)
-        authority = Authority(folder)
+        authority = CertificateAuthority(folder)
         serving, signing = authority.pair("kube-apiserver"), authority.pair("service-accounts")
         (port,) = free_ports(1)
         self.url = f"https://127.0.0.1:{port}"

@@ -24,7 +24,7 @@ import grpc
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
 
 from tests.kubernetes.control_plane import START_SECONDS, ApiServer, running
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.machine import free_ports
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, cluster
@@ -197,7 +197,7 @@ def hosted_tenants(folder: Path, mode: str = "adr", etcd: Path | None = None) ->
 
     If `etcd` is set, the members run that binary and have no quotas. `mode` must then be "disk".
     """
-    authority = Authority(folder)
+    authority = CertificateAuthority(folder)
     server, client = authority.pair("server"), authority.pair(KUBERNETES)
     # An API server cannot log in with a password, so its certificate identifies it. The other tenants use plaintext.
     tls = ("--client-cert-auth", f"--trusted-ca-file={authority.file}")

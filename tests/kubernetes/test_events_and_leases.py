@@ -18,7 +18,7 @@ import pytest
 
 from tests.e2e.kube import ROOT
 from tests.kubernetes.control_plane import COMPACTION_SECONDS, START_SECONDS, ApiServer, Process, programs, running
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.machine import free_ports
 from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import RAFTKV, cluster, wait_until
@@ -38,7 +38,7 @@ class Stores:
     def __init__(self, directory: Path, buffers: Path) -> None:
         self._directory, self._buffers = directory, buffers
         (directory / "etcd").mkdir()
-        self._ca = Authority(directory / "etcd")
+        self._ca = CertificateAuthority(directory / "etcd")
         server, _ = self._ca.pair("server"), self._ca.pair("peer")
         self._client = self._ca.pair("apiserver-etcd-client", serves=False)
         self.etcd_url, etcd_peer_url, *urls = (f"https://127.0.0.1:{port}" for port in free_ports(11))

@@ -15,7 +15,7 @@ from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.resources import member, network_policy, shared
 from raftkv_operator.resources.common import Owner
 
-from tests.chart.helm import render, why_not
+from tests.chart.helm import missing_prerequisite, render
 from tests.chart.values import EVERYTHING
 from tests.e2e.kube import ROOT, wait_until
 from tests.kubernetes.control_plane import ApiServer
@@ -138,7 +138,7 @@ def test_manifests_and_samples_are_accepted_without_a_warning(served: ApiServer)
     served.kubectl.run(*tried, str(ROOT / "deploy" / "samples"))
 
 
-@pytest.mark.skipif(why_not() is not None, reason=why_not() or "")
+@pytest.mark.skipif(missing_prerequisite() is not None, reason=missing_prerequisite() or "")
 @pytest.mark.parametrize(
     "values",
     [{}, {**EVERYTHING, "deletionProtection": {"enabled": True}}, {"namespaces": ["default"]}],

@@ -13,7 +13,7 @@ from raftkv_operator.observe.interfaces import CLAIMS, PODS
 from raftkv_operator.observe.object_views import PodView
 
 from tests.support.operator.hosts import HOSTS
-from tests.support.operator.state_machine import LOG_BUFFERS, MEMBER, OPERATIONS, SETTINGS, Life
+from tests.support.operator.state_machine import LOG_BUFFERS, MEMBER, OPERATIONS, SETTINGS, ClusterHistory
 from tests.support.operator.world import NAME, World, quorum, raft_voters, sample, settled
 
 pytestmark = pytest.mark.slow
@@ -27,9 +27,9 @@ HARDSHIPS = st.one_of(
     st.tuples(st.just("kill_pod"), MEMBER),
     st.tuples(st.just("fail"), MEMBER),
     st.tuples(st.just("lose"), MEMBER),
-    st.tuples(st.just("miss"), MEMBER),
+    st.tuples(st.just("report_missing_buffer"), MEMBER),
     st.tuples(st.just("edit"), st.integers(1, 3)),
-    st.tuples(st.just("go_back"), st.just(0)),
+    st.tuples(st.just("roll_back"), st.just(0)),
     st.tuples(st.just("edit_badly"), st.just(0)),
     st.tuples(st.just("share_hosts"), st.just(0)),
     st.tuples(st.just("drain"), MEMBER),
@@ -38,13 +38,13 @@ HARDSHIPS = st.one_of(
     st.tuples(st.just("name_member"), MEMBER),
     st.tuples(st.just("host_dies"), MEMBER),
     st.tuples(st.just("host_returns"), MEMBER),
-    st.tuples(st.just("host_goes"), MEMBER),
+    st.tuples(st.just("remove_host"), MEMBER),
     st.tuples(st.just("delete_claim"), MEMBER),
-    st.tuples(st.just("wish_disks"), st.sampled_from([1, 2])),
+    st.tuples(st.just("change_storage_class"), st.sampled_from([1, 2])),
     st.tuples(st.just("pause"), st.booleans()),
-    st.tuples(st.just("stop_by_hand"), MEMBER),
+    st.tuples(st.just("stop_manually"), MEMBER),
     st.tuples(st.just("crash_after"), st.integers(1, 6)),
-    st.tuples(st.just("look"), st.just(0)),
+    st.tuples(st.just("decide_and_suspend"), st.just(0)),
     st.tuples(st.just("act_late"), st.just(0)),
 )
 """What people and fate do to hosts, disks, images and StatefulSets: the operator may give up only what is lost."""
@@ -60,10 +60,10 @@ def _live(
     world = settled(replicas, local_disks) if created else World(sample(replicas))
     for host in HOSTS[max(hosts, replicas) :]:
         world.remove_host(host)
-    life = Life(world, world.operator())
+    life = ClusterHistory(world, world.operator())
     for operation in operations:
         life.do(operation)
-    life.leave_alone()
+    life.check_convergence()
     return world
 
 
@@ -107,7 +107,7 @@ BUFFER_CHANGES = st.one_of(
     st.tuples(st.sampled_from(["pass", "wait"]), st.integers(1, 30)),
     st.tuples(st.sampled_from(["kill_pod", "force_delete_pod", "fail", "heal", "host_dies", "host_returns"]), MEMBER),
     st.tuples(st.sampled_from(["scale", "crash_before", "crash_after"]), st.integers(1, 5)),
-    st.tuples(st.sampled_from(["hibernate", "look", "act_late", "lose_status"]), st.just(0)),
+    st.tuples(st.sampled_from(["hibernate", "decide_and_suspend", "act_late", "lose_status"]), st.just(0)),
 )
 
 
@@ -117,7 +117,7 @@ def test_a_log_buffer_change_converges_unless_a_majority_loses_its_buffers(
     rounds: list[list[tuple[str, int]]], buffers: list[int]
 ) -> None:
     world = settled(3)
-    life = Life(world, world.operator())
+    life = ClusterHistory(world, world.operator())
     for buffer, operations in zip(buffers, rounds, strict=False):
         for operation in (("change_buffer", buffer), *operations):
             life.do(operation)
@@ -131,7 +131,7 @@ def test_a_log_buffer_change_converges_unless_a_majority_loses_its_buffers(
         life.do(("pass", 20))
         assert not raft.leader, "a cluster never continues without the entries of a majority"
         return
-    life.leave_alone()
+    life.check_convergence()
     expected = world.spec.replicas if world.spec.buffer_claim_suffix else 0
     assert sum(claim["metadata"]["name"].startswith("buffer-") for claim in world.of(CLAIMS)) == expected
     places = {PodView.read(pod).log_buffer.after_moves(0).place for pod in world.of(PODS)}
@@ -140,7 +140,7 @@ def test_a_log_buffer_change_converges_unless_a_majority_loses_its_buffers(
 
 def test_a_new_member_does_not_take_the_host_of_a_hibernated_member() -> None:
     losses = [("delete_claim", 2), ("delete_claim", 1), ("drain", 6), ("pass", 7)]
-    _live([*losses, ("stop_by_hand", 4), ("hibernate", 1), ("pass", 2)], 5, created=True, hosts=5, local_disks=True)
+    _live([*losses, ("stop_manually", 4), ("hibernate", 1), ("pass", 2)], 5, created=True, hosts=5, local_disks=True)
 
 
 @settings(max_examples=20, **SETTINGS)
@@ -149,11 +149,11 @@ def test_deletion_leaves_no_objects_after_random_edits_and_faults(
     operations: list[tuple[str, int]], created: bool
 ) -> None:
     world = settled(3) if created else World(sample(3))
-    life = Life(world, world.operator())
+    life = ClusterHistory(world, world.operator())
     for operation in operations:
         life.do(operation)
     if world.of(CLAIMS) and "identity" not in world.status:
-        life.leave_alone()  # disks are deleted only after they have been adopted
+        life.check_convergence()  # disks are deleted only after they have been adopted
     world.delete_cluster()
     world.crash_at, world.fail_next = None, []
     world.refusals.clear()

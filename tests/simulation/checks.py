@@ -63,7 +63,7 @@ class Checks:
         """Counts an event for the report."""
         self.counts[what] = self.counts.get(what, 0) + times
 
-    def demand(self, rule: str, condition: bool, detail: str) -> None:
+    def require(self, rule: str, condition: bool, detail: str) -> None:
         if not condition:
             raise Violation(rule, detail)
 
@@ -90,9 +90,9 @@ class Checks:
                 if index and self.committed_in[index] < raft.term:
                     has = raft.term_at(index) == self.committed[index]
                     detail = f"leader {node.id} of term {raft.term} has {raft.term_at(index)} at {index}, committed is "
-                    self.demand("LEADER_COMPLETENESS", has, f"{detail}{self.committed[index]}")
+                    self.require("LEADER_COMPLETENESS", has, f"{detail}{self.committed[index]}")
         else:
-            self.demand("ELECTION_SAFETY", known == node.id, f"term {raft.term}: {known} and {node.id}")
+            self.require("ELECTION_SAFETY", known == node.id, f"term {raft.term}: {known} and {node.id}")
 
     def entries_match(self, node: SimNode, entries: Iterable[Entry]) -> None:
         """Entries with the same term and index are identical and follow identical logs."""
@@ -111,7 +111,7 @@ class Checks:
                 committed = min(raft.commit_index, len(self.committed) - 1)
                 own = committed and (raft.term_at(raft.commit_index) == raft.term)
                 detail = f"leader {node.id} of term {raft.term} appends at {entry.index}, commit {raft.commit_index}"
-                self.demand("OWN_TERM_BEFORE_CHANGE", bool(own), detail)
+                self.require("OWN_TERM_BEFORE_CHANGE", bool(own), detail)
 
     def committed_entries(self, node: SimNode, nodes: dict[int, SimNode]) -> None:
         """Members agree on committed entries, and an entry that a leader commits is durable on a quorum."""
@@ -122,12 +122,12 @@ class Checks:
             term = raft.term_at(index)
             if index < len(self.committed):
                 detail = f"index {index}: term {self.committed[index]} was committed, {node.id} has {term}"
-                self.demand("COMMITTED_IMMUTABLE", self.committed[index] == term, detail)
+                self.require("COMMITTED_IMMUTABLE", self.committed[index] == term, detail)
                 continue
-            self.demand("COMMIT_MONOTONIC", index == len(self.committed), f"{node.id} commits {index} out of order")
+            self.require("COMMIT_MONOTONIC", index == len(self.committed), f"{node.id} commits {index} out of order")
             self.on_quorum(node, nodes, index, term)
             own = raft.role != Role.LEADER or raft.term_at(raft.commit_index) == raft.term
-            self.demand("COMMIT_OWN_TERM", own, f"leader {node.id} of term {raft.term} commits up to term {term}")
+            self.require("COMMIT_OWN_TERM", own, f"leader {node.id} of term {raft.term} commits up to term {term}")
             self.committed.append(term)
             self.committed_in.append(raft.term)
 
@@ -140,7 +140,7 @@ class Checks:
             # the configuration may have changed with this very turn: it was committed under the one before
             before = node.raft.committed_configuration[1]
             held = self.held_by(before, holders)
-        self.demand("COMMITTED_ON_QUORUM", held, f"index {index} of term {term} is durable on {sorted(holders)} only")
+        self.require("COMMITTED_ON_QUORUM", held, f"index {index} of term {term} is durable on {sorted(holders)} only")
 
     @staticmethod
     def held_by(configuration: Configuration, holders: set[int]) -> bool:
@@ -153,12 +153,12 @@ class Checks:
         now = Marks(node.incarnation, raft.commit_index, raft.term, raft.applied_index)
         before = self.marks.get(node.id, Marks())
         if before.incarnation == node.incarnation:
-            self.demand("TERM_MONOTONIC", now.term >= before.term, f"{node.id}: {before.term} to {now.term}")
-            self.demand("COMMIT_MONOTONIC", now.commit >= before.commit, f"{node.id}: {before.commit} to {now.commit}")
+            self.require("TERM_MONOTONIC", now.term >= before.term, f"{node.id}: {before.term} to {now.term}")
+            self.require("COMMIT_MONOTONIC", now.commit >= before.commit, f"{node.id}: {before.commit} to {now.commit}")
             detail = f"{node.id}: {before.applied} to {now.applied}"
-            self.demand("APPLIED_MONOTONIC", now.applied >= before.applied, detail)
+            self.require("APPLIED_MONOTONIC", now.applied >= before.applied, detail)
         detail = f"{node.id} has applied {now.applied}, committed {now.commit}, its log ends at {raft.last_index}"
-        self.demand("INDEXES_IN_ORDER", now.applied <= now.commit <= raft.last_index, detail)
+        self.require("INDEXES_IN_ORDER", now.applied <= now.commit <= raft.last_index, detail)
         self.marks[node.id] = now
 
     def started(self, node: SimNode) -> None:
@@ -177,7 +177,7 @@ class Checks:
     def vote(self, voter: int, term: int, candidate: int) -> None:
         known = self.votes.setdefault((voter, term), candidate)
         rule = NO_VOTE_TWICE_AFTER_RING_LOSS if voter in self.ringless else "VOTE_ONCE"
-        self.demand(rule, known == candidate, f"{voter} in term {term}: {known} and {candidate}")
+        self.require(rule, known == candidate, f"{voter} in term {term}: {known} and {candidate}")
 
     # -- what is applied -------------------------------------------------------------------------------------
 
@@ -185,10 +185,10 @@ class Checks:
         """Every member applies the same entries; every request once, and never one that was refused."""
         for entry in entries:
             known = self.chains.setdefault(entry.index, entry.term)
-            self.demand("STATE_MACHINE_SAFETY", known == entry.term, f"index {entry.index} at {node.id}")
+            self.require("STATE_MACHINE_SAFETY", known == entry.term, f"index {entry.index} at {node.id}")
             if entry.type or not entry.data:
                 continue
             for request in entry.data.decode().split("|"):
                 first = self.requests.setdefault(request, entry.index)
-                self.demand("M16_APPLIED_ONCE", first == entry.index, f"{request} at {first} and {entry.index}")
-                self.demand("M16_REJECTED", request not in self.rejected, f"{request} was refused, but is applied")
+                self.require("M16_APPLIED_ONCE", first == entry.index, f"{request} at {first} and {entry.index}")
+                self.require("M16_REJECTED", request not in self.rejected, f"{request} was refused, but is applied")

@@ -172,7 +172,7 @@ class ClientWorld(World):
         if call.method in (Method.PUT, Method.TXN):
             expected = self.checks.answers[call.payload]
             detail = f"{node.id} answers {answer}, expected {expected}"
-            self.checks.demand("ACKNOWLEDGED", plain(answer) == expected, detail)
+            self.checks.require("ACKNOWLEDGED", plain(answer) == expected, detail)
             self.require_min_revision(node, call, answer.header.revision - 1)
         else:
             self.compactions += call.method == Method.COMPACT
@@ -181,7 +181,7 @@ class ClientWorld(World):
 
     def require_min_revision(self, node: MemberNode, call: Call, revision: int) -> None:
         detail = f"{node.id} answers {call.payload!r} at {revision}, {call.floor} was known before"
-        self.checks.demand("LINEARIZABLE", revision >= call.floor, detail)
+        self.checks.require("LINEARIZABLE", revision >= call.floor, detail)
 
     def range_answered(self, node: MemberNode, call: Call, message: bytes) -> None:
         request = rpc_pb2.RangeRequest.FromString(call.payload)
@@ -209,9 +209,9 @@ class ClientWorld(World):
             if call.method in (Method.PUT, Method.TXN):
                 self.checks.refused.add(call.payload)
                 known = call.payload not in self.checks.answers
-                self.checks.demand("M16_REJECTED", known, f"{call.payload!r} is refused, but is in the log")
+                self.checks.require("M16_REJECTED", known, f"{call.payload!r} is refused, but is in the log")
 
-    def forgotten(self, node: Any) -> None:
+    def drop_calls_of(self, node: Any) -> None:
         """Drops the pending calls of a process that has exited. Its watchers move to other members."""
         self.calls = {number: call for number, call in self.calls.items() if call.node != node.id}
         for number, watcher in list(self.streams.items()):

@@ -134,7 +134,7 @@ class MemberWorld(ClientWorld):
     def seconds(self) -> float:
         return self.now * self.setup.unit_milliseconds / 1000
 
-    def reach(self, node: Any, point: str) -> None:
+    def crash_point(self, node: Any, point: str) -> None:
         """A crash point. Crashes, especially power cuts, are more likely in the middle of a write."""
         self.points[point] = self.points.get(point, 0) + 1
         faults = self.setup.faults
@@ -171,8 +171,8 @@ class MemberWorld(ClientWorld):
     def later(self, node: Any, low: int, high: int, action: Callable[..., None], *arguments: Any) -> None:
         self.at(self.rng.randint(low, high), self.act_in, node, node.incarnation, action, arguments)
 
-    def forgotten(self, node: Any) -> None:
-        super().forgotten(node)
+    def drop_calls_of(self, node: Any) -> None:
+        super().drop_calls_of(node)
         for other in self.nodes.values():
             if other.up:
                 self.member(other).peer_disconnected(node.id)
@@ -198,11 +198,11 @@ class MemberWorld(ClientWorld):
         self.member(node).tick()
 
     def faults(self) -> None:
-        if self.strikes("blackout", self.setup.faults.blackout):
+        if self.fault_occurs("blackout", self.setup.faults.blackout):
             self.note("the power of all machines is cut")
             self.blackouts += 1
             self.cut_power(self.nodes)
-        if self.setup.zones and self.strikes("zone", self.setup.faults.zone_loss):
+        if self.setup.zones and self.fault_occurs("zone", self.setup.faults.zone_loss):
             self.lose_zone(self.zone_of(self.rng.choice(sorted(self.nodes))))
         super().faults()
 

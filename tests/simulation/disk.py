@@ -51,7 +51,7 @@ def _is_backend(name: str) -> bool:
 class SimFiles(Traced):
     """The log's file operations in one generation. Each operation is a crash point."""
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: MemberDirectory) -> None:
         self._place = place
         self._segments: dict[int, int] = {}
         """Start LSNs of the open segments, including those that are being written next to a suspect segment."""
@@ -60,7 +60,7 @@ class SimFiles(Traced):
         super().__init__(place.folder, place.disk, Trace())
 
     def _done(self, what: str) -> None:
-        self._place.reach(f"after {what.split(maxsplit=1)[0]}")
+        self._place.crash_point(f"after {what.split(maxsplit=1)[0]}")
 
     def _opened(self, fd: int, path: Path) -> int:
         self._segments.pop(fd, None)
@@ -92,9 +92,9 @@ class SimFiles(Traced):
             self._place.copied(self._segments[fd] + end - SEGMENT_HEADER_BYTES)
         super().pwrite(fd, data, offset)
         if fd in self._segments and offset:
-            self._place.reach("after zeros" if zeros else "after records")
+            self._place.crash_point("after zeros" if zeros else "after records")
         elif fd in self._buffers:
-            self._place.reach("after records")
+            self._place.crash_point("after records")
 
     def fsync(self, fd: int) -> None:
         if fd in self._segments:
@@ -109,7 +109,7 @@ class SimFiles(Traced):
 class SimRing:
     """A ring whose appends and headers may be cut off between any two of their stores, flushes and fences."""
 
-    def __init__(self, place: Place, path: str, *arguments: Any) -> None:
+    def __init__(self, place: MemberDirectory, path: str, *arguments: Any) -> None:
         self._place = place
         self._ring = Ring(path, *arguments)
         self._recording = self._ring.record()
@@ -143,12 +143,12 @@ class Batch(NamedTuple):
     """The size of the ring's data area."""
 
 
-class Place:
+class MemberDirectory:
     """One member's directory, across restarts."""
 
     def __init__(self, folder: Path, reach: Callable[[str], None], rng: random.Random) -> None:
         self.folder = folder
-        self.reach = reach
+        self.crash_point = reach
         self._rng = rng
         (folder / "data").mkdir(parents=True)
         (folder / "pmem").mkdir()
@@ -198,7 +198,7 @@ class Place:
     def crash_point_in_ring(self, point: str, before: int) -> None:
         """A crash point inside a ring operation."""
         try:
-            self.reach(point)
+            self.crash_point(point)
         except CrashError:
             assert self._mapped is not None
             self._cut_at = self._rng.randint(before, len(self._mapped[1]))

@@ -79,7 +79,7 @@ class SimEnvironment(MemberEnvironment):
         def observed_ready() -> Ready:
             taken = ready()
             world.observe(node, taken)
-            world.reach(node, "before messages")
+            world.crash_point(node, "before messages")
             return taken
 
         if compiled("raftkv_node.raft.core"):

@@ -33,46 +33,46 @@ class SimPeers:
         self.requests: list[Any] = []
         self.responses: list[Any] = []
         self.dropped: set[int] = set()
-        self.judged: set[int] = set()
+        self.accepted_peers: set[int] = set()
         """Peers whose handshake this incarnation of the member has accepted."""
 
     @property
     def connected(self) -> frozenset[int]:
-        return self._node.world.linked(self._node.id) & self.judged
+        return self._node.world.linked(self._node.id) & self.accepted_peers
 
     def send(self, messages: Sequence[Message]) -> None:
         node = self._node
         for message in messages:
-            if message.to not in self.judged:
+            if message.to not in self.accepted_peers:
                 continue
             node.world.checks.promised(node, message)
             node.world.send(message)
-            node.world.reach(node, f"after {MessageType(message.type).name}")
+            node.world.crash_point(node, f"after {MessageType(message.type).name}")
 
     def forward(self, to: int, request_id: int, method: int, message: bytes, user: str = "") -> bool:
         """Ask another member on a client's behalf."""
         node = self._node
         if to not in self.connected:
             return False
-        node.world.post(node.id, to, "asked", node.id, node.incarnation, request_id, method, message, user)
+        node.world.post(node.id, to, "peer_request", node.id, node.incarnation, request_id, method, message, user)
         return True
 
     def respond(self, connection: tuple[int, int], request_id: int, status: int, message: bytes) -> None:
         """Sends a response. A connection is identified by the requesting member and its incarnation."""
         member, life = connection
-        self._node.world.post(self._node.id, member, "answered", life, request_id, status, message)
+        self._node.world.post(self._node.id, member, "peer_response", life, request_id, status, message)
 
     def set_members(self, urls: Mapping[int, str]) -> None: ...
     def refuse_removed(self, removed: Any) -> None: ...
 
     def disconnect(self, members: Iterable[int]) -> None:
         """Ignores these peers until they repeat the handshake."""
-        self.judged.difference_update(members)
+        self.accepted_peers.difference_update(members)
 
     def tick(self, now: float) -> None:
         """Sends a handshake to each peer that is not connected."""
         member = self._node.member
-        for other in sorted(member.configuration.ids - {self._node.id} - self.judged):
+        for other in sorted(member.configuration.ids - {self._node.id} - self.accepted_peers):
             self._node.world.post(
                 self._node.id, other, "check_handshake", self._node.id, member.admission.hello(other).encode(), True
             )
@@ -90,12 +90,12 @@ class SimEngine:
     def reply(self, call_ids: Sequence[int], messages: Sequence[bytes]) -> None:
         for call_id, message in zip(call_ids, messages, strict=True):
             self._node.world.replied(self._node, call_id, message)
-        self._node.world.reach(self._node, "after replies")
+        self._node.world.crash_point(self._node, "after replies")
 
     def stream_send(self, messages: Sequence[tuple[int, bytes]]) -> list[int]:
         for call_id, message in messages:
             self._node.world.watched(call_id, message)
-        self._node.world.reach(self._node, "after events")
+        self._node.world.crash_point(self._node, "after events")
         return [self._queued(call_id) for call_id, _ in messages]
 
     def _queued(self, call_id: int) -> int:
@@ -157,13 +157,13 @@ class SimStore(Store):
     def _checked(self, result: ApplyResult) -> ApplyResult:
         if not self.paused:
             self.node.world.checks.was_applied(self.node, *self._entry, result)
-        self.node.world.reach(self.node, "in a paused entry" if self.paused else "after apply")
+        self.node.world.crash_point(self.node, "in a paused entry" if self.paused else "after apply")
         return result
 
     def replace(self, other: Store) -> Any:
         old = super().replace(other)
         self.node.world.checks.installed(self.node)
-        self.node.world.reach(self.node, "before swap")
+        self.node.world.crash_point(self.node, "before swap")
         return old
 
 
@@ -179,16 +179,16 @@ class InlineExecutor(Executor):
 class SimSink(SnapshotSink):
     """The production sink; the process may die before and after each of its transactions."""
 
-    reach: Callable[[str], None]
+    crash_point: Callable[[str], None]
 
     def _write(self) -> None:
-        self.reach("in snapshot chunk")
+        self.crash_point("in snapshot chunk")
         super()._write()
-        self.reach("in snapshot chunk")
+        self.crash_point("in snapshot chunk")
 
     def finish(self) -> Snapshot:
         snapshot = super().finish()
-        self.reach("after snapshot sync")
+        self.crash_point("after snapshot sync")
         return snapshot
 
 

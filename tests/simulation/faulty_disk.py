@@ -33,7 +33,7 @@ from raftkv_node.adr.ring_file import RING_SUFFIX
 from raftkv_node.server.peers import generations as openings
 
 from tests.simulation.checks import Violation
-from tests.simulation.disk import Place, SimFiles
+from tests.simulation.disk import MemberDirectory, SimFiles
 
 MAX_FAILED_DRAINS = 3
 """The number of consecutive failed drains after which the member exits."""
@@ -79,15 +79,15 @@ class DiskErrors:
     """The errors injected into one incarnation of a member."""
 
     ring: bool
-    given: list[DiskError] = field(default_factory=list)
+    injected: list[DiskError] = field(default_factory=list)
     phase: Phase = Phase.START
     failed_passes: int = 0
     """Consecutive passes that failed for a reason other than a full disk."""
 
-    def tied(self, error: BaseException | None) -> DiskError | None:
+    def injected_cause(self, error: BaseException | None) -> DiskError | None:
         """Returns the injected error that caused an exception, or None if it had another cause."""
         for cause in causes(error):
-            for one in self.given:
+            for one in self.injected:
                 if one.error is cause:
                     return one
         return None
@@ -128,7 +128,7 @@ Failing = Callable[[str, Path, float], int]
 class FailingFiles(SimFiles):
     """The log's file operations on a disk that fails intermittently. A later sync does not repair a failed one."""
 
-    def __init__(self, place: Place, errors: DiskErrors, fails: Failing, who: int) -> None:
+    def __init__(self, place: MemberDirectory, errors: DiskErrors, fails: Failing, who: int) -> None:
         self._errors, self._fails, self._who = errors, fails, who
         self._paths: dict[int, Path] = {}
         self._poisoned: set[int] = set()
@@ -139,7 +139,7 @@ class FailingFiles(SimFiles):
         number = self._fails(what, path, rare)
         if number:
             error = kind(number, "simulated", str(path))
-            self._errors.given.append(DiskError(error, what, path, self._errors.phase))
+            self._errors.injected.append(DiskError(error, what, path, self._errors.phase))
             raise error
 
     def _opened(self, fd: int, path: Path) -> int:

@@ -124,7 +124,7 @@ class HardwareNode(MemberNode):
         self._open = []
         self.up = False
         self.place.died(False)
-        self.world.forgotten(self)
+        self.world.drop_calls_of(self)
 
     def flush_now(self) -> None:
         """Everything that waits for the disk is written."""
@@ -165,9 +165,9 @@ class HardwareNode(MemberNode):
         if self._reported_error is not None:
             self._check_degraded_mode(log, self._reported_error)
 
-    def disk_complained(self, error: Exception) -> None:
+    def handle_disk_error(self, error: Exception) -> None:
         """The log must handle injected disk errors. Any other error is a bug."""
-        self._reported_error = self.errors.tied(error) if isinstance(error, OSError) else None
+        self._reported_error = self.errors.injected_cause(error) if isinstance(error, OSError) else None
         if self._reported_error is None:
             raise error
 

@@ -91,11 +91,11 @@ class HardwareWorld(MemberWorld):
     def ended(self, node: HardwareNode, violation: Violation) -> None:
         """Checks that a member's exit was caused by an injected disk error that allows an exit."""
         cause = violation.__cause__
-        error = node.errors.tied(cause)
+        error = node.errors.injected_cause(cause)
         if error is None or not isinstance(cause, LogError | Failure | OSError):
             raise violation
         detail = f"{node.id} ends by what it must survive: {error}: {cause}"
-        self.checks.demand("DISK_ERROR_SURVIVED", node.errors.may_exit(error), detail)
+        self.checks.require("DISK_ERROR_SURVIVED", node.errors.may_exit(error), detail)
         self.note(f"{node.id} ends after a disk error: {cause}")
         self.checks.count(f"ended by a disk error ({error.phase.name.lower()})")
         self.crash(node, self.rng.randint(20, 200))
@@ -103,7 +103,7 @@ class HardwareWorld(MemberWorld):
     def record_start(self, node: HardwareNode) -> None:
         """Records a successful start. Recovery has read all required data, so any bit rot was harmless."""
         if node.loss is Loss.RING:
-            self.checks.demand(
+            self.checks.require(
                 NO_VOTE_TWICE_AFTER_RING_LOSS,
                 not node.was_dirty,
                 f"{node.id} came up without the ring that it had promised on",
@@ -142,9 +142,9 @@ class HardwareWorld(MemberWorld):
     def faults(self) -> None:
         faults = self.setup.faults
         for kind in ("ring_loss", "rot", "restore", "move", "stop", "stall", "full", "broken", "clock"):
-            if self.strikes(kind, getattr(faults, kind)):
+            if self.fault_occurs(kind, getattr(faults, kind)):
                 getattr(self, f"fault_{kind}")(self.hardware_node(self.nodes[self.rng.choice(sorted(self.nodes))]))
-        if self.setup.zones and self.strikes("zone_gone", faults.zone_gone):
+        if self.setup.zones and self.fault_occurs("zone_gone", faults.zone_gone):
             self.fault_zone_gone()
         super().faults()
 

@@ -48,14 +48,14 @@ class LeaseNode(MemberNode):
         keep_alives.half_closed(call_id)
         self.turn()
 
-    def asked(self, sender: int, life: int, request_id: int, method: int, message: bytes, user: str) -> None:
+    def peer_request(self, sender: int, life: int, request_id: int, method: int, message: bytes, user: str) -> None:
         """Handles a request from a peer that considers this member the leader."""
         connection: Any = (sender, life)
         call = PeerCall(connection, request_id, method, self.member.peers, user)
         self.frontend.keep_alives.renew_forwarded(call, message, self.now_seconds())
         self.turn()
 
-    def answered(self, life: int, request_id: int, status: int, message: bytes) -> None:
+    def peer_response(self, life: int, request_id: int, status: int, message: bytes) -> None:
         """Handles a peer's response. A response to an earlier incarnation is lost with its connection."""
         if life == self.incarnation:
             self.member.peers.responses.append(ForwardedResponse(request_id, status, message))
@@ -159,13 +159,13 @@ class LeaseWorld(MemberWorld):
             return
         client, lease, sent = self.asked.pop(number)
         answer = rpc_pb2.LeaseKeepAliveResponse.FromString(message)
-        self.checks.demand("LEASE_ANSWERED", lease == answer.ID, f"{lease:x} is answered as {answer.ID:x}")
+        self.checks.require("LEASE_ANSWERED", lease == answer.ID, f"{lease:x} is answered as {answer.ID:x}")
         if answer.TTL:
             self.kept_alive += 1
             self.promise(lease, sent + answer.TTL)
             return
         gone = lease not in self.checks.model.leases
-        self.checks.demand("E2_ENDED_BY_THE_LOG", gone, f"lease {lease:x} is called gone, and is not")
+        self.checks.require("E2_ENDED_BY_THE_LOG", gone, f"lease {lease:x} is called gone, and is not")
         if self.held.get(client) == lease:
             self.held[client] = 0
 
@@ -182,7 +182,7 @@ class LeaseWorld(MemberWorld):
     def check_expiry(self, lease: int) -> None:
         ended, promised = self.ended.get(lease), self.promised.get(lease, 0.0)
         detail = f"lease {lease:x} has ended at {ended}, promised until {promised}"
-        self.checks.demand("E1_NEVER_EARLY", ended is None or ended >= promised, detail)
+        self.checks.require("E1_NEVER_EARLY", ended is None or ended >= promised, detail)
 
     # -- the end -------------------------------------------------------------------------------------------------------
 
@@ -194,7 +194,7 @@ class LeaseWorld(MemberWorld):
             leases = self.member(node).member.store.leases if node.up else None
             if leases is not None and node.id in self.leaders()[0].raft.configuration.ids:
                 left = (leases.ttls, leases.lease_of, leases.remaining)
-                self.checks.demand("STATE_MACHINE_SAFETY", not any(left), f"{node.id} has {left}")
+                self.checks.require("STATE_MACHINE_SAFETY", not any(left), f"{node.id} has {left}")
 
     def check_history(self) -> None:
         """Relies on the model alone, because lease expiry deletes keys without a client call."""

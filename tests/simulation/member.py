@@ -39,7 +39,7 @@ from raftkv_node.server.services.frontend import Frontend
 from raftkv_node.store import Store
 from raftkv_node.store.backend.snapshot import SnapshotSink
 
-from tests.simulation.disk import Place, SimFiles
+from tests.simulation.disk import MemberDirectory, SimFiles
 from tests.simulation.environment import SimEnvironment
 from tests.simulation.fakes import SimEngine, SimPeers, SimSink, SimStore, SimWorkers, StoreView
 from tests.simulation.log_model import DurableLogModel
@@ -73,7 +73,7 @@ class SimulatedWorld(Protocol):
     def seconds(self) -> float:
         """The present time."""
 
-    def reach(self, node: Any, point: str) -> None:
+    def crash_point(self, node: Any, point: str) -> None:
         """A point where the process may die."""
 
     def send(self, message: Message) -> None:
@@ -103,7 +103,7 @@ class SimulatedWorld(Protocol):
     def stream_ended(self, number: int) -> None:
         """A stream of watches is over."""
 
-    def forgotten(self, node: Any) -> None:
+    def drop_calls_of(self, node: Any) -> None:
         """Drops the pending calls of a process that has exited."""
 
 
@@ -117,7 +117,7 @@ class MemberNode:
         self.world = world
         self.rng = rng
         self.log = DurableLogModel()
-        self.place = Place(folder, self._crash_point, rng)
+        self.place = MemberDirectory(folder, self._crash_point, rng)
         self.machine = Machine()
         self.member: Member
         self.store = StoreView(self)
@@ -125,7 +125,7 @@ class MemberNode:
         self.incarnation = 0
         self.loses_power = False
         self.committed_index = 0
-        self._founding = founding
+        self._initial_configuration = founding
         self._open: list[Any] = []
         self._flush_due = False
         self._disk_mode = world.setup.slow_disks
@@ -166,7 +166,7 @@ class MemberNode:
         return self.member.raft
 
     def _crash_point(self, point: str) -> None:
-        self.world.reach(self, point)
+        self.world.crash_point(self, point)
 
     # -- life ----------------------------------------------------------------------------------------------------------
 
@@ -192,7 +192,7 @@ class MemberNode:
         self.member = Member(
             self._config,
             self._identity(),
-            self._founding,
+            self._initial_configuration,
             transport=engine,
             answers=answers,
             workers=workers,
@@ -263,7 +263,7 @@ class MemberNode:
         power = self.loses_power or self.rng.random() < self.world.setup.faults.power
         self.loses_power = False
         self.place.died(power)
-        self.world.forgotten(self)
+        self.world.drop_calls_of(self)
 
     # -- the turn ------------------------------------------------------------------------------------------------------
 
@@ -296,7 +296,7 @@ class MemberNode:
         def sink() -> SnapshotSink:
             made = open_sink()
             made.__class__ = SimSink
-            made.reach = self._crash_point  # type: ignore[attr-defined]
+            made.crash_point = self._crash_point  # type: ignore[attr-defined]
             self._open.append(made.close)
             return made
 
@@ -320,7 +320,7 @@ class MemberNode:
 
     def receive(self, message: Message) -> None:
         """Handles an incoming message."""
-        if message.sender in self._peers.judged:
+        if message.sender in self._peers.accepted_peers:
             self.member.step((message,))
         self.turn()
 
@@ -334,7 +334,7 @@ class MemberNode:
         if reason is not None:
             self.world.post(self.id, sender, "refused", self.id, reason, said.generation)
             return
-        self._peers.judged.add(sender)
+        self._peers.accepted_peers.add(sender)
         if first:
             self.world.post(
                 self.id, sender, "check_handshake", self.id, self.member.admission.hello(sender).encode(), False
@@ -353,11 +353,11 @@ class MemberNode:
 
     def peer_disconnected(self, other: int) -> None:
         """Handles a closed peer connection, for example after the peer's process has exited."""
-        self._peers.judged.discard(other)
+        self._peers.accepted_peers.discard(other)
 
     def handle_generations(self, by: int, openings: bytes) -> None:
         """Handles a peer's report of the generations that it has stored."""
-        if by in self._peers.judged:
+        if by in self._peers.accepted_peers:
             self.world.starting = self
             self.member.admission.handle_generations(by, openings)
             self.turn()
@@ -422,9 +422,9 @@ class MemberNode:
         """Runs a background pass. On a fault-free disk, any error is a bug."""
         error = log.background_pass()
         if error is not None:
-            self.disk_complained(error)
+            self.handle_disk_error(error)
 
-    def disk_complained(self, error: Exception) -> None:
+    def handle_disk_error(self, error: Exception) -> None:
         """Handles a failed log operation. Disks never fail in this world, so the failure is a bug in the log."""
         raise error
 

@@ -70,18 +70,18 @@ class MemberChecks(Checks):
         if not member.replica.installing:  # during an install, the durable state is ahead of the applied state
             ends = (log.first_index - 1, store.committed_index, store.applied_index, node.raft.commit_index)
             detail = f"{node.id}: released, in the backend, applied, committed are {ends}"
-            self.demand("INDEXES_IN_ORDER", list(ends) == sorted(ends), detail)
+            self.require("INDEXES_IN_ORDER", list(ends) == sorted(ends), detail)
         revision, compacted = store.revision, store.compact_revision
         incarnation, known, known_compacted = self.seen.get(node.id, (0, 0, 0))
         if incarnation == node.incarnation:
             detail = f"{node.id}: revision {known} to {revision}, compacted {known_compacted} to {compacted}"
-            self.demand("KEYS_MONOTONIC", revision >= known and compacted >= known_compacted, detail)
+            self.require("KEYS_MONOTONIC", revision >= known and compacted >= known_compacted, detail)
         self.seen[node.id] = (node.incarnation, revision, compacted)
 
     def acknowledged(self, node: MemberNode, payload: bytes) -> None:
         """A write is answered: it is committed, so that it was durable on a quorum (COMMITTED_ON_QUORUM, at commit)."""
         known = payload in self.answers
-        self.demand(
+        self.require(
             ACKNOWLEDGED_IMPLIES_DURABLE, known, f"{node.id} acknowledges {payload!r}, which no log has committed"
         )
 
@@ -91,12 +91,12 @@ class MemberChecks(Checks):
         """Every member applies the same entries; the model applies each of them once."""
         for entry in entries:
             known = self.chains.setdefault(entry.index, entry.term)
-            self.demand("STATE_MACHINE_SAFETY", known == entry.term, f"index {entry.index} at {node.id}")
+            self.require("STATE_MACHINE_SAFETY", known == entry.term, f"index {entry.index} at {node.id}")
             if entry.index < len(self.data):
                 same = self.data[entry.index] == entry.data
-                self.demand("STATE_MACHINE_SAFETY", same, f"index {entry.index} at {node.id} has other data")
+                self.require("STATE_MACHINE_SAFETY", same, f"index {entry.index} at {node.id} has other data")
                 continue
-            self.demand("STATE_MACHINE_SAFETY", entry.index == len(self.data), f"{node.id} skips to {entry.index}")
+            self.require("STATE_MACHINE_SAFETY", entry.index == len(self.data), f"{node.id} skips to {entry.index}")
             self._commit(entry)
 
     def _commit(self, entry: Entry) -> None:
@@ -106,7 +106,7 @@ class MemberChecks(Checks):
         if entry.type == EntryType.NORMAL and entry.data:
             batch = commands.decode_batch(entry.data)
             first = self.batches.setdefault((batch.origin, batch.first_seq), entry.index)
-            self.demand("M16_APPLIED_ONCE", first == entry.index, f"one batch at {first} and {entry.index}")
+            self.require("M16_APPLIED_ONCE", first == entry.index, f"one batch at {first} and {entry.index}")
             expected = [self._model(kind, payload) for kind, payload in zip(batch.kinds, batch.payloads, strict=True)]
         if entry.type == EntryType.CONFIG:
             self.configurations.append((entry.index, entry.data))
@@ -122,11 +122,11 @@ class MemberChecks(Checks):
             self.count("membership changes")
 
     def _model(self, kind: int, payload: bytes) -> Any:
-        self.demand("M16_REJECTED", payload not in self.refused, f"{payload!r} was refused, but is in the log")
+        self.require("M16_REJECTED", payload not in self.refused, f"{payload!r} was refused, but is in the log")
         if kind == commands.MEMBER_ATTRIBUTES:
             return None
         if kind in (commands.PUT, commands.TXN):
-            self.demand("M16_APPLIED_ONCE", payload not in self.answers, f"{payload!r} is in the log twice")
+            self.require("M16_APPLIED_ONCE", payload not in self.answers, f"{payload!r} is in the log twice")
         answer = self.model.apply(REQUESTS[kind][0].FromString(payload))
         self.answers[payload] = answer
         return answer
@@ -136,12 +136,12 @@ class MemberChecks(Checks):
     def was_applied(self, node: MemberNode, index: int, term: int, batch: Batch, result: ApplyResult) -> None:
         """Checks a member's responses and revision against the model after it applies an entry."""
         known = index < len(self.data) and self.chains[index] == term
-        self.demand("STATE_MACHINE_SAFETY", known, f"{node.id} applies ({term},{index}), which is not committed")
+        self.require("STATE_MACHINE_SAFETY", known, f"{node.id} applies ({term},{index}), which is not committed")
         revision, compacted = self.revisions[index]
         store = node.member.store
         same = result.revision == revision and store.compact_revision == compacted
         detail = f"{node.id} is at {result.revision} after {index}, compacted at {store.compact_revision}, "
-        self.demand("STATE_MACHINE_SAFETY", same, f"{detail}not at {revision} and {compacted}")
+        self.require("STATE_MACHINE_SAFETY", same, f"{detail}not at {revision} and {compacted}")
         results = result.results or []
         for kind, answer, expected in zip(batch.kinds, results, self.expected[index], strict=False):
             if isinstance(answer, bytes) and kind in REQUESTS:
@@ -149,7 +149,7 @@ class MemberChecks(Checks):
                 if found != expected:
                     raise Violation("STATE_MACHINE_SAFETY", f"{node.id} at {index}: {found} not {expected}")
             elif isinstance(answer, EtcdError):
-                self.demand("STATE_MACHINE_SAFETY", answer == expected, f"{node.id} at {index}: {answer}")
+                self.require("STATE_MACHINE_SAFETY", answer == expected, f"{node.id} at {index}: {answer}")
 
     def installed(self, node: MemberNode) -> None:
         """Checks an installed snapshot.
@@ -164,7 +164,7 @@ class MemberChecks(Checks):
             removed = node.raft.committed_configuration[1].removed
             expected = Configuration.decode(known[-1]).removed
             detail = f"{node.id} installs a snapshot at {index}: removed are {sorted(removed)}, not {sorted(expected)}"
-            self.demand("M4_REMOVED_SET", removed >= expected, detail)
+            self.require("M4_REMOVED_SET", removed >= expected, detail)
         self.count("snapshots installed")
 
     def state(self, node: MemberNode) -> None:
@@ -173,43 +173,43 @@ class MemberChecks(Checks):
         index = store.applied_index
         read = store.start_range(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0"))
         found = rpc_pb2.RangeResponse.FromString(read if isinstance(read, bytes) else read.run())
-        self.demand("STATE_MACHINE_SAFETY", index < len(self.data), f"{node.id} has applied {index}")
+        self.require("STATE_MACHINE_SAFETY", index < len(self.data), f"{node.id} has applied {index}")
         self.contents(f"{node.id} at {index}", found, self.revisions[index][0], b"\0", b"\0")
         known = self.hashes.setdefault(index, node.hash_kv())
-        self.demand("STATE_MACHINE_SAFETY", known == node.hash_kv(), f"{node.id} at {index} has another hash")
+        self.require("STATE_MACHINE_SAFETY", known == node.hash_kv(), f"{node.id} at {index} has another hash")
         self.count("states compared")
 
     def contents(self, who: str, found: rpc_pb2.RangeResponse, revision: int, key: bytes, end: bytes) -> None:
         """Checks that a read matches the model at its revision."""
         there = revision < len(self.model.history) and found.header.revision == revision
-        self.demand("STATE_MACHINE_SAFETY", there, f"{who} shows revision {found.header.revision}, not {revision}")
+        self.require("STATE_MACHINE_SAFETY", there, f"{who} shows revision {found.header.revision}, not {revision}")
         state = self.model.history[revision]
         expected: list[KeyValue] = [state[one] for one in self.model.keys(state, key, end)]
         detail = f"{who}: {[kv.key for kv in found.kvs]}, expected {[kv.key for kv in expected]} at {revision}"
-        self.demand("STATE_MACHINE_SAFETY", list(found.kvs) == expected, detail)
+        self.require("STATE_MACHINE_SAFETY", list(found.kvs) == expected, detail)
 
     def store_committed(self, node: MemberNode) -> None:
         """D14: a backend commit never passes the durable index of the member's own log."""
         index = node.committed_index = node.member.store.committed_index
         kept = f"{node.id} has committed {index}, its log begins at {node.member.log.first_index}"
         replaced = node.member.replica.installing  # then a snapshot that is durable explains the gap (D15)
-        self.demand("D14_SEGMENTS_KEPT", replaced or node.member.log.first_index <= index + 1, kept)
-        self.demand("FAILED", node.member.store.failed is None, f"{node.member.store.failed}")
+        self.require("D14_SEGMENTS_KEPT", replaced or node.member.log.first_index <= index + 1, kept)
+        self.require("FAILED", node.member.store.failed is None, f"{node.member.store.failed}")
         if index and not replaced:
             durable = node.log.durable_term(index)
             detail = f"{node.id} has committed up to {index}, in its log is {durable}, not {self.chains[index]}"
-            self.demand("D14_COMMIT_BEHIND_LOG", durable == self.chains[index], detail)
+            self.require("D14_COMMIT_BEHIND_LOG", durable == self.chains[index], detail)
             self.count("backend commits")
 
     def opened(self, node: MemberNode) -> None:
         """Checks D13 and D15 at every start."""
         store, log = node.member.store, node.member.log
         flags = store.backend.env.flags()
-        self.demand("D13_SYNCED", bool(flags["sync"] and flags["metasync"]), f"{flags}")
+        self.require("D13_SYNCED", bool(flags["sync"] and flags["metasync"]), f"{flags}")
         gap = f"{node.id}: log {log.first_index} to {log.last_index}, applied {store.applied_index}"
-        self.demand("D15_NO_GAP", log.first_index - 1 <= store.applied_index <= log.last_index, gap)
+        self.require("D15_NO_GAP", log.first_index - 1 <= store.applied_index <= log.last_index, gap)
         lost = f"{node.id} had committed {node.committed_index}, now it has applied {store.applied_index}"
-        self.demand("D13_SYNCED", store.applied_index >= node.committed_index, lost)
+        self.require("D13_SYNCED", store.applied_index >= node.committed_index, lost)
         if log.first_index > 1:
             self.count("recovered without released segments")
         self.state(node)
@@ -224,13 +224,13 @@ class MemberChecks(Checks):
         if message.term != node.raft.term or message.reject:
             return
         if message.type in (MessageType.VOTE, MessageType.VOTE_RESPONSE, MessageType.APPEND_RESPONSE):
-            self.demand("M5_TAKES_PART", node.member.may_vote, f"{node.id} sends {message} before it takes part")
+            self.require("M5_TAKES_PART", node.member.may_vote, f"{node.id} sends {message} before it takes part")
         if message.type in (MessageType.VOTE, MessageType.VOTE_RESPONSE):
             vote = node.id if message.type == MessageType.VOTE else message.to
             found = node.log.durable.hard_state[:2]
-            self.demand("D4_VOTE_DURABLE", found == (message.term, vote), f"{node.id} sends {message}, has {found}")
+            self.require("D4_VOTE_DURABLE", found == (message.term, vote), f"{node.id} sends {message}, has {found}")
         elif message.type == MessageType.APPEND_RESPONSE and message.index:
             durable = node.log.durable_term(message.index)
             term = node.raft.term_at(message.index)
             detail = f"{node.id} acknowledges ({term},{message.index}), durable is {durable}"
-            self.demand("D4_ACK_DURABLE", term in (-1, durable), detail)
+            self.require("D4_ACK_DURABLE", term in (-1, durable), detail)

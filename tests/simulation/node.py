@@ -45,7 +45,7 @@ class Timing:
 class Environment(Protocol):
     """The interface that a member requires of the simulation."""
 
-    def reach(self, node: SimNode, point: str) -> None:
+    def crash_point(self, node: SimNode, point: str) -> None:
         """A point where the process may die (raises `CrashError`)."""
 
     def send(self, message: Message) -> None:
@@ -158,7 +158,7 @@ class SimNode:
         while self.raft.has_ready():
             ready = self.raft.ready()
             self.world.observe(self, ready)
-            self.world.reach(self, "before messages")
+            self.world.crash_point(self, "before messages")
             self.send(ready.messages)
             self.persist(ready)
             self.apply(ready)
@@ -167,13 +167,13 @@ class SimNode:
     def send(self, messages: object) -> None:
         for message in messages:  # type: ignore[attr-defined]
             self.world.send(message)
-            self.world.reach(self, f"after {MessageType(message.type).name}")
+            self.world.crash_point(self, f"after {MessageType(message.type).name}")
 
     def persist(self, ready: Ready) -> None:
         """Write and, with a ring, fence at once; otherwise the flush covers it later."""
-        self.world.reach(self, "before write")
+        self.world.crash_point(self, "before write")
         self.log.write(self.hard_state_before_entries(ready), ready.entries)
-        self.world.reach(self, "after write")
+        self.world.crash_point(self, "after write")
         if self.slow_disk:
             if ready.must_sync or ready.messages_after_persist:
                 self.waiting.append(ready)
@@ -181,7 +181,7 @@ class SimNode:
             return
         if ready.must_sync:
             self.log.fence()
-            self.world.reach(self, "after fence")
+            self.world.crash_point(self, "after fence")
         self.complete([ready])
 
     def hard_state_before_entries(self, ready: Ready) -> HardState | None:
@@ -203,7 +203,7 @@ class SimNode:
     def flush_done(self) -> None:
         """Completes a flush. It also covers later writes in this model, but only the earlier ones count as durable."""
         self.log.fence()
-        self.world.reach(self, "after flush")
+        self.world.crash_point(self, "after flush")
         done, self.flushing = self.flushing, []
         self.complete(done)
         self.begin_flush()
@@ -220,7 +220,7 @@ class SimNode:
             return
         self.store.apply(ready.committed_entries)
         self.raft.applied(ready.committed_entries[-1].index)
-        self.world.reach(self, "after apply")
+        self.world.crash_point(self, "after apply")
         for entry in ready.committed_entries:
             for request in entry.data.decode().split("|") if entry.data and not entry.type else ():
                 if request in self.own_requests:
@@ -230,9 +230,9 @@ class SimNode:
     def commit_store(self) -> None:
         """Make the applied state durable, as far as the log is (D14)."""
         if self.store.applied <= self.raft.durable_index:
-            self.world.reach(self, "before backend commit")
+            self.world.crash_point(self, "before backend commit")
             self.store.commit()
-            self.world.reach(self, "after backend commit")
+            self.world.crash_point(self, "after backend commit")
 
     def answer(self, ready: Ready) -> None:
         """Serve reads whose index is applied; pass on refusals; start fetches."""

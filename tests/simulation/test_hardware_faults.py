@@ -24,7 +24,7 @@ from raftkv_node.adr.segments import Segments
 
 from tests.simulation import soak, soak_runs
 from tests.simulation.checks import Checks, Violation
-from tests.simulation.disk import Place
+from tests.simulation.disk import MemberDirectory
 from tests.simulation.hardware_world import HardwareWorld, failing_disks, losses
 from tests.simulation.injected_member_bugs import keep_the_file
 from tests.simulation.setup import Setup
@@ -195,7 +195,7 @@ def test_injected_bugs_of_the_hardware_are_found(shape: Any, injected: Any, rule
 
 
 def test_draining_the_log_buffer_past_its_durable_position_is_a_violation(tmp_path: Path) -> None:
-    place = Place(tmp_path / "member", lambda _: None, random.Random(1))
+    place = MemberDirectory(tmp_path / "member", lambda _: None, random.Random(1))
     place.mapped("ring", (), 1000)
     place.copied(1000)
     with pytest.raises(Violation, match=r"DRAIN_NEVER_PASSES_DURABLE: .* up to LSN 1001, durable is 1000"):

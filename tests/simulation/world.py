@@ -195,7 +195,7 @@ class World:
 
     # -- what nodes ask of their world -----------------------------------------------------------------------
 
-    def reach(self, node: SimNode, point: str) -> None:
+    def crash_point(self, node: SimNode, point: str) -> None:
         self.points[point] = self.points.get(point, 0) + 1
         if self.faulty and self.rng.random() < self.setup.faults.crash and self.crash_occurs():
             self.note(f"{node.id} dies {point}")
@@ -338,7 +338,7 @@ class World:
         finally:
             self.rng = rng
 
-    def strikes(self, kind: str, chance: float) -> bool:
+    def fault_occurs(self, kind: str, chance: float) -> bool:
         """Whether a fault happens in this event.
 
         The fault's details come from a separate random generator, so omitting the fault changes only its consequences.
@@ -352,15 +352,15 @@ class World:
     def faults(self) -> None:
         """Partitions or heals the network, pauses a process, changes the membership, or transfers leadership."""
         faults = self.setup.faults
-        if self.groups and self.strikes("heal", 0.5):
+        if self.groups and self.fault_occurs("heal", 0.5):
             self.groups = []
             self.note("the network heals")
-        elif self.strikes("partition", faults.partition):
+        elif self.fault_occurs("partition", faults.partition):
             self.split()
-        if self.cuts and self.strikes("links heal", 0.5):
+        if self.cuts and self.fault_occurs("links heal", 0.5):
             self.cuts = set()
             self.note("all links carry both ways")
-        elif not self.cuts and self.strikes("one way", faults.one_way):
+        elif not self.cuts and self.fault_occurs("one way", faults.one_way):
             self.cut_one_way()
         for kind, chance, action in (
             ("sleep", faults.sleep, self.sleep),
@@ -369,7 +369,7 @@ class World:
             ("change", faults.change, self.change),
             ("transfer", faults.transfer, self.transfer),
         ):
-            if self.strikes(kind, chance):
+            if self.fault_occurs(kind, chance):
                 action()
 
     def sleep(self) -> None:

@@ -48,17 +48,17 @@ class Member(NodeProcess):
     """A member of any release. A *life* is one run of its process, and limits a session of serializable reads."""
 
     version: str = PRESENT
-    life: int = 0
+    incarnation: int = 0
     is_damaged: bool = False
 
     def command(self) -> list[str]:
         return [*program(self.version), *super().command()[1:]]
 
     def start(self) -> None:
-        self.life += 1
+        self.incarnation += 1
         super().start()
 
-    def line(self) -> grpc.Channel:
+    def open_channel(self) -> grpc.Channel:
         """Returns a client channel to the member."""
         return channel(self.endpoint, ("grpc.max_receive_message_length", -1))
 
@@ -70,12 +70,12 @@ class Member(NodeProcess):
             assert self.stop() == 0, self.log_text()[-3000:]
 
     def status(self) -> rpc_pb2.StatusResponse:
-        with self.line() as line:
+        with self.open_channel() as line:
             return rpc_pb2_grpc.MaintenanceStub(line).Status(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS)
 
     def hash_at(self, revision: int) -> tuple[int, int]:
         """Returns the hash of the member's data up to a revision, and its compaction revision."""
-        with self.line() as line:
+        with self.open_channel() as line:
             stub = rpc_pb2_grpc.MaintenanceStub(line)
             answer = stub.HashKV(rpc_pb2.HashKVRequest(revision=revision), timeout=CALL_SECONDS)
         return answer.hash, answer.compact_revision
@@ -165,7 +165,7 @@ class UpgradeRun:
             leader = self.cluster.leader()
             if leader is member:
                 return True
-            with leader.line() as line:
+            with leader.open_channel() as line:
                 request = rpc_pb2.MoveLeaderRequest(targetID=target)
                 rpc_pb2_grpc.MaintenanceStub(line).MoveLeader(request, timeout=CALL_SECONDS)
             return False

@@ -18,7 +18,7 @@ from raftkv_node.pb.admin_pb2_grpc import AdminStub
 from tests.chaos.load import Record
 from tests.chaos.members import Patience
 from tests.chaos.observers import Observers
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.fixed_seeds import choose_seed
 from tests.support.histories.checker import check
 from tests.support.server.processes import Cluster, cluster, wait_until
@@ -71,7 +71,7 @@ def _check_identical_data(made: Cluster) -> None:
 
 
 def _write(member: Member) -> bool:
-    with member.line() as line:
+    with member.open_channel() as line:
         rpc_pb2_grpc.KVStub(line).Put(rpc_pb2.PutRequest(key=b"k", value=incompressible(100_000)), timeout=30)
     return True
 
@@ -79,7 +79,7 @@ def _write(member: Member) -> bool:
 @pytest.mark.parametrize("released", [version for version in TESTED_RELEASES if version != "0.1.0"])
 def test_members_of_two_releases_replicate_over_tls(tmp_path: Path, released: str) -> None:
     """0.1.0 has no TLS, and 0.2.0 uses another library. Two voters need each other for every write."""
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     pair = authority.pair("member")
     flags = ("--peer-cert-file", pair.cert, "--peer-key-file", pair.key, "--peer-trusted-ca-file", authority.file)
     flags += ("--peer-client-cert-auth", "--peer-tls", "required")
@@ -107,7 +107,7 @@ def test_d21_checksums_are_stored_only_after_finalization_and_never_certify_old_
     program("0.3.0")
     with cluster(tmp_path, 3, "disk", (), lambda *place: Member(*place, version="0.3.0")) as made:
         first = made.members[0]
-        with first.line() as line:
+        with first.open_channel() as line:
             rpc_pb2_grpc.KVStub(line).Put(rpc_pb2.PutRequest(key=b"k", value=b"balance=1000"), timeout=30)
         for member in made.members:
             restart(member, PRESENT)
@@ -133,12 +133,12 @@ def _restart(member: Member, version: str, change_backend: Callable[[Path], obje
 
 
 def _has_key(member: Member, key: bytes) -> bool:
-    with member.line() as line:
+    with member.open_channel() as line:
         return bool(rpc_pb2_grpc.KVStub(line).Range(rpc_pb2.RangeRequest(key=key), timeout=30).count)
 
 
 def _dispute_id(member: Member) -> str:
-    with member.line() as line:
+    with member.open_channel() as line:
         return AdminStub(line).Describe(admin_pb2.DescribeRequest(), timeout=30).integrity.dispute.id
 
 
@@ -191,7 +191,7 @@ def test_d29_a_member_is_repaired_by_peers_of_another_release(level_3: Cluster, 
         assert replace_bytes(backend / "data.mdb", content, content.upper())
 
     damaged, *peers = level_3.members
-    with damaged.line() as line:
+    with damaged.open_channel() as line:
         rpc_pb2_grpc.KVStub(line).Put(rpc_pb2.PutRequest(key=b"k", value=b"stored value"), timeout=30)
         rpc_pb2_grpc.AuthStub(line).RoleAdd(rpc_pb2.AuthRoleAddRequest(name="stored role"), timeout=30)
     for member in [damaged] if damaged_version == PRESENT else peers:

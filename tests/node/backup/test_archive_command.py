@@ -16,7 +16,7 @@ from raftkv_node.backup.save import save_main
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import Access
 
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.machine import free_ports
 from tests.support.server.processes import RAFTKV, Cluster, cluster, wait_until
 from tests.support.server.users import Client
@@ -136,7 +136,7 @@ def test_a_changed_password_or_token_file_is_read_again(guarded, tmp_path):
 def test_changed_certificate_files_are_read_again(tmp_path):
     for name in ("old", "new"):
         (tmp_path / name).mkdir()
-    old, new = Authority(tmp_path / "old", "old"), Authority(tmp_path / "new", "new")
+    old, new = CertificateAuthority(tmp_path / "old", "old"), CertificateAuthority(tmp_path / "new", "new")
     server, client, renewed = new.pair("server"), old.pair("client"), new.pair("client")
     (member,) = Cluster(tmp_path, 1, None).members
     url = f"https://{member.endpoint}"

@@ -15,7 +15,7 @@ from raftkv_node.store.encoding import LEASE, LEASE_ID, signed
 
 from tests.support.backup.bolt import write_bolt
 from tests.support.server.etcd_process import etcd_programs
-from tests.support.store.driver import Driver, Remaining
+from tests.support.store.driver import Driver, TtlCheckpoint
 
 
 @pytest.fixture(scope="module")
@@ -25,7 +25,7 @@ def backend(tmp_path_factory: pytest.TempPathFactory) -> Path:
     driver = Driver(folder)
     for lease in (7, -5):
         driver.apply(rpc_pb2.LeaseGrantRequest(ID=lease, TTL=600))
-    driver.apply(Remaining({7: 99}))
+    driver.apply(TtlCheckpoint({7: 99}))
     for number in range(300):
         driver.put(b"key/%03d" % (number % 40), b"%d" % number * (number % 7), lease=7 if number % 5 == 0 else 0)
     driver.put(b"large", bytes(1 << 20))

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from raftkv_node.backup.storage import StorageError, open_storage, s3, upload
 
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 
 
 class StrictStore(BaseHTTPRequestHandler):
@@ -57,7 +57,7 @@ class StrictStore(BaseHTTPRequestHandler):
 @pytest.fixture
 def store(tmp_path, monkeypatch):
     """A store whose CA is in the system's trust store."""
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     pair = authority.pair("store")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(pair.cert, pair.key)
@@ -87,7 +87,7 @@ def test_configured_checksums_are_sent_and_named_when_the_store_rejects_them(sto
 
 
 def test_a_configured_ca_replaces_the_system_store_and_is_read_again(store, tmp_path):
-    other = Authority(tmp_path, "other")
+    other = CertificateAuthority(tmp_path, "other")
     storage = open_storage(f"{store.place}&ca={other.file}")
     with pytest.raises(StorageError, match="certificate is not trusted"):
         storage.put_bytes("a", b"")

@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.engine.certificates import Authority, Pair
+from tests.support.engine.certificates import CertificateAuthority, Pair
 from tests.support.server.processes import RAFTKV, NodeProcess, free_ports, wait_until
 
 
 @dataclass
 class Secured:
     member: NodeProcess
-    authority: Authority
+    authority: CertificateAuthority
     client: Pair
 
     def bench(self, *arguments: str, host: str = "localhost") -> subprocess.CompletedProcess[str]:
@@ -37,7 +37,7 @@ class _SecureMember(NodeProcess):
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
     root = tmp_path_factory.mktemp("bench-tls")
-    authority = Authority(root)
+    authority = CertificateAuthority(root)
     server, client = authority.pair("server"), authority.pair("client")
     ports = free_ports(2)
     member = _SecureMember("n1", root / "n1", *ports)
@@ -72,7 +72,7 @@ def test_bench_fails_without_a_required_client_certificate(secured: Secured) -> 
 
 
 def test_server_certificate_from_another_ca_is_rejected(secured: Secured, tmp_path: Path) -> None:
-    other = Authority(tmp_path, "stranger")
+    other = CertificateAuthority(tmp_path, "stranger")
     done = secured.bench("--cacert", other.file, "--cert", secured.client.cert, "--key", secured.client.key)
     assert done.returncode == 1
     assert "certificate" in done.stdout

@@ -19,7 +19,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.util.usage import flags, subcommands
 
 from tests.support.commands import OWN_PARSERS, Command
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.server.processes import NodeProcess, cluster, free_ports, wait_until
 from tests.support.server.users import Client, add_user
 
@@ -94,7 +94,7 @@ def world(tmp_path_factory):
     """The values of the placeholders: a member with auth and two listeners, a replica cluster, and files."""
     root = tmp_path_factory.mktemp("world")
     (root / "other").mkdir()
-    authority, tls = Authority(root), f"localhost:{free_ports(1)[0]}"
+    authority, tls = CertificateAuthority(root), f"localhost:{free_ports(1)[0]}"
     pair = authority.pair("server")
 
     class Member(NodeProcess):
@@ -119,7 +119,7 @@ def world(tmp_path_factory):
             "frozen": f"127.0.0.1:{frozen.getsockname()[1]}",
             "tls": tls,
             "ca": authority.file,
-            "other_ca": Authority(root / "other").file,
+            "other_ca": CertificateAuthority(root / "other").file,
             **{name: root / name for name in ("snapshot", "archive", "password", "two_lines", "gzipped")},
         }
         login = LOGIN.format(**found).split()

@@ -10,7 +10,7 @@ import pytest
 from raftkv_node.config import Settings, Treatment
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.server.processes import CHANNEL_OPTIONS, RAFTKV, START_SECONDS, channel, free_ports, wait_until
 
 TLS_FLAGS = """
@@ -100,7 +100,7 @@ def put(connection, timeout):
 
 @pytest.mark.parametrize("installer", INSTALLERS)
 def test_member_serves_with_the_etcd_configuration_of_each_installer(installer, tmp_path):
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     pair = authority.pair("member")
     files = {"ca": Path(authority.file), "cert": Path(pair.cert), "key": Path(pair.key)}
     client, peer, other = (f"127.0.0.1:{port}" for port in free_ports(3))

@@ -12,22 +12,22 @@ import pytest
 from cryptography import x509
 from raftkv_node import _engine as native
 
-from tests.support.engine.certificates import Authority, Pair
+from tests.support.engine.certificates import CertificateAuthority, Pair
 from tests.support.engine.harness import Harness, wait_for
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path)
+def authority(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
 
 
 @pytest.fixture
-def successor(tmp_path: Path) -> Authority:
+def successor(tmp_path: Path) -> CertificateAuthority:
     (tmp_path / "new").mkdir()
-    return Authority(tmp_path / "new", "successor")
+    return CertificateAuthority(tmp_path / "new", "successor")
 
 
-def connect(port: int, authority: Authority, pair: Pair | None = None) -> ssl.SSLSocket:
+def connect(port: int, authority: CertificateAuthority, pair: Pair | None = None) -> ssl.SSLSocket:
     context = ssl.create_default_context(cafile=authority.file)
     if pair is not None:
         context.load_cert_chain(pair.cert, pair.key)
@@ -41,7 +41,7 @@ def get(connection: ssl.SSLSocket) -> bytes:
 
 
 def test_listener_presents_a_renewed_certificate_and_keeps_connections(
-    launch: Callable[..., Harness], authority: Authority, successor: Authority
+    launch: Callable[..., Harness], authority: CertificateAuthority, successor: CertificateAuthority
 ) -> None:
     pair = authority.pair("server")
     tls = native.TlsConfig(pair.cert, pair.key, authority.file)
@@ -61,7 +61,7 @@ def test_listener_presents_a_renewed_certificate_and_keeps_connections(
 
 
 def test_peer_link_reconnects_with_the_renewed_certificate(
-    launch: Callable[..., Harness], authority: Authority, successor: Authority
+    launch: Callable[..., Harness], authority: CertificateAuthority, successor: CertificateAuthority
 ) -> None:
     """Both members switch to another CA. The link reconnects without another call to peer_connect()."""
     pair = authority.pair("peer")
@@ -84,7 +84,7 @@ def test_peer_link_reconnects_with_the_renewed_certificate(
         old.recv(100)
 
 
-def test_renewal_cannot_drop_the_certificate_or_the_ca(authority: Authority) -> None:
+def test_renewal_cannot_drop_the_certificate_or_the_ca(authority: CertificateAuthority) -> None:
     pair = authority.pair("server")
     both, only_own, only_others = (
         native.TlsConfig(pair.cert, pair.key, authority.file),
@@ -96,7 +96,7 @@ def test_renewal_cannot_drop_the_certificate_or_the_ca(authority: Authority) -> 
             both.renew(other)
 
 
-def test_validity_period_matches_the_certificate(authority: Authority, tmp_path: Path) -> None:
+def test_validity_period_matches_the_certificate(authority: CertificateAuthority, tmp_path: Path) -> None:
     for days in [(-3, 40), (-1, 36_500)]:  # the second expiry is encoded with a four-digit year
         pair = authority.pair("server", days)
         certificate = x509.load_pem_x509_certificate(Path(pair.cert).read_bytes())
@@ -111,7 +111,7 @@ def test_validity_period_matches_the_certificate(authority: Authority, tmp_path:
 
 
 def test_connection_failures_are_reported_with_address_and_reason(
-    launch: Callable[..., Harness], authority: Authority, successor: Authority
+    launch: Callable[..., Harness], authority: CertificateAuthority, successor: CertificateAuthority
 ) -> None:
     pair = authority.pair("server")
     server = launch().start(tls=native.TlsConfig(pair.cert, pair.key, authority.file, require_client_cert=True))
@@ -147,7 +147,7 @@ def test_connection_failures_are_reported_with_address_and_reason(
 
 
 def test_both_members_report_why_a_peer_handshake_failed(
-    launch: Callable[..., Harness], authority: Authority, successor: Authority
+    launch: Callable[..., Harness], authority: CertificateAuthority, successor: CertificateAuthority
 ) -> None:
     own, other = authority.pair("own"), successor.pair("other")
     listener, caller = launch(), launch()

@@ -16,7 +16,7 @@ import pytest
 from google.protobuf import descriptor_pb2
 from raftkv_node import _engine as native
 
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.engine.harness import CHAT, ECHO, FAIL, FLOOD, HANG, MUTE, Harness, wait_for
 from tests.support.engine.raw_http1 import chunks
 
@@ -357,7 +357,7 @@ def _raw(headers: list[tuple[Any, Any]]) -> Iterator[tuple[bytes, bytes]]:
 
 
 def test_gateway_works_over_tls(launch: Callable[..., Harness], tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     pair = authority.pair("server")
     server = launch()
     server.engine.register_gateway(ROUTES, descriptors())

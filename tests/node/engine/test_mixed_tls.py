@@ -12,27 +12,27 @@ import grpc
 import pytest
 from raftkv_node import _engine as native
 
-from tests.support.engine.certificates import Authority, Pair
+from tests.support.engine.certificates import CertificateAuthority, Pair
 from tests.support.engine.harness import CHAT, ECHO, Harness, wait_for
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path)
+def authority(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
 
 
 @pytest.fixture
-def pair(authority: Authority) -> Pair:
+def pair(authority: CertificateAuthority) -> Pair:
     return authority.pair("member")
 
 
-def credentials(authority: Authority, client: Pair | None = None) -> grpc.ChannelCredentials:
+def credentials(authority: CertificateAuthority, client: Pair | None = None) -> grpc.ChannelCredentials:
     key, chain = client.pem() if client else (None, None)
     return grpc.ssl_channel_credentials(Path(authority.file).read_bytes(), key, chain)
 
 
 def test_calls_with_and_without_tls_on_one_port(
-    launch: Callable[..., Harness], authority: Authority, pair: Pair
+    launch: Callable[..., Harness], authority: CertificateAuthority, pair: Pair
 ) -> None:
     tls = native.TlsConfig(pair.cert, pair.key, authority.file, require_client_cert=True).or_plain()
     server = launch(max_message_bytes=16 << 20).start(tls=tls)
@@ -51,7 +51,7 @@ def test_calls_with_and_without_tls_on_one_port(
 
 
 def test_http_with_and_without_tls_on_one_port(
-    launch: Callable[..., Harness], authority: Authority, pair: Pair
+    launch: Callable[..., Harness], authority: CertificateAuthority, pair: Pair
 ) -> None:
     server = launch()
     port = server.engine.listen_http("127.0.0.1", 0, native.TlsConfig(pair.cert, pair.key).or_plain())
@@ -76,7 +76,7 @@ def test_silent_client_is_disconnected_without_a_response(launch: Callable[..., 
 
 
 def test_peers_connect_at_every_step_of_a_tls_migration(
-    launch: Callable[..., Harness], authority: Authority, pair: Pair
+    launch: Callable[..., Harness], authority: CertificateAuthority, pair: Pair
 ) -> None:
     """Members that are at most one migration step apart can connect in either direction."""
     secure = native.TlsConfig(pair.cert, pair.key, authority.file, require_client_cert=True).named("localhost")
@@ -96,7 +96,7 @@ def test_peers_connect_at_every_step_of_a_tls_migration(
 
 
 def test_tls_peer_link_never_falls_back_to_plaintext(
-    launch: Callable[..., Harness], authority: Authority, pair: Pair
+    launch: Callable[..., Harness], authority: CertificateAuthority, pair: Pair
 ) -> None:
     a, b = (launch(peer_backoff_min_seconds=0.01, peer_backoff_max_seconds=0.05) for _ in range(2))
     port = b.engine.listen_peer("127.0.0.1", 0)
@@ -109,11 +109,11 @@ def test_tls_peer_link_never_falls_back_to_plaintext(
 
 
 def test_certificates_are_renewed_under_load(
-    launch: Callable[..., Harness], authority: Authority, pair: Pair, tmp_path: Path
+    launch: Callable[..., Harness], authority: CertificateAuthority, pair: Pair, tmp_path: Path
 ) -> None:
     """No new TLS or plaintext connection fails while the CA and the certificate change."""
     (tmp_path / "new").mkdir()
-    successor = Authority(tmp_path / "new", "successor")
+    successor = CertificateAuthority(tmp_path / "new", "successor")
     both = tmp_path / "both.crt"
     both.write_bytes(Path(authority.file).read_bytes() + Path(successor.file).read_bytes())
     tls = native.TlsConfig(pair.cert, pair.key, authority.file).or_plain()

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from raftkv_node import _engine as native
 
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.engine.harness import Harness, wait_for
 
 PREFACE = b"RKVLINK\x01"
@@ -274,7 +274,7 @@ def test_invalid_link_ids_are_rejected_or_ignored(node: Callable[..., Harness]) 
 
 
 def test_links_over_tls(node: Callable[..., Harness], tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     pair = authority.pair("member")
     tls = native.TlsConfig(pair.cert, pair.key, authority.file, require_client_cert=True)
     a, b = node(tls=tls), node(tls=tls)
@@ -290,7 +290,7 @@ def test_links_over_tls(node: Callable[..., Harness], tmp_path: Path) -> None:
 
 
 def test_link_with_mismatched_tls_settings_never_connects(node: Callable[..., Harness], tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     pair = authority.pair("member")
     b = node(tls=native.TlsConfig(pair.cert, pair.key, authority.file, require_client_cert=True))
     a = node()

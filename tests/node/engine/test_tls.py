@@ -12,27 +12,27 @@ import grpc
 import pytest
 from raftkv_node import _engine as native
 
-from tests.support.engine.certificates import Authority, Pair
+from tests.support.engine.certificates import CertificateAuthority, Pair
 from tests.support.engine.harness import CHAT, ECHO, Harness, wait_for
 from tests.support.engine.tls_client import client_context, status
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path)
+def authority(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
 
 
 @pytest.fixture
-def server_pair(authority: Authority) -> Pair:
+def server_pair(authority: CertificateAuthority) -> Pair:
     return authority.pair("server")
 
 
-def credentials(authority: Authority, client: Pair | None = None) -> grpc.ChannelCredentials:
+def credentials(authority: CertificateAuthority, client: Pair | None = None) -> grpc.ChannelCredentials:
     key, chain = client.pem() if client else (None, None)
     return grpc.ssl_channel_credentials(Path(authority.file).read_bytes(), key, chain)
 
 
-def test_grpc_over_tls(launch: Callable[..., Harness], authority: Authority, server_pair: Pair) -> None:
+def test_grpc_over_tls(launch: Callable[..., Harness], authority: CertificateAuthority, server_pair: Pair) -> None:
     server = launch(max_message_bytes=16 << 20).start(tls=native.TlsConfig(server_pair.cert, server_pair.key))
     options = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
     with grpc.secure_channel(f"localhost:{server.port}", credentials(authority), options=options) as channel:
@@ -46,7 +46,7 @@ def test_grpc_over_tls(launch: Callable[..., Harness], authority: Authority, ser
 
 
 def test_plain_and_tls_listeners_side_by_side(
-    launch: Callable[..., Harness], authority: Authority, server_pair: Pair
+    launch: Callable[..., Harness], authority: CertificateAuthority, server_pair: Pair
 ) -> None:
     server = launch()
     tls_port = server.engine.listen_grpc("127.0.0.1", 0, native.TlsConfig(server_pair.cert, server_pair.key))
@@ -66,7 +66,11 @@ def test_plain_and_tls_listeners_side_by_side(
     [(["h2"], "h2"), (["http/1.1"], "http/1.1"), (["http/1.1", "h2"], "h2"), ([], None)],
 )
 def test_alpn_selects_http2_or_http1(
-    launch: Callable[..., Harness], authority: Authority, server_pair: Pair, offered: list[str], chosen: str | None
+    launch: Callable[..., Harness],
+    authority: CertificateAuthority,
+    server_pair: Pair,
+    offered: list[str],
+    chosen: str | None,
 ) -> None:
     server = launch().start(tls=native.TlsConfig(server_pair.cert, server_pair.key))
     context = ssl.create_default_context(cafile=authority.file)
@@ -84,7 +88,7 @@ def test_alpn_selects_http2_or_http1(
 
 
 def test_missing_or_untrusted_client_certificate_is_rejected_when_required(
-    launch: Callable[..., Harness], authority: Authority, server_pair: Pair, tmp_path: Path
+    launch: Callable[..., Harness], authority: CertificateAuthority, server_pair: Pair, tmp_path: Path
 ) -> None:
     tls = native.TlsConfig(server_pair.cert, server_pair.key, authority.file, require_client_cert=True)
     server = launch()
@@ -94,7 +98,7 @@ def test_missing_or_untrusted_client_certificate_is_rejected_when_required(
     with grpc.secure_channel(target, credentials(authority, authority.pair("client"))) as channel:
         assert channel.unary_unary(ECHO)(b"known", timeout=10) == b"known"
     (tmp_path / "other").mkdir()
-    stranger = Authority(tmp_path / "other", "stranger").pair("intruder")
+    stranger = CertificateAuthority(tmp_path / "other", "stranger").pair("intruder")
     for client in (None, stranger):
         with grpc.secure_channel(target, credentials(authority, client)) as channel:
             with pytest.raises(grpc.RpcError) as error:
@@ -107,7 +111,7 @@ def test_missing_or_untrusted_client_certificate_is_rejected_when_required(
 
 
 def test_client_certificate_is_optional_unless_required(
-    launch: Callable[..., Harness], authority: Authority, server_pair: Pair
+    launch: Callable[..., Harness], authority: CertificateAuthority, server_pair: Pair
 ) -> None:
     server = launch().start(tls=native.TlsConfig(server_pair.cert, server_pair.key, authority.file))
     for client in (None, authority.pair("client")):
@@ -117,11 +121,17 @@ def test_client_certificate_is_optional_unless_required(
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=lambda version: version.name)
 def test_untrusted_client_certificate_is_rejected_even_when_optional(
-    launch: Callable[..., Harness], authority: Authority, server_pair: Pair, tmp_path: Path, version: ssl.TLSVersion
+    launch: Callable[..., Harness],
+    authority: CertificateAuthority,
+    server_pair: Pair,
+    tmp_path: Path,
+    version: ssl.TLSVersion,
 ) -> None:
     server = launch().start(tls=native.TlsConfig(server_pair.cert, server_pair.key, authority.file))
     (tmp_path / "other").mkdir()
-    untrusted = Authority(tmp_path / "other").pair("client")  # The names match the trusted ones, but the keys differ.
+    untrusted = CertificateAuthority(tmp_path / "other").pair(
+        "client"
+    )  # The names match the trusted ones, but the keys differ.
     clients = (untrusted, None, authority.pair("client"))
     assert [status(server.port, client_context(client, version), "/health") for client in clients] == [0, 200, 200]
 
@@ -135,7 +145,7 @@ def test_stalled_handshake_times_out(launch: Callable[..., Harness], server_pair
 
 
 def test_invalid_certificate_files_and_settings_are_rejected(
-    authority: Authority, server_pair: Pair, tmp_path: Path
+    authority: CertificateAuthority, server_pair: Pair, tmp_path: Path
 ) -> None:
     empty = tmp_path / "empty"
     empty.write_text("")

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import DNSName, IPAddress
 from raftkv_node import _engine as native
 
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.engine.harness import Harness, wait_for
 from tests.support.engine.tls_client import client_context, status
 
@@ -21,7 +21,7 @@ TLS12, TLS13 = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
 
 @pytest.fixture
 def ca(tmp_path):
-    return Authority(tmp_path)
+    return CertificateAuthority(tmp_path)
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2
 
-from tests.support.server.operated import TOKEN, Cluster, settings
+from tests.support.server.managed_members import TOKEN, Cluster, settings
 from tests.support.server.processes import RAFTKV, cluster, wait_until
 from tests.support.server.users import Client
 

@@ -14,7 +14,7 @@ from raftkv_node.salvage.report import Kind
 from tests.support.adr.harness import append_durably
 from tests.support.salvage.files import MemberFiles, put
 from tests.support.store import auth
-from tests.support.store.driver import TERM, As, Request
+from tests.support.store.driver import TERM, AsUser, Request
 
 LATER_WRITES = (Kind.LATER_WRITES, b"")
 
@@ -150,7 +150,7 @@ def test_auth_stays_enabled_if_the_entry_that_enabled_it_is_lost(tmp_path: Path)
     files = MemberFiles(tmp_path)
     files.store(auth.add_user("root"), auth.grant_role("root", "root"))
     files.append(put(b"a", b"same entry"), rpc_pb2.AuthEnableRequest())
-    files.append(As("root"), put(b"b", b"2"))
+    files.append(AsUser("root"), put(b"b", b"2"))
     files.kill()
     files.damage(b"same entry", path=files.member.segments()[-1])
     files.salvage()

@@ -19,7 +19,7 @@ from raftkv_operator.observe.interfaces import (
 )
 
 from tests.support.operator.backup_world import BackupWorld
-from tests.support.operator.move import SOURCE
+from tests.support.operator.replica_cluster import SOURCE
 from tests.support.operator.webhooks import OVERRIDES, add_defaults, enforcing
 from tests.support.operator.world import World, sample, settled
 

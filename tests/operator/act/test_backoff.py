@@ -13,7 +13,7 @@ from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS, Kube
 from raftkv_operator.status.events import transitions
 from raftkv_operator.status.report import Report
 
-from tests.support.operator.state_machine import OPERATIONS, SETTINGS, Life
+from tests.support.operator.state_machine import OPERATIONS, SETTINGS, ClusterHistory
 from tests.support.operator.world import NAME, World, sample, settled
 
 pytestmark = pytest.mark.slow
@@ -252,10 +252,10 @@ def test_safety_invariants_hold_while_some_actions_keep_failing(
 ) -> None:
     """Each rule checks its own preconditions, so skipping a failed action violates no invariant."""
     world = settled(replicas)
-    life = Life(world, world.operator())
+    life = ClusterHistory(world, world.operator())
     world.refused = refused
     for operation in operations:
         life.do(operation)
         life.do(("pass", 4))
     world.refused = {}
-    life.leave_alone()
+    life.check_convergence()

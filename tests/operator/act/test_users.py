@@ -20,7 +20,7 @@ from raftkv_operator.decide.security.users import MARKER_ROLE, AuthState, steps
 from raftkv_operator.observe.interfaces import SECRETS, Members
 from raftkv_operator.resources.common import Owner
 
-from tests.support.operator.accounts import FakeAccounts
+from tests.support.operator.auth import FakeAuth
 from tests.support.operator.world import World, settled
 from tests.support.server.processes import Cluster, cluster
 
@@ -177,7 +177,7 @@ class _Node:
     """A fake Auth service that records logins."""
 
     def __init__(self) -> None:
-        self.accounts, self.logins = FakeAccounts(), list[str]()
+        self.accounts, self.logins = FakeAuth(), list[str]()
 
     async def auth(self, _address: str, rpc: str, request: Any, token: str) -> Any:
         if rpc == "Authenticate" and request.name != "root":

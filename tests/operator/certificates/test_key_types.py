@@ -15,15 +15,15 @@ from raftkv_operator.observe.interfaces import CERTIFICATES, Credentials, Member
 
 from tests.support.engine.harness import Harness
 from tests.support.operator.certificates import (
-    AUTHORITY,
+    CA_SECRET,
     CLIENTS,
     HOSTS,
     MEMBERS,
     annotate,
     created,
-    give,
     handshake,
-    part,
+    provide_certificate,
+    secret_value,
     secrets,
     secure,
 )
@@ -33,7 +33,7 @@ P384 = {"privateKey": {"algorithm": "ECDSA", "size": 384}}
 
 
 def key_sizes(world, *names):
-    return [pem.read(part(world, name))[0].public_key().key_size for name in names]
+    return [pem.read(secret_value(world, name))[0].public_key().key_size for name in names]
 
 
 def test_a_new_key_type_applies_to_certificates_at_once_and_to_the_ca_at_its_rotation():
@@ -42,14 +42,14 @@ def test_a_new_key_type_applies_to_certificates_at_once_and_to_the_ca_at_its_rot
     pod = world.pod_of(1)["metadata"]["uid"]
     world.apply(secure(RSA))
     world.settle()
-    assert key_sizes(world, AUTHORITY, MEMBERS, CLIENTS) == [256, 2048, 2048]
+    assert key_sizes(world, CA_SECRET, MEMBERS, CLIENTS) == [256, 2048, 2048]
     annotate(world, constants.ANNOTATION_ROTATE, "1")
     world.settle()
-    assert key_sizes(world, AUTHORITY, MEMBERS, CLIENTS) == [2048] * 3
+    assert key_sizes(world, CA_SECRET, MEMBERS, CLIENTS) == [2048] * 3
     world.apply(secure())
     annotate(world, constants.ANNOTATION_ROTATE, "2")
     world.settle()
-    assert key_sizes(world, AUTHORITY, MEMBERS, CLIENTS) == [256] * 3
+    assert key_sizes(world, CA_SECRET, MEMBERS, CLIENTS) == [256] * 3
     assert world.pod_of(1)["metadata"]["uid"] == pod
 
 
@@ -81,8 +81,8 @@ def test_a_cert_manager_certificate_keeps_its_key_type_unless_the_spec_sets_one(
     issuer = {"issuerRef": {"name": "company"}}
     world = created(secure(issuer))
     ca = pem.new_ca("company", world.now)
-    give(world, f"{MEMBERS}-issued", ca, HOSTS)
-    give(world, f"{CLIENTS}-issued", ca, ())
+    provide_certificate(world, f"{MEMBERS}-issued", ca, HOSTS)
+    provide_certificate(world, f"{CLIENTS}-issued", ca, ())
     world.settle()
     request = world.get(CERTIFICATES, MEMBERS)
     assert request["spec"]["privateKey"] == {"rotationPolicy": "Always"}

@@ -15,15 +15,15 @@ from raftkv_operator.observe.interfaces import CERTIFICATES, SECRETS
 from raftkv_operator.observe.timestamps import format_time
 
 from tests.support.operator.certificates import (
-    AUTHORITY,
+    CA_SECRET,
     CLIENTS,
     HOSTS,
     MEMBERS,
     annotate,
     created,
-    give,
     handshake,
-    part,
+    provide_certificate,
+    secret_value,
     secrets,
     secure,
 )
@@ -34,7 +34,7 @@ def test_spec_tls_gives_a_new_cluster_working_certificates(tmp_path: Path) -> No
     world = created()
     world.settle()
     world.check_settled()
-    (leaf, *_) = pem.read(part(world, MEMBERS))
+    (leaf, *_) = pem.read(secret_value(world, MEMBERS))
     for host in (f"{NAME}-7-0.{NAME}-peers.default.svc", f"{NAME}.default.svc", "localhost", "127.0.0.1"):
         assert pem.serves(host, leaf)
     found = secrets(world)
@@ -51,13 +51,13 @@ def test_spec_tls_gives_a_new_cluster_working_certificates(tmp_path: Path) -> No
 def test_certificates_are_renewed_early_without_restarting_members() -> None:
     world = created()
     loop = world.settle()
-    pods, before = [world.pod_of(n)["metadata"]["uid"] for n in (1, 2, 3)], part(world, MEMBERS)
+    pods, before = [world.pod_of(n)["metadata"]["uid"] for n in (1, 2, 3)], secret_value(world, MEMBERS)
     for _ in range(8):
         world.now += timedelta(days=20)
         loop = world.settle(world.operator())
-        (leaf, *_) = pem.read(part(world, MEMBERS))
+        (leaf, *_) = pem.read(secret_value(world, MEMBERS))
         assert leaf.not_valid_after_utc - world.now > timedelta(days=29)
-    assert part(world, MEMBERS) != before
+    assert secret_value(world, MEMBERS) != before
     assert [world.pod_of(n)["metadata"]["uid"] for n in (1, 2, 3)] == pods
     assert loop is not None
 
@@ -78,7 +78,7 @@ def test_old_certificates_keep_working_for_a_grace_period_after_ca_rotation(tmp_
                 handshake(server[MEMBERS], client[role], tmp_path, f"{NAME}.default.svc")
     world.now += timedelta(days=8)
     world.settle(world.operator())
-    assert len(pem.read(part(world, MEMBERS, "ca.crt"))) == 1
+    assert len(pem.read(secret_value(world, MEMBERS, "ca.crt"))) == 1
     with pytest.raises(ssl.SSLError):
         handshake(secrets(world)[MEMBERS], ages[0][CLIENTS], tmp_path, f"{NAME}.default.svc")
     handshake(secrets(world)[MEMBERS], ages[2][CLIENTS], tmp_path, f"{NAME}.default.svc")
@@ -87,7 +87,7 @@ def test_old_certificates_keep_working_for_a_grace_period_after_ca_rotation(tmp_
 def test_secrets_with_a_corrupted_key_are_regenerated(tmp_path: Path) -> None:
     world = created()
     world.settle()
-    for name in (AUTHORITY, MEMBERS, CLIENTS):
+    for name in (CA_SECRET, MEMBERS, CLIENTS):
         found = world.get(SECRETS, name)
         assert found is not None
         found["data"]["tls.key"] = base64.b64encode(b"no key").decode()
@@ -106,22 +106,22 @@ def test_a_new_san_is_issued_immediately_even_during_a_ca_rotation() -> None:
     world.settle(world.operator())
     world.apply(secure({"names": ["db.example.com", "FD00:0::1"]}))
     world.settle(world.operator())
-    (leaf, *_) = pem.read(part(world, MEMBERS))
+    (leaf, *_) = pem.read(secret_value(world, MEMBERS))
     assert {"db.example.com", "fd00::1"} <= pem.names(leaf)
-    assert len(pem.read(part(world, MEMBERS, "ca.crt"))) == 2
+    assert len(pem.read(secret_value(world, MEMBERS, "ca.crt"))) == 2
 
 
 def test_the_renew_annotation_triggers_exactly_one_renewal() -> None:
     world = created()
     world.settle()
-    before, authority = part(world, MEMBERS), part(world, AUTHORITY)
+    before, authority = secret_value(world, MEMBERS), secret_value(world, CA_SECRET)
     annotate(world, constants.ANNOTATION_RENEW, "now")
     world.settle(world.operator())
-    renewed = part(world, MEMBERS)
+    renewed = secret_value(world, MEMBERS)
     assert renewed != before
-    assert part(world, AUTHORITY) == authority
+    assert secret_value(world, CA_SECRET) == authority
     world.settle(world.operator())
-    assert part(world, MEMBERS) == renewed
+    assert secret_value(world, MEMBERS) == renewed
 
 
 def test_user_supplied_certificates_are_validated_before_members_use_them(tmp_path: Path) -> None:
@@ -134,31 +134,31 @@ def test_user_supplied_certificates_are_validated_before_members_use_them(tmp_pa
     assert "Secret mine does not exist" in world.condition("CertificatesReady")["message"]
     assert world.pod_of(1)["metadata"]["annotations"][constants.ANNOTATION_SETTINGS].count("tls") == 0
     first, second = (pem.new_ca(name, world.now) for name in ("first", "second"))
-    give(world, "mine", first, ("elsewhere",))
-    give(world, "mine-too", first, ())
+    provide_certificate(world, "mine", first, ("elsewhere",))
+    provide_certificate(world, "mine-too", first, ())
     for _ in range(20):
         world.step(loop)
     assert "the certificate must be valid for" in world.condition("CertificatesReady")["message"]
-    give(world, "mine", first, HOSTS)
+    provide_certificate(world, "mine", first, HOSTS)
     loop = world.settle(loop)
-    assert part(world, MEMBERS) == part(world, "mine")
+    assert secret_value(world, MEMBERS) == secret_value(world, "mine")
     old = secrets(world)
-    give(world, "mine", second, HOSTS, days=200)
-    give(world, "mine-too", second, ())
+    provide_certificate(world, "mine", second, HOSTS, days=200)
+    provide_certificate(world, "mine-too", second, ())
     world.now += timedelta(minutes=11)
     for _ in range(20):
         world.step(loop)
-    assert part(world, MEMBERS) == old[MEMBERS]["tls.crt"], "an expired certificate is not distributed"
+    assert secret_value(world, MEMBERS) == old[MEMBERS]["tls.crt"], "an expired certificate is not distributed"
     assert world.condition("CertificatesReady")["reason"] == "NotRenewed"
     assert world.condition("Ready")["status"] == "True", "the cluster stays ready"
-    give(world, "mine", second, HOSTS)
+    provide_certificate(world, "mine", second, HOSTS)
     world.now += timedelta(minutes=11)
     world.settle(world.operator())
-    assert part(world, MEMBERS) == old[MEMBERS]["tls.crt"], "the new CA must be trusted first"
+    assert secret_value(world, MEMBERS) == old[MEMBERS]["tls.crt"], "the new CA must be trusted first"
     known = secrets(world)
     world.now += timedelta(minutes=11)
     world.settle(world.operator())
-    assert part(world, MEMBERS) == part(world, "mine")
+    assert secret_value(world, MEMBERS) == secret_value(world, "mine")
     for one, other in ((old, known), (known, old), (known, secrets(world)), (secrets(world), known)):
         handshake(one[MEMBERS], other[MEMBERS], tmp_path, f"{NAME}.default.svc")
 
@@ -175,8 +175,8 @@ def test_issuer_ref_requests_certificates_from_cert_manager_and_reports_failures
     assert "10.0.0.9" in asked["spec"]["ipAddresses"]
     assert "cert-manager has not issued" in world.condition("CertificatesReady")["message"]
     authority = pem.new_ca("company", world.now)
-    give(world, f"{MEMBERS}-issued", authority, HOSTS)
-    give(world, f"{CLIENTS}-issued", authority, ())
+    provide_certificate(world, f"{MEMBERS}-issued", authority, HOSTS)
+    provide_certificate(world, f"{CLIENTS}-issued", authority, ())
     loop = world.settle(loop)
     world.check_settled()
     # cert-manager reports a failed renewal in `Issuing`. `Ready` still describes the existing Secret.

@@ -1,4 +1,4 @@
-"""The status stays true in histories that may lose the quorum. ``Life`` checks it after every pass."""
+"""The status stays true in histories that may lose the quorum. ``ClusterHistory`` checks it after every pass."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from tests.support.fixed_seeds import choose_seed
 from tests.support.operator.hosts import HOSTS
 from tests.support.operator.log_buffers import BUFFERS
-from tests.support.operator.state_machine import Life
+from tests.support.operator.state_machine import ClusterHistory
 from tests.support.operator.world import World, sample
 
 EVENTS = """
@@ -31,7 +31,7 @@ def _cluster(replicas: int, buffer: str, local_disks: bool) -> World:
 
 def _live(cluster: World, rounds: Iterable[Iterable[tuple[str, int]]]) -> World:
     world = cluster.fork()
-    life = Life(world, world.operator())
+    life = ClusterHistory(world, world.operator())
     for events in rounds:
         for event in events:
             life.do(event)

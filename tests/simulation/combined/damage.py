@@ -40,7 +40,7 @@ class DamageInjector:
         self._unreadable_member, self._items_member = self._rng.sample((1, 2, 3), 2)
         self.read_errors = ReadErrors()
 
-    def strike(self, running: list[CombinedNode]) -> None:
+    def inject(self, running: list[CombinedNode]) -> None:
         """Damages one or all members, and kills some of them before they notice."""
         world, rng = self._world, self._rng
         stored = [

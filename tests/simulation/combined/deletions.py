@@ -47,7 +47,7 @@ class DeletionFault:
         files = node.node.integrity.deleted_files
 
         def fail(_seconds: float) -> None:
-            self._world.checks.demand("FILES_ARE_SAVED", False, f"{node.id}: {files.describe()}")
+            self._world.checks.require("FILES_ARE_SAVED", False, f"{node.id}: {files.describe()}")
 
         if files.needs_saving_after_failure():
             node.make_durable(node.member.log)
@@ -65,7 +65,7 @@ class DeletionFault:
                 self.pending[member] = world.now
             elif files.describe() or any(files._find_missing()):
                 in_time = world.now < since + SAVE_SECONDS * SECOND
-                world.checks.demand("FILES_ARE_SAVED", in_time, f"{member}: {files.describe()}")
+                world.checks.require("FILES_ARE_SAVED", in_time, f"{member}: {files.describe()}")
             else:
                 del self.pending[member]
                 world.coverage.ran("deleted files", files.metric_values()["raftkv_file_deletions_total"] > 0)

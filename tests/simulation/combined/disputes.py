@@ -53,7 +53,7 @@ class DisputeFault:
         world, members, marks = self._world, self._members(), self._marks()
         for member, mark in marks.items():
             is_kept = mark in (self._protected.get(member, mark), self._chosen)
-            world.checks.demand("DISPUTE_KEEPS_DATA", is_kept, f"the data of {member} was overwritten")
+            world.checks.require("DISPUTE_KEEPS_DATA", is_kept, f"the data of {member} was overwritten")
         if not self.is_active:
             return
         world.disturb()  # A member that nobody may supply cannot serve.
@@ -89,4 +89,4 @@ class DisputeFault:
                 self._world.act(node, node.node.integrity.resolve_dispute, Mock(), request)
 
     def require_choice(self, node: CombinedNode) -> None:
-        self._world.checks.demand("DISPUTE_KEEPS_DATA", self._chosen is not None, f"{node.id} discards its data")
+        self._world.checks.require("DISPUTE_KEEPS_DATA", self._chosen is not None, f"{node.id} discards its data")

@@ -105,7 +105,7 @@ class CombinedChecks(LeaseChecks):
             apply_offline(self.reference, entry)
         super()._commit(entry)
         is_corrupt = self.reference.alarms.is_active(rpc_pb2.CORRUPT)
-        self.demand("NO_FALSE_ALARM", not is_corrupt, f"entry {entry.index} raises a CORRUPT alarm")
+        self.require("NO_FALSE_ALARM", not is_corrupt, f"entry {entry.index} raises a CORRUPT alarm")
 
     def _model(self, kind: int, payload: bytes) -> Any:
         result = next(self._reference_results)

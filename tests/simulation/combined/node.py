@@ -37,7 +37,7 @@ from tests.simulation.combined.engine import AuditOutput, LoopEngine, LoopWorker
 from tests.simulation.combined.repair_mode import SimulatedRepair
 from tests.simulation.combined.scale import INTERPRETER_BYTES, MIB, peak_bytes, reachable_bytes
 from tests.simulation.combined.volume import SimVolume
-from tests.simulation.disk import Place, SimFiles
+from tests.simulation.disk import MemberDirectory, SimFiles
 from tests.simulation.environment import SimEnvironment
 from tests.simulation.faulty_disk import DiskErrors, FailingFiles
 from tests.simulation.leases import LeaseNode
@@ -109,7 +109,7 @@ class CombinedNode(LeaseNode):
             self.node = StrictNode(
                 config,
                 self._identity(),
-                self._founding,
+                self._initial_configuration,
                 self.engine,
                 logger,
                 audit_output=audit,
@@ -186,11 +186,11 @@ class CombinedNode(LeaseNode):
 
     def receive(self, message: Message) -> None:
         """Lets the messages that arrive together share a turn."""
-        if message.sender in self._peers.judged:
+        if message.sender in self._peers.accepted_peers:
             self.member.step((message,))
             self.wake_after(0)
 
-    def asked(self, sender: int, life: int, request_id: int, method: int, message: bytes, user: str) -> None:
+    def peer_request(self, sender: int, life: int, request_id: int, method: int, message: bytes, user: str) -> None:
         connection: Any = (sender, life)
         self.member.peers.requests.append(ForwardedRequest(connection, request_id, method, message, user, sender))
         self.turn()
@@ -251,12 +251,12 @@ class CombinedNode(LeaseNode):
         super()._pass(log)
         self._is_in_pass = False
 
-    def disk_complained(self, error: Exception) -> None:
+    def handle_disk_error(self, error: Exception) -> None:
         if isinstance(error, FileNotFoundError) and self.id in self.world.deletions.pending:
             return
-        if self._errors.tied(error) is None:
+        if self._errors.injected_cause(error) is None:
             raise error
-        self._errors.given.clear()
+        self._errors.injected.clear()
         self.world.coverage.ran("full volume")
 
     # -- damage --------------------------------------------------------------------------------------------------------
@@ -276,7 +276,7 @@ class CombinedNode(LeaseNode):
         try:
             super().start()
         except StoreDamaged as error:
-            self.world.checks.demand("NO_FALSE_ALARM", self.damaged_file is not None, str(error))
+            self.world.checks.require("NO_FALSE_ALARM", self.damaged_file is not None, str(error))
             self._marker = DamageMarker(str(error), error.needs_snapshot)
             raise CrashError from None
         if not self.world.damage.read_errors.affects(self.data_file):
@@ -331,13 +331,13 @@ class CombinedNode(LeaseNode):
 
     def _check_memory(self, job_bytes: int = 0, when: str = "between turns") -> None:
         held_bytes = self.raft.window_bytes + reachable_bytes(
-            self.node, (World, CombinedNode, LoopEngine, Place, SimFiles)
+            self.node, (World, CombinedNode, LoopEngine, MemberDirectory, SimFiles)
         )
         unread_bytes = self.engine.streams_queued_bytes() + self.engine.answers_queued_bytes()
         self.used_bytes = INTERPRETER_BYTES + held_bytes + unread_bytes
         self._measured_buffer_bytes = self.member.store.backend.queue.buffered_bytes
         self.world.checks.count("memory measurements")
-        self.world.checks.demand(
+        self.world.checks.require(
             "MEMORY_LIMIT",
             self.used_bytes + job_bytes <= self._config.memory_limit,
             f"{self.id} exceeds its limit of {self._config.memory_limit // MIB} scaled MiB {when}: it holds "

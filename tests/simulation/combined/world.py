@@ -191,7 +191,7 @@ class CombinedWorld(LeaseWorld):
 
         def require() -> None:
             is_late = call.error is None and not has_response() and self.must_serve(call)
-            self.checks.demand("AVAILABLE", not is_late, f"{call} has no response at {self.now}")
+            self.checks.require("AVAILABLE", not is_late, f"{call} has no response at {self.now}")
 
         self.at(call.stalls_for + DEADLINE_TIMEOUTS * self.election_timeout, require)
 
@@ -226,8 +226,8 @@ class CombinedWorld(LeaseWorld):
         self._load.finished(call)
         call.on_end()
 
-    def forgotten(self, node: Any) -> None:
-        super().forgotten(node)
+    def drop_calls_of(self, node: Any) -> None:
+        super().drop_calls_of(node)
         for call in [call for call in self._open_calls.values() if call.member == node.id]:
             self.finish(call, CONNECTION_LOST)
 
@@ -235,29 +235,31 @@ class CombinedWorld(LeaseWorld):
 
     def faults(self) -> None:
         for fault, chance in (("is_stalled", self.setup.faults.stall), ("is_full", self.setup.faults.full)):
-            if not any(node.is_stalled or node.is_full for node in self.nodes.values()) and self.strikes(fault, chance):
+            if not any(node.is_stalled or node.is_full for node in self.nodes.values()) and self.fault_occurs(
+                fault, chance
+            ):
                 node = self.rng.choice([*self.nodes.values(), *self.leaders() * len(self.nodes)])
                 self._set_volume(node, fault, True)
                 self.at(
                     self.rng.choice(VOLUME_FAULT_TIMEOUTS) * self.election_timeout, self._set_volume, node, fault, False
                 )
         running = [node for node in self.nodes.values() if node.up]
-        if len(running) > 2 and self.strikes("damage", self.setup.faults.damage):
-            self.damage.strike(running)
+        if len(running) > 2 and self.fault_occurs("damage", self.setup.faults.damage):
+            self.damage.inject(running)
             running = [node for node in running if node.up]
-        if running and self.strikes("dispute", self.setup.faults.dispute):
+        if running and self.fault_occurs("dispute", self.setup.faults.dispute):
             self.disputes.inject(self.rng.choice(running))
-        if running and self.strikes("deletion", self.setup.faults.deletion):
+        if running and self.fault_occurs("deletion", self.setup.faults.deletion):
             for node in self.rng.sample(running, self.rng.choice((1, len(running)))):
                 self.deletions.inject(node)
-        if self.lacks_space_until < self.now and self.strikes("fill", self.setup.faults.fill):
+        if self.lacks_space_until < self.now and self.fault_occurs("fill", self.setup.faults.fill):
             self._fill_volumes(self.rng.choice(FILL_UNITS))
             self.at(self.rng.choice(VOLUME_FAULT_TIMEOUTS) * self.election_timeout, self._fill_volumes, None)
         super().faults()
 
-    def reach(self, node: Any, point: str) -> None:
+    def crash_point(self, node: Any, point: str) -> None:
         if node.id not in self.deletions.pending:
-            super().reach(node, point)
+            super().crash_point(node, point)
 
     def crash(self, node: Any, restart_after: int | None = None) -> None:
         if node.id not in self.deletions.pending:
@@ -342,11 +344,11 @@ class CombinedWorld(LeaseWorld):
             self._probe_watch(self._open_calls[number])
         for node in running:
             divergence = node.node.integrity.describe().divergence
-            self.checks.demand("NO_FALSE_ALARM", not divergence or self.disputes.was_injected, divergence)
+            self.checks.require("NO_FALSE_ALARM", not divergence or self.disputes.was_injected, divergence)
             self.coverage.ran(f"medium {node.medium}")
             self.coverage.ran("volumes fill together", node.member.quota.volumes_full)
             fits = node.volume is None or node.volume.available_bytes() >= 0
-            self.checks.demand("VOLUME_FITS", fits, f"the files of {node.id} exceed its volume")
+            self.checks.require("VOLUME_FITS", fits, f"the files of {node.id} exceed its volume")
             self.coverage.ran("stalled volume", node.is_stalled)
         self.coverage.ran("long round trip", len(running) > 1 and max(self.setup.latencies.values()) > 1)
         self.coverage.ran(
@@ -366,7 +368,7 @@ class CombinedWorld(LeaseWorld):
             since = max(self._renewed_at.setdefault(lease, self.now), self._settled_at)
             in_time = self.now <= since + ttl * SECOND + LATE_TIMEOUTS * self.election_timeout
             detail = f"lease {lease:x} of {ttl} s exists at {self.now}, without a renewal or a new fault since {since}"
-            self.checks.demand("LEASES_EXPIRE", in_time, detail)
+            self.checks.require("LEASES_EXPIRE", in_time, detail)
 
     def _check_locks(self) -> None:
         """Requires a response for each waiter that has neither a lease nor another holder to wait for."""

@@ -22,7 +22,7 @@ class Pair:
         return Path(self.key).read_bytes(), Path(self.cert).read_bytes()
 
 
-class Authority:
+class CertificateAuthority:
     def __init__(self, folder: Path, name: str = "ca") -> None:
         self._folder = folder
         self._key = ec.generate_private_key(ec.SECP256R1())

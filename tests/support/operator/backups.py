@@ -116,7 +116,7 @@ class Backups:
             wish.promote_after_milliseconds,
             finalize_after_seconds=wish.finalize_after_seconds,
         )
-        world.found(disk.identity, settings)
+        world.bootstrap(disk.identity, settings)
         served = max([raft.revision for raft in world.clusters.values()])
         begun = world.clusters[issued.cluster_id]
         begun.revision = max(self.revisions.get(chosen.file, 1), chosen.served_revision) + chosen.bump_revision

@@ -14,7 +14,7 @@ from raftkv_operator.observe.interfaces import SECRETS
 
 from tests.support.operator.world import NAME, World, sample
 
-MEMBERS, CLIENTS, AUTHORITY = f"{NAME}-tls", f"{NAME}-tls-client", f"{NAME}-tls-ca"
+MEMBERS, CLIENTS, CA_SECRET = f"{NAME}-tls", f"{NAME}-tls-client", f"{NAME}-tls-ca"
 
 
 def created(spec: Object | None = None) -> World:
@@ -29,7 +29,7 @@ def secure(tls: Object | None = None) -> Object:
     return {**sample(3), "tls": tls or {}}
 
 
-def part(world: World, secret: str, key: str = "tls.crt") -> bytes:
+def secret_value(world: World, secret: str, key: str = "tls.crt") -> bytes:
     found = world.get(SECRETS, secret)
     assert found is not None
     return base64.b64decode(found["data"][key])
@@ -68,11 +68,12 @@ def handshake(server: dict[str, bytes], client: dict[str, bytes], folder: Path, 
 
 def secrets(world: World) -> dict[str, dict[str, bytes]]:
     return {
-        name: {key: part(world, name, key) for key in ("tls.crt", "tls.key", "ca.crt")} for name in (MEMBERS, CLIENTS)
+        name: {key: secret_value(world, name, key) for key in ("tls.crt", "tls.key", "ca.crt")}
+        for name in (MEMBERS, CLIENTS)
     }
 
 
-def give(world: World, name: str, authority: Any, hosts: tuple[str, ...], days: int = 0) -> None:
+def provide_certificate(world: World, name: str, authority: Any, hosts: tuple[str, ...], days: int = 0) -> None:
     certificate, key, _ = authority
     leaf, leaf_key = pem.issue(certificate, key, name, hosts, world.now - timedelta(days=days))
     data = {"tls.crt": pem.write([leaf]), "tls.key": leaf_key, "ca.crt": pem.write([certificate])}

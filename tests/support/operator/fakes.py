@@ -38,7 +38,7 @@ from raftkv_operator.observe.interfaces import (
 from raftkv_operator.observe.replication import FollowState
 from raftkv_operator.observe.timestamps import format_time
 
-from tests.support.operator.accounts import READS
+from tests.support.operator.auth import READS
 from tests.support.operator.deletions import INSPECTIONS
 from tests.support.operator.hosts import HOST_BUDGETS, NODE_REQUESTS
 from tests.support.operator.recoveries import check_abandoned
@@ -437,7 +437,9 @@ class FakeMembers:
         live = self.world.live_ids(raft)
         next_level = highest_level(self._disk(address)[0])
         period = raft.settings.finalize_after_seconds
-        left = period - (self.world.now - raft.able_since).total_seconds() if period and raft.able_since else 0
+        left = (
+            period - (self.world.now - raft.upgradable_since).total_seconds() if period and raft.upgradable_since else 0
+        )
         return Configuration(
             cluster_id=raft.cluster_id,
             index=raft.index,
@@ -467,7 +469,7 @@ class FakeMembers:
                 if world.clusters and not self._is_new_identity_requested(identity):
                     raise ViolationError("a second cluster was bootstrapped")
                 disk.identity = identity
-                world.found(identity, settings)
+                world.bootstrap(identity, settings)
 
         self.world.side_effect("bootstrap", run)
 

@@ -319,7 +319,7 @@ class Machines:
         reasons: Counter[str] = Counter()
         fit: list[str] = []
         for node in self.of(NODES):
-            why = self._unfit(pod, node)
+            why = self._unschedulable_reason(pod, node)
             if why:
                 reasons[why] += 1
             else:
@@ -363,7 +363,7 @@ class Machines:
         claim["spec"].setdefault("storageClassName", "standard")
         claim["status"] = {"phase": "Bound", "capacity": dict(claim["spec"]["resources"]["requests"])}
 
-    def _unfit(self, pod: Object, node: Object) -> str:
+    def _unschedulable_reason(self, pod: Object, node: Object) -> str:
         """Returns why a pod cannot be scheduled on a host, or an empty string if it can."""
         host = node["metadata"]["name"]
         if node["status"]["conditions"][0]["status"] != "True":
@@ -386,9 +386,9 @@ class Machines:
             if not (local == host if local else reaches(volume or {}, node)):
                 return "node(s) had volume node affinity conflict"
         others = self.pods_on(host)
-        if others and _keeps_apart(pod):
+        if others and _requires_anti_affinity(pod):
             return "node(s) didn't match pod anti-affinity rules"
-        if any(_keeps_apart(other) for other in others):
+        if any(_requires_anti_affinity(other) for other in others):
             return "node(s) didn't satisfy existing pods anti-affinity rules"
         return ""
 
@@ -398,7 +398,7 @@ def buffer_volume(pod: Object) -> Object:
     return next((volume for volume in pod["spec"]["volumes"] if volume["name"] == "ring"), {})
 
 
-def _keeps_apart(pod: Object) -> bool:
+def _requires_anti_affinity(pod: Object) -> bool:
     return "requiredDuringSchedulingIgnoredDuringExecution" in pod["spec"]["affinity"]["podAntiAffinity"]
 
 

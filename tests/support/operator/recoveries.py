@@ -76,7 +76,7 @@ def recreate_cluster(world: World, pod: Object, arguments: list[str]) -> tuple[i
         wish.cluster_id, wish.member_id, config.number, disk.uuid, config.name, config.peer_url, config.client_urls
     )
     before = world.clusters[wish.abandoned_cluster_id]
-    world.found(disk.identity, replace(before.settings, leaving=(), opened=True, zones=()))
+    world.bootstrap(disk.identity, replace(before.settings, leaving=(), opened=True, zones=()))
     world.clusters[wish.cluster_id].revision = before.revision + 1_000_000_000_000
     world.clusters[wish.cluster_id].feature_level = before.feature_level
     world.clusters[wish.cluster_id].removed |= {*before.members, *before.removed}

@@ -307,7 +307,7 @@ class Rules:
 
     # --- liveness rules ---
 
-    def unkept(self) -> str:
+    def violated_liveness_rule(self) -> str:
         """Returns the liveness rule that a non-converging cluster violates, or an empty string if none applies."""
         rules = {"Gone": "J2", "Absent": "J3", "ProvenLost": "J4", "Corrupt": "J4", "Vanishing": "J8"}
         for raft in self._world.clusters.values():

@@ -35,10 +35,10 @@ OPERATIONS = st.one_of(
     st.tuples(st.just("heal"), MEMBER),
     st.tuples(st.just("lose"), MEMBER),
     st.tuples(st.just("edit"), st.integers(1, 3)),
-    st.tuples(st.just("go_back"), st.just(0)),
+    st.tuples(st.just("roll_back"), st.just(0)),
     st.tuples(st.just("crash_before"), st.integers(1, 6)),
     st.tuples(st.just("crash_after"), st.integers(1, 6)),
-    st.tuples(st.just("look"), st.just(0)),
+    st.tuples(st.just("decide_and_suspend"), st.just(0)),
     st.tuples(st.just("act_late"), st.just(0)),
     st.tuples(st.just("install_webhook"), st.integers(0, len(OVERRIDES) - 1)),
     st.tuples(st.just("request_fails"), st.integers(1, 3)),
@@ -46,7 +46,7 @@ OPERATIONS = st.one_of(
 
 
 @dataclass
-class Life:
+class ClusterHistory:
     """A world, its active operator, and an action that a second operator has decided on but not yet executed."""
 
     world: World
@@ -117,13 +117,13 @@ class Life:
     def _edit(self, patch: int) -> None:
         self.world.apply({**self.world.cluster["spec"], "version": f"0.5.{patch}"})
 
-    def _go_back(self, _: int) -> None:
+    def _roll_back(self, _: int) -> None:
         """Rolls back to release 0.1.0, which cannot start once the cluster's upgrade is finalized."""
         self.world.apply({**self.world.cluster["spec"], "version": "0.1.0"})
 
     def _kill_pod(self, which: int) -> None:
         pods = self.world.of(PODS)
-        if pods and self._may_end(pods[which % len(pods)]):
+        if pods and self._may_delete_pod(pods[which % len(pods)]):
             self.world.end_pod(pods[which % len(pods)])
 
     def _claim_uid(self, which: int) -> str | None:
@@ -139,7 +139,7 @@ class Life:
     def _force_delete_pod(self, which: int) -> None:
         """Deletes a pod without giving its member time to drain the log buffer."""
         pods = self.world.of(PODS)
-        if pods and self._may_end(pods[which % len(pods)]):
+        if pods and self._may_delete_pod(pods[which % len(pods)]):
             self.world.end_pod(pods[which % len(pods)], clean=False)
 
     def _fail(self, which: int) -> None:
@@ -159,7 +159,7 @@ class Life:
         if uid is not None and self._can_be_spared(uid):
             self.world.refusals[uid] = (constants.EXIT_PROVEN_LOST, "raftkv: lost")
 
-    def _miss(self, which: int) -> None:
+    def _report_missing_buffer(self, which: int) -> None:
         """Makes a member report that its log buffer is missing."""
         uid = self._claim_uid(which)
         if uid is not None and self._can_be_spared(uid):
@@ -177,7 +177,7 @@ class Life:
         voters = len(raft_voters(raft) - lost) >= quorum(raft)
         return raft.settings.opened and voters and len(numbers) - len(lost) >= len(numbers) // 2 + 1
 
-    def _may_end(self, pod: Object) -> bool:
+    def _may_delete_pod(self, pod: Object) -> bool:
         """Returns whether a fault may delete this pod. It may not if that would also delete a terminating claim."""
         claim = self.world.claim_of(pod)
         return claim is None or "deletionTimestamp" not in claim["metadata"]
@@ -200,7 +200,7 @@ class Life:
 
     def _drain(self, which: int) -> None:
         host = self._host(which)
-        if all(self._may_end(pod) for pod in self.world.pods_on(host)):
+        if all(self._may_delete_pod(pod) for pod in self.world.pods_on(host)):
             self.world.drain(host)
 
     def _evict(self, which: int) -> None:
@@ -248,14 +248,14 @@ class Life:
 
     def _host_returns(self, which: int) -> None:
         host = self._host(which)
-        if all(self._may_end(pod) for pod in self.world.pods_on(host)):
+        if all(self._may_delete_pod(pod) for pod in self.world.pods_on(host)):
             self.world.dead_hosts.discard(host)
 
-    def _host_goes(self, which: int) -> None:
+    def _remove_host(self, which: int) -> None:
         """Removes a host permanently, with the data on it."""
         world, host = self.world, self._host(which)
         uids = [claim["metadata"]["uid"] for claim in world.of(CLAIMS) if world.place_of(claim) == host]
-        spared = all(self._may_end(pod) for pod in world.pods_on(host)) and all(map(self._can_be_spared, uids))
+        spared = all(self._may_delete_pod(pod) for pod in world.pods_on(host)) and all(map(self._can_be_spared, uids))
         if len(world.of(NODES)) > 2 and spared:
             world.remove_host(host)
 
@@ -295,7 +295,7 @@ class Life:
         if claims and self._can_be_spared(claims[which % len(claims)]["metadata"]["uid"]):
             self.world.end_claim(claims[which % len(claims)])
 
-    def _wish_disks(self, kind: int) -> None:
+    def _change_storage_class(self, kind: int) -> None:
         """Changes the storage class, so that every member needs a new disk."""
         spec = self.world.cluster["spec"]
         self.world.apply({**spec, "storage": {**spec["storage"], "storageClassName": f"class-{kind}"}})
@@ -303,12 +303,12 @@ class Life:
     def _pause(self, paused: bool) -> None:
         self.world.apply({**self.world.cluster["spec"], "paused": paused})
 
-    def _stop_by_hand(self, which: int) -> None:
+    def _stop_manually(self, which: int) -> None:
         workloads = self.world.of(STATEFUL_SETS)
         if workloads:
             workload = workloads[which % len(workloads)]
             pod = self.world.get(PODS, f"{workload['metadata']['name']}-0")
-            if pod is None or self._may_end(pod):
+            if pod is None or self._may_delete_pod(pod):
                 workload["spec"]["replicas"] = 0
                 self.world.touch(workload)
 
@@ -327,7 +327,7 @@ class Life:
     def _request_fails(self, times: int) -> None:
         self.world.fail_next = [KubeError(500, "InternalError", "x")] * times
 
-    def _look(self, _: int) -> None:
+    def _decide_and_suspend(self, _: int) -> None:
         """A second operator observes and decides, and is then suspended (SIGSTOP)."""
         executor = asyncio.run(self.world.observe())
         if isinstance(decision := decide(executor.spec, executor.observed), Action):
@@ -347,7 +347,7 @@ class Life:
         except OperatorCrash:
             self.world.crash_at = None
 
-    def leave_alone(self) -> None:
+    def check_convergence(self) -> None:
         """Stops injecting faults, and checks that the cluster converges to its spec."""
         self._act_late(0)
         world = self.world

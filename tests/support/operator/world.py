@@ -40,12 +40,12 @@ from raftkv_operator.observe.replication import FollowPhase
 from raftkv_operator.observe.timestamps import format_time
 
 from tests.support.fixed_seeds import choose_seed
-from tests.support.operator.accounts import FakeAccounts
+from tests.support.operator.auth import FakeAuth
 from tests.support.operator.backups import Backups
 from tests.support.operator.deletions import Deletions
 from tests.support.operator.disputes import Disputes
 from tests.support.operator.hosts import DISK_MODE, HOSTS, Disk, Machines, buffer_volume
-from tests.support.operator.move import Move
+from tests.support.operator.replica_cluster import Move
 from tests.support.operator.rules import NAME, Rules, ViolationError
 
 NAMESPACE = "default"
@@ -75,7 +75,7 @@ class Raft:
     busy: int = 0
     """Ticks until the latest change is committed."""
     feature_level: int = 0
-    able_since: datetime | None = None
+    upgradable_since: datetime | None = None
     """Since when every member has supported a higher feature level."""
     revision: int = 1
     """The current revision. Simulated clients write continuously while there is a leader."""
@@ -115,7 +115,7 @@ class World(Machines):
         self._count = 0
         self._ids = random.Random(_SEED)
         """The source of the operator's IDs. The live voter with the lowest ID leads, so they affect every outcome."""
-        self.accounts = FakeAccounts()
+        self.accounts = FakeAuth()
         self.move = Move()
         self.rules = Rules(self)
         self.backups = Backups(self)
@@ -284,7 +284,7 @@ class World(Machines):
             self.rules.pod_ends(number)
             if self.is_starting(body) and identity.member_id in raft_voters(raft):
                 raise ViolationError(f"J14: the pod of {identity.name} is deleted while the kubelet starts it")
-            live = self.lasting_voters(raft)
+            live = self.non_terminating_voters(raft)
             costly = identity.member_id in live and len(raft_voters(raft)) > 1 and len(live) - 1 < quorum(raft)
             if costly and not self.rules.allows_pause(body):
                 raise ViolationError(
@@ -295,7 +295,7 @@ class World(Machines):
 
     # --- members and Raft ---
 
-    def found(self, identity: NodeIdentity, settings: Settings) -> None:
+    def bootstrap(self, identity: NodeIdentity, settings: Settings) -> None:
         """Bootstraps a cluster with one voter."""
         members = {identity.member_id: (identity, Role.VOTER)}
         self.clusters[identity.cluster_id] = Raft(identity.cluster_id, 1, settings, members)
@@ -364,7 +364,7 @@ class World(Machines):
         good = (disk for disk in self.running().values() if not disk.integrity.damage and not disk.diverged)
         return frozenset(disk.identity.member_id for disk in good if disk.identity) & frozenset(raft.members)
 
-    def lasting_voters(self, raft: Raft) -> set[int]:
+    def non_terminating_voters(self, raft: Raft) -> set[int]:
         """Returns the IDs of a cluster's running voters whose pods are not Terminating."""
         pods = {member: self.pod_of(raft.members[member][0].number) for member in self.live_voters(raft)}
         return {member for member, pod in pods.items() if "deletionTimestamp" not in pod["metadata"]}
@@ -494,12 +494,12 @@ class World(Machines):
         found = [pods[member] for member in raft.members if member in pods]
         level = min((highest_level(pod) for pod, _ in found), default=0)
         if level <= raft.feature_level or len(found) < len(raft.members):
-            raft.able_since = None
+            raft.upgradable_since = None
             return
-        raft.able_since = raft.able_since or self.now
+        raft.upgradable_since = raft.upgradable_since or self.now
         new = not raft.removed and all(disk.made_by == pod["metadata"]["uid"] for pod, disk in found)
         patience = raft.settings.finalize_after_seconds
-        if new or (patience and (self.now - raft.able_since).total_seconds() >= patience):
+        if new or (patience and (self.now - raft.upgradable_since).total_seconds() >= patience):
             raft.feature_level, raft.index, raft.busy = level, raft.index + 1, 1
 
     def pod_of(self, number: int) -> Object:
@@ -511,7 +511,7 @@ class World(Machines):
         live = self.live_ids(raft)
         settings = raft.settings
         staying = [m for m in raft.members if m not in settings.leaving]
-        number = odd(min(settings.replicas, settings.max_voters, len(staying)))
+        number = round_down_to_odd(min(settings.replicas, settings.max_voters, len(staying)))
         fit = [
             m
             for m, (_, role) in raft.members.items()
@@ -526,7 +526,7 @@ class World(Machines):
                 m,
             )
         )
-        wished = set(fit[: odd(min(number, len(fit)))])
+        wished = set(fit[: round_down_to_odd(min(number, len(fit)))])
         if not wished or wished == raft_voters(raft) or len(wished & live) < len(wished) // 2 + 1:
             return
         for m, (identity, _) in raft.members.items():
@@ -578,7 +578,7 @@ class World(Machines):
             waits = waits + 1 if isinstance(last.decision, Wait) else 0
             if waits > 15:
                 self.now += timedelta(seconds=20)  # the operator is only waiting for a timeout
-        unkept = self.rules.unkept()
+        unkept = self.rules.violated_liveness_rule()
         if unkept:
             raise ViolationError(unkept)
         raise AssertionError(f"not at rest after {passes} passes: {last}; last writes: {self.writes[-12:]}")
@@ -670,6 +670,6 @@ def quorum(raft: Raft) -> int:
     return len(raft_voters(raft)) // 2 + 1
 
 
-def odd(number: int) -> int:
+def round_down_to_odd(number: int) -> int:
     """Returns the largest odd number that is at most `number`."""
     return number if number % 2 else number - 1

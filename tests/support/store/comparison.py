@@ -12,7 +12,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import EtcdError, PendingCompaction
 from raftkv_node.store.encoding import main_of, record_key
 
-from tests.support.store.driver import TERM, Driver, Expiry, Remaining
+from tests.support.store.driver import TERM, Driver, Expiry, TtlCheckpoint
 from tests.support.store.model import Model, usage
 
 SETTINGS = settings(
@@ -59,7 +59,7 @@ class Pair:
                 return self.model.expire(*request[:2], TERM)
             except EtcdError as error:
                 return error
-        if isinstance(request, Remaining):
+        if isinstance(request, TtlCheckpoint):
             self.model.checkpoint(*request[:2], TERM)
             return b""
         return self.model.apply(request)

@@ -30,7 +30,7 @@ class Expiry(NamedTuple):
         return LEADER_STAMP.pack(self.term, self.known) + SIGNED_LEASE_ID.pack(self.lease)
 
 
-class Remaining(NamedTuple):
+class TtlCheckpoint(NamedTuple):
     """The command with which a leader checkpoints the remaining TTLs of leases."""
 
     seconds: dict[int, int]
@@ -43,7 +43,7 @@ class Remaining(NamedTuple):
         )
 
 
-class As(NamedTuple):
+class AsUser(NamedTuple):
     """Sets the caller of the following requests, and the auth revision that the caller's member had seen."""
 
     user: str
@@ -63,7 +63,7 @@ class Login(NamedTuple):
         return encode_login(hash_token(self.token), self.user)
 
 
-Request = Message | Expiry | Remaining | As | Login
+Request = Message | Expiry | TtlCheckpoint | AsUser | Login
 
 KINDS: dict[type[Request], tuple[int, type[Message] | None]] = {
     rpc_pb2.PutRequest: (commands.PUT, rpc_pb2.PutResponse),
@@ -74,12 +74,12 @@ KINDS: dict[type[Request], tuple[int, type[Message] | None]] = {
     rpc_pb2.LeaseGrantRequest: (commands.LEASE_GRANT_WITH_ID, rpc_pb2.LeaseGrantResponse),
     rpc_pb2.LeaseRevokeRequest: (commands.LEASE_REVOKE, rpc_pb2.LeaseRevokeResponse),
     Expiry: (commands.LEASE_EXPIRE, rpc_pb2.LeaseRevokeResponse),
-    Remaining: (commands.LEASE_CHECKPOINT, None),
+    TtlCheckpoint: (commands.LEASE_CHECKPOINT, None),
     rpc_pb2.AlarmRequest: (commands.ALARM, rpc_pb2.AlarmResponse),
     admin_pb2.FollowStep: (commands.FOLLOW, admin_pb2.FollowState),
     admin_pb2.Quota: (commands.QUOTA_SET, admin_pb2.QuotaUsage),
     admin_pb2.DeleteQuotaRequest: (commands.QUOTA_DELETE, admin_pb2.DeleteQuotaResponse),
-    As: (commands.CALLER, None),
+    AsUser: (commands.CALLER, None),
     Login: (commands.LOG_IN, None),
     rpc_pb2.AuthEnableRequest: (commands.AUTH_ENABLE, rpc_pb2.AuthEnableResponse),
     rpc_pb2.AuthDisableRequest: (commands.AUTH_DISABLE, rpc_pb2.AuthDisableResponse),

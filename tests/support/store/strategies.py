@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.store.validate import check_delete, check_put, check_range, check_txn
 
-from tests.support.store.driver import TERM, Expiry, Remaining
+from tests.support.store.driver import TERM, Expiry, TtlCheckpoint
 
 Range, Compare, RequestOp = rpc_pb2.RangeRequest, rpc_pb2.Compare, rpc_pb2.RequestOp
 
@@ -97,7 +97,7 @@ known = st.just(Expiry(7).known)
 lease_ends = st.one_of(
     st.builds(rpc_pb2.LeaseRevokeRequest, ID=leases),
     st.builds(Expiry, leases, terms, known),
-    st.builds(Remaining, st.dictionaries(leases, st.sampled_from([0, 1, 1800])), terms, known),
+    st.builds(TtlCheckpoint, st.dictionaries(leases, st.sampled_from([0, 1, 1800])), terms, known),
 )
 
 writes = st.one_of(all_puts, all_puts, all_puts, deletes, txns, txns, compactions, grants, grants, lease_ends)

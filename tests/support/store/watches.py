@@ -90,7 +90,7 @@ class Client:
         self.cancelled_at: int | None = None
         self.fragments: list[Event] = []
 
-    def hear(self, response: Response, model: Model) -> None:
+    def receive(self, response: Response, model: Model) -> None:
         assert self.cancelled_at is None, "nothing after a cancellation"
         if response.canceled:
             assert response.compact_revision and self._next() < response.compact_revision <= model.compacted

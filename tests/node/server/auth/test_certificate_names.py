@@ -15,7 +15,7 @@ import grpc
 import pytest
 from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
 
-from tests.support.engine.certificates import Authority, Pair
+from tests.support.engine.certificates import CertificateAuthority, Pair
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
 from tests.support.server.users import SECONDS, refusal
 
@@ -34,7 +34,7 @@ class Secured:
     """A member that requires client certificates, with helpers to call it."""
 
     def __init__(self, folder: Path) -> None:
-        self.authority = Authority(folder)
+        self.authority = CertificateAuthority(folder)
         server = self.authority.pair("server", subject="root")  # This name must not grant root access.
         self.member = _Member("n1", folder / "n1", *free_ports(2))
         self.member.arguments = [

@@ -12,7 +12,7 @@ from raftkv_node.server.transport.certificates import GRACE_SECONDS, PortCertifi
 from raftkv_node.server.transport.failures import MAX_LINES_PER_MINUTE, MINUTE_SECONDS, FailureLog
 from raftkv_node.server.transport.tls_settings import TlsSettings
 
-from tests.support.engine.certificates import Authority, Pair
+from tests.support.engine.certificates import CertificateAuthority, Pair
 
 
 class Port:
@@ -36,12 +36,12 @@ class Port:
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path)
+def authority(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
 
 
 @pytest.fixture
-def folder(tmp_path: Path, authority: Authority) -> Path:
+def folder(tmp_path: Path, authority: CertificateAuthority) -> Path:
     """A certificate directory with the layout of a Kubernetes Secret volume."""
     volume = tmp_path / "volume"
     volume.mkdir()
@@ -52,7 +52,7 @@ def folder(tmp_path: Path, authority: Authority) -> Path:
 
 
 @pytest.fixture
-def port(folder: Path, authority: Authority) -> Port:
+def port(folder: Path, authority: CertificateAuthority) -> Port:
     return Port(folder, authority.file)
 
 
@@ -67,7 +67,7 @@ def update_secret(volume: Path, pair: Pair) -> None:
 
 
 def test_certificates_are_reloaded_when_kubernetes_updates_the_secret(
-    port: Port, folder: Path, authority: Authority
+    port: Port, folder: Path, authority: CertificateAuthority
 ) -> None:
     before = port.until
     port.check()
@@ -82,7 +82,7 @@ def test_certificates_are_reloaded_when_kubernetes_updates_the_secret(
 
 
 def test_the_old_certificate_is_used_until_the_new_certificate_and_key_match(
-    port: Port, folder: Path, authority: Authority
+    port: Port, folder: Path, authority: CertificateAuthority
 ) -> None:
     before, pair = port.until, authority.pair("two", (-1, 30))
     (folder / "tls.crt").write_bytes(Path(pair.cert).read_bytes())
@@ -106,7 +106,7 @@ def test_the_old_certificate_is_used_until_the_new_certificate_and_key_match(
     ids=["key of another", "empty", "half", "gone"],
 )
 def test_invalid_certificate_files_are_logged_once_and_loaded_when_fixed(
-    port: Port, folder: Path, authority: Authority, spoil: Callable[[Path, Pair], object], reason: str
+    port: Port, folder: Path, authority: CertificateAuthority, spoil: Callable[[Path, Pair], object], reason: str
 ) -> None:
     before = port.until
     spoil(folder, authority.pair("other"))
@@ -122,7 +122,7 @@ def test_invalid_certificate_files_are_logged_once_and_loaded_when_fixed(
 
 @pytest.mark.parametrize("days", [(-9, -1), (1, 9)], ids=["expired", "not valid yet"])
 def test_an_expired_or_not_yet_valid_certificate_does_not_replace_a_valid_one(
-    port: Port, folder: Path, authority: Authority, days: tuple[int, int]
+    port: Port, folder: Path, authority: CertificateAuthority, days: tuple[int, int]
 ) -> None:
     before = port.until
     update_secret(folder, authority.pair("two", days))
@@ -132,7 +132,9 @@ def test_an_expired_or_not_yet_valid_certificate_does_not_replace_a_valid_one(
     assert f"the certificate in {folder / 'tls.crt'} is only valid from" in port.log.getvalue()
 
 
-def test_an_expired_certificate_is_logged_once_and_can_be_renewed(folder: Path, authority: Authority) -> None:
+def test_an_expired_certificate_is_logged_once_and_can_be_renewed(
+    folder: Path, authority: CertificateAuthority
+) -> None:
     update_secret(folder, authority.pair("one", (-9, -2)))
     port = Port(folder, authority.file)
     port.check()
@@ -143,16 +145,18 @@ def test_an_expired_certificate_is_logged_once_and_can_be_renewed(folder: Path, 
     assert "renewed certificates are in use" in port.log.getvalue()
 
 
-def test_a_changed_ca_bundle_is_reloaded(port: Port, authority: Authority, tmp_path: Path) -> None:
+def test_a_changed_ca_bundle_is_reloaded(port: Port, authority: CertificateAuthority, tmp_path: Path) -> None:
     (tmp_path / "new").mkdir()
-    successor = Authority(tmp_path / "new")
+    successor = CertificateAuthority(tmp_path / "new")
     with Path(authority.file).open("ab") as bundle:
         bundle.write(Path(successor.file).read_bytes())
     port.check()
     assert "renewed certificates are in use" in port.log.getvalue()
 
 
-def test_an_invalid_ca_file_is_tolerated_if_the_member_has_no_certificate(tmp_path: Path, authority: Authority) -> None:
+def test_an_invalid_ca_file_is_tolerated_if_the_member_has_no_certificate(
+    tmp_path: Path, authority: CertificateAuthority
+) -> None:
     """A member without a certificate needs the CA only to verify peers that use TLS."""
     file = tmp_path / "authorities"
     file.write_text("to be written")

@@ -16,7 +16,7 @@ import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.support.engine.certificates import Authority, Pair
+from tests.support.engine.certificates import CertificateAuthority, Pair
 from tests.support.server.processes import START_SECONDS, NodeProcess, free_ports, wait_until
 
 
@@ -49,7 +49,7 @@ class Secured:
     """A TLS cluster and the certificates for its clients."""
 
     members: list[TlsNode]
-    authority: Authority
+    authority: CertificateAuthority
     client: Pair
     stranger: Pair
 
@@ -63,7 +63,7 @@ class Secured:
 def running(root: Path) -> Iterator[Secured]:
     """Runs three members that verify peer and client certificates."""
     (root / "other").mkdir()
-    authority, other = Authority(root), Authority(root / "other", "stranger")
+    authority, other = CertificateAuthority(root), CertificateAuthority(root / "other", "stranger")
     server, peer, client = authority.pair("server"), authority.pair("peer"), authority.pair("client", serves=False)
     ports = free_ports(9)
     members = [TlsNode(f"n{i + 1}", root / f"n{i + 1}", *ports[3 * i : 3 * i + 2]) for i in range(3)]
@@ -162,7 +162,7 @@ def test_the_ca_can_be_rotated_without_a_restart(tmp_path: Path) -> None:
     """The usual procedure is to trust both CAs, renew the certificates, and then remove the old CA."""
     with running(tmp_path) as secured:
         (tmp_path / "new").mkdir()
-        successor = Authority(tmp_path / "new", "successor")
+        successor = CertificateAuthority(tmp_path / "new", "successor")
         trusted, old = Path(secured.authority.file), Path(secured.authority.file).read_bytes()
 
         def wait_for_reload(what: str, times: int) -> None:

@@ -8,7 +8,7 @@ import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.support.engine.certificates import Authority, Pair
+from tests.support.engine.certificates import CertificateAuthority, Pair
 from tests.support.server.processes import NodeProcess, cluster, wait_until
 
 pytestmark = pytest.mark.slow
@@ -16,7 +16,7 @@ STEPS = (("both", "both"), ("required", "both"), ("both", "both"), ("url", "url"
 """The peer and client TLS modes of each step."""
 
 
-def _flags(authority: Authority, pair: Pair, peers: str, clients: str) -> list[str]:
+def _flags(authority: CertificateAuthority, pair: Pair, peers: str, clients: str) -> list[str]:
     if peers == "url":
         return []
     files = ["--cert-file", pair.cert, "--key-file", pair.key]
@@ -30,7 +30,7 @@ def _put(member: NodeProcess, key: bytes) -> None:
 
 
 def test_tls_can_be_enabled_and_disabled_with_rolling_restarts(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     pair = authority.pair("member")
     with cluster(tmp_path, 3, "disk") as found:
         before = [list(member.arguments) for member in found.members]

@@ -11,7 +11,7 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.operated import Cluster, ManagedMember
+from tests.support.server.managed_members import Cluster, ManagedMember
 from tests.support.server.processes import channel, wait_until
 
 TIMEOUT_SECONDS = 240.0

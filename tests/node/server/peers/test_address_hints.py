@@ -6,7 +6,7 @@ from raftkv_node import _engine
 from raftkv_node.server.peers.resolver import HINT_LIFETIME_SECONDS, Resolver
 from raftkv_operator.clients.members import Channels
 
-from tests.support.server.operated import TOKEN, Cluster, ManagedMember, form, put
+from tests.support.server.managed_members import TOKEN, Cluster, ManagedMember, form, put
 from tests.support.server.peer_links import INBOUND, OTHER, Fixture, hello
 from tests.support.server.processes import wait_until
 

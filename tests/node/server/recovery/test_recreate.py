@@ -22,7 +22,7 @@ from raftkv_node.server.recovery.recreate import REVISION_STEP, RecreateError, f
 from raftkv_node.store import Store, commands
 from raftkv_node.store.backend import install
 
-from tests.support.server.operated import CLUSTER_ID, Cluster, ManagedMember, form, settings
+from tests.support.server.managed_members import CLUSTER_ID, Cluster, ManagedMember, form, settings
 from tests.support.server.processes import free_ports, wait_until
 from tests.support.server.users import Client
 

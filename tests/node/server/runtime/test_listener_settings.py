@@ -22,7 +22,7 @@ from raftkv_node.server.transport.certificates import Certificates, PortCertific
 from raftkv_node.server.transport.listeners import ListenError, connection_limits, open_listeners
 from raftkv_node.server.transport.tls_settings import TlsSettings
 
-from tests.support.engine.certificates import Authority
+from tests.support.engine.certificates import CertificateAuthority
 from tests.support.engine.harness import ECHO, Harness, wait_for
 from tests.support.engine.tls_client import client_context, status
 from tests.support.server.processes import NodeProcess, cluster, free_ports, wait_until
@@ -53,7 +53,7 @@ class Member:
 
 @pytest.fixture
 def ca(tmp_path):
-    return Authority(tmp_path)
+    return CertificateAuthority(tmp_path)
 
 
 @pytest.fixture

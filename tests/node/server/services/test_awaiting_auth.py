@@ -13,7 +13,7 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.operated import TOKEN, Cluster, put, settings
+from tests.support.server.managed_members import TOKEN, Cluster, put, settings
 from tests.support.server.processes import RAFTKV, START_SECONDS, channel, wait_until
 
 ADMIN = {"metadata": [("authorization", f"Bearer {TOKEN}")], "timeout": START_SECONDS}

@@ -12,7 +12,7 @@ from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.members import bootstrap_configuration
 
-from tests.support.server.operated import TOKEN, Cluster, put, settings
+from tests.support.server.managed_members import TOKEN, Cluster, put, settings
 from tests.support.server.processes import START_SECONDS, channel, wait_until
 
 

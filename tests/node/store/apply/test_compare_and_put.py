@@ -21,7 +21,7 @@ from raftkv_node.store.operations import Txn
 from raftkv_node.store.validate import check_txn, is_read_only
 
 from tests.support.store.auth import READ, WRITE, add_role, add_user, grant, grant_role
-from tests.support.store.driver import KINDS, TERM, As, Driver, batch_of, fast_folder
+from tests.support.store.driver import KINDS, TERM, AsUser, Driver, batch_of, fast_folder
 
 LEASE = 7
 KEYS = (b"a", b"b", b"k" * 120, b"k" * 200)
@@ -179,7 +179,10 @@ def test_fast_path_requires_the_same_permissions_as_the_general_path(make_driver
             driver.grant(lease)
             driver.put(key, lease=lease)
         driver.apply(grant_role("ann", "app"), rpc_pb2.AuthEnableRequest())
-    keys, callers = (b"a", b"r", b"w", b"x"), (As("ann"), As("ann", 1), As("unknown"), As(""), As("root"))
+    keys, callers = (
+        (b"a", b"r", b"w", b"x"),
+        (AsUser("ann"), AsUser("ann", 1), AsUser("unknown"), AsUser(""), AsUser("root")),
+    )
     for caller, compared, put, read, lease in product(callers, keys, keys, (b"", *keys), (0, 1, 2)):
         request = make_compare_and_put(compared, 0, b"value", lease=lease, put=put, read=read)
         batch = batch_of(caller, request)

@@ -17,7 +17,7 @@ from raftkv_node.store.lease import state as lease_state
 from raftkv_node.store.validate import check_txn
 
 from tests.support.store.auth import add_role, add_user, change_password, delete_role, delete_user, grant, grant_role
-from tests.support.store.driver import As, Driver, Expiry, Login, Remaining, batch_of
+from tests.support.store.driver import AsUser, Driver, Expiry, Login, TtlCheckpoint, batch_of
 
 pytestmark = pytest.mark.interpreted("counts the lines that the interpreter executes")
 
@@ -25,7 +25,7 @@ Compare, Delete, Op = rpc_pb2.Compare, rpc_pb2.DeleteRangeRequest, rpc_pb2.Reque
 Put, Range, Txn = rpc_pb2.PutRequest, rpc_pb2.RangeRequest, rpc_pb2.TxnRequest
 Grant, Revoke = rpc_pb2.LeaseGrantRequest, rpc_pb2.LeaseRevokeRequest
 SMALL, LARGE = 20, 200
-LEASE, ANN, ROOT = 1, As("ann"), As("root")
+LEASE, ANN, ROOT = 1, AsUser("ann"), AsUser("root")
 ALL: dict[str, Any] = {"key": b"k", "range_end": b"l"}
 FEW: dict[str, Any] = {"key": b"a", "range_end": b"b"}
 
@@ -94,7 +94,7 @@ SMALL_WRITES: dict[str, list[Any]] = {
     "delete": [ANN, Delete(key=b"a2", prev_kv=True)],
     "delete a range": [ANN, Delete(**FEW, prev_kv=True)],
     "grant and revoke": [ANN, Grant(ID=2, TTL=60), Put(key=b"a", lease=2), Revoke(ID=2)],
-    "checkpoint and expire": [ANN, Grant(ID=2, TTL=60), Remaining({2: 5}), Expiry(2)],
+    "checkpoint and expire": [ANN, Grant(ID=2, TTL=60), TtlCheckpoint({2: 5}), Expiry(2)],
     "add a user and a role": [ROOT, add_user("bob"), add_role("new"), grant("new", b"n"), grant_role("bob", "new")],
     "put after a change of another user": [ANN, Put(key=b"a", lease=LEASE)],
     "change a password": [ROOT, change_password("bob", "hash")],

@@ -340,7 +340,7 @@ class PausingPair(Pair):
         self.watching.catch_up()
         for response in self.watching.take(self.stream):
             if not response.created:
-                self.clients[response.watch_id].hear(response, self.model)
+                self.clients[response.watch_id].receive(response, self.model)
         for client in self.clients.values():
             if client.cancelled_at is None:
                 client.check(self.model, self.model.revision)

@@ -30,7 +30,7 @@ from tests.support.store.auth import (
     revoke,
     revoke_role,
 )
-from tests.support.store.driver import CLUSTER, As, Driver, Login, batch_of
+from tests.support.store.driver import CLUSTER, AsUser, Driver, Login, batch_of
 
 ENABLE, DISABLE = rpc_pb2.AuthEnableRequest(), rpc_pb2.AuthDisableRequest()
 Put, Delete, Txn = rpc_pb2.PutRequest, rpc_pb2.DeleteRangeRequest, rpc_pb2.TxnRequest
@@ -66,7 +66,7 @@ def guarded(driver: Driver) -> Driver:
 
 def apply_as(driver: Driver, user: str, *requests: Any, **more: Any) -> list[Any]:
     """Applies requests as a user and returns the responses."""
-    return driver.apply(As(user, **more), *requests)[1:]
+    return driver.apply(AsUser(user, **more), *requests)[1:]
 
 
 def nested_txn(*ops: Any, compare: tuple[Any, ...] = ()) -> Any:
@@ -161,7 +161,7 @@ def test_enabling_auth_requires_a_root_user_with_the_root_role(driver: Driver) -
 def test_enabling_auth_affects_later_requests_in_the_same_entry(driver: Driver) -> None:
     driver.apply(add_user("root"), grant_role("root", "root"))
     put = Put(key=b"k", value=b"v")
-    answers = driver.apply(put, ENABLE, put, As("root"), put, DISABLE, put, ENABLE, As(""), put)
+    answers = driver.apply(put, ENABLE, put, AsUser("root"), put, DISABLE, put, ENABLE, AsUser(""), put)
     assert [one if isinstance(one, e.EtcdError) else None for one in answers] == [
         None, None, e.USER_EMPTY, None, None, None, None, None, None, e.USER_EMPTY,
     ]  # fmt: skip
@@ -196,9 +196,9 @@ def test_every_non_internal_command_requires_a_user(guarded: Driver) -> None:
 def test_the_caller_of_a_request_is_kept_during_a_pause(guarded: Driver, may: bool) -> None:
     store, many = guarded.store, [b"a%05d" % number for number in range(2 * SLICE_KEYS)]
     for prefix in (b"", b"n"):
-        guarded.apply(As("root"), *[Put(key=prefix + key) for key in many])
+        guarded.apply(AsUser("root"), *[Put(key=prefix + key) for key in many])
     own, foreign = Delete(key=b"a0", range_end=b"a1"), Delete(key=b"na", range_end=b"nb")
-    requests = [As("both" if may else "none"), own, foreign, As("root"), foreign]
+    requests = [AsUser("both" if may else "none"), own, foreign, AsUser("root"), foreign]
     result = store.apply(guarded.index + 1, store.applied_term, batch_of(*requests), must_pause=lambda: True)
     assert store.paused
     while store.paused:
@@ -214,7 +214,7 @@ def test_the_authorization_of_a_large_transaction_pauses(guarded: Driver, forbid
     nested = [nested_txn(Op(request_put=Put(key=b"n" if at == forbidden else b"a"))) for at in range(SLICE_KEYS)]
     # The nested transactions are in the branch that does not run, so only their authorization can pause.
     txn = Txn(success=[Op(request_put=Put(key=b"a2"))], failure=[Op(request_txn=inner) for inner in nested])
-    requests, revision = [As("both"), txn], store.revision
+    requests, revision = [AsUser("both"), txn], store.revision
     result = store.apply(guarded.index + 1, store.applied_term, batch_of(*requests), must_pause=lambda: True)
     assert store.paused and store.revision == revision
     while store.paused:
@@ -226,14 +226,14 @@ def test_the_authorization_of_a_large_transaction_pauses(guarded: Driver, forbid
 @pytest.mark.parametrize("shape", ["flat", "large lease", "nested"])
 def test_the_checks_of_a_large_transaction_pause_before_its_last_operation_fails(guarded: Driver, shape: str) -> None:
     store, keys = guarded.store, [b"a%05d" % number for number in range(SLICE_KEYS)]
-    guarded.apply(As("root"), rpc_pb2.LeaseGrantRequest(ID=77, TTL=60), *[Put(key=key, lease=77) for key in keys])
+    guarded.apply(AsUser("root"), rpc_pb2.LeaseGrantRequest(ID=77, TTL=60), *[Put(key=key, lease=77) for key in keys])
     puts = [Op(request_put=Put(key=key)) for key in keys]
     user, first, error = {
         "flat": ("both", puts, e.PERMISSION),
         "large lease": ("both", [Op(request_put=Put(key=b"a", lease=77))], e.PERMISSION),
         "nested": ("root", [Op(request_txn=Txn(success=[put])) for put in puts], e.LEASE_NOT_FOUND),
     }[shape]
-    requests = [As(user), Txn(success=[*first, Op(request_put=Put(key=b"n", lease=78))])]
+    requests = [AsUser(user), Txn(success=[*first, Op(request_put=Put(key=b"n", lease=78))])]
     result = store.apply(guarded.index + 1, store.applied_term, batch_of(*requests), must_pause=lambda: True)
     assert store.paused
     while store.paused:

@@ -17,7 +17,7 @@ from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.encoding import record
 from raftkv_node.store.lease.apply import MAX_TTL_SECONDS
 
-from tests.support.store.driver import CLUSTER, TERM, Driver, Expiry, Remaining, batch_of
+from tests.support.store.driver import CLUSTER, TERM, Driver, Expiry, TtlCheckpoint, batch_of
 
 
 def test_e2_revoking_a_lease_deletes_all_its_keys_in_one_revision(driver: Driver) -> None:
@@ -54,9 +54,9 @@ def test_e3_lease_expiry_from_an_earlier_term_is_ignored(driver: Driver) -> None
 
 def test_e3_ttl_checkpoint_from_an_earlier_term_is_ignored(driver: Driver) -> None:
     driver.grant(7)
-    driver.apply(Remaining({7: 12}, TERM - 1))
+    driver.apply(TtlCheckpoint({7: 12}, TERM - 1))
     assert not driver.store.leases.remaining
-    driver.apply(Remaining({7: 12}))
+    driver.apply(TtlCheckpoint({7: 12}))
     assert driver.store.leases.remaining == {7: 12}
 
 
@@ -65,7 +65,7 @@ def test_e3_stale_expiry_or_checkpoint_does_not_affect_a_reused_lease_id(driver:
     known = driver.index
     driver.revoke(7)
     driver.grant(7)
-    driver.apply(Remaining({7: 12}, TERM, known))
+    driver.apply(TtlCheckpoint({7: 12}, TERM, known))
     assert driver.expire(7, TERM, known) == e.LEASE_NOT_FOUND
     assert (driver.store.leases.ttls, driver.store.leases.remaining) == ({7: 60}, {})
     driver.commit()
@@ -103,12 +103,12 @@ def test_truncated_expiry_or_checkpoint_is_rejected_without_effect(driver: Drive
         def SerializeToString(self) -> bytes:
             return super().SerializeToString()[:-1]
 
-    class OddRemaining(Remaining):
+    class OddRemaining(TtlCheckpoint):
         def SerializeToString(self) -> bytes:
             return super().SerializeToString()[:-1]
 
     driver.grant(7)
-    for kind, one in ((Expiry, Odd(7)), (Remaining, OddRemaining({7: 3}))):
+    for kind, one in ((Expiry, Odd(7)), (TtlCheckpoint, OddRemaining({7: 3}))):
         batch = batch_of(kind(*one))
         batch.payloads[0] = one.SerializeToString()
         assert driver.store.apply(driver.index + 1, TERM, batch).results == [e.MALFORMED_REQUEST]
@@ -123,7 +123,7 @@ def test_leases_and_their_keys_survive_a_restart(make_driver: Callable[..., Driv
         driver.put(key, b"v" * 300, lease=lease)
     driver.delete(b"gone")
     driver.put(b"c", b"now without")
-    driver.apply(Remaining({8: 12}))
+    driver.apply(TtlCheckpoint({8: 12}))
     driver.revoke(-9)
     driver.commit()
     driver = driver.reopen()

@@ -19,7 +19,7 @@ from raftkv_node.store.mvcc.quotas import MAX_PREFIX_BYTES, MAX_QUOTAS
 from raftkv_node.store.validate import check_txn
 
 from tests.support.backup import records
-from tests.support.store.driver import CLUSTER, TERM, As, Driver, batch_of
+from tests.support.store.driver import CLUSTER, TERM, AsUser, Driver, batch_of
 from tests.support.store.model import quota_exceeded
 
 Put, Op = rpc_pb2.PutRequest, rpc_pb2.RequestOp
@@ -179,8 +179,8 @@ def test_a_caller_without_permission_learns_nothing_about_a_quota(store: Driver)
     store.put(b"secret")
     store.set_quota(b"s", max_keys=1)
     records.apply(store.store, *records.users("password"))
-    assert store.apply(As("ann"), Put(key=b"s2", value=b"v"))[1] == PERMISSION
-    assert store.apply(As("root"), Put(key=b"s2", value=b"v"))[1] == quota_exceeded(b"s", "1 keys")
+    assert store.apply(AsUser("ann"), Put(key=b"s2", value=b"v"))[1] == PERMISSION
+    assert store.apply(AsUser("root"), Put(key=b"s2", value=b"v"))[1] == quota_exceeded(b"s", "1 keys")
 
 
 def test_the_error_escapes_a_prefix_that_is_not_text(store: Driver) -> None:

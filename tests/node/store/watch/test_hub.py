@@ -348,9 +348,9 @@ def _play(watching: Watching, model: Model, script: list[Any]) -> None:
                 for (where, _), client in clients.items():
                     if where == at and client.cancelled_at is None:
                         assert client.request.start_revision <= response.header.revision
-                        client.hear(response, model)
+                        client.receive(response, model)
             else:
-                clients[at, response.watch_id].hear(response, model)
+                clients[at, response.watch_id].receive(response, model)
         wire[at].clear()
         streams[at].set_queued(0)
 

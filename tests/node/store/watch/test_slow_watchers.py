@@ -415,4 +415,4 @@ class ScriptRunner:
                 self.clients[at, response.watch_id] = Client(request, response.watch_id, response.header.revision)
                 assert response.header.revision == revision
             else:
-                self.clients[at, response.watch_id].hear(response, self.model)
+                self.clients[at, response.watch_id].receive(response, self.model)

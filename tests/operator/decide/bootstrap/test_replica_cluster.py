@@ -21,7 +21,7 @@ from raftkv_operator.observe.replication import MAX_CUTOVER_ATTEMPTS, FollowPhas
 from raftkv_operator.resources.common import Owner
 from raftkv_operator.resources.follower import follower
 
-from tests.support.operator.move import SOURCE
+from tests.support.operator.replica_cluster import SOURCE
 from tests.support.operator.world import OperatorCrash, World, sample, settled
 from tests.support.server.processes import cluster
 

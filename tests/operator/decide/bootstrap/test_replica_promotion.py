@@ -12,7 +12,7 @@ from raftkv_operator.api.constants import ANNOTATION_POD
 from raftkv_operator.observe.interfaces import DEPLOYMENTS, SECRETS
 from raftkv_operator.observe.replication import FollowPhase
 
-from tests.support.operator.move import SOURCE
+from tests.support.operator.replica_cluster import SOURCE
 from tests.support.operator.world import World, sample
 
 

@@ -27,7 +27,7 @@ class LocalBackupWorld(World):
         self.store(CLAIMS, {"metadata": {"name": "backups"}, "spec": {"volumeName": "pv-backups"}})
         self.backups.places.add("/backups/demo.db")
 
-    def _unfit(self, pod, node):
+    def _unschedulable_reason(self, pod, node):
         for volume in pod["spec"]["volumes"][1:]:
             if "persistentVolumeClaim" in volume:
                 claim = self.get(CLAIMS, volume["persistentVolumeClaim"]["claimName"])
@@ -35,7 +35,7 @@ class LocalBackupWorld(World):
                     return "persistentvolumeclaim not found"
                 if self.local_host(claim) != node["metadata"]["name"]:
                     return "node(s) had volume node affinity conflict"
-        return super()._unfit(pod, node)
+        return super()._unschedulable_reason(pod, node)
 
     def run(self, passes=25):
         loop = self.operator()
@@ -153,11 +153,11 @@ class ImmediateBindingWorld(LocalBackupWorld):
         self.next_hosts = iter(hosts)
         super().__init__({**restoring(ON_CLAIM), "replicas": 1}, backup_host)
 
-    def _unfit(self, pod, node):
+    def _unschedulable_reason(self, pod, node):
         claim = self.claim_of(pod)
         if claim is not None and not claim["spec"].get("volumeName"):
             self._provide_volume(pod, next(self.next_hosts))
-        return super()._unfit(pod, node)
+        return super()._unschedulable_reason(pod, node)
 
 
 def test_a_disk_that_binds_immediately_to_another_host_is_passed_over():

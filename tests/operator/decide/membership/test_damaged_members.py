@@ -18,7 +18,7 @@ from raftkv_operator.status.summary import DecisionSummary
 from tests.support.fixed_seeds import choose_seed
 from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.log_buffers import numbers, run
-from tests.support.operator.state_machine import Life
+from tests.support.operator.state_machine import ClusterHistory
 from tests.support.operator.world import ViolationError, World, settled
 
 DAMAGED = Integrity(damage="the checksum of revision 7 failed")
@@ -105,12 +105,12 @@ def test_members_that_repair_before_they_start_are_reported_and_are_no_quorum(mo
 def test_no_failing_disk_remains_after_a_random_history(history: int) -> None:
     chance = random.Random(choose_seed() + history)
     world = settled(chance.randint(2, 4))
-    life = Life(world, world.operator())
+    life = ClusterHistory(world, world.operator())
     for event in ("damage_repeatedly", *chance.choices(EVENTS, k=9)):
         life.do((event, chance.randint(1, 4)))
         life.do(("pass", chance.randint(1, 12)))
     for _ in range(5):
-        life.leave_alone()  # the operator rests until the leader has compared the digests again
+        life.check_convergence()  # the operator rests until the leader has compared the digests again
         if not any(map(world.rules.has_failing_disk, numbers(world))):
             return
     pytest.fail(world.status["message"])

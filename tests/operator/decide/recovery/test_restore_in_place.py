@@ -17,7 +17,7 @@ from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, SCHEDULES, STATEFUL_SETS
 
 from tests.support.operator.rules import is_saved
-from tests.support.operator.state_machine import SETTINGS, Life
+from tests.support.operator.state_machine import SETTINGS, ClusterHistory
 from tests.support.operator.world import NAME, ViolationError, World, settled
 
 pytestmark = pytest.mark.slow
@@ -382,7 +382,7 @@ def test_a_restore_without_a_quorum_waits_and_suggests_recovery_from_a_member() 
     assert '"backTo":null' in world.status["recovery"]["command"]
 
 
-class RestoreHistory(Life):
+class RestoreHistory(ClusterHistory):
     """A random history in which the user requests and cancels restores in place."""
 
     def _rewind(self, _: int) -> None:
@@ -433,7 +433,7 @@ REWINDS = st.one_of(
     st.tuples(st.just("kill_pod"), st.integers(0, 6)),
     st.tuples(st.just("crash_before"), st.integers(1, 6)),
     st.tuples(st.just("crash_after"), st.integers(1, 6)),
-    st.tuples(st.just("look"), st.just(0)),
+    st.tuples(st.just("decide_and_suspend"), st.just(0)),
     st.tuples(st.just("act_late"), st.just(0)),
     st.tuples(st.just("request_fails"), st.integers(1, 3)),
 )
@@ -449,7 +449,7 @@ def test_random_faults_during_a_restore_lose_no_data_and_leave_writes_unblocked(
     life.do(("rewind", 0))
     for operation in operations:
         life.do(operation)
-    life.leave_alone()
+    life.check_convergence()
     assert not any(raft.writes_stopped for raft in world.clusters.values() if raft.leader)
 
 

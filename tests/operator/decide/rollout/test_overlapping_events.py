@@ -12,7 +12,7 @@ from tests.support.fixed_seeds import choose_seed
 from tests.support.operator.hosts import HOSTS
 from tests.support.operator.log_buffers import BUFFERS, check_changed, edit, numbers, pod_uids, run, settled_on
 from tests.support.operator.member_faults import claim_uid
-from tests.support.operator.state_machine import Life
+from tests.support.operator.state_machine import ClusterHistory
 from tests.support.operator.world import NAME, World, quorum
 
 ANNOTATED = {"annotations": {"edit": "1"}}
@@ -107,16 +107,16 @@ def test_overlapping_graceful_disruptions_cause_no_replacement(buffer: str, hist
         world = with_slow_pods(buffer, chance.randint(1, 12), chance.randint(0, 8))
         world.keep_hosts(*HOSTS[:4])
         (raft,) = world.clusters.values()
-        life = Life(world, world.operator())
+        life = ClusterHistory(world, world.operator())
         # Each round ends before a host has been down for long enough to justify a replacement (J13).
         for _ in range(3):
             for event in (*chance.choices(EVENTS, k=6), "boot_all"):
                 life.do((event, chance.randint(1, 4)))
                 for _ in range(chance.randint(0, 6)):
-                    spare, loop = len(world.lasting_voters(raft)) - quorum(raft), life.loop
+                    spare, loop = len(world.non_terminating_voters(raft)) - quorum(raft), life.loop
                     life.do(("pass", 1))
                     operator_crashed = life.loop is not loop
                     assert spare > 0 or operator_crashed or world.status["quorum"] != "Safe"
             life.do(("pass", 6))
-        life.leave_alone()
+        life.check_convergence()
         assert numbers(world) == [1, 2, 3]

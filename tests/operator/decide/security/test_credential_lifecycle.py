@@ -18,21 +18,21 @@ from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, SECRETS
 from raftkv_operator.observe.secret_reader import POLL_INTERVAL
 
 from tests.support.operator.certificates import (
-    AUTHORITY,
+    CA_SECRET,
     CLIENTS,
     HOSTS,
     MEMBERS,
     annotate,
     created,
-    give,
     handshake,
-    part,
+    provide_certificate,
+    secret_value,
     secrets,
 )
 from tests.support.operator.world import NAME, NAMESPACE, World, copy_of, sample
 from tests.support.server.processes import cluster
 
-CREDENTIALS = (AUTHORITY, MEMBERS, CLIENTS, "demo-user-root", "demo-user-shop")
+CREDENTIALS = (CA_SECRET, MEMBERS, CLIENTS, "demo-user-root", "demo-user-shop")
 SERVICE = f"{NAME}.default.svc"
 
 
@@ -131,7 +131,7 @@ def test_credentials_of_deleted_disks_are_not_adopted_while_they_await_garbage_c
     assert all(data != before[name] for name, data in credentials(world).items())
 
 
-@pytest.mark.parametrize(("name", "effect"), [(AUTHORITY, "has a new CA"), ("demo-user-shop", "with a new password")])
+@pytest.mark.parametrize(("name", "effect"), [(CA_SECRET, "has a new CA"), ("demo-user-shop", "with a new password")])
 def test_a_cluster_at_rest_reports_a_deleted_secret_within_the_poll_interval(world, name, effect):
     watched = Cache(lambda _: None)
     loop = world.operator(cache=watched)
@@ -159,14 +159,14 @@ def test_a_cluster_at_rest_reports_a_deleted_secret_within_the_poll_interval(wor
 
 def test_a_missing_secret_of_a_paused_cluster_causes_no_repeated_writes(world):
     world.apply({**secured(), "paused": True})
-    del world.objects[SECRETS.plural, AUTHORITY]
+    del world.objects[SECRETS.plural, CA_SECRET]
     run(world, passes=2)
     writes = len(world.writes)
     run(world, passes=3)
     assert len(world.writes) == writes and "was deleted" in world.status["message"]
 
 
-@pytest.mark.parametrize("deleted", [(AUTHORITY,), (AUTHORITY, CLIENTS)])
+@pytest.mark.parametrize("deleted", [(CA_SECRET,), (CA_SECRET, CLIENTS)])
 def test_clients_of_a_deleted_ca_work_for_a_week(world, deleted, tmp_path):
     old = secrets(world)
     for name in deleted:
@@ -183,16 +183,16 @@ def test_clients_of_a_deleted_ca_work_for_a_week(world, deleted, tmp_path):
         handshake(lagging, secrets(world)[role], tmp_path, SERVICE)
     wait(world, minutes=5)
     for role in (MEMBERS, CLIENTS):
-        assert part(world, role, "ca.crt") == part(world, AUTHORITY)
+        assert secret_value(world, role, "ca.crt") == secret_value(world, CA_SECRET)
         handshake(secrets(world)[MEMBERS], secrets(world)[role], tmp_path, SERVICE)
 
 
 def test_a_renewal_replaces_the_certificate_of_a_deleted_ca_early(world):
-    del world.objects[SECRETS.plural, AUTHORITY]
+    del world.objects[SECRETS.plural, CA_SECRET]
     world.settle()
     annotate(world, constants.ANNOTATION_RENEW, "now")
     wait(world, minutes=5)
-    assert pem.trusted(pem.read(part(world, MEMBERS)), pem.read(part(world, AUTHORITY)))
+    assert pem.trusted(pem.read(secret_value(world, MEMBERS)), pem.read(secret_value(world, CA_SECRET)))
 
 
 SUPPLIED = {"secretName": "servers", "clientSecretName": "apps"}
@@ -208,13 +208,13 @@ SUPPLIED = {"secretName": "servers", "clientSecretName": "apps"}
 def test_certificates_from_two_cas_are_not_ready_and_reach_no_member(tls, names, remedy):
     world = created({**sample(1), "tls": tls})
     first, second = (pem.new_ca(name, world.now) for name in ("first", "second"))
-    give(world, names[0], first, HOSTS)
-    give(world, names[1], second, ())
+    provide_certificate(world, names[0], first, HOSTS)
+    provide_certificate(world, names[1], second, ())
     run(world)
     condition = world.condition("CertificatesReady")
     assert condition["status"] == "False" and remedy in condition["message"]
     assert world.condition("Ready")["status"] == "False" and world.get(SECRETS, MEMBERS) is None
-    give(world, names[1], first, ())
+    provide_certificate(world, names[1], first, ())
     world.settle()
     assert world.condition("CertificatesReady")["status"] == "True"
 
@@ -223,8 +223,8 @@ def test_certificates_from_two_cas_are_not_ready_and_reach_no_member(tls, names,
 def test_members_must_trust_the_clients_ca_only_with_client_cert_auth(client_cert_auth, ready):
     world = created({**sample(1), "tls": {**SUPPLIED, "clientCertAuth": client_cert_auth, "names": ["db.example.com"]}})
     first, second = (pem.new_ca(name, world.now) for name in ("first", "second"))
-    give(world, "servers", first, HOSTS)
-    give(world, "apps", second, ())
+    provide_certificate(world, "servers", first, HOSTS)
+    provide_certificate(world, "apps", second, ())
     world.get(SECRETS, "apps")["data"]["ca.crt"] = base64.b64encode(pem.write([first[0], second[0]])).decode()
     run(world)
     assert world.condition("CertificatesReady")["status"] == ready
@@ -234,10 +234,10 @@ def test_members_must_trust_the_clients_ca_only_with_client_cert_auth(client_cer
 def test_a_mismatched_pair_that_is_already_in_use_is_not_ready():
     world = created({**sample(1), "tls": SUPPLIED})
     first, second = (pem.new_ca(name, world.now) for name in ("first", "second"))
-    give(world, "servers", first, HOSTS)
-    give(world, "apps", first, ())
+    provide_certificate(world, "servers", first, HOSTS)
+    provide_certificate(world, "apps", first, ())
     world.settle()
-    give(world, "apps", second, ())
+    provide_certificate(world, "apps", second, ())
     world.get(SECRETS, CLIENTS)["data"] = world.get(SECRETS, "apps")["data"]
     run(world, passes=2)
     assert world.condition("CertificatesReady")["status"] == world.condition("Ready")["status"] == "False"

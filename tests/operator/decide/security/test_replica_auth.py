@@ -7,7 +7,7 @@ from raftkv_operator.api.types import Object
 from raftkv_operator.observe.interfaces import SECRETS
 
 from tests.support.operator.log_buffers import edit
-from tests.support.operator.move import SOURCE
+from tests.support.operator.replica_cluster import SOURCE
 from tests.support.operator.world import World, sample
 
 AUTH = {"users": [{"name": "shop"}]}

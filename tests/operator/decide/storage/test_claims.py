@@ -33,11 +33,11 @@ class StaticVolumes(World):
                 return volume
         return None
 
-    def _unfit(self, pod, node):
+    def _unschedulable_reason(self, pod, node):
         claim = self.claim_of(pod)
         if claim is None or ("volumeName" not in claim["spec"] and self._volume_for(claim) is None):
             return "node(s) didn't find available persistent volumes to bind"
-        return super()._unfit(pod, node)
+        return super()._unschedulable_reason(pod, node)
 
     def _provide_volume(self, pod, host):
         claim = self.claim_of(pod)

@@ -13,7 +13,7 @@ READS = ("AuthStatus", "UserList", "UserGet", "RoleList", "RoleGet")
 
 
 @dataclass
-class FakeAccounts:
+class FakeAuth:
     """The users and roles of a cluster. A token is simply the user's name."""
 
     enabled: bool = False
