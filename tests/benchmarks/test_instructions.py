@@ -30,7 +30,8 @@ from raftkv_node.bench.workloads import LoadPlan
 from raftkv_node.remote.flags import parse_endpoints
 
 from benchmarks.load_generator import KEY_BYTES, PREFIX, VALUE_BYTES
-from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, free_ports
 
 MAX_GROWTH = 1.2
 """The factor by which a count may exceed the recorded one."""

@@ -12,7 +12,7 @@ from raftkv_node.pb import admin_pb2, lock_pb2, rpc_pb2
 from raftkv_node.store import errors
 
 from tests.chaos.load import ALL, KEYS, LARGE, Client, Delete, Put, Range, Record, Session, Watcher
-from tests.chaos.members import PASSWORD, ChaosCluster, Patience
+from tests.chaos.members import PASSWORD, ChaosCluster, retry_until
 from tests.support.combined.requests import Requests, next_page
 from tests.support.histories.checker import Contradiction
 from tests.support.histories.records import Outcome
@@ -66,9 +66,7 @@ def check_service(cluster: ChaosCluster, record: Record) -> None:
 def wait_for_expiry(cluster: ChaosCluster, record: Record) -> None:
     """Checks that all leases expire once the clients have stopped."""
     with Session("driver", record).at(cluster.members[0]) as session:
-        Patience("expiry of all leases").until(
-            lambda: not session.call_with_retries(rpc_pb2.LeaseLeasesRequest()).leases
-        )
+        retry_until("expiry of all leases", lambda: not session.call_with_retries(rpc_pb2.LeaseLeasesRequest()).leases)
 
 
 def check_prefix_quota(timeline: Timeline, max_keys: int) -> None:

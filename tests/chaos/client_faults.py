@@ -17,7 +17,7 @@ import h2.exceptions
 from raftkv_node.pb import rpc_pb2
 
 from tests.chaos.load import LARGE, LONG_CALL_SECONDS, Delete, Op, Put, Range, Record, Session, Txn, Watcher
-from tests.chaos.members import DESCRIPTORS, ChaosCluster, ChaosMember, Patience
+from tests.chaos.members import DESCRIPTORS, ChaosCluster, ChaosMember, retry_until
 from tests.support.engine.raw_http2 import Raw
 from tests.support.histories.records import Outcome
 
@@ -141,7 +141,7 @@ class LargeValues:
                 revision = operation.response.header.revision
             return revision > 0
 
-        Patience("deletion of large values", DELIVERY_SECONDS).until(attempt)
+        retry_until("deletion of large values", attempt, DELIVERY_SECONDS)
         return revision
 
     @contextmanager
@@ -172,6 +172,5 @@ class LargeValues:
     @staticmethod
     def _wait_for_delivery(watchers: list[Watcher], revision: int) -> None:
         for one in watchers:
-            patience = Patience(f"{one.name} at revision {revision}", DELIVERY_SECONDS)
-            patience.until(lambda one=one: one.reached >= revision)  # type: ignore[misc]
+            retry_until(f"{one.name} at revision {revision}", lambda one=one: one.reached >= revision, DELIVERY_SECONDS)  # type: ignore[misc]
             one.mark_delivered(revision)

@@ -22,7 +22,7 @@ from raftkv_node.store.errors import LEASE_EXISTS
 
 from tests.chaos.api_clients import Administrator
 from tests.chaos.load import ALL, Op, Put, Range, Record, Session, Txn
-from tests.chaos.members import PASSWORD, ChaosCluster, NotHealed, Patience
+from tests.chaos.members import PASSWORD, ChaosCluster, NotHealed, retry_until
 from tests.support.backup.keys import key_file, new_key
 from tests.support.combined.requests import Requests
 from tests.support.histories.checker import Contradiction, check
@@ -218,7 +218,7 @@ class Copies(ExitStack):
             ]
             return any(last >= revision for _, last in ranges)
 
-        Patience(f"archive at revision {revision}").until(has_revision, pause_seconds=1.0)
+        retry_until(f"archive at revision {revision}", has_revision, pause_seconds=1.0)
         archiver.kill()
         return ranges
 
@@ -251,7 +251,7 @@ class Copies(ExitStack):
             reached = state.revision * (state.phase == FOLLOWING) if served else main_of(state.position or bytes(16))
             return reached >= revision or not follow.running
 
-        Patience(f"{replica.name} at revision {revision}").until(has_revision, pause_seconds=0.005)
+        retry_until(f"{replica.name} at revision {revision}", has_revision, pause_seconds=0.005)
         return follow
 
     def _follow_restored_source(self, revision: int) -> None:

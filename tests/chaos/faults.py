@@ -39,9 +39,9 @@ from tests.chaos.damage import damage_page, data_file, flip_shared_record
 from tests.chaos.disks import RECENT_FAULT_SECONDS, DiskFault
 from tests.chaos.links import NO_FAULT, Links, Rule, listen_host
 from tests.chaos.load import Record, Watcher
-from tests.chaos.members import CALL_SECONDS, HEAL_SECONDS, ChaosCluster, ChaosMember, Patience, host_name, log_in
+from tests.chaos.members import CALL_SECONDS, HEAL_SECONDS, ChaosCluster, ChaosMember, host_name, log_in, retry_until
 from tests.chaos.schedule import InjectedFault, Kind, PlannedFault
-from tests.support.server.processes import wait_until
+from tests.support.polling import wait_until
 from tests.support.store.page_faults import replace_bytes
 
 EXIT_FAILED = 72
@@ -441,7 +441,9 @@ class Injector:
                 for member in victims:
                     (member.thaw if member.running else member.start)()
                 for member in reversed(victims):  # The first may need a snapshot from the others.
-                    Patience(f"repair of {member.name}").until(partial(self._is_rewritten, member, victims), 0.5)
+                    retry_until(
+                        f"repair of {member.name}", partial(self._is_rewritten, member, victims), pause_seconds=0.5
+                    )
                 for member in victims:
                     member.incarnation, member.is_damaged = member.incarnation + 1, False
 
@@ -465,7 +467,7 @@ class Injector:
                 with suppress(grpc.RpcError):  # A defragmentation finds the damage.
                     self._is_rewritten(member, [])
                 self._hold_fault(planned)
-                Patience(f"repair of {member.name}").until(is_healed, 0.5)
+                retry_until(f"repair of {member.name}", is_healed, pause_seconds=0.5)
 
     def _is_rewritten(self, member: ChaosMember, victims: list[ChaosMember]) -> bool:
         """Defragments a member, which succeeds only once all of its data is intact. Restarts crashed `victims`."""
@@ -496,7 +498,7 @@ class Injector:
                 diverged.start()
                 taken.close()
                 self._hold_fault(planned)
-                Patience("end of the dispute").until(partial(data_faults.settle_dispute, self._cluster), 0.5)
+                retry_until("end of the dispute", partial(data_faults.settle_dispute, self._cluster), pause_seconds=0.5)
                 for member in members:
                     member.incarnation, member.is_damaged = member.incarnation + 1, False
 
@@ -521,7 +523,7 @@ class Injector:
             before = [data_faults.deletions(member) for member in members]
             struck.detail = " ".join(data_faults.delete_files(member, rng) for member in members)
             for member, count in zip(members, before, strict=True):
-                Patience(f"saved files on {member.name}").until(partial(data_faults.has_saved, member, count))
+                retry_until(f"saved files on {member.name}", partial(data_faults.has_saved, member, count))
             self._hold_fault(planned)
             for member in members:
                 member.kill()
@@ -601,10 +603,11 @@ class Injector:
             for member in members:
                 ports = (("127.0.0.1", member.client_port), (listen_host(member.number), member.peer_port))
                 for port in ports:
-                    Patience(f"new certificate of {member.name} at {port}").until(
+                    retry_until(
+                        f"new certificate of {member.name} at {port}",
                         lambda m=member, port=port: (  # type: ignore[misc]
                             m.gone or certificates.presents_newest(m.name, port, host_name(m.number))
-                        )
+                        ),
                     )
 
     def _close_files(self, planned: PlannedFault, rng: random.Random) -> None:

@@ -30,7 +30,7 @@ from raftkv_node.pb import admin_pb2, lock_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.store import EtcdError
 
 from tests.chaos.errors import LOGIN_REQUIRED, NEVER_SENT, REFUSALS, Failure, received_status
-from tests.chaos.members import ChaosCluster, ChaosMember, Metadata, NotHealed, Patience, log_in
+from tests.chaos.members import ChaosCluster, ChaosMember, Metadata, NotHealed, log_in, retry_until
 from tests.support.histories.leases import LEASE_REQUESTS
 from tests.support.histories.records import History, Operation, Outcome, Watch
 
@@ -191,7 +191,7 @@ class Session:
             return attempts[-1].outcome is Outcome.OK or attempts[-1].error in [one.message for one in repeated]
 
         try:
-            Patience(f"response from {self.member.name}").until(attempt)
+            retry_until(f"response from {self.member.name}", attempt)
         except NotHealed as error:
             raise NotHealed(f"{error}{attempts[-1].describe()}") from None
         return attempts[-1].response

@@ -30,6 +30,7 @@ from tests.chaos.certificates import Certificates
 from tests.chaos.configuration import OPTIONAL_FLAGS, Epoch, Medium, MemberSetup
 from tests.chaos.disks import Disk
 from tests.chaos.links import Links, link_host, listen_host
+from tests.support.polling import wait_until
 from tests.support.server.processes import NodeProcess, channel, free_ports
 from tests.support.server.users import Service
 from tools.releases import PREVIOUS, RELEASES, program
@@ -217,24 +218,11 @@ class ChaosMember(NodeProcess):
         return self.running and not self.stopped and self.get("/health?serializable=true")[0] == 200
 
 
-class Patience:
-    """Retries until a timeout. The failure includes the last attempt's error."""
-
-    def __init__(self, what: str, seconds: float = HEAL_SECONDS) -> None:
-        self._what, self._end = what, time.monotonic() + seconds
-        self._seconds = seconds
-
-    def until(self, attempt: Callable[[], bool], pause_seconds: float = 0.1) -> None:
-        said = ""
-        while True:
-            try:
-                if attempt():
-                    return
-            except grpc.RpcError as error:
-                said = str(error.details())
-            if time.monotonic() > self._end:
-                raise NotHealed(f"no {self._what} within {self._seconds:.0f} s: {said}")
-            time.sleep(pause_seconds)
+def retry_until(
+    what: str, attempt: Callable[[], bool], seconds: float = HEAL_SECONDS, pause_seconds: float = 0.1
+) -> None:
+    """Retries after a false result or a failed call. On timeout, raises `NotHealed` with the last call's error."""
+    wait_until(what, attempt, seconds, interval_seconds=pause_seconds, retry_on=(grpc.RpcError,), failure=NotHealed)
 
 
 class NotHealed(AssertionError):
@@ -309,8 +297,7 @@ class ChaosCluster:
     def wait_healthy(self) -> None:
         """Waits until a linearizable read succeeds on every member."""
         for one in list(self.members):
-            patience = Patience(f"healthy {one.name}")
-            patience.until(lambda one=one: one.running and one.get("/health")[0] == 200)  # type: ignore[misc]
+            retry_until(f"healthy {one.name}", lambda one=one: one.running and one.get("/health")[0] == 200)  # type: ignore[misc]
 
     def leader(self) -> ChaosMember | None:
         """Returns a member that currently reports itself as the leader, if any."""
@@ -355,7 +342,7 @@ class ChaosCluster:
                 token = log_in(line, "root", CALL_SECONDS) if self.epoch.auth else ()
                 return request(Service(rpc_pb2_grpc.ClusterStub(line), SimpleNamespace(metadata=token)))
 
-        Patience(f"{what} of a member", 2 * HEAL_SECONDS).until(attempt)
+        retry_until(f"{what} of a member", attempt, 2 * HEAL_SECONDS)
 
     @staticmethod
     def _listed(stub: Service, member: ChaosMember) -> rpc_pb2.Member | None:

@@ -21,7 +21,7 @@ from raftkv_node.pb import rpc_pb2
 
 from tests.chaos.api_clients import Administrator, ApiClient, wait_for_expiry
 from tests.chaos.load import ALL, FENCE, KEYS, LARGE, Client, Range, Record, Session, Watcher
-from tests.chaos.members import ChaosCluster, Patience
+from tests.chaos.members import ChaosCluster, retry_until
 from tests.support.histories.checker import Contradiction
 from tests.support.histories.records import Outcome
 
@@ -92,7 +92,7 @@ class Observers:
             wait_for_expiry(self._cluster, self._record)
         revision = max(self._fence(session, FENCE), self._fence(session, KEYS[0]))
         for watcher in self._watchers:
-            Patience(f"{watcher.name} at revision {revision}").until(lambda w=watcher: w.reached >= revision)  # type: ignore[misc]
+            retry_until(f"{watcher.name} at revision {revision}", lambda w=watcher: w.reached >= revision)  # type: ignore[misc]
             watcher.mark_delivered(revision)
         self._compare(session, revision)
         session.close()
@@ -112,7 +112,7 @@ class Observers:
                     return True
             return False
 
-        Patience("acknowledged write after all was healed", FENCE_SECONDS).until(attempt)
+        retry_until("acknowledged write after all was healed", attempt, FENCE_SECONDS)
         return found
 
     def _compare(self, session: Session, revision: int) -> None:

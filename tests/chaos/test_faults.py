@@ -13,7 +13,7 @@ from tests.chaos.load import Record
 from tests.chaos.members import CALL_SECONDS
 from tests.chaos.run import Settings, running_cluster
 from tests.chaos.schedule import Kind, PlannedFault
-from tests.support.server.processes import wait_until
+from tests.support.polling import wait_until
 
 
 @pytest.mark.long

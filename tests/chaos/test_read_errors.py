@@ -12,7 +12,8 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.chaos import disks
 from tests.chaos.damage import make_unreadable
-from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, channel, cluster
 from tests.support.store.page_faults import page_of
 
 pytestmark = pytest.mark.slow

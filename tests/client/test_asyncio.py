@@ -14,7 +14,8 @@ import raftkv_client
 from raftkv_client import DeadlineExceeded, Error, Key, LeaseLost, Put, aio
 
 from tests.support.client.clusters import endpoints
-from tests.support.server.processes import Cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster
 
 SECONDS = 60
 

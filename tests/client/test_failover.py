@@ -20,7 +20,8 @@ from raftkv_client.steps import Failure, Flow, Pause, Send
 
 from tests.support.client.clusters import endpoints, members
 from tests.support.machine import free_ports
-from tests.support.server.processes import Cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster
 
 
 def test_no_write_is_lost_or_duplicated_while_members_are_killed(three: Cluster, client: Client) -> None:

@@ -13,7 +13,7 @@ from raftkv_client.members import Members
 from raftkv_client.threads import Threads
 
 from tests.support.client.clusters import compact, endpoints
-from tests.support.server.processes import wait_until
+from tests.support.polling import wait_until
 
 
 def test_an_unopened_lease_writes_no_key(client):

@@ -12,7 +12,8 @@ import pytest
 from raftkv_client import Client, DeadlineExceeded, LeaseLost, Put
 
 from tests.support.client.clusters import endpoints
-from tests.support.server.processes import START_SECONDS, Cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import START_SECONDS, Cluster
 
 ETCDCTL = shutil.which("etcdctl")
 needs_etcdctl = pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")

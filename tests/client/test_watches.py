@@ -10,7 +10,8 @@ import pytest
 from raftkv_client import Client, Compacted, DeadlineExceeded
 
 from tests.support.client.clusters import compact, endpoints
-from tests.support.server.processes import Cluster, NodeProcess, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess
 
 
 @pytest.fixture

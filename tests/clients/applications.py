@@ -26,7 +26,8 @@ import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.clients.suites import ETCD3GW
-from tests.support.server.processes import Cluster, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, channel, cluster
 from tools.conda import installed
 
 PORT = 8053

@@ -19,8 +19,9 @@ from typing import Any
 
 from tests.clients.patroni_members import TTL_SECONDS, Database
 from tests.support.engine.certificates import CertificateAuthority
+from tests.support.polling import wait_until
 from tests.support.server.etcd_process import etcd_programs
-from tests.support.server.processes import Cluster, NodeProcess, cluster, wait_until
+from tests.support.server.processes import Cluster, NodeProcess, cluster
 
 START_SECONDS = 120
 

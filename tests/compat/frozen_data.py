@@ -37,7 +37,8 @@ from raftkv_node.store import Store, commands
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 
-from tests.support.server.processes import Cluster, NodeProcess, channel, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel, free_ports
 
 HOST = "frozen"
 """The host name that the members are given."""

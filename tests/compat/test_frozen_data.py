@@ -25,8 +25,9 @@ from raftkv_node.store.backend import install
 
 from tests.compat.frozen_data import contents, fill
 from tests.compat.recorded_host import DATA, Recorded, manifest_of, unpack
+from tests.support.polling import wait_until
 from tests.support.salvage.oracle import keys_of
-from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.server.processes import NodeProcess, free_ports
 from tests.support.server.workers import Workers
 from tools.releases import RELEASES
 

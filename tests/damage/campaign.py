@@ -25,7 +25,8 @@ from raftkv_node.store.verify import CRASH_SIGNALS
 
 from tests.damage.members import INTACT, NEXT_DAY, Forked, run_member, verify_copy
 from tests.damage.workload import Workload
-from tests.support.server.processes import START_SECONDS, NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import START_SECONDS, NodeProcess, channel, cluster
 from tests.support.store import page_faults
 
 MAX_RESTARTS_PER_FAULT = 6

@@ -30,8 +30,9 @@ from raftkv_node.store.verify import CRASH_SIGNALS
 from tests.damage.campaign import FLAGS, MAX_RESTARTS_PER_FAULT, RETRYABLE, ForkedMember
 from tests.damage.members import INTACT, NEXT_DAY
 from tests.damage.workload import EVERYTHING, Workload
+from tests.support.polling import wait_until
 from tests.support.salvage.oracle import check_salvage, keys_of
-from tests.support.server.processes import START_SECONDS, channel, cluster, wait_until
+from tests.support.server.processes import START_SECONDS, channel, cluster
 from tests.support.store import page_faults
 
 LOG_DAMAGE_SHARE = 0.3

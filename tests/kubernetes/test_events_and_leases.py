@@ -20,8 +20,9 @@ from tests.e2e.kube import ROOT
 from tests.kubernetes.control_plane import COMPACTION_SECONDS, START_SECONDS, ApiServer, Process, programs, running
 from tests.support.engine.certificates import CertificateAuthority
 from tests.support.machine import free_ports
+from tests.support.polling import wait_until
 from tests.support.server.etcd_process import etcd_programs
-from tests.support.server.processes import RAFTKV, cluster, wait_until
+from tests.support.server.processes import RAFTKV, cluster
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,8 @@ import subprocess
 from pathlib import Path
 
 from tests.kubernetes.control_plane import ApiServer, programs, running
-from tests.support.server.processes import RAFTKV, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import RAFTKV, cluster
 
 MAPS = "/api/v1/namespaces/default/configmaps"
 BUMP = 1_000_000_000_000

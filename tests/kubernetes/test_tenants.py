@@ -24,7 +24,7 @@ from tests.kubernetes.tenants import (
     prefix,
     prefix_end,
 )
-from tests.support.server.processes import wait_until
+from tests.support.polling import wait_until
 from tests.support.server.users import SECONDS, refusal
 
 PHASE_SECONDS = 5.0

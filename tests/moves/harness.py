@@ -20,8 +20,9 @@ from raftkv_node.follow.target import FOLLOWING, Target
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.client import Access, Remote
 
+from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess, etcd_programs
-from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster
 from tests.support.writer import Writer
 
 ALL = {"key": b"\0", "range_end": b"\0"}

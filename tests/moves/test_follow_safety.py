@@ -12,8 +12,9 @@ from raftkv_node.remote.client import Access, Remote
 from raftkv_node.store.encoding import record, record_id
 
 from tests.moves.harness import Client, Follow, assert_same, new_replicator, urls, wait_until_caught_up
+from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess
-from tests.support.server.processes import cluster, wait_until
+from tests.support.server.processes import cluster
 
 
 @pytest.fixture

@@ -33,8 +33,9 @@ from tests.moves.harness import (
     urls,
     wait_until_caught_up,
 )
+from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess
-from tests.support.server.processes import Cluster, cluster, wait_until
+from tests.support.server.processes import Cluster, cluster
 
 FULL = os.environ.get("MOVES") == "full"
 SIZE = 3 if FULL else 1

@@ -14,7 +14,7 @@ from raftkv_node import cli
 from raftkv_node.cli.completion import PARSERS
 from raftkv_node.remote import flags
 
-from tests.support.server.processes import wait_until
+from tests.support.polling import wait_until
 
 OWN_PARSERS = {name: factory for name, factory in PARSERS.items() if factory.startswith("raftkv_node.")}
 _CONTEXT = multiprocessing.get_context("forkserver")

@@ -13,8 +13,9 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 
 from tests.chaos.load import LARGE, Put, Record, Session
-from tests.chaos.members import Patience
-from tests.support.server.processes import Cluster, NodeProcess, channel, wait_until
+from tests.chaos.members import retry_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel
 from tests.support.values import incompressible
 from tools.releases import PREVIOUS, RELEASES, program
 
@@ -110,8 +111,9 @@ class UpgradeRun:
             member.start()
             self.cluster.wait_healthy()
         for member in self.cluster.members:
-            Patience(f"{member.name} at the highest level").until(
-                lambda one=member: one.metric("raftkv_feature_level") == one.metric("raftkv_highest_feature_level")
+            retry_until(
+                f"{member.name} at the highest level",
+                lambda one=member: one.metric("raftkv_feature_level") == one.metric("raftkv_highest_feature_level"),
             )
 
     def is_refused(self, version: str) -> None:
@@ -170,4 +172,4 @@ class UpgradeRun:
                 rpc_pb2_grpc.MaintenanceStub(line).MoveLeader(request, timeout=CALL_SECONDS)
             return False
 
-        Patience(f"lead of {member.name} ({member.version})").until(attempt)
+        retry_until(f"lead of {member.name} ({member.version})", attempt)

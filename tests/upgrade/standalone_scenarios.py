@@ -16,12 +16,13 @@ from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.pb.admin_pb2_grpc import AdminStub
 
 from tests.chaos.load import Record
-from tests.chaos.members import Patience
+from tests.chaos.members import retry_until
 from tests.chaos.observers import Observers
 from tests.support.engine.certificates import CertificateAuthority
 from tests.support.fixed_seeds import choose_seed
 from tests.support.histories.checker import check
-from tests.support.server.processes import Cluster, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, cluster
 from tests.support.store.divergence import diverge
 from tests.support.store.page_faults import replace_bytes
 from tests.support.values import incompressible
@@ -67,7 +68,7 @@ def test_an_upgrade_can_be_rolled_back_without_data_loss_until_finalized(
 def _check_identical_data(made: Cluster) -> None:
     """Checks that all members have byte-identical data."""
     revision = made.members[0].status().header.revision
-    Patience("same data on all members").until(lambda: len({one.hash_at(revision) for one in made.members}) == 1)
+    retry_until("same data on all members", lambda: len({one.hash_at(revision) for one in made.members}) == 1)
 
 
 def _write(member: Member) -> bool:
@@ -87,7 +88,7 @@ def test_members_of_two_releases_replicate_over_tls(tmp_path: Path, released: st
     with cluster(tmp_path, 2, "disk", flags, lambda *place: Member(*place, version=next(versions))) as made:
         for member in made.members:
             # If either voter stalls for an election timeout, the leader steps down and a pending write fails.
-            Patience(f"write through {member.name}").until(lambda one=member: _write(one))
+            retry_until(f"write through {member.name}", lambda one=member: _write(one))
             # One link suffices for a quorum, so a handshake that fails in the other direction shows only in the log.
             wait_until(f"link from {member.name}", lambda one=member: "peer link is up" in one.log_text())
         _check_identical_data(made)

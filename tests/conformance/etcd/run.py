@@ -25,8 +25,9 @@ from tests.conformance.etcd.operations import Operation, View, operation
 from tests.conformance.etcd.responses import Hashes, Normalizer, differences
 from tests.conformance.etcd.servers import Answer, ServerClient
 from tests.conformance.etcd.shrinking import minimal_subset
+from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess, etcd_programs
-from tests.support.server.processes import cluster, wait_until
+from tests.support.server.processes import cluster
 from tools import EXIT_UNAVAILABLE, PackageUnavailable
 
 SERIES = 250

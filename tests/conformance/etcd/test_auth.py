@@ -11,7 +11,8 @@ import grpc
 import pytest
 from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.processes import START_SECONDS, Cluster, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import START_SECONDS, Cluster, channel, cluster
 
 ETCDCTL = shutil.which("etcdctl")
 Code = grpc.StatusCode

@@ -16,7 +16,8 @@ import grpc
 import pytest
 from raftkv_node.pb import election_pb2, election_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.processes import START_SECONDS, Cluster, NodeProcess, channel, cluster, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import START_SECONDS, Cluster, NodeProcess, channel, cluster, free_ports
 
 ETCDCTL = shutil.which("etcdctl")
 pytestmark = pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")

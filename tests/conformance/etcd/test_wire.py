@@ -17,8 +17,9 @@ from raftkv_node.pb import rpc_pb2
 
 from tests.support.engine.raw_http1 import chunks
 from tests.support.engine.raw_http2 import Raw, message
+from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess
-from tests.support.server.processes import NodeProcess, cluster, wait_until
+from tests.support.server.processes import NodeProcess, cluster
 
 pytestmark = pytest.mark.slow
 

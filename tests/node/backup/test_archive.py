@@ -24,7 +24,8 @@ from raftkv_node.pb import kv_pb2, rpc_pb2, rpc_pb2_grpc
 
 from tests.support.backup.s3_server import S3Server
 from tests.support.machine import free_ports
-from tests.support.server.processes import RAFTKV, Cluster, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import RAFTKV, Cluster, cluster
 from tests.support.values import incompressible
 
 

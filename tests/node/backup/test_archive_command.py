@@ -18,7 +18,8 @@ from raftkv_node.remote.client import Access
 
 from tests.support.engine.certificates import CertificateAuthority
 from tests.support.machine import free_ports
-from tests.support.server.processes import RAFTKV, Cluster, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import RAFTKV, Cluster, cluster
 from tests.support.server.users import Client
 
 pytestmark = pytest.mark.slow

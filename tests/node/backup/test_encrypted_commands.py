@@ -12,8 +12,9 @@ from raftkv_node.backup.storage import open_storage
 
 from tests.moves.harness import Client
 from tests.support.backup.keys import key_file, new_key
+from tests.support.polling import wait_until
 from tests.support.server.etcd_process import etcd
-from tests.support.server.processes import RAFTKV, cluster, wait_until
+from tests.support.server.processes import RAFTKV, cluster
 from tools.debian import unpacked
 from tools.releases import release
 

@@ -13,7 +13,8 @@ from raftkv_node.store.encoding import main_of
 
 from tests.support.backup.records import LEASE, LEASE_SECONDS, Content, example
 from tests.support.machine import free_ports
-from tests.support.server.processes import NodeProcess, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, cluster
 from tests.support.server.users import Client
 
 EVERYTHING = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")

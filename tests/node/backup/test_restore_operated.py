@@ -27,8 +27,9 @@ from raftkv_operator.observe.state import Observed
 
 from tests.support.backup.crashes import killed_at
 from tests.support.backup.records import example
+from tests.support.polling import wait_until
 from tests.support.server.managed_members import CLUSTER_ID, Cluster, ManagedMember, settings
-from tests.support.server.processes import RAFTKV, cluster, wait_until
+from tests.support.server.processes import RAFTKV, cluster
 from tests.support.server.users import Client
 
 

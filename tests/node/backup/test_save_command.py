@@ -17,7 +17,8 @@ from raftkv_node.backup.storage.s3 import S3Storage
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import StoreCorrupt
 
-from tests.support.server.processes import RAFTKV, Cluster, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import RAFTKV, Cluster, cluster
 from tests.support.server.users import Client
 
 

@@ -30,7 +30,8 @@ from raftkv_node.store.backend.defragment import _locked
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
-from tests.support.server.processes import Cluster, NodeProcess, cluster, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, cluster, free_ports
 from tests.support.server.users import Client
 from tests.support.store.driver import Driver
 

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.engine.certificates import CertificateAuthority, Pair
-from tests.support.server.processes import RAFTKV, NodeProcess, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import RAFTKV, NodeProcess, free_ports
 
 
 @dataclass

@@ -16,7 +16,8 @@ from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.store.reads.usage import prefix_of
 
-from tests.support.server.processes import RAFTKV, NodeProcess, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import RAFTKV, NodeProcess, cluster
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,8 @@ from raftkv_node.util.usage import flags, subcommands
 
 from tests.support.commands import OWN_PARSERS, Command
 from tests.support.engine.certificates import CertificateAuthority
-from tests.support.server.processes import NodeProcess, cluster, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, cluster, free_ports
 from tests.support.server.users import Client, add_user
 
 pytestmark = pytest.mark.slow

@@ -18,8 +18,9 @@ from raftkv_node.server.runtime.calls import ClientCall
 from raftkv_node.server.services import prefix_quotas
 from raftkv_node.store.errors import FAILED_PRECONDITION, EtcdError
 
+from tests.support.polling import wait_until
 from tests.support.server.force_new_cluster import ACCEPT, FLAG, members
-from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 
 CALL_SECONDS = 30
 Run = Callable[..., tuple[int, str]]

@@ -11,7 +11,8 @@ from raftkv_node.config import Settings, Treatment
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.engine.certificates import CertificateAuthority
-from tests.support.server.processes import CHANNEL_OPTIONS, RAFTKV, START_SECONDS, channel, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import CHANNEL_OPTIONS, RAFTKV, START_SECONDS, channel, free_ports
 
 TLS_FLAGS = """
     --cert-file={cert} --key-file={key} --trusted-ca-file={ca} --client-cert-auth=true

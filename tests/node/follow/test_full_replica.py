@@ -7,7 +7,8 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import connect, stub
 
 from tests.support.commands import Command
-from tests.support.server.processes import cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import cluster
 from tests.support.server.users import Client
 
 

@@ -9,8 +9,9 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2
 
+from tests.support.polling import wait_until
 from tests.support.server.managed_members import TOKEN, Cluster, settings
-from tests.support.server.processes import RAFTKV, cluster, wait_until
+from tests.support.server.processes import RAFTKV, cluster
 from tests.support.server.users import Client
 
 

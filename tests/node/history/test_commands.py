@@ -22,8 +22,9 @@ from raftkv_node.remote.client import Remote
 from raftkv_node.store.errors import NO_SPACE
 
 from tests.support.commands import Command
+from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess
-from tests.support.server.processes import NodeProcess, cluster, wait_until
+from tests.support.server.processes import NodeProcess, cluster
 from tests.support.server.users import READWRITE, Client, add_user, enable
 
 only_raftkv = pytest.mark.parametrize("root", [NodeProcess], indirect=True)

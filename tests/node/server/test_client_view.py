@@ -8,9 +8,10 @@ import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
+from tests.support.polling import wait_until
 from tests.support.server.added_member import add_member
 from tests.support.server.etcd_process import etcd_programs
-from tests.support.server.processes import channel, cluster, wait_until
+from tests.support.server.processes import channel, cluster
 
 REQUIRE_LEADER = (("hasleader", "true"),)
 

@@ -20,7 +20,8 @@ import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.processes import Cluster, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, channel, cluster
 from tests.support.values import incompressible
 
 CLIENTS = 6

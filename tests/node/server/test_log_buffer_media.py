@@ -12,8 +12,9 @@ import pytest
 from raftkv_node.adr import EXIT_ABSENT
 from raftkv_node.adr.manifest import State, read_manifest
 
+from tests.support.polling import wait_until
 from tests.support.server.force_new_cluster import get, put
-from tests.support.server.processes import NodeProcess, cluster, free_ports, wait_until
+from tests.support.server.processes import NodeProcess, cluster, free_ports
 from tests.support.server.startup_errors import refused
 
 NEVER_DRAIN = ("--adr-drain-interval=60s", "--adr-drain-size=100Mi")

@@ -11,10 +11,11 @@ from raftkv_node.adr import EXIT_DURABILITY
 from raftkv_node.adr.disk_durability import Disks
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 
+from tests.support.polling import wait_until
 from tests.support.server.force_new_cluster import get, put
 from tests.support.server.managed_members import Cluster as OperatedCluster
 from tests.support.server.managed_members import ManagedMember, settings
-from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until
+from tests.support.server.processes import NodeProcess, channel, free_ports
 from tests.support.server.reads import get as read
 from tests.support.server.startup_errors import refused
 

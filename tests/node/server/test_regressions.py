@@ -30,7 +30,8 @@ from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.errors import NO_SPACE
 from raftkv_node.store.store import Store
 
-from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, channel, free_ports
 from tests.support.values import incompressible
 
 

@@ -15,8 +15,9 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.services.worker_reads import EXCEEDS_MEMORY
 
 from tests.support.engine.raw_http2 import Raw
+from tests.support.polling import wait_until
 from tests.support.server.containers import limited_cluster
-from tests.support.server.processes import channel, wait_until
+from tests.support.server.processes import channel
 
 pytestmark = pytest.mark.long
 

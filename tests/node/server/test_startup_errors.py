@@ -25,8 +25,9 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import initial_cluster_of
 
+from tests.support.polling import wait_until
 from tests.support.server.etcd_process import etcd_programs
-from tests.support.server.processes import RAFTKV, NodeProcess, channel, free_ports, wait_until
+from tests.support.server.processes import RAFTKV, NodeProcess, channel, free_ports
 from tests.support.server.startup_errors import _read_only_mounts, refused, ring_file, start_and_kill
 
 

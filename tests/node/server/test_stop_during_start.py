@@ -15,8 +15,9 @@ import pytest
 from raftkv_node.adr import EXIT_ABSENT
 from raftkv_node.adr.manifest import State, read_manifest
 
+from tests.support.polling import wait_until
 from tests.support.server.force_new_cluster import get, put
-from tests.support.server.processes import RAFTKV, START_SECONDS, NodeProcess, free_ports, wait_until
+from tests.support.server.processes import RAFTKV, START_SECONDS, NodeProcess, free_ports
 
 AS_PID_1 = ("unshare", "--map-root-user", "--pid", "--kill-child")
 INSTANTS = {

@@ -11,7 +11,8 @@ from raftkv_operator.clients.members import Channels
 from raftkv_operator.observe.interfaces import PODS
 
 from tests.support.operator.world import World, sample
-from tests.support.server.processes import cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import cluster
 
 A = {"prefix": "/a/", "maxBytes": "1Mi"}
 B = {"prefix": "/b/", "maxKeys": 10}

@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.support.machine import free_ports
-from tests.support.server.processes import NodeProcess, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess
 from tools.debian import unpacked
 
 

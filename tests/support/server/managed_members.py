@@ -8,7 +8,8 @@ from typing import Any
 import grpc
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.processes import START_SECONDS, NodeProcess, channel, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import START_SECONDS, NodeProcess, channel, free_ports
 
 CLUSTER_ID = 0xC0FFEE
 TOKEN = "secret-of-the-operator"

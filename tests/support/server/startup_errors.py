@@ -6,7 +6,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tests.support.server.processes import NodeProcess, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess
 
 
 def start_and_kill(node: NodeProcess) -> None:

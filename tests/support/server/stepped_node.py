@@ -18,7 +18,7 @@ from raftkv_node.server.lifecycle import identity_of
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.runtime.log import Logger
 
-from tests.support.server.processes import wait_until
+from tests.support.polling import wait_until
 from tests.support.server.single_member import Engine
 
 

@@ -14,8 +14,9 @@ from raftkv_node.server.transport.failures import FailureLog
 from tests.support.engine.certificate_matrix import LOCALHOST, Issued, Matrix
 from tests.support.engine.harness import Harness, wait_for
 from tests.support.engine.tls_client import client_context, status
+from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess
-from tests.support.server.processes import free_ports, wait_until
+from tests.support.server.processes import free_ports
 
 VERSIONS = (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3)
 

@@ -16,7 +16,8 @@ import pytest
 from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
 
 from tests.support.engine.certificates import CertificateAuthority, Pair
-from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, free_ports
 from tests.support.server.users import SECONDS, refusal
 
 DENIED = (grpc.StatusCode.PERMISSION_DENIED, "etcdserver: permission denied")

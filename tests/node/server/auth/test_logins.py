@@ -13,7 +13,8 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, election_pb2, lock_pb2, rpc_pb2
 
-from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 from tests.support.server.users import READ, READWRITE, SECONDS, Client, add_user, enable, grant, refusal
 
 Code = grpc.StatusCode

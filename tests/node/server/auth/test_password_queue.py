@@ -19,7 +19,8 @@ from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.store.errors import AUTH_FAILED, TOO_MANY_REQUESTS
 
-from tests.support.server.processes import cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import cluster
 from tests.support.server.users import Client, add_user, enable
 
 LOGIN_SECONDS = 600.0

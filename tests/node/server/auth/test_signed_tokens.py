@@ -29,7 +29,8 @@ from raftkv_node.store.auth.sessions import revision_of
 from raftkv_node.store.auth.state import AuthState
 from raftkv_node.store.errors import EtcdError
 
-from tests.support.server.processes import Cluster, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, cluster
 from tests.support.server.users import READWRITE, Client, add_user, enable, refusal
 
 Code = grpc.StatusCode

@@ -17,7 +17,8 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.engine.certificates import CertificateAuthority, Pair
-from tests.support.server.processes import START_SECONDS, NodeProcess, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import START_SECONDS, NodeProcess, free_ports
 
 
 @dataclass

@@ -9,7 +9,8 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.engine.certificates import CertificateAuthority, Pair
-from tests.support.server.processes import NodeProcess, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, cluster
 
 pytestmark = pytest.mark.slow
 STEPS = (("both", "both"), ("required", "both"), ("both", "both"), ("url", "url"))

@@ -25,7 +25,8 @@ from raftkv_node.store import commands
 from raftkv_node.store.apply.alarms import Alarms
 from raftkv_node.store.store import Store
 
-from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 from tests.support.values import incompressible
 
 Alarm = rpc_pb2.AlarmRequest

@@ -13,7 +13,8 @@ from raftkv_node.config import ConfigError, parse_arguments
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.consensus.compaction import AutoCompaction, auto_compaction
 
-from tests.support.server.processes import channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import channel, cluster
 
 MINUTE, HOUR = 60, 3600
 

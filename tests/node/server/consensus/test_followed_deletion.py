@@ -13,7 +13,8 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.client import Access, Remote
 from raftkv_node.store.encoding import record, record_id, tombstone_record
 
-from tests.support.server.processes import channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import channel, cluster
 
 KEYS = 1_000_000
 TIMEOUT_SECONDS = 600

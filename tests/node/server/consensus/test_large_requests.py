@@ -7,7 +7,8 @@ import pytest
 from raftkv_node.config import MAX_REQUEST_BYTES
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.processes import START_SECONDS, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import START_SECONDS, channel, cluster
 
 
 def connect(member):

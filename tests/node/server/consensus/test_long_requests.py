@@ -22,8 +22,9 @@ from raftkv_node.server.space.meter import Meter
 from raftkv_node.store.budget import SLICE_KEYS
 
 from tests.support.adr.faults import FaultyDisk
+from tests.support.polling import wait_until
 from tests.support.server.containers import ContainerMember, limited_cluster
-from tests.support.server.processes import channel, wait_until
+from tests.support.server.processes import channel
 from tests.support.server.single_member import SingleMember
 
 Op, Put, Range, Txn = rpc_pb2.RequestOp, rpc_pb2.PutRequest, rpc_pb2.RangeRequest, rpc_pb2.TxnRequest

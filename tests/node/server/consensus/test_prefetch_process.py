@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
+from tests.support.polling import wait_until
 from tests.support.server import processes
-from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+from tests.support.server.processes import NodeProcess, channel, cluster
 
 KEYS = 100
 WITHOUT_CACHE = f"""#!{sys.executable}

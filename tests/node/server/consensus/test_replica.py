@@ -24,7 +24,7 @@ from raftkv_node.raft.messages import EntryBlock
 from raftkv_node.server.consensus.replica import FOLLOWER_WINDOW_BYTES, EntriesUnavailable, Replica
 from raftkv_node.server.metrics.counters import Metrics
 
-from tests.support.server.processes import wait_until
+from tests.support.polling import wait_until
 
 RING_BYTES = 8192 + (16 << 10)
 

@@ -14,9 +14,10 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import Message, MessageType
 from raftkv_node.server.membership.leader_transfers import LeaderTransfers
 
+from tests.support.polling import wait_until
 from tests.support.server.fake_leader import TICK_SECONDS, Leader
 from tests.support.server.force_new_cluster import get, put
-from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 
 STALLING = """
 import os, sys, time

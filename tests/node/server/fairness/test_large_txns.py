@@ -29,7 +29,8 @@ from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store.errors import DUPLICATE_KEY, REQUEST_CANCELED, TOO_MANY_REQUESTS, EtcdError
 
-from tests.support.server.processes import cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import cluster
 from tests.support.server.single_member import Engine
 from tests.support.server.users import READWRITE, SECONDS, Client, add_user, enable
 

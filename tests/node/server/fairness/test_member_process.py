@@ -21,7 +21,8 @@ from raftkv_node.server.streams.watches import cancel_reason
 
 from tests.support.engine.raw_http2 import Raw, message
 from tests.support.machine import memory_bytes
-from tests.support.server.processes import START_SECONDS, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import START_SECONDS, channel, cluster
 from tests.support.server.users import READWRITE, SECONDS, add_user, enable, refusal
 
 LIMIT_BYTES = 256 << 20

@@ -9,7 +9,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 
 from benchmarks.turn_cost import Group
-from tests.support.server.processes import wait_until
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.interpreted("passes a fake engine to compiled code")
 

@@ -14,7 +14,8 @@ from raftkv_node.server.integrity.online_repair import QUORUM_WAIT_SECONDS, Onli
 from raftkv_node.server.integrity.steps import Runner
 from raftkv_node.store.errors import StoreDamaged
 
-from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, channel, cluster
 from tests.support.store.divergence import diverge
 from tests.support.store.page_faults import replace_bytes
 

@@ -10,7 +10,8 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, channel, cluster
 
 
 def put(member: NodeProcess, key: str, timeout: float = 30) -> None:

@@ -18,7 +18,8 @@ from raftkv_node.pb.admin_pb2_grpc import AdminStub
 from raftkv_node.pb.rpc_pb2_grpc import KVStub, MaintenanceStub
 from raftkv_node.remote.client import Access, Remote
 
-from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 from tests.support.store.divergence import diverge
 
 

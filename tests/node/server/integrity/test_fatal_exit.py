@@ -13,7 +13,8 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.lifecycle import EXIT_FAILED
 
-from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, channel, cluster
 from tests.support.store.page_faults import replace_bytes
 
 PROGRAM = """

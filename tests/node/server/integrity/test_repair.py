@@ -18,7 +18,8 @@ from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQU
 from raftkv_node.store.backend.defragment import stable_files
 
 from tests.support.machine import memory_bytes
-from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 from tests.support.store.divergence import diverge
 from tests.support.store.page_faults import page_of, replace_bytes, zero_page
 

@@ -22,7 +22,8 @@ from raftkv_node.store import Store
 from raftkv_node.store.backend import scrub
 from raftkv_node.store.encoding import record_id
 
-from tests.support.server.processes import channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import channel, cluster
 from tests.support.store.page_faults import PAGE_BYTES, page_of, replace_bytes, used_pages
 from tests.support.store.read_errors import ReadErrors
 

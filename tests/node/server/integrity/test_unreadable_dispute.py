@@ -8,7 +8,8 @@ import pytest
 from raftkv_node.server.datadir import identity
 from raftkv_node.server.datadir.dispute import FILE_NAME, Entry, StoredDispute
 
-from tests.support.server.processes import cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import cluster
 
 
 @pytest.mark.parametrize("damage", [Path.touch, Path.mkdir])

@@ -13,7 +13,8 @@ import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.processes import Cluster, NodeProcess, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, cluster
 
 NO_LEASE = "etcdserver: requested lease not found"
 

@@ -10,7 +10,8 @@ import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, free_ports
 
 Code = grpc.StatusCode
 URL_MISMATCH = "the cluster has a different peer URL for this member"

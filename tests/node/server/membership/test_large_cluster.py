@@ -11,8 +11,9 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 
+from tests.support.polling import wait_until
 from tests.support.server.managed_members import Cluster, ManagedMember
-from tests.support.server.processes import channel, wait_until
+from tests.support.server.processes import channel
 
 TIMEOUT_SECONDS = 240.0
 """Timeout of each wait. It is long because nine processes share few CPUs."""

@@ -11,7 +11,8 @@ import grpc
 from raftkv_node.adr import EXIT_MISMATCH, EXIT_PROVEN_LOST
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 from tests.support.server.reads import get
 
 DISK = ("--minimum-durability", "process")

@@ -13,7 +13,8 @@ from raftkv_node.adr.feature_level import read_feature_level
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 
-from tests.support.server.processes import Cluster, NodeProcess, channel, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel
 
 IMITATE_FIRST_RELEASE = """
 import sys

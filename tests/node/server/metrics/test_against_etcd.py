@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.moves.harness import Client
+from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess
-from tests.support.server.processes import NodeProcess, cluster, wait_until
+from tests.support.server.processes import NodeProcess, cluster
 
 EQUAL = """
     etcd_server_has_leader etcd_server_is_leader etcd_server_learner_promote_successes

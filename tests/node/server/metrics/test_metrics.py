@@ -12,7 +12,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.metrics.table import DEFINITIONS
 
-from tests.support.server.processes import Cluster, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, channel, cluster
 from tests.support.values import incompressible
 
 PUTS, VALUE_BYTES, RANGES = 30, 1000, 7

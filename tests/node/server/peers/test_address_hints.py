@@ -6,9 +6,9 @@ from raftkv_node import _engine
 from raftkv_node.server.peers.resolver import HINT_LIFETIME_SECONDS, Resolver
 from raftkv_operator.clients.members import Channels
 
+from tests.support.polling import wait_until
 from tests.support.server.managed_members import TOKEN, Cluster, ManagedMember, form, put
 from tests.support.server.peer_links import INBOUND, OTHER, Fixture, hello
-from tests.support.server.processes import wait_until
 
 
 def test_a_hint_takes_precedence_until_it_expires():

@@ -9,7 +9,8 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import Config
 
-from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, channel, cluster
 from tests.support.values import incompressible
 
 pytestmark = pytest.mark.slow

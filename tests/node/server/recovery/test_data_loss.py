@@ -12,8 +12,9 @@ from raftkv_node.adr import EXIT_ABSENT, EXIT_CORRUPT, EXIT_PROVEN_LOST, Files, 
 from raftkv_node.adr.commands import drain, verify
 from raftkv_node.config import EXIT_USAGE
 
+from tests.support.polling import wait_until
 from tests.support.server.force_new_cluster import ACCEPT, FLAG, get, members, put, run
-from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.server.processes import NodeProcess, free_ports
 from tests.support.server.startup_errors import refused, ring_file
 
 

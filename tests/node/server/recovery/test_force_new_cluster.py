@@ -35,8 +35,9 @@ from raftkv_node.store.backend import install
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.store import Store
 
+from tests.support.polling import wait_until
 from tests.support.server.force_new_cluster import ACCEPT, FLAG, get, members, put, run
-from tests.support.server.processes import NodeProcess, cluster, wait_until
+from tests.support.server.processes import NodeProcess, cluster
 
 URLS = {"n1": "http://a:1", "n2": "http://b:1", "n3": "http://c:1"}
 STEPS = 12

@@ -14,7 +14,8 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.space.gate import DELETION_TOO_LARGE
 from raftkv_node.store.errors import NO_SPACE
 
-from tests.support.server.processes import Cluster, NodeProcess, channel, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel
 from tests.support.server.startup_errors import _read_only_mounts
 from tests.support.server.volumes import VolumeMember, on_volumes
 

@@ -10,7 +10,8 @@ import pytest
 from raftkv_node.adr import EXIT_PROVEN_LOST
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, channel, cluster
 
 ONE_TERM = ("--minimum-durability", "process", "--election-timeout", "15000")
 """Flags that keep one leader in office, because a leader knows the followers' progress only in its term (M15)."""

@@ -47,8 +47,9 @@ from raftkv_node.server.member.storage import log_options
 from raftkv_node.server.node.node import Node
 from raftkv_node.store import StoreNewer, commands
 
+from tests.support.polling import wait_until
 from tests.support.server.force_new_cluster import get, put
-from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.server.processes import NodeProcess, free_ports
 from tests.support.server.startup_errors import refused, ring_file
 from tests.support.store.divergence import open_without_checksums
 

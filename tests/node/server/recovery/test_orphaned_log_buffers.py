@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.processes import Cluster, channel, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, channel
 
 
 @pytest.fixture

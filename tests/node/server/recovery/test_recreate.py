@@ -22,8 +22,9 @@ from raftkv_node.server.recovery.recreate import REVISION_STEP, RecreateError, f
 from raftkv_node.store import Store, commands
 from raftkv_node.store.backend import install
 
+from tests.support.polling import wait_until
 from tests.support.server.managed_members import CLUSTER_ID, Cluster, ManagedMember, form, settings
-from tests.support.server.processes import free_ports, wait_until
+from tests.support.server.processes import free_ports
 from tests.support.server.users import Client
 
 NEW_CLUSTER, NEW_MEMBER, NEW_DISK = 0xBEEF, 0xB1, bytes(range(16))

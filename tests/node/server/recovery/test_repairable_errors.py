@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 from raftkv_node.adr import EXIT_UNUSABLE
 
-from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, free_ports
 from tests.support.server.startup_errors import refused, ring_file, start_and_kill
 
 OTHER_UID = 12345

@@ -14,7 +14,8 @@ import pytest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.metrics.counters import READ_STAGES, STAGES
 
-from tests.support.server.processes import Cluster, NodeProcess, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, cluster
 from tests.support.server.users import READWRITE, SECONDS, Client, add_user, enable, refusal
 
 PASSWORD, VALUE = "correct-horse", b"battery-staple"

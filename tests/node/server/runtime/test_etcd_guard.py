@@ -12,9 +12,10 @@ import pytest
 from raftkv_node.config import ConfigError, check_founding, parse_arguments
 from raftkv_node.server.datadir import etcd_guard, identity, unfinished_restore
 
+from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess, etcd_programs
 from tests.support.server.force_new_cluster import get, put
-from tests.support.server.processes import RAFTKV, NodeProcess, cluster, wait_until
+from tests.support.server.processes import RAFTKV, NodeProcess, cluster
 from tools.releases import release
 
 

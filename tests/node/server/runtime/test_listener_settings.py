@@ -25,7 +25,8 @@ from raftkv_node.server.transport.tls_settings import TlsSettings
 from tests.support.engine.certificates import CertificateAuthority
 from tests.support.engine.harness import ECHO, Harness, wait_for
 from tests.support.engine.tls_client import client_context, status
-from tests.support.server.processes import NodeProcess, cluster, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, cluster, free_ports
 
 
 class Member:

@@ -20,7 +20,8 @@ from raftkv_node.config import EXIT_USAGE
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.output import Output, outputs
 
-from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, free_ports
 
 PIPE_BYTES = 4096
 

@@ -6,7 +6,8 @@ from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.resources.member import arguments
 from raftkv_playground.kubelet.rewrite import Rewriter
 
-from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, free_ports
 
 POD_IP = "127.0.0.2"
 

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 from raftkv_node.util.threads import NICE
 
-from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, free_ports
 
 
 @pytest.fixture

@@ -11,7 +11,8 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.datadir import wal_dir
 from raftkv_node.server.datadir.identity import ForeignDirectory, load_or_format
 
-from tests.support.server.processes import START_SECONDS, NodeProcess, channel, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import START_SECONDS, NodeProcess, channel, free_ports
 
 
 @pytest.fixture

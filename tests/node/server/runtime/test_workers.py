@@ -10,7 +10,7 @@ from queue import Full, SimpleQueue
 import pytest
 from raftkv_node.server.runtime.workers import MAX_QUEUED_LONG_JOBS, ShuttingDown, Workers
 
-from tests.support.server.processes import wait_until
+from tests.support.polling import wait_until
 
 SECONDS = 30.0
 

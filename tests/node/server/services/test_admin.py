@@ -18,8 +18,9 @@ from raftkv_node.server.datadir import identity as identities
 from raftkv_operator.clients.members import Channels
 from raftkv_operator.observe.admin_types import DefragmentationState, NodeView
 
+from tests.support.polling import wait_until
 from tests.support.server.managed_members import CLUSTER_ID, TOKEN, Cluster, form, put, settings
-from tests.support.server.processes import channel, wait_until
+from tests.support.server.processes import channel
 from tests.support.server.users import Client, enable, refusal
 
 

@@ -13,8 +13,9 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 
+from tests.support.polling import wait_until
 from tests.support.server.managed_members import TOKEN, Cluster, put, settings
-from tests.support.server.processes import RAFTKV, START_SECONDS, channel, wait_until
+from tests.support.server.processes import RAFTKV, START_SECONDS, channel
 
 ADMIN = {"metadata": [("authorization", f"Bearer {TOKEN}")], "timeout": START_SECONDS}
 AWAITING = settings(1, opened=True)

@@ -12,8 +12,9 @@ from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.members import bootstrap_configuration
 
+from tests.support.polling import wait_until
 from tests.support.server.managed_members import TOKEN, Cluster, put, settings
-from tests.support.server.processes import START_SECONDS, channel, wait_until
+from tests.support.server.processes import START_SECONDS, channel
 
 
 def test_only_the_operator_can_set_up_users_before_the_cluster_opens(tmp_path: Path) -> None:

@@ -10,7 +10,8 @@ from raftkv_node.pb import health_pb2, health_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.services.corruption import Comparison, Hash, compare
 
-from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 from tests.support.store.divergence import open_without_checksums
 
 CORRUPT = rpc_pb2.CORRUPT

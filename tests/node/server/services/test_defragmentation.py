@@ -27,7 +27,8 @@ from raftkv_node.store.backend.defragment import COPY_FILE, stable_files
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
 
-from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, channel, cluster
 from tests.support.store.driver import Driver
 from tests.support.store.page_faults import replace_bytes
 

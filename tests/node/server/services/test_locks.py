@@ -21,7 +21,8 @@ from raftkv_node.pb import (
     rpc_pb2_grpc,
 )
 
-from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 
 TIMEOUT_SECONDS = 60
 UNKNOWN, CANCELLED, UNAVAILABLE = grpc.StatusCode.UNKNOWN, grpc.StatusCode.CANCELLED, grpc.StatusCode.UNAVAILABLE

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from raftkv_node.server.services.startup_probes import MIN_PROGRESS_FAULTS, STALL_SECONDS, StartupProgress
 
-from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, free_ports
 
 
 def test_liveness_succeeds_during_a_long_start_while_it_makes_progress() -> None:

@@ -11,7 +11,7 @@ from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.services.auth_gate import CAPTURED_METADATA
 from raftkv_node.store.errors import INVALID_AUTH_TOKEN
 
-from tests.support.server.processes import wait_until
+from tests.support.polling import wait_until
 from tests.support.server.stepped_node import SteppedNode
 
 QUERIES = {

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.support.server.processes import START_SECONDS, Cluster, NodeProcess, channel, cluster, free_ports, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import START_SECONDS, Cluster, NodeProcess, channel, cluster, free_ports
 from tests.support.writer import Writer
 
 SMALL_LOG = ("--log-retention-entries", "10", "--log-retention-bytes", "256Ki")

@@ -23,8 +23,9 @@ from raftkv_node.store.errors import COMPACTED, MALFORMED_REQUEST, TOO_MANY_REQU
 from raftkv_node.store.mvcc.cursor import Cursor
 
 from tests.support.machine import memory_bytes
+from tests.support.polling import wait_until
 from tests.support.server.connections import new_queues
-from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until
+from tests.support.server.processes import NodeProcess, channel, free_ports
 
 PIECE_BYTES = 1000
 ALL = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", serializable=True)

@@ -12,7 +12,8 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.machine import memory_bytes
-from tests.support.server.processes import NodeProcess, cluster, wait_until
+from tests.support.polling import wait_until
+from tests.support.server.processes import NodeProcess, cluster
 
 VALUE = bytes(500_000)
 MANY = 150

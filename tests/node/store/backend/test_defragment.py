@@ -26,7 +26,7 @@ from raftkv_node.store.backend.defragment import DATA_FILE, LOCK_FILE, Defragmen
 from raftkv_node.store.backend.schema import FIRST_VERSION
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 
-from tests.support.server.processes import wait_until
+from tests.support.polling import wait_until
 from tests.support.store.driver import CLUSTER, TERM, Driver, batch_of, fast_folder
 
 Contents = dict[bytes, list[tuple[bytes, bytes]]]
