@@ -46,7 +46,7 @@ from tests.fuzz.ring_file import seeds as ring_file_seeds
 from tests.support.adr.crash import laboratory
 from tests.support.adr.harness import Machine, Member
 
-#: An input of n bytes may use at most n * BYTES_PER_BYTE + BYTES_MORE bytes of memory.
+#: An input of n bytes may use at most n * BYTES_PER_BYTE + OVERHEAD_BYTES bytes of memory.
 BYTES_PER_BYTE = 200
 OVERHEAD_BYTES = 2 << 20
 

@@ -66,7 +66,7 @@ class Record:
     played_again: Ranges = ()
 
     def check(self, other: Record) -> None:
-        """Raises NotAdded if the other record must not be merged into this one."""
+        """Raises MergeError if the other record must not be merged into this one."""
         if set(self.commits) != set(other.commits):
             raise MergeError(f"it is of {', '.join(self.commits)}, this is {', '.join(other.commits)}")
         again = both(self.seeds, other.seeds)
