@@ -220,7 +220,7 @@ def test_the_procedure_brings_back_a_compacted_prefix_while_a_neighbour_writes(
     auth = {"roles": [role], "users": [{"name": "shop", "roles": ["shop"]}]}
     trial = _create(kubectl, "demo", {"replicas": 3, "tls": {}, "auth": auth})
     _wait_for(trial, 3)
-    kubectl.run("wait", "rkv/demo", "--for=condition=AuthManaged", "--timeout=120s")
+    kubectl.run("wait", "rkv/demo", "--for=condition=AuthEnforced", "--timeout=120s")
     location = {"https://s3.example.com": _start_archive(trial), "9d8d8e4d6b5a3c21": trial.status()["clusterID"]}
     service = kubectl.get("service", "demo")["spec"]["clusterIP"]
     (tmp_path / "hosts").write_text(f"{service} localhost\n")  # This replaces the reader's port forwarding.
