@@ -6,6 +6,7 @@ CPU time per request transfers to other machines better than a rate, because the
 from __future__ import annotations
 
 import queue
+import re
 import statistics
 import subprocess
 import time
@@ -29,6 +30,8 @@ _QUIET_TIMEOUT_SECONDS = 60.0
 _TIMEOUT_SECONDS = 900
 _WATCHES = 10_000
 _NEW_WATCHES = 300
+_LAGGING_MEMBER = "etcdserver: mvcc: required revision is a future revision"
+"""`benchmark stm` gets this from both stores, because it sends serializable reads of a new revision to any member."""
 
 
 def _wait_for_commits(cluster: Cluster, wanted: Wanted) -> None:
@@ -199,7 +202,8 @@ class GoLoad:
             with _cost(cluster, wanted, requests) as found:
                 done = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT_SECONDS, check=False)
             # The tool exits with 0 even if requests fail.
-            if done.returncode or "Error distribution" in done.stdout:
+            errors = set(re.findall(r"^  \[\d+\]\t(.*)", done.stdout, flags=re.MULTILINE))
+            if done.returncode or errors - {_LAGGING_MEMBER}:
                 raise RuntimeError(f"benchmark {self.arguments} failed: {done.stderr[-300:]} {done.stdout[-300:]}")
             return found
 

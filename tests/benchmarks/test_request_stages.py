@@ -41,7 +41,7 @@ def test_stages_with_auth_measure_as_an_ordinary_user(stage):
 
 
 @pytest.mark.parametrize(
-    ("script", "error"), [(None, "tool is missing"), ("exit 1", "failed"), ("echo Error distribution:", "failed")]
+    ("script", "error"), [(None, "tool is missing"), ("exit 1", "failed"), ("echo '  [3]\ttimeout'", "failed")]
 )
 def test_a_missing_or_failing_benchmark_tool_gives_no_figure(script, error, member, tmp_path):
     if script:
