@@ -35,7 +35,9 @@ class Commit:
         first = next(pages.walk(self.root_page(schema.CHECKSUMS_TABLE)), None)
         self.sums: dict[bytes, int] = {}
         if first is not None and first.key == schema.ROOT_KEY and first.size_bytes == schema.ROOT.size:
-            self.sums = dict(zip(schema.DATA_TABLES, schema.ROOT.unpack(pages.value(first))[1:], strict=True))
+            sums = zip(schema.DATA_TABLES, schema.ROOT.unpack(pages.value(first))[1:], strict=True)
+            # An empty table has the sum 0, but a zeroed sector produces that sum too.
+            self.sums = {table: total for table, total in sums if total or not self._has_tree(table)}
         meta = self._read(schema.META_TABLE)
         self.predates_checksums = (
             self.is_named
@@ -56,6 +58,10 @@ class Commit:
 
     def root_page(self, table: bytes) -> int:
         return self._roots.get(table, NO_PAGE)
+
+    def _has_tree(self, table: bytes) -> bool:
+        """Returns whether a table's root can be a data page. A flipped bit in `NO_PAGE` or a zeroed number cannot."""
+        return 2 <= self.root_page(table) < (1 << 32) - 1
 
     @cached_property
     def leases(self) -> Items:

@@ -22,7 +22,7 @@ from tests.support.adr.harness import MEMBER
 from tests.support.salvage.files import MemberFiles, put
 from tests.support.salvage.oracle import check_salvage
 from tests.support.store import auth, page_faults
-from tests.support.store.driver import fast_folder
+from tests.support.store.driver import AsUser, fast_folder
 from tests.support.store.page_faults import PAGE_BYTES
 
 INTACT = {b"key-a": b"second", b"key-b": b"only"}
@@ -166,6 +166,19 @@ def test_damaged_auth_state_grants_no_access(tmp_path: Path, damage: tuple, drop
         assert password_matches(saved.read_text().strip(), hashed) and saved.stat().st_mode & 0o777 == 0o600
     else:
         assert hashed == b"root-hash" and not saved.exists()
+
+
+@pytest.mark.parametrize("zeroed_sums", [1, 2, 5])
+def test_zeroed_sum_does_not_prove_that_a_table_is_empty(tmp_path: Path, zeroed_sums: int) -> None:
+    files = MemberFiles(tmp_path)
+    files.store(auth.add_user("root"), auth.grant_role("root", "root"), put(b"a", b"1"), rpc_pb2.AuthEnableRequest())
+    files.store(AsUser("root"), put(b"b", b"2"))
+    root = files.driver.store.backend.contents.checksums.root()
+    files.kill()
+    files.damage(root, root[: -8 * zeroed_sums].ljust(len(root), b"\0"))
+    assert files.salvage()[b"a"] == b"1"
+    assert b"e" in SnapshotFile(files.output).accounts(), files.losses
+    assert files.losses
 
 
 def _write_random_txn(files: MemberFiles, rng: random.Random, history: set[tuple[int, bytes, bytes]]) -> None:
