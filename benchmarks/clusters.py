@@ -6,6 +6,7 @@ import re
 import shutil
 import signal
 import ssl
+import subprocess
 import tempfile
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -24,6 +25,7 @@ from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import RAFTKV, START_SECONDS, NodeProcess, wait_until
 
 PASSWORD = "benchmark"
+_SNAPSHOT_SECONDS = 3600
 _LEVEL = re.compile(r'^adr_durability_level\{[^}]*level="(\w+)"[^}]*\} 1(?:\.0)?$', flags=re.MULTILINE)
 
 
@@ -298,3 +300,20 @@ class ClusterWithStandbys(RaftKVCluster):
             self._add(member, learner=True)
             member.start()
             self.wait_healthy()
+
+
+def save(member: NodeProcess, file: Path, etcdctl: Path) -> None:
+    """Saves a member's snapshot to a file."""
+    command = [str(etcdctl), "--endpoints", member.endpoint, "snapshot", "save", str(file)]
+    subprocess.run(command, check=True, capture_output=True, timeout=_SNAPSHOT_SECONDS)
+
+
+def restore(cluster: Cluster, file: Path, binary: Path) -> None:
+    """Restores the data directories of all members from a snapshot."""
+    for member in cluster.members:
+        command = [
+            *(binary, "snapshot", "restore", file, "--data-dir", member.data_dir, "--name", member.name),
+            *("--initial-cluster", cluster.initial_cluster(), "--initial-advertise-peer-urls", member.peer_url),
+        ]
+        member.folder.mkdir(parents=True)
+        subprocess.run(list(map(str, command)), check=True, capture_output=True, timeout=_SNAPSHOT_SECONDS)

@@ -29,7 +29,7 @@ import sys
 import time
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field, replace
-from itertools import product
+from itertools import chain, product
 from pathlib import Path
 from typing import Any
 
@@ -39,14 +39,14 @@ from benchmarks.etcd_binary import etcd_directory, etcd_version
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import Figures, Wanted
 from benchmarks.target_types import Row, Setup
-from benchmarks.targets import BASELINE_ROWS, COLUMNS, ROWS, STAGES, chosen
+from benchmarks.targets import BASELINE_ROWS, COLUMNS, FEATURE_GROUPS, GROUPS, ROWS, STAGES, chosen
 from tests.support.server.processes import RAFTKV
 from tools import PackageUnavailable
 
 _ROOT = Path(__file__).parents[1]
 _ROUNDS = 2
 _NAMED_ROUNDS = 5
-_FACTORS = {"ms": 1e3, "MiB": 1 / (1 << 20)}
+_FACTORS = {"ms": 1e3, "MB": 1e-6, "MiB": 1 / (1 << 20)}
 """Factors that convert a stage's measurement to the unit of a row."""
 
 
@@ -152,7 +152,7 @@ def _rounds(
     """Yields a column's figures, round after round. Only a stage with `repeat` keeps its cluster between rounds."""
     stage = STAGES[stage_name]
     while stage.alone is not None:
-        yield stage.alone(setup)
+        yield stage.alone(setup, column, wanted)
     while True:
         with COLUMNS[column].make(setup) as cluster:
             results.take_levels(stage_name, column, cluster.durability_levels())
@@ -310,14 +310,10 @@ def _save(
     return path
 
 
-def main() -> int:
+def main(arguments: list[str]) -> int:
     """Prints the table. Returns 0 if all targets are met, 1 if some are missed, and 2 if some could not be measured."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument(
-        "--rows",
-        default="",
-        help="comma-separated names of rows or groups: all, everyday, baseline, media, large, requests, go",
-    )
+    parser.add_argument("--rows", default="", help=f"comma-separated names of rows or groups: {', '.join(GROUPS)}")
     parser.add_argument(
         "--rounds", type=int, help=f"maximum number of rounds (default: {_ROUNDS}, or {_NAMED_ROUNDS} with --rows)"
     )
@@ -326,9 +322,17 @@ def main() -> int:
         "--scale", type=float, default=1.0, help="factor for call and key counts; below 1 for a trial run"
     )
     parser.add_argument("--disk", type=Path, help="directory on the regular disk (default: the temporary directory)")
+    parser.add_argument(
+        "--kept-percent",
+        type=int,
+        default=Setup.kept_percent,
+        choices=range(101),
+        metavar="0-100",
+        help="share of the data that the defragment rows keep (default: %(default)s)",
+    )
     parser.add_argument("--into", type=Path, default=_ROOT / "build" / "bench", help="directory for the results")
     parser.add_argument("--list", action="store_true", help="list the rows and exit")
-    options = parser.parse_args()
+    options = parser.parse_args(arguments)
     if options.list:
         print(
             "\n".join(f"{row.name:20} {row.title}{'' if row.by_default else ' (not run by default)'}" for row in ROWS)
@@ -336,7 +340,7 @@ def main() -> int:
         return 0
     try:
         rows = chosen(options.rows or ("baseline" if options.baseline else ""))
-        setup = Setup(etcd_directory(), options.disk, baseline=options.baseline)
+        setup = Setup(etcd_directory(), options.disk, baseline=options.baseline, kept_percent=options.kept_percent)
         machine = this_machine() | {"etcd": etcd_version(setup.etcd)}
         if any(row in BASELINE_ROWS for row in rows):
             machine["baseline"] = baseline_version(options.baseline)
@@ -367,9 +371,16 @@ def main() -> int:
     if options.scale < 1:
         print("This trial run is too short for reliable verdicts, because --scale is below 1.")
     print(f"{seconds:.0f} s; samples in {_save(options.into, machine, judged, results, seconds, options.scale)}")
+    if any(one.row.beside and not one.base and one.row in chain(*FEATURE_GROUPS.values()) for one in judged):
+        return 2  # These verdicts ignore etcd, but the published tables need its figures.
     verdicts = {one.verdict for one in judged}
     return 2 if "not measured" in verdicts else 0 if verdicts <= {"met", "no target"} else 1
 
 
+def run_alias(*defaults: str) -> None:
+    """Runs `main` with other defaults. Unlike `make bench`, an alias exits with 0 if a target is missed."""
+    sys.exit(2 if main([*defaults, *sys.argv[1:]]) == 2 else 0)
+
+
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))

@@ -2,8 +2,6 @@
 
 There is no Raft, store or log, and one process instead of five. The gap between this baseline and a member's cost shows
 where to optimize next. ``make bench`` prints the baseline below its table.
-
-    python -m benchmarks.engine_baseline
 """
 
 from __future__ import annotations
@@ -40,7 +38,7 @@ def serve() -> None:
 
 def measure_baseline(calls: int = _CALLS) -> dict[str, float]:
     """Returns the CPU time of each kind of call in microseconds, with 1,000 calls in flight."""
-    command = [sys.executable, __file__, "--serve"]
+    command = [sys.executable, "-c", f"from {__name__} import serve; serve()"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout is not None
@@ -59,9 +57,3 @@ def format_baseline(figures: dict[str, float]) -> str:
     """Formats the measurements as one sentence."""
     each = ", ".join(f"{cost:.1f} us per {name}" for name, cost in figures.items())
     return f"Baseline CPU time of the engine without Raft, store or log: {each}."
-
-
-if __name__ == "__main__":
-    if "--serve" in sys.argv:
-        serve()
-    print(format_baseline(measure_baseline()))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from raftkv_node.bench import workloads
 from raftkv_node.bench.report import summary
 from raftkv_node.bench.runner import Outcome, Size, run
 from raftkv_node.bench.target import Target
@@ -90,27 +89,4 @@ def run_plan(
         stddev_us=summary(latencies, seconds)["stddev_seconds"] * 1e6,
         generator_cpu_seconds=outcome.cpu_seconds,
         outcome=outcome,
-    )
-
-
-def run_load(
-    endpoints: str,
-    *,
-    in_flight: int,
-    requests: int,
-    existing_keys: int = 0,
-    new_per_mille: int = 500,
-    value_bytes: int = VALUE_BYTES,
-    seed: int = 7,
-) -> Result:
-    """Sends puts in a closed loop."""
-    return run_plan(
-        target_of(endpoints),
-        workloads.put(),
-        in_flight=in_flight,
-        requests=requests,
-        existing_keys=existing_keys,
-        new_per_mille=new_per_mille,
-        value_bytes=value_bytes,
-        seed=seed,
     )

@@ -26,9 +26,9 @@ from benchmarks.compare_with_etcd import this_machine
 from benchmarks.etcd_binary import etcd_directory
 from benchmarks.limited_cluster import LimitedCluster
 from benchmarks.scale_stages import WRITES_PER_SECOND, ScaleRun, Store
-from benchmarks.snapshot_save import RAFTKV
 from benchmarks.stages import Figures
 from tests.support.server.containers import docker_is_available
+from tests.support.server.processes import RAFTKV
 from tools import PackageUnavailable
 
 _FILE_BYTES_PER_BYTE = 1.2
@@ -187,7 +187,7 @@ def _stores(binaries: Path, limit_bytes: int | None) -> list[Store]:
         return EtcdCluster(size, binaries, directory, flags)
 
     etcdctl = binaries / "etcdctl"
-    return [Store("RaftKV", raftkv, etcdctl, RAFTKV), Store("etcd", etcd, etcdctl, binaries / "etcdutl")]
+    return [Store("RaftKV", raftkv, etcdctl, Path(RAFTKV)), Store("etcd", etcd, etcdctl, binaries / "etcdutl")]
 
 
 def main(arguments: list[str] | None = None) -> int:

@@ -27,10 +27,9 @@ from raftkv_node.bench.templates import Shape
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from benchmarks import pods
-from benchmarks.clusters import Cluster
+from benchmarks.clusters import Cluster, restore, save
 from benchmarks.kubernetes_stages import Nodes
 from benchmarks.load_generator import KEY_BYTES, target_of
-from benchmarks.snapshot_save import restore, save
 from benchmarks.stages import IDLE_DEADLINE_SECONDS, Figures, Wanted, record_idle_cpus, wait_until_idle
 from tests.support.machine import memory_bytes
 from tests.support.server.processes import NodeProcess

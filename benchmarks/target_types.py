@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from benchmarks.clusters import Cluster
@@ -25,6 +25,8 @@ class Setup:
     """A disk with a configurable flush delay."""
     baseline: Path | None = None
     """The `bin/raftkv` of the build that the baseline rows compare with."""
+    kept_percent: int = 80
+    """The share of the data that the stage `defragment` does not delete."""
 
     def slow_disk(self) -> SlowDisk:
         """Returns the slow disk.
@@ -49,10 +51,11 @@ class Column:
 
 @dataclass(frozen=True)
 class Stage:
-    """The figures that are measured during one run of a cluster, or without a cluster if ``alone`` is set."""
+    """The figures that are measured during one run of a cluster."""
 
     measure: Callable[[Setup], Callable[[Cluster, Wanted], Figures]] | None = None
-    alone: Callable[[Setup], Figures] | None = None
+    alone: Callable[[Setup, str, Wanted], Figures] | None = None
+    """Replaces ``measure`` if the stage needs no cluster or starts its own. It receives the column's name."""
     rounds: int | None = None
     """The maximum number of rounds. If None, the caller decides."""
     slow: bool = False
@@ -114,3 +117,17 @@ class Row:
         if reaches(self.target):
             return "met"
         return "two thirds" if reaches(self.two_thirds) else "missed"
+
+
+@dataclass(frozen=True)
+class StageRows:
+    """Creates rows named STAGE-FIGURE, which show absolute values and run only when they are selected."""
+
+    stage: str
+    subject: str = ""
+    beside: str | None = None
+
+    def __call__(self, figure: str, title: str, unit: str, target: float | None = None, *, more: bool = False) -> Row:
+        """Returns a row. ``target`` is a maximum, or a minimum if ``more`` is set."""
+        row = Row(f"{self.stage}-{figure}", title, self.stage, figure, unit, self.subject, None, target or 0.0, more)
+        return replace(row, by_default=False, beside=self.beside, has_target=target is not None)

@@ -11,11 +11,14 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 from benchmarks import stages
+from benchmarks.backup_targets import BACKUP_GROUPS, BACKUP_STAGES
 from benchmarks.clusters import EtcdCluster, RaftKVCluster
+from benchmarks.fairness_targets import FAIRNESS_COLUMNS, FAIRNESS_GROUPS, FAIRNESS_STAGES
 from benchmarks.kubernetes_targets import NODE_COLUMNS, NODE_ROWS, NODE_STAGES
 from benchmarks.large_database_targets import LARGE_COLUMNS, LARGE_ROWS, LARGE_STAGES
 from benchmarks.media_targets import MEDIA_COLUMNS, MEDIA_ROWS, MEDIA_STAGES
 from benchmarks.request_targets import GO_ROWS, GO_STAGES, REQUEST_COLUMNS, REQUEST_ROWS, REQUEST_STAGES
+from benchmarks.store_targets import STORE_GROUPS, STORE_STAGES
 from benchmarks.target_types import WITHOUT_LOG_BUFFERS, Column, Row, Stage
 from benchmarks.target_types import plain as _plain
 
@@ -57,6 +60,10 @@ COLUMNS: dict[str, Column] = {
         "etcd, one member, no fsync, tmpfs", "nothing", lambda s: EtcdCluster(1, s.etcd, _TMPFS, _NO_FSYNC)
     ),
     "adr-1": Column("RaftKV, one member, tmpfs log buffer", "process", lambda s: RaftKVCluster(1, s.disk, _TMPFS)),
+    "disk-1": Column("RaftKV, one member, disk mode", "power", lambda s: RaftKVCluster(1, s.disk)),
+    "adr-small": Column(
+        "RaftKV, three members, tmpfs log buffer", "process", lambda s: RaftKVCluster(3, s.disk, _TMPFS)
+    ),
     "baseline": Column(
         "baseline build, tmpfs log buffer", "process", lambda s: RaftKVCluster(_FIVE, s.disk, _TMPFS, binary=s.baseline)
     ),
@@ -69,6 +76,7 @@ COLUMNS: dict[str, Column] = {
     **MEDIA_COLUMNS,
     **LARGE_COLUMNS,
     **REQUEST_COLUMNS,
+    **FAIRNESS_COLUMNS,
 }
 
 
@@ -90,14 +98,20 @@ STAGES: dict[str, Stage] = {
     "check-perf-l": Stage(lambda setup: stages.check_perf(setup.etcd / "etcdctl", "l"), rounds=1),
     "check-perf-xl": Stage(lambda setup: stages.check_perf(setup.etcd / "etcdctl", "xl"), rounds=1),
     "paced": _plain(stages.paced, 1),
-    "ring-recovery": Stage(alone=lambda setup: stages.log_buffer_recovery(setup.disk, _TMPFS), rounds=3),
+    "ring-recovery": Stage(alone=lambda setup, *_: stages.log_buffer_recovery(setup.disk, _TMPFS), rounds=3),
     "memory-300000": _plain(stages.memory(300_000), 1),
     **NODE_STAGES,
     **MEDIA_STAGES,
     **LARGE_STAGES,
     **REQUEST_STAGES,
     **GO_STAGES,
+    **BACKUP_STAGES,
+    **FAIRNESS_STAGES,
+    **STORE_STAGES,
 }
+
+FEATURE_GROUPS = BACKUP_GROUPS | FAIRNESS_GROUPS | STORE_GROUPS
+"""The groups of rows that each measure one feature."""
 
 
 _L = "linearizable"
@@ -324,6 +338,7 @@ _ROWS: list[Row] = [
     *MEDIA_ROWS,
     *LARGE_ROWS,
     *REQUEST_ROWS,
+    *(row for rows in FEATURE_GROUPS.values() for row in rows),
     *GO_ROWS,
 ]
 
@@ -358,7 +373,7 @@ BASELINE_ROWS = [
     for row in (*_matching("puts-1000", "cpu", "renewals-1000", "first-reads-1000", "restart"), _FILE_SIZE)
 ]
 ROWS: list[Row] = [*map(_with_unsynced, _ROWS), *BASELINE_ROWS]
-_GROUPS = {
+GROUPS = {
     "all": [row for row in ROWS if row not in (*BASELINE_ROWS, *GO_ROWS)],
     "everyday": _matching(
         *("first-reads-*", "cached-reads-*", "local-wal-one", "memory-100000-disk", "idle-*"),
@@ -369,6 +384,7 @@ _GROUPS = {
     "large": LARGE_ROWS,
     "requests": REQUEST_ROWS,
     "go": GO_ROWS,
+    **FEATURE_GROUPS,
 }
 
 
@@ -380,7 +396,7 @@ def chosen(names: str) -> list[Row]:
     """
     if not names:
         return [row for row in ROWS if row.by_default]
-    known = _GROUPS | {row.name: [row] for row in ROWS}
+    known = GROUPS | {row.name: [row] for row in ROWS}
     found: dict[str, Row] = {}
     for name in map(str.strip, names.split(",")):
         if name not in known:

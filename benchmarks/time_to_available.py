@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import statistics
-import sys
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
@@ -93,13 +92,3 @@ def report(found: Sequence[Mapping[str, float]]) -> str:
     middle = statistics.median(one["Available"] for one in found)
     word = "met" if middle < TARGET_SECONDS else "missed"
     return "\n".join([*lines, f"\nAvailable within {TARGET_SECONDS:.0f} s: {word}"])
-
-
-def main() -> None:
-    """Times a number of cluster starts (three by default) and prints a Markdown table."""
-    count = int(sys.argv[1]) if len(sys.argv) > 1 else 3
-    print(report(starts(count)))
-
-
-if __name__ == "__main__":
-    main()

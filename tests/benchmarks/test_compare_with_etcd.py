@@ -25,7 +25,7 @@ from benchmarks.request_targets import GO_STAGES, REQUEST_STAGES
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import Wanted
 from benchmarks.target_types import Row, Setup, Stage
-from benchmarks.targets import COLUMNS, ROWS, STAGES, chosen
+from benchmarks.targets import COLUMNS, FEATURE_GROUPS, ROWS, STAGES, chosen
 
 _MORE = Row("a", "t", "writes", "puts-1000", "/s", "adr", "etcd", 2.5, True)
 _LESS = Row("b", "t", "writes", "one-client", "ms", "adr", "etcd", 0.4, False)
@@ -318,22 +318,17 @@ def test_single_client_latency_and_memory_are_measured_on_idle_members(monkeypat
 
 
 def test_a_failed_stage_is_reported_and_the_others_run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    def fail(setup: Setup) -> dict[str, float]:
+    def fail(*_: object) -> dict[str, float]:
         raise RuntimeError("no such luck")
 
-    monkeypatch.setitem(STAGES, "broken", stages_alone(fail))
-    monkeypatch.setitem(STAGES, "whole", stages_alone(lambda setup: {"x": 1.0}))
+    monkeypatch.setitem(STAGES, "broken", Stage(alone=fail))
+    monkeypatch.setitem(STAGES, "whole", Stage(alone=lambda *_: {"x": 1.0}))
     rows = [Row(name, "t", name, "x", "s", "", None, 2.0, False) for name in ("broken", "whole")]
     results = Results()
     measure(rows, Setup(tmp_path, None), 2, 1.0, results)
     assert [judge(row, results).verdict for row in rows] == ["not measured", "met"]
     assert len(results.failures) == 2
     assert "no such luck" in results.failures[0]
-
-
-def stages_alone(alone: object) -> object:
-    """A stage without a cluster."""
-    return type(STAGES["ring-recovery"])(alone=alone, rounds=2)
 
 
 def test_rows_are_chosen_by_name() -> None:
@@ -354,7 +349,7 @@ def test_rows_refer_to_existing_stages_and_columns() -> None:
         assert row.base is None or row.base in COLUMNS
         assert row.beside is None or (row.base is None and row.beside in COLUMNS)
         assert row.unsynced is None or row.unsynced in COLUMNS
-        assert (row.subject in COLUMNS) == (STAGES[row.stage].alone is None)
+        assert row.subject in COLUMNS or (not row.subject and STAGES[row.stage].alone)
 
 
 @pytest.fixture(scope="module")
@@ -387,6 +382,7 @@ _MEASURED: dict[str, Callable[[Any, Wanted], dict[str, float]]] = {
 
 _MEASURED_ELSEWHERE = {"slow-5ms", "stall", "ring-recovery", "check-perf-l", "check-perf-xl", *NODE_STAGES}
 _MEASURED_ELSEWHERE |= {*MEDIA_STAGES, *LARGE_STAGES, *REQUEST_STAGES, *GO_STAGES}
+_MEASURED_ELSEWHERE |= {row.stage for rows in FEATURE_GROUPS.values() for row in rows}
 
 
 def test_every_stage_is_measured_by_a_test() -> None:

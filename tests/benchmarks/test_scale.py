@@ -13,9 +13,8 @@ from raftkv_client import Client
 from benchmarks import scale, scale_stages, stages
 from benchmarks.clusters import Cluster, RaftKVCluster
 from benchmarks.scale_stages import ScaleRun, Store
-from benchmarks.snapshot_save import RAFTKV
 from tests.support.server.etcd_process import etcd_programs
-from tests.support.server.processes import NodeProcess
+from tests.support.server.processes import RAFTKV, NodeProcess
 
 
 def test_the_tables_judge_the_ratio_to_etcd_and_the_growth_between_sizes() -> None:
@@ -61,7 +60,7 @@ def _run(members: int, monkeypatch: pytest.MonkeyPatch, etcdctl: Path | None = N
         return RaftKVCluster(size, directory, extra=(*flags, "--minimum-durability", "process"))
 
     monkeypatch.setattr(stages, "_SAMPLE_SECONDS", 0.02)
-    store = Store("RaftKV", make, etcdctl or Path("unused"), RAFTKV)
+    store = Store("RaftKV", make, etcdctl or Path("unused"), Path(RAFTKV))
     return ScaleRun(store, 0.001, members, lambda run, name: None, with_backup=etcdctl is not None)
 
 

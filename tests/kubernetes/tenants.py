@@ -2,7 +2,7 @@
 
 One tenant is a real Kubernetes API server, one floods the cluster, and one fills its quota. One writes 100 times a
 second through `raftkv bench`, which measures its latency. The other 16 write slowly and remember every acknowledged
-write. `test_tenants.py` asserts the correctness of a run, and `benchmarks/tenants.py` prints its ratios.
+write. `test_tenants.py` asserts the correctness of a run, and `make bench ROWS=tenants` prints its ratios.
 """
 
 from __future__ import annotations
