@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from raftkv_node._engine import item_sum
 from raftkv_node.store.backend import schema
+from raftkv_node.store.backend.page_reader import is_tree_root
 from raftkv_node.store.backend.pages import NO_PAGE, PageFile
 from raftkv_node.store.encoding import MASK64
 
@@ -37,7 +38,7 @@ class Commit:
         if first is not None and first.key == schema.ROOT_KEY and first.size_bytes == schema.ROOT.size:
             sums = zip(schema.DATA_TABLES, schema.ROOT.unpack(pages.value(first))[1:], strict=True)
             # An empty table has the sum 0, but a zeroed sector produces that sum too.
-            self.sums = {table: total for table, total in sums if total or not self._has_tree(table)}
+            self.sums = {table: total for table, total in sums if total or not is_tree_root(self.root_page(table))}
         meta = self._read(schema.META_TABLE)
         self.predates_checksums = (
             self.is_named
@@ -58,10 +59,6 @@ class Commit:
 
     def root_page(self, table: bytes) -> int:
         return self._roots.get(table, NO_PAGE)
-
-    def _has_tree(self, table: bytes) -> bool:
-        """Returns whether a table's root can be a data page. A flipped bit in `NO_PAGE` or a zeroed number cannot."""
-        return 2 <= self.root_page(table) < (1 << 32) - 1
 
     @cached_property
     def leases(self) -> Items:

@@ -213,6 +213,10 @@ class Commit:
             if self.has_checksums if root is None else len(root) != ROOT.size:
                 raise self._damage.found("the root of its checksums is missing", needs_snapshot=True)
             self.sums = {} if root is None else dict(zip(DATA_TABLES, ROOT.unpack(root)[1:], strict=True))
+            for name in ITEM_TABLES:
+                # A zeroed sector produces the sum of an empty table. A repair would match it by dropping all items.
+                if not expected and self.sums.get(name) == 0 and self._pages and self._pages.has_tree(name):
+                    raise self._damage.found(f"the checksum of the table {name.decode()} is lost", needs_snapshot=True)
             on_error.pop_all()
 
     def __enter__(self) -> Self:

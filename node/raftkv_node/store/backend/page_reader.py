@@ -36,6 +36,11 @@ _NODE = struct.Struct("=IHH")
 _NUMBER = struct.Struct("=Q")
 
 
+def is_tree_root(page: int) -> bool:
+    """Returns whether a table with this root page has items. An empty table has none, even with a flipped bit."""
+    return 2 <= page < (1 << 32) - 1
+
+
 class DataFile:
     """An open data file. It stays readable after it is replaced or deleted, and closes with its last reference."""
 
@@ -116,6 +121,10 @@ class PageReader:
     def items(self, table: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yields the reachable keys from `start` on with their values, in the order of the file."""
         return self._items(self._roots.get(table, _NO_PAGE), start)
+
+    def has_tree(self, table: bytes) -> bool:
+        """Returns whether a table has items, even if none of them can be reached."""
+        return is_tree_root(self._roots.get(table, _NO_PAGE))
 
     def visit_writable_pages(self, append_only_table: bytes) -> None:
         """Reads all pages that a commit can touch if it only appends to the given table."""

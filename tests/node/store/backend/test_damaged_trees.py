@@ -21,6 +21,7 @@ from raftkv_node.store.encoding import record_id
 from raftkv_node.store.errors import StoreDamaged
 from raftkv_node.store.mvcc.damaged_keys import supply_from_memory
 
+from tests.support.store import auth
 from tests.support.store.page_faults import page_of, replace_bytes, zero_page
 from tests.support.store.read_errors import ReadErrors
 
@@ -137,6 +138,25 @@ def test_d29_memory_supplies_current_values_and_tombstones_and_names_the_other_k
     assert len(backend.damaged_ids()) == 3
     supply_from_memory(history.store.mvcc)
     assert [backend.database.damage.names[rid] for rid in backend.damaged_ids()] == ['key "deleted\\n"']
+
+
+@pytest.mark.parametrize("is_table_readable", [True, False])
+def test_d29_a_zeroed_sum_does_not_make_a_repair_drop_the_users(history, is_table_readable):
+    history.apply(auth.add_user("alice"))
+    history.commit()
+    root, file = history.store.backend.checksums.root(), history.path / "data.mdb"
+    history.store.close()
+    assert replace_bytes(file, root, root[:-8] + bytes(8))
+    if not is_table_readable:
+        zero_page(file, page_of(file, b"alice"))
+    with (
+        pytest.raises(StoreDamaged) as raised,
+        closing(Backend(file.parent, readonly=True, access=Access.CACHE)) as own,
+    ):
+        for table in list(own.contents.damaged_tables):
+            own.contents.supply_items(table, {})  # An unreachable peer supplies no items.
+        rewrite(own, history.path, Files())
+    assert raised.value.needs_snapshot
 
 
 @pytest.mark.parametrize("damage", [{b"3": b"flipped"}, {b"3": None, b"4": None}, {b"3": None, b"x": b"v"}])
