@@ -152,7 +152,7 @@ class FakeKube:
                 if not largest or quantity(asked["storage"]) <= quantity(largest):
                     current["status"]["capacity"] = asked
             _merge(current, patch)
-            if subresource == "status":
+            if subresource == "status" and self.world.expects_remedies:
                 _check_remedy(current["status"])
             self.world.touch(current)
             return copy_of(current)

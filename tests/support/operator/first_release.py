@@ -84,12 +84,15 @@ class _FirstReleaseAdapter:
             words = [
                 resources[g.plural] if isinstance(g, then.Resource) else _translated(g, admin_types) for g in given
             ]
+            self._inner.world.expects_remedies = False
             try:
                 return _translated(await getattr(self._inner, name)(*words), then_views)
             except interfaces.KubeError as error:
                 raise then.KubeError(error.code, error.reason, error.message) from error
             except interfaces.MemberError as error:
                 raise then.MemberError(error.code, error.message) from error
+            finally:
+                self._inner.world.expects_remedies = True
 
         return call
 

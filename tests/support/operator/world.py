@@ -108,6 +108,8 @@ class World(Machines):
         """Side effects that fail for as long as they are listed here, by the prefix of their description."""
         self.webhooks: dict[Resource, Callable[[Object], object]] = {}
         """Mutating admission webhooks, which change each object of a kind before it is stored."""
+        self.expects_remedies = True
+        """False during a request of a released operator, which does not maintain ``status.remedy``."""
         self.sidecar = False
         """Whether a service mesh injects its proxy into new pods, before the member's container."""
         self.out_of_memory: set[str] = set()
