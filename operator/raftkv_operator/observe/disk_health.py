@@ -34,7 +34,8 @@ def with_disk_health(observed: Observed, status: ClusterStatus) -> Observed:
 def _restart_risk(observed: Observed, number: int, before: MemberStatus) -> str:
     pod, report = observed.pods.get(number), observed.integrity.get(number)
     if report is None:
-        still_runs = pod is not None and pod.running and pod.exit_code is None and not pod.deleting
+        # An exit code proves nothing here, because a loading member still shows that of its previous container.
+        still_runs = pod is not None and pod.running and not pod.deleting
         return before.get("cannotRestart", "") if still_runs else ""
     if number not in observed.nodes:
         return one_line(report.missing_files)  # a member in repair mode can lose only the files that it holds open

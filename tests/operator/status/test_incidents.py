@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import yaml
@@ -16,6 +18,7 @@ from raftkv_operator.kubectl.status_document import build_document
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.admin_types import Integrity, NodePhase, NodeView
 from raftkv_operator.observe.interfaces import PODS, STATEFUL_SETS, MemberError
+from raftkv_operator.observe.object_views import PodView
 
 from tests.support.fixed_seeds import choose_seed
 from tests.support.operator.advised_user import AdvisedUser
@@ -73,6 +76,25 @@ def test_repair_mode_hides_neither_deleted_files_nor_the_details_of_a_dispute(mo
     AdvisedUser(world).watch(2)
     assert world.status["dispute"] == dispute
     assert [member.get("cannotRestart") for member in world.status["members"]] == ["wal/"] * 3
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_a_loading_member_that_holds_deleted_files_keeps_its_pod(
+    replicas: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world, read = running(replicas), PodView.read
+    user, pods = AdvisedUser(world), _pods(world)
+    describe = AsyncMock(return_value=NodeView(NodePhase.LOADING, 0, "", integrity=Integrity(missing_files="wal/")))
+    monkeypatch.setattr(FakeMembers, "describe", describe)
+    monkeypatch.setattr(PodView, "read", lambda raw: replace(read(raw), ready=False, exit_code=137, restarts=1))
+    world.edit_annotation()
+    user.watch(8)
+    world.scale(0)
+    user.watch(3)
+    assert world.evict_pods() == 0 and _pods(world) == pods
+    describe.side_effect = MemberError("DEADLINE_EXCEEDED", "no response")
+    user.watch(6)
+    assert world.evict_pods() == 0 and _pods(world) == pods
 
 
 def test_the_annotation_restarts_a_damaged_member_and_a_deletion_completes() -> None:
