@@ -56,6 +56,7 @@ from raftkv_operator.decide.actions.objects import (
 from raftkv_operator.decide.bootstrap.replica_cluster import RunFollower, StopFollower
 from raftkv_operator.decide.decisions import Action
 from raftkv_operator.decide.deletion_protection import SetDeletionProtection
+from raftkv_operator.decide.dispute import RecordDispute
 from raftkv_operator.decide.membership.node_requests import CheckHost, DeleteNodeRequest, RequestNode
 from raftkv_operator.decide.quotas import DeleteQuota, SetQuota
 from raftkv_operator.decide.security.network_policy import SyncNetworkPolicy
@@ -174,6 +175,8 @@ class Executor:
                 return Delete(DEPLOYMENTS, self._names.follower, uid)
             case StampClaim() | NoteRecovery() | NoteConfiguration() | RecordBootstrapRequests():
                 metadata = {"uid": action.claim_uid, "annotations": self._claim_annotations(action)}
+            case RecordDispute(claim_uid=uid, value=value):
+                metadata = {"uid": uid, "annotations": {constants.ANNOTATION_DISPUTE: value or None}}
             case claims.ProtectClaim():
                 metadata = {"uid": action.uid, "annotations": action.annotations}
             case claims.LabelClaim():

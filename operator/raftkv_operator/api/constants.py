@@ -56,6 +56,8 @@ ANNOTATION_REQUESTED: Final = f"{GROUP}/requested"
 ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"
 # Claim annotation: a copy of ``status.identity.declined``, the data source of a declined ``spec.recovery``.
 ANNOTATION_DECLINED: Final = f"{GROUP}/declined"
+# Claim annotation: a copy of ``status.dispute``, as "CLUSTER/DISPUTE/MEMBERS/KEPT" (J19).
+ANNOTATION_DISPUTE: Final = f"{GROUP}/dispute"
 # Claim annotation: the claim's own cluster ID, set once a user has abandoned that cluster.
 ANNOTATION_ABANDONED: Final = f"{GROUP}/given-up"
 # Claim annotation: the requests in ``spec.bootstrap`` that produced the claim's data, as a JSON list.

@@ -367,6 +367,7 @@ ACTIONS: Final[Mapping[str, str]] = {
     "ProtectClaim": "",
     "RecallMember": "",
     "RecordBootstrapRequests": "",
+    "RecordDispute": "",
     "RecoverCluster": "ClusterGivenUp",
     "ReleaseNumber": "",
     "RemoveMember": "MemberRemoved",

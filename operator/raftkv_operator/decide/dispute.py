@@ -3,10 +3,32 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 from raftkv_operator.decide.actions.admin import ResolveDispute
 from raftkv_operator.decide.cluster_view import ClusterView
-from raftkv_operator.decide.decisions import Wait
+from raftkv_operator.decide.decisions import MemberAction, Wait
+from raftkv_operator.observe.disputes import encode_dispute
+
+
+@dataclass(frozen=True, slots=True)
+class RecordDispute(MemberAction):
+    """Copies ``status.dispute`` to a claim. An empty ``value`` removes the copy."""
+
+    claim_uid: str
+    value: str
+
+    def describe(self) -> str:
+        """Returns the description for logs, Events and the status."""
+        return f"recording {'the' if self.value else 'the end of the'} dispute on the claim of {self.member}"
+
+
+def record(view: ClusterView) -> Iterator[RecordDispute]:
+    """Keeps the dispute on the claims, so that it survives the loss of the status (J19)."""
+    value = encode_dispute(view.observed.dispute)
+    for claim in view.observed.member_claims:
+        if claim.dispute != value and not claim.deleting:
+            yield RecordDispute(claim.number, view.names.member(claim.number), claim.uid, value)
 
 
 def resolve(view: ClusterView) -> Iterator[ResolveDispute]:

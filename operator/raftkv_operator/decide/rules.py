@@ -62,6 +62,7 @@ _PREREQUISITES: Final[Rules] = (
 _PROTECTION: Final[Rules] = (
     disruption_budget.hold,
     dispute.resolve,
+    dispute.record,
     dispute.postponed_removals,
     users.revocations,
     surviving_disks.reclaim,

@@ -1,7 +1,8 @@
 """Remembers in ``status.dispute`` that members hold different data (J19).
 
 The absence of a report proves nothing. All members may be down or in repair mode, a member may have missed the
-dispute, and on release 0.4.0 only the leader that compared the digests knows of it.
+dispute, and on release 0.4.0 only the leader that compared the digests knows of it. The claims carry a copy for a
+custom resource that is re-created.
 """
 
 from __future__ import annotations
@@ -21,11 +22,32 @@ def find_dispute(observed: Observed, status: ClusterStatus) -> DisputeStatus:
     if observed.cluster_identity is None:
         return {}
     cluster_id, stored = hex_id(observed.cluster_identity.cluster_id), status.get("dispute") or {}
+    if status.get("clusterID") != cluster_id:
+        stored = _recorded(observed)
     if stored.get("clusterID") != cluster_id:
         stored = {}  # a recovery keeps the data of only one member
     if reported := _reported(observed, stored):
         return {**reported, "clusterID": cluster_id}
     return {} if _has_ended(observed, stored) else stored
+
+
+def encode_dispute(dispute: DisputeStatus) -> str:
+    """Returns the value of the claims' annotation. It omits the message, which changes often."""
+    groups = (",".join(names) for names in (dispute.get("members", ()), dispute.get("kept", ())))
+    return "/".join([dispute["clusterID"], dispute.get("id", ""), *groups]) if dispute else ""
+
+
+def _recorded(observed: Observed) -> DisputeStatus:
+    """Returns the dispute on the claims. Its choice counts only if the copies agree, because it permits removals."""
+    copies = {claim.dispute for claim in observed.member_claims if claim.dispute.count("/") == 3}
+    if not copies:
+        return {}
+    cluster_id, dispute_id, members, kept = min(copies).split("/")
+    message = "members held different data before this resource was re-created"
+    found = DisputeStatus(clusterID=cluster_id, message=message, members=members.split(","))
+    if dispute_id:
+        found["id"] = dispute_id
+    return {**found, "kept": kept.split(",")} if kept and len(copies) == 1 else found
 
 
 def _reported(observed: Observed, stored: DisputeStatus) -> DisputeStatus:

@@ -84,6 +84,8 @@ class ClaimView:
     """IDs of the clusters that this claim's cluster superseded."""
     declined: str = ""
     """A copy of ``ClusterIdentity.declined``: the data source of a ``spec.recovery`` that was declined."""
+    dispute: str = ""
+    """The encoded copy of ``status.dispute``. Empty if there is none."""
     abandoned: bool = False
     """Whether a user has abandoned the claim's cluster."""
     bootstrap_requests: tuple[str, ...] | None = None
@@ -179,6 +181,7 @@ class ClaimView:
                 int(item, 16) for item in annotations.get(constants.ANNOTATION_SUPERSEDES, "").split(",") if item
             ),
             declined=annotations.get(constants.ANNOTATION_DECLINED, ""),
+            dispute=annotations.get(constants.ANNOTATION_DISPUTE, ""),
             abandoned=annotations.get(constants.ANNOTATION_ABANDONED, "")
             == annotations.get(constants.ANNOTATION_CLUSTER_ID),
             bootstrap_requests=decode_requests(annotations.get(constants.ANNOTATION_BOOTSTRAP_REQUESTS)),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from unittest.mock import ANY
 
 import pytest
 from raftkv_operator.api import constants
@@ -10,6 +11,7 @@ from raftkv_operator.api.types import hex_id
 from raftkv_operator.observe.admin_types import Dispute, Integrity
 from raftkv_operator.observe.interfaces import CLAIMS
 
+from tests.support.operator.advised_user import AdvisedUser
 from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.incidents import running
 from tests.support.operator.log_buffers import run
@@ -156,3 +158,20 @@ def test_j19_a_member_that_missed_the_dispute_does_not_end_it(monkeypatch: pytes
     world.refusals.clear()
     run(world, 3)
     assert "dispute" not in world.status
+
+
+@pytest.mark.parametrize("version", ["0.4.0", "0.5.0"])
+def test_j19_a_dispute_survives_the_resource_while_all_members_are_down(version: str) -> None:
+    world = running(3, version)
+    user = AdvisedUser(world)
+    user.commit("diverge", 3)
+    user.watch(6)
+    dispute = {**world.status["dispute"], "message": ANY}
+    world.refusals |= {claim_uid(world, number): (137, "killed") for number in (1, 2, 3)}
+    user.commit("orphan")
+    user.watch(6)
+    assert world.status["dispute"] == dispute
+    world.refusals.clear()
+    assert "ChooseData" in user.reach_ready()
+    claims = [world.get(CLAIMS, f"data-{member['name']}") for member in world.status["members"]]
+    assert all(constants.ANNOTATION_DISPUTE not in claim["metadata"]["annotations"] for claim in claims)
