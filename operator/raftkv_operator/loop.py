@@ -147,7 +147,8 @@ class ClusterLoop:
         if fresh:
             self._settled = None
             self._backoff.reset_on_new_generation(observed.generation)
-        decision = decide(spec, replace(observed, deferred_actions=self._backoff.deferred(observed.now)))
+        deferred, rejected = self._backoff.deferred(observed.now), self._backoff.rejected()
+        decision = decide(spec, replace(observed, deferred_actions=deferred, rejected_actions=rejected))
         if fresh and not isinstance(decision, Action):
             self._backoff.drop_obsolete(observed.now)
         if errors := self._backoff.errors_by_task():

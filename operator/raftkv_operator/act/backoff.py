@@ -102,6 +102,8 @@ class Failure:
     denied: bool = False
     """Whether the action only lacks permission for now, from the leader or a disruption budget. This is not an
     error."""
+    rejected: bool = False
+    """Whether the API server has rejected the request itself, for example because of an admission policy."""
     ineffective: bool = False
     reported: bool = False
     """Whether the error appears in the status."""
@@ -165,7 +167,15 @@ class Backoff:
         ineffective, was_reported = isinstance(error, IneffectiveError), before is not None and before.reported
         reported = was_reported or (attempts > MAX_QUIET_RETRIES if ineffective else deferred)
         failure = Failure(
-            action, _text(error), now, pause, attempts, deferred, ineffective=ineffective, reported=reported
+            action,
+            _text(error),
+            now,
+            pause,
+            attempts,
+            deferred,
+            rejected=is_rejected(error),
+            ineffective=ineffective,
+            reported=reported,
         )
         self._failures[action.task] = failure
         if deferred or not is_conflict(error):
@@ -216,6 +226,10 @@ class Backoff:
             for task, failure in self._failures.items()
             if failure.deferred and failure.is_waiting(now)
         }
+
+    def rejected(self) -> frozenset[str]:
+        """Returns the ``Action.task`` of each action whose last attempt the API server rejected."""
+        return frozenset(task for task, failure in self._failures.items() if failure.rejected)
 
     def seconds_until_retry(self, now: datetime) -> float:
         """Returns the time until the first backoff ends. It is infinite if no action has failed."""

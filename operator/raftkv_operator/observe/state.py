@@ -153,6 +153,8 @@ class Observed:
     """Warning Event messages that explain why a member cannot start, by member number."""
     deferred_actions: Mapping[str, str] = field(default_factory=dict)
     """Status messages for failed actions that are backing off, keyed by ``Action.task``."""
+    rejected_actions: frozenset[str] = frozenset()
+    """The ``Action.task`` of each action whose last attempt the API server rejected."""
     dispute: DisputeStatus = field(default_factory=DisputeStatus)
     """The open dispute, even if no member reports it now (J19). Empty if there is none."""
     action_errors: Mapping[str, str] = field(default_factory=dict)

@@ -146,6 +146,7 @@ class FakeKube:
             version = patch.get("metadata", {}).get("resourceVersion")
             if version is not None and version != current["metadata"]["resourceVersion"]:
                 raise KubeError(409, "Conflict", name)
+            self.world.validate(patch)
             if resource is CLAIMS and "spec" in patch:
                 self._check_growth(current, patch)
                 asked, largest = patch["spec"]["resources"]["requests"], self.world.largest_disk

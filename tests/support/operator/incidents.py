@@ -40,7 +40,7 @@ class IncidentWorld(World):
         """The pod in which each disk was damaged, by the uid of the claim. No later pod can load that disk."""
         self.ledger = Ledger(self)
         self.gatekeeper = False
-        """Whether writes of StatefulSets are denied while the budget has ``minAvailable``."""
+        """Whether ``maxUnavailable: 0`` is denied, and writes of StatefulSets while the budget has ``minAvailable``."""
 
     def members(self, *numbers: int) -> list[tuple[Object, Disk]]:
         """Returns the pod and disk of the given running members, or of all of them."""
@@ -164,6 +164,10 @@ class IncidentWorld(World):
         if self.gatekeeper and writes_set and any("minAvailable" in b["spec"] for b in self.of(DISRUPTION_BUDGETS)):
             raise KubeError(403, "Forbidden", DENIAL)
         return super().side_effect(words, run)
+
+    def validate(self, patch: Object) -> None:
+        if self.gatekeeper and patch.get("spec", {}).get("maxUnavailable") == 0:
+            raise KubeError(403, "Forbidden", "admission webhook denied the request: maxUnavailable is 0")
 
     def _run_stateful_set(self, workload: Object) -> None:
         super()._run_stateful_set(workload)

@@ -220,6 +220,9 @@ class World(Machines):
             self.webhooks[resource](body)
         return body
 
+    def validate(self, patch: Object) -> None:
+        """Raises ``KubeError`` if a validating webhook denies a merge patch. This world has no such webhook."""
+
     def store(self, resource: Resource, body: Object) -> Object:
         """Creates an object with the metadata that an API server assigns."""
         body = self.admit(resource, copy_of(body))

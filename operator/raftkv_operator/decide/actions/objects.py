@@ -107,6 +107,11 @@ class AllowEvictions(Action):
 
     budget: EvictionBudget
 
+    @property
+    def task(self) -> str:
+        """The failure-tracking key. A policy that denies a block must not delay other changes of the budget."""
+        return f"{self.kind} {self.budget.max_unavailable}"
+
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
         return (

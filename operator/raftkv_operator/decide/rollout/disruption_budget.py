@@ -122,6 +122,7 @@ def block_evictions_first(view: ClusterView, result: RuleResult) -> Iterator[Rul
     """Yields ``result``, or the change of the budget that must precede it.
 
     Stopping a voter is withheld until evictions are blocked, and adding a pod until ``minAvailable`` counts that pod.
+    A rejected block is only reported. Gatekeeper's library never admits one, and a replacement may need the host.
     """
     current = view.observed.evictions
     if isinstance(result, CreateStatefulSet | UpdateStatefulSet) and current is not None and current.min_available:
@@ -135,7 +136,8 @@ def block_evictions_first(view: ClusterView, result: RuleResult) -> Iterator[Rul
             return
     if _stops_voter(view, result) and (block := _blocking_action(view)) is not None:
         yield block
-        if view.configuration is not None and not view.spec.hibernates:  # otherwise there is no quorum to protect
+        protects_quorum = view.configuration is not None and not view.spec.hibernates
+        if protects_quorum and block.task not in view.observed.rejected_actions:
             return
     yield result
 

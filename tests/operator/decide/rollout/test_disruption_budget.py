@@ -11,6 +11,7 @@ from raftkv_operator.decide.rollout import disruption_budget
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import CLAIMS, DISRUPTION_BUDGETS, PODS, KubeError
 
+from tests.support.operator.advised_user import AdvisedUser
 from tests.support.operator.incidents import running
 from tests.support.operator.webhooks import enforcing
 from tests.support.operator.world import NAME, World, quorum, settled
@@ -170,10 +171,10 @@ def test_a_policy_that_denies_the_budget_itself_gets_max_unavailable(monkeypatch
 
 
 def with_unchangeable_budget(limit: int | str | None) -> World:
-    """Returns a cluster whose budget a webhook holds at ``limit``. None rejects each write instead."""
+    """Returns a cluster whose budget a webhook holds at ``limit``. None fails each write instead."""
     world = settled(3)
     if limit is None:
-        world.refused["merge PodDisruptionBudget"] = KubeError(403, "Forbidden", "denied")
+        world.refused["merge PodDisruptionBudget"] = KubeError(500, "InternalError", "failed calling webhook")
     else:
         world.webhooks[DISRUPTION_BUDGETS] = enforcing(spec={"minAvailable": None, "maxUnavailable": limit})
     return world
@@ -208,3 +209,18 @@ def test_a_lost_voter_is_replaced_although_the_budget_cannot_block_evictions() -
     for _ in range(100):
         world.step(loop)
     assert [member["number"] for member in world.status["members"] if member["ready"]] == [1, 3, 4]
+
+
+@pytest.mark.parametrize("fault", ["lost buffer", "absent buffer", "deleted claim"])
+def test_m19_a_voter_is_replaced_under_a_policy_that_denies_both_strict_budgets(fault: str) -> None:
+    world = running()
+    world.gatekeeper = True
+    user = AdvisedUser(world)
+    user.patch({"nodeLossPolicy": {"replaceAfter": "1m"}})
+    if fault == "deleted claim":
+        world.delete_claims(2)
+    else:
+        refuse(world, 2, constants.EXIT_PROVEN_LOST if fault == "lost buffer" else constants.EXIT_ABSENT)
+    assert user.reach_ready() == (["AddNode"] if fault == "deleted claim" else [])
+    assert [member["number"] for member in world.status["members"]] == [1, 3, 4]
+    assert any("maxUnavailable is 0" in event["message"] for event in world.events)
