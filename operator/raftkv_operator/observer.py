@@ -217,7 +217,7 @@ class Observer:
 
     async def _read_shared(self, spec: ClusterSpec, meta: Object, cluster_id: int) -> ExtraState:
         """Returns the shared objects' drift, ownership conflicts and allowed evictions, and loads the admin token."""
-        drift, ours, orphans, conflict, allowed = [], [], [], "", None
+        drift, ours, orphans, conflict, allowed = [], {}, [], "", None
         for desired in shared_objects(Owner(self._names, meta["uid"], cluster_id), "", spec.service):
             actual = await self.kube.get(desired.resource, meta["namespace"], desired.name)
             if actual is not None:
@@ -226,7 +226,7 @@ class Observer:
                 elif controller_uid(actual) != meta["uid"]:
                     conflict = conflict or f"{desired.key} exists and belongs to another owner"
                     continue
-                ours.append(desired.key)
+                ours[desired.key] = actual["metadata"]
                 if desired.resource is SECRETS:
                     self._tokens.learn(read_token(actual))
                 elif desired.resource is DISRUPTION_BUDGETS:
@@ -234,7 +234,8 @@ class Observer:
             if not in_place(actual, desired):
                 drift.append(desired.key)
         if meta.get("deletionTimestamp"):
-            return ExtraState(orphans=tuple(orphans), evictions=allowed, shared=tuple(ours))
+            terminating = tuple(key for key in ours if "deletionTimestamp" in ours[key])
+            return ExtraState(orphans=tuple(orphans), evictions=allowed, shared=tuple(ours), terminating=terminating)
         return ExtraState(orphans=tuple(orphans), evictions=allowed, drift=tuple(drift), name_conflict=conflict)
 
     async def _orphans(self, spec: ClusterSpec, objects: Objects) -> list[Orphan]:

@@ -6,7 +6,7 @@ other actions and retries this one with exponential backoff.
 
 An action can also succeed without effect, for example if an admission webhook undoes it. The same action is then due
 again. After ``MAX_REPEATS`` successes it is deferred like a failed action. The error is reported only later, because
-some effects take time, such as a deletion that waits for a finalizer.
+some effects take time.
 
 Only backoff state is kept here, so an operator restart loses nothing important. The new process hits the same error and
 sees in the status that it was already reported.
@@ -194,8 +194,8 @@ class Backoff:
         known = self._ineffective(action)
         if known.retried if known is not None else self._recent.count((action.task, _intent(action))) >= MAX_REPEATS:
             raise IneffectiveError(
-                "the request succeeds but has no effect. Check whether an admission webhook, another controller or a "
-                "finalizer prevents the change"
+                "the request succeeds but has no effect. Check whether an admission webhook or another controller "
+                "undoes the change"
             )
 
     def done(self, action: Action | Write) -> None:

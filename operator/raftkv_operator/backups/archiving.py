@@ -92,7 +92,7 @@ def reconcile(
 ) -> Create | Replace | Delete | None:
     """Returns the action that creates, updates or deletes the archive's Deployment, or None if none is needed now."""
     actual = observed.deployment
-    if actual is not None and not _manageable(schedule, actual):
+    if actual is not None and ("deletionTimestamp" in actual["metadata"] or not _manageable(schedule, actual)):
         return None
     if spec.archive is None or spec.suspend:
         return None if actual is None else Delete(DEPLOYMENTS, actual["metadata"]["name"], actual["metadata"]["uid"])

@@ -100,7 +100,15 @@ class FollowerReader:
             self.deployment = partial(build, credentials=_annotation(raw["spec"]["template"], ANNOTATION_CREDENTIALS))
         # The image to use is known only while a member runs.
         outdated = any(map(_runs, self._member_pods)) and self._is_outdated(raw, plan, pod_error)
-        return FollowerView(meta["uid"], meta["resourceVersion"], plan, outdated, pod_error, *_failures(pod))
+        return FollowerView(
+            meta["uid"],
+            meta["resourceVersion"],
+            plan,
+            outdated,
+            pod_error,
+            *_failures(pod),
+            "deletionTimestamp" in meta,
+        )
 
     def _is_outdated(self, raw: Object, plan: FollowerPlan, pod_error: str) -> bool:
         if self.deployment is None:

@@ -30,7 +30,9 @@ async def policy_correction(kube: Kube, spec: ClusterSpec, owner: Owner) -> Writ
         return error if spec.network_policy is not None else None
     owned = actual is not None and controller_uid(actual) == owner.uid
     if spec.network_policy is None:
-        return Delete(NETWORK_POLICIES, name, actual["metadata"]["uid"]) if actual is not None and owned else None
+        if actual is None or not owned or "deletionTimestamp" in actual["metadata"]:
+            return None
+        return Delete(NETWORK_POLICIES, name, actual["metadata"]["uid"])
     desired = network_policy(owner, spec.network_policy, operator_peer(os.environ.get(OPERATOR_PODS_VARIABLE, "")))
     if actual is None:
         return Create(NETWORK_POLICIES, desired)

@@ -65,7 +65,8 @@ def _steps(spec: ClusterSpec, observed: Observed) -> Iterator[RuleResult]:
         _stop(names, observed, ours, set() if destroy else _awaiting_restart(spec, observed)),
         _delete_claims(names, observed, destroy=destroy),
         secret_owners.release(observed) if observed.cluster_identity is not None else (),
-        (DeleteShared(key) for key in observed.shared),
+        (DeleteShared(key) for key in observed.shared if key not in observed.terminating),
+        (Wait("DeleteShared", f"waiting for the finalizers of {key}") for key in observed.terminating),
     )
     for stage in stages:
         steps = list(stage)

@@ -51,6 +51,7 @@ class ExtraState(TypedDict, total=False):
 
     drift: tuple[str, ...]
     shared: tuple[str, ...]
+    terminating: tuple[str, ...]
     orphans: tuple[Orphan, ...]
     evictions: EvictionBudget | None
     name_conflict: str

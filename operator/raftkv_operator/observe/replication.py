@@ -71,6 +71,7 @@ class FollowerView:
     """The container's restart count if its last exit code was ``EXIT_FAILED``, and 0 otherwise."""
     last_failure: str = ""
     """The message of that last exit."""
+    deleting: bool = False
 
 
 @dataclass(frozen=True, slots=True)

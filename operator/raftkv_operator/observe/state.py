@@ -86,6 +86,8 @@ class Observed:
     """Access mode of the available volumes that suit a new cluster's unbound claims. Empty if there are none."""
     shared: tuple[str, ...] = ()
     """Keys of the cluster's shared objects that exist. They are looked up only while the cluster is being deleted."""
+    terminating: tuple[str, ...] = ()
+    """The keys in ``shared`` whose deletion waits for a finalizer, such as that of a load balancer."""
     zones: Mapping[str, str] = field(default_factory=dict)
     """The zone of each host whose zone is known, by host name."""
     consolidated_hosts: frozenset[str] = frozenset()

@@ -82,18 +82,19 @@ def test_a_write_that_a_webhook_undoes_is_reported_and_does_not_block_scaling(re
     assert world.condition("Ready")["reason"] != "ReconcileError"
 
 
-def test_a_deletion_that_waits_for_a_finalizer_is_not_reported_as_failed(monkeypatch):
-    world, delays = settled(1), iter(range(6))
-    delete = world.kube.delete
-
-    async def slowly(resource, *arguments):
-        if resource is not SERVICES or next(delays, None) is None:
-            await delete(resource, *arguments)
-
-    monkeypatch.setattr(world.kube, "delete", slowly)
-    world.delete_cluster()
-    world.settle()
-    assert not world.of(SERVICES) and not warnings(world)
+@pytest.mark.parametrize("resource", [SERVICES, NETWORK_POLICIES, DEPLOYMENTS], ids=lambda value: value.kind)
+def test_a_deletion_that_waits_for_a_finalizer_is_not_reported_as_failed(resource):
+    world = World({**sample(1), **FOLLOW, "networkPolicy": {"clients": []}})
+    loop = world.settle()
+    metadata = world.of(resource)[0]["metadata"]
+    metadata["finalizers"] = ["example.com/cleanup"]
+    world.apply({**sample(0), **FOLLOW})
+    if resource is SERVICES:
+        world.delete_cluster()
+    run(world, loop, 60)
+    assert "deletionTimestamp" in metadata and not warnings(world)
+    del world.objects[resource.plural, metadata["name"]]
+    world.settle(loop)
 
 
 @pytest.mark.parametrize("fault", ["root's Secret", "AuthEnable"])

@@ -215,7 +215,9 @@ class FakeKube:
                 self.world.end_pod(current)
             elif resource is CLAIMS:
                 self.world.end_claim(current)
-            elif resource is STATEFUL_SETS and self.world.get(PODS, f"{name}-0") is not None:
+            elif current["metadata"].get("finalizers") or (
+                resource is STATEFUL_SETS and self.world.get(PODS, f"{name}-0")
+            ):
                 current["metadata"].setdefault("deletionTimestamp", format_time(self.world.now))
             else:
                 self.world.objects.pop((resource.plural, name))

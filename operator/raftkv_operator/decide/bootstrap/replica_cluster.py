@@ -54,7 +54,7 @@ def follower(view: ClusterView) -> Iterator[RuleResult]:
         return
     present, desired = following.follower, _plan(view, following)
     if desired is None and present is not None:
-        yield StopFollower(present.uid)
+        yield _stop(present)
     elif desired is not None and (present is None or present.plan != desired or present.outdated):
         yield RunFollower(desired, present)
     current = stage(view.spec.follow, following)
@@ -67,10 +67,16 @@ def follower(view: ClusterView) -> Iterator[RuleResult]:
     )
 
 
-def stop_for_hibernation(view: ClusterView) -> Action | None:
+def stop_for_hibernation(view: ClusterView) -> Action | Wait | None:
     """Deletes the follower's Deployment while the cluster hibernates."""
     following = view.observed.following
-    return StopFollower(following.follower.uid) if following is not None and following.follower is not None else None
+    return _stop(following.follower) if following is not None and following.follower is not None else None
+
+
+def _stop(present: FollowerView) -> Action | Wait:
+    if present.deleting:
+        return Wait("StopFollower", "waiting for the finalizers of the follower Deployment")
+    return StopFollower(present.uid)
 
 
 def _plan(view: ClusterView, following: Following) -> FollowerPlan | None:
