@@ -230,7 +230,9 @@ class ClusterLoop:
         return Pass(action, 0.0)
 
     def _summarize(self, decision: Decision) -> DecisionSummary:
-        return replace(_summarize(decision), errors=self._backoff.errors())
+        return replace(
+            _summarize(decision), errors=self._backoff.errors(), ineffective=self._backoff.reports_ineffective()
+        )
 
     async def _report_invalid_spec(self, objects: Objects, observed: Observed) -> Pass:
         self._settled = None

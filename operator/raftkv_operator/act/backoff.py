@@ -244,6 +244,10 @@ class Backoff:
         """Returns the message of each reported failure, keyed by ``Action.task``."""
         return {task: failure.message for task, failure in self._failures.items() if failure.reported}
 
+    def reports_ineffective(self) -> bool:
+        """Returns whether a reported error is that of an action without effect."""
+        return any(failure.reported and failure.ineffective for failure in self._failures.values())
+
     def errors(self) -> tuple[str, ...]:
         """Returns the errors to report. An error that affects several members is reported only for the first."""
         found: dict[str, str] = {}

@@ -221,6 +221,10 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "A running member has damage that it cannot repair, so it is not restarted, hibernated or evicted.",
         "Follow the message. See [A member is damaged](../troubleshoot.md#a-member-is-damaged).",
     ),
+    "ChangeOverridden": (
+        "An action has succeeded for a minute without effect. Independent actions continue.",
+        "[Find the policy that undoes it](../troubleshoot.md#the-request-succeeds-but-has-no-effect).",
+    ),
     "ClaimsDeleted": (
         "Members' claims are being deleted, and are removed when their pods stop.",
         "[Retain the volumes, and add a node](../troubleshoot.md#a-members-claim-is-terminating).",
@@ -408,6 +412,7 @@ REMEDIES: Final[Mapping[str, str]] = {
     "AddNode": "Add a Kubernetes node for a replacement that cannot be scheduled.",
     "Adopt": "Confirm the cluster whose data is on the existing claims.",
     "AdmitPods": "Correct the webhook, quota or policy that rejects new pods.",
+    "AllowChange": "Stop a webhook or another controller from undoing a change.",
     "ApproveRestart": "Allow one restart that the operator would not perform by itself.",
     "CancelHibernation": "Set `replicas` above 0 again.",
     "CancelRecovery": "Remove `recovery` from the spec.",

@@ -36,6 +36,14 @@ class NextStep:
         return self.remedy.action if self.remedy is not None else ""
 
 
+_OVERRIDDEN: Final = NextStep(
+    Remedy("AllowChange", "Exempt the object from that policy, or set the enforced value in the spec"),
+    "a change by the operator does not persist",
+    "ChangeOverridden",
+)
+"""The stall for an action without effect. Every other cause takes precedence, because it may concern the data."""
+
+
 def next_step(
     spec: ClusterSpec | None,
     observed: Observed,
@@ -52,7 +60,13 @@ def next_step(
     if spec is not None and step.remedy is None and observed.is_disputed and observed.configuration is not None:
         cause, remedy = describe_dispute(spec, observed)
         step = NextStep(remedy, cause) if remedy is not None else step
-    if spec is None or not spec.paused or not step.cause:
+    if spec is not None and spec.paused:
+        return _while_paused(observed, step)
+    return _OVERRIDDEN if summary.ineffective and summary.reconciling and step == NextStep(None) else step
+
+
+def _while_paused(observed: Observed, step: NextStep) -> NextStep:
+    if not step.cause:
         return step
     if step.remedy is not None and step.remedy.action not in _NEED_OPERATOR:
         return NextStep(step.remedy, step.cause)

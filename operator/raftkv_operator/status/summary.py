@@ -18,6 +18,8 @@ class DecisionSummary:
     rest: bool = False
     errors: tuple[str, ...] = ()
     """Messages about the steps that failed and are backing off, each with the error that it received."""
+    ineffective: bool = False
+    """Whether one of these steps keeps succeeding without effect."""
     awaits_member: bool = False
     """Whether the member's own message can follow ``text`` as the cause."""
     remedy: Remedy | None = None

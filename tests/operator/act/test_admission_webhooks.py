@@ -71,6 +71,7 @@ def test_a_write_that_a_webhook_undoes_is_reported_and_does_not_block_scaling(re
     run(world, loop, 130)
     assert world.status["readyReplicas"] == 2
     assert world.condition("Ready")["reason"] == "ReconcileError" and NO_EFFECT in world.status["message"]
+    assert world.condition("Stalled")["reason"] == "ChangeOverridden"
     assert len(warnings(world)) == 1
     assert resource is not CERTIFICATES or NO_EFFECT in world.condition("CertificatesReady")["message"]
     world.writes.clear()
@@ -79,7 +80,7 @@ def test_a_write_that_a_webhook_undoes_is_reported_and_does_not_block_scaling(re
     assert sum(resource.kind in write for write in world.writes) <= 6 and len(world.events) == events
     world.webhooks.clear()
     run(world, loop, 20)
-    assert world.condition("Ready")["reason"] != "ReconcileError"
+    assert world.condition("Ready")["reason"] != "ReconcileError" and world.condition("Stalled")["status"] == "False"
 
 
 @pytest.mark.parametrize("resource", [SERVICES, NETWORK_POLICIES, DEPLOYMENTS], ids=lambda value: value.kind)
