@@ -87,13 +87,26 @@ def key_type_of(certificate: Certificate) -> KeyType | None:
     return None
 
 
-@lru_cache(maxsize=2048)  # every pass asks, and loading an RSA key tests its primes
+@lru_cache(maxsize=2048)  # every pass asks
 def fits(certificate: Certificate, key: bytes) -> bool:
     """Returns whether the private key can be parsed and matches the certificate."""
     try:
-        return serialization.load_pem_private_key(key, None).public_key() == certificate.public_key()
+        # OpenSSL's primality tests would block the event loop. Only the numbers of this key object are read.
+        found = serialization.load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True)
+        if found.public_key() != certificate.public_key():
+            return False
+        return not isinstance(found, rsa.RSAPrivateKey) or _is_consistent(found.private_numbers())
     except (ValueError, TypeError, UnsupportedAlgorithm):
         return False
+
+
+def _is_consistent(key: rsa.RSAPrivateNumbers) -> bool:
+    """Returns whether the private numbers belong to the public ones."""
+    public = key.public_numbers
+    if min(key.p, key.q) < 3 or key.p * key.q != public.n or key.q * key.iqmp % key.p != 1:
+        return False
+    exponents = ((key.d, key.p), (key.d, key.q), (key.dmp1, key.p), (key.dmq1, key.q))
+    return all(public.e * exponent % (prime - 1) == 1 for exponent, prime in exponents)
 
 
 def plain(host: str) -> str:

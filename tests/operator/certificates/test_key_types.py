@@ -1,6 +1,7 @@
 """``spec.tls.privateKey``, with the cluster's own CA and with cert-manager."""
 
 import asyncio
+import base64
 import random
 from datetime import UTC, datetime, timedelta
 from unittest import mock
@@ -117,3 +118,14 @@ def test_the_operator_connects_to_a_member_with_each_key_type(key_type, max_vers
     with Harness().start(tls=config) as member, pytest.raises(MemberError) as error:
         asyncio.run(describe(member.port))
     assert error.value.code == "UNIMPLEMENTED"
+
+
+def test_an_rsa_key_with_a_damaged_number_does_not_fit_its_certificate() -> None:
+    certificate, key, _ = pem.new_ca("ca", datetime.now(UTC), key_type=KeyType("RSA", 2048))
+    header, *lines, footer = key.splitlines(keepends=True)
+    intact = base64.b64decode(b"".join(lines))
+    assert pem.fits(certificate, header + base64.encodebytes(intact) + footer)
+    for offset in range(50, len(intact), 50):
+        damaged = bytearray(intact)
+        damaged[offset] ^= 2
+        assert not pem.fits(certificate, header + base64.encodebytes(damaged) + footer), offset
