@@ -81,7 +81,10 @@ def restart(cluster: Object, now: datetime) -> Edit:
     the edit gives that approval instead.
     """
     stalled = _condition(cluster, "Stalled")
-    approval = _APPROVAL.search(stalled.get("message", "")) if stalled.get("reason") == "RestartBlocked" else None
+    remedy = cluster_status(cluster).get("remedy") or {}
+    # Operators up to 0.4.0 give the command only in the message.
+    command = remedy["command"] if remedy.get("action") == "ApproveRestart" else stalled.get("message", "")
+    approval = _APPROVAL.search(command) if stalled.get("reason") == "RestartBlocked" else None
     if stalled.get("status") != "True" or approval is None:
         return Edit(
             {"spec": {"pod": {"annotations": {constants.ANNOTATION_RESTARTED: now.strftime("%Y-%m-%dT%H:%M:%SZ")}}}},

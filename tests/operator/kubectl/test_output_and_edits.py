@@ -212,8 +212,13 @@ def test_hibernate_and_wake_validate_the_state_and_describe_their_effect() -> No
         edits.wake(world.cluster)
 
 
-def test_restart_approves_a_blocked_restart_with_the_expected_annotation() -> None:
+@pytest.mark.parametrize("released_operator", [False, True])
+def test_restart_approves_a_blocked_restart_with_the_expected_annotation(released_operator: bool) -> None:
     world = blocked().fork()
+    if released_operator:
+        del world.status["remedy"]
+    else:
+        world.condition("Stalled")["message"] = "Another wording"
     edit = edits.restart(world.cluster, world.now)
     assert edit.effect.startswith("demo-2 now restarts")
     world.cluster["metadata"].setdefault("annotations", {}).update(edit.patch["metadata"]["annotations"])
