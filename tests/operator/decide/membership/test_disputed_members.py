@@ -90,7 +90,7 @@ def test_j19_the_chosen_data_stays_until_it_is_copied(
     dispute = Dispute("5d1c09be", frozenset({"demo-1", "demo-2", "demo-3"}), frozenset(kept))
     monkeypatch.setattr(FakeMembers, "_dispute", lambda _: dispute)
     change(world)
-    run(world, 30)
+    run(world, 34)
     assert (3 in members(world)) == stays
 
 
