@@ -25,6 +25,8 @@ DEFAULT_STATUS = frozenset(
     for resource in ("custom resource", "backup resource RaftKVBackup", "backup resource RaftKVBackupSchedule")
 )
 """This default corrects a wrong result: Helm and Flux reported a resource without a status as ready."""
+NEVER_REPORTED = frozenset({"condition or Event reason AlreadyExists has gone"})
+"""A frozen string literal that releases only compared with the API server's errors."""
 
 
 @pytest.fixture(scope="module")
@@ -37,7 +39,7 @@ def test_no_released_name_is_removed_or_changed_incompatibly(release: Path, toda
     frozen = json.loads(release.read_text())
     assert len(frozen) == (8 if release.stem == "0.1.0" else len(today)) and all(frozen.values())
     found = [sentence for part, names in frozen.items() for sentence in breaking_changes(part, names, today[part])]
-    found = [sentence for sentence in found if sentence not in CHOSEN_WHEN_MADE | DEFAULT_STATUS]
+    found = [sentence for sentence in found if sentence not in CHOSEN_WHEN_MADE | DEFAULT_STATUS | NEVER_REPORTED]
     assert not found, "since " + release.stem + ":\n" + "\n".join(found)
 
 
