@@ -56,7 +56,7 @@ def test_every_make_target_that_a_page_names_exists() -> None:
             assert named in targets, f"{page.name} names make {named}, which does not exist"
 
 
-def test_the_page_of_known_bugs_names_every_test_that_is_named_after_one() -> None:
+def test_the_testing_page_lists_every_regression_test_for_a_known_etcd_or_raft_bug() -> None:
     named = set(re.findall(r"`(test_\w+)`", (ROOT / "docs/internals/testing.md").read_text()))
     written = {name for name in _tests() if re.match(r"test_(etcd|raft|thesis)_[\d_]+[a-z]|test_etcd_nested_", name)}
     assert len(written) > 10

@@ -15,7 +15,7 @@ from tools import ROOT
 from tools.isolation import MARKER
 
 pytestmark = pytest.mark.skipif(shutil.which("kubectl") is None, reason="kubectl is not installed (make binaries)")
-E2E_TEST = "tests/e2e/test_invalid_resources.py::test_refused_by_the_api_server"
+E2E_TEST = "tests/e2e/test_invalid_resources.py::test_the_api_server_rejects_an_invalid_resource"
 
 
 class Decoy(socketserver.TCPServer):
@@ -75,7 +75,7 @@ def run_as_user(decoy, tmp_path):
     return run
 
 
-def test_the_decoy_receives_the_requests_of_a_command_that_is_not_isolated(run_as_user, decoy):
+def test_a_command_without_isolation_connects_to_the_decoy_server(run_as_user, decoy):
     run_as_user("kubectl", "get", "--raw", "/version", check=False)
     assert decoy.connections
 
@@ -97,7 +97,7 @@ def test_tests_of_kubernetes_helm_etcdctl_s3_and_docker_send_no_request_to_the_d
     run_as_user(
         *pytest_command,
         E2E_TEST,
-        "tests/conformance/etcd/test_etcdctl.py::test_put_and_get",
+        "tests/conformance/etcd/test_etcdctl.py::test_get_returns_the_values_that_put_wrote",
         "tests/node/backup/test_s3_compatibility.py::test_uploads_carry_only_content_md5_and_trust_the_system_store",
     )
     # The chart test selects its cluster in a fixture, and the image tests call Docker when they are collected.

@@ -97,14 +97,14 @@ def test_the_lists_that_order_and_select_tests_name_existing_files():
     assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
-def test_seeds_change_only_with_fresh(monkeypatch):
+def test_seeds_are_fixed_unless_the_fresh_variable_is_set(monkeypatch):
     monkeypatch.delenv("FRESH", raising=False)
     assert len({fixed_seeds.choose_seed() for _ in range(5)}) == 1
     monkeypatch.setenv("FRESH", "1")
     assert len({fixed_seeds.choose_seed() for _ in range(5)}) > 1
 
 
-def test_a_failed_suite_fails_the_level_and_the_later_suites_still_run(capfd):
+def test_a_failed_suite_fails_the_run_and_later_suites_still_execute(capfd):
     assert suites.run({"first": ["false"], "second": ["true"]}) == 1
     table = [line.split()[:2] for line in capfd.readouterr().out.splitlines()[-3:]]
     assert table == [["first", "FAILED"], ["second", "passed"], ["total", "FAILED"]]
@@ -182,7 +182,7 @@ def test_the_summary_counts_skipped_tests_by_reason(tmp_path, capfd):
     assert (reason.strip(), row.split()[-1]) == ("2 skipped: no Docker", "2")
 
 
-def test_a_resumed_level_runs_only_the_suites_that_have_not_passed_on_this_commit(tmp_path, capfd):
+def test_a_resumed_run_skips_the_suites_that_passed_on_this_commit(tmp_path, capfd):
     ran = tmp_path / "ran"
     commands = {name: ["sh", "-c", f"echo {name} >>{ran}; [ {name} != bad ]"] for name in ("good", "bad", "last")}
 

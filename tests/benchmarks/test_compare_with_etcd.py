@@ -46,7 +46,7 @@ _ALONE = Row("c", "t", "ring-recovery", "ring-recovery", "s", "", None, 2.0, Fal
         (replace(_MORE, has_target=False), 0.1, "no target"),
     ],
 )
-def test_a_verdict_distinguishes_the_target_from_two_thirds_of_it(row: Row, value: float, verdict: str) -> None:
+def test_the_verdict_depends_on_how_close_a_result_is_to_its_target(row: Row, value: float, verdict: str) -> None:
     assert row.verdict(value) == verdict
 
 
@@ -131,7 +131,7 @@ def _stand_in(monkeypatch: pytest.MonkeyPatch, levels: dict[str, set[str]], meas
     monkeypatch.setitem(STAGES, "writes", Stage(lambda setup: figures))
 
 
-def test_etcd_without_fsync_is_measured_and_shown_but_not_judged(
+def test_results_for_etcd_without_fsync_are_shown_but_do_not_affect_the_verdict(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     measured: list[str] = []
@@ -172,7 +172,7 @@ def test_a_repeated_stage_alternates_between_its_clusters_and_starts_again_after
 
 
 @pytest.mark.parametrize(("baseline", "text"), [(None, "require BASELINE"), (Path("missing/raftkv"), "cannot be run")])
-def test_the_baseline_rows_require_a_build_that_runs(baseline: Path | None, text: str) -> None:
+def test_an_unusable_baseline_build_is_rejected(baseline: Path | None, text: str) -> None:
     with pytest.raises(ValueError, match=text):
         compare_with_etcd.baseline_version(baseline)
 
@@ -268,7 +268,7 @@ def test_a_measurement_waits_until_members_are_idle(
     assert wanted.notes == ([text] if until == 1e9 else [])
 
 
-def test_waiting_until_idle_requires_a_recorded_idle_usage(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_until_idle_fails_if_idle_cpu_usage_was_not_recorded(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster: Any = _Busy(_FakeTime(), 0.0, 0.0, 0.0)
     with pytest.raises(RuntimeError, match="call record_idle_cpus first"):
         stages.wait_until_idle(cluster)

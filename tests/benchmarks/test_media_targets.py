@@ -37,7 +37,9 @@ def test_only_the_log_is_on_the_fast_disk(column: str, pattern: str, setup: Setu
 
 
 @pytest.mark.parametrize(("column", "medium"), [("local-slow", "local-disk"), ("memory-slow", "memory")])
-def test_a_member_starts_with_the_medium_of_its_column(column: str, medium: str, setup: Setup) -> None:
+def test_each_benchmark_configuration_starts_members_with_its_log_buffer_medium(
+    column: str, medium: str, setup: Setup
+) -> None:
     with MEDIA_COLUMNS[column].make(setup) as cluster:
         process = cluster.members[0].process
         assert process is not None
@@ -64,7 +66,9 @@ class FakeDisk:
         self.is_stalled = False
 
 
-def test_flushes_are_slow_for_every_load_and_the_stall_has_a_load_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_workloads_run_with_slow_flushes_and_the_disk_stall_is_measured_separately(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     disk: Any = FakeDisk()
     cluster: Any = SimpleNamespace(target=lambda leader_only: None)
     open_loops: list[tuple[float, int, bool]] = []

@@ -93,7 +93,7 @@ def test_the_stall_plot_has_a_point_for_each_interval_with_responses() -> None:
     assert ">etcd<" in text and ">RaftKV, tmpfs log buffer<" in text
 
 
-def test_the_cost_of_a_flush_has_a_line_for_each_percentile_and_column() -> None:
+def test_the_flush_latency_plot_has_a_line_for_each_percentile_and_configuration() -> None:
     costs = {
         column: {str(ms): {f"{p:g}": factor * (ms + p) for p in plots._FLUSH_PERCENTILES} for ms in plots._FLUSH_MS}
         for factor, column in enumerate(plots._SLOW_COLUMNS, start=1)

@@ -17,7 +17,7 @@ from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import RAFTKV, NodeProcess
 
 
-def test_the_tables_judge_the_ratio_to_etcd_and_the_growth_between_sizes() -> None:
+def test_the_tables_compare_the_ratio_to_etcd_and_the_growth_with_their_targets() -> None:
     text, missed = scale.tables(
         {
             1: {"etcd": {"restart": 2, "restore": 1}, "RaftKV": {"restart": 1, "restore": 4}},
@@ -64,7 +64,7 @@ def _run(members: int, monkeypatch: pytest.MonkeyPatch, etcdctl: Path | None = N
     return ScaleRun(store, 0.001, members, lambda run, name: None, with_backup=etcdctl is not None)
 
 
-def test_a_member_with_other_data_fails_its_step_and_the_run_continues_and_cleans_up(
+def test_a_missing_key_fails_one_step_and_the_benchmark_continues_and_cleans_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     start_and_wait = scale_stages._start_and_wait

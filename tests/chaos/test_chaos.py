@@ -150,7 +150,7 @@ def test_chaos_finds_the_injected_bug(name: str) -> None:
     assert sum(totals.count(one) for one in FOUND_BY[name].split()) == 1, totals.findings
 
 
-def test_response_counters_may_differ_only_by_the_calls_without_a_response() -> None:
+def test_server_and_client_response_counts_may_differ_only_by_unanswered_calls() -> None:
     def txns(*statuses: str) -> Counter[tuple[str, str, str]]:
         return Counter(("n1", "Txn", status) for status in statuses)
 

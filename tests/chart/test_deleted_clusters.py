@@ -22,7 +22,7 @@ def check(query, labels):
 
 @pytest.mark.parametrize("operator", ["1+0x50", "1+0x20 stale"], ids=["operator runs", "operator is down"])
 @pytest.mark.parametrize("place", ['namespace="shop"', 'namespace="system", exported_namespace="shop"'])
-def test_only_the_dead_cluster_is_listed_counted_and_alerted(operator, place, tmp_path):
+def test_dashboards_and_alerts_include_a_failed_cluster_but_not_a_deleted_cluster(operator, place, tmp_path):
     series = {'raftkv_operator_leader{job="operator", namespace="system"}': operator}
     for name, managed in (("dead", operator), ("deleted", TEN_MINUTES)):
         series[f'raftkv_operator_cluster_spec_replicas{{job="operator", {place}, cluster="{name}"}}'] = managed

@@ -97,7 +97,7 @@ def test_an_image_may_be_named_by_its_digest() -> None:
 
 
 @pytest.mark.parametrize("more", [f"@sha256:{'a' * 64}", ":0.2.0"])
-def test_tag_and_digest_have_their_own_values(more: str) -> None:
+def test_an_image_repository_that_includes_a_tag_or_digest_is_rejected(more: str) -> None:
     with pytest.raises(RenderError, match=r"set image\.tag or image\.digest"):
         _render(image={"repository": f"here:5000/raftkv{more}"})
     with pytest.raises(RenderError, match=r"nodeImage must not include a tag or digest"):

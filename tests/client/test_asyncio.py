@@ -49,7 +49,7 @@ def test_sync_and_async_clients_have_the_same_methods_and_docstrings(name: str) 
 
 
 @async_test
-async def test_keys_and_transactions(three: Cluster) -> None:
+async def test_the_async_client_reads_writes_and_runs_transactions(three: Cluster) -> None:
     async with connected(three) as client:
         await asyncio.gather(*(client.put(f"many/{number}", str(number)) for number in range(200)))
         assert len(await client.get_prefix("many/")) == 200

@@ -24,7 +24,7 @@ def test_an_unopened_lease_writes_no_key(client):
     assert client.get("k") is None
 
 
-def test_a_waiter_does_not_hold_the_lock_and_can_be_released(client):
+def test_releasing_a_lock_while_waiting_for_it_aborts_the_acquisition(client):
     with ThreadPoolExecutor() as threads, client.lock("l"):
         waiter = client.lock("l")
         waiting = threads.submit(waiter.acquire)

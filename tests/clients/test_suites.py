@@ -10,7 +10,7 @@ from tests.clients.suites import ETCD3GW
 pytestmark = pytest.mark.slow
 
 
-def test_a_client_of_the_json_gateway_passes_its_own_tests() -> None:
+def test_the_etcd3gw_test_suite_passes_against_raftkv() -> None:
     if lack := missing([ETCD3GW.name]):
         pytest.skip(lack)
     results = run_on_server(ETCD3GW, "raftkv")

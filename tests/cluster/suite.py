@@ -34,7 +34,7 @@ PLAYGROUND_ONLY = {
     "test_control_plane_failures.py": "suspends the playground's operator and API server",
     "test_playground_page.py": "tests the playground's web page",
     "test_private_registry.py": "uses the playground's simulated registry",
-    "test_restores.py::test_a_cluster_begins_with_a_snapshot_of_etcd": "runs etcd on loopback",
+    "test_restores.py::test_a_cluster_bootstraps_from_an_etcd_snapshot": "runs etcd on loopback",
     "test_s3.py": "runs MinIO on loopback; task 7 runs it in a pod",
 }
 """The scenarios in tests/e2e that are left out, each with the reason."""

@@ -102,7 +102,7 @@ def test_the_procedure_reports_that_an_ordinary_directory_is_not_persistent_memo
     assert re.search(r"level\s+process", output), output
 
 
-def test_the_procedure_has_valid_sizes_and_a_working_benchmark(demo: Trial) -> None:
+def test_the_procedure_for_sizing_has_a_valid_manifest_and_a_working_benchmark(demo: Trial) -> None:
     (manifest,) = procedures.SIZES.steps()
     sizes = yaml.safe_load(manifest)["spec"]
     # No host has two CPUs to spare, so the API server only validates the sizes.
@@ -212,7 +212,7 @@ def _start_archive(trial: Trial) -> str:
 
 
 @pytest.mark.usefixtures("installed")
-def test_the_procedure_brings_back_a_compacted_prefix_while_a_neighbour_writes(
+def test_the_procedure_restores_a_compacted_prefix_while_another_tenant_writes(
     kubectl: Kubectl, tmp_path: Path
 ) -> None:
     get_ca, get_password, set_cluster, set_archive, history, plan, apply, compare = procedures.REVERT.steps()
@@ -250,7 +250,7 @@ def test_the_procedure_brings_back_a_compacted_prefix_while_a_neighbour_writes(
         assert {item.key: item.value for item in found} == values
 
 
-def test_the_procedure_names_the_slowest_stage(demo: Trial) -> None:
+def test_the_procedure_reports_the_slowest_stage_of_the_write_path(demo: Trial) -> None:
     (top,) = procedures.FIND_SLOW_STAGE.steps()
     with _writes(demo):
         output = shell(top)

@@ -17,7 +17,7 @@ def _resource(kind, name, **spec):
     return {"apiVersion": "raftkv.dev/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec}
 
 
-def test_a_schedule_reports_drills_and_progress(kubectl, new_cluster):
+def test_a_backup_schedule_reports_restore_drills_and_archiving_progress(kubectl, new_cluster):
     claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
     kubectl.apply({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": _CLAIM}, "spec": claim})
     trial = new_cluster("drilled", replicas=1, logBuffer=DISK, auth={})

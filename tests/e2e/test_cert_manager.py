@@ -33,7 +33,7 @@ def _look_now(trial: Trial, time: str) -> None:
     trial.patch({"service": {"annotations": {"example.com/look": time}}})
 
 
-def test_cert_manager_issues_renews_and_fails(
+def test_cert_manager_certificates_are_issued_and_renewed_and_failures_are_reported(
     issuing: CertManager, kubectl: Kubectl, new_cluster: Callable[..., Trial]
 ) -> None:
     trial = new_cluster("certified", logBuffer=DISK, tls={"issuerRef": {"name": "company"}})

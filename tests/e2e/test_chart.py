@@ -37,7 +37,7 @@ def bare(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
         yield kubectl
 
 
-def test_install_test_use_upgrade_uninstall(bare: Kubectl) -> None:
+def test_the_chart_can_be_installed_tested_upgraded_and_uninstalled(bare: Kubectl) -> None:
     system = Kubectl(bare.kubeconfig, _SPACE)
 
     def run(*arguments: str) -> str:

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
 @pytest.mark.skipif(FOREIGN, reason="reads the volume, which is not on this machine")
-def test_a_restore_in_place_stops_no_member_until_it_has_the_key(
+def test_a_restore_in_place_stops_no_member_until_the_decryption_key_is_available(
     kubectl: Kubectl, new_cluster: Callable[..., Trial]
 ) -> None:
     claim_volume(kubectl)

@@ -45,7 +45,7 @@ def clean(kubectl: Kubectl) -> Iterator[Kubectl]:
     ],
     ids=["replicas -1", "size 200Mi", "unknown field", "unknown level"],
 )
-def test_refused_by_the_api_server(clean: Kubectl, changes: dict[str, Any], words: list[str]) -> None:
+def test_the_api_server_rejects_an_invalid_resource(clean: Kubectl, changes: dict[str, Any], words: list[str]) -> None:
     with pytest.raises(ScenarioError) as refused:
         clean.apply(_resource(**changes))
     for word in words:

@@ -62,7 +62,7 @@ def test_a_buffer_in_memory_survives_a_crash_and_an_eviction_but_not_a_killed_po
         wait_for_replacement(trial, second)
 
 
-def test_a_cluster_that_loses_most_buffers_in_memory_offers_a_recovery(new_cluster: NewCluster) -> None:
+def test_a_cluster_can_be_recovered_after_a_majority_loses_its_in_memory_log_buffers(new_cluster: NewCluster) -> None:
     trial = new_cluster("forgetful", logBuffer=MEMORY)
     trial.create()
     survivor, lost = trial.leader(), trial.followers()

@@ -31,7 +31,7 @@ def namespaced(tmp_path: Path) -> Iterator[Kubectl]:
         yield kubectl
 
 
-def test_a_drain_completes_neither_before_nor_during_a_restart(namespaced: Kubectl) -> None:
+def test_a_node_drain_is_blocked_before_and_during_a_restart_of_the_only_member(namespaced: Kubectl) -> None:
     kubectl, trial = namespaced, Trial(namespaced, "single", replicas=1)
     trial.create()
     host, before = trial.host_of(POD), trial.pods()

@@ -95,7 +95,7 @@ def test_a_cluster_under_writes_is_restored_under_another_name_and_namespace(
     assert "saved.db" in status["identity"]["origin"]
 
 
-def test_a_cluster_begins_with_a_snapshot_of_etcd(own_processes: Kubectl, elsewhere: Kubectl, tmp_path: Path) -> None:
+def test_a_cluster_bootstraps_from_an_etcd_snapshot(own_processes: Kubectl, elsewhere: Kubectl, tmp_path: Path) -> None:
     source = EtcdProcess("etcd", tmp_path / "etcd", *free_ports(2))
     source.arguments = ["--initial-cluster", f"etcd={source.peer_url}", "--unsafe-no-fsync"]
     keys = {f"/numbered/{number:08d}": f"value-{number}" for number in range(20)}

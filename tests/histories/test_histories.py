@@ -57,7 +57,7 @@ def _small(seed: int, **shape: object) -> History:
 
 @settings(max_examples=60, deadline=None)
 @given(SEEDS)
-def test_small_legal_histories_are_explained_by_some_order(seed: int) -> None:
+def test_the_exhaustive_search_finds_a_valid_order_for_small_legal_histories(seed: int) -> None:
     history = _small(seed)
     check(history)
     assert explains(history)

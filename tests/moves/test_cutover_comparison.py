@@ -15,7 +15,7 @@ def before_the_fence(monkeypatch, action):
     monkeypatch.setattr(cutover, "raise_fence", lambda *arguments: (action(), raise_fence(*arguments)))
 
 
-def test_no_range_of_keys_is_read_under_the_fence(tmp_path, monkeypatch, capsys):
+def test_a_cutover_compares_keys_without_range_scans(tmp_path, monkeypatch, capsys):
     call = Remote.call
 
     def without_ranges(remote, service, rpc, request, *more):

@@ -51,7 +51,7 @@ def test_writes_after_a_disarm_are_reported_by_every_later_command(tmp_path):
             follow.kill()
 
 
-def test_a_source_name_that_now_points_at_the_new_cluster_is_not_fenced(tmp_path):
+def test_the_new_cluster_stays_writable_if_the_source_address_now_points_to_it(tmp_path):
     with move(tmp_path) as sides:
         final = sides.source.put(b"before")
         follow = Follow(sides.etcd, sides.cluster, tmp_path / "first", "--cutover")

@@ -28,7 +28,7 @@ def write(client, numbers, value):
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-def test_a_restored_source_that_passes_its_old_revision_is_refused(etcd, tmp_path, compacted):
+def test_a_restored_source_is_rejected_even_after_it_passes_its_previous_revision(etcd, tmp_path, compacted):
     """Both histories write the same keys at the same revisions. Only the values differ."""
     member, snapshot = etcd.members[0], tmp_path / "backup.db"
     source = Client(member.endpoint)
@@ -85,7 +85,7 @@ def test_a_source_that_restarts_or_compacts_is_still_followed(etcd, tmp_path):
         assert follow.end() == 0
 
 
-def test_a_half_sent_revision_is_compared_before_it_is_completed(etcd, tmp_path):
+def test_a_partly_replicated_revision_is_checked_against_the_source_before_resuming(etcd, tmp_path):
     source = Client(etcd.members[0].endpoint)
     with cluster(tmp_path / "replica", 1, "disk") as replica:
         target = Client(replica.members[0].endpoint)
@@ -112,7 +112,7 @@ def test_a_half_sent_revision_is_compared_before_it_is_completed(etcd, tmp_path)
         assert target.range().kvs == source.range(revision=3).kvs
 
 
-def test_another_process_that_loads_the_replica_is_no_divergence(etcd, tmp_path):
+def test_a_concurrent_snapshot_load_is_not_reported_as_divergence(etcd, tmp_path):
     write(Client(etcd.members[0].endpoint), [0, 1, 0], b"a")
     with cluster(tmp_path / "replica", 1, "disk") as replica:
         ahead, behind = (new_replicator(etcd, replica, tmp_path) for _ in range(2))
@@ -129,7 +129,7 @@ def test_another_process_that_loads_the_replica_is_no_divergence(etcd, tmp_path)
             behind.target.step(LOADING)
 
 
-def test_a_hash_that_times_out_keeps_the_connection_of_the_watch(monkeypatch):
+def test_a_hash_request_timeout_does_not_close_the_shared_connection(monkeypatch):
     monkeypatch.setattr(continuity, "READ_SECONDS", 0.1)
     monkeypatch.setattr(continuity, "compare_keys", lambda *_: 0)
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -140,7 +140,7 @@ def test_a_hash_that_times_out_keeps_the_connection_of_the_watch(monkeypatch):
         remote.close()
 
 
-def test_only_an_endpoint_that_was_seen_to_stop_counts_as_closed(etcd, monkeypatch):
+def test_a_source_endpoint_counts_as_closed_only_if_its_shutdown_was_observed(etcd, monkeypatch):
     member, url = etcd.members[0], urls(etcd)
     endpoint = source_shutdown.Endpoint(url, Access("source", (url,)))
     wait_until("answer", lambda: endpoint.open_reason() == "it answers")
@@ -164,7 +164,7 @@ def test_only_an_endpoint_that_was_seen_to_stop_counts_as_closed(etcd, monkeypat
     assert "cannot be reached" in endpoint.open_reason()
 
 
-def test_a_restart_of_the_source_starts_the_wait_again(monkeypatch):
+def test_a_restart_of_the_source_resets_the_wait_for_its_shutdown(monkeypatch):
     now, lines = [0.0], []
 
     class Clock:

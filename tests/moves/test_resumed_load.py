@@ -27,7 +27,7 @@ def partly_loaded(sides, value):
     return target
 
 
-def test_a_load_resumes_from_the_same_history(tmp_path):
+def test_an_interrupted_snapshot_load_resumes_if_the_source_history_is_unchanged(tmp_path):
     with move(tmp_path) as sides:
         partly_loaded(sides, b"source")
         sides.catch_up()

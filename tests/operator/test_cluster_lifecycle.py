@@ -36,7 +36,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("replicas", [1, 2, 3, 4, 5, 7])
-def test_creates_a_cluster(replicas: int) -> None:
+def test_a_new_cluster_becomes_available_and_gets_its_services(replicas: int) -> None:
     world = World(sample(replicas))
     world.settle()
     world.check_settled()
@@ -58,7 +58,7 @@ def test_members_are_reached_by_ipv6_addresses() -> None:
     assert all(disk.wiped for disk in world.disks.values()), "wipe requests also use IPv6 addresses"
 
 
-def test_scales_out_and_in_and_reuses_no_number() -> None:
+def test_scaling_out_and_in_never_reuses_a_member_number() -> None:
     world = settled(3)
     loop = world.operator()
     for replicas in (5, 3, 1, 7, 3):
@@ -232,7 +232,7 @@ def test_nothing_is_destroyed_without_a_quorum() -> None:
     assert any(e["reason"] == "QuorumLost" for e in world.events)
 
 
-def test_too_weak_durability_halts_without_a_crash_loop_and_resumes_by_an_edit() -> None:
+def test_insufficient_durability_stops_the_member_until_the_spec_is_edited() -> None:
     world = World(sample(1))
     loop = world.operator()
     while world.get(CLAIMS, f"data-{NAME}-1") is None:

@@ -129,12 +129,12 @@ def test_valid_specs_are_accepted(spec: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize(("spec", "message"), RULE_VIOLATIONS)
-def test_bad_specs_break_exactly_their_rule(spec: dict[str, Any], message: str) -> None:
+def test_an_invalid_spec_violates_only_the_expected_cel_rule(spec: dict[str, Any], message: str) -> None:
     assert _validate(spec) == [message]
 
 
 @pytest.mark.parametrize("spec", SCHEMA_VIOLATIONS)
-def test_bad_specs_break_the_schema(spec: dict[str, Any]) -> None:
+def test_malformed_specs_are_rejected_by_the_schema(spec: dict[str, Any]) -> None:
     said = _validate(spec)
     assert said
     assert not any(rule["message"] in said for _, _, rule in _rules())
@@ -371,12 +371,12 @@ def _template(**given: Any) -> Template:
 
 
 @pytest.mark.parametrize("edit", NEEDS_NO_RESTART, ids=str)
-def test_spec_edits_that_require_no_restart(edit: dict[str, Any]) -> None:
+def test_edits_that_do_not_affect_pod_settings_require_no_restart(edit: dict[str, Any]) -> None:
     assert not _template(**edit).outdates(_template())
 
 
 @pytest.mark.parametrize("edit", NEEDS_RESTART, ids=str)
-def test_spec_edits_that_require_a_restart(edit: dict[str, Any]) -> None:
+def test_edits_to_pod_settings_require_a_restart(edit: dict[str, Any]) -> None:
     old = _template()
     for made in (old, Template(first=old.first)):
         assert _template(**edit).outdates(made)
@@ -536,7 +536,7 @@ def test_fields_added_by_the_api_server_are_not_treated_as_drift() -> None:
             assert read_token(actual) == "secret"
 
 
-def test_covers_allows_extra_keys_but_not_extra_list_items() -> None:
+def test_drift_comparison_allows_extra_keys_but_not_extra_list_items() -> None:
     assert covers({"a": 1, "b": 2}, {"a": 1})
     assert not covers({"a": 1}, {"a": 2})
     assert not covers([1, 2], [1])

@@ -18,7 +18,7 @@ from yarl import URL
 
 
 @pytest.mark.parametrize("package", ["aiohttp", "kopf", "kubernetes"])
-def test_the_dependency_has_an_upper_bound(package):
+def test_dependencies_whose_private_api_is_used_have_an_upper_version_bound(package):
     project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
     (requirement,) = (entry for entry in project["dependencies"] if entry.startswith(package))
     assert "<" in requirement

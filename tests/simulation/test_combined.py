@@ -92,7 +92,7 @@ def test_an_omitted_defragmentation_is_found(method, replacement, rule, monkeypa
     assert any(outcome.rule == rule and "defragment" in outcome.text.lower() for outcome in outcomes)
 
 
-def test_a_needless_refusal_by_the_copy_limit_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_injected_bug_that_sets_the_copy_limit_to_zero_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     prepend, zero = Writes.prepend_copy_limit, COPY_LIMIT_PAYLOAD.pack(0, False)
     monkeypatch.setattr(Writes, "prepend_copy_limit", lambda self, proposal, _: prepend(self, proposal, zero))
     assert any("may not copy" in play(run_of(seed)).text for seed in SEEDS)

@@ -17,7 +17,7 @@ def test_thresholds_are_shrunk_in_importing_modules_and_restored() -> None:
     assert original == reads.SMALL_RESPONSE_BYTES == worker_reads.SMALL_RESPONSE_BYTES
 
 
-def test_a_probe_counts_only_real_pauses() -> None:
+def test_coverage_records_a_pause_only_when_the_work_budget_is_exhausted() -> None:
     ran: list[str] = []
     work = budget.Budget()
     work.must_pause = lambda: True
@@ -27,7 +27,7 @@ def test_a_probe_counts_only_real_pauses() -> None:
     assert ran == ["paused entry"]
 
 
-def test_only_mechanisms_of_one_window_form_a_pair() -> None:
+def test_pair_coverage_counts_only_mechanisms_that_ran_in_the_same_time_window() -> None:
     counted = coverage.Coverage()
     for window in ("ba", "c"):
         for mechanism in window:

@@ -218,7 +218,7 @@ class WhereWritesComeFrom(FarWorld):
         self.all_answered()
 
 
-def test_commit_latency_is_the_third_fastest_members_and_stalled_ones_change_nothing() -> None:
+def test_commit_latency_depends_only_on_the_three_fastest_of_five_members() -> None:
     ThirdFastest(1, five()).run()
 
 
@@ -230,5 +230,5 @@ def test_the_leader_moves_to_the_preferred_site_without_an_outage() -> None:
     PreferredSite(1, five(("home",))).run()
 
 
-def test_the_leader_follows_the_writes() -> None:
+def test_leadership_moves_to_the_site_where_writes_originate() -> None:
     WhereWritesComeFrom(1, five(("Writers",))).run()

@@ -123,7 +123,7 @@ def test_m14_votes_return_to_a_zone_that_has_returned() -> None:
     assert Cause.SPREAD in causes
 
 
-def test_m7_m9_voters_are_replaced_until_the_last_five_members() -> None:
+def test_m7_m9_lost_voters_are_replaced_until_only_five_members_remain() -> None:
     assert promotions(LostVoters(2, fifteen(promote_after=1.0)).run()) >= 11
 
 

@@ -129,7 +129,7 @@ class ClientsOnly(MemberWorld):
 
 
 @pytest.mark.interpreted("plants a bug")
-def test_a_stale_read_is_found_by_the_history_of_the_clients_alone() -> None:
+def test_the_client_history_alone_reveals_a_stale_read() -> None:
     for seed in range(MAX_SEEDS):
         try:
             ClientsOnly(seed, freezes(random.Random(seed)), raft_class=ReusedReadContext).run()

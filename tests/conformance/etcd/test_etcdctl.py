@@ -50,7 +50,7 @@ def as_json(under_test: Cluster, *arguments: str, endpoints: str = "") -> Any:
     return json.loads(run(under_test, *arguments, "-w", "json", endpoints=endpoints))
 
 
-def test_put_and_get(three: Cluster) -> None:
+def test_get_returns_the_values_that_put_wrote(three: Cluster) -> None:
     assert run(three, "put", "pets/cat", "meow") == "OK\n"
     assert run(three, "put", "pets/dog", "woof") == "OK\n"
     assert run(three, "get", "pets/cat") == "pets/cat\nmeow\n"
@@ -68,7 +68,7 @@ def test_a_write_to_any_member_is_readable_from_every_member(three: Cluster) -> 
             assert run(three, "get", "from", "--print-value-only", endpoints=other.endpoint).strip() == member.name
 
 
-def test_delete(three: Cluster) -> None:
+def test_del_deletes_a_key_or_a_prefix(three: Cluster) -> None:
     for number in range(3):
         run(three, "put", f"gone/{number}", "x")
     assert run(three, "del", "gone/0", "--prev-kv") == "1\ngone/0\nx\n"
@@ -115,7 +115,7 @@ def test_watch_prints_past_and_new_events(three: Cluster) -> None:
         watch.wait()
 
 
-def test_compaction(three: Cluster) -> None:
+def test_compact_makes_older_revisions_unreadable(three: Cluster) -> None:
     first = as_json(three, "put", "old", "1")["header"]["revision"]
     for value in "234":
         last = as_json(three, "put", "old", value)["header"]["revision"]
@@ -126,7 +126,7 @@ def test_compaction(three: Cluster) -> None:
     assert run(three, "get", "old", "--print-value-only") == "4\n"
 
 
-def test_members_and_status(three: Cluster) -> None:
+def test_member_list_and_endpoint_commands_report_all_members(three: Cluster) -> None:
     members = as_json(three, "member", "list")["members"]
     assert {one["name"] for one in members} == {"n1", "n2", "n3"}
     assert {one["peerURLs"][0] for one in members} == {one.peer_url for one in three.members}
@@ -234,7 +234,7 @@ def test_the_next_candidate_is_elected_when_the_leader_resigns(three: Cluster) -
             one.wait()
 
 
-def test_snapshot_save_and_status(three: Cluster, tmp_path: Path) -> None:
+def test_snapshot_status_reads_the_file_that_snapshot_save_wrote(three: Cluster, tmp_path: Path) -> None:
     run(three, "put", "saved", "x")
     path = str(tmp_path / "db")
     assert f"Snapshot saved at {path}" in run(three, "snapshot", "save", path, endpoints=three.members[0].endpoint)

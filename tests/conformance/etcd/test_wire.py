@@ -105,7 +105,7 @@ def test_any_authority_or_host_header_is_accepted(etcd, raftkv, authority):
     ],
     ids=str,
 )
-def test_grpc_headers_get_the_same_frames(etcd, raftkv, changes):
+def test_grpc_request_headers_get_the_same_response_frames_as_from_etcd(etcd, raftkv, changes):
     assert grpc_frames(raftkv, changes) == grpc_frames(etcd, changes) != []
 
 
@@ -120,7 +120,7 @@ def test_grpc_headers_get_the_same_frames(etcd, raftkv, changes):
         ({"content-type": "application/grpc+proto"}, SERVED),
     ],
 )
-def test_the_documented_differences_in_grpc_headers_exist(etcd, raftkv, changes, frames):
+def test_responses_to_some_grpc_headers_differ_from_etcd_as_documented(etcd, raftkv, changes, frames):
     assert grpc_frames(raftkv, changes) == frames != grpc_frames(etcd, changes)
 
 
@@ -152,7 +152,7 @@ def request(server: NodeProcess, method: str, path: str, body: str = "") -> tupl
         *("POST /v3/absent", 'POST /v3/lease/keepalive {"ID":1}'),
     ],
 )
-def test_http_responses_have_the_same_headers(etcd, raftkv, line):
+def test_http_responses_have_the_same_headers_as_in_etcd(etcd, raftkv, line):
     def head(server: NodeProcess) -> dict[str, object]:
         response, _ = request(server, *line.split())
         headers = {name: value for name, value in response.getheaders() if not name.startswith(OMITTED_HEADERS)}

@@ -19,7 +19,7 @@ def _recording() -> Path | None:
 
 
 @pytest.mark.slow
-def test_the_server_answers_like_the_recorded_one() -> None:
+def test_api_server_responses_match_the_recording() -> None:
     recording = _recording()
     if recording is None:
         pytest.skip("no recording: set RECORDING to its folder")

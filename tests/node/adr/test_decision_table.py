@@ -475,7 +475,7 @@ def test_durability_is_the_weaker_of_log_buffer_and_disk(member: Member) -> None
     log.close()
 
 
-def test_segments_that_are_not_mounted_yet_are_absent_and_not_lost(either: Member) -> None:
+def test_an_unmounted_segment_directory_is_reported_as_absent_and_not_as_data_loss(either: Member) -> None:
     """Missing segments count as absent in a separate directory, and as corruption in the data directory.
 
     Regression: in disk mode the member started with an empty log.

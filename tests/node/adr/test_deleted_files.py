@@ -89,7 +89,7 @@ def test_d32_old_segments_that_are_not_open_are_released_once_the_backend_covers
     assert indexes_after_a_crash(member, log) == list(range(7, log.last_index + 1))
 
 
-def test_d32_a_full_volume_gets_the_space_of_covered_segments_back(member: Member) -> None:
+def test_d32_deleted_segments_that_are_no_longer_needed_are_released_if_the_volume_is_full(member: Member) -> None:
     member.ring = False
     log = held_log(member)
     shutil.rmtree(member.data / "wal")
@@ -99,7 +99,7 @@ def test_d32_a_full_volume_gets_the_space_of_covered_segments_back(member: Membe
     assert indexes_after_a_crash(member, log) == list(range(4, 10))
 
 
-def test_d32_a_buffer_that_cannot_be_replaced_is_not_needed_for_a_start(member: Member) -> None:
+def test_d32_no_entry_is_lost_if_the_log_buffer_directory_is_moved_while_in_use(member: Member) -> None:
     log = held_log(member)
     moved = member.pmem.rename(member.folder / "moved")
     with pytest.raises(OSError, match=f"is now at {moved}.*move it back"):

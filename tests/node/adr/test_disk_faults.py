@@ -401,7 +401,7 @@ def test_log_buffer_is_drained_at_the_size_threshold(member: Member) -> None:
 # --- releasing ---
 
 
-def test_d14_a_segment_that_could_not_be_deleted_leaves_no_hole(member: Member) -> None:
+def test_d14_a_failed_segment_deletion_leaves_no_gap_in_the_log(member: Member) -> None:
     disk = FaultyDisk()
     log, _ = member.open(files=disk, segment_size_bytes=1024)
     assert isinstance(log, RingLog)

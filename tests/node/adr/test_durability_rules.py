@@ -206,7 +206,7 @@ def test_d3_truncated_torn_tail_does_not_reappear_after_a_restart(folder: Path) 
     log.close()
 
 
-def test_d3_the_next_generation_starts_where_the_log_ends(either: Member) -> None:
+def test_d3_a_reopened_log_continues_at_its_previous_end_position(either: Member) -> None:
     log, _ = either.open()
     end = append_durably(log, entries(1, 1, 4))
     log.close(clean=False)

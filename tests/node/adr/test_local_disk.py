@@ -128,7 +128,7 @@ def test_a_stalled_data_volume_delays_no_append_until_the_buffer_is_full(local: 
     log.close()
 
 
-def test_d18_a_destroyed_last_block_loses_no_earlier_sync(local: Member) -> None:
+def test_d18_damage_to_the_last_block_does_not_lose_earlier_synced_entries(local: Member) -> None:
     log, _ = local.open()
     append_durably(log, entries(1, 1, 2))
     torn_lsn = append_durably(log, entries(1, 3, 1)) - 1

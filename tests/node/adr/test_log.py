@@ -45,7 +45,7 @@ def test_a_new_log_is_empty(either: Member) -> None:
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_all_that_was_durable_is_recovered(either: Member, clean: bool) -> None:
+def test_all_durable_records_are_recovered_after_reopening(either: Member, clean: bool) -> None:
     log, _ = either.open()
     append_durably(log, [hard_state(2, 0xA1, 0), configuration(1, 1, b"members"), *entries(2, 1, 5)])
     append_durably(log, [*entries(2, 6, 3), hard_state(2, 0xA1, 7), mark(MARK_USER, 2, 7, b"opened")])
@@ -76,7 +76,7 @@ def test_conflicting_entry_replaces_the_log_from_its_index(either: Member) -> No
     log.close()
 
 
-def test_a_gap_a_lower_term_or_a_second_vote_is_refused_and_nothing_is_written(either: Member) -> None:
+def test_an_append_with_an_index_gap_a_lower_term_or_a_second_vote_is_rejected(either: Member) -> None:
     log, _ = either.open()
     append_durably(log, [hard_state(3, 1, 0), *entries(3, 1, 2)])
     for batch in (entries(3, 4, 1), [hard_state(2, 1, 0)], [hard_state(3, 2, 0)], [entry(3, 0, 0, b"")]):
@@ -126,7 +126,7 @@ def test_old_segments_are_released_and_the_rest_is_recovered(either: Member) -> 
     log.close()
 
 
-def test_a_disk_log_whose_newest_segment_is_all_that_is_left_survives_a_crash(folder: Path) -> None:
+def test_a_disk_log_compacted_to_one_segment_survives_a_crash(folder: Path) -> None:
     member = Member(folder, Machine(), ring=False, changes={"segment_size_bytes": 500}).make()
     log, _ = member.open()
     append_durably(log, [hard_state(1, 1, 0)])

@@ -369,7 +369,7 @@ def test_medium_below_the_default_minimum_durability_is_rejected(room: Path) -> 
         assert log.level is Level.POWER
 
 
-def test_a_lost_log_is_not_taken_for_a_new_one(options: dict[str, Any]) -> None:
+def test_a_deleted_log_is_reported_as_lost_instead_of_being_recreated(options: dict[str, Any]) -> None:
     with DurableLog.open(**options) as log:
         log.append(b"one")
     shutil.rmtree(options["path"] / "wal")

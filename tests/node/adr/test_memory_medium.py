@@ -30,7 +30,9 @@ def test_an_eager_drain_copies_waiting_and_new_batches_until_it_is_turned_off(me
 
 
 @pytest.mark.parametrize("restorable", [False, True])
-def test_m5_a_restorable_buffer_does_not_prove_that_the_disk_is_the_newest(member: Member, restorable: bool) -> None:
+def test_m5_a_log_buffer_that_could_be_a_restored_copy_does_not_rule_out_a_stale_disk(
+    member: Member, restorable: bool
+) -> None:
     log, _ = member.open(adr_restorable=restorable)
     append_durably(log, entries(1, 1, 2))
     log.close(clean=False)

@@ -137,7 +137,7 @@ def test_unverifiable_history_starts_a_separate_chain(world, released):
     assert world.restore() == restore_with_0_2_0(released, world) == (6, first.state)
 
 
-def test_an_idle_cluster_without_its_log_is_compared_by_hash(world):
+def test_hashes_detect_a_different_history_if_the_cluster_has_truncated_its_log(world):
     first, _ = archived(world)
     second = world.cluster()
     second.put(*keys("second", 5))
@@ -148,7 +148,7 @@ def test_an_idle_cluster_without_its_log_is_compared_by_hash(world):
     assert settle(world.archiver(first)).progress.restorable.revision == 6
 
 
-def test_snapshot_without_a_known_log_entry_is_never_extended(world):
+def test_log_entries_are_not_chained_to_a_snapshot_whose_last_entry_is_unknown(world):
     first, second = world.cluster(), world.cluster()
     first.put(*keys("first", 5))
     first.forget_log()

@@ -56,7 +56,7 @@ def test_backup_pods_save_to_a_bucket_and_delete_from_it(s3: S3Server, tmp_path:
     ).stderr  # fmt: skip
 
 
-def test_an_existing_file_is_found_verified_and_never_saved_again(s3: S3Server, tmp_path: Path) -> None:
+def test_backup_pods_find_and_verify_an_existing_file_without_overwriting_it(s3: S3Server, tmp_path: Path) -> None:
     to = BackupLocation.parse({"s3": {"bucket": s3.bucket("again"), "endpoint": s3.endpoint, "secretName": "keys"}})
     backup = {"metadata": {"name": "one", "namespace": "default", "uid": "0123456789"}, "spec": {"cluster": "demo"}}
     demo = Cluster.read({"metadata": {"name": "demo", "namespace": "default"}, "spec": {"replicas": 3}})

@@ -51,7 +51,7 @@ def test_a_file_round_trips_and_its_damage_is_detected(keys, encrypt, compress, 
             original(damaged, keys)
 
 
-def test_a_damaged_header_is_not_taken_for_a_wrong_key(keys):
+def test_a_damaged_header_is_not_reported_as_a_wrong_key(keys):
     stored = packed(b"data", keys)
     for at in range(len(AGE_MAGIC), len(stored)):
         with pytest.raises(Undecodable):

@@ -81,7 +81,7 @@ def test_restore_reaches_every_revision_within_a_batch(tmp_path: Path) -> None:
         assert _state_at(storage, Point(revision=revision)) == (revision, state)
 
 
-def test_a_replay_repeats_the_decisions_of_a_quota_and_restores_it(tmp_path: Path) -> None:
+def test_a_replay_restores_a_quota_and_rejects_the_same_writes_as_the_cluster_did(tmp_path: Path) -> None:
     """The write that the cluster rejected stays rejected, and all that it accepted are restored."""
     quota = admin_pb2.Quota(prefix=b"a", max_keys=1)
     batch = [_put("a1", "1"), _put("a2", "2"), (commands.QUOTA_SET, quota.SerializeToString()), _put("a3", "3")]

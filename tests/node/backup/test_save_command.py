@@ -97,7 +97,7 @@ def test_stop_writes_blocks_writes_only_after_a_successful_save(one: Cluster, tm
         client.kv.Put(rpc_pb2.PutRequest(key=b"k"))
 
 
-def test_credentials_that_allow_only_uploads_suffice(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_saving_to_s3_requires_only_upload_permission(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     def denied(*_: object) -> None:
         raise StorageError("access was denied")
 

@@ -60,7 +60,9 @@ def test_verify_reports_the_same_result_as_the_original_save(saved, tmp_path):
     assert run(tmp_path / "result", "verify", folder / "other.db") == (70, {"missing": True})
 
 
-def test_most_current_survivor_is_saved_and_a_quorum_save_clears_the_mark(saved, tmp_path, monkeypatch):
+def test_save_uses_the_most_current_member_and_marks_the_backup_incomplete_only_without_quorum(
+    saved, tmp_path, monkeypatch
+):
     applied, asked, path = {"a:1": 5, "b:1": 9, "c:1": 7}, [], tmp_path / "backup.db"
 
     def fetch(remote, part, alone):
@@ -77,7 +79,7 @@ def test_most_current_survivor_is_saved_and_a_quorum_save_clears_the_mark(saved,
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_list_and_unless_exists_find_files_without_a_cluster(tmp_path):
+def test_existing_backup_files_are_listed_and_protected_without_contacting_a_cluster(tmp_path):
     folder, result = tmp_path / "backups", tmp_path / "result"
     assert run(result, "list", folder) == (0, {"files": []})
     (folder / "one.d").mkdir(parents=True)

@@ -79,7 +79,7 @@ def test_node_without_a_timely_renewal_is_counted_as_lost(member: NodeProcess, m
     assert heard.lost >= 40
 
 
-def test_history_is_compacted_one_round_later(
+def test_the_compactor_compacts_to_the_revision_of_its_previous_run(
     member: NodeProcess, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     target = Target(parse_endpoints(member.endpoint)[0])
@@ -166,7 +166,7 @@ class _Trials:
 
 
 @pytest.mark.parametrize(("limit", "max_long_trials"), [(50_000, 1), (45_000, 5), (26_000, 6), (13_000, 7)])
-def test_long_trials_lower_the_result_until_one_passes(
+def test_the_node_count_is_lowered_until_a_long_trial_passes(
     limit: int, max_long_trials: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     trials = _Trials(monkeypatch, long_limit=limit)

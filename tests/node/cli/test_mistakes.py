@@ -210,7 +210,7 @@ def test_a_missing_data_directory_is_reported_and_not_created(name, start):
         "--endpoints=https://{tls} --cacert={ca} --user=root --password-file={password}",
     ],
 )
-def test_every_form_of_connection_works(name, connection, start):
+def test_commands_connect_over_tls_or_plaintext_with_each_way_to_pass_a_password(name, connection, start):
     assert_works(name, start(name, connection))
 
 
@@ -345,7 +345,7 @@ def test_a_snapshot_does_not_replace_its_key_file(start, tmp_path):
     assert path.read_text() == key
 
 
-def test_save_and_delete_report_what_they_did(start, world, tmp_path):
+def test_snapshot_save_and_delete_print_their_results(start, world, tmp_path):
     path = tmp_path / "mounted" / "a.db"
     saving = start("snapshot save", place=f"file://{path}", more="--verify")
     assert saving.finish() == 0 and list(path.parent.iterdir()) == [path]

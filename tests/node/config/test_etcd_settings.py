@@ -66,7 +66,7 @@ def test_empty_values_select_the_defaults():
     assert parse(*(word for name in names.split() for word in (f"--{name}", "")), "--") == parse()
 
 
-def test_an_empty_data_dir_still_finds_a_member_in_the_working_directory():
+def test_an_empty_data_dir_flag_selects_existing_data_in_the_working_directory():
     save(Path(), Identity(bytes(16)))
     assert parse("--data-dir=").data_dir == Path()
 
@@ -106,12 +106,12 @@ def test_the_security_sections_of_the_file_have_their_own_key_names():
 
 @pytest.mark.parametrize("section", ["client-transport-security", "peer-transport-security"])
 @pytest.mark.parametrize("name", ["Example, Inc", ""])
-def test_an_allowed_common_name_that_would_admit_other_names_is_refused(section, name):
+def test_an_allowed_common_name_that_is_empty_or_has_a_comma_is_rejected(section, name):
     with pytest.raises(ConfigError, match=f"allowed-cn: '{name}' is empty, or has a comma"):
         parse(in_file(f"{section}: {{trusted-ca-file: pem, allowed-cn: ['{name}']}}"))
 
 
-def test_a_metrics_url_that_etcd_would_protect_with_the_trusted_ca_is_reported():
+def test_a_warning_reports_that_the_trusted_ca_does_not_protect_the_metrics_url():
     secure = ["--auto-tls", "--trusted-ca-file=pem", "--listen-client-urls=https://localhost:2379"]
     metrics = "--listen-metrics-urls=https://localhost:2381"
     ((names, reason),) = unheeded([*secure, metrics], {})

@@ -54,7 +54,7 @@ def test_buckets_round_trip(tmp_path: Path, seed: int) -> None:
     assert reader.read(b"other", b"", 1) == []
 
 
-def test_a_writer_that_only_counts_returns_the_same_first_pages_and_size() -> None:
+def test_count_only_mode_returns_the_same_first_pages_and_size_as_a_full_write() -> None:
     buckets = shapes(random.Random(5))
     whole, size = encode(BoltWriter(), buckets)
     assert encode(BoltWriter(counts_only=True), buckets) == (whole[: 3 * PAGE_BYTES], size)

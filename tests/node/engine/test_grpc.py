@@ -23,7 +23,7 @@ def channel(server: Harness) -> Iterator[grpc.Channel]:
         yield channel
 
 
-def test_unary_echo(channel: grpc.Channel) -> None:
+def test_a_unary_call_returns_its_response_unchanged(channel: grpc.Channel) -> None:
     echo = channel.unary_unary(ECHO)
     for message in [b"", b"x", b"hello" * 1000, bytes(range(256)) * 4096]:
         assert echo(message, timeout=10) == message
@@ -37,7 +37,7 @@ def test_concurrent_calls_each_receive_their_own_response(server: Harness, chann
     assert server.stat("unary_calls") == 2000
 
 
-def test_errors_carry_code_and_text(channel: grpc.Channel) -> None:
+def test_an_error_reaches_the_client_with_its_status_code_and_message(channel: grpc.Channel) -> None:
     for text in ["etcdserver: permission denied", "100% söme ünicode \n\t%41", ""]:
         with pytest.raises(grpc.RpcError) as error:
             channel.unary_unary(FAIL)(text.encode(), timeout=10)
@@ -56,7 +56,7 @@ def test_unknown_method_or_service_returns_unimplemented(channel: grpc.Channel) 
         assert error.value.details() == text
 
 
-def test_large_messages_both_ways(launch: Callable[..., Harness]) -> None:
+def test_large_messages_can_be_sent_and_received(launch: Callable[..., Harness]) -> None:
     server = launch(max_message_bytes=32 * MIB).start()
     options = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
     with grpc.insecure_channel(server.target, options=options) as channel:
@@ -97,7 +97,7 @@ def test_deflate_compression_returns_unimplemented(channel: grpc.Channel) -> Non
     assert error.value.details() == 'grpc: Decompressor is not installed for grpc-encoding "deflate"'
 
 
-def test_deadline_of_a_unary_call(server: Harness, channel: grpc.Channel) -> None:
+def test_a_unary_call_is_cancelled_at_its_deadline(server: Harness, channel: grpc.Channel) -> None:
     with pytest.raises(grpc.RpcError) as error:
         channel.unary_unary(HANG)(b"x", timeout=0.1)
     assert error.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
@@ -128,14 +128,14 @@ def test_client_cancellation_is_reported_to_the_handler(server: Harness, channel
     assert server.stat("calls") == 0
 
 
-def test_streams_keep_order(server: Harness, channel: grpc.Channel) -> None:
+def test_stream_messages_arrive_in_order(server: Harness, channel: grpc.Channel) -> None:
     sent = [str(i).encode() * (i % 50) for i in range(3000)]
     assert list(channel.stream_stream(CHAT)(iter(sent), timeout=60)) == sent
     wait_for(lambda: server.stat("calls") == 0, "the stream is over")
     assert server.of(native.EV_CANCELLED) == []
 
 
-def test_many_streams_at_once(server: Harness) -> None:
+def test_concurrent_streams_each_receive_their_own_messages(server: Harness) -> None:
     async def chat(channel: grpc.aio.Channel, name: int) -> None:
         call = channel.stream_stream(CHAT)(timeout=60)
         for i in range(20):
@@ -153,7 +153,7 @@ def test_many_streams_at_once(server: Harness) -> None:
     wait_for(lambda: server.stat("calls") == 0, "all streams are over")
 
 
-def test_stream_cancelled_by_client(server: Harness, channel: grpc.Channel) -> None:
+def test_client_cancellation_of_a_stream_is_reported_to_the_handler(server: Harness, channel: grpc.Channel) -> None:
     call = channel.stream_stream(MUTE)(iter(()), timeout=60)
     opened = server.event(native.EV_STREAM_OPEN)
     server.event(native.EV_STREAM_HALF_CLOSE)
@@ -162,14 +162,16 @@ def test_stream_cancelled_by_client(server: Harness, channel: grpc.Channel) -> N
     assert server.engine.stream_send([(opened[1], b"x")]) == [-1]
 
 
-def test_stream_deadline(server: Harness, channel: grpc.Channel) -> None:
+def test_a_stream_is_cancelled_at_its_deadline(server: Harness, channel: grpc.Channel) -> None:
     with pytest.raises(grpc.RpcError) as error:
         list(channel.stream_stream(MUTE)(iter(()), timeout=0.1))
     assert error.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
     server.event(native.EV_CANCELLED)
 
 
-def test_stream_ended_by_server_with_error(server: Harness, channel: grpc.Channel) -> None:
+def test_a_stream_closed_with_an_error_delivers_its_earlier_messages_first(
+    server: Harness, channel: grpc.Channel
+) -> None:
     call = channel.stream_stream(MUTE)(iter(()), timeout=60)
     _, call_id, *_ = server.event(native.EV_STREAM_OPEN)
     server.engine.stream_send([(call_id, b"one"), (call_id, b"two")])

@@ -25,7 +25,7 @@ def exchange(port: int, request: bytes) -> bytes:
         return answer
 
 
-def test_get_on_the_grpc_port(server: Harness) -> None:
+def test_the_grpc_port_serves_http_get_requests(server: Harness) -> None:
     connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=20)
     for i in range(3):  # kept alive
         connection.request("GET", f"/health?n={i}")
@@ -37,7 +37,7 @@ def test_get_on_the_grpc_port(server: Harness) -> None:
     assert server.stat("http_calls") == 3
 
 
-def test_http_only_port(launch: Callable[..., Harness]) -> None:
+def test_an_http_only_port_serves_http1_and_rejects_http2(launch: Callable[..., Harness]) -> None:
     server = launch()
     port = server.engine.listen_http("127.0.0.1", 0)
     server.start()
@@ -65,7 +65,7 @@ def test_pipelined_requests_are_answered_in_order(server: Harness) -> None:
     assert bodies == [b"GET /%d " % i for i in range(50)] + [b"GET /end "]
 
 
-def test_expect_100_continue(server: Harness) -> None:
+def test_an_expect_header_gets_a_100_continue_response(server: Harness) -> None:
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
         sock.sendall(b"POST / HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 2\r\nConnection: close\r\n\r\n")
         assert sock.recv(1000) == b"HTTP/1.1 100 Continue\r\n\r\n"

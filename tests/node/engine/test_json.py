@@ -90,7 +90,7 @@ def test_unary_call_is_converted_between_json_and_protobuf(gateway: Harness) -> 
     assert post(gateway, "/v9/echo?pretty=1", "") == (200, "application/json", "{}")
 
 
-def test_errors_have_code_text_and_status(gateway: Harness) -> None:
+def test_error_responses_have_an_http_status_a_grpc_code_and_a_message(gateway: Harness) -> None:
     refusals = {
         ("/v9/fail", '{"text":"no"}'): (403, 7, "\n\x02no"),
         ("/v9/echo", "{"): (400, 3, "unexpected EOF"),
@@ -204,7 +204,9 @@ def test_response_sent_in_parts_is_one_json_document(gateway: Harness, connectio
 
 
 @pytest.mark.parametrize(("max_bytes", "is_split"), [(16 << 20, False), (1 << 20, True)])
-def test_a_message_in_parts_is_one_chunk_if_memory_allows(launch, max_bytes: int, is_split: bool) -> None:
+def test_a_message_sent_in_parts_becomes_one_http_chunk_if_memory_allows(
+    launch, max_bytes: int, is_split: bool
+) -> None:
     server = start(launch, max_queued_bytes_of_streams=max_bytes)
     engine, message = server.engine, blob(600_000)
     with socket.create_connection(("127.0.0.1", server.port), 20) as sock:

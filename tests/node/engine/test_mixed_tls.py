@@ -31,7 +31,7 @@ def credentials(authority: CertificateAuthority, client: Pair | None = None) -> 
     return grpc.ssl_channel_credentials(Path(authority.file).read_bytes(), key, chain)
 
 
-def test_calls_with_and_without_tls_on_one_port(
+def test_one_port_serves_grpc_with_and_without_tls(
     launch: Callable[..., Harness], authority: CertificateAuthority, pair: Pair
 ) -> None:
     tls = native.TlsConfig(pair.cert, pair.key, authority.file, require_client_cert=True).or_plain()
@@ -50,7 +50,7 @@ def test_calls_with_and_without_tls_on_one_port(
         unknown.unary_unary(ECHO)(b"x", timeout=2)
 
 
-def test_http_with_and_without_tls_on_one_port(
+def test_one_port_serves_http_with_and_without_tls(
     launch: Callable[..., Harness], authority: CertificateAuthority, pair: Pair
 ) -> None:
     server = launch()

@@ -54,7 +54,7 @@ def link(a: Harness, b: Harness, link_id: int = 1, hello: bytes = b"a") -> int:
     return int(inbound[-1][1])
 
 
-def test_hello_and_frames_both_ways(node: Callable[..., Harness]) -> None:
+def test_peers_exchange_a_handshake_and_frames_in_both_directions(node: Callable[..., Harness]) -> None:
     a, b = node(), node()
     inbound = link(a, b, hello=b"I am a")
     assert a.event(native.EV_PEER_UP) == (native.EV_PEER_UP, 1, b"welcome I am a")
@@ -73,7 +73,7 @@ def test_hello_and_frames_both_ways(node: Callable[..., Harness]) -> None:
     wait_for(lambda: a.stat("link.1.queued_bytes") == 0, "all is written")
 
 
-def test_large_frames(node: Callable[..., Harness]) -> None:
+def test_large_frames_are_delivered_intact_and_in_order(node: Callable[..., Harness]) -> None:
     a, b = node(), node()
     inbound = link(a, b)
     frames = [bytes(range(256)) * 40_000, b"small", bytes(5_000_000), b""]
@@ -81,7 +81,7 @@ def test_large_frames(node: Callable[..., Harness]) -> None:
     wait_for(lambda: b.frames.get(inbound) == frames, "all frames")
 
 
-def test_many_links_at_once(node: Callable[..., Harness]) -> None:
+def test_concurrent_links_each_deliver_their_own_frames(node: Callable[..., Harness]) -> None:
     a, b = node(), node()
     for i in range(20):
         a.engine.peer_connect(i, "localhost", b.port, str(i).encode())
@@ -143,7 +143,7 @@ def test_rejected_link_retries_until_it_is_accepted(node: Callable[..., Harness]
     assert a.of(native.EV_PEER_DOWN) == []
 
 
-def test_disconnect_from_either_side(node: Callable[..., Harness]) -> None:
+def test_either_side_can_close_a_link(node: Callable[..., Harness]) -> None:
     a, b = node(), node()
     inbound = link(a, b)
     b.engine.peer_disconnect(inbound)
@@ -273,7 +273,7 @@ def test_invalid_link_ids_are_rejected_or_ignored(node: Callable[..., Harness]) 
     assert a.engine.peer_send([(2**40, b"x"), (99, b"x")]) == [-1, -1]
 
 
-def test_links_over_tls(node: Callable[..., Harness], tmp_path: Path) -> None:
+def test_a_tls_link_delivers_frames_in_both_directions(node: Callable[..., Harness], tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     pair = authority.pair("member")
     tls = native.TlsConfig(pair.cert, pair.key, authority.file, require_client_cert=True)

@@ -117,7 +117,7 @@ def test_server_enforces_the_grpc_timeout_header(server: Harness, raw: Raw) -> N
     assert raw.answer(raw.request(ECHO, message(b"x"), headers=(("grpc-timeout", "1H"),)))[1]["grpc-status"] == "0"
 
 
-def test_deadline_with_messages_stuck_resets_the_stream(server: Harness, raw: Raw) -> None:
+def test_a_stream_blocked_by_flow_control_is_reset_at_its_deadline(server: Harness, raw: Raw) -> None:
     raw.auto_window = False
     stream = raw.request(FLOOD, message(b"10 100000"), end=False, headers=(("grpc-timeout", "200m"),))
     raw.pump(lambda: raw.of(h2.events.StreamReset, stream))

@@ -15,7 +15,7 @@ from raftkv_node import _engine as native
 from tests.support.engine.harness import ECHO, HANG, Harness, wait_for
 
 
-def test_poll_waits_for_its_timeout_and_is_empty() -> None:
+def test_an_idle_poll_returns_an_empty_batch_after_its_timeout() -> None:
     engine = native.Engine()
     began = time.monotonic()
     batch = engine.poll(0.05)

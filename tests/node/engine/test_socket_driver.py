@@ -89,7 +89,7 @@ def test_io_thread_takes_over_when_the_caller_stops_polling(inline: Harness) -> 
             assert call.result() == b"y"
 
 
-def test_a_flush_writes_without_a_poll() -> None:
+def test_flush_sends_a_reply_before_the_next_poll() -> None:
     """A flushed reply reaches the client before the next poll, and before the I/O thread takes over."""
     engine = native.Engine(rounds="inline")
     engine.register_methods([(ECHO, 0, False)])

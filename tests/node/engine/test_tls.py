@@ -32,7 +32,9 @@ def credentials(authority: CertificateAuthority, client: Pair | None = None) -> 
     return grpc.ssl_channel_credentials(Path(authority.file).read_bytes(), key, chain)
 
 
-def test_grpc_over_tls(launch: Callable[..., Harness], authority: CertificateAuthority, server_pair: Pair) -> None:
+def test_unary_calls_and_streams_work_over_tls(
+    launch: Callable[..., Harness], authority: CertificateAuthority, server_pair: Pair
+) -> None:
     server = launch(max_message_bytes=16 << 20).start(tls=native.TlsConfig(server_pair.cert, server_pair.key))
     options = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
     with grpc.secure_channel(f"localhost:{server.port}", credentials(authority), options=options) as channel:
@@ -45,7 +47,7 @@ def test_grpc_over_tls(launch: Callable[..., Harness], authority: CertificateAut
         assert list(channel.stream_stream(CHAT)(iter(sent), timeout=30)) == sent
 
 
-def test_plain_and_tls_listeners_side_by_side(
+def test_one_engine_serves_separate_plaintext_and_tls_ports(
     launch: Callable[..., Harness], authority: CertificateAuthority, server_pair: Pair
 ) -> None:
     server = launch()

@@ -13,7 +13,7 @@ from tests.support.server.users import Client
 
 
 @pytest.mark.slow
-def test_follow_waits_for_space_without_a_second_snapshot_but_a_cutover_fails(tmp_path):
+def test_a_full_replica_pauses_replication_and_fails_a_cutover_until_space_is_freed(tmp_path):
     with (
         cluster(tmp_path / "a", 1, "adr") as first,
         cluster(tmp_path / "b", 1, "adr") as second,

@@ -10,7 +10,7 @@ from raftkv_node.store import commands
 from tests.support.backup.archive_world import World, settle
 
 
-def test_each_change_has_its_own_user_and_a_gap_is_reported(tmp_path):
+def test_history_reports_the_user_of_each_change_and_gaps_in_the_archive(tmp_path):
     put = rpc_pb2.PutRequest(key=b"key").SerializeToString()
     with World(tmp_path) as world:
         cluster = world.cluster()

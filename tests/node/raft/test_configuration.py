@@ -85,7 +85,7 @@ def test_simple_and_joint_configuration_encodings_round_trip(
 
 
 @given(st.binary(max_size=200))
-def test_arbitrary_bytes_are_refused_or_canonical(data: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_or_round_trip(data: bytes) -> None:
     try:
         configuration = Configuration.decode(data)
     except ConfigurationError:
@@ -94,11 +94,11 @@ def test_arbitrary_bytes_are_refused_or_canonical(data: bytes) -> None:
 
 
 @given(configurations(), st.integers(0, 400), st.integers(0, 255))
-def test_damaged_bytes_are_refused_or_canonical(configuration: Configuration, position: int, value: int) -> None:
+def test_a_damaged_encoding_is_rejected_or_round_trips(configuration: Configuration, position: int, value: int) -> None:
     data = bytearray(configuration.encode())
     data[position % len(data)] = value
-    test_arbitrary_bytes_are_refused_or_canonical.hypothesis.inner_test(bytes(data))  # type: ignore[attr-defined]
-    test_arbitrary_bytes_are_refused_or_canonical.hypothesis.inner_test(bytes(data[:position]))  # type: ignore[attr-defined]
+    test_arbitrary_bytes_are_rejected_or_round_trip.hypothesis.inner_test(bytes(data))  # type: ignore[attr-defined]
+    test_arbitrary_bytes_are_rejected_or_round_trip.hypothesis.inner_test(bytes(data[:position]))  # type: ignore[attr-defined]
 
 
 THREE = initial_configuration([1, 2, 3])

@@ -79,5 +79,5 @@ def test_empty_configuration_cannot_commit_or_elect() -> None:
     assert count_votes((), {}) == VoteResult.WON  # as the outgoing half of a configuration that is not joint
 
 
-def test_majority_sizes() -> None:
+def test_a_majority_is_more_than_half_of_the_voters() -> None:
     assert [majority(size) for size in range(10)] == [0, 1, 2, 2, 3, 3, 4, 4, 5, 5]

@@ -18,15 +18,15 @@ def reporting(*commands: str) -> set[int]:
 ELECTED = ("cluster 1 2 3", "campaign 1", "run silent")
 
 
-def test_every_member_reports_silence_without_a_leader() -> None:
+def test_every_member_reports_an_unresponsive_voter_while_there_is_no_leader() -> None:
     assert reporting("cluster 1 2 3") == {1, 2, 3}
 
 
-def test_no_member_reports_silence_in_a_healthy_cluster() -> None:
+def test_no_member_reports_an_unresponsive_voter_in_a_healthy_cluster() -> None:
     assert reporting(*ELECTED, "elapse 20") == set()
 
 
-def test_the_leader_and_the_isolated_voter_report_silence_until_it_returns() -> None:
+def test_the_leader_and_an_isolated_voter_report_lost_contact_until_the_partition_heals() -> None:
     assert reporting(*ELECTED, "isolate 3", "elapse 1") == set()
     assert reporting(*ELECTED, "isolate 3", "elapse 4") == {1, 3}
     assert reporting(*ELECTED, "isolate 3", "elapse 4", "heal", "elapse 2") == set()

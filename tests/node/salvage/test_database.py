@@ -169,7 +169,7 @@ def test_damaged_auth_state_grants_no_access(tmp_path: Path, damage: tuple, drop
 
 
 @pytest.mark.parametrize("zeroed_sums", [1, 2, 5])
-def test_zeroed_sum_does_not_prove_that_a_table_is_empty(tmp_path: Path, zeroed_sums: int) -> None:
+def test_zeroed_table_checksums_do_not_drop_keys_or_disable_auth(tmp_path: Path, zeroed_sums: int) -> None:
     files = MemberFiles(tmp_path)
     files.store(auth.add_user("root"), auth.grant_role("root", "root"), put(b"a", b"1"), rpc_pb2.AuthEnableRequest())
     files.store(AsUser("root"), put(b"b", b"2"))

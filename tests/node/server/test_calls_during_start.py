@@ -47,7 +47,7 @@ def test_a_put_and_a_stream_during_the_initial_corruption_check_succeed(tmp_path
 
 
 @fake_engine
-def test_the_wait_is_bounded_and_does_not_use_up_the_request_timeout(starting: SteppedNode) -> None:
+def test_the_wait_for_startup_is_bounded_and_does_not_count_toward_the_request_timeout(starting: SteppedNode) -> None:
     starting.call(Method.PUT, 1)
     starting.event(_engine.EV_STREAM_OPEN, 2, Method.WATCH, None)
     starting.tick(20.0)

@@ -80,7 +80,7 @@ def test_the_process_start_time_is_exported(tmp_path):
         assert before - 2 <= one.members[0].metric("process_start_time_seconds") <= time.time() + 2
 
 
-def test_a_learner_refuses_with_the_code_on_which_the_client_retries(tmp_path):
+def test_a_learner_rejects_writes_with_a_status_code_that_the_client_version_retries(tmp_path):
     with cluster(tmp_path, 1, "disk") as one:
         voter, learner = one.members[0], add_member(one, is_learner=True)
         one.wait_healthy()

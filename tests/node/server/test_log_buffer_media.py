@@ -59,7 +59,7 @@ class EvictedWhileLoading(NodeProcess):
         return [sys.executable, "-c", EVICTED_WHILE_LOADING, *super().command()[2:]]
 
 
-def test_a_member_on_a_local_disk_recovers_a_kill_and_needs_its_buffer_until_a_clean_stop(tmp_path: Path) -> None:
+def test_a_local_disk_log_buffer_is_required_after_a_kill_but_not_after_a_clean_stop(tmp_path: Path) -> None:
     node = NodeProcess("n1", tmp_path / "n1", *free_ports(2))
     buffer, away = tmp_path / "buffer", tmp_path / "away"
     buffer.mkdir()

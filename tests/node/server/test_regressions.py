@@ -174,7 +174,7 @@ class Jobs:
                 self.done.popleft()()
 
 
-def test_m5_peer_generations_count_as_stored_once_on_disk_and_damage_is_detected(tmp_path: Path) -> None:
+def test_m5_log_generations_of_peers_are_persisted_and_a_damaged_file_is_detected(tmp_path: Path) -> None:
     jobs, told = Jobs(), []
     first = PeerGenerations(tmp_path, jobs, lambda: told.append(dict(first.stored)), pytest.fail)
     first.record(0xA1, 7, (1 << 64) - 1)

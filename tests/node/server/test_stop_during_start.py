@@ -77,7 +77,9 @@ def killed(tmp_path: Path, medium: str) -> Iterator[NodeProcess]:
     ("medium", "instant"),
     [("memory", "interpreter"), ("auto", "imports"), ("local-disk", "log recovery"), ("disk", "log recovery")],
 )
-def test_a_member_drains_its_buffer_and_exits(tmp_path: Path, killed: NodeProcess, instant: str) -> None:
+def test_a_member_stopped_during_startup_drains_its_log_buffer_and_exits(
+    tmp_path: Path, killed: NodeProcess, instant: str
+) -> None:
     stopped = run_stopped(tmp_path, instant, *killed.command()[1:])
     assert stopped.returncode == 0, stopped.stderr
     assert "stopped before the database was loaded" in stopped.stderr
@@ -112,6 +114,8 @@ def test_a_new_member_exits_without_creating_its_data_directory(tmp_path: Path) 
 
 @pytest.mark.parametrize("instant", ["interpreter", "imports"])
 @pytest.mark.parametrize("command", ["operator", "snapshot", "archive", "follow"])
-def test_other_commands_exit_as_if_killed(tmp_path: Path, command: str, instant: str) -> None:
+def test_cli_commands_stopped_during_startup_exit_with_the_sigterm_code(
+    tmp_path: Path, command: str, instant: str
+) -> None:
     stopped = run_stopped(tmp_path, instant, command, "--help")
     assert (stopped.returncode, stopped.stdout) == (128 + signal.SIGTERM, "")

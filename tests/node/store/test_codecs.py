@@ -108,7 +108,7 @@ def test_batch_encoding_round_trips(origin: int, first: int, items: list[tuple[i
 
 
 @given(st.one_of(st.binary(max_size=60), st.binary(max_size=60).map(lambda data: b"\x01" + data)))
-def test_arbitrary_bytes_are_a_batch_or_an_error(data: bytes) -> None:
+def test_decoding_arbitrary_bytes_as_a_batch_fails_or_round_trips(data: bytes) -> None:
     try:
         batch = commands.decode_batch(data)
     except CommandError:
@@ -117,7 +117,7 @@ def test_arbitrary_bytes_are_a_batch_or_an_error(data: bytes) -> None:
 
 
 @given(commands_of_a_batch, st.data())
-def test_a_cut_or_lengthened_batch_is_an_error(items: list[tuple[int, bytes]], data: st.DataObject) -> None:
+def test_a_truncated_or_extended_batch_is_rejected(items: list[tuple[int, bytes]], data: st.DataObject) -> None:
     whole = commands.encode_batch(1, 1, bytes(kind for kind, _ in items), [payload for _, payload in items])
     cut = data.draw(st.integers(0, len(whole) - 1))
     for bad in (whole[:cut], whole + b"\0"):

@@ -233,7 +233,7 @@ def test_d17_prefetching_changes_no_result(steps: list[tuple[Any, bool, bool]], 
 
 @settings(SETTINGS, max_examples=40)
 @given(st.lists(writes, min_size=1, max_size=10), st.data())
-def test_recovery_from_every_commit_boundary(requests: list[Any], data: st.DataObject) -> None:
+def test_log_replay_after_a_crash_at_any_commit_gives_the_same_store(requests: list[Any], data: st.DataObject) -> None:
     """A crash after any commit, and the log applied again from there, gives the same store."""
     with fast_folder() as folder:
         whole = Driver(Path(folder) / "whole")

@@ -99,7 +99,7 @@ def test_paginated_reads_do_not_retain_long_keys(driver):
         TxnRequest(compare=[Compare(key=b"k", target=Compare.VALUE)]),
     ],
 )
-def test_an_entry_can_pause_after_each_large_value_that_it_parses(driver, request_):
+def test_apply_can_yield_after_parsing_each_large_value(driver, request_):
     driver.put(b"k", bytes(MIB))
     assert len(list(slices(driver.store, *[request_] * 8))) >= 8
 

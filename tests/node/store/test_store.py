@@ -85,7 +85,7 @@ def test_put_honors_ignore_value_and_prev_kv(driver: Driver) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 127, 128, 129, 16383, 16384, 2_097_151, 2_097_152])
-def test_values_and_keys_of_all_encoded_lengths(driver: Driver, size: int) -> None:
+def test_keys_and_values_round_trip_at_length_encoding_boundaries(driver: Driver, size: int) -> None:
     for key in (b"a", b"k" * 126, b"k" * 127, b"k" * 128, b"k" * 300):
         driver.put(key, b"v" * size)
         kv = driver.range(key).kvs[0]

@@ -25,7 +25,7 @@ def test_plain_numbers_are_accepted_only_on_request(text: str, seconds: float) -
 
 
 @pytest.mark.parametrize("text", ["", "s", "10x", "1h30", "soon"])
-def test_other_text_is_rejected(text: str) -> None:
+def test_an_invalid_duration_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="is not a duration"):
         parse_duration(text, days=True, plain_seconds=True)
 

@@ -114,7 +114,7 @@ def test_m2_a_cluster_stays_closed_while_enabling_authentication_has_no_effect(f
     assert world.accounts.enabled and world.status["identity"]["phase"] == "Opened"
 
 
-def test_a_schedule_takes_backups_while_expiry_has_no_effect():
+def test_a_schedule_keeps_taking_backups_while_a_webhook_prevents_their_expiry():
     world = BackupWorld()
     world.webhooks[BACKUPS] = enforcing(spec={"deletionPolicy": "Retain"})
     world.schedule(schedule="*/2 * * * *", retention={"maxCount": 1})

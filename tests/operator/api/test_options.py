@@ -144,7 +144,7 @@ def test_settings_for_directories_identity_and_certificates_are_refused_for_ever
         (["--peer-tls=both"], "0.6.0", "--peer-tls is not allowed. Set tls"),
     ],
 )
-def test_extra_args_validation_messages(given: list[str], version: str, words: str) -> None:
+def test_invalid_extra_args_are_reported_with_the_reason(given: list[str], version: str, words: str) -> None:
     validation_error = parsed({"extraArgs": given}, version).validation_error
     assert words in validation_error
     assert bool(words) == bool(validation_error)

@@ -43,7 +43,7 @@ def test_only_pods_that_read_or_write_contents_get_the_keys():
     assert all("--compress" in spec["containers"][0]["args"] for spec in (archiver, world.executed[0]["spec"]))
 
 
-def test_older_members_get_no_plaintext_backup_and_the_upgrade_resumes_it():
+def test_an_encrypted_backup_waits_until_all_members_support_encryption():
     world = BackupWorld()
     world.run_members("raftkv:0.4.0", "raftkv:0.5.0")
     world.backup(to=ENCRYPTED)

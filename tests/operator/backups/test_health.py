@@ -46,7 +46,7 @@ def test_a_schedule_is_not_ready_from_a_failed_backup_until_one_completes():
     assert _condition(world, "Ready")[:2] == ("True", "Scheduled")
 
 
-def test_failed_backups_no_longer_count_once_a_schedule_only_archives():
+def test_failed_backups_do_not_affect_the_readiness_of_an_archive_only_schedule():
     world = BackupWorld()
     world.pod_outcome = lambda _pod: "there is no bucket prod"
     schedule = world.schedule(immediate=True, archive={})
@@ -85,7 +85,7 @@ def test_a_rejected_deployment_is_reported_and_does_not_prevent_backups():
         ("", "namespace default is being terminated", "the namespace is being deleted"),
     ],
 )
-def test_deletion_ends_in_bounded_time_and_reports_the_file(fate, rejected, cause):
+def test_backup_deletion_times_out_and_reports_the_file_left_behind(fate, rejected, cause):
     world = BackupWorld()
     world.backup(deletionPolicy="Delete")
     world.run(60)
@@ -285,7 +285,7 @@ def test_d22_disputed_backups_are_marked_and_displace_no_undisputed_one():
         ("unreachable", True, ("Unknown", "Unreachable"), "timed out"),
     ],
 )
-def test_archiving_reports_progress_and_not_a_running_pod(fault, value, expected, cause):
+def test_the_archiving_condition_requires_progress_and_not_just_a_running_pod(fault, value, expected, cause):
     world = BackupWorld()
     world.schedule(archive={})
     world.run(60)
@@ -301,7 +301,7 @@ def test_archiving_reports_progress_and_not_a_running_pod(fault, value, expected
     assert _condition(world, "Archiving")[0] == _condition(world, "Ready")[0] == "True"
 
 
-def test_archiving_quotes_an_archiver_that_exits():
+def test_the_archiving_condition_includes_the_error_of_a_crashed_archiver():
     world = BackupWorld()
     world.schedule(archive={})
     world.run(60)
@@ -316,7 +316,7 @@ def test_archiving_quotes_an_archiver_that_exits():
     )
 
 
-def test_the_archive_of_an_earlier_cluster_id_does_not_count():
+def test_the_archive_status_is_reset_when_the_cluster_id_changes():
     world = BackupWorld()
     world.schedule(archive={"drillEvery": "1d"})
     world.run(60)

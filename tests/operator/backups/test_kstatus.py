@@ -24,7 +24,7 @@ def kstatus(world, resource):
         ("demo", "error", "Failed"),
     ],
 )
-def test_a_backup_is_current_only_when_it_is_complete(cluster, fate, expected):
+def test_kstatus_reports_a_backup_as_current_only_when_it_is_complete(cluster, fate, expected):
     world = BackupWorld()
     world.pod_outcome = lambda _: fate
     world.backup(cluster=cluster)
@@ -41,7 +41,7 @@ def test_a_backup_is_current_only_when_it_is_complete(cluster, fate, expected):
         ({"timeZone": "Nowhere"}, 3, "Failed"),
     ],
 )
-def test_a_schedule_that_is_stopped_on_purpose_is_current(spec, replicas, expected):
+def test_kstatus_reports_an_intentionally_stopped_schedule_as_current(spec, replicas, expected):
     world = BackupWorld()
     world.of(CLUSTERS)["demo"]["spec"]["replicas"] = replicas
     world.schedule(**spec)

@@ -126,7 +126,7 @@ def test_the_deletion_policy_decides_whether_the_backup_file_is_deleted() -> Non
         assert not world.of(BACKUPS) and not world.of(PODS) and len(world.files) == left, policy
 
 
-def test_retain_releases_a_backup_whose_file_cannot_be_deleted() -> None:
+def test_the_retain_policy_unblocks_deletion_of_a_backup_whose_file_cannot_be_deleted() -> None:
     world = BackupWorld()
     backup = world.backup(deletionPolicy="Delete")
     world.run(60)

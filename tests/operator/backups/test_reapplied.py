@@ -36,7 +36,7 @@ def _recreate_cluster_from_backup(world, name="demo"):
 
 @pytest.mark.parametrize("cluster", ["running", "deleted", "restoring"])
 @pytest.mark.parametrize("new_uid", [True, False])
-def test_a_backup_without_its_status_finds_its_file(cluster, new_uid):
+def test_a_backup_that_lost_its_status_recovers_it_from_the_existing_file(cluster, new_uid):
     world, original = _with_old_backup()
     if cluster == "deleted":
         del world.objects[CLUSTERS.plural, "demo"]
@@ -73,7 +73,7 @@ def test_a_backup_that_had_failed_is_not_taken_when_it_is_applied_again():
     assert _status(world)["phase"] == "Failed" and not world.files
 
 
-def test_a_backup_of_release_0_2_0_gets_its_record_from_the_status():
+def test_a_backup_of_release_0_2_0_is_annotated_so_that_it_can_be_reapplied():
     world, original = _with_old_backup()
     del world.of(BACKUPS)["one"]["metadata"]["annotations"], _status(world)["hash"]
     world.run(10)
@@ -102,7 +102,7 @@ def test_a_cluster_and_its_backup_from_git_do_not_wait_for_each_other(name):
     assert (_status(world)["phase"], _status(world)["place"]) == ("Completed", original["place"])
 
 
-def test_a_backup_that_its_own_cluster_waits_for_fails_at_once_without_a_file():
+def test_a_backup_without_a_file_fails_immediately_if_its_cluster_is_restoring_from_it():
     world = BackupWorld()
     _recreate_cluster_from_backup(world)
     world.backup()
@@ -110,7 +110,7 @@ def test_a_backup_that_its_own_cluster_waits_for_fails_at_once_without_a_file():
     assert world.condition(BACKUPS, "one", "Failed")[:2] == ("True", "FileMissing")
 
 
-def test_a_new_backup_that_a_clone_waits_for_is_taken_when_its_cluster_arrives():
+def test_a_backup_needed_by_a_clone_is_taken_once_the_source_cluster_exists():
     world = BackupWorld()
     source = world.of(CLUSTERS)["demo"]
     _recreate_cluster_from_backup(world, "clone")
@@ -188,7 +188,7 @@ def test_a_file_that_was_found_by_its_name_in_a_shared_bucket_is_not_deleted():
     assert "may belong to a backup in another namespace" in event["message"]
 
 
-def test_a_late_run_that_release_0_2_0_began_is_not_mistaken_for_a_copy():
+def test_an_overdue_backup_started_by_release_0_2_0_still_completes():
     world = BackupWorld()
     backup = world.backup()
     backup["metadata"]["annotations"] = {ANNOTATION_DUE: "2026-12-01T02:00:00Z"}
@@ -239,7 +239,7 @@ def test_retention_keeps_backups_that_could_not_be_verified():
     assert len(world.files) == 6
 
 
-def test_a_cluster_without_an_identity_gives_its_backups_the_operators_image() -> None:
+def test_backup_pods_use_the_default_image_before_the_cluster_is_bootstrapped() -> None:
     world = BackupWorld()
     world.backup()
     world.run(60)

@@ -54,7 +54,7 @@ def test_a_new_key_type_applies_to_certificates_at_once_and_to_the_ca_at_its_rot
     assert world.pod_of(1)["metadata"]["uid"] == pod
 
 
-def test_consecutive_secrets_accept_each_other_in_a_random_history(tmp_path):
+def test_old_and_new_certificates_interoperate_across_random_renewals_and_rotations(tmp_path):
     rng, world = random.Random(1), created({**secure(P384), "replicas": 1})
     world.settle()
     for step in range(8):
@@ -120,7 +120,7 @@ def test_the_operator_connects_to_a_member_with_each_key_type(key_type, max_vers
     assert error.value.code == "UNIMPLEMENTED"
 
 
-def test_an_rsa_key_with_a_damaged_number_does_not_fit_its_certificate() -> None:
+def test_a_corrupted_rsa_key_does_not_match_its_certificate() -> None:
     certificate, key, _ = pem.new_ca("ca", datetime.now(UTC), key_type=KeyType("RSA", 2048))
     header, *lines, footer = key.splitlines(keepends=True)
     intact = base64.b64decode(b"".join(lines))

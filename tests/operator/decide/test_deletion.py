@@ -16,7 +16,7 @@ def controlled(world):
 
 @pytest.mark.parametrize("policy", ["Retain", "Delete"])
 @pytest.mark.parametrize("first", ["operator", "collector"])
-def test_orphaning_touches_nothing_and_the_next_resource_takes_over(policy, first):
+def test_orphan_deletion_keeps_all_objects_and_a_recreated_cluster_adopts_them(policy, first):
     world = World({**sample(3, whenDeleted=policy), "tls": {}, "auth": {}, "networkPolicy": {"clients": []}})
     loop = world.settle()
     pods, objects, owned = pod_uids(world), set(world.objects), controlled(world)
@@ -33,7 +33,7 @@ def test_orphaning_touches_nothing_and_the_next_resource_takes_over(policy, firs
 
 
 @pytest.mark.parametrize("resource", [CLUSTERS, SERVICES], ids=lambda resource: resource.plural)
-def test_orphaning_between_two_reads_of_a_pass_touches_nothing(resource, monkeypatch):
+def test_orphan_deletion_during_a_reconcile_deletes_no_object_or_data(resource, monkeypatch):
     world = settled(3)
     loop, get, objects = world.settle(), world.kube.get, set(world.objects)
 
@@ -90,14 +90,14 @@ def test_a_label_that_exempts_a_claim_from_deletion_protection_is_kept(protected
     assert labels(protected) == {ENABLED, "disabled"}
 
 
-def test_labels_are_removed_if_the_deletion_follows_the_edit_immediately(protected):
+def test_protection_labels_are_removed_if_deletion_immediately_follows_disabling_protection(protected):
     edit(protected, deletionProtection=False, storage={"retentionPolicy": {"whenDeleted": "Retain"}})
     protected.delete_cluster()
     protected.settle()
     assert labels(protected) == {""}
 
 
-def test_a_protected_cluster_that_is_deleted_without_admission_keeps_its_disks(protected):
+def test_a_protected_cluster_keeps_its_disks_if_no_admission_policy_blocks_its_deletion(protected):
     protected.delete_cluster()
     protected.settle()
     assert len(protected.of(CLAIMS)) == 6 and not any(disk.wiped for disk in protected.disks.values())

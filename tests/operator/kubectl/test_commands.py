@@ -22,7 +22,7 @@ from tests.support.operator.kubectl_server import Server, server
 __all__ = ["server"]  # fixtures
 
 
-def test_status_shows_one_cluster_and_all(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_shows_a_named_cluster_or_lists_all_clusters(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.status(["demo"]) == 0
     assert "demo in shop: Recovering" in (shown := capsys.readouterr().out) and "0% of 64Mi" in shown
     assert cli.status(["demo", "-o", "json"]) == 0
@@ -222,7 +222,7 @@ def test_usage_errors_send_no_api_request(server: Server, capsys: pytest.Capture
     assert "Traceback" not in capsys.readouterr().err
 
 
-def test_colours_follow_the_terminal_and_no_color(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_color_is_enabled_on_a_terminal_unless_no_color_is_set(monkeypatch: pytest.MonkeyPatch) -> None:
     assert commands.screen() == Screen()
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     monkeypatch.setenv("COLUMNS", "72")

@@ -43,7 +43,7 @@ def test_commands_do_not_import_the_dependencies_of_the_member_or_the_operator(s
         (["stats"], 64, "invalid choice"),
     ],
 )
-def test_help_version_and_unknown_commands(words, code, text, capsys):
+def test_help_version_and_unknown_commands_have_the_expected_output_and_exit_code(words, code, text, capsys):
     assert main.main(words) == code
     assert text in "".join(capsys.readouterr())
 

@@ -54,7 +54,7 @@ def _fail_pods(api, *indexes):
         api.record["pods"][index]["status"]["conditions"] = [{"type": "Ready", "status": "False"}]
 
 
-def test_a_current_status_is_shown_as_it_is(api, capsys):
+def test_an_up_to_date_status_is_not_marked_stale(api, capsys):
     assert _status(capsys, "demo").startswith("demo in shop: Running, 3/3 ready, quorum Safe All 3 members are ready")
     assert json.loads(_status(capsys, "demo", "-o", "json"))["stale"] == []
 
@@ -73,7 +73,7 @@ def test_a_dead_operator_and_dead_members_make_the_status_stale(api, capsys):
     ]
 
 
-def test_an_expired_lease_suffices_while_the_pods_still_look_ready(api, capsys):
+def test_an_expired_operator_lease_marks_the_status_stale_even_if_pods_are_ready(api, capsys):
     api.lease_age = lambda: 20
     assert _status(capsys, "demo").startswith("demo in shop: Stale, 3/3 ready, quorum Unknown")
 

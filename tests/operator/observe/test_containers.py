@@ -75,7 +75,7 @@ def test_an_earlier_crash_is_not_reported_as_the_cause_of_a_lost_quorum():
         ({"state": {"waiting": {"reason": "ImagePullBackOff"}}}, False),
     ],
 )
-def test_the_last_state_counts_only_in_a_crash_loop(status, current):
+def test_the_previous_container_termination_is_used_only_in_a_crash_loop(status, current):
     assert current_termination({**status, "lastState": OLD}) == (OLD["terminated"] if current else {})
 
 

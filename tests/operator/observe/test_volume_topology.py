@@ -65,7 +65,7 @@ class _Kube:
         ([], None),
     ],
 )
-def test_the_host_of_a_volume_follows_from_the_nodes_that_match(terms, expected):
+def test_the_host_of_a_volume_is_derived_from_its_node_affinity(terms, expected):
     now = World().now
     found = asyncio.run(Hosts(_Kube(terms), lambda: now)._disk_host("pv"))
     assert (found and (found[0], found[1].exists)) == expected
@@ -94,7 +94,7 @@ def test_a_member_is_replaced_when_the_host_of_its_csi_volume_is_deleted(key):
         ("Lt", ["8"], ["4"]),
     ],
 )
-def test_node_selector_operators(operator, values, matching):
+def test_each_node_selector_operator_matches_the_expected_labels(operator, values, matching):
     terms = [{"matchExpressions": [{"key": "cpus", "operator": operator, "values": values}]}]
     assert [one for one in (None, "4", "8", "x") if selects(terms, {"cpus": one} if one else {})] == matching
 

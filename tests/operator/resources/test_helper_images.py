@@ -35,7 +35,7 @@ def test_the_oldest_running_image_is_chosen(members, expected):
     assert images.runs_as(spec, [_member(*one) for one in members])["image"] == expected
 
 
-def test_the_old_image_keeps_its_pull_secrets():
+def test_helper_pods_that_use_the_old_image_also_get_its_pull_secrets():
     spec = ClusterSpec.parse({"replicas": 3, "image": {"repository": "new", "pullSecrets": [{"name": "new"}]}})
     user = images.runs_as(spec, [_member("old:0.2.0", secrets=["old"])])
     assert user["imagePullSecrets"] == [{"name": "new"}, {"name": "old"}]

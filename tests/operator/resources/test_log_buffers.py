@@ -45,7 +45,7 @@ def test_a_member_gets_the_flags_of_its_medium(log_buffer: Object, flags: list[s
     assert arguments[arguments.index("--adr-drain-size=8Mi") + 1 :] == flags
 
 
-def test_a_buffer_in_memory_has_room_for_two_generations_and_no_host_path() -> None:
+def test_an_in_memory_buffer_uses_an_empty_dir_sized_for_two_buffer_files() -> None:
     pod = member.stateful_set(_spec(MEMORY), OWNER, 1)["spec"]["template"]
     assert buffer_volume(pod) == {"name": "ring", "emptyDir": {"medium": "Memory", "sizeLimit": "129Mi"}}
     assert not any("hostPath" in volume for volume in pod["spec"]["volumes"])
@@ -82,7 +82,7 @@ def test_the_buffer_is_read_back_from_a_stateful_set(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["claim", "memory"])
-def test_a_new_medium_outdates_a_pod_of_the_first_release(name: str) -> None:
+def test_changing_the_buffer_medium_marks_a_pod_of_the_first_release_as_outdated(name: str) -> None:
     desired = member.template(_spec(BUFFERS[name]))
     assert desired.outdates(Template(first=desired.first))
 

@@ -68,7 +68,7 @@ def test_every_node_affinity_term_keeps_the_operators_host_restriction(host, ope
     "edit",
     [{"pod": {"serviceAccountName": "store"}}, {"pod": {"env": ENV}}, {"scheduling": {"nodeAffinity": AFFINITY}}],
 )
-def test_member_settings_restart_members_but_not_under_the_previous_operator(edit):
+def test_pod_settings_require_a_restart_but_are_ignored_by_the_previous_operator(edit):
     before, after = member.template(parsed()), member.template(parsed(**edit))
     assert after.outdates(before) and before.outdates(after)
     # Release 0.2.0 ignores these fields and compares the settings that it knows.
@@ -139,7 +139,7 @@ def test_helper_pods_inherit_the_members_tolerations_and_keep_their_own_resource
     ("state", "phase"),
     [({"terminated": {"exitCode": 0}}, "Succeeded"), ({"terminated": {"exitCode": 1}}, "Failed"), ({}, "Running")],
 )
-def test_a_helper_pod_has_finished_when_its_own_container_has(state, phase):
+def test_the_phase_of_a_helper_pod_ignores_running_sidecars(state, phase):
     sidecar = {"name": "istio-proxy", "state": {"running": {}}}
     pod = {"status": {"phase": "Running", "containerStatuses": [sidecar, {"name": "backup", "state": state}]}}
     assert helper_pods.phase(pod, "backup") == phase

@@ -46,7 +46,7 @@ def until_ready(world, health):
     raise AssertionError(world.status)
 
 
-def test_planned_work_is_progressing_until_it_is_complete(health):
+def test_planned_changes_are_reported_as_progressing_until_they_complete(health):
     world = World(sample(3))
     for spec in (sample(3), sample(4), {**sample(4), "resources": {"limits": {"memory": "1Gi"}}}):
         world.apply(spec)
@@ -55,7 +55,7 @@ def test_planned_work_is_progressing_until_it_is_complete(health):
 
 
 @pytest.mark.parametrize("spec", [sample(0), {**sample(3), "paused": True}], ids=["hibernated", "paused"])
-def test_a_cluster_that_is_stopped_on_purpose_is_suspended(health, spec):
+def test_an_intentionally_stopped_cluster_is_reported_as_suspended(health, spec):
     world = settled(3)
     world.apply(spec)
     loop = world.operator()
@@ -65,7 +65,7 @@ def test_a_cluster_that_is_stopped_on_purpose_is_suspended(health, spec):
 
 
 @pytest.mark.parametrize("failure", ["one host", "quorum", "forbidden"])
-def test_failures_are_degraded(health, failure):
+def test_a_cluster_with_failures_is_reported_as_degraded(health, failure):
     world = settled(3)
     if failure == "forbidden":
         world.refused["create PersistentVolumeClaim"] = KubeError(403, "Forbidden", "exceeded quota")

@@ -97,7 +97,7 @@ def test_a_loading_member_that_holds_deleted_files_keeps_its_pod(
     assert world.evict_pods() == 0 and _pods(world) == pods
 
 
-def test_the_annotation_restarts_a_damaged_member_and_a_deletion_completes() -> None:
+def test_a_damaged_member_blocks_neither_an_approved_restart_nor_cluster_deletion() -> None:
     world = running()
     user, pods = AdvisedUser(world), _pods(world)
     world.damage_record()
@@ -125,7 +125,9 @@ def test_the_annotation_restarts_a_damaged_member_and_a_deletion_completes() -> 
         ("0.5.0", True, "stop_hosts", (1, 2), "StartMembers"),
     ],
 )
-def test_the_remedies_lead_to_ready(version: str, expandable: bool, fault: str, numbers: tuple, steps: str) -> None:
+def test_following_the_suggested_remedies_makes_the_cluster_ready(
+    version: str, expandable: bool, fault: str, numbers: tuple, steps: str
+) -> None:
     world = running(3, version, expandable=expandable)
     getattr(world, fault)(*numbers)
     assert AdvisedUser(world).reach_ready() == steps.split()
@@ -150,7 +152,7 @@ def test_the_plugin_prints_the_command_of_a_remedy_on_one_line() -> None:
     assert f"  {world.status['remedy']['command']}" in shown.splitlines() and shown.count("kubectl patch") == 1
 
 
-def test_a_volume_that_has_grown_is_not_doubled_again_while_its_member_backs_off() -> None:
+def test_a_second_volume_expansion_is_not_suggested_during_the_restart_backoff() -> None:
     world = running(1, "0.4.0")
     user = AdvisedUser(world)
     world.refusals[claim_uid(world, 1)] = (72, "mdb_txn_commit: Input/output error (its disk has 0 bytes free)")
@@ -174,7 +176,7 @@ def test_no_cluster_is_abandoned_for_an_unusable_disk(fault: str, step: str) -> 
     assert user.reach_ready() == ["CancelRecovery", step]
 
 
-def test_a_damaged_log_buffer_leaves_the_disk_fit_for_a_recovery() -> None:
+def test_recovery_from_the_disk_is_suggested_if_only_the_log_buffer_is_damaged() -> None:
     world = running(1)
     world.refusals[claim_uid(world, 1)] = (67, f"the log buffer {constants.LOG_BUFFER_DIR}/1.ring is damaged: CRC")
     AdvisedUser(world).watch()

@@ -204,7 +204,7 @@ def test_a_single_member_is_reported_in_the_singular() -> None:
     assert settled(1).status["message"] == "The only member is ready"
 
 
-def test_blocks_that_are_too_large_for_a_log_buffer_are_reported_until_they_are_gone() -> None:
+def test_an_unsafe_log_buffer_block_size_is_reported_until_it_is_fixed() -> None:
     world, risk = settled(3), "/ring (xfs) is written in units of 65536 bytes"
     labels = {"namespace": "default", "cluster": NAME, "type": "LogBufferAligned", "status": "False"}
     world.running()[2].log_buffer_risk = risk

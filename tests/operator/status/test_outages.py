@@ -58,7 +58,7 @@ def test_the_status_explains_an_outage(cluster: tuple[int, str, bool], rounds: l
 
 @pytest.mark.slow
 @pytest.mark.parametrize("history", [*range(4), *(pytest.param(n, marks=pytest.mark.long) for n in range(4, 60))])
-def test_the_status_is_true_in_random_outages(history: int) -> None:
+def test_the_status_stays_accurate_during_random_outages(history: int) -> None:
     chance = random.Random(choose_seed() + history)
     cluster = chance.choice((1, 2, 3, 3)), chance.choice(("disk", "pmem", "memory")), chance.random() < 0.5
     rounds = [[(event, chance.randrange(3)) for event in chance.choices(EVENTS, k=3)] for _ in range(3)]

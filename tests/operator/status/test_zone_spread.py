@@ -50,7 +50,7 @@ def test_a_majority_in_one_zone_is_reported_once_if_three_zones_exist(zones: str
     assert [event["type"] for event in world.events if event["reason"] == "MajorityInOneZone"] == ["Warning"] * warns
 
 
-def test_a_zone_that_accepts_no_member_does_not_count() -> None:
+def test_an_unschedulable_zone_is_ignored_when_checking_voter_spread() -> None:
     world = in_zones("aabc")
     world.cordon(HOSTS[3])
     run(world, 2)

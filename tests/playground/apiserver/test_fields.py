@@ -98,7 +98,7 @@ def test_update_takes_ownership_of_only_the_changed_fields() -> None:
     assert all(("f:spec", "f:serviceName") not in m.paths for m in managers.values())
 
 
-def test_sets_are_owned_by_value() -> None:
+def test_each_element_of_a_set_has_its_own_field_manager() -> None:
     shape = from_openapi(
         {
             "type": "object",

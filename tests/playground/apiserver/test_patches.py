@@ -28,7 +28,7 @@ POD = builtin("Pod")
         ({}, {"a": {"bb": {"ccc": None}}}, {"a": {"bb": {}}}),
     ],
 )
-def test_merge_patch(target: Any, patch: Any, result: Any) -> None:
+def test_a_merge_patch_produces_the_expected_object(target: Any, patch: Any, result: Any) -> None:
     assert patches.merge_patch(target, patch) == result
 
 
@@ -84,7 +84,7 @@ def test_strategic_patches_merge_lists_by_key() -> None:
     assert _env(pod) == ["A=1", "B=2"]
 
 
-def test_strategic_directives() -> None:
+def test_strategic_merge_patch_directives_are_applied() -> None:
     item = {"metadata": {"finalizers": ["a", "b"], "labels": {"x": "1", "y": "2"}}}
     out = patches.strategic_patch(item, {"metadata": {"$deleteFromPrimitiveList/finalizers": ["a"]}}, POD)
     assert out["metadata"]["finalizers"] == ["b"]

@@ -95,7 +95,7 @@ def test_endpoints_and_endpoint_slices_reflect_pod_readiness() -> None:
     ]
 
 
-def test_publish_not_ready_addresses() -> None:
+def test_unready_pods_get_endpoints_if_publish_not_ready_addresses_is_set() -> None:
     service = a_service(clusterIP="None", publishNotReadyAddresses=True)
     found = endpoints_of(service, [a_pod("a", ready=False)])
     assert [e["ip"] for e in build_subsets(service, found)[0]["addresses"]] == ["127.77.0.1"]

@@ -39,7 +39,7 @@ def test_least_loaded_node_is_chosen_and_ties_are_broken_by_name() -> None:
     assert choose(a_pod(), ClusterState(three_nodes(), [a_pod("x", "n1"), a_pod("y", "n2")])).node == "n3"
 
 
-def test_node_selector_and_affinity() -> None:
+def test_node_selector_and_affinity_restrict_the_choice_of_node() -> None:
     world = ClusterState(three_nodes(), [])
     assert choose(a_pod(nodeSelector={HOST: "n2"}), world).node == "n2"
     for expression, node in (
@@ -81,7 +81,7 @@ def anti_affinity(kind: str) -> Object:
     }
 
 
-def test_pod_anti_affinity_required_and_preferred() -> None:
+def test_required_and_preferred_pod_anti_affinity_are_honored() -> None:
     there = [a_pod("a", "n1", {"app": "x"}), a_pod("b", "n2", {"app": "x"})]
     assert (
         choose(a_pod(labels={"app": "x"}, affinity=anti_affinity("required")), ClusterState(three_nodes(), there)).node
@@ -107,7 +107,7 @@ def test_anti_affinity_of_existing_pods_applies_to_new_pods() -> None:
     assert choose(a_pod(labels={"app": "x"}), ClusterState(three_nodes()[:1], [other_namespace])).node == "n1"
 
 
-def test_topology_spread() -> None:
+def test_topology_spread_constraints_take_precedence_over_node_load() -> None:
     constraint = {
         "maxSkew": 1,
         "topologyKey": ZONE,

@@ -35,7 +35,7 @@ async def run_to_exit(tmp_path: Path, *argv: str) -> Exit:
     return await process.wait()
 
 
-def test_exit_codes_and_output(tmp_path: Path) -> None:
+def test_the_exit_code_and_output_of_a_process_are_captured(tmp_path: Path) -> None:
     async def scenario() -> None:
         ended = await run_to_exit(
             tmp_path, PYTHON, "-c", "import sys; print('out'); print('err', file=sys.stderr); sys.exit(7)"
@@ -106,7 +106,7 @@ def target(port: int, host: str = "127.0.0.1") -> Target:
     return Target(container, host, plan, image)
 
 
-def test_http_and_tcp_probes(loopback: str) -> None:
+def test_http_and_tcp_probes_report_success_and_failure(loopback: str) -> None:
     async def answer(request: web.Request) -> web.Response:
         if request.path == "/slow":
             await asyncio.sleep(30)
@@ -154,7 +154,7 @@ def test_exec_probes_run_listed_programs_only() -> None:
     run(scenario())
 
 
-def test_grpc_probes(loopback: str) -> None:
+def test_a_grpc_probe_passes_only_while_the_service_is_serving(loopback: str) -> None:
     async def scenario() -> None:
         status = {b"": b"\x08\x01", b"\x0a\x03raf": b"\x08\x02"}
 

@@ -125,7 +125,7 @@ def test_config_map_changes_reach_a_mounted_volume(tmp_path: Path) -> None:
     assert (place / "k").read_text() == "new"
 
 
-def test_projected_volumes(tmp_path: Path) -> None:
+def test_a_projected_volume_contains_the_files_of_all_its_sources(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.api.objects[("ConfigMap", "ca")] = {"data": {"ca.crt": "cert"}}
     sources: list[Object] = [

@@ -12,7 +12,7 @@ from tools.conda import installed
 pytestmark = pytest.mark.long
 
 
-def test_the_default_groups_are_accepted_except_finite_fields(tmp_path, monkeypatch):
+def test_elliptic_curve_and_hybrid_groups_are_accepted_but_finite_field_groups_are_not(tmp_path, monkeypatch):
     binaries = installed("openssl=3.5")
     monkeypatch.setenv("LD_LIBRARY_PATH", str(binaries.with_name("lib")))
     address = f"127.0.0.1:{free_ports(1)[0]}"

@@ -117,7 +117,7 @@ def test_the_queue_continues_after_a_call_fails() -> None:
     ("client", "host"),
     [(b"10.0.0.7:5123", "10.0.0.7"), (b"[fd00::1]:5123 a name: b", "[fd00::1]"), (b"unix", ""), (None, "")],
 )
-def test_the_host_excludes_the_port_and_the_certificate(client: bytes | None, host: str) -> None:
+def test_the_client_host_is_extracted_without_its_port_or_certificate_name(client: bytes | None, host: str) -> None:
     assert host_of(client) == host
 
 

@@ -62,7 +62,7 @@ def test_only_the_leader_times_the_entries_of_other_members(as_leader: bool, exp
     assert metrics.commit.count == 0
 
 
-def test_a_flush_that_ends_after_the_entry_is_applied_counts_in_full() -> None:
+def test_append_latency_includes_a_flush_that_finishes_after_the_entry_is_applied() -> None:
     metrics = Metrics()
     appended(metrics, False, 0.0).durable(2)
     assert metrics.append.total == APPLIED - BEGAN

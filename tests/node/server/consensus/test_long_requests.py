@@ -124,7 +124,7 @@ def test_later_writes_do_not_wait_for_the_ranges_of_a_transaction(server: Server
 
 
 @pytest.mark.interpreted("replaces the time budget")
-def test_an_applied_write_without_a_worker_gets_an_error_of_unknown_outcome(
+def test_an_applied_write_returns_a_timeout_if_no_worker_can_build_its_response(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server.lone.frontend.scheduler.clients, "admits", lambda *_: False)
@@ -149,7 +149,7 @@ def test_a_partly_applied_entry_completes_despite_a_timeout_and_a_full_commit_qu
 
 
 @pytest.mark.interpreted("replaces the time budget")
-def test_a_worker_lists_the_keys_of_a_large_lease_for_one_call_at_a_time(server: Server) -> None:
+def test_requests_for_the_keys_of_a_large_lease_run_on_a_worker_one_at_a_time(server: Server) -> None:
     service = LeaseService(server.lone.config, server.member, server.lone.workers)
     responses: list[bytes] = []
     call: Any = SimpleNamespace(ok=responses.append, error=pytest.fail, forwarded=False, user="")

@@ -297,7 +297,7 @@ def test_d17_history_that_a_transaction_reads_is_fetched(bench: Bench) -> None:
     assert bench.misses == 0
 
 
-def test_d17_a_key_that_changes_in_between_is_fetched_again(bench: Bench) -> None:
+def test_d17_a_key_modified_after_its_prefetch_is_fetched_again(bench: Bench) -> None:
     bench.foreign(rpc_pb2.PutRequest(key=b"k003", value=b"between"))
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
     bench.pool.run()  # Fetches the value from before the first entry.
@@ -330,7 +330,7 @@ def test_d17_plain_writes_trigger_no_prefetch(bench: Bench, monkeypatch: pytest.
     assert bench.pool.fetches == 0
 
 
-def test_d17_nothing_is_parsed_while_everything_fits_the_cache(tmp_path: Path) -> None:
+def test_d17_entries_are_not_parsed_for_prefetching_while_all_values_fit_in_the_cache(tmp_path: Path) -> None:
     store = Store.open(tmp_path / "s", start_thread=False)
     try:
         assert not store.may_be_cold
@@ -423,7 +423,7 @@ def test_d17_apply_does_not_wait_if_the_worker_queue_is_full(bench: Bench) -> No
     assert bench.misses == 1
 
 
-def test_one_call_decompresses_only_a_few_entries(bench: Bench) -> None:
+def test_the_prefetcher_decompresses_a_limited_number_of_entries_at_a_time(bench: Bench) -> None:
     bench.store.watching(True, True)
     entries = []
     for n in range(20):

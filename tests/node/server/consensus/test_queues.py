@@ -261,7 +261,7 @@ def test_read_index_requests_are_retried_until_the_timeout() -> None:
 
 
 @pytest.mark.parametrize("delay_ticks", [5, 6, 9, 40])
-def test_reads_succeed_once_if_every_response_arrives_after_a_retry(delay_ticks: int) -> None:
+def test_each_read_completes_exactly_once_if_responses_are_slower_than_retries(delay_ticks: int) -> None:
     reads, answered = Reads(15.0), Answered()
     sent: dict[int, bytes | None] = {}
     for tick in range(400):

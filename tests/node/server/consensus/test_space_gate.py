@@ -37,7 +37,7 @@ def admitted(gate: SpaceGate, entries: int, value_bytes: int, commit: int = 0) -
     return 0 if message is None else len(message.entries.items)
 
 
-def test_d26_an_append_is_admitted_in_parts_by_its_uncompressed_size(gate: SpaceGate) -> None:
+def test_d26_entries_are_admitted_until_their_uncompressed_size_reaches_the_space_budget(gate: SpaceGate) -> None:
     gate.renew(FULL)
     assert admitted(gate, 200, MIB) == 8
 

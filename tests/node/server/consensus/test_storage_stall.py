@@ -71,7 +71,9 @@ def write(member: NodeProcess, timeout_seconds: float, compare_fails: bool = Fal
 
 
 @pytest.mark.parametrize("compare_fails", [False, True], ids=["values stored", "nothing stored"])
-def test_a_stalled_leader_hands_over_and_stops_accepting_entries(three: Cluster, compare_fails: bool) -> None:
+def test_a_leader_with_a_stalled_disk_transfers_leadership_and_stops_accepting_entries(
+    three: Cluster, compare_fails: bool
+) -> None:
     """A restart loads all entries since the backend's last commit, including those that store nothing."""
     stalled = three.leader()
     follower = next(member for member in three.members if member is not stalled)

@@ -31,7 +31,7 @@ class Pool:
             self.jobs.submit(user, job)
 
 
-def test_a_flood_leaves_threads_for_other_clients_and_for_the_member(clients: Clients) -> None:
+def test_a_busy_client_cannot_occupy_all_worker_threads(clients: Clients) -> None:
     pool = Pool(clients)
     pool.submit("flood", 100)
     assert len(pool.workers.jobs) == THREADS_PER_CLIENT

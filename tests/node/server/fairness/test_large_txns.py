@@ -83,7 +83,7 @@ def test_cheap_transactions_are_dispatched_in_one_turn(queue: Queue) -> None:
     assert (queue.serve(), queue.dispatched) == (None, list(range(10)))
 
 
-def test_an_expensive_transaction_yields_as_much_time_to_other_work(queue: Queue) -> None:
+def test_an_expensive_transaction_delays_the_next_dispatch_by_its_own_duration(queue: Queue) -> None:
     queue.add("flood", range(3))
     due_at = queue.serve()
     assert due_at == pytest.approx(queue.now + 0.25 - TURN_SECONDS)
@@ -102,7 +102,7 @@ def test_waiting_transactions_fail_at_shutdown(queue: Queue) -> None:
     assert (queue.errors, queue.serve()) == ({0: STOPPED, 1: STOPPED}, None)
 
 
-def test_another_client_does_not_wait_for_the_queue_of_a_flood(queue: Queue) -> None:
+def test_a_client_does_not_wait_behind_the_backlog_of_a_busy_client(queue: Queue) -> None:
     queue.add("flood", range(10))
     queue.now = queue.serve() or 0.0
     queue.add("other", range(100, 103))

@@ -35,7 +35,7 @@ def store(tmp_path: Path) -> Iterator[Store]:
         (True, [(YIELDING_SLICE_KEYS, False), *[(YIELDING_SLICE_KEYS, True)] * 2, (MIN_LOOKUP_KEYS, True)]),
     ],
 )
-def test_a_range_is_read_in_short_exclusive_slices_only_while_writes_are_urgent(
+def test_range_scans_use_short_serialized_steps_only_while_writes_have_priority(
     store: Store, monkeypatch: pytest.MonkeyPatch, urgent: bool, expected: list[tuple[int, bool]]
 ) -> None:
     slices: list[tuple[int, bool]] = []

@@ -61,7 +61,7 @@ def test_four_concurrent_ranges_of_85_mb_stay_within_256_mib(tmp_path: Path) -> 
         assert read_all(stubs[0]) == 0
 
 
-def test_a_flood_is_queued_and_a_rate_limit_applies_only_to_its_user(tmp_path: Path) -> None:
+def test_a_burst_of_writes_is_queued_and_a_rate_limit_applies_only_to_its_user(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr", ("--user-rate-limits=limited=5", "--bcrypt-cost=4")) as members:
         member = members.members[0]
         size = runner.Size(clients=6000, connections=4, total=12_000, call_timeout_seconds=START_SECONDS)
@@ -135,7 +135,9 @@ def test_a_rate_limit_counts_proclamations_but_not_keep_alives(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("writes", [[], [{"request_put": {"key": b"k"}}]], ids=["read", "write"])
-def test_a_user_that_does_not_read_blocks_no_transaction_of_another(tmp_path: Path, writes: list[object]) -> None:
+def test_unread_responses_of_one_user_do_not_block_transactions_of_another_user(
+    tmp_path: Path, writes: list[object]
+) -> None:
     with cluster(tmp_path, 1, "disk", ("--memory-limit=256Mi", "--bcrypt-cost=4")) as members:
         member = members.members[0]
         root = enable(member)

@@ -19,7 +19,7 @@ LARGE_PUT = rpc_pb2.PutRequest(key=b"k", value=bytes(32 << 10))
 
 
 @pytest.mark.parametrize(("method", "write"), [(Method.TXN, TXN), (Method.PUT, LARGE_PUT)], ids=["txn", "large put"])
-def test_equal_loads_of_costly_writes_on_all_members_do_not_limit_the_entries(method: int, write: Any) -> None:
+def test_equal_write_load_on_all_members_does_not_reduce_the_batch_size(method: int, write: Any) -> None:
     with Group(3) as group:
         nodes: list[Any] = group.nodes
         sent = 0

@@ -50,7 +50,7 @@ def test_a_single_client_is_served_in_its_order_of_arrival() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_waiting_clients_get_cost_in_proportion_to_their_weights(seed: int) -> None:
+def test_waiting_clients_are_served_in_proportion_to_their_weights(seed: int) -> None:
     rng = random.Random(seed)
     weights = {name: rng.randint(1, 5) for name in "abc"}
     queue = new_queue(weights)
@@ -65,7 +65,7 @@ def test_waiting_clients_get_cost_in_proportion_to_their_weights(seed: int) -> N
         assert max(shares) - min(shares) <= max(largest.values())
 
 
-def test_a_new_client_waits_for_at_most_one_item_of_a_flood() -> None:
+def test_a_new_client_is_served_before_the_backlog_of_a_busy_client() -> None:
     queue = new_queue({})
     for _ in range(1000):
         queue.push("flood", Waiting([100]))
@@ -164,7 +164,7 @@ def test_reads_that_wait_for_the_quorum_are_limited_in_bytes_with_a_reserve_for_
 
 
 @pytest.mark.interpreted("passes a fake member to compiled code")
-def test_a_flood_of_reads_that_wait_for_the_quorum_leaves_space_for_another_client(clients: Clients) -> None:
+def test_one_client_cannot_fill_the_linearizable_read_queue_for_other_clients(clients: Clients) -> None:
     reads, outcomes = Reads(7.0, max_waiting_bytes=1 << 20), dict[int, EtcdError | None]()
     fake: Any = SimpleNamespace(config=parse_arguments([], {}), random=random, reads=reads, clients=clients, errors=len)
     fake.add = lambda calls, _reads, error: outcomes.update(dict.fromkeys(calls.call_ids, error))

@@ -25,7 +25,7 @@ from raftkv_node.store.store import Store
 from tests.support.server.connections import new_queues
 
 
-def test_an_item_that_exceeds_the_tokens_takes_none_of_them() -> None:
+def test_a_rejected_request_consumes_no_tokens_from_the_bucket() -> None:
     bucket = TokenBucket(per_second=2, burst=10)
     assert [bucket.take_all(size, 100.0) for size in (7, 4, 3, 1)] == [True, False, True, False]
     assert [bucket.take_all(4, now) for now in (101.0, 99.0, 102.0)] == [False, False, True]
@@ -127,7 +127,7 @@ def test_a_write_above_the_burst_is_served_and_delays_the_next_one(store: Store)
     assert (served, limited.rejected) == ([1, 0, 1], [1])
 
 
-def test_the_flags_map_users_to_numbers() -> None:
+def test_user_weight_and_rate_limit_flags_are_parsed() -> None:
     config = parse_arguments(["--user-weights=a=3,CN=b=1", "--user-rate-limits=c=500"], {})
     assert (config.user_weights, config.user_rate_limits) == ({"a": 3, "CN=b": 1}, {"c": 500})
 

@@ -135,7 +135,7 @@ def test_a_transaction_whose_response_exceeds_the_memory_limit_is_rejected(serve
 
 
 @cached_or_not
-def test_only_small_responses_are_built_while_too_much_is_unread(server: Server) -> None:
+def test_large_responses_are_chunked_or_delayed_while_unread_responses_exceed_the_limit(server: Server) -> None:
     server.engine.unread_by_connection = {1: MEMORY.unread_response_bytes}
     server.send(FLOOD, SORTED)
     server.send(FLOOD + 1, GET_LARGE)
@@ -149,7 +149,7 @@ def test_only_small_responses_are_built_while_too_much_is_unread(server: Server)
     assert len(server.keys_of(FLOOD)) == KEYS
 
 
-def test_cached_transaction_needs_no_worker_unless_too_much_is_unread(server: Server) -> None:
+def test_a_cached_transaction_is_served_inline_unless_its_client_has_too_many_unread_bytes(server: Server) -> None:
     server.engine.unread_by_connection = {1: MEMORY.unread_response_bytes}
     for call_id, request in (FLOOD, GET_LARGE), (FLOOD + 1, range_of(limit=5)), (OTHER, GET_LARGE):
         server.send(call_id, rpc_pb2.TxnRequest(success=[{"request_range": request}]))
@@ -187,7 +187,7 @@ def test_queued_reads_do_not_see_a_partly_loaded_snapshot(server: Server) -> Non
     assert server.engine.errors == dict.fromkeys((FLOOD + 1, FLOOD + 2), REPLICA_LOADING.message)
 
 
-def test_a_read_on_a_worker_fails_if_a_reload_drops_keys_of_its_revision(server: Server) -> None:
+def test_a_read_in_progress_fails_if_a_replica_reload_drops_its_keys(server: Server) -> None:
     server.send(FLOOD, rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=range_of(limit=10))] * 100))
     server.turn()
     reload_replica(server.store, [b"k0001"])

@@ -73,7 +73,7 @@ def server(tmp_path: Path, clients: Clients) -> Iterator[Server]:
     store.close(commit=False)
 
 
-def test_a_client_without_a_slot_gets_one_while_another_client_holds_all(server: Server) -> None:
+def test_a_client_can_start_a_stream_while_another_client_holds_all_stream_slots(server: Server) -> None:
     flood = server.open(FLOOD, 2 * MAX_RANGE_STREAMS)
     assert server.started == flood[:MAX_RANGE_STREAMS]
     other = server.open(OTHER, 3)

@@ -10,7 +10,7 @@ from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from tests.support.server.connections import CALLS_PER_CONNECTION, Connections
 
 
-def test_a_user_is_congested_on_all_connections_and_other_clients_have_a_bounded_reserve() -> None:
+def test_unread_responses_throttle_all_connections_of_their_user_before_other_users() -> None:
     engine = Connections()
     unread = UnreadResponses(Clients(engine, Metrics(), {}, ()), MemoryBudget(unread_response_bytes=1000))
 

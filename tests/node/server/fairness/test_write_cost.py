@@ -77,7 +77,7 @@ def writes_in_first_entry(store: Store, method: int, request: Any) -> int:
     ],
     ids=["range", "all keys", "transaction", "nested transaction", "comparison", "lease"],
 )
-def test_few_writes_over_many_keys_fill_an_entry(store: Store, method: int, write: Any) -> None:
+def test_writes_that_affect_many_keys_are_proposed_in_small_batches(store: Store, method: int, write: Any) -> None:
     assert 1 <= writes_in_first_entry(store, method, write) <= 11
 
 

@@ -105,7 +105,7 @@ def test_an_unsaturated_member_delays_no_writes(pipeline: Pipeline, metrics: Met
     assert not metrics.delayed_requests
 
 
-def test_a_single_client_gets_full_entries_in_its_order(pipeline: Pipeline) -> None:
+def test_writes_of_a_single_client_are_proposed_in_order_in_full_batches(pipeline: Pipeline) -> None:
     sent = pipeline.send(FLOOD, 10 * FULL_ENTRY_COST)
     pipeline.propose()
     assert [len(entry.call_ids) for entry in pipeline.in_flight] == [FULL_ENTRY_COST] * 4
@@ -138,7 +138,7 @@ def test_entries_grow_again_when_the_light_client_stops(pipeline: Pipeline) -> N
     assert len(pipeline.turn()) == FULL_ENTRY_COST
 
 
-def test_a_flood_yields_to_a_light_client_of_another_member(pipeline: Pipeline) -> None:
+def test_batches_of_a_busy_client_shrink_while_another_member_has_a_low_volume_client(pipeline: Pipeline) -> None:
     pipeline.send(FLOOD, 10_000)
     pipeline.fair.load.record_member(0xA, 5000, pipeline.now)
     assert len(pipeline.turn()) == FULL_ENTRY_COST, "an equally busy member changes nothing"
@@ -148,7 +148,7 @@ def test_a_flood_yields_to_a_light_client_of_another_member(pipeline: Pipeline) 
     assert [len(entry.call_ids) for entry in pipeline.in_flight] == [SMALL_ENTRY_COST] * LIMITED_ENTRIES_IN_FLIGHT
 
 
-def test_small_entries_grow_with_the_latency_of_the_fastest_commit(pipeline: Pipeline) -> None:
+def test_the_reduced_batch_size_scales_with_the_minimum_commit_latency(pipeline: Pipeline) -> None:
     for seconds in (0.5, 0.02, 0.3):
         pipeline.writes.record_commit(seconds)
     pipeline.send(FLOOD, 10_000)
@@ -156,7 +156,7 @@ def test_small_entries_grow_with_the_latency_of_the_fastest_commit(pipeline: Pip
     assert [len(pipeline.turn()) for _ in range(12)][-1] == 500
 
 
-def test_entries_shrink_although_the_member_has_only_measured_the_commits_of_a_flood(pipeline: Pipeline) -> None:
+def test_batches_shrink_even_if_commit_latency_was_measured_only_under_heavy_load(pipeline: Pipeline) -> None:
     def commit_seconds(writes: int) -> float:
         return 0.0002 + writes / 26_000
 
@@ -169,7 +169,7 @@ def test_entries_shrink_although_the_member_has_only_measured_the_commits_of_a_f
     assert writes < 2 * SMALL_ENTRY_COST
 
 
-def test_busy_clients_share_by_cost_and_not_by_arrival(pipeline: Pipeline, metrics: Metrics) -> None:
+def test_busy_clients_get_equal_shares_measured_by_request_cost(pipeline: Pipeline, metrics: Metrics) -> None:
     pipeline.send(FLOOD, 10_000, size=3 * BYTES_PER_COST)
     pipeline.send(OTHER, 20_000)
     applied = pipeline.applied(20)
@@ -177,12 +177,14 @@ def test_busy_clients_share_by_cost_and_not_by_arrival(pipeline: Pipeline, metri
     assert metrics.delayed_requests["", "fair_share"] > 0
 
 
-def test_equally_busy_clients_that_fit_in_one_entry_are_not_held(pipeline: Pipeline, metrics: Metrics) -> None:
+def test_equally_busy_clients_are_not_delayed_if_their_writes_fit_in_one_batch(
+    pipeline: Pipeline, metrics: Metrics
+) -> None:
     assert pipeline.closed_loop(dict.fromkeys(range(1, 51), 20), 50).total() == 50 * 1000
     assert not metrics.delayed_requests and not pipeline.fair.load.is_limited(pipeline.now)
 
 
-def test_more_concurrency_does_not_buy_a_larger_share(pipeline: Pipeline) -> None:
+def test_a_client_with_more_concurrent_writes_gets_no_larger_share(pipeline: Pipeline) -> None:
     applied = pipeline.closed_loop({FLOOD: 1000, OTHER: 400}, 200, warm_up=400)
     assert applied[FLOOD] / applied[OTHER] == pytest.approx(1, rel=0.02)
 
@@ -206,7 +208,7 @@ def test_a_full_queue_rejects_only_the_client_that_filled_it(clients: Clients) -
     assert pipeline.applied(100) == {FLOOD: 2000, OTHER: 900}
 
 
-def test_held_writes_are_cancelled_expired_and_abandoned(pipeline: Pipeline) -> None:
+def test_queued_writes_are_removed_on_cancellation_timeout_and_shutdown(pipeline: Pipeline) -> None:
     old = pipeline.send(FLOOD, 2000)
     pipeline.now += TIMEOUT_SECONDS
     new = pipeline.send(FLOOD, 2000)

@@ -31,7 +31,7 @@ def integrity(member: NodeProcess) -> admin_pb2.Integrity:
         return admin_pb2_grpc.AdminStub(connection).Describe(admin_pb2.DescribeRequest(), timeout=30).integrity
 
 
-def test_d30_a_damaged_log_neither_decides_a_dispute_nor_costs_its_quorum(tmp_path: Path) -> None:
+def test_d30_a_member_with_a_damaged_log_keeps_running_while_a_dispute_or_the_quorum_needs_it(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "disk", ("--scrub-interval=1s",)) as running:
         alone, kept, other = running.members
         put(alone, b"logged value")

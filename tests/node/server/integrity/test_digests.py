@@ -32,7 +32,7 @@ def suppliers(dispute: Dispute, receiver: int) -> list[int]:
     return [member for member in (1, 2, 3, 4) if member != receiver and dispute.may_supply(member, receiver)]
 
 
-def test_d22_only_members_whose_digests_matched_supply_each_other() -> None:
+def test_d22_data_is_copied_only_between_members_with_matching_digests() -> None:
     dispute = Dispute()
     assert compared(dispute, SAME, PURGING, STORED) == []
     assert compared(dispute, SAME, OTHER, SAME) == [[1, 3], [2]]
@@ -42,7 +42,7 @@ def test_d22_only_members_whose_digests_matched_supply_each_other() -> None:
     assert dispute.id == first_id
 
 
-def test_d22_an_incomplete_digest_opens_a_dispute_but_proves_no_match() -> None:
+def test_d22_an_incomplete_digest_can_prove_a_mismatch_but_not_a_match() -> None:
     dispute = Dispute()
     assert compared(dispute, SAME, PURGING, DigestResponse(items=9)) == [[1], [2], [3]]
     assert compared(dispute, SAME, SAME, PURGING) == [[1, 2], [3]]
@@ -63,7 +63,7 @@ def test_d31_matching_digests_or_a_removal_end_a_dispute_for_good() -> None:
     assert not dispute.is_open
 
 
-def test_d31_a_resolution_applies_until_each_rejected_member_has_the_chosen_data() -> None:
+def test_d31_a_dispute_stays_open_until_all_members_have_copied_the_chosen_data() -> None:
     dispute = Dispute()
     compared(dispute, SAME, OTHER, OTHER)
     dispute.keep(1)
@@ -100,11 +100,13 @@ def test_d31_conflicting_dispute_resolutions_cancel_each_other() -> None:
         ((DAMAGED, STORED, STORED), False),
     ],
 )
-def test_d21_checksums_are_stored_only_for_compared_data(digests: tuple[DigestResponse, ...], is_allowed: bool) -> None:
+def test_d21_checksums_are_stored_only_after_the_digests_of_the_members_are_compared(
+    digests: tuple[DigestResponse, ...], is_allowed: bool
+) -> None:
     assert may_store_checksums(dict(enumerate(digests, 1)), 1, frozenset((1, 2, 3))) == is_allowed
 
 
-def test_d22_a_snapshot_is_taken_only_from_the_best_undisputed_peers() -> None:
+def test_d22_snapshot_sources_exclude_damaged_and_disputed_peers_and_prefer_peers_with_checksums() -> None:
     plain, stored = RecordsResponse(snapshot_index=9), RecordsResponse(has_checksums=True, snapshot_index=5)
     assert snapshot_sources({1: plain, 2: stored}, 5) == [2]
     assert snapshot_sources({1: plain, 2: stored}, 6) == []

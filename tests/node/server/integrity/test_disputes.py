@@ -67,7 +67,7 @@ def running(tmp_path: Path) -> Iterator[Cluster]:
         yield started
 
 
-def test_d22_a_lagging_member_is_supplied_only_by_a_matching_member(running: Cluster) -> None:
+def test_d22_a_lagging_member_gets_a_snapshot_only_from_a_member_with_matching_data(running: Cluster) -> None:
     wrong, lagging, matching = running.members
     lagging.stop()
     segments = set((wrong.data_dir / "wal").iterdir())
@@ -120,7 +120,7 @@ def test_d31_the_data_of_a_minority_can_be_kept(running: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_d22_a_blocked_repair_names_the_dispute_and_continues_after_a_choice(running: Cluster) -> None:
+def test_d22_a_repair_blocked_by_a_dispute_logs_the_cause_and_resumes_after_the_resolution(running: Cluster) -> None:
     wrong, kept, _ = running.members
     wrong.stop()
     os.truncate(wrong.data_dir / "backend" / "data.mdb", 8192)

@@ -100,7 +100,7 @@ def test_d32_a_fatal_error_exits_only_after_the_files_are_saved(tmp_path: Path, 
 
 
 @pytest.mark.parametrize("directory", ["data", pytest.param("data / 'snapshot'", marks=pytest.mark.long)])
-def test_d32_a_snapshot_that_is_deleted_during_its_swap_is_saved(tmp_path: Path, directory: str) -> None:
+def test_d32_a_snapshot_deleted_during_its_installation_is_written_back_to_disk(tmp_path: Path, directory: str) -> None:
     with cluster(tmp_path, 3, "disk", ("--log-retention-entries=1",)) as running:
         *others, lagging = running.members
         lagging.stop()

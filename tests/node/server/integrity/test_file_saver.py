@@ -9,7 +9,7 @@ from tests.support.store.page_faults import PAGE_BYTES
 from tests.support.store.read_errors import ReadErrors
 
 
-def test_d32_a_read_error_costs_a_copy_only_the_unreadable_page(tmp_path: Path) -> None:
+def test_d32_copying_a_file_with_a_read_error_loses_only_the_unreadable_page(tmp_path: Path) -> None:
     path, data = tmp_path / "file", random.Random(0).randbytes(COPY_BYTES + 100)
     path.write_bytes(data)
     with ReadErrors().installed() as errors, path.open("rb") as file:

@@ -193,7 +193,7 @@ def test_d29_the_only_member_repairs_a_value_and_a_role_from_memory(running: Clu
     assert VALUES[5] in saved and b"next-commit" in saved
 
 
-def test_d29_stopped_members_with_a_damaged_role_value_and_lease_repair_each_other(running: Cluster) -> None:
+def test_d29_members_with_different_damaged_records_repair_each_other_at_startup(running: Cluster) -> None:
     first, second, third = running.members
     for name in (b"lease-01", b"lease-02"):
         call(first, rpc_pb2_grpc.LeaseStub, "LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=int.from_bytes(name), TTL=900))
@@ -260,7 +260,7 @@ def test_a_repair_from_a_lagging_member_stays_within_the_memory_limit(running: C
 
 
 @pytest.mark.parametrize("running", [1], indirect=True)
-def test_the_only_member_names_the_lost_revision_and_keeps_its_file(running: Cluster) -> None:
+def test_a_single_member_reports_an_unrepairable_revision_and_keeps_its_database_file(running: Cluster) -> None:
     (member,) = running.members
     member.signal(signal.SIGABRT)
     member.wait()

@@ -120,7 +120,7 @@ def test_a_pass_finds_damaged_history(harness, data_dir):
     assert harness.member.store.backend.damaged_ids() == [record_id(7)]
 
 
-def test_d24_a_pass_reads_the_device_and_clears_a_finding_in_the_log(harness, data_dir):
+def test_d24_a_scrub_bypasses_the_page_cache_and_clears_log_damage_that_has_disappeared(harness, data_dir):
     file = data_dir / "backend" / "data.mdb"
     with ReadErrors().installed() as errors:
         errors.add(file, page_of(file, b"revision 7"), is_cached=True)
@@ -167,7 +167,7 @@ def test_a_damaged_log_stops_a_member_only_if_the_others_have_a_quorum(tmp_path)
         wait_until("health", second.healthy)
 
 
-def test_d30_two_members_with_damaged_logs_do_not_rely_on_each_other(tmp_path):
+def test_d30_two_members_with_damaged_logs_do_not_both_exit(tmp_path):
     with cluster(tmp_path, 3, "disk", ("--scrub-interval=1s",)) as running:
         leader = running.leader()
         follower, paused = (member for member in running.members if member is not leader)

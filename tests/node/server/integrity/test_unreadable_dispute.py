@@ -13,7 +13,9 @@ from tests.support.server.processes import cluster
 
 
 @pytest.mark.parametrize("damage", [Path.touch, Path.mkdir])
-def test_d22_an_unreadable_record_blocks_snapshots_and_marks_backups(tmp_path: Path, damage) -> None:
+def test_d22_an_unreadable_dispute_file_blocks_snapshots_and_marks_local_data_as_suspect(
+    tmp_path: Path, damage
+) -> None:
     damage(tmp_path / FILE_NAME)
     dispute = StoredDispute(tmp_path, 1)
     dispute.mark_complete()  # The peers are new, or have the same damage.
@@ -44,7 +46,7 @@ def test_d22_a_member_trusts_a_fetched_record_only_after_every_peer_has_responde
         wait_until("complete record", lambda: not StoredDispute(damaged.data_dir, ids[0]).doubts_own_data())
 
 
-def test_d31_a_choice_completes_an_unreadable_record(tmp_path: Path) -> None:
+def test_d31_resolving_a_dispute_unblocks_snapshots_despite_an_unreadable_dispute_file(tmp_path: Path) -> None:
     (tmp_path / FILE_NAME).touch()
     dispute = StoredDispute(tmp_path, 1)
     dispute.merge({1: Entry(1, 7), 2: Entry(1, 8)})

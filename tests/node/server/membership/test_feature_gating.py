@@ -59,7 +59,9 @@ def test_l5_a_gated_call_waits_only_while_a_level_increase_is_imminent(early: St
 
 
 @pytest.mark.interpreted("a fake engine")
-def test_l5_a_waiting_call_is_served_at_its_level_unless_it_expired_or_was_cancelled(early: SteppedNode) -> None:
+def test_l5_a_waiting_call_is_served_once_its_feature_level_is_reached_unless_expired_or_cancelled(
+    early: SteppedNode,
+) -> None:
     early.call(Method.LOCK, 1)
     early.tick(7.0)
     assert early.errors == {1: REFUSAL.message}
@@ -74,7 +76,9 @@ def test_l5_a_waiting_call_is_served_at_its_level_unless_it_expired_or_was_cance
 
 @pytest.mark.interpreted("a fake engine")
 @pytest.mark.parametrize("change", [{"feature_level": FEATURE_LEVEL}, {"level_may_rise": False}], ids=["risen", "held"])
-def test_l5_an_admin_call_waits_for_an_imminent_level(early: SteppedNode, change: dict[str, int]) -> None:
+def test_l5_an_admin_call_waits_for_an_imminent_feature_level_increase(
+    early: SteppedNode, change: dict[str, int]
+) -> None:
     """If the level is held, the admin service rejects the call, because it first has to authorize the caller."""
     for method in GATED_ADMIN_METHODS:
         early.call(method, method)

@@ -177,7 +177,7 @@ def identity(node: NodeProcess, number: int) -> admin_pb2.Identity:
     )  # fmt: skip
 
 
-def test_m13_a_standby_serves_reads_and_watches_and_forwards_the_rest(tmp_path: Path) -> None:
+def test_m13_a_standby_serves_reads_and_watches_and_forwards_writes(tmp_path: Path) -> None:
     made = Cluster(tmp_path, 2, None)
     try:
         voter, standby = operated(tmp_path, made)

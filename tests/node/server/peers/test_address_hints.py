@@ -20,7 +20,7 @@ def test_a_hint_takes_precedence_until_it_expires():
     assert resolver.address("a.svc") == "a.svc"
 
 
-def test_a_down_link_follows_a_new_hint_while_the_peer_is_connected_inbound():
+def test_a_disconnected_outbound_link_uses_a_new_address_hint_despite_an_inbound_connection():
     made = Fixture()
     resolver = made.peers._resolver
     resolver.set_hints({"host-2": "10.0.0.1"})

@@ -89,7 +89,9 @@ def test_writes_are_acknowledged_while_a_new_peer_waits_for_a_stalled_data_volum
     assert node.stored().bindings == {PEER: DISK}
 
 
-def test_a_second_disk_of_a_waiting_peer_is_rejected(node: Contacted, end_of_stall: threading.Event) -> None:
+def test_a_peer_awaiting_admission_cannot_connect_with_a_second_disk_uuid(
+    node: Contacted, end_of_stall: threading.Event
+) -> None:
     node.connect(FIRST, DISK)
     node.connect(SECOND, OTHER_DISK)
     end_of_stall.set()

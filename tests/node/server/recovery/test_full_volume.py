@@ -129,7 +129,9 @@ def test_d26_a_leader_with_free_space_raises_the_alarm_for_a_full_majority(tmp_p
 
 
 @pytest.mark.parametrize("mode", ["disk", pytest.param("buffer", marks=pytest.mark.long)])
-def test_d26_a_full_minority_hands_over_pauses_and_catches_up(tmp_path: Path, mode: str) -> None:
+def test_d26_a_leader_with_a_full_volume_transfers_leadership_and_catches_up_once_space_is_freed(
+    tmp_path: Path, mode: str
+) -> None:
     with on_volumes(tmp_path, [VOLUME_BYTES] * 3, mode) as (cluster, members):
         full = members.pop(cluster.members.index(cluster.leader()))
         starve(full)
@@ -158,7 +160,7 @@ def test_d25_a_member_whose_snapshot_does_not_fit_is_paused_until_keys_are_delet
 
 
 @pytest.mark.parametrize("mode", ["disk", "only the log"])
-def test_d27_a_member_outlasts_a_process_that_takes_all_space(tmp_path: Path, mode: str) -> None:
+def test_d27_a_member_keeps_running_when_another_process_fills_its_volume(tmp_path: Path, mode: str) -> None:
     with on_volumes(tmp_path, [VOLUME_BYTES], mode) as (_, (member,)):
         assert member.metric("raftkv_volume_ballast_bytes") > 0
         member.take_free_space()

@@ -53,7 +53,7 @@ def hello_tells_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("hello_tells_nothing")
-def test_m15_a_member_that_lost_what_it_acknowledged_exits_as_proven_lost(tmp_path: Path) -> None:
+def test_m15_a_member_that_lost_acknowledged_entries_exits_with_the_data_loss_code(tmp_path: Path) -> None:
     """A copy taken from a running member has a valid next generation, so only the match index reveals the loss."""
     with cluster(tmp_path, 3, "disk", ONE_TERM) as under_test:
         leader = under_test.leader()

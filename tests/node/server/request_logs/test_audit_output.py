@@ -73,7 +73,7 @@ def test_callers_without_credentials_cannot_displace_the_record_of_a_users_chang
 
 
 @pytest.mark.parametrize("method", [Method.AUTHENTICATE, Method.USER_DELETE, Method.PUT, Method.WATCH])
-def test_callers_without_credentials_cannot_rotate_the_files_away(tmp_path: Path, method: Method) -> None:
+def test_unauthenticated_calls_cannot_evict_audit_records_through_log_rotation(tmp_path: Path, method: Method) -> None:
     output, now = file_output(tmp_path / "audit.log"), [0.0]
     callers: Any = SimpleNamespace(user_of=lambda _: "root", has_admin_token=lambda _: False, auth_enabled=True)
     callers.when_identified = lambda _, done: done("")

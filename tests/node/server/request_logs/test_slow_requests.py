@@ -104,7 +104,7 @@ def test_malformed_requests_raise_no_exception() -> None:
         assert all(part in message for part in first_key_range(Method.TXN, message))
 
 
-def test_stage_times_are_bounded_and_outlast_later_batches_for_a_running_call() -> None:
+def test_stage_timings_of_running_calls_are_retained_up_to_a_limit() -> None:
     times = StageTimes()
     times.note([1], READ_STAGES, [1.0, 2.0])
     times.note([2], READ_STAGES, [3.0, 4.0])

@@ -148,7 +148,7 @@ def test_an_earlier_release_starts_retires_and_restores_with_the_guard_file(tmp_
         assert_serves_its_data(member)
 
 
-def test_a_member_refuses_to_start_if_a_restore_replaced_only_the_member_entry(tmp_path: Path) -> None:
+def test_a_member_refuses_to_start_if_a_restore_replaced_only_the_member_subdirectory(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk") as running:
         (member,) = running.members
         put(member, b"key", b"value")
@@ -184,7 +184,7 @@ def test_a_copy_a_new_disk_uuid_or_a_damaged_guard_is_not_mistaken_for_a_restore
         path.write_bytes(intact)
 
 
-def test_a_guard_of_the_previous_release_is_accepted_only_at_the_first_start(tmp_path: Path) -> None:
+def test_a_guard_file_of_the_previous_release_is_accepted_only_at_the_first_start(tmp_path: Path) -> None:
     stored = identity.load_or_format(tmp_path, 0, "n1")
     released = "This is a RaftKV data directory. This file keeps etcd from starting here with an empty store.\n"
     (tmp_path / "member").write_text(released)

@@ -97,7 +97,7 @@ def test_issuing_an_identity_is_idempotent_and_a_different_one_is_rejected() -> 
             issued.issue(other)
 
 
-def test_an_identity_for_another_disk_or_number_is_refused() -> None:
+def test_an_identity_for_another_disk_or_member_number_is_rejected() -> None:
     """M1: Bootstrap and Join name the target's disk and number."""
     empty = Identity(disk_uuid=DISK, number=2)
     with pytest.raises(IdentityError, match="disk UUID is"):

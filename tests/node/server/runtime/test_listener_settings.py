@@ -92,7 +92,9 @@ def test_a_trusted_ca_requires_certificates_of_clients_and_peers(start, ca):
         ("--peer-skip-client-san-verification=false", False, False),
     ],
 )
-def test_a_peer_at_another_address_is_rejected_only_on_request(start, ca, flag, admitted, warns):
+def test_the_source_address_of_a_peer_is_checked_against_its_certificate_only_if_enabled(
+    start, ca, flag, admitted, warns
+):
     member, moved = start(flag), ca.pair("moved", names=[IPAddress(ip_address("127.0.0.9"))])
     engine, log = member.harness.engine, io.StringIO()
     engine.peer_connect(1, "127.0.0.1", member.peer, b"", _engine.TlsConfig(moved.cert, moved.key, ca.file))
@@ -161,7 +163,7 @@ def test_versions_and_suites_apply_to_all_ports(start, ca, flag, served):
     assert member.accepts_peer(known, suites=suite) == served
 
 
-def test_peers_use_client_only_certificates_if_configured_with_one(start, ca):
+def test_a_separate_peer_client_certificate_is_presented_and_accepted_if_configured(start, ca):
     caller = ca.pair("caller", serves=False)
     assert not start().accepts_peer(caller)
     member = start(f"--peer-client-cert-file={caller.cert}", f"--peer-client-key-file={caller.key}")

@@ -70,7 +70,7 @@ def test_resident_memory_excludes_mapped_files(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("limit_mib", [1, 128, 256, 1024, 4096])
-def test_every_size_is_positive_and_full_streams_are_still_recognized(limit_mib: int) -> None:
+def test_all_budgets_are_positive_and_the_connection_budget_exceeds_the_stream_limit(limit_mib: int) -> None:
     budget = MemoryBudget.for_limit(limit_mib << 20)
     assert min(asdict(budget).values()) > 0
     assert budget.connection_bytes > DEFAULT_STREAM_LIMIT_BYTES
@@ -99,7 +99,7 @@ class Monitored:
         self.monitor.tick(self.now, self.budget, self.cache, keys=7)
 
 
-def test_the_cache_and_the_responses_get_only_memory_that_the_index_leaves_free() -> None:
+def test_cache_and_response_budgets_shrink_as_memory_usage_nears_the_limit() -> None:
     member = Monitored(1 << 30)
     budget, cache = member.budget, member.cache
     member.measure(896)

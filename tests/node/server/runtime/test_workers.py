@@ -78,7 +78,7 @@ def test_shutdown_stops_a_dedicated_job_at_its_next_pause() -> None:
     assert [type(one) for one in workers.failures] == [ShuttingDown]
 
 
-def test_consecutive_jobs_reuse_one_thread_and_concurrent_jobs_use_all() -> None:
+def test_consecutive_jobs_reuse_one_thread_and_concurrent_jobs_use_all_threads() -> None:
     workers, barrier = Workers(3, lambda: None), threading.Barrier(3, timeout=SECONDS)
     results: SimpleQueue[int] = SimpleQueue()
     try:

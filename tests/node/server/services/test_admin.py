@@ -288,7 +288,7 @@ async def _stop_writes(address: str, *, stopped: bool) -> NodeView:
         await channels.close()
 
 
-def test_m11_members_restart_one_at_a_time_under_a_ticket_that_later_leaders_know(cluster: Cluster) -> None:
+def test_m11_a_restart_ticket_blocks_other_restarts_across_a_leader_change(cluster: Cluster) -> None:
     form(cluster)
     configuration = cluster.configuration()
     leader = next(node for node in cluster.nodes if 0xA0 + node.number == configuration.leader_id)

@@ -100,7 +100,7 @@ def test_clients_wait_for_the_local_hash_once_all_peer_hashes_have_arrived() -> 
     assert not member.checks.may_serve
 
 
-def test_one_silent_member_does_not_let_a_differing_member_serve() -> None:
+def test_a_member_with_a_mismatched_hash_refuses_to_start_even_if_one_peer_is_unresponsive() -> None:
     member = StartingMember(5)
     member.finish_hashes({OWN_ID: WRONG, 2: RIGHT, 3: RIGHT, 4: RIGHT})
     with pytest.raises(Refused, match="differs from the majority"):

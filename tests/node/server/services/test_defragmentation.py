@@ -130,7 +130,7 @@ def test_the_wait_for_compactions_times_out(rig: Rig) -> None:
     assert call.results == [b""] and rig.completed == 1
 
 
-def test_each_call_succeeds_before_its_own_deadline_and_the_work_continues(rig: Rig) -> None:
+def test_a_call_returns_success_before_its_deadline_while_defragmentation_continues(rig: Rig) -> None:
     calls = [rig.request(timeout) for timeout in (1.0, 5.0, 600.0)]
     for now, answered in ((0.4, 0), (0.5, 1), (2.9, 1), (3.0, 2), (500.0, 2)):
         rig.service.tick(now)
@@ -140,7 +140,9 @@ def test_each_call_succeeds_before_its_own_deadline_and_the_work_continues(rig: 
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-def test_a_call_joins_the_running_defragmentation_unless_a_compaction_came_between(rig: Rig, compacted: bool) -> None:
+def test_concurrent_calls_share_one_defragmentation_unless_a_compaction_separates_them(
+    rig: Rig, compacted: bool
+) -> None:
     first = rig.request()
     rig.service.tick(0.0)
     if compacted:
@@ -164,7 +166,7 @@ def test_insufficient_space_fails_the_call_and_is_reported(rig: Rig) -> None:
     assert rig.member.metrics.defragmentation.failures == 1 and not rig.completed
 
 
-def test_a_call_that_ends_during_a_purge_reports_a_lack_of_space(rig: Rig) -> None:
+def test_insufficient_space_is_reported_if_the_deadline_arrives_during_a_compaction(rig: Rig) -> None:
     rig.free = 1000
     rig.compact()
     call = rig.request(5.0)

@@ -47,7 +47,7 @@ class SlowMember(NodeProcess):
 
 
 @pytest.mark.slow
-def test_the_metrics_port_answers_liveness_probes_while_loading_and_everything_afterwards(tmp_path: Path) -> None:
+def test_a_loading_member_is_live_but_not_ready_on_its_metrics_port(tmp_path: Path) -> None:
     client_port, peer_port, metrics_port = free_ports(3)
     node = SlowMember("n1", tmp_path, client_port, peer_port)
     node.arguments = [

@@ -71,7 +71,7 @@ class Leader:
         return self.committed_index + 1 - self.first_index
 
 
-def test_a_receiver_of_30_gib_catches_up_from_the_log_while_clients_write() -> None:
+def test_the_log_is_retained_until_the_receiver_of_a_30_gib_snapshot_catches_up() -> None:
     leader = Leader(30 * GIB)
     for _ in range(600):  # Seconds to write and to index the snapshot at 100 MiB/s, while clients write 20 MiB/s.
         leader.write(20)
@@ -96,7 +96,9 @@ def test_a_receiver_of_30_gib_catches_up_from_the_log_while_clients_write() -> N
         pytest.param(30 * GIB, MIN_FREE_BYTES - 1, 2 * RETAINED_ENTRIES, id="nearly full disk"),
     ],
 )
-def test_the_log_for_a_receiver_is_limited(database_bytes: int, free_bytes: int, kept_entries: int) -> None:
+def test_the_log_retained_for_a_snapshot_receiver_is_bounded(
+    database_bytes: int, free_bytes: int, kept_entries: int
+) -> None:
     leader = Leader(database_bytes)
     leader.free = free_bytes
     leader.write(100_000)

@@ -255,7 +255,7 @@ def test_a_transfer_survives_lost_duplicated_and_reordered_messages(scene: Scene
     assert scene.receiver.restored[0].index == 100 and len(scene.sources) == 1
 
 
-def test_a_receiver_that_was_restarted_refuses_the_rest_and_a_new_transfer_begins(scene: Scene) -> None:
+def test_a_transfer_fails_and_is_retried_if_the_receiver_restarts(scene: Scene) -> None:
     count = 0
 
     def some(message: Message) -> bool:

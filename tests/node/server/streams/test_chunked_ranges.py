@@ -126,7 +126,7 @@ def test_chunked_responses_fail_on_compaction_size_limit_overload_and_shutdown(
     assert server.engine.errors[4] == STOPPED.message
 
 
-def test_a_user_without_a_slot_is_answered_while_another_user_reads_nothing(server: Server) -> None:
+def test_a_stalled_user_that_holds_all_response_slots_does_not_block_another_user(server: Server) -> None:
     server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
     for call_id in range(2 * MAX_CHUNKED_RESPONSES):
         server.chunked.add(call_id, ALL, "stalled")

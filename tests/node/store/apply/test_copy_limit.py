@@ -34,7 +34,7 @@ def test_an_entry_without_a_valid_limit_is_not_limited(driver):
     assert errors(driver, b"short", COPY) == [MALFORMED_REQUEST, None]
 
 
-def test_the_limit_lasts_while_a_restore_applies_its_entry_request_by_request(driver):
+def test_the_copy_limit_persists_while_a_restore_applies_an_entry_one_request_at_a_time(driver):
     driver.put(b"k", bytes(11))
     errors(driver, LIMIT)
     driver.store.applied_index -= 1

@@ -120,7 +120,9 @@ def test_snapshot_replaces_a_partly_applied_entry(make_driver: Callable[..., Dri
     ],
     ids=["value", "mod revision", "lease"],
 )
-def test_a_comparison_of_a_range_is_sliced(make_driver: Callable[..., Driver], compare: Compare) -> None:
+def test_a_transaction_compares_a_large_range_incrementally(
+    make_driver: Callable[..., Driver], compare: Compare
+) -> None:
     store = fill(make_driver(value_cache_bytes=0)).store
     request = Txn(compare=[compare], success=[Op(request_put=Put(key=b"a", lease=LEASE + 1))])
     misses = [0]
@@ -213,7 +215,9 @@ def test_replicated_revision_is_applied_in_slices_and_appears_atomically(make_dr
     assert (replica.hash().hash, stored(replica)) == (source.hash().hash, records)
 
 
-def test_the_reload_of_a_snapshot_is_sliced_and_hidden_from_clients(make_driver: Callable[..., Driver]) -> None:
+def test_a_replica_reloads_a_snapshot_incrementally_without_exposing_partial_state(
+    make_driver: Callable[..., Driver],
+) -> None:
     source, replica, unsliced = fill(make_driver("source")), make_driver("replica"), make_driver("unsliced")
     source.delete(KEYS[len(KEYS) // 2], b"l")
     records, store, count = stored(source), replica.store, len(KEYS)
@@ -353,7 +357,9 @@ class PausingPair(Pair):
     st.booleans(),
     st.integers(0, 2),
 )
-def test_pauses_change_no_result(steps: list[tuple[list[Any], str]], watch_first: bool, limit: int) -> None:
+def test_pausing_and_resuming_apply_gives_the_same_results_as_the_model(
+    steps: list[tuple[list[Any], str]], watch_first: bool, limit: int
+) -> None:
     with fast_folder() as directory, pytest.MonkeyPatch.context() as patch:
         patch.setattr(deferred, "MAX_INLINE_KEYS", limit)
         patch.setattr(deferred, "MAX_INLINE_BYTES", limit * 100)

@@ -187,7 +187,7 @@ def test_key_dropped_during_a_compaction_does_not_reappear_after_a_restart(
     driver.crash()
 
 
-def test_the_backend_commits_after_consecutive_steps_have_dropped_keys(make_driver: Callable[..., Driver]) -> None:
+def test_the_backend_commits_after_consecutive_replication_steps_drop_keys(make_driver: Callable[..., Driver]) -> None:
     """A member that catches up applies several steps before compaction runs again."""
     source, driver = make_driver("source"), make_driver("driver")
     source.put(b"a")

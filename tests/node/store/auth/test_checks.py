@@ -193,7 +193,7 @@ def test_every_non_internal_command_requires_a_user(guarded: Driver) -> None:
 
 
 @pytest.mark.parametrize("may", [True, False])
-def test_the_caller_of_a_request_is_kept_during_a_pause(guarded: Driver, may: bool) -> None:
+def test_a_request_keeps_its_user_when_apply_pauses_and_resumes(guarded: Driver, may: bool) -> None:
     store, many = guarded.store, [b"a%05d" % number for number in range(2 * SLICE_KEYS)]
     for prefix in (b"", b"n"):
         guarded.apply(AsUser("root"), *[Put(key=prefix + key) for key in many])
@@ -209,7 +209,7 @@ def test_the_caller_of_a_request_is_kept_during_a_pause(guarded: Driver, may: bo
 
 
 @pytest.mark.parametrize("forbidden", [None, 0, SLICE_KEYS - 1])
-def test_the_authorization_of_a_large_transaction_pauses(guarded: Driver, forbidden: int | None) -> None:
+def test_a_large_transaction_is_authorized_incrementally(guarded: Driver, forbidden: int | None) -> None:
     store = guarded.store
     nested = [nested_txn(Op(request_put=Put(key=b"n" if at == forbidden else b"a"))) for at in range(SLICE_KEYS)]
     # The nested transactions are in the branch that does not run, so only their authorization can pause.
@@ -224,7 +224,9 @@ def test_the_authorization_of_a_large_transaction_pauses(guarded: Driver, forbid
 
 
 @pytest.mark.parametrize("shape", ["flat", "large lease", "nested"])
-def test_the_checks_of_a_large_transaction_pause_before_its_last_operation_fails(guarded: Driver, shape: str) -> None:
+def test_incremental_checks_of_a_large_transaction_detect_an_invalid_last_operation(
+    guarded: Driver, shape: str
+) -> None:
     store, keys = guarded.store, [b"a%05d" % number for number in range(SLICE_KEYS)]
     guarded.apply(AsUser("root"), rpc_pb2.LeaseGrantRequest(ID=77, TTL=60), *[Put(key=key, lease=77) for key in keys])
     puts = [Op(request_put=Put(key=key)) for key in keys]

@@ -123,7 +123,7 @@ def test_d21_a_migration_survives_writes_and_interruptions(
     assert (driver.store.backend.has_checksums, driver.store.backend.damage, digest(driver)) == (True, None, before)
 
 
-def test_d22_the_progress_of_a_purge_changes_no_part_of_the_digest(make_driver: MakeDriver) -> None:
+def test_d22_compaction_progress_causes_no_digest_mismatch(make_driver: MakeDriver) -> None:
     fast, slow = fill(make_driver("fast")), fill(make_driver("slow"))
     for driver in (fast, slow):
         driver.delete(b"k1", b"k3")
@@ -187,7 +187,7 @@ def test_d22_digest_is_computed_at_exactly_the_requested_index(make_driver: Make
     assert ahead.store.request_digest(1).result(30) is None
 
 
-def test_the_error_of_a_read_does_not_keep_the_damaged_file_open(driver: Driver) -> None:
+def test_a_retained_read_exception_does_not_keep_the_damaged_file_open(driver: Driver) -> None:
     backend, rid = fill(driver).store.backend, record_id(300)
     record, damaged_file = backend.reader.read(rid), weakref.ref(backend.database)
     assert replace_bytes(driver.path / "data.mdb", record, bytes(len(record)))

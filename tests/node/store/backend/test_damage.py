@@ -53,7 +53,7 @@ def corrupt(driver: Driver, key: bytes, table: bytes = b"revisions", lose: bool 
 
 
 @pytest.mark.parametrize(("rid", "lose"), [(BALANCE, False), (TOMBSTONE, True)])
-def test_d19_no_route_returns_a_changed_record_or_skips_a_lost_one(make_filled, tmp_path, rid, lose):
+def test_d19_every_read_path_detects_a_corrupted_or_missing_record(make_filled, tmp_path, rid, lose):
     driver = make_filled()
     corrupt(driver, rid, lose=lose)
     backend = driver.store.backend
@@ -85,7 +85,7 @@ def test_d19_no_route_returns_a_changed_record_or_skips_a_lost_one(make_filled, 
         (b"checksums", b"\0"),
     ],
 )
-def test_d19_damage_outside_the_records_is_found_and_never_adopted(make_filled, table, key, lose):
+def test_d19_damage_in_auxiliary_tables_is_detected_by_scrub_open_and_rewrite(make_filled, table, key, lose):
     driver = make_filled()
     corrupt(driver, key, table, lose)
     find_damage(driver.store.backend)
@@ -97,7 +97,7 @@ def test_d19_damage_outside_the_records_is_found_and_never_adopted(make_filled, 
     assert table != b"meta" or read_last_commit(driver.path) is None
 
 
-def test_d29_a_defragmentation_finds_a_damaged_lease_and_the_next_writes_it_from_memory(make_filled):
+def test_d29_defragmentation_detects_a_damaged_lease_and_a_retry_repairs_it_from_memory(make_filled):
     driver = make_filled()
     original = corrupt(driver, (1).to_bytes(8), b"leases")
     with pytest.raises(StoreDamaged, match="leases"):
@@ -107,7 +107,7 @@ def test_d29_a_defragmentation_finds_a_damaged_lease_and_the_next_writes_it_from
         assert reopened.store.backend.contents.load_leases() == [((1).to_bytes(8), original)]
 
 
-def test_d20_nothing_builds_on_a_stale_meta_page(make_filled):
+def test_d20_a_stale_meta_page_fails_snapshots_and_commits(make_filled):
     driver = make_filled()
     backend, older = driver.store.backend, (driver.path / "data.mdb").read_bytes()
     driver.put(b"lost")
@@ -141,7 +141,7 @@ def test_d24_a_failed_commit_checks_the_file_in_its_renamed_directory(make_fille
     )
 
 
-def test_d23_a_damaged_list_is_computed_again(make_filled, make_driver):
+def test_d23_a_damaged_checksum_list_is_recomputed(make_filled, make_driver):
     driver = make_filled()
     corrupt(driver, BALANCE, b"checksums")
     driver.crash()
@@ -152,7 +152,7 @@ def test_d23_a_damaged_list_is_computed_again(make_filled, make_driver):
     assert make_driver().store.backend.damage is None
 
 
-def test_d23_a_damaged_peer_supplies_its_intact_records_without_an_index(make_filled, make_driver):
+def test_d23_a_damaged_peer_can_supply_its_intact_records_for_a_repair(make_filled, make_driver):
     first, second = make_filled("first"), make_filled("second")
     expected = first.hash()
     for driver, rid in ((first, BALANCE), (second, TOMBSTONE)):

@@ -57,7 +57,7 @@ def test_the_page_reader_agrees_with_lmdb_and_finds_no_defect_in_an_intact_file(
 
 
 @pytest.mark.parametrize(("version", "is_last_page"), [(0, False), (100, False), (199, True)])
-def test_d28_a_compaction_heals_a_zeroed_page_without_changing_its_tree(history, version, is_last_page):
+def test_d28_a_zeroed_history_page_is_repaired_by_a_compaction_and_a_rewrite(history, version, is_last_page):
     backend, file = history.store.backend, history.path / "data.mdb"
     zero_page(file, page_of(file, b"version %d." % version))
     find_damage(backend)
@@ -89,7 +89,7 @@ def test_d28_a_damaged_value_in_an_intact_tree_does_not_keep_compactions_from_fr
     assert backend.size_in_use_bytes < before / 2
 
 
-def test_d28_a_flipped_length_is_not_copied(make_driver):
+def test_d28_a_corrupted_length_field_causes_no_large_allocation(make_driver):
     driver, flipped = make_driver(value_cache_bytes=0), 16 << 20
     driver.store.backend.store_checksums()
     for _ in range(20):
@@ -128,7 +128,7 @@ def test_d24_a_read_error_is_damage_until_the_page_verifies_again(history, is_ca
     assert (backend.damage, history.hash()) == (None, expected)
 
 
-def test_d29_memory_supplies_current_values_and_tombstones_and_names_the_other_keys(history):
+def test_d29_current_records_are_repaired_from_memory_and_the_rest_are_reported_by_key(history):
     backend, file = history.store.backend, history.path / "data.mdb"
     history.put(b"deleted\n", b"value")
     history.delete(b"deleted\n")
@@ -141,7 +141,7 @@ def test_d29_memory_supplies_current_values_and_tombstones_and_names_the_other_k
 
 
 @pytest.mark.parametrize("is_table_readable", [True, False])
-def test_d29_a_zeroed_sum_does_not_make_a_repair_drop_the_users(history, is_table_readable):
+def test_d29_a_zeroed_table_checksum_does_not_cause_a_repair_to_drop_users(history, is_table_readable):
     history.apply(auth.add_user("alice"))
     history.commit()
     root, file = history.store.backend.checksums.root(), history.path / "data.mdb"
@@ -160,7 +160,7 @@ def test_d29_a_zeroed_sum_does_not_make_a_repair_drop_the_users(history, is_tabl
 
 
 @pytest.mark.parametrize("damage", [{b"3": b"flipped"}, {b"3": None, b"4": None}, {b"3": None, b"x": b"v"}])
-def test_d29_items_are_corrected_from_a_peer_at_another_index(damage):
+def test_d29_damaged_leases_are_repaired_from_a_peer_at_a_different_applied_index(damage):
     table, checksums = b"leases", Checksums()
     original = {b"%d" % number: b"v" for number in range(10)}
     checksums.update(table, original.items())

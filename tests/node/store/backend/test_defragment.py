@@ -150,7 +150,7 @@ def test_the_file_shrinks_and_keeps_its_contents_and_format_version(sparse: Driv
         assert again.store.backend.contents.version == FIRST_VERSION
 
 
-def test_a_paused_entry_and_quotas_survive_repeated_defragmentations(sparse: Driver) -> None:
+def test_a_partly_applied_entry_and_quotas_survive_repeated_defragmentations(sparse: Driver) -> None:
     store = sparse.store
     sparse.set_quota(b"0/", max_keys=1)
     sparse.commit()
@@ -227,7 +227,7 @@ def test_memory_does_not_grow_with_the_database(root: Path) -> None:
 # -- readers of the original -----------------------------------------------------------------------------------------
 
 
-def test_a_snapshot_transfer_finishes_on_the_original_which_is_released_afterwards(sparse: Driver) -> None:
+def test_the_old_database_file_is_kept_until_a_snapshot_transfer_finishes(sparse: Driver) -> None:
     expected = stream(open_source(sparse.store))
     source = open_source(sparse.store)
     first = source.read(100)
@@ -246,7 +246,7 @@ def test_a_snapshot_transfer_finishes_on_the_original_which_is_released_afterwar
         assert os.fstat(original.fileno()).st_size <= 2 * defragment.RELEASE_STEP_BYTES
 
 
-def test_a_reader_that_has_not_begun_its_transaction_keeps_the_original(sparse: Driver) -> None:
+def test_the_old_database_file_is_kept_for_a_reader_that_has_not_begun_its_transaction(sparse: Driver) -> None:
     expected = contents(sparse.store)[b"revisions"]
     database = sparse.store.backend.database
     task = start(sparse)

@@ -12,7 +12,7 @@ MIB = 1 << 20
 
 
 @pytest.mark.long
-def test_an_entry_of_an_earlier_release_that_copies_over_a_gibibyte_is_committed(make_driver):
+def test_an_entry_that_grows_the_database_by_over_a_gibibyte_is_committed(make_driver):
     driver = make_driver(quota_backend_bytes=MIB)
     driver.put(b"k", bytes(MIB))
     driver.apply(*[PutRequest(key=b"k", ignore_value=True)] * 1030)

@@ -35,7 +35,9 @@ def driver(tmp_path: Path, volume: FixedVolume) -> Iterator[Driver]:
     made.close()
 
 
-def test_d25_a_commit_waits_for_space_and_then_takes_the_entries_that_fit(driver: Driver, volume: FixedVolume) -> None:
+def test_d25_a_commit_waits_for_free_space_and_then_writes_only_the_entries_that_fit(
+    driver: Driver, volume: FixedVolume
+) -> None:
     backend, volume.free_bytes = driver.store.backend, 1 << 20
     for key in (b"a", b"b", b"c"):
         driver.put(key, bytes(1 << 20))

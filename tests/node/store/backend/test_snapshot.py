@@ -296,7 +296,7 @@ def test_received_snapshot_is_synced_after_its_last_transaction(tmp_path: Path, 
 
 
 @pytest.mark.parametrize("operation", ["_commit", "_sync"])
-def test_the_next_batch_and_closing_wait_for_the_disk(
+def test_the_snapshot_receiver_waits_for_pending_disk_io_before_writing_or_closing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, operation: str
 ) -> None:
     made, may_finish = sink(tmp_path), threading.Semaphore(0)
@@ -628,7 +628,7 @@ def test_watch_catch_up_in_progress_survives_a_snapshot_installation(tmp_path: P
     assert [event.kv.mod_revision for one in all_responses(hub) for event in one.events] == list(range(2, 62))
 
 
-def test_a_watcher_behind_the_snapshots_compaction_is_cancelled_as_compacted(tmp_path: Path) -> None:
+def test_a_watch_is_cancelled_if_an_installed_snapshot_has_compacted_its_revision(tmp_path: Path) -> None:
     folder, _ = old_and_new(tmp_path)
     newer = Store.open(tmp_path / "newer", start_thread=False)
     for number in range(60):

@@ -17,7 +17,7 @@ def backend(tmp_path, monkeypatch):
         assert opened.damage is None
 
 
-def test_concurrent_writes_deletes_and_shrinking_values_are_no_damage(backend, tmp_path):
+def test_concurrent_writes_and_deletes_are_not_reported_as_damage(backend, tmp_path):
     rng = random.Random(0)
 
     def commit_sometimes():

@@ -49,7 +49,7 @@ def test_unread_values_do_not_grow_the_cache(driver) -> None:
 
 
 @pytest.mark.parametrize("limit_bytes", [16 << 20, 128 << 20])
-def test_small_records_grow_a_full_cache_without_a_miss(limit_bytes) -> None:
+def test_writing_small_records_grows_a_full_cache_without_requiring_a_miss(limit_bytes) -> None:
     cache, record = ValueCache(limit_bytes), bytes(SMALL_RECORD_BYTES)
     for _ in range(2 * INITIAL_CAPACITY_BYTES // SMALL_RECORD_BYTES):
         cache.written(entry := Entry(b"deleted", 2, 0, 2, 1), record)
@@ -70,7 +70,7 @@ def test_full_cache_admits_keys_on_their_second_read(make_driver) -> None:
         assert driver.store.metrics()["cache_bytes"] <= INITIAL_CAPACITY_BYTES
 
 
-def test_reads_evict_nothing_and_add_a_bounded_excess_until_the_cache_is_trimmed(make_driver) -> None:
+def test_reads_evict_nothing_and_exceed_the_cache_capacity_by_a_bounded_amount(make_driver) -> None:
     driver = write_all(make_driver(value_cache_bytes=INITIAL_CAPACITY_BYTES))
     before = set(cached(driver))
     for key in KEYS[:50] * 2:
@@ -135,7 +135,7 @@ def test_value_overwritten_during_a_read_is_not_cached(driver) -> None:
     assert not driver.range(KEYS[1]).kvs
 
 
-def test_batched_reads_return_their_start_revision_in_bounded_parts(driver) -> None:
+def test_batched_reads_ignore_later_writes_and_return_results_in_bounded_chunks(driver) -> None:
     store, asked = write_all(driver).store, [*KEYS[:40], KEYS[0]]
     expected = [(store.revision, 1, key, key + VALUE) for key in asked]
     entries = [store.start_one_of_many(Get(key=key)) for key in asked]

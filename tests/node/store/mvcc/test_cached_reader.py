@@ -63,7 +63,7 @@ def test_event_loop_and_worker_both_match_the_model(tmp_path, seed) -> None:
 
 
 @pytest.mark.parametrize(("keys", "value_bytes"), [(INLINE_KEYS // 2, 1), (1, INLINE_BYTES // 2)])
-def test_ranges_of_a_transaction_share_one_allowance(driver, keys, value_bytes) -> None:
+def test_all_ranges_of_a_transaction_share_one_limit_for_cached_reads(driver, keys, value_bytes) -> None:
     driver.apply(*(Put(key=b"k%d" % number, value=bytes(value_bytes)) for number in range(keys)))
     op = {"request_range": Get(key=b"k", range_end=b"l")}
     assert driver.store.cached_txn(Txn(success=[op])) is not None
@@ -80,7 +80,7 @@ def test_only_the_most_recently_read_past_records_stay_in_memory(make_driver) ->
     assert [revision for revision, read in started.items() if isinstance(read, bytes)] == revisions[-8:]
 
 
-def test_reads_from_memory_do_not_see_a_paused_revision(driver) -> None:
+def test_cached_reads_do_not_see_a_partly_applied_revision(driver) -> None:
     store, key = driver.store, b"k0000"
     driver.grant(LEASE)
     driver.apply(*(Put(key=b"k%04d" % number, value=b"v", lease=LEASE) for number in range(2 * SLICE_KEYS)))

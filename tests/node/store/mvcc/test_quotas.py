@@ -86,7 +86,7 @@ def test_a_key_counts_toward_every_enclosing_prefix(store: Driver) -> None:
     assert store.quota_usage() == {b"/t/": (3, 18)}
 
 
-def test_a_transaction_gets_credit_for_each_deleted_key_once_and_only_under_the_prefix(store: Driver) -> None:
+def test_overlapping_deletes_in_a_transaction_free_quota_only_once_per_key(store: Driver) -> None:
     store.apply(Put(key=b"a"), Put(key=b"b1"), Put(key=b"c"))
     store.set_quota(b"b", max_keys=1)
     deletions = (delete(b"a", b"b2"), delete(b"b1"), delete(b"b0", b"b3"), delete(b"c", b"d"))
@@ -142,7 +142,7 @@ def pauses(store: Driver, request: Any) -> Iterator[None]:
         store.store.resume()
 
 
-def test_a_new_quota_pauses_while_it_counts_existing_keys_and_a_changed_one_keeps_its_usage(store: Driver) -> None:
+def test_existing_keys_are_counted_incrementally_and_only_when_a_quota_is_created(store: Driver) -> None:
     keys = 8 * SLICE_KEYS + 1
     store.apply(*(Put(key=b"k%05d" % number, value=b"v") for number in range(keys)), Put(key=b"l"))
     during = [store.quota_usage() for _ in pauses(store, admin_pb2.Quota(prefix=b"k", max_keys=1))]
@@ -155,7 +155,7 @@ def test_a_new_quota_pauses_while_it_counts_existing_keys_and_a_changed_one_keep
     reopened.close()
 
 
-def test_a_transaction_pauses_while_it_adds_up_the_keys_that_it_would_delete(store: Driver) -> None:
+def test_the_quota_check_counts_the_deletions_of_a_transaction_incrementally(store: Driver) -> None:
     keys = 3 * SLICE_KEYS + 10
     store.apply(*(Put(key=b"k%04d" % number) for number in range(keys)))
     store.set_quota(b"k", max_bytes=5 * keys)
@@ -165,7 +165,7 @@ def test_a_transaction_pauses_while_it_adds_up_the_keys_that_it_would_delete(sto
     assert store.quota_usage() == {b"k": (1, 5 * keys)}
 
 
-def test_the_check_of_a_transaction_with_many_nested_operations_pauses(store: Driver) -> None:
+def test_the_quota_check_of_a_large_nested_transaction_runs_incrementally(store: Driver) -> None:
     store.set_quota(b"k", max_keys=1)
     puts = [Op(request_txn=txn(*[put(b"k%02d/%02d" % (i, j)) for j in range(25)])) for i in range(40)]
     deletions = [Op(request_txn=txn(*[delete(b"x%02d/%02d" % (i, j)) for j in range(25)])) for i in range(40)]
@@ -197,7 +197,7 @@ def test_invalid_and_surplus_quotas_are_rejected(store: Driver) -> None:
     assert accepted(store.set_quota(b"7/", max_keys=2))
 
 
-def test_only_a_backend_that_has_had_quotas_has_their_format_version(store: Driver) -> None:
+def test_the_backend_format_version_is_raised_only_when_a_quota_is_set(store: Driver) -> None:
     store.put(b"a")
     store.apply(admin_pb2.DeleteQuotaRequest(prefix=b"a"))
     store.commit()

@@ -480,7 +480,7 @@ def test_compaction_keeps_the_history_that_a_running_catch_up_needs(watching: Wa
 
 
 @pytest.mark.parametrize("old_value", [b"old", b""])
-def test_prev_kv_of_a_key_that_changes_twice_in_a_revision_precedes_the_revision(watching, stream, old_value):
+def test_a_key_changed_twice_in_one_revision_reports_prev_kv_from_before_that_revision(watching, stream, old_value):
     watching.put(b"a" if old_value else b"other", old_value)
     create(stream, b"a", prev_kv=True)
     changes = [{"request_put": {"key": b"a", "value": b"new"}}, {"request_delete_range": {"key": b"a"}}]

@@ -65,7 +65,7 @@ def forget_requests(world):
     ],
     ids=["unchanged", "identity added", "credentials changed", "without a restore"],
 )
-def test_a_repeated_request_stalls_and_adopt_keeps_the_newer_data(first, again):
+def test_a_repeated_bootstrap_request_stalls_until_the_existing_cluster_is_adopted(first, again):
     world = running(first)
     restores = world.backups.tries
     old = reapply(world, again)
@@ -87,7 +87,7 @@ def test_a_previously_ignored_restore_request_runs_when_the_cluster_is_recreated
     assert world.status["identity"]["origin"] == "s3://backups/monday.db"
 
 
-def test_supersede_restores_again_but_only_once():
+def test_bootstrap_identity_supersede_repeats_a_restore_only_once():
     world = running(manifest())
     first = world.status["clusterID"]
     reapply(world, manifest(f"Supersede {first}"))
@@ -98,7 +98,7 @@ def test_supersede_restores_again_but_only_once():
     assert f"belongs to cluster {second}" in stall_message(world)
 
 
-def test_the_request_is_remembered_after_a_recovery_and_the_deletion_of_the_older_claims():
+def test_a_repeated_bootstrap_request_is_detected_after_recovery_and_claim_deletion():
     world = running(manifest())
     first = world.status["clusterID"]
     restore_in_place(world)
@@ -109,7 +109,7 @@ def test_the_request_is_remembered_after_a_recovery_and_the_deletion_of_the_olde
     assert f"Adopt {second}" in stall_message(world)
 
 
-def test_a_stale_adopt_does_not_bring_back_a_replaced_cluster():
+def test_a_stale_adopt_request_does_not_revive_a_replaced_cluster():
     world = running(manifest("", ""))
     first = world.status["clusterID"]
     adopt = manifest(f"Adopt {first}", "")
@@ -142,7 +142,7 @@ def test_a_cluster_restored_and_recovered_by_an_older_operator_is_recorded_after
     assert "came from this same request" in stall_message(world)
 
 
-def test_claims_of_an_older_operator_that_superseded_a_cluster_are_treated_as_a_repeat():
+def test_a_possibly_repeated_request_stalls_if_an_older_operator_did_not_record_it():
     world = running(manifest("", ""))
     reapply(world, manifest())
     world.settle()

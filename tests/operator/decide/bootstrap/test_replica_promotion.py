@@ -51,7 +51,7 @@ def template(world):
 
 
 @pytest.mark.parametrize("cutover", [False, True])
-def test_the_status_names_promote_when_the_source_is_unreachable(world, cutover):
+def test_the_status_suggests_promotion_when_the_source_is_unreachable(world, cutover):
     world.move.silent_seconds = 60
     world.apply(replica(cutover=cutover))
     run(world, passes=1)
@@ -79,7 +79,7 @@ def test_a_refused_promotion_stalls_with_the_cause(world):
     assert stalled["reason"] == "PromotionFailed" and "the replica has diverged" in stalled["message"]
 
 
-def test_promote_left_in_a_manifest_never_copies_a_live_source():
+def test_a_new_cluster_with_promote_already_set_fails_without_replicating():
     world = World(replica(promote=True))
     assert run(world, passes=30) == "PromotionFailed"
     assert world.move.phase is FollowPhase.NONE
@@ -96,7 +96,7 @@ def test_a_promotion_keeps_the_pod_that_is_loading_a_snapshot(world):
     assert run(world) == "Done"
 
 
-def test_a_cutover_without_proof_waits_and_asks_for_source_is_closed(world):
+def test_a_cutover_waits_for_the_user_to_confirm_that_the_source_is_closed(world):
     world.apply(replica(cutover=True))
     assert run(world) == "TakingOver"
     assert "set spec.bootstrap.follow.sourceIsClosed to true" in world.status["message"]

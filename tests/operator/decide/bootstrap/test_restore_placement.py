@@ -59,7 +59,7 @@ def test_a_new_cluster_restores_on_the_host_of_the_backup():
     assert world.status["identity"]["origin"] == "backups:demo.db"
 
 
-def test_back_to_restores_on_the_host_of_the_backup():
+def test_a_restore_in_place_runs_on_the_host_of_the_backup():
     world = LocalBackupWorld(sample(3))
     world.settle()
     world.apply({**sample(3), "recovery": {"clusterID": world.status["clusterID"], "backTo": ON_CLAIM}})
@@ -85,7 +85,7 @@ def test_a_mistyped_claim_can_be_corrected():
 
 
 @pytest.mark.parametrize("passes", range(8, 14))
-def test_a_restore_that_is_withdrawn_early_leaves_no_false_origin(passes):
+def test_a_cancelled_restore_reports_a_backup_origin_only_if_data_was_restored(passes):
     world = LocalBackupWorld(restoring(ON_CLAIM))
     world.run(passes)
     world.apply(sample(3))
@@ -132,7 +132,7 @@ def test_a_restore_can_be_withdrawn_while_its_first_member_changes(passes):
     world.check_settled()
 
 
-def test_a_first_member_that_was_restored_unnoticed_is_not_replaced():
+def test_the_first_member_is_kept_if_its_restore_finished_before_the_operator_noticed():
     world = LocalBackupWorld(restoring(MISSING), "n3")
     world.run(40)
     (pod,) = [one for one in world.of(PODS) if one["spec"].get("initContainers")]
@@ -160,7 +160,7 @@ class ImmediateBindingWorld(LocalBackupWorld):
         return super()._unschedulable_reason(pod, node)
 
 
-def test_a_disk_that_binds_immediately_to_another_host_is_passed_over():
+def test_a_restore_skips_disks_that_bind_to_a_host_without_the_backup():
     ImmediateBindingWorld("n3", ["n1", "n2", "n3"]).check_restored()
 
 
@@ -171,7 +171,7 @@ def test_placement_attempts_are_limited_and_the_volume_conflict_is_reported():
     assert world.status["identity"]["nextNumber"] == 4
 
 
-def test_a_first_member_that_fits_is_kept_while_its_host_is_cordoned():
+def test_the_first_member_on_the_backup_host_is_kept_while_that_host_is_cordoned():
     world = LocalBackupWorld(restoring(MISSING), "n1")
     world.run(40)
     world.cordon("n1")

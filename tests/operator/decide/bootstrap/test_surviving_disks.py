@@ -193,7 +193,7 @@ def test_tls_and_authentication_stay_required_after_the_secrets_are_lost():
     assert world.accounts.passwords["root"] != password
 
 
-def test_assumed_settings_come_from_the_operator_and_are_reported_until_they_are_set():
+def test_an_adopted_cluster_uses_operator_defaults_and_reports_them_until_the_spec_sets_them():
     world = recreated(settled(3))
     confirm(world)
     assert UNREGISTERED_IMAGE not in json.dumps(world.of(INSPECTIONS))

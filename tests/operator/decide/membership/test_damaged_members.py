@@ -30,7 +30,7 @@ def _warnings(world: World) -> list[str]:
     return [event["reason"] for event in world.events if event["type"] == "Warning"]
 
 
-def test_each_finding_has_a_condition_and_one_event() -> None:
+def test_each_integrity_problem_sets_a_condition_and_emits_one_event() -> None:
     world = settled(3)
     for report, condition, reason in (
         (DAMAGED, "DataIntact", "DataDamaged"),
@@ -86,7 +86,9 @@ def test_damage_during_a_replacement_keeps_the_old_disk(monkeypatch: pytest.Monk
         run(world, 3)
 
 
-def test_members_that_repair_before_they_start_are_reported_and_are_no_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_members_in_startup_repair_are_reported_and_do_not_count_toward_the_quorum(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def describe(*_: object) -> NodeView:
         report = _integrity(admin_pb2.Integrity(damage="a page is zeroed", repeated_damage=True))
         return NodeView(NodePhase(admin_pb2.PHASE_UNSPECIFIED), 0, "", integrity=report)
@@ -125,7 +127,7 @@ def test_a_shared_remedy_is_reported_once() -> None:
     assert world.condition("DataIntact")["message"] == expected
 
 
-def test_a_restore_in_place_names_the_procedure_that_needs_no_final_backup() -> None:
+def test_a_failed_final_backup_of_damaged_data_suggests_a_bootstrap_restore() -> None:
     world = settled(3)
     for member in world.running().values():
         member.integrity = replace(DAMAGED, repair_error="no intact copy")
@@ -135,12 +137,12 @@ def test_a_restore_in_place_names_the_procedure_that_needs_no_final_backup() -> 
     assert "final backup failed" in world.status["message"] and "spec.bootstrap.restore" in world.status["message"]
 
 
-def test_the_status_text_calls_a_rewind_a_restore_in_place() -> None:
+def test_the_rewind_operation_is_displayed_as_restore_in_place() -> None:
     (line,) = _operation({"currentOperation": {"type": "Rewind"}}, datetime.now(UTC))
     assert line.endswith(": restore in place")
 
 
-def test_damage_does_not_read_as_the_failure_of_an_action() -> None:
+def test_the_status_message_separates_member_damage_from_the_current_action() -> None:
     summary = DecisionSummary("NoteConfiguration", "recording on the claim of demo-6", "demo-6")
     text = _with_member_cause(summary, [{"name": "demo-6", "message": "a segment is damaged"}])
     assert text == "recording on the claim of demo-6; demo-6: a segment is damaged"

@@ -58,7 +58,7 @@ def disputed() -> World:
 
 
 @pytest.mark.parametrize("change", [scale_in, change_storage_class, lose_log_buffer, stay_absent, delete_claim])
-def test_j19_no_member_is_removed_until_a_person_has_chosen(change: Callable[[World], None]) -> None:
+def test_j19_no_member_is_removed_until_the_user_resolves_the_dispute(change: Callable[[World], None]) -> None:
     world = disputed()
     disk = world.running()[3]
     change(world)
@@ -83,7 +83,7 @@ def test_j19_no_member_is_removed_until_a_person_has_chosen(change: Callable[[Wo
         ({"demo-1"}, lose_log_buffer, False),
     ],
 )
-def test_j19_the_chosen_data_stays_until_it_is_copied(
+def test_j19_the_only_member_with_the_chosen_data_is_not_removed(
     monkeypatch: pytest.MonkeyPatch, kept: set[str], change: Callable[[World], None], stays: bool
 ) -> None:
     world = settled(3)
@@ -94,7 +94,7 @@ def test_j19_the_chosen_data_stays_until_it_is_copied(
     assert (3 in members(world)) == stays
 
 
-def test_j19_members_of_0_4_0_are_removed_only_if_named() -> None:
+def test_j19_diverged_0_4_0_members_are_removed_only_if_listed_for_replacement() -> None:
     world = settled(3)
     world.running()[1].integrity = Integrity(divergence="the digests differ")
     member_id = world.running()[3].identity.member_id
@@ -107,7 +107,9 @@ def test_j19_members_of_0_4_0_are_removed_only_if_named() -> None:
 
 
 @pytest.mark.parametrize("kept", [set(), {"demo-3"}])
-def test_a_recovery_is_not_offered_as_if_all_disks_agreed(monkeypatch: pytest.MonkeyPatch, kept: set[str]) -> None:
+def test_recovery_advice_warns_that_members_hold_different_data(
+    monkeypatch: pytest.MonkeyPatch, kept: set[str]
+) -> None:
     world = settled(3)
     dispute = Dispute("5d1c09be", frozenset({"demo-1", "demo-2", "demo-3"}), frozenset(kept))
     monkeypatch.setattr(FakeMembers, "_dispute", lambda _: dispute)
@@ -119,7 +121,7 @@ def test_a_recovery_is_not_offered_as_if_all_disks_agreed(monkeypatch: pytest.Mo
 
 @pytest.mark.parametrize("code", [constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT])
 @pytest.mark.parametrize("kept", [set(), {"demo-3"}])
-def test_j19_the_last_resort_names_the_dispute_while_all_members_are_down(
+def test_j19_the_remedy_warns_of_diverged_data_while_all_members_are_down(
     monkeypatch: pytest.MonkeyPatch, kept: set[str], code: int
 ) -> None:
     world = settled(3)
@@ -135,7 +137,7 @@ def test_j19_the_last_resort_names_the_dispute_while_all_members_are_down(
     assert world.condition("DataConsistent")["status"] == "False"
 
 
-def test_j19_a_dispute_that_the_leader_has_forgotten_lasts_until_the_absent_member_is_named() -> None:
+def test_j19_a_dispute_stays_open_until_the_absent_member_is_listed_for_replacement() -> None:
     world = running(3, "0.4.0")
     disk = world.running()[3]
     disk.diverged = True
@@ -148,7 +150,9 @@ def test_j19_a_dispute_that_the_leader_has_forgotten_lasts_until_the_absent_memb
     assert members(world) == [1, 2, 4] and "dispute" not in world.status
 
 
-def test_j19_a_member_that_missed_the_dispute_does_not_end_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_j19_a_report_from_a_member_unaware_of_the_dispute_does_not_clear_the_status(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     world = disputed()
     run(world, 6)
     world.refusals |= {claim_uid(world, number): (137, "killed") for number in (2, 3)}
@@ -161,7 +165,7 @@ def test_j19_a_member_that_missed_the_dispute_does_not_end_it(monkeypatch: pytes
 
 
 @pytest.mark.parametrize("version", ["0.4.0", "0.5.0"])
-def test_j19_a_dispute_survives_the_resource_while_all_members_are_down(version: str) -> None:
+def test_j19_a_dispute_survives_recreation_of_the_resource_while_all_members_are_down(version: str) -> None:
     world = running(3, version)
     user = AdvisedUser(world)
     user.commit("diverge", 3)

@@ -159,7 +159,9 @@ def test_a_recovery_does_not_delete_the_buffer_of_the_crashed_member_that_it_nam
 @pytest.mark.parametrize(
     ("voters", "lost", "subject"), [(1, (1,), "first member, demo-1, was"), (3, (2, 3), "voters demo-2, demo-3 were")]
 )
-def test_a_loss_before_the_cluster_has_opened_stalls(voters: int, lost: tuple[int, ...], subject: str) -> None:
+def test_losing_a_member_during_bootstrap_is_reported_as_bootstrap_failed(
+    voters: int, lost: tuple[int, ...], subject: str
+) -> None:
     world = World({**sample(3), "logBuffer": MEMORY})
     loop = world.operator()
     while not any(raft.leader and len(raft_voters(raft)) == voters for raft in world.clusters.values()):

@@ -56,7 +56,7 @@ def test_a_member_keeps_running_while_a_node_is_requested_for_it(buffer: str, sp
 
 
 @pytest.mark.parametrize("buffer", ["pmem", "claim"])
-def test_a_drained_member_that_is_tied_to_its_buffer_requests_a_node_in_the_zone_of_its_disk(buffer: str) -> None:
+def test_a_node_is_requested_in_the_disk_zone_of_a_member_evicted_by_a_drain(buffer: str) -> None:
     world = without_spare_hosts(settled_on(buffer))
     volume = world.get(PERSISTENT_VOLUMES, world.claim_of(world.pod_of(2))["spec"]["volumeName"])
     term = {"matchExpressions": [{"key": LABEL_ZONE, "operator": "In", "values": ["zone-b"]}]}
@@ -90,7 +90,7 @@ def test_a_restarted_operator_deletes_a_request_that_is_not_needed(change: Objec
     assert not world.of(NODE_REQUESTS)
 
 
-def test_a_quota_that_rejects_the_request_does_not_prevent_a_move() -> None:
+def test_a_member_moves_even_if_a_resource_quota_rejects_its_node_request_pod() -> None:
     world = settled(3)
     world.refused[f"create Pod {NAME}-2-node-request"] = KubeError(403, "Forbidden", "exceeded quota")
     edit(world, scheduling={"leaveHosts": [HOME]})

@@ -269,7 +269,7 @@ def test_j5_a_returning_member_restores_the_quorum_even_if_marked_for_replacemen
 
 
 @pytest.mark.parametrize("word", ["Gone", "Absent"])
-def test_j7_a_manually_started_voter_is_not_stopped_again(word: str) -> None:
+def test_j7_a_manually_started_voter_keeps_running_despite_being_marked_for_replacement(word: str) -> None:
     world = three_hosts()
     loop = world.operator()
     mark_for_replacement_as_0_1_0(world, 2, word)

@@ -94,7 +94,7 @@ def test_m2_recovery_creates_a_new_cluster_from_one_surviving_member() -> None:
     assert not [words for words in world.writes[before:] if "latch" in words], "the request is not repeated"
 
 
-def test_the_status_names_every_unreachable_host_because_a_patch_replaces_the_list() -> None:
+def test_the_status_lists_all_unreachable_hosts_including_those_marked_switched_off() -> None:
     world = without_quorum()
     request_recovery(world, switchedOff=switched_off_hosts(world)[:1])
     loop = world.operator()
@@ -298,7 +298,7 @@ def test_m2_an_impossible_recovery_is_reported_before_any_member_is_stopped(memb
     assert all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS))
 
 
-def test_m2_a_stale_operator_starts_no_old_member_into_the_new_cluster() -> None:
+def test_m2_an_operator_with_stale_state_starts_no_old_member_after_a_recovery() -> None:
     """An operator is suspended before the recovery completes, and resumes afterwards with stale state."""
     start, old = abandoned()
     for passes in range(2, 12):

@@ -141,7 +141,7 @@ def test_m19_no_pod_is_added_until_the_budget_counts_it() -> None:
 
 
 @pytest.mark.parametrize("change", [{"version": "0.5.1"}, {"replicas": 2}])
-def test_a_policy_that_denies_stateful_sets_under_min_available_gets_max_unavailable(change: dict) -> None:
+def test_the_budget_falls_back_to_max_unavailable_if_a_policy_denies_stateful_set_changes(change: dict) -> None:
     world = running()
     world.gatekeeper = True
     world.apply({**world.cluster["spec"], **change, "disruptionBudget": {"singleVoter": "Allow"}})
@@ -155,7 +155,9 @@ def test_a_policy_that_denies_stateful_sets_under_min_available_gets_max_unavail
     assert "minAvailable" in budget["spec"]
 
 
-def test_a_policy_that_denies_the_budget_itself_gets_max_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_budget_falls_back_to_max_unavailable_if_a_policy_denies_min_available(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     world = settled(3)
     merge = world.kube.merge
 
@@ -212,7 +214,7 @@ def test_a_lost_voter_is_replaced_although_the_budget_cannot_block_evictions() -
 
 
 @pytest.mark.parametrize("fault", ["lost buffer", "absent buffer", "deleted claim"])
-def test_m19_a_voter_is_replaced_under_a_policy_that_denies_both_strict_budgets(fault: str) -> None:
+def test_m19_a_voter_is_replaced_even_if_a_policy_denies_budgets_that_block_evictions(fault: str) -> None:
     world = running()
     world.gatekeeper = True
     user = AdvisedUser(world)

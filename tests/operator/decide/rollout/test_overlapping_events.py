@@ -46,7 +46,7 @@ def test_an_edit_waits_for_voters_that_return_after_a_reboot(buffer: str, gracef
 
 
 @pytest.mark.parametrize(("code", "minutes"), [(1, 0), (255, 3)], ids=["fails", "never restarts"])
-def test_an_edit_repairs_voters_that_do_not_start(code: int, minutes: int) -> None:
+def test_a_spec_edit_recreates_the_pods_of_voters_that_fail_to_start(code: int, minutes: int) -> None:
     world = settled_on("disk")
     before = pod_uids(world)
     for number in (1, 2):
@@ -88,7 +88,7 @@ def test_a_voter_is_not_stopped_while_the_quorum_depends_on_a_terminating_voter(
     assert "deletionTimestamp" not in world.pod_of(2)["metadata"]
 
 
-def test_a_resize_in_place_is_suggested_instead_of_the_deletion_of_a_buffer_in_memory() -> None:
+def test_oom_killed_members_with_in_memory_buffers_get_advice_to_resize_in_place() -> None:
     world = settled_on("memory")
     world.out_of_memory = {claim_uid(world, 1), claim_uid(world, 2)}
     edit(world, resources={"limits": {"memory": "4Gi"}})

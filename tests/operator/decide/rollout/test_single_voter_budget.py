@@ -29,7 +29,7 @@ BY_NAME = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": 
         (False, "claim", "Auto", True, False),
     ],
 )
-def test_an_eviction_is_allowed_if_the_data_follows_the_pod(
+def test_the_only_voter_may_be_evicted_if_its_data_can_move_with_the_pod(
     local_disk: bool, buffer: str, policy: str, if_ready: bool, if_crashed: bool
 ) -> None:
     world = World({**sample(1), "logBuffer": BUFFERS[buffer], "disruptionBudget": {"singleVoter": policy}})
@@ -41,7 +41,9 @@ def test_an_eviction_is_allowed_if_the_data_follows_the_pod(
     assert world.may_evict(world.pod_of(1)) == if_crashed
 
 
-def test_a_volume_that_cannot_be_read_is_protected_and_edits_still_roll_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreadable_persistent_volume_object_blocks_evictions_but_not_rollouts(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     world, get = settled(1), FakeKube.get
 
     async def forbidding(self: FakeKube, resource: Resource, namespace: str, name: str) -> Object | None:
@@ -93,7 +95,7 @@ def test_a_local_volume_without_a_host_label_is_protected(source: Object) -> Non
     assert pod_uids(world) == before and not world.may_evict(world.pod_of(1))
 
 
-def test_a_protected_voter_leaves_its_host_by_a_replacement() -> None:
+def test_leave_hosts_replaces_the_only_voter_if_its_disk_is_node_local() -> None:
     world = settled(1, local_disks=True)
     world.cordon(HOSTS[0])
     edit(world, scheduling={"leaveHosts": [HOSTS[0]]})
@@ -148,7 +150,7 @@ def test_a_namespaced_operator_restarts_the_voter_only_on_an_uncordoned_host(nam
     assert pod_uids(world) != before and not world.of(NODE_REQUESTS)
 
 
-def test_an_old_host_check_does_not_allow_a_restart(namespaced: World) -> None:
+def test_an_outdated_cordon_check_does_not_allow_a_restart(namespaced: World) -> None:
     world, before = namespaced, pod_uids(namespaced)
     edit(world, pod={"annotations": {"edit": "1"}})
     for _ in range(5):
@@ -197,7 +199,7 @@ def test_a_drain_that_starts_during_a_restart_does_not_complete(
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
-def test_hibernation_lifts_the_block_only_while_no_pod_exists(replicas: int) -> None:
+def test_a_hibernating_cluster_allows_evictions_only_while_it_has_no_pods(replicas: int) -> None:
     world = settled(replicas, local_disks=True)
     world.stop_time = timedelta(seconds=5)
     loop, (budget,) = world.operator(), world.of(DISRUPTION_BUDGETS)

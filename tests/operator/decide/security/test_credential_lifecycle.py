@@ -132,7 +132,7 @@ def test_credentials_of_deleted_disks_are_not_adopted_while_they_await_garbage_c
 
 
 @pytest.mark.parametrize(("name", "effect"), [(CA_SECRET, "has a new CA"), ("demo-user-shop", "with a new password")])
-def test_a_cluster_at_rest_reports_a_deleted_secret_within_the_poll_interval(world, name, effect):
+def test_an_idle_cluster_reports_a_deleted_secret_within_the_poll_interval(world, name, effect):
     watched = Cache(lambda _: None)
     loop = world.operator(cache=watched)
 
@@ -167,7 +167,7 @@ def test_a_missing_secret_of_a_paused_cluster_causes_no_repeated_writes(world):
 
 
 @pytest.mark.parametrize("deleted", [(CA_SECRET,), (CA_SECRET, CLIENTS)])
-def test_clients_of_a_deleted_ca_work_for_a_week(world, deleted, tmp_path):
+def test_client_certificates_stay_trusted_for_a_week_after_their_ca_is_deleted(world, deleted, tmp_path):
     old = secrets(world)
     for name in deleted:
         del world.objects[SECRETS.plural, name]
@@ -231,7 +231,7 @@ def test_members_must_trust_the_clients_ca_only_with_client_cert_auth(client_cer
     assert "does not include db.example.com" in world.condition("SpecApplied")["message"]
 
 
-def test_a_mismatched_pair_that_is_already_in_use_is_not_ready():
+def test_a_cluster_is_not_ready_if_its_server_and_client_certificates_have_different_cas():
     world = created({**sample(1), "tls": SUPPLIED})
     first, second = (pem.new_ca(name, world.now) for name in ("first", "second"))
     provide_certificate(world, "servers", first, HOSTS)

@@ -101,7 +101,7 @@ def test_a_policy_of_another_owner_is_left_alone():
     assert world.of(NETWORK_POLICIES)[0]["spec"] == {"podSelector": {}}
 
 
-def test_a_role_without_policies_matters_only_to_clusters_that_ask_for_one():
+def test_missing_rbac_for_network_policies_affects_only_clusters_that_enable_them():
     class OldRole(FakeKube):
         async def get(self, resource, namespace, name):
             if resource is NETWORK_POLICIES:

@@ -77,7 +77,7 @@ def test_disabling_authentication_in_the_spec_admits_clients_permanently() -> No
     assert world.condition("AuthEnforced")["reason"] == "AuthNotEnforced"
 
 
-def test_a_replica_cluster_with_older_members_stays_closed() -> None:
+def test_a_replica_cluster_with_auth_stalls_if_its_version_is_too_old() -> None:
     world = World({**sample(1), "version": "0.3.0", "bootstrap": _follow(), "auth": AUTH})
     _run(world)
     assert world.condition("Stalled")["reason"] == "AuthRequiresUpgrade"

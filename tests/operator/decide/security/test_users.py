@@ -64,7 +64,7 @@ def _secret(world: World, name: str = "demo-user-shop") -> Object:
 
 
 @pytest.mark.parametrize("bad", [{"roles": ["typo"]}, {"passwordSecretName": "missing"}, {"clientCertificate": True}])
-def test_a_new_cluster_with_a_bad_entry_opens_with_authentication(bad: Object) -> None:
+def test_a_new_cluster_enables_auth_and_serves_clients_despite_an_invalid_user(bad: Object) -> None:
     world = World({**sample(1), "auth": {"roles": ROLES, "users": [{"name": "bad", **bad}, SHOP]}})
     _run(world)
     assert _is_open(world) and "shop" in world.accounts.users["shop"]
@@ -103,7 +103,7 @@ def test_a_cluster_stays_closed_without_the_root_password(adopted: bool) -> None
 
 
 @pytest.mark.parametrize(("replicas", "adopted"), [(1, True), (3, False)])
-def test_older_members_stay_closed_until_they_are_upgraded(replicas: int, adopted: bool) -> None:
+def test_a_new_0_3_0_cluster_with_auth_rejects_clients_until_it_is_upgraded(replicas: int, adopted: bool) -> None:
     world = World({**sample(replicas), "version": "0.3.0", "auth": AUTH})
     _run(world, 60)
     if adopted:
@@ -115,7 +115,7 @@ def test_older_members_stay_closed_until_they_are_upgraded(replicas: int, adopte
     world.check_settled()
 
 
-def test_older_members_accept_authentication_that_is_added_after_they_have_opened() -> None:
+def test_auth_can_be_enabled_on_a_running_0_3_0_cluster() -> None:
     world = World({**sample(1), "version": "0.3.0", "auth": AUTH})
     _run(world, 30)
     world.apply({**sample(1), "version": "0.3.0"})
@@ -249,7 +249,7 @@ def test_a_user_without_a_password_is_reported_and_does_not_block_scaling(name: 
 
 
 @pytest.mark.parametrize(("name", "opens"), [("shop", True), ("root", False)])
-def test_only_root_needs_a_password_for_restored_data_to_open(name: str, opens: bool) -> None:
+def test_only_a_passwordless_root_user_keeps_a_restored_cluster_from_serving_clients(name: str, opens: bool) -> None:
     world = _restoring(AUTH)
     del world.accounts.passwords[name]
     _run(world, 30)
@@ -294,7 +294,7 @@ def test_a_restored_user_cannot_log_in_while_its_password_secret_is_missing() ->
         ("RoleGrantPermission", {"roles": [{"name": "shop", "permissions": [{"prefix": "shop/", "access": "Read"}]}]}),
     ],
 )
-def test_restored_data_stays_closed_while_a_revocation_fails(
+def test_a_restored_cluster_rejects_clients_until_old_credentials_are_revoked(
     rpc: str, change: Object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = _restoring({**AUTH, **change, "rootPasswordSecretName": "mine"})

@@ -146,7 +146,7 @@ def test_a_mistyped_host_path_is_not_recorded_as_an_earlier_buffer() -> None:
 
 
 @pytest.mark.parametrize("new", ["disk", "claim"])
-def test_a_member_that_loses_its_memory_during_the_change_is_replaced(new: str) -> None:
+def test_a_member_that_loses_its_in_memory_buffer_during_a_buffer_change_is_replaced(new: str) -> None:
     world = settled_on("memory")
     edit(world, logBuffer=BUFFERS[new])
     loop = world.operator()
@@ -238,7 +238,7 @@ def test_a_new_medium_is_rejected_until_the_upgrade_is_finalized(new: str) -> No
     check_changed(world)
 
 
-def test_the_media_of_the_previous_release_can_be_changed_before_the_upgrade() -> None:
+def test_a_0_2_0_cluster_can_switch_to_disk_mode_without_an_upgrade() -> None:
     world = World({**sample(3), "version": "0.2.0"})
     world.settle()
     edit(world, logBuffer=BUFFERS["disk"])
@@ -268,7 +268,7 @@ def test_a_buffer_in_memory_must_fit_in_the_memory_limit() -> None:
 TOO_LITTLE_MEMORY = {"logBuffer": MEMORY, "resources": {"limits": {"memory": "200Mi"}}}
 
 
-def test_a_new_member_gets_a_claim_for_the_buffer_that_is_kept() -> None:
+def test_a_new_member_uses_the_current_buffer_settings_while_a_change_is_rejected() -> None:
     world = settled_on("claim")
     edit(world, replicas=4, **TOO_LITTLE_MEMORY)
     run(world, 60)
@@ -289,7 +289,7 @@ def _request_limits(world: World) -> set[tuple[str, int]]:
     return found
 
 
-def test_the_request_size_is_limited_by_the_buffer_that_is_kept() -> None:
+def test_the_current_buffer_limits_the_request_size_while_a_change_is_rejected() -> None:
     world = settled_on("pmem")
     edit(world, **{**TOO_LITTLE_MEMORY, "logBuffer": {**MEMORY, "size": "100Mi"}}, options={"maxRequestBytes": "30Mi"})
     run(world, 40)
@@ -297,7 +297,7 @@ def test_the_request_size_is_limited_by_the_buffer_that_is_kept() -> None:
     assert "options.maxRequestBytes is limited to 24Mi" in _rejection(world)
 
 
-def test_the_buffer_does_not_shrink_below_the_request_size_that_is_kept() -> None:
+def test_a_buffer_too_small_for_the_maximum_request_size_is_rejected() -> None:
     world = World({**sample(3), "options": {"maxRequestBytes": "20Mi"}})
     world.settle()
     edit(world, logBuffer={**PMEM, "size": "8Mi"})

@@ -138,14 +138,14 @@ def test_no_member_restarts_while_its_claim_cannot_be_created() -> None:
     check_changed(world)
 
 
-def test_retain_keeps_the_claims_that_members_have_left() -> None:
+def test_the_retain_policy_keeps_buffer_claims_after_a_switch_to_disk_mode() -> None:
     world = settled_on("claim")
     edit(world, storage=RETAIN, logBuffer=BUFFERS["disk"])
     world.settle()
     assert _owners(world) == [1, 2, 3]
 
 
-def test_a_stale_deletion_fails_once_the_member_has_returned_to_its_claim() -> None:
+def test_a_stale_delete_request_fails_once_the_buffer_claim_is_in_use_again() -> None:
     world = settled_on("claim")
     edit(world, logBuffer=BUFFERS["disk"])
     loop = world.operator()

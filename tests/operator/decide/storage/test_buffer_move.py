@@ -49,7 +49,7 @@ def test_a_member_leaves_a_drained_host() -> None:
     _check_moved(world, host)
 
 
-def test_a_cluster_wakes_although_its_hosts_were_replaced() -> None:
+def test_a_cluster_resumes_from_hibernation_after_its_hosts_were_replaced() -> None:
     world = settled_on("claim")
     old_hosts = [world.host_of(f"{NAME}-{number}") for number in (1, 2, 3)]
     edit(world, replicas=0)
@@ -81,7 +81,7 @@ def _run_until_reported(world: World) -> str:
     return str(world.status["recovery"]["message"])
 
 
-def test_the_report_names_the_listed_host_that_the_quorum_needs() -> None:
+def test_the_status_advises_removing_a_host_from_leave_hosts_if_the_quorum_needs_it() -> None:
     world = World({**sample(1), "logBuffer": BUFFERS["claim"]})
     world.settle()
     host = world.host_of(f"{NAME}-1")
