@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import PendingCompaction
 from raftkv_node.store.backend.schema import VERSION_KEY
+from raftkv_node.store.operations import Txn
 from raftkv_node.store.reads.cold import ColdRead
 
 from tests.support.store.comparison import SETTINGS, Pair, moments, plain
@@ -272,7 +273,7 @@ def _index(driver: Driver) -> dict[bytes, Any]:
 def test_parsed_and_serialized_requests_give_identical_results(request_: Any) -> None:
     with fast_folder() as folder:
         answers = []
-        for decoded in (None, [request_]):
+        for decoded in (None, [Txn(request_)]):
             driver = Driver(Path(folder) / str(decoded is None))
             result = driver.store.apply(1, TERM, batch_of(request_), decoded, True)
             answers.append((result.results, driver.hash().hash))
