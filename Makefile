@@ -37,7 +37,8 @@ UNIT := tests/node/raft tests/node/store tests/operator tests/histories tests/do
 ON_COMPILED := $(addprefix tests/node/,raft/ store/ server/ bench/ config/ cli/test_completion.py cli/test_main.py \
   util/test_secret_files.py) tests/histories/ tests/chaos/ tests/benchmarks/test_instructions.py
 # `make test` omits the compilation, which takes minutes, so it tests Raft and the store on the sources.
-LEFT_TO_COMPILED := $(filter-out $(if $(filter quick,$(PART)),tests/node/raft/ tests/node/store/),$(ON_COMPILED)) tests/simulation/
+QUICK_ON_SOURCES := $(if $(COMPILED_LATER),,$(if $(filter quick,$(PART)),tests/node/raft/ tests/node/store/))
+LEFT_TO_COMPILED := $(filter-out $(QUICK_ON_SOURCES),$(ON_COMPILED)) tests/simulation/
 CLUSTER := $(BIN)/python -m tests.cluster.real_cluster
 ON_KUBERNETES := $(BIN)/python -m tests.kubernetes.whole_cluster
 # Debian packages that the tests require: etcdctl, h2load, QEMU and tools for its guest, valgrind, a browser and zsh.
@@ -85,7 +86,7 @@ check: venv
 	@$(RUN_LEVEL)
 
 ## Run the quick tests and the demo. This requires neither root nor Docker.
-## SUITES=NAME,...
+## SUITES=NAME,... COMPILED_LATER=1 omits the tests that `make test-ci` repeats on the compiled modules.
 test: venv
 	@$(RUN_LEVEL)
 
@@ -235,9 +236,10 @@ test-compiled: test-compiled-node test-compiled-core
 test-compiled-node: compiled
 	TEST_COMPILED=all $(WITH_COMPILED) $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder $(ON_COMPILED)
 
-# The simulation replaces parts of the server, so only the consensus core is compiled for it.
+# The simulation replaces parts of the server, so only the consensus core is compiled for it. It has no deadlines, so with
+# --jobs=2 it uses the CPU time in which the node's tests wait.
 test-compiled-core: compiled
-	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) $(PYTEST) -n 2 --dist worksteal tests/simulation
+	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) nice -n 19 $(PYTEST) -n 2 --dist worksteal tests/simulation
 
 ## Run the Rust unit tests.
 test-rust: binaries

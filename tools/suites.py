@@ -64,7 +64,11 @@ SUITES = (
         test_ci="test-sources ONCE=1 PART=slow",
         test_all="test-sources ONCE=1 LONG=1",
     ),
-    Suite("compiled", test_ci="--keep-going test-compiled", test_all="--keep-going test-compiled LONG=1"),
+    Suite(
+        "compiled",
+        test_ci="--jobs=2 --output-sync --keep-going test-compiled",
+        test_all="--keep-going test-compiled LONG=1",
+    ),
     Suite("demo", test="demo INTERPRETED=1", test_ci="demo", test_all="demo"),
     Suite("upgrade", test_ci="test-upgrade SHORT=1", test_all="test-upgrade"),
     Suite("package", test_ci="package-test SHORT=1", test_all="package-test"),
