@@ -58,6 +58,10 @@ def _reads_a_snapshot(admin: admin_pb2_grpc.AdminStub, folder: Path) -> None:
     deadline = time.monotonic() + 30
     while (piece := admin.ReadSnapshot(ReadSnapshot())).revision < 13:  # A snapshot has only data on disk.
         assert time.monotonic() < deadline
+        offset = 0
+        while not piece.last:  # An unfinished snapshot would keep one of the member's two slots.
+            offset += len(piece.data)
+            piece = admin.ReadSnapshot(ReadSnapshot(number=piece.number, offset=offset))
         time.sleep(1)
     sink = SnapshotSink(folder, piece.cluster_id, 1 << 30)
     offset = 0
