@@ -239,7 +239,7 @@ test-compiled-node: compiled
 # The simulation replaces parts of the server, so only the consensus core is compiled for it. It has no deadlines, so with
 # --jobs=2 it uses the CPU time in which the node's tests wait.
 test-compiled-core: compiled
-	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) nice -n 19 $(PYTEST) -n 2 --dist worksteal tests/simulation
+	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) chrt --idle 0 $(PYTEST) -n 2 --dist worksteal tests/simulation
 
 ## Run the Rust unit tests.
 test-rust: binaries
