@@ -236,8 +236,8 @@ test-compiled: test-compiled-node test-compiled-core
 test-compiled-node: compiled
 	TEST_COMPILED=all $(WITH_COMPILED) $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder $(ON_COMPILED)
 
-# The simulation replaces parts of the server, so only the consensus core is compiled for it. It has no deadlines, so with
-# --jobs=2 it uses the CPU time in which the node's tests wait.
+# The simulation replaces parts of the server, so only the consensus core is compiled for it. It has no deadlines, so it
+# uses the CPU time in which other suites wait (`BACKGROUND` in tools/suites.py).
 test-compiled-core: compiled
 	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) chrt --idle 0 $(PYTEST) -n 2 --dist worksteal tests/simulation
 

@@ -133,6 +133,19 @@ def test_parallel_suites_overlap_after_the_build_and_keep_their_output_apart(tmp
     assert [(tmp_path / f"{name}.log").read_text() for name in ("reader", "writer")] == ["message\n", "error\n"]
 
 
+def test_the_simulation_runs_beside_later_suites_and_its_failure_fails_the_run(tmp_path, capfd):
+    pipe = tmp_path / "pipe"
+    commands = {
+        "artifacts": ["mkfifo", str(pipe)],
+        "simulation": ["timeout", "60", "sh", "-c", f"cat {pipe}; exit 1"],
+        "writer": ["timeout", "60", "sh", "-c", f"echo message >{pipe}"],
+    }
+    assert suites.run(commands, 1, tmp_path) == 1
+    table = [line.split()[:2] for line in capfd.readouterr().out.splitlines()[-3:]]
+    assert table == [["simulation", "FAILED"], ["writer", "passed"], ["total", "FAILED"]]
+    assert (tmp_path / "simulation.log").read_text() == "message\n"
+
+
 def test_a_suite_without_its_prerequisites_is_not_reported_as_passed(capfd):
     assert suites.run({"dax": ["sh", "-c", 'echo skipped >>"$SKIP_NOTE"']}) == 0
     assert capfd.readouterr().out.splitlines()[-2].split()[:2] == ["dax", "skipped"]

@@ -3,7 +3,8 @@
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-DOWNLOADS = ROOT / "build" / "downloads"
+DOWNLOADS = (ROOT / "build" / "downloads").resolve()
+"""In CI this is a link to a cache. Installed packages contain their own path, which must outlive the clone."""
 BINARIES = ROOT / "build" / "bin"
 """Links to the downloaded binaries that this machine lacks. The Makefile and the tests put it first on PATH."""
 EXIT_UNAVAILABLE = 77

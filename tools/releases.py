@@ -36,7 +36,7 @@ class Release:
 
     @property
     def directory(self) -> Path:
-        return ROOT / "build" / "releases" / self.commit
+        return (ROOT / "build" / "releases").resolve() / self.commit  # See `tools.DOWNLOADS`.
 
     @property
     def sources(self) -> Path:

@@ -27,6 +27,8 @@ from tools.suite_record import SuiteRecord, make_settings, source_version
 LOG_DIRECTORY = ROOT / "build" / "suites"
 BUILD = "build"
 ARTIFACTS = "artifacts"
+BACKGROUND = "simulation"
+"""The suite that runs beside all later ones. It has no deadlines, and takes only idle CPU time."""
 START_FIRST = ("cluster", "sources", "compiled", "kubernetes")
 """The longest suites. A parallel run starts them first, so that none of them is left running alone at the end."""
 MAX_FAILURE_LINES = 18
@@ -58,17 +60,14 @@ SUITES = (
         test_ci="--jobs=2 --output-sync --keep-going SHORT=1 cluster-images compiled lint releases test-rust",
         test_all="--jobs=2 --output-sync --keep-going cluster-images releases test-rust",
     ),
+    Suite(BACKGROUND, test_ci="test-compiled-core", test_all="test-compiled-core LONG=1"),
     Suite(
         "sources",
         test="test-sources ONCE=1 PART=quick",
         test_ci="test-sources ONCE=1 PART=slow",
         test_all="test-sources ONCE=1 LONG=1",
     ),
-    Suite(
-        "compiled",
-        test_ci="--jobs=2 --output-sync --keep-going test-compiled",
-        test_all="--keep-going test-compiled LONG=1",
-    ),
+    Suite("compiled", test_ci="test-compiled-node", test_all="test-compiled-node LONG=1"),
     Suite("demo", test="demo INTERPRETED=1", test_ci="demo", test_all="demo"),
     Suite("upgrade", test_ci="test-upgrade SHORT=1", test_all="test-upgrade"),
     Suite("package", test_ci="package-test SHORT=1", test_all="package-test"),
@@ -78,7 +77,7 @@ SUITES = (
     Suite("overlap", test_all="test-overlap", note="the in-memory model in `sources`"),
     Suite("fresh-machine", test_all="test-fresh-machine"),
     Suite("etcd-e2e", test_all="etcd-e2e"),
-    Suite("soak", test_all="soak SOAK_SECONDS=600", note="fixed seeds in `compiled`"),
+    Suite("soak", test_all="soak SOAK_SECONDS=600", note="fixed seeds in `simulation`"),
     Suite("chaos", test_all="chaos CHAOS_SECONDS=1800", note="short rounds in `compiled`"),
     Suite("damage", test_all="damage", note="short form in `sources`"),
     Suite("crash-states", test_all="crash-states", note="short form in `sources`"),
@@ -178,8 +177,17 @@ def run(
     names = list(commands)
     builds = max((names.index(name) + 1 for name in (BUILD, ARTIFACTS) if name in names), default=0)
     serial = len(names) if parallel == 1 else builds
-    for name in names[:serial]:
-        run_one(name)
+    with ThreadPoolExecutor(1) as background:
+        pending = []
+        for name in names[:serial]:
+            # Without an earlier build, two suites would compile into the same directory.
+            if name == BACKGROUND and builds:
+                log_directory.mkdir(parents=True, exist_ok=True)
+                pending.append(background.submit(run_one, name, log_directory / f"{name}.log"))
+            else:
+                run_one(name)
+        for future in pending:
+            future.result()
     if later := names[serial:]:
         log_directory.mkdir(parents=True, exist_ok=True)
         later.sort(key=lambda name: START_FIRST.index(name) if name in START_FIRST else len(START_FIRST))
