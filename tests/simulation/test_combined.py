@@ -13,6 +13,7 @@ from unittest.mock import patch
 import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.server.consensus.writes import Writes
+from raftkv_node.server.integrity.online_repair import DefragmentCall
 from raftkv_node.server.services.defragmentation import Defragmenter
 from raftkv_node.store.commands import COPY_LIMIT_PAYLOAD
 
@@ -78,11 +79,19 @@ def test_a_dropped_request_is_detected_even_for_a_blocking_method(
     assert any("has no response" in play(run_of(seed)).text for seed in SEEDS)
 
 
+def answer_clients_at_once(defragmenter, call, now, request=Defragmenter.request):
+    """Spares a repair's own calls. A repair repeats them until the file is replaced, so the run would never end."""
+    if isinstance(call, DefragmentCall):
+        request(defragmenter, call, now)
+    else:
+        call.ok(b"")
+
+
 @pytest.mark.parametrize(
     ("method", "replacement", "rule"),
     [
         pytest.param("request", lambda *_: None, "AVAILABLE", id="no response", marks=pytest.mark.long),
-        pytest.param("request", lambda _, call, _now: call.ok(b""), "LIVENESS", id="only a response"),
+        pytest.param("request", answer_clients_at_once, "LIVENESS", id="only a response"),
         pytest.param("_start", lambda *_: None, "LIVENESS", id="no start"),
     ],
 )
