@@ -73,11 +73,11 @@ def flip_a_bit(path: Path, offset: int) -> None:
 
 @pytest.mark.parametrize(("owner", "name"), [(RingImage, "scan"), (recovery, "_replay"), (segments, "_absorb")])
 def test_a_transient_misread_fails_recovery_without_dropping_the_record(tmp_path: Path, owner: Any, name: str) -> None:
-    payloads = [b"first" * 50_000, b"misread" + b"last" * 50_000]  # Python buffers smaller reads.
+    payloads = [b"first" * 50_000, b"<marker>" + b"last" * 50_000]  # Python buffers smaller reads.
     has_ring = owner is not segments
     member = crashed(tmp_path, has_ring, payloads, 16 * MIB)
-    (path,) = (path for path in tmp_path.rglob("*") if path.is_file() and b"misread" in path.read_bytes())
-    offset = path.read_bytes().index(b"misread")
+    (path,) = (path for path in tmp_path.rglob("*") if path.is_file() and b"<marker>" in path.read_bytes())
+    offset = path.read_bytes().index(b"<marker>")
     read = getattr(owner, name)
 
     def misread(*arguments: Any) -> Any:
