@@ -177,7 +177,7 @@ def test_an_unusable_baseline_build_is_rejected(baseline: Path | None, text: str
         compare_with_etcd.baseline_version(baseline)
 
 
-def test_a_row_gets_a_verdict_without_results_for_etcd_with_fsync_off() -> None:
+def test_a_result_is_compared_with_its_target_even_without_an_etcd_no_fsync_baseline() -> None:
     row = replace(chosen("puts-1000")[0], target=3.0)
     results = Results()
     results.add("writes", "etcd", {"puts-1000": 1.0})
@@ -385,7 +385,7 @@ _MEASURED_ELSEWHERE |= {*MEDIA_STAGES, *LARGE_STAGES, *REQUEST_STAGES, *GO_STAGE
 _MEASURED_ELSEWHERE |= {row.stage for rows in FEATURE_GROUPS.values() for row in rows}
 
 
-def test_every_stage_is_measured_by_a_test() -> None:
+def test_every_benchmark_stage_is_covered_by_a_test() -> None:
     assert set(_MEASURED) | _MEASURED_ELSEWHERE == set(STAGES)
 
 

@@ -18,7 +18,7 @@ from tests.support.server.etcd_process import etcd_programs
 
 @pytest.mark.long
 @pytest.mark.parametrize("group", FEATURE_GROUPS)
-def test_a_trial_run_measures_every_row_of_the_group(group: str, tmp_path: Path) -> None:
+def test_a_short_run_measures_every_benchmark_of_a_feature_group(group: str, tmp_path: Path) -> None:
     rows, results = chosen(group), Results()
     measure(rows, Setup(etcd_programs(), tmp_path), 1, 0.001, results)
     print(table([judge(row, results) for row in rows]))
@@ -40,7 +40,7 @@ def test_a_trial_run_measures_every_row_of_the_group(group: str, tmp_path: Path)
     ],
 )
 @pytest.mark.parametrize("measured", [True, False])
-def test_a_released_command_runs_its_group_and_fails_only_if_a_row_is_not_measured(
+def test_a_released_benchmark_command_fails_on_a_missing_result_but_not_on_a_missed_target(
     command: str, group: str, kept_percent: int | None, measured: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def miss_targets(rows: list[Row], setup: Setup, rounds: int, scale: float, results: Results) -> None:

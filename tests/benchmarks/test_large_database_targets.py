@@ -73,7 +73,7 @@ def test_each_stage_measures_every_value_that_the_report_needs(
 
 
 @pytest.mark.long
-def test_the_operations_are_repeated_on_one_cluster(tmp_path: Path) -> None:
+def test_the_operations_benchmark_can_run_twice_on_one_cluster(tmp_path: Path) -> None:
     figures = frozenset(row.figure for row in LARGE_ROWS if row.stage == "operations")
     with RaftKVCluster(3, tmp_path, extra=("--minimum-durability", "process")) as cluster:
         for found in islice(operations(Setup(etcd_programs(), tmp_path), cluster, Wanted(figures, 0.001)), 2):

@@ -83,7 +83,7 @@ def test_a_missing_key_fails_one_step_and_the_benchmark_continues_and_cleans_up(
 
 
 @pytest.mark.long
-def test_three_members_yield_every_figure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_three_member_benchmark_reports_every_measurement(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     run = _run(3, monkeypatch, etcd_programs() / "etcdctl")
     run.measure(tmp_path)
     assert not run.failed, run.notes

@@ -73,7 +73,7 @@ def test_only_labelled_objects_are_protected(api, path):
     assert not is_protected(api, f"{path}/labelled")
 
 
-def test_a_cluster_is_protected_by_its_field(api):
+def test_a_cluster_cannot_be_deleted_while_spec_deletion_protection_is_true(api):
     body = {"apiVersion": "raftkv.dev/v1alpha1", "kind": "RaftKVCluster", "spec": {"replicas": 3}}
     create(api, CLUSTERS, "demo", body, labelled=False)
     for value in (None, True, False):

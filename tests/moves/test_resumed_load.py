@@ -34,7 +34,7 @@ def test_an_interrupted_snapshot_load_resumes_if_the_source_history_is_unchanged
         assert_same(sides.source, sides.replica)
 
 
-def test_a_load_from_another_history_changes_neither_the_replica_nor_the_buffer(tmp_path):
+def test_a_diverged_source_changes_neither_the_replica_nor_its_downloaded_snapshot(tmp_path):
     with move(tmp_path) as sides:
         target = partly_loaded(sides, b"before the restore")
         (tmp_path / SNAPSHOT).write_bytes(b"the snapshot that a promotion needs")
@@ -53,7 +53,7 @@ def test_a_promotion_rejects_a_snapshot_of_another_history(tmp_path):
         assert target.fetch_state().phase == LOADING
 
 
-def test_a_staged_record_of_another_history_is_detected_after_a_compaction(tmp_path):
+def test_a_partly_replicated_revision_that_diverges_from_the_source_is_detected_after_a_compaction(tmp_path):
     """Loading would drop the key `a`, because the snapshot does not have the staged record."""
     with move(tmp_path) as sides:
         sides.source.put(b"a")
@@ -65,7 +65,7 @@ def test_a_staged_record_of_another_history_is_detected_after_a_compaction(tmp_p
         assert (target.fetch_state().phase, target.state.revision) == (FOLLOWING, 2)
 
 
-def test_interruptions_and_compactions_are_not_mistaken_for_another_history(tmp_path, monkeypatch):
+def test_interruptions_and_compactions_are_not_mistaken_for_a_diverged_source(tmp_path, monkeypatch):
     rng, step = random.Random(1), Target.step
 
     def interrupted_step(*arguments, **fields):

@@ -431,7 +431,7 @@ FIRST_RELEASE = {
 
 
 @pytest.mark.parametrize("wished", FIRST_RELEASE)
-def test_every_pod_carries_the_hash_of_release_0_1_0(wished: str) -> None:
+def test_every_pod_has_the_same_template_hash_as_in_release_0_1_0(wished: str) -> None:
     spec = ClusterSpec.parse({"replicas": 3, **FIRST_RELEASE[wished]})
     body = member_objects.stateful_set(spec, OWNER, 1)
     for noted in (body, body["spec"]["template"]):

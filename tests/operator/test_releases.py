@@ -105,7 +105,7 @@ def test_alternating_operator_releases_scale_a_cluster_without_a_restart() -> No
     assert pods(world) == grown
 
 
-def test_a_cluster_keeps_its_defaults_when_release_0_1_0_has_written_its_identity() -> None:
+def test_a_cluster_keeps_its_defaults_after_operator_0_1_0_drops_them_from_the_status() -> None:
     world = World(FIRST)
     world.settle(world.operator(node_image="mirror.example/raftkv"))
     before, defaults = pods(world), world.status["identity"]["defaults"]

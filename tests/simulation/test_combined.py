@@ -36,7 +36,7 @@ def run_of(seed: int) -> Run:
     return Run("combined", seed, combined(random.Random(seed)))
 
 
-def test_fixed_seeds_pass_and_run_every_mechanism(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fixed_seeds_violate_no_invariant_and_cover_every_tracked_code_path(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(threading.Thread, "start", lambda thread: pytest.fail(f"the simulation started {thread}"))
     counts: Counter[str] = Counter()
     for seed in SEEDS:
@@ -47,7 +47,7 @@ def test_fixed_seeds_pass_and_run_every_mechanism(monkeypatch: pytest.MonkeyPatc
     assert not coverage.never_ran(counts, MECHANISMS), coverage.report(counts, MECHANISMS)
 
 
-def test_a_run_is_reproduced_from_its_replay_line() -> None:
+def test_a_run_is_reproduced_from_its_printed_replay_arguments() -> None:
     run = Run("combined", 0, dataclasses.replace(run_of(0).setup, duration=500))
     first, second = play(run), play(Run.parse(run.line()))
     assert first.counts["writes acknowledged"]

@@ -10,7 +10,7 @@ from raftkv_node.store import budget
 from tests.support.combined import coverage, thresholds
 
 
-def test_thresholds_are_shrunk_in_importing_modules_and_restored() -> None:
+def test_lowered_size_thresholds_apply_in_importing_modules_and_are_restored_afterwards() -> None:
     original, values = worker_reads.SMALL_RESPONSE_BYTES, thresholds.draw(random.Random(1), share=1.0)
     with thresholds.shrunk(values):
         assert values["server.services.worker_reads.SMALL_RESPONSE_BYTES"] == reads.SMALL_RESPONSE_BYTES < original

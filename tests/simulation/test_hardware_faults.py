@@ -72,7 +72,7 @@ def test_prev_kv_determines_which_indeterminate_write_took_effect() -> None:
     assert not outcome.rule, outcome.text
 
 
-def test_a_run_is_reproduced_exactly_from_its_replay_line() -> None:
+def test_a_run_is_reproduced_exactly_from_its_printed_replay_arguments() -> None:
     run = run_of(7)
     again = Run.parse(run.line())
     assert again == run

@@ -43,7 +43,7 @@ def test_a_merged_record_reports_mixed_commits_and_repeated_seeds() -> None:
     assert "commit abc, def; seeds 10 to 24\nplayed more than once: seeds 15 to 19" in mixed.table()
 
 
-def test_a_table_counts_the_violations_of_all_its_parts() -> None:
+def test_a_merged_report_sums_the_violations_of_all_runs() -> None:
     one = Record(Counter(), ("abc",), ((1, 1),), ("LOST: a line",))
     assert "violations                                " in one.table()
     assert [line.split() for line in one.plus(one).table().splitlines() if "violations" in line] == [

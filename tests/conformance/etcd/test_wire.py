@@ -196,7 +196,7 @@ def test_each_watch_response_is_one_chunk(server):
                 assert base64.b64decode(next(responses)["events"][0]["kv"]["value"]) == bytes(size)
 
 
-def test_a_revision_larger_than_a_streams_queue_is_one_chunk(server):
+def test_a_watch_response_above_the_stream_queue_limit_is_one_http_chunk(server):
     keys = {"key": b"large/", "range_end": b"large0"}
     for batch in range(100):
         puts = [{"request_put": {"key": b"large/%d/%d" % (batch, n), "value": bytes(1000)}} for n in range(120)]

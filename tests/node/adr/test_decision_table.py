@@ -296,7 +296,7 @@ def test_row_10_unsafe_shutdown_count_is_ignored_after_a_clean_stop(member: Memb
 
 
 @pytest.mark.parametrize("flag", ["flush_fail", "save_fail", "restore_fail"])
-def test_row_10_a_failure_flag_proves_a_loss_only_for_a_buffer_in_use_during_a_reboot(
+def test_row_10_an_nvdimm_failure_flag_means_data_loss_only_if_the_log_buffer_was_in_use_at_a_reboot(
     member: Member, tmp_path_factory: pytest.TempPathFactory, flag: str
 ) -> None:
     sysfs = Sysfs(tmp_path_factory.mktemp("sys"), member.pmem)

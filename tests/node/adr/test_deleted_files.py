@@ -70,7 +70,7 @@ def test_d32_deleting_the_files_of_an_open_log_loses_no_entry(
     assert indexes_after_a_crash(member, log) == list(range(1, 16 + later))
 
 
-def test_d32_a_drain_into_a_deleted_directory_does_not_fail_the_log(member: Member) -> None:
+def test_d32_a_drain_of_the_log_buffer_into_a_deleted_directory_is_not_fatal(member: Member) -> None:
     log = held_log(member)
     shutil.rmtree(member.data)
     for _ in range(10):

@@ -309,7 +309,7 @@ class OrderRecorder(Files):
         self.done.append("manifest")
 
 
-def test_d6_buffer_space_is_reclaimed_after_segment_manifest_and_header_writes(
+def test_d6_log_buffer_space_is_reclaimed_after_segment_manifest_and_header_writes(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = OrderRecorder()

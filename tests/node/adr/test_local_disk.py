@@ -111,7 +111,7 @@ def test_d4_appends_do_not_wait_for_a_sync_and_share_the_next_one(local: Member)
     assert len(log.take_buffer_sync_durations_seconds()) == 2
 
 
-def test_a_stalled_data_volume_delays_no_append_until_the_buffer_is_full(local: Member) -> None:
+def test_a_stalled_data_volume_delays_no_append_until_the_log_buffer_is_full(local: Member) -> None:
     files = Gated(local.data)
     log, _ = local.open(files=files, adr_size_bytes=MIB, drain_interval_seconds=0.001)
     files.flowing.clear()
@@ -228,7 +228,7 @@ def test_error_for_undeclared_power_loss_safety_names_the_flag(local: Member) ->
         local.open(adr_survives_power_loss=False)
 
 
-def test_buffer_survives_a_reboot_but_does_not_prove_the_data_volume_is_current(local: Member) -> None:
+def test_log_buffer_survives_a_reboot_but_does_not_prove_the_data_volume_is_current(local: Member) -> None:
     local.changes.update(adr_survives_power_loss=False, minimum_durability=Level.KERNEL)
     killed_with_undrained_entries(local)
     local.machine.boot = "boot-2"
@@ -250,7 +250,7 @@ def test_a_start_without_the_medium_is_refused_instead_of_lowering_the_level(loc
 
 
 @pytest.mark.parametrize("file_system", ["uuid:pmem0", "uuid:formatted-again"])
-def test_a_member_whose_undrained_buffer_is_gone_is_refused(local: Member, file_system: str) -> None:
+def test_a_member_whose_undrained_log_buffer_is_gone_is_refused(local: Member, file_system: str) -> None:
     killed_with_undrained_entries(local)
     shutil.rmtree(local.pmem)
     local.make().machine.file_system = file_system
@@ -263,7 +263,7 @@ def test_a_member_whose_undrained_buffer_is_gone_is_refused(local: Member, file_
     assert contents(local.folder) == before
 
 
-def test_an_older_copy_of_the_buffer_is_refused(local: Member) -> None:
+def test_an_older_copy_of_the_log_buffer_is_refused(local: Member) -> None:
     log, _ = local.open()
     assert isinstance(log, LocalDiskLog)
     append_durably(log, entries(1, 1, 2))
@@ -291,7 +291,7 @@ def test_d9_after_a_clean_stop_the_data_volume_starts_on_any_host_and_medium(
     assert recovered_indexes(local, adr_medium=medium, minimum_durability=Level.PROCESS) == [1, 2, 3]
 
 
-def test_older_release_rejects_the_manifest_until_the_buffer_is_drained(local: Member) -> None:
+def test_older_release_rejects_the_manifest_until_the_log_buffer_is_drained(local: Member) -> None:
     path = local.data / MANIFEST_FILE
     local.open(adr_medium=None)[0].close()
     known_fields = set(read_document(path) or {})

@@ -261,7 +261,7 @@ def test_entries_survive_repeated_ring_wraparound(member: Member) -> None:
 
 
 @pytest.mark.parametrize("left", [64, 128, 192, 256, 320])
-def test_a_segment_may_begin_where_the_ring_wraps(member: Member, left: int) -> None:
+def test_a_segment_that_begins_at_the_log_buffer_wraparound_is_recovered(member: Member, left: int) -> None:
     """Padding before or after the segment's hard state is not damage."""
     data_bytes = SMALL_RING_BYTES - 8 * KIB
     log, _ = member.open(segment_size_bytes=data_bytes - KIB)

@@ -14,7 +14,7 @@ def test_memory_medium_has_process_durability_even_on_persistent_memory(member: 
     assert (log.level, log.medium) == (Level.PROCESS, Medium.MEMORY)
 
 
-def test_an_eager_drain_copies_waiting_and_new_batches_until_it_is_turned_off(member: Member) -> None:
+def test_an_eager_drain_copies_the_log_buffer_to_disk_immediately_until_it_is_disabled(member: Member) -> None:
     log, _ = member.open(adr_medium=Medium.MEMORY, minimum_durability=Level.PROCESS)
     lsn = append_durably(log, entries(1, 1, 2))
     assert member.manifest().drained_lsn < lsn and log.lag_seconds() > 0

@@ -167,7 +167,7 @@ def test_row_5_stale_disk_is_detected_after_the_adr_path_changes(member: Member,
     assert (caught.value.row, caught.value.kind) == (5, Refusal.MISMATCH)
 
 
-def test_d11_start_fails_while_the_previous_buffer_directory_is_locked(member: Member) -> None:
+def test_d11_start_fails_while_the_previous_log_buffer_directory_is_locked(member: Member) -> None:
     """Another process has locked the directory that the manifest records."""
     write_and_close(member, clean=False)
     fd = os.open(member.ring_directory, os.O_RDONLY)

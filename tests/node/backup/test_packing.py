@@ -115,7 +115,7 @@ def test_key_files_may_come_from_windows_or_a_pipe_and_errors_never_quote_a_key(
         assert key[20:40] not in str(raised.value)
 
 
-def test_one_archive_becomes_encrypted_and_rotates_its_key(tmp_path):
+def test_one_archive_stays_restorable_after_enabling_encryption_and_rotating_the_key(tmp_path):
     first, second = new_key(), new_key()
     with World(tmp_path) as world:
         raw, cluster = world.storage, world.cluster()

@@ -48,7 +48,7 @@ def test_concurrent_large_requests_above_the_buffer_limit_all_complete(server: H
     raw.sock.close()
 
 
-def test_a_large_response_is_sent_completely_while_the_inbox_is_full(launch: Callable[..., Harness]) -> None:
+def test_a_large_response_is_sent_completely_while_the_request_queue_is_full(launch: Callable[..., Harness]) -> None:
     server = launch(max_inbox_bytes=4 << 20).start()
     raw = Raw(server.port)
     raw.auto_window = False

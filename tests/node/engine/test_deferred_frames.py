@@ -68,7 +68,7 @@ def test_deferrable_frames_are_batched_until_a_count_is_exceeded(pair: Pair) -> 
     assert time.monotonic() - began < LONG_SECONDS / 3, "two frames wake the poll"
 
 
-def test_urgent_frame_or_wake_ends_the_deferral(pair: Pair) -> None:
+def test_urgent_peer_frame_or_wake_call_makes_poll_return_without_the_batching_delay(pair: Pair) -> None:
     pair.send(DEFERRABLE, URGENT)
     began = time.monotonic()
     got: list[bytes] = []
@@ -97,7 +97,7 @@ def test_poll_defers_no_frames_by_default(pair: Pair) -> None:
     assert time.monotonic() - began < LONG_SECONDS / 2
 
 
-def test_full_inbox_disables_deferral() -> None:
+def test_full_receive_queue_delivers_peer_frames_without_the_batching_delay() -> None:
     pair = Pair("auto", max_inbox_events=10)
     try:
         pair.send(*[DEFERRABLE] * 100)

@@ -218,7 +218,9 @@ def test_only_calls_to_the_named_method_report_their_remaining_time(launch: Call
     assert server.event(native.EV_STREAM_OPEN)[3] is None
 
 
-def test_slow_reader_gets_backpressure_and_a_drained_event(launch: Callable[..., Harness]) -> None:
+def test_slow_reader_causes_backpressure_and_an_event_once_its_send_queue_empties(
+    launch: Callable[..., Harness],
+) -> None:
     server = launch(stream_queue_high_bytes=MIB).start()
     with grpc.insecure_channel(server.target) as channel:
         call = channel.stream_stream(MUTE)(iter(()), timeout=60)
@@ -310,7 +312,7 @@ def test_half_sent_messages_are_bounded(launch: Callable[..., Harness]) -> None:
         assert channel.unary_unary(ECHO)(b"still here", timeout=10) == b"still here"
 
 
-def test_requests_that_arrive_while_the_inbox_is_full_are_read_later(launch: Callable[..., Harness]) -> None:
+def test_requests_that_arrive_while_the_request_queue_is_full_are_read_later(launch: Callable[..., Harness]) -> None:
     """Regression test: a connection that received data while reading was paused was never read again."""
     server = launch(max_inbox_bytes=4 * MIB).start()
     options = [("grpc.use_local_subchannel_pool", 1)]
@@ -397,7 +399,7 @@ def test_keepalive_pings_on_an_idle_stream_are_allowed(launch: Callable[..., Har
         call.cancel()
 
 
-def test_paused_metadata_is_not_captured(launch: Callable[..., Harness]) -> None:
+def test_capture_of_a_metadata_key_can_be_paused_and_resumed(launch: Callable[..., Harness]) -> None:
     server = launch(capture_metadata=["token", "version"]).start()
     with grpc.insecure_channel(server.target) as channel:
         for paused, sent in [(["version"], ["version"]), (["version"], ["token", "version"]), ([], ["version"])]:

@@ -114,7 +114,7 @@ def test_flush_sends_a_reply_before_the_next_poll() -> None:
         engine.shutdown(0)
 
 
-def test_a_wake_up_ends_an_inline_poll(inline: Harness) -> None:
+def test_a_wake_call_interrupts_a_poll_that_does_socket_io_on_the_calling_thread(inline: Harness) -> None:
     inline.close()
     engine = native.Engine(rounds="inline")
     engine.start()

@@ -25,7 +25,9 @@ def test_d22_a_disputed_snapshot_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("step", ["run", "follow"])
-def test_d22_a_dispute_stops_a_new_watch_and_an_open_one(tmp_path: Path, step: str) -> None:
+def test_d22_a_data_mismatch_between_source_members_stops_new_and_open_replication_watches(
+    tmp_path: Path, step: str
+) -> None:
     source, target = MagicMock(is_disputed=lambda: True, cluster_id_and_revision=lambda: (1, 1)), MagicMock()
     target.fetch_state.return_value = MagicMock(phase=FOLLOWING, revision=1)
     replicator = Replicator(source, target, tmp_path, 1 << 20, MagicMock())

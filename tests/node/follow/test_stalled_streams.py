@@ -47,7 +47,7 @@ def test_a_silent_member_times_out_but_a_slow_reader_does_not(remote):
         next(stream)
 
 
-def test_the_watch_fails_if_the_buffer_directory_is_full(remote):
+def test_the_watch_fails_if_the_directory_for_buffered_events_is_full(remote):
     def put(_):
         raise OSError("No space left on device")
 

@@ -308,7 +308,7 @@ def test_encrypted_archive_shows_who_deleted_a_prefix_and_can_revert_it(shop, ro
     assert shop.state() == good
 
 
-def test_a_long_stage_shows_progress(monkeypatch):
+def test_a_long_running_command_prints_its_progress(monkeypatch):
     lines = []
     monkeypatch.setattr(output, "PROGRESS_SECONDS", 0.01)
     monkeypatch.setattr(output, "print_error", lines.append)

@@ -101,7 +101,7 @@ def test_unreadable_page_loses_only_its_record(tmp_path: Path, monkeypatch: pyte
     assert files.salvage() == {b"small": b"1"} and (Kind.MISSING, b"large") in files.losses
 
 
-def test_disputed_data_is_reported_as_unverified(tmp_path: Path) -> None:
+def test_data_that_differs_between_members_is_reported_as_unverified(tmp_path: Path) -> None:
     files = MemberFiles(tmp_path)
     files.store(put(b"a", b"1"))
     files.kill()

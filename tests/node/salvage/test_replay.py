@@ -135,7 +135,7 @@ def test_member_with_peers_lists_uncommitted_writes(tmp_path: Path) -> None:
     assert (b"".join(files.salvage()), files.losses) == (b"abc", {LATER_WRITES, (Kind.UNCOMMITTED, b"c")})
 
 
-def test_entry_stays_replaced_if_its_replacement_is_damaged(tmp_path: Path) -> None:
+def test_entry_overwritten_by_a_new_leader_is_not_replayed_even_if_the_new_entry_is_damaged(tmp_path: Path) -> None:
     files = MemberFiles(tmp_path, voters=3)
     files.store(put(b"a", b"1"))
     files.append(put(b"replaced", b"2"), is_committed=False)

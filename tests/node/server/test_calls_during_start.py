@@ -84,7 +84,7 @@ def test_an_internal_error_after_the_wait_fails_only_its_stream(starting: Steppe
 
 
 @fake_engine
-def test_a_joining_node_serves_the_calls_that_were_not_cancelled(stepped: SteppedNode) -> None:
+def test_a_joining_member_serves_the_queued_calls_that_were_not_cancelled(stepped: SteppedNode) -> None:
     stepped.node.member = None
     stepped.call(Method.PUT, 1)
     stepped.call(Method.PUT, 2)

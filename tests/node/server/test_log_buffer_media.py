@@ -91,7 +91,7 @@ def test_a_local_disk_log_buffer_is_required_after_a_kill_but_not_after_a_clean_
             node.kill()
 
 
-def test_a_member_that_is_evicted_during_its_start_does_not_need_its_buffer_in_memory(tmp_path: Path) -> None:
+def test_a_member_that_is_evicted_during_its_start_closes_its_in_memory_log_buffer_cleanly(tmp_path: Path) -> None:
     node = EvictedWhileLoading("n1", tmp_path / "n1", *free_ports(2))
     node.arguments = [
         *("--initial-cluster", f"n1={node.peer_url}", "--minimum-durability=process"),
@@ -108,7 +108,7 @@ def test_a_member_that_is_evicted_during_its_start_does_not_need_its_buffer_in_m
 
 
 @pytest.mark.parametrize("evicted_class", [EvictedWhileImporting, EvictedWhileLoading])
-def test_an_evicted_member_closes_its_buffer_in_memory_without_waiting_for_its_database(
+def test_an_evicted_member_closes_its_in_memory_log_buffer_without_waiting_for_its_database_to_load(
     tmp_path: Path, evicted_class: type[NodeProcess]
 ) -> None:
     """Loading a large database takes longer than the pod's grace period."""
@@ -139,7 +139,7 @@ def test_an_evicted_member_closes_its_buffer_in_memory_without_waiting_for_its_d
 
 
 @pytest.mark.parametrize("failure", [signal.SIGKILL, signal.SIGSTOP], ids=["closed connection", "frozen host"])
-def test_a_buffer_in_memory_is_drained_early_while_a_voter_is_unresponsive(tmp_path: Path, failure: int) -> None:
+def test_an_in_memory_log_buffer_is_drained_early_while_a_voter_is_unresponsive(tmp_path: Path, failure: int) -> None:
     with cluster(tmp_path, 3, "adr", ("--adr-medium=memory", *NEVER_DRAIN)) as made:
         leader = made.leader()
         silent, follower = (one for one in made.members if one is not leader)

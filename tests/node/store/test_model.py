@@ -200,7 +200,9 @@ def test_lease_revoked_before_a_backend_commit_keeps_the_format_version() -> Non
 
 @settings(SETTINGS, max_examples=100)
 @given(st.lists(st.tuples(writes, st.booleans(), st.booleans()), max_size=20), st.booleans(), st.booleans())
-def test_d17_prefetching_changes_no_result(steps: list[tuple[Any, bool, bool]], want: bool, prev: bool) -> None:
+def test_d17_prefetching_values_before_apply_changes_no_response_or_event(
+    steps: list[tuple[Any, bool, bool]], want: bool, prev: bool
+) -> None:
     """Includes records that were prefetched for earlier entries and may be stale."""
     with fast_folder() as folder:
         plain_one = Driver(Path(folder) / "plain")

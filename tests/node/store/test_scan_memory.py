@@ -38,7 +38,7 @@ def fill(driver, commit=True):
     return driver
 
 
-def test_the_hash_reads_queued_and_committed_records_in_small_slices(driver):
+def test_hashing_queued_and_committed_records_uses_bounded_memory(driver):
     fill(driver, commit=False)
     hashes = set()
     for committed in (0, VERSIONS // 2, VERSIONS):
@@ -48,14 +48,14 @@ def test_the_hash_reads_queued_and_committed_records_in_small_slices(driver):
     assert len(hashes) == 1
 
 
-def test_the_usage_report_reads_small_slices(driver):
+def test_the_usage_report_by_prefix_uses_bounded_memory(driver):
     store = fill(driver).store
     with heap_below(5 * MIB):
         usage = usage_by_prefix(store.mvcc, store.revision, 1, 0, no_pause)
     assert usage.of(b"k").old_records == VERSIONS - 1
 
 
-def test_prefix_metrics_count_small_slices_at_startup_and_in_a_purge(make_driver):
+def test_prefix_metrics_use_bounded_memory_at_startup_and_during_compaction(make_driver):
     fill(make_driver()).close()
     listed = MonitoredPrefixes([b"k"])
     with heap_below(6 * MIB):
@@ -67,7 +67,7 @@ def test_prefix_metrics_count_small_slices_at_startup_and_in_a_purge(make_driver
     assert prefix_stats(listed, driver.store.mvcc)[b"k"].bytes // MIB == 1
 
 
-def test_a_prefetch_of_past_values_stops_at_its_limit(driver):
+def test_loading_past_values_before_apply_stops_at_the_byte_limit(driver):
     store = fill(driver).store
     with heap_below(MAX_PREFETCH_BYTES + 2 * MIB):
         found = store.read_records([record_id(2 + number) for number in range(VERSIONS)])

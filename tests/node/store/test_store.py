@@ -446,7 +446,7 @@ def puts(slices: int, value: bytes = b"v") -> list[rpc_pb2.PutRequest]:
     return [rpc_pb2.PutRequest(key=b"k%06d" % n, value=value) for n in range(slices * writer.SLICE_RECORDS)]
 
 
-def test_commit_pauses_between_slices_unless_the_store_is_closing(make_resting: Callable[..., Driver]) -> None:
+def test_large_commit_is_throttled_unless_the_store_is_closing(make_resting: Callable[..., Driver]) -> None:
     """Regression: after a stall all members committed seconds of changes at once, which starved requests of CPU."""
     driver = make_resting("at-rest", 1.0)
     driver.apply(*puts(3))
@@ -464,7 +464,7 @@ def test_commit_pauses_between_slices_unless_the_store_is_closing(make_resting: 
     assert seconds_to_commit(driver, close) < 30
 
 
-def test_commit_of_a_single_slice_does_not_pause(make_resting: Callable[..., Driver]) -> None:
+def test_small_commit_is_not_throttled(make_resting: Callable[..., Driver]) -> None:
     driver = make_resting("s")
     driver.apply(*puts(1))
     assert seconds_to_commit(driver) < 30

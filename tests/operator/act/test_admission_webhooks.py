@@ -99,7 +99,7 @@ def test_a_deletion_that_waits_for_a_finalizer_is_not_reported_as_failed(resourc
 
 
 @pytest.mark.parametrize("fault", ["root's Secret", "AuthEnable"])
-def test_m2_a_cluster_stays_closed_while_enabling_authentication_has_no_effect(fault, monkeypatch):
+def test_m2_a_cluster_rejects_clients_while_enabling_authentication_has_no_effect(fault, monkeypatch):
     world = World({**sample(1), "auth": {}})
     if fault == "AuthEnable":
         monkeypatch.setattr(world.accounts, "_AuthEnable", lambda _: None)
@@ -126,7 +126,7 @@ def test_a_schedule_keeps_taking_backups_while_a_webhook_prevents_their_expiry()
     assert len(world.files) == 1 and world.condition(SCHEDULES, "nightly", "Ready")[0] == "True"
 
 
-def test_a_schedule_reports_that_its_archive_is_overridden():
+def test_a_schedule_reports_that_a_webhook_overrides_its_archiver_deployment():
     world = BackupWorld()
     world.webhooks[DEPLOYMENTS] = enforcing(spec={"strategy": {"type": "RollingUpdate"}})
     world.schedule(archive={})

@@ -98,7 +98,7 @@ def test_backup_deletion_times_out_and_reports_the_file_left_behind(fate, reject
     assert event["reason"] == "BackupFileLeft" and place in event["message"] and cause in event["message"]
 
 
-def test_a_file_is_still_deleted_after_the_operator_was_down():
+def test_a_backup_file_is_still_deleted_after_a_long_operator_outage():
     world = BackupWorld()
     world.backup(deletionPolicy="Delete")
     world.run(60)
@@ -381,7 +381,7 @@ def test_the_status_keeps_the_last_successful_drill_and_reports_a_failure():
     assert _condition(world, "RestoreVerified")[0] == "Unknown" and schedule["status"]["restoreDrill"] == success
 
 
-def test_a_drill_that_stops_running_becomes_overdue():
+def test_a_restore_drill_that_stops_running_is_reported_as_overdue():
     world = BackupWorld()
     world.schedule(archive={"drillEvery": "1m"})
     world.run(60)
@@ -390,7 +390,7 @@ def test_a_drill_that_stops_running_becomes_overdue():
     assert _condition(world, "RestoreVerified")[:2] == ("False", "DrillOverdue")
 
 
-def test_a_first_drill_that_never_finishes_becomes_overdue():
+def test_a_first_restore_drill_that_never_finishes_is_reported_as_overdue():
     world = BackupWorld()
     world.archivers.drills_hang = True
     world.schedule(archive={"drillEvery": "1m"})
@@ -409,7 +409,7 @@ def test_a_first_drill_that_never_finishes_becomes_overdue():
     assert _condition(world, "RestoreVerified")[0] == _condition(world, "Ready")[0] == "True"
 
 
-def test_a_drill_that_the_members_cannot_run_is_reported():
+def test_a_restore_drill_is_reported_as_unsupported_if_a_member_version_is_too_old():
     world = BackupWorld()
     world.run_members("r:0.3.0", "r:0.2.0")
     world.schedule(archive={"drillEvery": "1d"})
@@ -418,7 +418,7 @@ def test_a_drill_that_the_members_cannot_run_is_reported():
     assert _condition(world, "Archiving")[0] == "True" and _condition(world, "RestoreVerified")[1] == "VersionTooOld"
 
 
-def test_a_schedule_with_drills_notices_a_lost_backup_file():
+def test_a_schedule_with_restore_drills_reports_a_lost_backup_file():
     world = BackupWorld()
     schedule = world.schedule(immediate=True, archive={"drillEvery": "5m"})
     world.run(400)

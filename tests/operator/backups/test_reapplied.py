@@ -83,7 +83,7 @@ def test_a_backup_of_release_0_2_0_is_annotated_so_that_it_can_be_reapplied():
 
 
 @pytest.mark.parametrize("lost", [False, True])
-def test_a_velero_copy_without_a_record_is_searched_for_by_name(lost):
+def test_a_backup_restored_by_velero_without_annotations_looks_up_its_file_by_name(lost):
     world, original = _with_old_backup()
     if lost:
         world.files.clear()
@@ -197,7 +197,7 @@ def test_an_overdue_backup_started_by_release_0_2_0_still_completes():
     assert _status(world)["phase"] == "Completed"
 
 
-def test_an_ownerless_copy_of_its_pod_is_replaced():
+def test_an_ownerless_leftover_pod_does_not_block_a_reapplied_backup():
     world, _ = _with_old_backup()
     world.reapply(BACKUPS, "one")
     labels = world.executed[0]["metadata"]["labels"]

@@ -62,7 +62,7 @@ def protected():
     return world
 
 
-def test_protection_restarts_no_member_and_is_reported_until_the_policy_exists():
+def test_deletion_protection_restarts_no_member_and_is_reported_as_inactive_without_its_admission_policy():
     world = settled(3)
     pods = pod_uids(world)
     edit(world, deletionProtection=True)

@@ -239,7 +239,7 @@ def test_restart_recreates_every_member_pod() -> None:
     assert len(after) == 3 and not after & before
 
 
-def test_replace_shortens_replace_after_only_if_a_member_is_missing() -> None:
+def test_the_replace_command_shortens_the_replacement_timeout_only_if_a_member_is_missing() -> None:
     cluster = deepcopy(settled(3).cluster)
     with pytest.raises(edits.EditRejectedError, match="so none would be replaced"):
         edits.replace(cluster, None)
@@ -262,7 +262,7 @@ def test_move_leader_to_a_zone_sets_the_leader_preference() -> None:
     assert "caught-up voter in c" in edits.move_leader(cluster, ["c"], {}).effect, "without permission to read Nodes"
 
 
-def test_leave_hosts_patches_the_spec_and_lists_the_members_that_move() -> None:
+def test_the_leave_hosts_command_patches_the_spec_and_lists_the_members_that_move() -> None:
     cluster = deepcopy(settled(3).cluster)
     host = cluster["status"]["members"][1]["host"]
     edit = edits.leave_hosts(cluster, [host, host])
@@ -277,7 +277,7 @@ def test_leave_hosts_patches_the_spec_and_lists_the_members_that_move() -> None:
     assert edits.leave_hosts(cluster, []).patch == {"spec": {"scheduling": {"leaveHosts": []}}}
 
 
-def test_leave_hosts_keeps_previously_listed_hosts() -> None:
+def test_the_leave_hosts_command_keeps_previously_excluded_hosts() -> None:
     """Otherwise members could return to those hosts."""
     cluster = deepcopy(settled(3).cluster)
     cluster["spec"]["scheduling"] = {"leaveHosts": ["n97", "n98"]}

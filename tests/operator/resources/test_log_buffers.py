@@ -45,7 +45,7 @@ def test_a_member_gets_the_flags_of_its_medium(log_buffer: Object, flags: list[s
     assert arguments[arguments.index("--adr-drain-size=8Mi") + 1 :] == flags
 
 
-def test_an_in_memory_buffer_uses_an_empty_dir_sized_for_two_buffer_files() -> None:
+def test_an_in_memory_log_buffer_uses_an_empty_dir_of_twice_its_size() -> None:
     pod = member.stateful_set(_spec(MEMORY), OWNER, 1)["spec"]["template"]
     assert buffer_volume(pod) == {"name": "ring", "emptyDir": {"medium": "Memory", "sizeLimit": "129Mi"}}
     assert not any("hostPath" in volume for volume in pod["spec"]["volumes"])
@@ -74,7 +74,7 @@ def test_the_same_request_in_another_notation_keeps_the_claim() -> None:
 
 
 @pytest.mark.parametrize("name", BUFFERS)
-def test_the_buffer_is_read_back_from_a_stateful_set(name: str) -> None:
+def test_log_buffer_settings_round_trip_through_a_stateful_set(name: str) -> None:
     spec = _spec(BUFFERS[name])
     assert _view(member.stateful_set(spec, OWNER, 1)).buffers == BufferState(spec.log_buffer)
     state = BufferState(spec.log_buffer, (LogBuffer("LocalDisk", "/old"),), recovering=True)
@@ -82,12 +82,12 @@ def test_the_buffer_is_read_back_from_a_stateful_set(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["claim", "memory"])
-def test_changing_the_buffer_medium_marks_a_pod_of_the_first_release_as_outdated(name: str) -> None:
+def test_changing_the_log_buffer_medium_marks_a_pod_of_the_first_release_as_outdated(name: str) -> None:
     desired = member.template(_spec(BUFFERS[name]))
     assert desired.outdates(Template(first=desired.first))
 
 
-def test_a_request_must_fit_in_a_buffer_in_memory() -> None:
+def test_a_request_size_limit_too_large_for_an_in_memory_log_buffer_is_rejected() -> None:
     spec = _spec({**MEMORY, "size": "8Mi"}, options={"maxRequestBytes": "4Mi"})
     assert "three eighths of the log buffer (8Mi)" in spec.options.validation_error
 

@@ -64,7 +64,9 @@ def test_a_damaged_member_stays_protected_from_eviction_when_a_call_times_out(mo
     assert world.evict_pods() == 0
 
 
-def test_repair_mode_hides_neither_deleted_files_nor_the_details_of_a_dispute(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_status_keeps_reporting_deleted_files_and_data_mismatches_while_members_are_in_repair_mode(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def repairing(*_: object) -> NodeView:
         return NodeView(NodePhase.LOADING, 0, "", integrity=Integrity(missing_files="wal/", divergence="a dispute"))
 
@@ -163,7 +165,7 @@ def test_a_second_volume_expansion_is_not_suggested_during_the_restart_backoff()
 
 
 @pytest.mark.parametrize(("fault", "step"), [("fill_volumes", "GrowVolumes"), ("damage_record", "Salvage")])
-def test_no_cluster_is_abandoned_for_an_unusable_disk(fault: str, step: str) -> None:
+def test_recovery_from_an_unusable_disk_is_refused_and_keeps_the_cluster_id(fault: str, step: str) -> None:
     world = running(3, "0.4.0")
     user, cluster_id = AdvisedUser(world), world.status["clusterID"]
     getattr(world, fault)()
@@ -261,7 +263,7 @@ def test_a_quota_that_the_volumes_cannot_hold_causes_one_warning() -> None:
     assert "quota" not in world.status["message"]
 
 
-def test_every_sample_has_room_for_its_quota() -> None:
+def test_every_sample_manifest_has_a_volume_large_enough_for_its_backend_quota() -> None:
     paths = list((Path(__file__).parents[3] / "deploy" / "samples").glob("*.yaml"))
     assert paths
     for path in paths:
@@ -280,7 +282,7 @@ QUICK = (*range(8), 10, 34, 36, 61, 71, 85)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("history", [pytest.param(n, marks=() if n in QUICK else pytest.mark.long) for n in range(300)])
-def test_following_the_advice_reaches_ready_after_random_mistakes(history: int) -> None:
+def test_following_the_suggested_remedies_makes_the_cluster_ready_after_random_user_mistakes(history: int) -> None:
     chance = random.Random(choose_seed() + history)
     world = running(chance.choice((1, 3, 3)), chance.choice(("0.4.0", "0.5.0")), expandable=chance.random() < 0.6)
     user = AdvisedUser(world)

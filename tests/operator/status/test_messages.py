@@ -192,7 +192,7 @@ def test_a_cluster_that_is_being_deleted_is_not_reported_as_ready(policy: str) -
 
 
 @pytest.mark.parametrize(("patience", "said"), [("0s", True), ("1s", True), ("1m", False), ("10m", False)])
-def test_a_replace_after_below_the_minimum_is_reported(patience: str, said: bool) -> None:
+def test_a_member_replacement_timeout_below_the_minimum_is_reported(patience: str, said: bool) -> None:
     world = settled(3)
     world.apply({**sample(3), "nodeLossPolicy": {"replaceAfter": patience}})
     world.settle()

@@ -44,7 +44,7 @@ def totals(stages: dict[str, Histogram]) -> list[float]:
         (False, 0.0, 0.0, [1, 27, 2, 0]),
     ],
 )
-def test_stages_add_up_to_the_commit_latency(
+def test_write_stage_durations_add_up_to_the_commit_latency(
     as_leader: bool, durable: float, acknowledged: float, expected: list[float]
 ) -> None:
     metrics, writes = Metrics(), Writes(1, WriteLimits(), 60.0)

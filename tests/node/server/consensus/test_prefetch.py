@@ -193,7 +193,7 @@ def range_op(key: bytes, range_end: bytes = b"", **more: Any) -> Any:
     return rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key, range_end=range_end, **more))
 
 
-def test_d17_an_uncached_previous_value_is_prefetched_before_apply(bench: Bench) -> None:
+def test_d17_an_uncached_previous_value_is_read_from_disk_before_apply(bench: Bench) -> None:
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
     assert bench.pool.fetches == 1, "the prefetch starts when the entry is appended"
     bench.pool.run()
@@ -203,7 +203,7 @@ def test_d17_an_uncached_previous_value_is_prefetched_before_apply(bench: Bench)
     assert bench.prefetcher.held_bytes == 0
 
 
-def test_d17_apply_waits_for_a_prefetch_without_blocking_the_event_loop(bench: Bench) -> None:
+def test_d17_apply_waits_for_a_background_disk_read_without_blocking_the_event_loop(bench: Bench) -> None:
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
     assert not bench.apply(), "no work is ready until the worker finishes"
     assert not bench.answers.answers
@@ -232,7 +232,7 @@ def test_d17_values_that_a_transaction_compares_or_returns_are_prefetched(bench:
     assert bench.misses == 0
 
 
-def test_d17_a_transaction_of_another_member_prefetches_only_compared_values(bench: Bench) -> None:
+def test_d17_a_transaction_of_another_member_loads_only_compared_values_before_apply(bench: Bench) -> None:
     bench.foreign(rpc_pb2.TxnRequest(compare=[compare_value(b"k003", VALUE)], success=[range_op(b"k", b"l")]))
     bench.foreign(rpc_pb2.PutRequest(key=b"k004", ignore_value=True))
     assert not bench.apply()
@@ -243,7 +243,9 @@ def test_d17_a_transaction_of_another_member_prefetches_only_compared_values(ben
     assert bench.misses == 0
 
 
-def test_d17_revision_comparisons_select_the_transaction_branch_to_prefetch(bench: Bench) -> None:
+def test_d17_revision_comparisons_select_the_transaction_branch_whose_values_are_loaded_before_apply(
+    bench: Bench,
+) -> None:
     guarded = rpc_pb2.Compare(key=b"k003", target=rpc_pb2.Compare.MOD, mod_revision=5)
     bench.own(rpc_pb2.TxnRequest(compare=[guarded], success=[put_op(b"k003", b"new")], failure=[range_op(b"k003")]))
     assert bench.pool.fetches == 0, "k003 has revision 5, so its value is not needed"
@@ -285,7 +287,7 @@ def test_d17_a_watcher_created_just_before_apply_gets_prefetched_previous_values
     assert bench.misses == 0
 
 
-def test_d17_history_that_a_transaction_reads_is_fetched(bench: Bench) -> None:
+def test_d17_history_that_a_transaction_reads_is_loaded_before_apply(bench: Bench) -> None:
     bench.foreign(rpc_pb2.PutRequest(key=b"k003", value=b"new"))
     bench.apply()
     bench.commit()
@@ -297,7 +299,7 @@ def test_d17_history_that_a_transaction_reads_is_fetched(bench: Bench) -> None:
     assert bench.misses == 0
 
 
-def test_d17_a_key_modified_after_its_prefetch_is_fetched_again(bench: Bench) -> None:
+def test_d17_a_key_modified_after_its_value_was_prefetched_returns_the_updated_prev_kv(bench: Bench) -> None:
     bench.foreign(rpc_pb2.PutRequest(key=b"k003", value=b"between"))
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
     bench.pool.run()  # Fetches the value from before the first entry.
@@ -318,7 +320,7 @@ def test_d17_a_key_deleted_after_the_prefetch_has_no_previous_value(bench: Bench
     assert bench.misses == 0
 
 
-def test_d17_plain_writes_trigger_no_prefetch(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_d17_writes_without_prev_kv_load_no_values_before_apply(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     def never(*_: object) -> None:
         raise AssertionError("a plain put was looked up")
 
@@ -415,7 +417,7 @@ def test_d17_a_running_prefetch_has_a_longer_timeout_than_a_queued_one(
     assert bench.misses == 0
 
 
-def test_d17_apply_does_not_wait_if_the_worker_queue_is_full(bench: Bench) -> None:
+def test_d17_apply_reads_a_value_from_disk_itself_if_the_worker_queue_is_full(bench: Bench) -> None:
     bench.pool.full = True
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
     bench.apply()
@@ -480,7 +482,7 @@ def test_d17_the_prefetch_for_one_entry_is_bounded_in_records_and_bytes(
     assert len(bench.store.read_records(newest)) == 3
 
 
-def test_d17_a_replaced_log_entry_is_prefetched_again(bench: Bench) -> None:
+def test_d17_values_are_prefetched_again_when_a_new_leader_overwrites_a_log_entry(bench: Bench) -> None:
     old = bench.entry(OTHER, 1, [rpc_pb2.PutRequest(key=b"k003", ignore_value=True)])
     bench.prefetcher.examine([old])
     bench.pool.run()

@@ -107,7 +107,7 @@ def test_entries_hold_every_write_once_in_order_and_within_the_bounds(groups: li
     assert queue.waiting == 0
 
 
-def test_a_full_buffer_makes_entries_smaller() -> None:
+def test_a_full_log_buffer_makes_entries_smaller() -> None:
     queue = writes(WriteLimits(max_batch_requests=64))
     queue.accept(PUT, list(range(64)), [b"x"] * 64, 0.0)
     assert len(queue.take(0.0, small=True).call_ids) == 8

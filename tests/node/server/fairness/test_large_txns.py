@@ -78,7 +78,7 @@ def queue(clients: Clients) -> Queue:
     return Queue(clients)
 
 
-def test_cheap_transactions_are_dispatched_in_one_turn(queue: Queue) -> None:
+def test_cheap_transactions_are_dispatched_in_one_event_loop_iteration(queue: Queue) -> None:
     queue.add("other", range(10))
     assert (queue.serve(), queue.dispatched) == (None, list(range(10)))
 
@@ -195,7 +195,7 @@ def test_a_member_applies_or_rejects_large_nested_transactions(tmp_path: Path) -
 
 
 @pytest.mark.interpreted("a fake engine")
-def test_a_node_validates_the_large_transactions_of_one_batch_in_separate_turns(
+def test_a_member_validates_large_transactions_in_separate_event_loop_iterations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = parse_arguments(["--data-dir", str(tmp_path)], {})

@@ -122,7 +122,7 @@ def test_a_watch_stream_keeps_its_order_while_a_replay_waits_for_the_rate_limit(
         assert outcome_of(client.watch(*[replays[0]] * 50)) == RATE_LIMITED.message
 
 
-def test_a_rate_limit_counts_proclamations_but_not_keep_alives(tmp_path: Path) -> None:
+def test_a_rate_limit_counts_election_proclaim_calls_but_not_lease_keep_alives(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr", ("--user-rate-limits=limited=10", "--bcrypt-cost=4")) as members:
         root = enable(members.members[0])
         add_user(root, "limited", (READWRITE, b"k", b""))

@@ -221,7 +221,7 @@ def before_backend_read(server: Server, number: int, action: Callable[[], object
 @uncached
 @pytest.mark.parametrize("read", [range_of(), SORTED, txn_of(range_of())], ids=["plain", "sorted", "txn"])
 @pytest.mark.parametrize("slices", [0, 3, 30], ids=["before the read index", "first attempt", "in parts or alone"])
-def test_a_cancelled_read_stops_within_a_slice(
+def test_a_cancelled_read_stops_after_its_current_batch_of_keys(
     server: Server, monkeypatch: pytest.MonkeyPatch, read: Any, slices: int
 ) -> None:
     monkeypatch.setattr(cursor, "SLICE_KEYS", 10)
@@ -261,7 +261,7 @@ def test_a_replica_reload_fails_uncached_reads_and_chunked_responses(server: Ser
 
 
 @uncached
-def test_an_internal_call_shares_a_job_with_the_calls_of_clients(server: Server) -> None:
+def test_an_internal_read_is_batched_with_client_reads_in_one_worker_job(server: Server) -> None:
     internal: list[Any] = []
     server.send(server.answers.expect(internal.append), GET, calls=3)
     server.turn()

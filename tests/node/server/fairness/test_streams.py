@@ -80,13 +80,13 @@ def test_a_client_can_start_a_stream_while_another_client_holds_all_stream_slots
     assert server.started[MAX_RANGE_STREAMS:] == other[:1]
 
 
-def test_the_additional_slots_are_limited(server: Server) -> None:
+def test_concurrent_range_streams_never_exceed_the_limit_plus_its_reserve(server: Server) -> None:
     for connection in range(1, 2 * MAX_RANGE_STREAMS):
         server.open(connection, 1)
     assert len(server.started) == MAX_RANGE_STREAMS + range_streams.RESERVED_STREAMS
 
 
-def test_clients_take_turns_at_the_slots_that_become_free(server: Server) -> None:
+def test_clients_get_equal_shares_of_freed_range_stream_slots(server: Server) -> None:
     flood = server.open(FLOOD, 2 * MAX_RANGE_STREAMS)
     server.open(OTHER, 50)
     for call_id in flood[:20]:

@@ -107,7 +107,7 @@ def test_the_write_queue_and_its_reserve_fit_in_the_memory_budget() -> None:
 
 @pytest.mark.parametrize("key_bytes", [8, 1400, 2100])
 @pytest.mark.parametrize("kind", [commands.DELETE_RANGE, commands.LEASE_REVOKE])
-def test_puts_and_their_tombstones_need_at_most_four_times_the_charged_bytes(
+def test_puts_and_their_tombstones_use_at_most_four_times_the_bytes_counted_by_the_write_rate_limit(
     tmp_path: Path, kind: int, key_bytes: int
 ) -> None:
     """The sizing rule for write limits in docs/tenants.md relies on this factor."""

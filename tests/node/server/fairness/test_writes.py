@@ -113,7 +113,9 @@ def test_writes_of_a_single_client_are_proposed_in_order_in_full_batches(pipelin
 
 
 @pytest.mark.parametrize(("size", "operations"), [(1, 0), (4 * BYTES_PER_COST, 0), (1, 7)])
-def test_a_light_client_waits_only_for_a_few_small_entries(pipeline: Pipeline, size: int, operations: int) -> None:
+def test_a_low_volume_client_waits_behind_only_a_few_small_batches_of_a_busy_client(
+    pipeline: Pipeline, size: int, operations: int
+) -> None:
     pipeline.send(FLOOD, 10_000, size, operations=operations)
     pipeline.turn()
     pipeline.send(OTHER, 1)
@@ -129,7 +131,7 @@ def test_a_light_client_waits_only_for_a_few_small_entries(pipeline: Pipeline, s
     assert not pipeline.errors
 
 
-def test_entries_grow_again_when_the_light_client_stops(pipeline: Pipeline) -> None:
+def test_batches_return_to_full_size_when_the_low_volume_client_stops(pipeline: Pipeline) -> None:
     pipeline.send(FLOOD, 40_000)
     pipeline.send(OTHER, 1)
     assert len(pipeline.turn()) == 1 + SMALL_ENTRY_COST
@@ -243,7 +245,7 @@ def test_a_client_with_few_writes_stays_classified_as_light_between_ticks(pipeli
     assert all(pipeline.fair.load.record(OTHER, 1, pipeline.now + number / 100) for number in range(100))
 
 
-def test_writes_that_cannot_wait_for_a_proposal_are_counted_as_rejected(clients: Clients) -> None:
+def test_writes_that_overflow_or_time_out_in_the_proposal_queue_are_counted_as_rejected(clients: Clients) -> None:
     pipeline = Pipeline(clients, WriteLimits(max_waiting_requests=2))
     pipeline.send(FLOOD, 5)
     expired = pipeline.writes.expire(pipeline.now + TIMEOUT_SECONDS, True)

@@ -48,7 +48,9 @@ def await_saved(member: NodeProcess, times: int) -> None:
     ("size", "mode"),
     [(1, "adr"), pytest.param(3, "adr", marks=pytest.mark.long), pytest.param(3, "disk", marks=pytest.mark.long)],
 )
-def test_d32_a_kill_after_deletions_on_every_member_loses_nothing(tmp_path: Path, size: int, mode: str) -> None:
+def test_d32_a_kill_after_data_files_are_deleted_on_every_member_loses_no_keys(
+    tmp_path: Path, size: int, mode: str
+) -> None:
     names = ["data", "data/wal", "data/backend/data.mdb", *(["buffer"] if mode == "adr" else [])]
     with cluster(tmp_path, size, mode, ("--scrub-interval=1s",)) as running:
         first = running.members[0]

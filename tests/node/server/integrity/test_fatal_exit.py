@@ -78,7 +78,9 @@ def count_keys(member: NodeProcess) -> int:
     ],
     ids=["deleted", "replaced"],
 )
-def test_d32_a_fatal_error_exits_only_after_the_files_are_saved(tmp_path: Path, mode: str, deletion: str) -> None:
+def test_d32_a_fatal_error_exits_only_after_deleted_data_files_are_written_back_to_disk(
+    tmp_path: Path, mode: str, deletion: str
+) -> None:
     with cluster(tmp_path, 1, mode) as running:
         (member,) = running.members
         member.stop()

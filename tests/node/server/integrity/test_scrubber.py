@@ -114,7 +114,7 @@ def test_an_interval_of_zero_disables_the_scrubber(harness):
     assert harness.run(9 * DAY) == 0 and not harness.scrubber.is_overdue
 
 
-def test_a_pass_finds_damaged_history(harness, data_dir):
+def test_a_scrub_detects_a_damaged_past_revision(harness, data_dir):
     corrupt_files(data_dir, "data.mdb")
     harness.run(DAY)
     assert harness.member.store.backend.damaged_ids() == [record_id(7)]

@@ -11,7 +11,7 @@ from tests.support.server.managed_members import TOKEN, Cluster, ManagedMember, 
 from tests.support.server.peer_links import INBOUND, OTHER, Fixture, hello
 
 
-def test_a_hint_takes_precedence_until_it_expires():
+def test_a_peer_address_hint_overrides_dns_until_it_expires():
     now = [0.0]
     resolver = Resolver(lambda: now[0])
     resolver.set_hints({"A.svc": "10.0.0.7", "b.svc": "elsewhere.example", "c.svc": "fd00::1"})

@@ -205,7 +205,7 @@ def test_forwarded_requests_and_their_responses_are_delivered(fixture: Fixture) 
     assert (answer.request_id, answer.status, answer.message) == (7, 9, b"no")
 
 
-def test_round_trips_are_measured(fixture: Fixture) -> None:
+def test_round_trip_time_to_a_peer_is_recorded_in_a_metric(fixture: Fixture) -> None:
     link = fixture.up(OTHER)
     fixture.peers.tick(100.0)
     ping = fixture.transport.sent[0][1]

@@ -102,7 +102,7 @@ def test_accesses_under_the_prefixes_are_recorded_with_their_outcome(root: Clien
     assert "unaudited" not in json.dumps(records(ann.member))
 
 
-def test_streams_are_recorded(root: Client, ann: Client) -> None:
+def test_streaming_calls_are_recorded_in_the_audit_log(root: Client, ann: Client) -> None:
     assert list(ann.kv.RangeStream(rpc_pb2.RangeRequest(key=b"/a/", range_end=b"/a0")))
     streamed = record(ann.member, method="RangeStream", user="ann", code="OK")
     assert streamed["operations"] == [{"type": "range", "key": "/a/", "range_end": "/a0"}]
@@ -113,7 +113,7 @@ def test_streams_are_recorded(root: Client, ann: Client) -> None:
     assert record(root.member, method="Snapshot", user="root")["code"] == "OK"
 
 
-def test_the_json_gateway_is_recorded(ann: Client) -> None:
+def test_json_gateway_calls_are_recorded_in_the_audit_log(ann: Client) -> None:
     body = json.dumps({"key": base64.b64encode(b"/a/json").decode(), "value": base64.b64encode(VALUE).decode()})
     url = f"http://{ann.member.endpoint}/v3/kv/put"
     request = urllib.request.Request(url, body.encode(), {"Authorization": ann.token})

@@ -48,7 +48,7 @@ class Lines:
         return [json.loads(line) for line in self.stream.getvalue().splitlines()]
 
 
-def test_a_line_names_the_caller_the_keys_the_sizes_and_the_stages() -> None:
+def test_a_slow_request_is_logged_with_its_caller_keys_sizes_and_stage_durations() -> None:
     lines = Lines("text")
     lines.stage_times.note([6, 7], READ_STAGES, [100.1, 100.3])
     lines.report(Method.RANGE, LIST)

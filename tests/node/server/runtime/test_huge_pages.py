@@ -40,7 +40,7 @@ def test_only_aligned_anonymous_writable_memory_is_selected() -> None:
     assert list(anonymous_ranges(maps)) == [(0x1000000, 0x1800000), (0x7F0000200000, 0x7F0000600000)]
 
 
-def test_present_pages_are_counted() -> None:
+def test_only_resident_pages_in_the_pagemap_are_counted() -> None:
     present, shared, swapped = (bytes(7) + bytes((flags,)) for flags in (0x81, 0xA0, 0x40))
     assert present_pages(present * 3 + swapped * 2 + shared + bytes(8) * 4) == 4
 

@@ -17,7 +17,7 @@ from tests.support.server.managed_members import TOKEN, Cluster, put, settings
 from tests.support.server.processes import START_SECONDS, channel
 
 
-def test_only_the_operator_can_set_up_users_before_the_cluster_opens(tmp_path: Path) -> None:
+def test_only_the_operator_can_set_up_users_before_the_cluster_accepts_clients(tmp_path: Path) -> None:
     (node,) = (cluster := Cluster(tmp_path, 1)).nodes
     node.start()
     try:
@@ -44,7 +44,7 @@ def test_only_the_operator_can_set_up_users_before_the_cluster_opens(tmp_path: P
 
 
 @pytest.mark.interpreted
-def test_a_lagging_member_rejects_clients_until_it_applies_the_opened_setting() -> None:
+def test_a_lagging_member_rejects_clients_until_it_applies_the_setting_that_admits_them() -> None:
     identity = admin_pb2.Identity(member_id=1)
     closed, opened = (bootstrap_configuration(identity, settings(1, opened=value)) for value in (False, True))
     member: Any = Member.__new__(Member)

@@ -71,7 +71,7 @@ class StartingMember:
                 self._requests.deliver_responses()
 
 
-def test_a_large_member_that_differs_exits_when_the_late_hashes_arrive() -> None:
+def test_a_large_member_exits_if_late_peer_hashes_show_that_its_data_differs() -> None:
     member = StartingMember()
     member.finish_hashes({OWN_ID: WRONG})
     member.tick(PEER_HASH_SECONDS)

@@ -105,7 +105,7 @@ def test_the_log_retained_for_a_snapshot_receiver_is_bounded(
     assert leader.kept_entries == kept_entries
 
 
-def test_a_recent_snapshot_does_not_shorten_the_log() -> None:
+def test_a_recent_snapshot_does_not_reduce_the_number_of_retained_log_entries() -> None:
     leader = Leader(30 * GIB)
     leader.write(1)
     assert leader.kept_entries == RETAINED_ENTRIES

@@ -172,7 +172,7 @@ def purge(server: Server) -> int:
     return server.store.compacted_keys_total
 
 
-def test_overlapping_responses_survive_compactions_and_do_not_starve_the_purge(server: Server) -> None:
+def test_overlapping_responses_survive_compactions_and_let_compacted_records_be_deleted(server: Server) -> None:
     start_and_compact(server, 0)
     for call_id, value in enumerate([b"999" * 100, b"0", b"1"]):
         start_and_compact(server, call_id + 1)
@@ -185,7 +185,7 @@ def test_overlapping_responses_survive_compactions_and_do_not_starve_the_purge(s
         assert [done.revision for done in server.store.finished_compactions()] == [KEYS + 2 + call_id]
 
 
-def test_a_cancelled_response_does_not_delay_the_purge(server: Server) -> None:
+def test_a_cancelled_response_does_not_delay_deletion_of_compacted_records(server: Server) -> None:
     start_and_compact(server, 1)
     assert purge(server) == 0
     server.chunked.closed(1)
@@ -193,7 +193,9 @@ def test_a_cancelled_response_does_not_delay_the_purge(server: Server) -> None:
 
 
 @pytest.mark.parametrize("reads_slowly", [False, True])
-def test_a_client_delays_the_purge_only_for_a_bounded_time(server: Server, reads_slowly: bool) -> None:
+def test_a_slow_client_delays_deletion_of_compacted_records_only_for_a_bounded_time(
+    server: Server, reads_slowly: bool
+) -> None:
     start_and_compact(server, 1)
     while not purge(server):
         if reads_slowly:

@@ -147,7 +147,7 @@ def test_a_stream_pauses_for_a_slow_client(server: Server) -> None:
     assert server.answer(7).count == 100 and server.transport.ended == {7: (0, "")}
 
 
-def test_an_early_drain_notification_does_not_stall_the_stream(server: Server) -> None:
+def test_a_stream_completes_if_a_chunk_is_reported_as_sent_before_its_worker_finishes(server: Server) -> None:
     """The engine may report a chunk as sent before the event loop learns that the worker queued it."""
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     server.open(7)

@@ -157,7 +157,7 @@ def test_chunks_are_sent_at_the_pace_of_the_client(server: Server) -> None:
     assert events(server, 7) == COUNT
 
 
-def test_an_early_drain_notification_does_not_stall_the_stream(server: Server) -> None:
+def test_a_watch_delivers_all_events_if_a_chunk_is_reported_as_sent_before_its_worker_finishes(server: Server) -> None:
     """The engine may report a chunk as sent before the event loop learns that the worker queued it."""
     server.watch(7)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES

@@ -204,7 +204,7 @@ def test_missing_lease_is_an_error_only_if_the_comparison_succeeds(driver: Drive
     assert driver.range(b"a").kvs[0].lease == 5
 
 
-def test_value_read_by_the_failure_branch_is_prefetched(make_driver: Callable[..., Driver]) -> None:
+def test_value_read_by_the_failure_branch_is_loaded_from_disk_before_apply(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver(value_cache_bytes=0)
     for key in (b"a", b"b"):
         driver.put(key, b"1")

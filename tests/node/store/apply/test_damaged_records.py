@@ -64,7 +64,7 @@ def test_a_response_that_needs_a_damaged_record_fails_after_the_entry_is_applied
     assert not requires_damaged_value(store.mvcc, READING_REQUESTS[name])
 
 
-def test_the_lease_of_a_damaged_record_can_be_compared_and_kept(damaged):
+def test_lease_comparison_and_ignore_lease_put_succeed_on_a_damaged_record(damaged):
     put = RequestOp(request_put=PutRequest(key=b"k", value=b"new", ignore_lease=True))
     assert damaged.txn(TxnRequest(compare=[Compare(key=b"k", target=Compare.LEASE)], success=[put])).succeeded
 

@@ -104,7 +104,7 @@ def test_watchers_read_many_large_previous_values_from_the_history(make_driver, 
     assert changed == [(key, True) for key in KEYS]
 
 
-def test_the_prefetch_selects_a_bounded_number_of_bytes(make_driver):
+def test_values_loaded_before_apply_are_limited_in_bytes(make_driver):
     store = fill(make_driver(value_cache_bytes=0)).store
     needs = store.needs_of(batch_of(*RETURNS_VALUES["puts"]), True)
     assert len(store.cold_records(needs, {})) == prefetch.MAX_PREFETCH_BYTES // VALUE_BYTES

@@ -157,7 +157,7 @@ def test_apply_reads_no_record_for_the_large_ranges_of_a_transaction(make_driver
     assert [([kv.value for kv in one.kvs], one.count) for one in others] == [([b"z", highest[0]], len(KEYS) + 1)] * 2
 
 
-def test_the_prefetch_examines_a_bounded_number_of_cached_keys(driver: Driver) -> None:
+def test_the_search_for_values_to_load_before_apply_examines_a_bounded_number_of_keys(driver: Driver) -> None:
     store = fill(driver).store
     needs = store.needs_of(batch_of(Txn(compare=[Compare(**ALL, target=Compare.VALUE)] * 100)), True)
     assert needs is not None

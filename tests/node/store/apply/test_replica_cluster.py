@@ -376,7 +376,9 @@ def test_lease_expiry_is_suspended_until_the_cutover_completes(make_driver: Call
     assert not driver.store.following.suspends_lease_expiry
 
 
-def test_only_the_latest_cutover_claim_is_accepted(make_driver: Callable[..., Driver]) -> None:
+def test_only_the_most_recently_started_cutover_can_make_the_replica_writable(
+    make_driver: Callable[..., Driver],
+) -> None:
     source, driver = make_driver("source"), make_driver("driver")
     source.put(b"k", b"v")
     load(driver, source)
@@ -423,7 +425,9 @@ def test_replication_counts_toward_a_quota_but_is_never_rejected(tmp_path: Path)
 
 
 @pytest.mark.parametrize(("confirms", "unconfirmed"), [(True, []), (False, [1])])
-def test_a_real_ttl_that_equals_the_assumed_ttl_is_confirmed(driver: Driver, confirms: bool, unconfirmed: Any) -> None:
+def test_a_replicated_lease_ttl_can_be_confirmed_even_if_it_equals_the_placeholder_ttl(
+    driver: Driver, confirms: bool, unconfirmed: Any
+) -> None:
     leases = driver.store.leases
     step(driver, LOADING, leases=[{"id": 1, "granted_seconds": UNKNOWN_LEASE_SECONDS}], confirms_ttls=confirms)
     assert unconfirmed_leases(leases.ttls, leases.remaining) == unconfirmed

@@ -47,7 +47,7 @@ def mix(z: int) -> int:
     return z ^ z >> 31
 
 
-def test_blocks_and_sums_have_the_documented_format() -> None:
+def test_stored_checksums_have_the_documented_format() -> None:
     listed, crc = ChecksumList(), zlib.crc32(b"x")
     ids = [record_id(5), record_id(6, 0, True), record_id(6, 1), record_id(262), record_id(263, 9)]
     for rid in ids:
@@ -98,7 +98,7 @@ def test_d21_no_checksums_are_stored_before_the_migration(driver: Driver) -> Non
 
 @pytest.mark.parametrize("interruption", ["none", "crash", "defragmentation"])
 @pytest.mark.parametrize("steps", [1, 3])
-def test_d21_a_migration_survives_writes_and_interruptions(
+def test_d21_adding_checksums_to_an_existing_database_survives_writes_and_interruptions(
     make_driver: MakeDriver, monkeypatch: pytest.MonkeyPatch, steps: int, interruption: str
 ) -> None:
     monkeypatch.setattr(checksums, "STEP_BLOCKS", 2)

@@ -178,7 +178,7 @@ def test_d23_extensive_damage_needs_a_snapshot(make_filled, monkeypatch, limit):
     assert driver.store.backend.damage.needs_snapshot
 
 
-def test_d24_a_purged_record_is_not_damage(make_filled):
+def test_d24_a_record_deleted_by_compaction_is_not_reported_as_damaged(make_filled):
     driver = make_filled()
     corrupt(driver, DELETED)
     driver.compact(4)

@@ -184,7 +184,7 @@ def test_a_table_that_this_release_does_not_know_is_copied(sparse: Driver) -> No
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_commits_between_the_steps_reach_the_copy(root: Path, sparse: Driver, seed: int) -> None:
+def test_commits_during_defragmentation_reach_the_new_file(root: Path, sparse: Driver, seed: int) -> None:
     with closing(open_sparse(root / "reference")) as reference:
         generators = {sparse: random.Random(seed), reference: random.Random(seed)}
         for _ in range(20):
@@ -199,7 +199,7 @@ def test_commits_between_the_steps_reach_the_copy(root: Path, sparse: Driver, se
         assert contents(sparse.store) == contents(reference.store)
 
 
-def test_the_copy_catches_up_with_commits_that_are_larger_than_a_step(sparse: Driver) -> None:
+def test_defragmentation_finishes_even_if_each_commit_is_larger_than_a_copy_step(sparse: Driver) -> None:
     task = start(sparse)
     for _ in range(40):
         sparse.store.backend.step_task()
@@ -286,7 +286,7 @@ def test_a_reader_in_another_process_keeps_the_original_until_it_exits(sparse: D
     assert task.finished
 
 
-def test_the_switch_waits_for_a_process_that_is_opening_the_backend(sparse: Driver) -> None:
+def test_the_database_file_is_not_replaced_while_another_process_is_opening_it(sparse: Driver) -> None:
     task = start(sparse)
     with defragment.stable_files(sparse.path):
         run(sparse)

@@ -48,7 +48,7 @@ def test_d28_a_crash_right_after_the_rename_leaves_an_intact_database(blocked, t
         assert (pair.value, pair.version, restarted.hash()) == (b"new", 201, blocked.hash())
 
 
-def test_d28_the_rewrite_waits_until_the_compaction_is_durable_in_the_log(blocked):
+def test_d28_defragmentation_waits_until_the_compaction_is_durable_in_the_log(blocked):
     backend = blocked.store.backend
     backend.start_task(Defragmentation(backend, blocked.path, Files()))
     for durable_index in (blocked.index - 1, blocked.index):

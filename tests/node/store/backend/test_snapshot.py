@@ -260,7 +260,9 @@ def test_snapshot_receiver_uses_bounded_memory(tmp_path: Path, monkeypatch: pyte
 
 
 @pytest.mark.parametrize("marker", [b"first", b"last"])
-def test_a_failed_batch_fails_the_stream(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, marker: bytes) -> None:
+def test_a_failed_write_on_the_receiver_fails_the_snapshot_transfer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, marker: bytes
+) -> None:
     monkeypatch.setattr(snapshot_module, "SINK_BYTES", 1 << 16)
     large = Store.open(tmp_path / "backend", start_thread=False)
     for key in [b"first", *(b"%d" % number for number in range(50)), b"last"]:
@@ -279,7 +281,9 @@ def test_a_failed_batch_fails_the_stream(tmp_path: Path, monkeypatch: pytest.Mon
     made.close()
 
 
-def test_a_failed_sync_fails_the_stream(tmp_path: Path, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_sync_on_the_receiver_fails_the_snapshot_transfer(
+    tmp_path: Path, store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
     made = sink(tmp_path)
     monkeypatch.setattr(made, "_sync", Mock(side_effect=OSError("disk failure")))
     with pytest.raises(OSError, match="disk failure"):

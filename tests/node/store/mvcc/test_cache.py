@@ -52,7 +52,7 @@ def test_short_lived_keys_do_not_accumulate_in_the_eviction_queue() -> None:
     assert stays.record is None
 
 
-def test_after_a_large_deletion_the_queue_shrinks_a_slice_at_a_time() -> None:
+def test_after_a_large_deletion_the_eviction_queue_shrinks_incrementally() -> None:
     cache, entries = ValueCache(1 << 30), [_entry(number) for number in range(50_000)]
     for entry in entries:
         cache.keep(entry, b"v")

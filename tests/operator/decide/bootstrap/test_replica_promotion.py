@@ -58,7 +58,7 @@ def test_the_status_suggests_promotion_when_the_source_is_unreachable(world, cut
     assert "spec.bootstrap.follow.promote" in world.status["follow"]["message"]
 
 
-def test_promote_opens_the_replica_without_a_cutover(world):
+def test_promote_ends_replication_without_a_cutover(world):
     world.move.silent_seconds = 60
     world.apply(replica(promote=True, cutover=True))
     assert run(world, passes=1) == "Promoting"
@@ -132,7 +132,7 @@ def test_a_changed_password_interrupts_a_cutover_only_if_the_pod_fails(world):
     assert template(world) != before
 
 
-def test_the_follower_keeps_its_image_when_an_upgrade_cannot_be_pulled(world):
+def test_the_replication_pod_keeps_its_image_when_an_upgrade_cannot_be_pulled(world):
     world.scale(3)
     world.settle()
     image = template(world)["spec"]["containers"][0]["image"]
@@ -155,7 +155,7 @@ def _version(world):
     return template(world)["spec"]["containers"][0]["image"].rpartition(":")[2]
 
 
-def test_the_follower_is_upgraded_with_the_members_and_not_with_the_operator():
+def test_the_replication_pod_is_upgraded_with_the_members_and_not_with_the_operator():
     world = _on_old_members()
     assert _version(world) == "0.2.0"
     world.apply({**replica(), "version": "0.3.0"})
@@ -184,7 +184,7 @@ def test_an_upgrade_of_the_operator_does_not_interrupt_a_cutover():
     assert run(world) == "Done"
 
 
-def test_helper_pod_settings_reach_the_follower(world):
+def test_helper_pod_settings_reach_the_replication_pod(world):
     settings = {"serviceAccountName": "mover", "annotations": {"sidecar.istio.io/inject": "false"}}
     world.apply({**replica(), "helperPods": settings})
     world.settle()

@@ -137,7 +137,7 @@ def test_a_failed_final_backup_of_damaged_data_suggests_a_bootstrap_restore() ->
     assert "final backup failed" in world.status["message"] and "spec.bootstrap.restore" in world.status["message"]
 
 
-def test_the_rewind_operation_is_displayed_as_restore_in_place() -> None:
+def test_the_status_shows_a_running_in_place_restore_as_restore_in_place() -> None:
     (line,) = _operation({"currentOperation": {"type": "Rewind"}}, datetime.now(UTC))
     assert line.endswith(": restore in place")
 

@@ -75,7 +75,7 @@ def test_a_crash_loop_does_not_postpone_recovery_advice() -> None:
     assert world.status["recovery"]["command"]
 
 
-def test_a_crashed_member_with_a_buffer_in_memory_may_restart_while_it_loads() -> None:
+def test_an_edit_keeps_the_pod_of_a_crashed_member_with_an_in_memory_log_buffer_while_it_loads() -> None:
     world = _large(logBuffer=MEMORY)
     _load(world, [world.pod_of(2)], {"terminated": {"exitCode": KILLED}})
     _after(world, WITHIN_ALLOWANCE)

@@ -136,7 +136,7 @@ def test_a_deletion_that_retains_the_disks_gives_crashed_members_time_to_drain(r
 
 
 @pytest.mark.parametrize("restarts", [True, False])
-def test_a_recovery_does_not_delete_the_buffer_of_the_crashed_member_that_it_names(restarts: bool) -> None:
+def test_a_recovery_does_not_delete_the_log_buffer_of_the_crashed_member_that_it_recovers_from(restarts: bool) -> None:
     world = settled_on("memory")
     for number in (1, 2):
         world.end_pod(world.pod_of(number), clean=False)

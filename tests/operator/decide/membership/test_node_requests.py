@@ -42,7 +42,9 @@ def check_moves_to_a_new_host(world: World, labels: dict[str, str]) -> None:
 
 @pytest.mark.parametrize("spare_hosts", ["none", "full"])
 @pytest.mark.parametrize("buffer", ["disk", "pmem"])
-def test_a_member_keeps_running_while_a_node_is_requested_for_it(buffer: str, spare_hosts: str) -> None:
+def test_a_member_keeps_running_while_a_placeholder_pod_requests_a_node_from_the_autoscaler(
+    buffer: str, spare_hosts: str
+) -> None:
     world = without_spare_hosts(settled_on(buffer)) if spare_hosts == "none" else settled_on(buffer)
     world.full_hosts = set(HOSTS[3:])
     before = pod_uids(world)
@@ -80,7 +82,7 @@ def test_a_new_member_does_not_exclude_cordoned_or_deleted_hosts_by_name() -> No
 
 
 @pytest.mark.parametrize("change", [{"scheduling": {}}, {"replicas": 0}], ids=["cancelled", "hibernated"])
-def test_a_restarted_operator_deletes_a_request_that_is_not_needed(change: Object) -> None:
+def test_a_restarted_operator_deletes_an_unneeded_autoscaler_placeholder_pod(change: Object) -> None:
     world = without_spare_hosts(settled(3))
     edit(world, scheduling={"leaveHosts": [HOME]})
     run(world, 8)

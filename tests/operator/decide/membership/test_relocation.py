@@ -53,7 +53,7 @@ def test_a_member_on_a_drained_host_moves_and_keeps_its_disk() -> None:
     assert world.host_of(f"{NAME}-2") == there, "the member does not move back"
 
 
-def test_a_member_that_was_killed_waits_for_the_host_of_its_buffer() -> None:
+def test_a_member_that_was_killed_waits_for_the_host_of_its_log_buffer() -> None:
     """The node drain killed the member, so some entries exist only in its log buffer."""
     world = settled(3)
     loop, before, home = world.operator(), disks(world), world.host_of(f"{NAME}-2")
@@ -71,7 +71,7 @@ def test_a_member_that_was_killed_waits_for_the_host_of_its_buffer() -> None:
     assert world.host_of(f"{NAME}-2") == home and disks(world) == before
 
 
-def test_a_member_whose_buffer_is_lost_is_replaced_when_its_claim_is_deleted() -> None:
+def test_a_member_whose_log_buffer_is_lost_is_replaced_when_its_claim_is_deleted() -> None:
     world = settled(3)
     loop, home = world.operator(), world.host_of(f"{NAME}-2")
     world.cordon(home)
@@ -121,7 +121,7 @@ def test_a_drain_puts_no_two_members_on_one_host() -> None:
     assert world.host_of(f"{NAME}-2") == home
 
 
-def test_leave_hosts_moves_a_member_with_one_restart_and_the_same_disk() -> None:
+def test_excluding_a_host_moves_its_member_with_one_restart_and_the_same_disk() -> None:
     world = settled(3)
     loop, before, home, running = world.operator(), disks(world), world.host_of(f"{NAME}-1"), pods(world)
     set_leave_hosts(world, home)
@@ -149,7 +149,7 @@ def test_a_new_node_selector_moves_all_members_with_their_disks() -> None:
     assert disks(world) == before
 
 
-def test_leave_hosts_moves_one_member_at_a_time() -> None:
+def test_excluding_several_hosts_moves_one_member_at_a_time() -> None:
     world = settled(3)
     loop, before, homes = world.operator(), disks(world), [world.host_of(f"{NAME}-{n}") for n in (1, 2, 3)]
     set_leave_hosts(world, *homes)
@@ -196,7 +196,7 @@ def test_no_member_moves_without_permission_to_read_persistent_volumes(monkeypat
 
 
 @pytest.mark.parametrize("drained", [False, True])
-def test_leave_hosts_replaces_a_member_with_a_node_local_disk(drained: bool) -> None:
+def test_excluding_a_host_replaces_its_member_if_the_disk_is_node_local(drained: bool) -> None:
     world = settled(3, local_disks=True)
     loop, before, home = world.operator(), disks(world), world.host_of(f"{NAME}-2")
     if drained:
@@ -228,7 +228,7 @@ def test_a_member_killed_during_a_move_returns_to_drain_its_log_buffer(monkeypat
     assert disks(world) == before and world.host_of(f"{NAME}-2") != home
 
 
-def test_clearing_leave_hosts_lets_a_pending_member_return_to_its_host() -> None:
+def test_clearing_the_excluded_hosts_lets_a_pending_member_return_to_its_host() -> None:
     world = World({"replicas": 3, "storage": sample()["storage"]})
     loop = world.settle()
     home = world.host_of(f"{NAME}-2")

@@ -198,7 +198,9 @@ def test_j6_the_replacement_timeout_restarts_when_the_quorum_returns(early: bool
     world.check_settled()
 
 
-def test_j6_an_older_crd_that_prunes_missing_since_causes_no_write_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_j6_an_older_crd_that_prunes_a_member_status_timestamp_causes_no_write_loop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     right = FakeKube.merge
 
     async def pruning(self: FakeKube, resource: Resource, namespace: str, name: str, *rest: Any) -> Object:

@@ -132,7 +132,7 @@ def test_m19_no_step_of_scaling_allows_two_evictions() -> None:
         assert world.of(DISRUPTION_BUDGETS)[0]["spec"]["minAvailable"] == replicas - 1
 
 
-def test_m19_no_pod_is_added_until_the_budget_counts_it() -> None:
+def test_m19_no_pod_is_added_until_the_disruption_budget_is_updated() -> None:
     world = settled(3)
     world.refused["merge PodDisruptionBudget"] = KubeError(500, "InternalError", "no")
     world.scale(5)

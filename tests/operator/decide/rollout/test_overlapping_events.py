@@ -88,7 +88,7 @@ def test_a_voter_is_not_stopped_while_the_quorum_depends_on_a_terminating_voter(
     assert "deletionTimestamp" not in world.pod_of(2)["metadata"]
 
 
-def test_oom_killed_members_with_in_memory_buffers_get_advice_to_resize_in_place() -> None:
+def test_oom_killed_members_with_in_memory_log_buffers_get_advice_to_resize_in_place() -> None:
     world = settled_on("memory")
     world.out_of_memory = {claim_uid(world, 1), claim_uid(world, 2)}
     edit(world, resources={"limits": {"memory": "4Gi"}})

@@ -95,7 +95,7 @@ def test_a_local_volume_without_a_host_label_is_protected(source: Object) -> Non
     assert pod_uids(world) == before and not world.may_evict(world.pod_of(1))
 
 
-def test_leave_hosts_replaces_the_only_voter_if_its_disk_is_node_local() -> None:
+def test_excluding_a_host_replaces_the_only_voter_if_its_disk_is_node_local() -> None:
     world = settled(1, local_disks=True)
     world.cordon(HOSTS[0])
     edit(world, scheduling={"leaveHosts": [HOSTS[0]]})
@@ -105,7 +105,7 @@ def test_leave_hosts_replaces_the_only_voter_if_its_disk_is_node_local() -> None
 
 
 @pytest.mark.parametrize("policy", ["Allow", "Block"])
-def test_three_voters_get_the_usual_budget(policy: str) -> None:
+def test_three_voters_get_min_available_2_regardless_of_the_single_voter_policy(policy: str) -> None:
     world = settled(1)
     edit(world, disruptionBudget={"singleVoter": policy})
     world.settle()
@@ -164,7 +164,9 @@ def test_an_outdated_cordon_check_does_not_allow_a_restart(namespaced: World) ->
     assert pod_uids(world) == before
 
 
-def test_a_rejected_host_check_blocks_the_restart_until_the_budget_is_overridden(namespaced: World) -> None:
+def test_a_rejected_scheduling_probe_pod_blocks_the_restart_until_single_voter_disruption_is_allowed(
+    namespaced: World,
+) -> None:
     world, before = namespaced, pod_uids(namespaced)
     world.refused["create Pod demo-1-node-request"] = KubeError(403, "Forbidden", "exceeded quota")
     edit(world, pod={"annotations": {"edit": "1"}})

@@ -89,7 +89,7 @@ def test_a_mistyped_role_stalls_the_cluster_until_the_role_exists(created_manual
 
 
 @pytest.mark.parametrize("adopted", [False, True])
-def test_a_cluster_stays_closed_without_the_root_password(adopted: bool) -> None:
+def test_a_cluster_rejects_clients_while_the_root_password_secret_is_missing(adopted: bool) -> None:
     world = World({**sample(1), "auth": NO_ROOT})
     _run(world, 30)
     if adopted:
@@ -131,12 +131,12 @@ def test_auth_can_be_enabled_on_a_running_0_3_0_cluster() -> None:
     assert world.condition("Available")["status"] == "True"
 
 
-def test_a_cluster_with_authentication_disabled_opens() -> None:
+def test_a_cluster_with_authentication_disabled_accepts_clients() -> None:
     world = _running({**AUTH, "enabled": False})
     assert _is_open(world) and not world.accounts.enabled
 
 
-def test_the_credentials_in_restored_data_are_revoked_before_the_cluster_opens() -> None:
+def test_the_credentials_in_restored_data_are_revoked_before_the_cluster_accepts_clients() -> None:
     world = World({**sample(1), "auth": AUTH})
     world.accounts = _running({**AUTH, "users": [SHOP, {"name": "former"}]}).accounts
     old, loop = set(world.accounts.passwords.values()), world.operator()
@@ -159,7 +159,7 @@ def test_a_running_cluster_reports_anonymous_access_and_undeclared_root_users() 
     assert world.condition("AuthManaged")["reason"] == "UndeclaredRootUsers"
 
 
-def test_removed_entries_are_deleted_and_manual_ones_stay() -> None:
+def test_users_and_roles_removed_from_the_spec_are_deleted_and_manually_created_ones_are_kept() -> None:
     world = settled(1)
     world.store(SECRETS, {"metadata": {"name": "mine", "namespace": "default"}, "data": {"password": "YWJj"}})
     _edit(world, auth={**AUTH, "users": [SHOP, {"name": "other", "passwordSecretName": "mine"}]})
@@ -311,7 +311,7 @@ def test_a_restored_cluster_rejects_clients_until_old_credentials_are_revoked(
     assert _is_open(world)
 
 
-def test_an_invalid_permission_does_not_keep_a_new_cluster_closed() -> None:
+def test_an_invalid_permission_does_not_keep_a_new_cluster_from_accepting_clients() -> None:
     world = World({**sample(1), "auth": {"roles": [{"name": "bad", "permissions": [{"key": "z", "rangeEnd": "a"}]}]}})
     _run(world, 45)
     assert _is_open(world)

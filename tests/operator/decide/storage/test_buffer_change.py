@@ -35,7 +35,7 @@ def _quick_and_long(changes: list[tuple[str, str]], every: int) -> list[object]:
 
 
 @pytest.mark.parametrize(("old", "new"), _quick_and_long(list(permutations(BUFFERS, 2)), every=3))
-def test_members_change_their_buffer_one_at_a_time_and_keep_their_disks(old: str, new: str) -> None:
+def test_members_change_their_log_buffer_one_at_a_time_and_keep_their_disks(old: str, new: str) -> None:
     world = settled_on(old)
     edit(world, logBuffer=BUFFERS[new])
     before = len(world.writes)
@@ -46,7 +46,7 @@ def test_members_change_their_buffer_one_at_a_time_and_keep_their_disks(old: str
 
 
 @pytest.mark.parametrize(("old", "new"), DURABLE_CHANGES)
-def test_m18_members_that_stopped_without_a_drain_recover_on_the_old_buffer_first(old: str, new: str) -> None:
+def test_m18_members_that_stopped_without_a_drain_recover_on_the_old_log_buffer_first(old: str, new: str) -> None:
     world = settled_on(old)
     edit(world, logBuffer=BUFFERS[new])
     loop = world.operator()
@@ -60,7 +60,7 @@ def test_m18_members_that_stopped_without_a_drain_recover_on_the_old_buffer_firs
 
 
 @pytest.mark.parametrize(("old", "new"), _quick_and_long(DURABLE_CHANGES, every=3))
-def test_a_member_that_is_down_during_the_change_keeps_its_entries(old: str, new: str) -> None:
+def test_a_member_that_is_down_during_a_log_buffer_change_keeps_its_entries(old: str, new: str) -> None:
     world = settled_on(old)
     world.refusals[claim_uid(world, 2)] = (KILLED, "killed")
     world.tick()
@@ -91,7 +91,7 @@ def _delete_with_undrained_buffers(world: World, **fields: object) -> None:
 
 
 @pytest.mark.parametrize(("old", "new"), _quick_and_long(DURABLE_CHANGES, every=2))
-def test_a_re_created_stateful_set_returns_to_the_undrained_buffer(old: str, new: str) -> None:
+def test_a_re_created_stateful_set_recovers_from_the_old_undrained_log_buffer(old: str, new: str) -> None:
     world = settled_on(old)
     edit(world, logBuffer=BUFFERS[new])
     _crash_and_delete_stateful_set(world, 2)
@@ -100,7 +100,7 @@ def test_a_re_created_stateful_set_returns_to_the_undrained_buffer(old: str, new
 
 
 @pytest.mark.parametrize(("old", "new"), _quick_and_long(DURABLE_CHANGES, every=4))
-def test_a_cluster_that_is_re_created_with_another_buffer_recovers_on_the_old_one(old: str, new: str) -> None:
+def test_a_cluster_that_is_re_created_with_another_log_buffer_recovers_on_the_old_one(old: str, new: str) -> None:
     world = settled_on(old)
     _delete_with_undrained_buffers(world, logBuffer=BUFFERS[new])
     world.settle()
@@ -108,7 +108,7 @@ def test_a_cluster_that_is_re_created_with_another_buffer_recovers_on_the_old_on
 
 
 @pytest.mark.parametrize("new", ["pmem", "disk"])
-def test_a_re_created_stateful_set_returns_to_the_host_of_the_undrained_buffer(new: str) -> None:
+def test_a_re_created_stateful_set_returns_to_the_host_of_the_undrained_log_buffer(new: str) -> None:
     world = settled_on("pmem")
     host = world.host_of(f"{NAME}-2")
     edit(world, logBuffer=BUFFERS[new])
@@ -123,7 +123,7 @@ def test_a_re_created_stateful_set_returns_to_the_host_of_the_undrained_buffer(n
 
 
 @pytest.mark.parametrize("new", ["pmem", "claim"])
-def test_a_recovery_of_a_re_created_cluster_reads_the_old_buffer_on_its_host(new: str) -> None:
+def test_a_recovery_of_a_re_created_cluster_reads_the_old_log_buffer_on_its_host(new: str) -> None:
     world = settled_on("pmem")
     recovery = {"clusterID": world.status["clusterID"], "member": f"{NAME}-3"}
     _delete_with_undrained_buffers(world, logBuffer=BUFFERS[new], recovery=recovery)
@@ -133,7 +133,7 @@ def test_a_recovery_of_a_re_created_cluster_reads_the_old_buffer_on_its_host(new
     world.check_settled()
 
 
-def test_a_mistyped_host_path_is_not_recorded_as_an_earlier_buffer() -> None:
+def test_a_mistyped_host_path_is_not_recorded_as_an_earlier_log_buffer() -> None:
     world = settled_on("disk")
     world.missing_paths.add("/mnt/nvme")
     edit(world, logBuffer=LOCAL_DISK)
@@ -146,7 +146,7 @@ def test_a_mistyped_host_path_is_not_recorded_as_an_earlier_buffer() -> None:
 
 
 @pytest.mark.parametrize("new", ["disk", "claim"])
-def test_a_member_that_loses_its_in_memory_buffer_during_a_buffer_change_is_replaced(new: str) -> None:
+def test_a_member_that_loses_its_in_memory_log_buffer_during_a_log_buffer_change_is_replaced(new: str) -> None:
     world = settled_on("memory")
     edit(world, logBuffer=BUFFERS[new])
     loop = world.operator()
@@ -171,7 +171,7 @@ def test_a_mistyped_host_path_stops_one_member_until_it_is_corrected(then: str) 
     check_changed(world)
 
 
-def test_a_hibernated_cluster_wakes_on_the_new_buffer() -> None:
+def test_a_hibernated_cluster_resumes_with_the_new_log_buffer() -> None:
     world = settled_on("pmem")
     world.end_pod(world.pod_of(1), clean=False)
     edit(world, replicas=0, logBuffer=BUFFERS["claim"])
@@ -181,7 +181,7 @@ def test_a_hibernated_cluster_wakes_on_the_new_buffer() -> None:
     check_changed(world)
 
 
-def test_a_recovery_during_a_change_reads_the_old_buffer() -> None:
+def test_a_recovery_during_a_log_buffer_change_reads_the_old_log_buffer() -> None:
     world = settled_on("pmem")
     for number in (1, 2):
         world.refusals[claim_uid(world, number)] = (constants.EXIT_CORRUPT, "raftkv: damaged")
@@ -199,7 +199,7 @@ def test_a_recovery_during_a_change_reads_the_old_buffer() -> None:
 
 @pytest.mark.parametrize("when", [pytest.param("before", marks=pytest.mark.long), "after"])
 @pytest.mark.parametrize(("old", "new"), _quick_and_long([("claim", "memory"), *DURABLE_CHANGES], every=6))
-def test_a_change_survives_a_crash_of_the_operator_at_any_side_effect(old: str, new: str, when: str) -> None:
+def test_a_log_buffer_change_completes_after_an_operator_crash_at_any_write(old: str, new: str, when: str) -> None:
     start = settled_on(old)
     edit(start, logBuffer=BUFFERS[new])
     undisturbed = start.fork()
@@ -218,7 +218,7 @@ def _rejection(world: World) -> str:
 
 
 @pytest.mark.parametrize("new", ["local-disk", "claim", "memory"])
-def test_a_new_medium_is_rejected_until_the_upgrade_is_finalized(new: str) -> None:
+def test_a_new_log_buffer_medium_is_rejected_until_the_upgrade_is_finalized(new: str) -> None:
     world = World({**sample(3), "version": "0.2.0"})
     world.settle()
     edit(world, logBuffer=BUFFERS[new])
@@ -246,14 +246,14 @@ def test_a_0_2_0_cluster_can_switch_to_disk_mode_without_an_upgrade() -> None:
     check_changed(world)
 
 
-def test_nothing_is_created_for_a_new_cluster_whose_version_lacks_the_medium() -> None:
+def test_no_pvc_is_created_for_a_new_cluster_whose_version_lacks_the_log_buffer_medium() -> None:
     world = World({**sample(3), "version": "0.2.0", "logBuffer": MEMORY})
     run(world, 5)
     assert "requires version 0.3.0" in _rejection(world)
     assert not world.of(CLAIMS)
 
 
-def test_a_buffer_in_memory_must_fit_in_the_memory_limit() -> None:
+def test_an_in_memory_log_buffer_too_large_for_the_memory_limit_is_rejected() -> None:
     world = settled_on("memory")
     edit(world, resources={"limits": {"memory": "255Mi"}})
     before = pod_uids(world)
@@ -268,7 +268,7 @@ def test_a_buffer_in_memory_must_fit_in_the_memory_limit() -> None:
 TOO_LITTLE_MEMORY = {"logBuffer": MEMORY, "resources": {"limits": {"memory": "200Mi"}}}
 
 
-def test_a_new_member_uses_the_current_buffer_settings_while_a_change_is_rejected() -> None:
+def test_a_new_member_uses_the_current_log_buffer_settings_while_a_change_is_rejected() -> None:
     world = settled_on("claim")
     edit(world, replicas=4, **TOO_LITTLE_MEMORY)
     run(world, 60)
@@ -289,7 +289,7 @@ def _request_limits(world: World) -> set[tuple[str, int]]:
     return found
 
 
-def test_the_current_buffer_limits_the_request_size_while_a_change_is_rejected() -> None:
+def test_the_current_log_buffer_limits_the_request_size_while_a_change_is_rejected() -> None:
     world = settled_on("pmem")
     edit(world, **{**TOO_LITTLE_MEMORY, "logBuffer": {**MEMORY, "size": "100Mi"}}, options={"maxRequestBytes": "30Mi"})
     run(world, 40)
@@ -297,7 +297,7 @@ def test_the_current_buffer_limits_the_request_size_while_a_change_is_rejected()
     assert "options.maxRequestBytes is limited to 24Mi" in _rejection(world)
 
 
-def test_a_buffer_too_small_for_the_maximum_request_size_is_rejected() -> None:
+def test_a_log_buffer_too_small_for_the_maximum_request_size_is_rejected() -> None:
     world = World({**sample(3), "options": {"maxRequestBytes": "20Mi"}})
     world.settle()
     edit(world, logBuffer={**PMEM, "size": "8Mi"})
@@ -306,7 +306,7 @@ def test_a_buffer_too_small_for_the_maximum_request_size_is_rejected() -> None:
     assert "three eighths of the log buffer (8Mi)" in world.condition("Stalled")["message"]
 
 
-def test_a_member_returns_to_a_smaller_buffer_with_a_request_size_that_fits() -> None:
+def test_the_request_size_limit_is_lowered_while_a_member_recovers_from_a_smaller_log_buffer() -> None:
     world = settled_on("pmem")
     edit(world, logBuffer=BUFFERS["disk"], options={"maxRequestBytes": "30Mi"})
     _crash_and_delete_stateful_set(world, 2)

@@ -32,7 +32,7 @@ def _uids(world: World) -> list[str]:
     return [claim["metadata"]["uid"] for claim in buffer_claims(world)]
 
 
-def test_a_claim_has_no_owner_and_outlives_its_pod() -> None:
+def test_a_log_buffer_pvc_has_no_owner_and_outlives_its_pod() -> None:
     world = settled_on("claim")
     before = _uids(world)
     assert not any("ownerReferences" in claim["metadata"] for claim in buffer_claims(world))
@@ -43,7 +43,7 @@ def test_a_claim_has_no_owner_and_outlives_its_pod() -> None:
     assert _uids(world) == before
 
 
-def test_the_protection_from_pruning_is_restored() -> None:
+def test_a_removed_argocd_no_prune_annotation_is_restored_on_a_log_buffer_pvc() -> None:
     world = settled_on("claim")
     annotations = buffer_claims(world)[0]["metadata"]["annotations"]
     assert annotations.pop("argocd.argoproj.io/sync-options") == "Prune=false,Delete=false"
@@ -52,7 +52,7 @@ def test_the_protection_from_pruning_is_restored() -> None:
 
 
 @pytest.mark.parametrize(("storage", "left"), [(sample()["storage"], 1), (RETAIN, 3)], ids=["Delete", "Retain"])
-def test_scaling_in_follows_the_retention_policy(storage: dict[str, object], left: int) -> None:
+def test_scaling_in_applies_the_retention_policy_to_log_buffer_pvcs(storage: dict[str, object], left: int) -> None:
     world = settled_on("claim")
     edit(world, storage=storage, replicas=1)
     world.settle()
@@ -60,7 +60,7 @@ def test_scaling_in_follows_the_retention_policy(storage: dict[str, object], lef
     assert len(world.of(CLAIMS)) == 2 * left
 
 
-def test_deleting_the_cluster_deletes_the_claims() -> None:
+def test_deleting_the_cluster_deletes_its_log_buffer_pvcs() -> None:
     world = settled_on("claim")
     world.end_claim(world.get(CLAIMS, f"data-{NAME}-2"))
     world.delete_cluster()
@@ -68,7 +68,7 @@ def test_deleting_the_cluster_deletes_the_claims() -> None:
     assert not world.of(CLAIMS)
 
 
-def test_a_re_created_cluster_recovers_from_the_retained_claims() -> None:
+def test_a_re_created_cluster_recovers_from_the_retained_log_buffer_pvcs() -> None:
     world = settled_on("claim")
     edit(world, storage=RETAIN)
     spec, before = world.cluster["spec"], _uids(world)
@@ -81,7 +81,7 @@ def test_a_re_created_cluster_recovers_from_the_retained_claims() -> None:
     assert _uids(world) == before
 
 
-def test_the_claim_of_a_corrupt_member_is_kept() -> None:
+def test_the_log_buffer_pvc_of_a_corrupt_member_is_kept() -> None:
     world = settled_on("claim")
     world.refusals[claim_uid(world, 2)] = (constants.EXIT_CORRUPT, "raftkv: damaged")
     world.tick()
@@ -90,7 +90,9 @@ def test_the_claim_of_a_corrupt_member_is_kept() -> None:
 
 
 @pytest.mark.parametrize(("clean", "expected"), [(True, [1, 2, 3]), (False, [1, 3, 4])], ids=["drained", "undrained"])
-def test_deleting_a_buffer_claim_replaces_the_member_only_if_undrained(clean: bool, expected: list[int]) -> None:
+def test_deleting_a_log_buffer_pvc_replaces_the_member_only_after_an_unclean_shutdown(
+    clean: bool, expected: list[int]
+) -> None:
     world = settled_on("claim")
     world.end_claim(buffer_claims(world)[1])
     world.end_pod(world.pod_of(2), clean=clean)
@@ -101,7 +103,7 @@ def test_deleting_a_buffer_claim_replaces_the_member_only_if_undrained(clean: bo
 
 
 @pytest.mark.parametrize("fate", ["deleted", "vacated"])
-def test_a_member_is_replaced_if_its_undrained_claim_is_on_an_abandoned_host(fate: str) -> None:
+def test_a_member_is_replaced_if_its_undrained_log_buffer_pvc_is_on_a_deleted_or_excluded_host(fate: str) -> None:
     world = settled_on("claim")
     host = world.host_of(f"{NAME}-2")
     if fate == "deleted":
@@ -116,7 +118,7 @@ def test_a_member_is_replaced_if_its_undrained_claim_is_on_an_abandoned_host(fat
     assert numbers(world) == _owners(world) == [1, 3, 4]
 
 
-def test_a_storage_class_that_does_not_exist_can_be_corrected() -> None:
+def test_a_mistyped_log_buffer_storage_class_can_be_corrected() -> None:
     world = World({**sample(3), "logBuffer": on_claim(storageClassName="nvmee")})
     world.unknown_classes.add("nvmee")
     run(world, 40)
@@ -126,7 +128,7 @@ def test_a_storage_class_that_does_not_exist_can_be_corrected() -> None:
     check_changed(world)
 
 
-def test_no_member_restarts_while_its_claim_cannot_be_created() -> None:
+def test_no_member_restarts_while_its_log_buffer_pvc_cannot_be_created() -> None:
     world = settled_on("disk")
     world.refused["create PersistentVolumeClaim buffer-"] = KubeError(403, "Forbidden", "exceeded quota")
     edit(world, logBuffer=BUFFERS["claim"])
@@ -138,14 +140,14 @@ def test_no_member_restarts_while_its_claim_cannot_be_created() -> None:
     check_changed(world)
 
 
-def test_the_retain_policy_keeps_buffer_claims_after_a_switch_to_disk_mode() -> None:
+def test_the_retain_policy_keeps_log_buffer_pvcs_after_a_switch_to_disk_mode() -> None:
     world = settled_on("claim")
     edit(world, storage=RETAIN, logBuffer=BUFFERS["disk"])
     world.settle()
     assert _owners(world) == [1, 2, 3]
 
 
-def test_a_stale_delete_request_fails_once_the_buffer_claim_is_in_use_again() -> None:
+def test_a_stale_delete_request_fails_once_the_log_buffer_pvc_is_in_use_again() -> None:
     world = settled_on("claim")
     edit(world, logBuffer=BUFFERS["disk"])
     loop = world.operator()

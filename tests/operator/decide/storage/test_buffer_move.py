@@ -30,7 +30,7 @@ def _leave(world: World) -> str:
     return host
 
 
-def test_a_member_leaves_a_listed_host_with_one_eviction_and_can_move_again() -> None:
+def test_a_member_leaves_an_excluded_host_with_one_eviction_and_can_move_again() -> None:
     world = settled_on("claim")
     for _ in range(2):
         host, before = _leave(world), len(world.writes)
@@ -40,7 +40,7 @@ def test_a_member_leaves_a_listed_host_with_one_eviction_and_can_move_again() ->
         assert ends == [f"evict {MEMBER}-0", f"delete Pod {MEMBER}-node-request"]
 
 
-def test_a_member_leaves_a_drained_host() -> None:
+def test_a_member_with_a_log_buffer_pvc_moves_off_a_drained_host() -> None:
     world = settled_on("claim")
     host = world.host_of(MEMBER)
     world.drain(host)
@@ -61,7 +61,7 @@ def test_a_cluster_resumes_from_hibernation_after_its_hosts_were_replaced() -> N
     _check_moved(world, old_hosts[1])
 
 
-def test_a_member_with_an_undrained_buffer_waits_for_its_host_and_keeps_its_claim() -> None:
+def test_a_member_with_an_undrained_log_buffer_waits_for_its_host_and_keeps_its_pvc() -> None:
     world = settled_on("claim")
     host = world.host_of(MEMBER)
     world.cordon(host)
@@ -81,7 +81,7 @@ def _run_until_reported(world: World) -> str:
     return str(world.status["recovery"]["message"])
 
 
-def test_the_status_advises_removing_a_host_from_leave_hosts_if_the_quorum_needs_it() -> None:
+def test_the_status_advises_allowing_an_excluded_host_again_if_the_quorum_needs_it() -> None:
     world = World({**sample(1), "logBuffer": BUFFERS["claim"]})
     world.settle()
     host = world.host_of(f"{NAME}-1")
@@ -95,7 +95,7 @@ def test_the_status_advises_removing_a_host_from_leave_hosts_if_the_quorum_needs
     assert numbers(world) == [1]
 
 
-def test_a_cluster_recovers_from_a_disk_after_the_hosts_of_all_buffer_claims_are_lost() -> None:
+def test_a_cluster_recovers_from_a_disk_after_the_hosts_of_all_log_buffer_pvcs_are_lost() -> None:
     world = settled_on("claim")
     hosts = [world.host_of(f"{NAME}-{number}") for number in (1, 2, 3)]
     for host in hosts:
@@ -121,7 +121,7 @@ def test_a_running_member_stays_on_a_cordoned_host() -> None:
     assert (pod_uids(world), len(buffer_claims(world))) == (before, 3)
 
 
-def test_a_member_returns_to_its_claim_if_no_other_host_has_a_volume() -> None:
+def test_a_member_returns_to_its_old_log_buffer_pvc_if_no_other_host_has_a_volume() -> None:
     world = settled_on("claim")
     host, before = world.host_of(MEMBER), [claim["metadata"]["uid"] for claim in buffer_claims(world)]
     world.drain(host)
@@ -138,7 +138,7 @@ def test_a_member_returns_to_its_claim_if_no_other_host_has_a_volume() -> None:
     assert (world.host_of(MEMBER), [claim["metadata"]["uid"] for claim in buffer_claims(world)]) == (host, before)
 
 
-def test_no_claim_is_created_while_no_other_host_is_free() -> None:
+def test_no_log_buffer_pvc_is_created_while_no_other_host_is_free() -> None:
     world = settled_on("claim")
     world.keep_hosts(*HOSTS[:3])
     world.drain(world.host_of(MEMBER))
@@ -146,7 +146,7 @@ def test_no_claim_is_created_while_no_other_host_is_free() -> None:
     assert len(buffer_claims(world)) == 3
 
 
-def test_a_member_whose_disk_is_local_too_is_replaced() -> None:
+def test_a_member_with_a_node_local_data_volume_is_replaced_instead_of_moved() -> None:
     world = World({**sample(3), "logBuffer": BUFFERS["claim"]})
     world.local_disks = True
     world.settle()
@@ -156,7 +156,7 @@ def test_a_member_whose_disk_is_local_too_is_replaced() -> None:
 
 
 @pytest.mark.parametrize("when", [pytest.param("before", marks=pytest.mark.long), "after"])
-def test_a_move_survives_a_crash_of_the_operator_at_any_side_effect(when: str) -> None:
+def test_a_move_to_another_host_completes_after_an_operator_crash_at_any_write(when: str) -> None:
     start = settled_on("claim")
     host = _leave(start)
     undisturbed = start.fork()
@@ -168,7 +168,7 @@ def test_a_move_survives_a_crash_of_the_operator_at_any_side_effect(when: str) -
         _check_moved(world, host)
 
 
-def test_a_member_stops_moving_if_every_new_claim_binds_on_the_unavailable_host() -> None:
+def test_a_member_stops_moving_if_every_new_log_buffer_pvc_binds_on_the_unavailable_host() -> None:
     """A StorageClass with `volumeBindingMode: Immediate` ignores where the pod can run."""
     world = settled_on("claim")
     host = world.host_of(MEMBER)

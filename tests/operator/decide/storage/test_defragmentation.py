@@ -89,7 +89,9 @@ def test_nothing_is_defragmented_unless_the_spec_asks_for_it() -> None:
         (SPARSE, {"minReclaimable": "1Gi"}, False),
     ],
 )
-def test_both_thresholds_must_be_reached(state: DefragmentationState | None, policy: dict[str, Any], due: bool) -> None:
+def test_defragmentation_starts_only_if_every_configured_threshold_is_reached(
+    state: DefragmentationState | None, policy: dict[str, Any], due: bool
+) -> None:
     assert bool(active(cluster(state, **policy))) == due
 
 
@@ -122,7 +124,7 @@ def test_a_defragmentation_that_a_restart_interrupted_is_reported_and_repeated()
     assert len(events(world, "DefragmentationFailed")) == 1
 
 
-def test_nothing_starts_while_a_member_is_down() -> None:
+def test_no_defragmentation_starts_while_a_member_is_down() -> None:
     world = cluster()
     world.dead_hosts.add(world.pod_of(3)["spec"]["nodeName"])
     loop = world.operator()
