@@ -231,7 +231,7 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
     ),
     "CorruptAlarm": (
         "[Members hold different data](../troubleshoot.md#members-hold-different-data), and writes are rejected.",
-        "Replace the member that differs.",
+        "If a dispute is open, choose the data to keep. Otherwise replace the member that differs.",
     ),
     "CutoverFailed": (
         "[The cutover](../move-from-etcd.md#on-kubernetes) was rolled back three times.",

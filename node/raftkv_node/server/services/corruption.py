@@ -228,7 +228,7 @@ class CorruptionChecks:
             member=shown(member_id) if member_id else "unknown: there is no majority",
             revision=round_.revision,
             hashes=",".join(f"{other:x}={hashed.value}" for other, hashed in sorted(round_.hashes.items())),
-            repair="remove the differing member, add it again, then run: etcdctl alarm disarm",
+            repair="copy every data directory first, then follow docs/troubleshoot.md#hash-checks",
         )
         if (rpc_pb2.CORRUPT, member_id) in member.store.alarms.raised:
             return
