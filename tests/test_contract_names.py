@@ -48,7 +48,7 @@ def shown() -> set[str]:
 
 
 @pytest.mark.parametrize("rule", [*_RULES, *_ROWS])
-def test_each_contract_rule_and_table_row_has_a_test_named_after_it(rule: str, shown: set[str]) -> None:
+def test_each_numbered_design_rule_and_decision_table_row_has_a_test_named_after_it(rule: str, shown: set[str]) -> None:
     assert rule in shown, f"no test is named test_{rule}_..."
 
 

@@ -63,7 +63,7 @@ def test_the_testing_page_lists_every_regression_test_for_a_known_etcd_or_raft_b
     assert written <= named
 
 
-def test_field_descriptions_agree_with_the_operator_about_restarts() -> None:
+def test_crd_field_descriptions_correctly_state_whether_a_change_restarts_members() -> None:
     schema = reference._schema("spec")
     claims = {
         path: found[1] == "the members"

@@ -75,7 +75,7 @@ def run_as_user(decoy, tmp_path):
     return run
 
 
-def test_a_command_without_isolation_connects_to_the_decoy_server(run_as_user, decoy):
+def test_kubectl_without_test_isolation_connects_to_the_server_in_the_users_kubeconfig(run_as_user, decoy):
     run_as_user("kubectl", "get", "--raw", "/version", check=False)
     assert decoy.connections
 
@@ -92,13 +92,13 @@ def test_clients_find_no_ambient_configuration_after_the_package_is_imported(run
 
 
 @pytest.mark.slow
-def test_tests_of_kubernetes_helm_etcdctl_s3_and_docker_send_no_request_to_the_decoy(run_as_user, decoy):
+def test_kubernetes_helm_etcdctl_s3_and_docker_tests_never_connect_to_the_users_own_endpoints(run_as_user, decoy):
     pytest_command = (sys.executable, "-m", "pytest", "-q")
     run_as_user(
         *pytest_command,
         E2E_TEST,
         "tests/conformance/etcd/test_etcdctl.py::test_get_returns_the_values_that_put_wrote",
-        "tests/node/backup/test_s3_compatibility.py::test_uploads_carry_only_content_md5_and_trust_the_system_store",
+        "tests/node/backup/test_s3_compatibility.py::test_uploads_default_to_content_md5_as_the_only_checksum_and_to_the_system_ca_bundle",
     )
     # The chart test selects its cluster in a fixture, and the image tests call Docker when they are collected.
     run_as_user(*pytest_command, "--setup-only", "tests/e2e/test_chart.py", "tests/image", "-k", "test_chart")
@@ -106,7 +106,7 @@ def test_tests_of_kubernetes_helm_etcdctl_s3_and_docker_send_no_request_to_the_d
 
 
 @pytest.mark.slow
-def test_an_existing_cluster_is_used_in_a_new_namespace(run_as_user, tmp_path):
+def test_tests_on_an_existing_kubernetes_cluster_run_in_a_temporary_namespace(run_as_user, tmp_path):
     with playground(tmp_path) as kubectl:
         source = "def test_it(kubectl): print('uses', kubectl.kubeconfig, kubectl.namespace)"
         (tmp_path / "test_sample.py").write_text(source)

@@ -11,6 +11,6 @@ def test_native_engine_is_built_for_this_version() -> None:
     assert engine.__version__ == version("raftkv")
 
 
-def test_all_three_packages_import() -> None:
+def test_the_member_operator_and_playground_packages_can_be_imported() -> None:
     assert raftkv_operator.__name__ == "raftkv_operator"
     assert raftkv_playground.__name__ == "raftkv_playground"

@@ -13,7 +13,7 @@ def test_the_first_true_value_is_returned() -> None:
     assert wait_until("a leader", condition, interval_seconds=0, retry_on=(KeyError,)) == "m1"
 
 
-def test_a_condition_that_stays_false_fails() -> None:
+def test_polling_fails_if_the_condition_stays_false_until_the_timeout() -> None:
     with pytest.raises(AssertionError, match="for a leader"):
         wait_until("a leader", lambda: False, 0.01)
     with pytest.raises(AssertionError):
@@ -25,6 +25,6 @@ def test_a_timeout_reports_the_last_retried_error() -> None:
         wait_until("a leader", Mock(side_effect=OSError("refused")), 0, retry_on=(OSError,), failure=RuntimeError)
 
 
-def test_an_unlisted_error_is_not_retried() -> None:
+def test_an_error_that_is_not_declared_retryable_is_raised_immediately() -> None:
     with pytest.raises(KeyError):
         wait_until("a leader", Mock(side_effect=[KeyError(), True]), retry_on=(OSError,))

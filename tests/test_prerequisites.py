@@ -25,7 +25,7 @@ def check(*arguments):
     return done.returncode, done.stderr
 
 
-def test_a_prepared_machine_passes_without_output():
+def test_the_check_passes_silently_if_all_prerequisites_are_installed():
     assert check(sys.executable) == (0, "")
 
 
@@ -47,7 +47,9 @@ def test_macos_is_refused(replace_binary):
         ("ID=other", "with your package manager"),
     ],
 )
-def test_all_missing_packages_are_named_with_the_distributions_command(tmp_path, replace_binary, os_release, remedy):
+def test_all_missing_packages_are_listed_with_the_install_command_for_the_linux_distribution(
+    tmp_path, replace_binary, os_release, remedy
+):
     replace_binary("pkg-config", "exit 1")
     (tmp_path / "os-release").write_text(os_release)
     code, message = check("no-such-python", tmp_path / "os-release")

@@ -65,7 +65,7 @@ def test_a_missing_prerequisite_fails_only_in_ci(tmp_path, source, in_ci):
         ("tests/node/adr/test_crash_states.py", "AssertionError", "1 failed"),
     ],
 )
-def test_only_timing_failures_of_listed_tests_are_retried(tmp_path, name, error, outcome):
+def test_only_timing_failures_of_tests_on_the_retry_list_are_retried(tmp_path, name, error, outcome):
     assert run(tmp_path, FAILS_ONCE.format(error=error), name, CI="true") == outcome
 
 
@@ -75,7 +75,7 @@ def test_long_tests_run_only_on_request(tmp_path):
     assert run(tmp_path, source, LONG="1") == "1 passed"
 
 
-def test_the_timing_list_names_existing_files_outside_the_safety_suites():
+def test_the_retry_list_matches_only_existing_test_files_outside_the_data_safety_suites():
     files = [str(path.relative_to(ROOT)) for path in (ROOT / "tests").rglob("test_*.py")]
     safety = ("adr", "chaos", "compat", "dax", "fuzz", "histories", "moves", "raft", "simulation", "store")
     for pattern in run_policy.TIMING_TESTS:
@@ -85,19 +85,19 @@ def test_the_timing_list_names_existing_files_outside_the_safety_suites():
 
 
 @pytest.mark.parametrize("pattern", run_policy.TIMING_TESTS)
-def test_each_timing_pattern_matches_a_test(pattern):
+def test_each_pattern_on_the_retry_list_matches_a_test(pattern):
     files, _, name = pattern.partition("::")
     sources = "".join(path.read_text() for path in ROOT.glob(files) if path.suffix == ".py")
     assert any(fnmatchcase(test, name) for test in re.findall(r"def (test_\w+)", sources))
 
 
-def test_the_lists_that_order_and_select_tests_name_existing_files():
+def test_the_lists_of_longest_disruptive_and_playground_only_tests_name_existing_files():
     playground_only = [f"tests/e2e/{name.partition('::')[0]}" for name in cluster_suite.PLAYGROUND_ONLY]
     paths = [*run_policy.LONGEST, *cluster_suite.DISRUPTIVE, *playground_only]
     assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
-def test_seeds_are_fixed_unless_the_fresh_variable_is_set(monkeypatch):
+def test_seeds_are_fixed_unless_an_environment_variable_requests_random_seeds(monkeypatch):
     monkeypatch.delenv("FRESH", raising=False)
     assert len({fixed_seeds.choose_seed() for _ in range(5)}) == 1
     monkeypatch.setenv("FRESH", "1")
@@ -180,7 +180,7 @@ def test_a_failed_import_is_listed(tmp_path):
     assert re.fullmatch(r"tests/test_sample.py - .* No module named 'not_installed'\n", listed.read_text())
 
 
-def test_the_failures_of_every_suite_are_printed_just_before_the_table(capfd):
+def test_the_failures_of_every_suite_are_printed_just_before_the_summary_table(capfd):
     script = 'seq {} >>"$FAILURE_LIST"; exit 1'
     suites.run({"many": ["sh", "-c", script.format(100)], "one": ["sh", "-c", script.format(1)]})
     lines = capfd.readouterr().out.splitlines()
@@ -210,7 +210,7 @@ def test_a_resumed_run_skips_the_suites_that_passed_on_this_commit(tmp_path, cap
     assert resume("b")[0] == list(commands)
 
 
-def test_a_shortened_run_does_not_count_as_the_full_suite(tmp_path):
+def test_a_suite_that_passed_with_fewer_iterations_does_not_count_as_a_full_pass(tmp_path):
     SuiteRecord(tmp_path / "results.json", "a", make_settings(" -- SUITES=dax CUTS=1")).add("dax", "passed", 1, 2)
     record = SuiteRecord(tmp_path / "results.json", "a")
     assert not record.is_current("dax")

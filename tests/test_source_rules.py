@@ -47,7 +47,7 @@ def test_every_unsafe_block_says_why_it_is_sound(path: Path) -> None:
 
 
 @pytest.mark.parametrize("folder", ["node/raftkv_node/raft", "operator", "playground"])
-def test_restricted_packages_do_not_import_the_native_engine(folder: str) -> None:
+def test_the_raft_operator_and_playground_packages_do_not_import_the_native_engine(folder: str) -> None:
     sources = sorted((_ROOT / folder).rglob("*.py"))
     assert sources
     for path in sources:
@@ -69,7 +69,7 @@ def _compiled() -> dict[str, str]:
     return {name: (_ROOT / "node" / "raftkv_node" / f"{name}.py").read_text() for name in names}
 
 
-def test_mypyc_compiles_neither_threaded_modules_nor_the_log() -> None:
+def test_mypyc_compiles_neither_threaded_modules_nor_the_write_ahead_log() -> None:
     """Compiled code does not yield the GIL. A module that must not be compiled states that in its docstring."""
     compiled = _compiled()
     assert {name.partition("/")[0] for name in compiled} == {"raft", "store", "server", "api"}

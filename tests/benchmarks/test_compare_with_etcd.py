@@ -50,7 +50,7 @@ def test_the_verdict_depends_on_how_close_a_result_is_to_its_target(row: Row, va
     assert row.verdict(value) == verdict
 
 
-def test_ratios_use_medians_and_times_use_the_unit_of_the_row() -> None:
+def test_ratios_to_etcd_use_medians_and_durations_are_converted_to_the_display_unit() -> None:
     results = Results()
     for etcd, adr in ((10.0, 30.0), (1.0, 1000.0), (20.0, 40.0)):
         results.add("writes", "etcd", {"puts-1000": etcd, "one-client": etcd / 1000})
@@ -81,7 +81,7 @@ _UNSYNCED_COLUMNS = {
 """Maps the rows that compare a tmpfs log buffer with etcd to their reference column of etcd without fsync."""
 
 
-def test_tmpfs_log_buffer_rows_show_etcd_without_fsync() -> None:
+def test_benchmarks_with_a_tmpfs_log_buffer_also_report_etcd_without_fsync() -> None:
     wanted = {name: column for names, column in _UNSYNCED_COLUMNS.items() for name in names.split()}
     assert {row.name: row.unsynced for row in ROWS if row.unsynced} == wanted
     for row in chosen("all"):
@@ -150,7 +150,7 @@ def test_results_for_etcd_without_fsync_are_shown_but_do_not_affect_the_verdict(
     assert saved["samples"]["writes"]["etcd-nofsync"] == {"puts-1000": [2.0, 2.0]}
 
 
-def test_a_repeated_stage_alternates_between_its_clusters_and_starts_again_after_a_failure(
+def test_benchmark_rounds_alternate_between_etcd_and_raftkv_and_a_failed_workload_is_restarted(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     events: list[str] = []
@@ -331,7 +331,7 @@ def test_a_failed_stage_is_reported_and_the_others_run(monkeypatch: pytest.Monke
     assert "no such luck" in results.failures[0]
 
 
-def test_rows_are_chosen_by_name() -> None:
+def test_benchmarks_are_selected_by_name_or_group_and_unknown_names_are_rejected() -> None:
     assert [row.name for row in chosen("one-client, puts-1000")] == ["one-client", "puts-1000"]
     assert chosen("all,go,baseline") == ROWS
     assert all(STAGES[row.stage].rounds is None and len(row.columns) == 2 for row in chosen("everyday,baseline"))
@@ -342,7 +342,7 @@ def test_rows_are_chosen_by_name() -> None:
         chosen("puts-9")
 
 
-def test_rows_refer_to_existing_stages_and_columns() -> None:
+def test_every_report_row_refers_to_an_existing_benchmark_stage_and_server_configuration() -> None:
     assert len({row.name for row in ROWS}) == len(ROWS)
     for row in ROWS:
         assert row.stage in STAGES

@@ -26,7 +26,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
-def test_pods_are_reproducible_and_compress_like_text_rather_than_like_a_repeated_byte() -> None:
+def test_generated_pod_objects_are_reproducible_and_have_a_realistic_size_and_compression_ratio() -> None:
     values = [pods.Pod(number).encode(b"a") for number in range(70)]
     assert values[3] == pods.Pod(3).encode(b"a")
     assert len(set(values)) == len(values)
@@ -43,7 +43,7 @@ def test_every_stored_pod_is_named_after_its_key(cluster: Cluster) -> None:
         assert pair.value in [pods.Pod(number).encode(pair.key.removeprefix(PREFIX)) for number in range(4)]
 
 
-def test_the_size_of_a_data_directory_excludes_the_log_that_a_member_writes(cluster: Cluster) -> None:
+def test_the_measured_size_of_a_data_directory_excludes_log_segments(cluster: Cluster) -> None:
     (member,) = cluster.members
     member.stop()
     data = member.data_dir

@@ -74,7 +74,7 @@ def _samples() -> plots.Samples:
     }
 
 
-def test_the_plots_are_the_same_for_the_same_samples_and_show_each_column() -> None:
+def test_plots_are_deterministic_and_show_every_server_configuration() -> None:
     drawn = plots.draw(_samples())
     assert drawn == plots.draw(_samples())
     assert set(drawn) == {"bench-throughput.svg", "bench-latency.svg", "bench-percentiles.svg"}
@@ -85,7 +85,7 @@ def test_the_plots_are_the_same_for_the_same_samples_and_show_each_column() -> N
             assert plots.COLUMNS[column].title in text
 
 
-def test_the_stall_plot_has_a_point_for_each_interval_with_responses() -> None:
+def test_the_disk_stall_plot_has_a_point_for_each_latency_sample() -> None:
     text = plots.draw_stall(
         {"etcd-slow": [(0.1, 2.0), (2.2, 2000.0)], "adr-slow": [(0.1, 1.0), (0.2, 1.5), (2.2, 3.0)]}
     )

@@ -30,7 +30,7 @@ def check_figures(stage, cluster):
 
 
 @pytest.mark.parametrize("stage", [name for name in REQUEST_STAGES if name not in _WITH_AUTH])
-def test_each_stage_measures_the_figures_of_its_rows(stage, member):
+def test_each_stage_measures_every_value_that_the_report_needs(stage, member):
     check_figures(stage, member)
 
 
@@ -43,7 +43,7 @@ def test_stages_with_auth_measure_as_an_ordinary_user(stage):
 @pytest.mark.parametrize(
     ("script", "error"), [(None, "tool is missing"), ("exit 1", "failed"), ("echo '  [3]\ttimeout'", "failed")]
 )
-def test_a_missing_or_failing_benchmark_tool_gives_no_figure(script, error, member, tmp_path):
+def test_a_missing_or_failing_benchmark_tool_produces_no_measurement(script, error, member, tmp_path):
     if script:
         (tmp_path / "benchmark").write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / "benchmark").chmod(0o755)

@@ -17,7 +17,7 @@ from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import RAFTKV, NodeProcess
 
 
-def test_the_tables_compare_the_ratio_to_etcd_and_the_growth_with_their_targets() -> None:
+def test_the_report_checks_ratios_to_etcd_and_scaling_with_database_size_against_targets() -> None:
     text, missed = scale.tables(
         {
             1: {"etcd": {"restart": 2, "restore": 1}, "RaftKV": {"restart": 1, "restore": 4}},

@@ -194,7 +194,7 @@ def test_random_configurations_are_reproducible_and_cover_every_feature() -> Non
     assert not any(draw_epoch(1, number, False).features()["previous release"] for number in range(6))
 
 
-def test_a_member_of_a_release_gets_only_the_flags_that_it_knows() -> None:
+def test_a_member_running_an_older_release_is_started_only_with_flags_that_it_supports() -> None:
     def command(**options: Any) -> set[str]:
         return set(ChaosMember("n1", Path(), 0, 0, list(flags), **options).command())
 
@@ -225,7 +225,9 @@ def test_a_member_of_a_release_gets_only_the_flags_that_it_knows() -> None:
     ],
 )
 @pytest.mark.parametrize("rpc", ["Put", "Lock"])
-def test_an_error_requires_a_matching_fault_or_limit(rpc, code, message, epoch, faults, cause) -> None:
+def test_an_rpc_error_is_tolerated_only_if_an_injected_fault_or_a_limit_explains_it(
+    rpc, code, message, epoch, faults, cause
+) -> None:
     failure = Failure(ChaosMember("n1", Path(), 0, 0), "root", rpc, 0.0, 0.01, code, message)
     assert explanation(failure, epoch, faults and [InjectedFault(kind, 0.0) for kind in faults]) == cause
 
@@ -233,7 +235,7 @@ def test_an_error_requires_a_matching_fault_or_limit(rpc, code, message, epoch, 
 @pytest.mark.parametrize(
     ("message", "kind"), [(DAMAGED.message, Kind.DAMAGE), ("raftkv: defragmentation needs 9 bytes", Kind.DISK_FULL)]
 )
-def test_a_storage_error_requires_an_earlier_fault_on_the_same_member(message, kind) -> None:
+def test_a_storage_error_is_tolerated_only_after_a_matching_fault_on_the_same_member(message, kind) -> None:
     failure = Failure(ChaosMember("n1", Path(), 0, 0), "root", "Defragment", 1.0, 2.0, StatusCode.UNAVAILABLE, message)
     assert explanation(failure, Epoch(), [InjectedFault(kind, 2.0, members=("n1",))])
     for other_kind, began, member in ((Kind.DISK_SLOW, 2.0, "n1"), (kind, 4.0, "n1"), (kind, 2.0, "n2")):

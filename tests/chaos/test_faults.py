@@ -17,7 +17,7 @@ from tests.support.polling import wait_until
 
 
 @pytest.mark.long
-def test_a_member_killed_while_opening_its_log_keeps_its_data_without_its_log_buffer():
+def test_a_member_killed_while_opening_its_log_keeps_its_data_if_its_log_buffer_is_then_lost():
     if reason := disks.usable():
         pytest.skip(reason)
     record = Record()

@@ -70,7 +70,7 @@ def test_a_member_that_starts_on_an_unreadable_page_is_repaired_by_its_peers(dis
         assert_repaired(member)
 
 
-def test_the_only_member_finds_an_unreadable_page_and_repairs_it_from_the_page_cache(disk: disks.Disk) -> None:
+def test_a_single_member_cluster_finds_an_unreadable_page_and_repairs_it_from_the_page_cache(disk: disks.Disk) -> None:
     with cluster(disk.mount, 1, "disk", ("--scrub-interval=1s",)) as running:
         member = running.leader()
         file = fill(member)

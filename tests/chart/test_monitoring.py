@@ -23,7 +23,7 @@ def release() -> Release:
     return render("raftkv", "raftkv-system", {**EVERYTHING, "monitoring": monitoring})
 
 
-def test_every_relabeling_has_an_action_and_uses_the_chosen_label(release: Release) -> None:
+def test_every_relabeling_has_an_action_and_uses_the_configured_cluster_label(release: Release) -> None:
     for monitor in release.of("PodMonitor"):
         (endpoint,) = monitor["spec"]["podMetricsEndpoints"]
         relabelings = endpoint.get("relabelings", []) + endpoint.get("metricRelabelings", [])
@@ -31,7 +31,7 @@ def test_every_relabeling_has_an_action_and_uses_the_chosen_label(release: Relea
         assert targets - {"node"} == {"job" if monitor["metadata"]["name"].endswith("-etcd") else "rkv"}
 
 
-def test_no_query_or_legend_keeps_the_default_label(release: Release) -> None:
+def test_a_custom_cluster_label_replaces_the_default_in_every_query_and_legend(release: Release) -> None:
     rules = release.of("PrometheusRule")[0]["spec"]["groups"][0]["rules"]
     texts = [rule["expr"] for rule in rules]
     assert "$labels.cluster" not in json.dumps(rules)
@@ -65,6 +65,6 @@ def test_the_rules_of_a_namespace_fire_only_for_its_clusters(release: Release, t
 
 
 @pytest.mark.parametrize("label", ["raftkv-cluster", "namespace"])
-def test_an_unusable_label_is_rejected(label: str) -> None:
+def test_an_invalid_cluster_label_name_is_rejected(label: str) -> None:
     with pytest.raises(RenderError, match="clusterLabel"):
         render("raftkv", "raftkv-system", {"monitoring": {"clusterLabel": label}})

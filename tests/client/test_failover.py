@@ -220,7 +220,7 @@ def test_lease_is_reported_lost_before_it_can_expire(monkeypatch: pytest.MonkeyP
     assert sent_at + 4 < now[0] < sent_at + 6
 
 
-def test_every_request_attempt_is_reported_to_the_observer() -> None:
+def test_the_observer_callback_receives_the_method_and_status_of_every_request_attempt() -> None:
     observed: list[tuple[str, str]] = []
     cluster = Members(2, 10, None, None, lambda method, seconds, outcome: observed.append((method, outcome)))
     run_flow(cluster.send(put()), iter([NO_LEADER, WRITTEN]))

@@ -16,7 +16,7 @@ from tests.support.client.clusters import compact, endpoints
 from tests.support.polling import wait_until
 
 
-def test_an_unopened_lease_writes_no_key(client):
+def test_a_put_with_a_lease_that_is_not_yet_granted_raises_value_error(client):
     with pytest.raises(ValueError, match="not open"):
         client.put("k", "v", lease=client.lease(30))
     with pytest.raises(ValueError, match="not open"):
@@ -76,7 +76,7 @@ def test_polling_a_quiet_watch_survives_a_compaction(three, client):
 
 
 @pytest.mark.parametrize("idle_seconds", [0, pytest.param(45, marks=pytest.mark.long)])
-def test_a_watch_and_a_lock_waiter_leave_a_frozen_member(three, idle_seconds):
+def test_a_watch_and_a_lock_waiter_fail_over_from_a_frozen_member(three, idle_seconds):
     """gRPC's default is to wait a minute for the answer to a ping. Too many pings would end the idle watch."""
     frozen = next(member for member in three.members if member is not three.leader())
     others = [endpoint for endpoint in endpoints(three) if endpoint != frozen.endpoint]

@@ -42,7 +42,7 @@ def name(archive: Path) -> str:
     return f"{archive.parent.name}-{state(archive)}"
 
 
-def test_each_release_has_a_saved_data_directory_for_each_state() -> None:
+def test_every_release_has_the_same_set_of_data_directory_fixtures() -> None:
     releases = {path.parent.name for path in ARCHIVES}
     assert releases == set(RELEASES)
     assert len(ARCHIVES) == len(releases) * len({state(path) for path in ARCHIVES})
@@ -119,7 +119,7 @@ def test_salvage_keeps_every_key_in_a_data_directory_of_a_release(archive: Path,
     assert not list(tmp_path.glob("*.root-password"))
 
 
-def test_peer_records_in_a_data_directory_of_a_release_are_readable(tmp_path: Path) -> None:
+def test_peer_identities_and_log_generations_saved_by_earlier_releases_are_readable(tmp_path: Path) -> None:
     for archive in (one for one in ARCHIVES if state(one) == "disk-of-three"):
         folder = tmp_path / archive.parent.name
         unpack(archive, folder)

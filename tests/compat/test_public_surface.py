@@ -71,10 +71,10 @@ def test_only_incompatible_changes_are_reported(new: Surface, says: str | None) 
     assert list(breaking_changes("flag", OLD, new)) == ([says] if says else [])
 
 
-def test_a_required_name_may_become_optional() -> None:
+def test_making_a_required_flag_optional_is_not_a_breaking_change() -> None:
     assert not list(breaking_changes("flag", {"--a": {"required": True}}, {"--a": {}}))
 
 
-def test_unknown_metric_labels_do_not_count_as_a_change() -> None:
+def test_metric_labels_are_not_compared_if_they_were_not_recorded_for_one_version() -> None:
     unseen, seen = {"m": {"labels": None}}, {"m": {"labels": ["cluster"]}}
     assert not [*breaking_changes("metric", unseen, seen), *breaking_changes("metric", seen, unseen)]

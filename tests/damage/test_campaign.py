@@ -14,7 +14,7 @@ def test_each_kind_of_fault_is_repaired_on_stopped_and_running_members(tmp_path:
     assert any(name.startswith("outcome: repaired") for name in counts), counts
 
 
-def test_each_key_of_a_single_member_survives_or_is_reported(tmp_path: Path) -> None:
+def test_each_key_of_a_damaged_single_member_cluster_is_preserved_or_reported_as_lost(tmp_path: Path) -> None:
     counts: Counter[str] = Counter()
     run_single(tmp_path, 1, len(KINDS), counts)
     assert any("salvaged" in name for name in counts), counts

@@ -70,7 +70,7 @@ def test_every_quoted_message_occurs_in_the_source() -> None:
     assert missing == {}, "quote the current text in docs/troubleshoot.md, with ... or CAPITALS for its variable parts"
 
 
-def test_every_exempt_quote_is_still_on_the_page() -> None:
+def test_every_message_exempt_from_the_source_code_check_is_still_quoted_in_the_docs() -> None:
     assert _FOREIGN.issubset(_quotes())
 
 

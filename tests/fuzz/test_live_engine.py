@@ -12,7 +12,7 @@ from tests.support.fixed_seeds import choose_seed
 SECONDS = 4.0
 
 
-def test_the_engine_keeps_serving_after_clients_misbehave() -> None:
+def test_the_grpc_server_keeps_serving_after_clients_misbehave() -> None:
     # Use a separate process, so that earlier tests do not count towards the peak memory.
     command = [
         sys.executable,

@@ -31,7 +31,7 @@ def test_legal_histories_are_accepted(seed: int) -> None:
 
 @settings(max_examples=20, deadline=None)
 @given(SEEDS)
-def test_legal_histories_without_watches_and_with_many_unknown_writes_are_accepted(seed: int) -> None:
+def test_legal_histories_without_watches_and_with_many_indeterminate_writes_are_accepted(seed: int) -> None:
     check(Generator(seed, unknown=0.4, watches=0).make())
 
 
@@ -107,7 +107,7 @@ def _get(key: bytes, invoked: float, returned: float, revision: int, serializabl
     return Operation("r", request, invoked, returned, Outcome.OK, response)
 
 
-def test_an_explanation_names_both_sides_of_a_stale_read() -> None:
+def test_a_stale_read_violation_lists_the_read_and_the_write_that_it_missed() -> None:
     history = History([_put(b"a", b"1", 1, 2, 2), _get(b"a", 3, 4, 1)])
     with pytest.raises(Contradiction, match="NO_STALE_READ: revision 2 had been seen before") as found:
         check(history)
@@ -132,7 +132,7 @@ def test_a_linearizable_read_cannot_be_older_than_an_earlier_serializable_read()
         check(History([unknown, seen, _get(b"b", 4, 5, 1)]))
 
 
-def test_an_unknown_write_may_take_effect_late_and_only_once() -> None:
+def test_an_indeterminate_write_may_take_effect_late_but_at_most_once() -> None:
     unknown = Operation("c", rpc_pb2.PutRequest(key=b"a", value=b"1"), 1)
     late = _get(b"a", 5, 6, 3)
     kv = {"key": b"a", "value": b"1", "create_revision": 3, "mod_revision": 3, "version": 1}
@@ -172,7 +172,7 @@ def test_watch_events_determine_which_indeterminate_write_took_effect() -> None:
     assert check(History([put, *unknown], [watch])).unknown_took_effect == 1
 
 
-def test_compaction_errors_are_neither_too_early_nor_too_late() -> None:
+def test_the_checker_rejects_premature_compacted_errors_and_successful_reads_of_compacted_revisions() -> None:
     writes = [_put(b"a", b"%d" % n, n, n + 0.5, n + 1) for n in range(1, 5)]
     response = rpc_pb2.CompactionResponse(header=rpc_pb2.ResponseHeader(revision=5))
     compaction = Operation("c", rpc_pb2.CompactionRequest(revision=4), 10, 11, Outcome.OK, response)
@@ -268,7 +268,9 @@ def test_generated_requests_are_valid_and_their_history_is_accepted(seed: int) -
 @pytest.mark.parametrize(
     ("progress", "rule"), [((2, 3, 3), None), ((3, 2), "WATCH_PROGRESS"), ((1,), "WATCH_PROGRESS")]
 )
-def test_progress_never_falls_below_an_event_or_earlier_progress(progress: tuple[int, ...], rule: str | None) -> None:
+def test_the_checker_rejects_a_watch_progress_revision_below_an_already_delivered_revision(
+    progress: tuple[int, ...], rule: str | None
+) -> None:
     recorder = Recorder()
     recorder.watch.request.range_end = b"b"
     recorder.call(rpc_pb2.PutRequest(key=b"a"))
@@ -279,7 +281,7 @@ def test_progress_never_falls_below_an_event_or_earlier_progress(progress: tuple
     assert recorder.violated_rule() == rule
 
 
-def test_events_of_a_transaction_keep_its_order() -> None:
+def test_the_checker_rejects_reordered_watch_events_within_a_transaction() -> None:
     recorder = Recorder()
     recorder.call(rpc_pb2.TxnRequest(success=[{"request_put": {"key": key}} for key in (b"b", b"a")]))
     assert recorder.violated_rule() is None
@@ -302,14 +304,18 @@ def leased() -> Recorder:
 
 
 @pytest.mark.parametrize(("now", "rule"), [(13, "LEASE_LIVES_ITS_TTL"), (14, None)])
-def test_keys_expire_only_a_ttl_after_the_last_keep_alive(leased: Recorder, now: int, rule: str | None) -> None:
+def test_the_checker_rejects_a_lease_expiry_less_than_one_ttl_after_the_last_keep_alive(
+    leased: Recorder, now: int, rule: str | None
+) -> None:
     leased.now = now
     leased.apply(REVOKE)
     assert leased.violated_rule() == rule
 
 
 @pytest.mark.parametrize(("now", "rule"), [(5, "LEASE_LIVES_ITS_TTL"), (20, "LEASE_DELETES_ITS_KEYS")])
-def test_a_lease_with_keys_is_not_reported_as_expired(leased: Recorder, now: int, rule: str) -> None:
+def test_the_checker_rejects_a_lease_reported_as_expired_while_its_keys_still_exist(
+    leased: Recorder, now: int, rule: str
+) -> None:
     leased.now = now
     leased.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveResponse(ID=7))
     leased.call(rpc_pb2.RangeRequest(key=b"a"))
@@ -329,7 +335,7 @@ def test_a_revoked_lease_cannot_be_renewed(leased: Recorder) -> None:
     assert leased.violated_rule() == "LEASE_STAYS_DELETED"
 
 
-def test_an_expired_lease_gets_no_keys(leased: Recorder) -> None:
+def test_the_checker_rejects_a_successful_put_with_an_expired_lease(leased: Recorder) -> None:
     leased.now = 20
     leased.apply(REVOKE)
     leased.apply(rpc_pb2.LeaseGrantRequest(ID=7, TTL=10))

@@ -48,7 +48,7 @@ _MISSING = missing_prerequisite()
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(_MISSING is not None, reason=_MISSING or "")]
 
 
-def test_both_commands_run_from_the_image(image: str) -> None:
+def test_the_node_and_operator_commands_run_from_the_image(image: str) -> None:
     node = _docker("run", "--rm", image, "node", "--help")
     assert node.returncode == 0
     assert "--adr-path" in node.stdout

@@ -84,7 +84,7 @@ def test_a_watch_delivers_all_changes_in_order(api: ApiServer) -> None:
     assert [event["type"] for event in api.watched(path + initial, 2)] == ["ADDED", "BOOKMARK"]
 
 
-def test_a_custom_resource_is_served_and_checked(api: ApiServer) -> None:
+def test_a_custom_resource_is_served_and_validated_against_its_schema(api: ApiServer) -> None:
     schema = {"type": "object", "properties": {"spec": {"type": "object", "properties": {"size": {"type": "integer"}}}}}
     version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema}}
     names = {"plural": "boxes", "singular": "box", "kind": "Box"}
@@ -113,7 +113,9 @@ def test_objects_may_be_as_large_as_on_etcd(api: ApiServer) -> None:
     assert api.call("POST", MAPS, {"apiVersion": "v1", "kind": "ConfigMap", **boxes})[0] == 422
 
 
-def test_members_and_the_api_server_are_killed_under_load(api: ApiServer, store: Cluster) -> None:
+def test_no_acknowledged_write_is_lost_when_the_leader_and_the_api_server_are_killed_under_load(
+    api: ApiServer, store: Cluster
+) -> None:
     """No acknowledged write is lost, and two of three members keep serving."""
     written: list[str] = []
     enough = threading.Event()

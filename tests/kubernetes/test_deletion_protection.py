@@ -88,7 +88,7 @@ def test_the_crd_is_protected_until_it_is_exempted(api):
     assert not is_protected(api, path)
 
 
-def test_the_operator_deletes_a_protected_claim_only_if_its_preconditions_hold(api):
+def test_the_operator_deletes_a_protected_pvc_only_if_its_resource_version_matches(api):
     path = f"{CORE}/persistentvolumeclaims"
     claim = create(api, path, "removed", CLAIM)
 
@@ -102,7 +102,7 @@ def test_the_operator_deletes_a_protected_claim_only_if_its_preconditions_hold(a
     assert "deletionTimestamp" in api.call("GET", f"{path}/removed")[1]["metadata"]
 
 
-def test_only_the_garbage_collector_is_exempt_and_only_for_secrets(api):
+def test_only_the_garbage_collector_bypasses_deletion_protection_and_only_for_secrets(api):
     def delete(controller, kind):
         user = f"--as=system:serviceaccount:kube-system:{controller}"
         return api.kubectl.run("delete", kind, "owned", user, "--dry-run=server", check=False)

@@ -180,7 +180,9 @@ def test_backups_and_schedules_are_validated_with_the_expected_messages(served: 
 
 
 @pytest.mark.parametrize("kind", ["RaftKVCluster", "RaftKVBackup", "RaftKVBackupSchedule"])
-def test_a_new_resource_is_not_current_for_helm_and_flux(served: ApiServer, kind: str) -> None:
+def test_observed_generation_defaults_to_minus_one_so_that_helm_and_flux_wait_for_reconciliation(
+    served: ApiServer, kind: str
+) -> None:
     backup = {"cluster": "demo", "to": {"volume": {"claimName": "backups"}}}
     specs: dict[str, Any] = {"RaftKVBackup": backup, "RaftKVBackupSchedule": {**backup, "schedule": "@daily"}}
     path = f"{CLUSTERS.rpartition('/')[0]}/{kind.lower()}s"
@@ -190,7 +192,7 @@ def test_a_new_resource_is_not_current_for_helm_and_flux(served: ApiServer, kind
     served.call("DELETE", f"{path}/new")
 
 
-def test_service_fields_are_stored_as_written_and_require_their_type(served: ApiServer) -> None:
+def test_service_fields_are_stored_as_written_and_require_a_matching_service_type(served: ApiServer) -> None:
     fields = {"nodePort": 32379, "externalTrafficPolicy": "Local", "loadBalancerSourceRanges": ["10.0.0.0/8"]}
     path = f"{CLUSTERS}?dryRun=All&fieldValidation=Strict"
     for name, value in fields.items():

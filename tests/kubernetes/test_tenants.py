@@ -31,7 +31,9 @@ PHASE_SECONDS = 5.0
 
 
 @pytest.mark.long
-def test_a_flood_and_a_full_quota_cause_no_error_for_the_other_tenants(tmp_path: Path) -> None:
+def test_a_tenant_that_floods_the_store_or_exhausts_its_quota_causes_no_errors_for_other_tenants(
+    tmp_path: Path,
+) -> None:
     programs()
     with hosted_tenants(tmp_path) as tenants:
         for flood in FLOODS:

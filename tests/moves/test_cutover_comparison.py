@@ -37,7 +37,7 @@ def test_a_cutover_compares_keys_without_range_scans(tmp_path, monkeypatch, caps
         assert "1 recently changed keys and 0 leases match at revision 54" in output
 
 
-def test_a_recent_change_that_differs_cancels_the_cutover(tmp_path, monkeypatch):
+def test_a_cutover_is_cancelled_if_a_recently_written_key_differs_between_source_and_replica(tmp_path, monkeypatch):
     def write():
         revision = sides.source.put(b"k", b"right")
         wrong = record(b"k", revision, revision, 1, value=b"wrong", lease=0)

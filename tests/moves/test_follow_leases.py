@@ -63,7 +63,7 @@ def test_a_cutover_fails_if_a_ttl_differs(tmp_path):
         assert sides.source.put(b"unfenced")
 
 
-def test_a_promotion_names_only_the_leases_whose_ttl_is_unknown(tmp_path, capsys):
+def test_promoting_a_replica_cluster_lists_only_the_leases_whose_ttl_is_unknown(tmp_path, capsys):
     with move(tmp_path) as sides:
         replicator = sides.catch_up()
         for lease in (0xAAA, 0xBBB):
@@ -92,7 +92,9 @@ def test_a_cutover_detects_the_new_ttl_of_a_reused_lease_id_without_keys(tmp_pat
         assert sides.replica.leases() == {1: DAY_SECONDS}
 
 
-def test_a_cutover_reports_that_it_compared_only_the_ids_of_many_leases(tmp_path, monkeypatch, capsys):
+def test_a_cutover_with_too_many_leases_reports_that_it_compared_their_ids_but_not_their_ttls(
+    tmp_path, monkeypatch, capsys
+):
     monkeypatch.setattr("raftkv_node.follow.leases.MAX_TTLS_COMPARED", 2)
     with move(tmp_path) as sides:
         grant_with_keys(sides.source, 3)

@@ -164,7 +164,7 @@ def test_a_source_endpoint_counts_as_closed_only_if_its_shutdown_was_observed(et
     assert "cannot be reached" in endpoint.open_reason()
 
 
-def test_a_restart_of_the_source_resets_the_wait_for_its_shutdown(monkeypatch):
+def test_the_timer_that_confirms_the_source_shutdown_resets_if_the_source_responds_again(monkeypatch):
     now, lines = [0.0], []
 
     class Clock:

@@ -257,7 +257,9 @@ def test_a_migration_resumes_after_kills_at_random_times(etcd: Cluster, here: Cl
     assert target.put(b"k") == source.range().header.revision + 1
 
 
-def test_the_sources_users_apply_once_its_snapshot_is_loaded(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
+def test_the_replica_enforces_the_source_clusters_auth_once_the_snapshot_is_loaded(
+    etcd: Cluster, here: Cluster, tmp_path: Path
+) -> None:
     source, target = Client(etcd.members[0].endpoint), Client(here.members[0].endpoint)
     source.put(b"k")
     source.auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="root", password="secret"), timeout=20)

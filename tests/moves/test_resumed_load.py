@@ -44,7 +44,7 @@ def test_a_diverged_source_changes_neither_the_replica_nor_its_downloaded_snapsh
         assert (tmp_path / SNAPSHOT).read_bytes() == b"the snapshot that a promotion needs"
 
 
-def test_a_promotion_rejects_a_snapshot_of_another_history(tmp_path):
+def test_promoting_a_replica_cluster_fails_if_the_snapshot_diverges_from_the_data_already_loaded(tmp_path):
     with move(tmp_path) as sides:
         target = partly_loaded(sides, b"before the restore")
         sides.replicator().source.snapshot(tmp_path / SNAPSHOT)

@@ -24,7 +24,7 @@ def check_downtime_is_planned(world: World) -> None:
     assert (gauge("quorum_margin"), gauge("quorum_expected")) == (1, 1)
 
 
-def test_no_quorum_is_expected_during_the_bootstrap_or_a_restore_in_place() -> None:
+def test_the_quorum_expected_gauge_is_zero_during_bootstrap_or_a_restore_in_place() -> None:
     world = World()
     world.apply(settled(3).cluster["spec"])
     check_downtime_is_planned(world)
@@ -34,7 +34,7 @@ def test_no_quorum_is_expected_during_the_bootstrap_or_a_restore_in_place() -> N
     check_downtime_is_planned(world)
 
 
-def test_a_spec_that_cannot_be_parsed_is_exported_as_stalled() -> None:
+def test_an_unparsable_spec_sets_the_metric_of_the_stalled_condition() -> None:
     world = settled(3)
     world.cluster["spec"]["consensus"] = {"electionTimeout": "soon"}
     world.step(world.operator())

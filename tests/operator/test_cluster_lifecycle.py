@@ -232,7 +232,7 @@ def test_nothing_is_destroyed_without_a_quorum() -> None:
     assert any(e["reason"] == "QuorumLost" for e in world.events)
 
 
-def test_insufficient_durability_stops_the_member_until_the_spec_is_edited() -> None:
+def test_a_member_whose_log_buffer_is_below_the_minimum_durability_is_stopped_until_the_spec_is_edited() -> None:
     world = World(sample(1))
     loop = world.operator()
     while world.get(CLAIMS, f"data-{NAME}-1") is None:
@@ -257,7 +257,7 @@ def test_insufficient_durability_stops_the_member_until_the_spec_is_edited() -> 
 
 
 @pytest.mark.parametrize("policy", ["Delete", "Retain"])
-def test_deletion_leaves_nothing_but_what_the_policy_keeps(policy: str) -> None:
+def test_cluster_deletion_removes_all_objects_except_claims_kept_by_the_retain_policy(policy: str) -> None:
     world = World(sample(3, whenDeleted=policy))
     loop = world.settle()
     world.delete_cluster()
@@ -399,7 +399,7 @@ def test_a_transient_rejection_by_the_leader_emits_no_event() -> None:
     assert not any("unhealthy" in e["message"] for e in world.events)
 
 
-def test_the_in_memory_model_detects_safety_violations() -> None:
+def test_the_simulated_cluster_detects_an_unsafe_stateful_set_deletion_or_voter_removal() -> None:
     """The other tests rely on these checks."""
     world = World(sample(3))
     world.settle()
@@ -456,7 +456,9 @@ def test_an_idle_cluster_uses_the_cache_and_a_stale_cache_causes_no_write() -> N
 
 
 @pytest.mark.parametrize("resource", [SERVICES, DISRUPTION_BUDGETS], ids=lambda one: one.kind)
-def test_a_shared_object_is_recreated_as_soon_as_the_watch_reports_its_deletion(resource: Resource) -> None:
+def test_a_service_or_disruption_budget_is_recreated_as_soon_as_the_watch_reports_its_deletion(
+    resource: Resource,
+) -> None:
     world = settled(3)
     cache = Cache(lambda _: None)
     loop = world.operator(cache=cache)
@@ -471,7 +473,7 @@ def test_a_shared_object_is_recreated_as_soon_as_the_watch_reports_its_deletion(
     assert world.get(resource, lost["metadata"]["name"]) is not None
 
 
-def test_an_idle_cluster_sends_no_requests_even_if_shared_objects_are_not_cached() -> None:
+def test_an_idle_cluster_causes_no_api_requests_even_if_services_and_disruption_budgets_are_not_cached() -> None:
     world = settled(3)
     cache = Cache(lambda _: None)
     loop = world.operator(cache=cache)
@@ -586,7 +588,7 @@ def test_leader_preference_is_applied_and_changed_without_a_restart() -> None:
 
 
 @pytest.mark.parametrize("way", ["paused", "waiting"])
-def test_a_waiting_cluster_sends_no_api_requests_until_it_changes(way: str) -> None:
+def test_a_cluster_that_is_paused_or_waits_for_a_dead_host_causes_no_api_requests_until_it_changes(way: str) -> None:
     world = settled(3)
     cache = Cache(lambda _: None)
     loop = world.operator(cache=cache)

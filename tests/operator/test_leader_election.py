@@ -190,7 +190,7 @@ async def test_a_failing_operator_releases_the_lease(quick: None) -> None:
 
 
 @run
-async def test_writes_are_rejected_after_the_lease_expires() -> None:
+async def test_an_operator_blocks_its_own_writes_after_its_leader_lease_expires() -> None:
     clock = Clock()
     guard = WriteGuard(clock)
     kube, channels = KubeClient(None, guard), Channels(guard)  # type: ignore[arg-type]

@@ -67,7 +67,7 @@ def test_the_schema_is_structural() -> None:
         assert "$ref" not in schema, path
 
 
-def test_every_list_of_objects_in_the_status_is_a_map() -> None:
+def test_every_list_of_objects_in_the_status_schema_has_list_type_map() -> None:
     for path, schema in _nodes(SCHEMA["properties"]["status"]):
         if schema.get("type") == "array" and schema["items"]["type"] == "object":
             assert schema["x-kubernetes-list-type"] == "map", path
@@ -109,7 +109,7 @@ def test_defaults_satisfy_schema_and_rules_before_nested_defaults_are_filled_in(
                 assert cel.evaluate(rule["rule"], {**FUNCTIONS, "self": value}), f"{path}: {rule['message']}"
 
 
-def test_columns_and_scale_paths_exist() -> None:
+def test_printer_column_and_scale_subresource_paths_exist_in_the_schema() -> None:
     version = CRD["spec"]["versions"][0]
     paths = [c["jsonPath"] for c in version["additionalPrinterColumns"]]
     paths += list(version["subresources"]["scale"].values())
@@ -249,7 +249,7 @@ def test_exit_code_constants_match_those_of_the_member() -> None:
     assert ours == {n: getattr(adr, n) for n in ours}
 
 
-def test_the_write_fence_id_matches_that_of_the_member() -> None:
+def test_operator_and_member_use_the_same_id_for_the_alarm_that_deliberately_blocks_writes() -> None:
     assert constants.FENCE_ID == alarms.OPERATOR_FENCE
 
 
@@ -314,7 +314,7 @@ def test_tls_settings_reach_the_member_config(tmp_path: Path, peers: Any, client
 @pytest.mark.parametrize(
     ("drain", "wished"), [({}, 8 << 20), ({"size": "1Mi"}, 1 << 20), ({"size": "100Mi"}, 100 << 20)]
 )
-def test_the_drain_size_reaches_the_member_config(drain: dict[str, Any], wished: int) -> None:
+def test_the_log_buffer_drain_size_reaches_the_member_config(drain: dict[str, Any], wished: int) -> None:
     from raftkv_node.config import parse_arguments
 
     given = {"replicas": 3, "logBuffer": {**PMEM, "drain": drain}}
@@ -471,7 +471,9 @@ def test_compaction_settings_reach_the_member_config() -> None:
         ({"securityContext": {"runAsUser": 1000, "fsGroup": 0}}, {"runAsUser": 1000, "fsGroup": 0}),
     ],
 )
-def test_user_and_groups_can_be_left_to_the_platform(given: dict[str, Any], found: dict[str, int]) -> None:
+def test_user_and_group_ids_can_be_omitted_from_the_pod_security_context(
+    given: dict[str, Any], found: dict[str, int]
+) -> None:
     assert _validate({"replicas": 3, **given}) == []
     pod = member_objects.stateful_set(ClusterSpec.parse({"replicas": 3, **given}), OWNER, 1)["spec"]["template"]["spec"]
     ids = {key: value for key, value in pod["securityContext"].items() if key in ("runAsUser", "runAsGroup", "fsGroup")}

@@ -96,7 +96,9 @@ DELETIONS = st.tuples(st.sampled_from(["orphan", "delete_namespace", "protect"])
 
 @settings(max_examples=20, **SETTINGS)
 @given(st.lists(st.tuples(DELETIONS, st.lists(OPERATIONS, max_size=8)), min_size=1, max_size=3), st.integers(1, 5))
-def test_the_same_cluster_returns_after_accidental_deletions(rounds: list, replicas: int) -> None:
+def test_a_cluster_recovers_with_the_same_cluster_id_after_accidental_object_deletions(
+    rounds: list, replicas: int
+) -> None:
     history = [step for deletion, others in rounds for step in (*others, deletion, ("pass", 10))]
     world = _live(history, replicas, created=True)
     assert world.status["clusterID"] == settled(replicas).status["clusterID"]

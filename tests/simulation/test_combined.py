@@ -54,7 +54,7 @@ def test_a_run_is_reproduced_from_its_printed_replay_arguments() -> None:
     assert (first.trace, first.counts) == (second.trace, second.counts)
 
 
-def test_the_table_of_interned_strings_does_not_count_as_memory_of_a_job() -> None:
+def test_peak_memory_measurement_excludes_growth_of_pythons_interned_string_table() -> None:
     def intern_names() -> None:
         for _ in range(1000):
             sys.intern(str(next(numbers)))
@@ -66,7 +66,7 @@ def test_the_table_of_interned_strings_does_not_count_as_memory_of_a_job() -> No
 
 @pytest.mark.long
 @pytest.mark.parametrize("method", [Method.WATCH, Method.LOCK], ids=lambda method: method.rpc)
-def test_a_dropped_request_is_detected_even_for_a_blocking_method(
+def test_an_injected_bug_that_drops_watch_or_lock_requests_is_detected(
     method: Method, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begin = LoopEngine.begin
@@ -95,13 +95,13 @@ def answer_clients_at_once(defragmenter, call, now, request=Defragmenter.request
         pytest.param("_start", lambda *_: None, "LIVENESS", id="no start"),
     ],
 )
-def test_an_omitted_defragmentation_is_found(method, replacement, rule, monkeypatch) -> None:
+def test_an_injected_bug_that_skips_defragmentation_is_detected(method, replacement, rule, monkeypatch) -> None:
     monkeypatch.setattr(Defragmenter, method, replacement)
     outcomes = (play(run_of(seed)) for seed in SEEDS)
     assert any(outcome.rule == rule and "defragment" in outcome.text.lower() for outcome in outcomes)
 
 
-def test_an_injected_bug_that_sets_the_copy_limit_to_zero_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_injected_bug_that_lets_ignore_value_puts_copy_no_bytes_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     prepend, zero = Writes.prepend_copy_limit, COPY_LIMIT_PAYLOAD.pack(0, False)
     monkeypatch.setattr(Writes, "prepend_copy_limit", lambda self, proposal, _: prepend(self, proposal, zero))
     assert any("may not copy" in play(run_of(seed)).text for seed in SEEDS)
@@ -109,7 +109,7 @@ def test_an_injected_bug_that_sets_the_copy_limit_to_zero_is_detected(monkeypatc
 
 @pytest.mark.long
 @pytest.mark.parametrize("bug", BUGS, ids=[bug.name for bug in BUGS])
-def test_injected_bug_is_found(bug: InjectedBug) -> None:
+def test_each_injected_bug_violates_an_expected_invariant(bug: InjectedBug) -> None:
     for seed in range(bug.first_seed, bug.first_seed + MAX_SEEDS_PER_BUG):
         try:
             bug.world(seed).run()

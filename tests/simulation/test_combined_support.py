@@ -17,7 +17,7 @@ def test_lowered_size_thresholds_apply_in_importing_modules_and_are_restored_aft
     assert original == reads.SMALL_RESPONSE_BYTES == worker_reads.SMALL_RESPONSE_BYTES
 
 
-def test_coverage_records_a_pause_only_when_the_work_budget_is_exhausted() -> None:
+def test_coverage_records_a_pause_in_applying_an_entry_only_when_the_work_budget_is_exhausted() -> None:
     ran: list[str] = []
     work = budget.Budget()
     work.must_pause = lambda: True
@@ -27,7 +27,7 @@ def test_coverage_records_a_pause_only_when_the_work_budget_is_exhausted() -> No
     assert ran == ["paused entry"]
 
 
-def test_pair_coverage_counts_only_mechanisms_that_ran_in_the_same_time_window() -> None:
+def test_a_pair_of_code_paths_counts_as_covered_only_if_both_ran_in_the_same_time_window() -> None:
     counted = coverage.Coverage()
     for window in ("ba", "c"):
         for mechanism in window:

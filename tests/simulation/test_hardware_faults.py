@@ -38,7 +38,7 @@ FEW_FAULTS = 6
 """The maximum number of faults left after shrinking a failure that needs only one or two."""
 
 
-def test_fixed_seeds_violate_no_invariant_and_cover_every_event() -> None:
+def test_fixed_seeds_violate_no_invariant_and_cover_every_required_fault_and_recovery_event() -> None:
     counts: Counter[str] = Counter()
     for seed in range(100, 140):
         outcome = play(run_of(seed))
@@ -49,7 +49,7 @@ def test_fixed_seeds_violate_no_invariant_and_cover_every_event() -> None:
 
 
 @pytest.mark.skipif(not FRESH_SECONDS, reason="FRESH=1 tries new seeds")
-def test_fresh_seeds_violate_no_invariant() -> None:
+def test_random_seeds_violate_no_invariant() -> None:
     for run in soak.Supply(soak.seeds_of(""), time.monotonic() + FRESH_SECONDS, 1 << 30):
         outcome = play(run)
         assert not outcome.rule, f"make soak REPLAY='{outcome.run.line()}'\n{outcome.text}"
@@ -185,7 +185,7 @@ def found(world: HardwareWorld) -> str:
         ),
     ],
 )
-def test_injected_bugs_of_the_hardware_are_found(shape: Any, injected: Any, rules: set[str]) -> None:
+def test_injected_bugs_in_hardware_fault_handling_are_detected(shape: Any, injected: Any, rules: set[str]) -> None:
     for seed in range(MAX_SEEDS):
         rule = found(HardwareWorld(seed, shape(random.Random(seed)), injected=injected))
         if rule:
@@ -194,7 +194,7 @@ def test_injected_bugs_of_the_hardware_are_found(shape: Any, injected: Any, rule
     raise AssertionError(f"not found within {MAX_SEEDS} seeds")
 
 
-def test_draining_the_log_buffer_past_its_durable_position_is_a_violation(tmp_path: Path) -> None:
+def test_copying_log_buffer_records_to_disk_before_they_are_durable_violates_an_invariant(tmp_path: Path) -> None:
     place = MemberDirectory(tmp_path / "member", lambda _: None, random.Random(1))
     place.mapped("ring", (), 1000)
     place.copied(1000)
@@ -202,7 +202,7 @@ def test_draining_the_log_buffer_past_its_durable_position_is_a_violation(tmp_pa
         place.copied(1001)
 
 
-def test_a_double_vote_after_log_buffer_loss_is_a_distinct_violation() -> None:
+def test_a_double_vote_after_log_buffer_loss_is_reported_under_its_own_invariant_name() -> None:
     checks = Checks()
     checks.ringless.add(1)
     checks.vote(1, 7, 2)

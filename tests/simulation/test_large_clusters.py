@@ -117,7 +117,7 @@ def test_m7_m8_m14_a_lost_zone_is_replaced_by_standbys(seed: int) -> None:
     assert promotions(world) > world.votes_lost, "expected the initial promotion and one per lost voter"
 
 
-def test_m14_votes_return_to_a_zone_that_has_returned() -> None:
+def test_m14_a_zone_regains_voters_after_it_recovers_from_an_outage() -> None:
     world = ZoneReturns(1, fifteen(promote_after=1.0)).run()
     causes = [cause for node in world.nodes.values() for cause in world.member(node).member.changes.promotions]
     assert Cause.SPREAD in causes

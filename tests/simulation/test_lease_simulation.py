@@ -51,7 +51,7 @@ def test_a_seed_always_produces_the_same_run() -> None:
 
 
 @pytest.mark.skipif(not FRESH, reason="FRESH=1 tries new seeds")
-def test_fresh_seeds_violate_no_lease_invariant() -> None:
+def test_random_seeds_violate_no_lease_invariant() -> None:
     for _ in range(FRESH):
         run(random.SystemRandom().randrange(1000, 1 << 32))
 
@@ -97,7 +97,7 @@ _renew, _apply_lease = Lessor.renew, apply.apply_lease
         ),
     ],
 )
-def test_injected_bugs_of_leases_are_found(injected: Any, rules: set[str], first: int) -> None:
+def test_injected_lease_bugs_are_detected(injected: Any, rules: set[str], first: int) -> None:
     """The search starts at seed `first`, which is close to a seed that finds the bug."""
     for seed in range(first, first + MAX_SEEDS):
         try:

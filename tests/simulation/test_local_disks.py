@@ -58,7 +58,7 @@ def test_members_with_local_disks_violate_no_invariant(world_class: Any, shape: 
 
 
 @pytest.mark.parametrize("bug", [buffer_written_without_sync, last_block_not_padded])
-def test_an_injected_bug_is_found(bug: Patch, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_injected_bugs_in_the_local_disk_log_buffer_are_detected(bug: Patch, monkeypatch: pytest.MonkeyPatch) -> None:
     bug(monkeypatch)
     for seed in range(MAX_SEEDS):
         try:

@@ -43,7 +43,7 @@ def test_a_fixed_seed_violates_no_member_invariant(seed: int) -> None:
 
 
 @pytest.mark.skipif(not FRESH, reason="FRESH=1 tries new seeds")
-def test_fresh_seeds_violate_no_member_invariant() -> None:
+def test_random_seeds_violate_no_member_invariant() -> None:
     for _ in range(FRESH):
         run(random.SystemRandom().randrange(1000, 1 << 32))
 
@@ -94,7 +94,7 @@ def test_seeds_cover_every_crash_point_and_kind_of_recovery() -> None:
         assert counts.get(name), counts
 
 
-def test_no_rule_is_broken_if_entries_overflow_the_log_buffer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_invariant_is_violated_if_entries_overflow_the_log_buffer(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only an append that is larger than the buffer's reserve can overflow it, so the buffers are smaller here."""
     monkeypatch.setattr("tests.simulation.member.RING_BYTES", 8192 + (6 << 10))
     setups = [replace(freezes(random.Random(seed)), slow_disks=False) for seed in range(3)]

@@ -64,7 +64,7 @@ def test_seeds_cover_crash_points_membership_changes_and_reads() -> None:
 
 @pytest.mark.interpreted("plants a bug")
 @pytest.mark.parametrize("bug", BUGS, ids=[bug.name for bug in BUGS])
-def test_injected_bug_is_found(bug: InjectedBug) -> None:
+def test_each_injected_raft_bug_violates_an_expected_invariant(bug: InjectedBug) -> None:
     for seed in range(MAX_SEEDS):
         try:
             bug.world(seed).run()

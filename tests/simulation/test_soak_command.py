@@ -19,7 +19,7 @@ def record(commit: str, seeds: range, **counts: int) -> Record:
     return Record(Counter(counts), (commit,), ranges_of(seeds))
 
 
-def test_merged_records_sum_their_counts_and_keep_commit_and_seeds(tmp_path: Path) -> None:
+def test_merging_soak_results_sums_event_counts_and_keeps_the_git_commit_and_seeds(tmp_path: Path) -> None:
     first, second = record("abc", range(10, 20), elections=3), record("abc", range(20, 25), elections=4, deaths=1)
     first.check(second)
     first.plus(second).write(tmp_path / "soak.json")
@@ -33,12 +33,14 @@ def test_merged_records_sum_their_counts_and_keep_commit_and_seeds(tmp_path: Pat
 @pytest.mark.parametrize(
     ("other", "why"), [(record("def", range(20, 25)), "it is of abc"), (record("abc", range(15, 25)), "15 to 19")]
 )
-def test_a_record_rejects_another_commit_and_duplicate_seeds(other: Record, why: str) -> None:
+def test_the_merge_check_rejects_soak_results_with_another_git_commit_or_duplicate_seeds(
+    other: Record, why: str
+) -> None:
     with pytest.raises(MergeError, match=why):
         record("abc", range(10, 20)).check(other)
 
 
-def test_a_merged_record_reports_mixed_commits_and_repeated_seeds() -> None:
+def test_merged_soak_results_report_mixed_git_commits_and_repeated_seeds() -> None:
     mixed = record("abc", range(10, 20)).plus(record("def", range(15, 25)))
     assert "commit abc, def; seeds 10 to 24\nplayed more than once: seeds 15 to 19" in mixed.table()
 

@@ -116,7 +116,9 @@ def test_unsupported_methods_return_unimplemented(connection: grpc.Channel, path
     assert refused(lambda: list(stream(iter([b""]), timeout=10)))[0] == Code.UNIMPLEMENTED
 
 
-def test_the_hash_is_stable_and_changes_with_each_write(kv: Any, connection: grpc.Channel) -> None:
+def test_the_hash_rpc_result_is_constant_between_writes_and_changes_with_each_write(
+    kv: Any, connection: grpc.Channel
+) -> None:
     maintenance = rpc_pb2_grpc.MaintenanceStub(connection)
     hashes = set()
     for number in range(3):

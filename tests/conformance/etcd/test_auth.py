@@ -66,7 +66,7 @@ def test_a_password_longer_than_72_bytes_is_rejected(auth: Any) -> None:
     auth.UserDelete(rpc_pb2.AuthUserDeleteRequest(name="long"))
 
 
-def test_deleting_an_unknown_user_returns_etcds_error_and_is_counted(three: Cluster, auth: Any) -> None:
+def test_deleting_an_unknown_user_returns_etcds_error_and_is_counted_in_grpc_metrics(three: Cluster, auth: Any) -> None:
     request = rpc_pb2.AuthUserDeleteRequest(name="nobody")
     assert refused(auth.UserDelete, request) == (Code.FAILED_PRECONDITION, "etcdserver: user name not found")
     line = 'grpc_code="FailedPrecondition",grpc_method="UserDelete"'

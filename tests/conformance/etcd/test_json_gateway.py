@@ -201,7 +201,7 @@ def test_a_value_near_the_size_limit_round_trips_and_a_larger_one_fails(member: 
     assert call("kv/put", key=b64("large"), value=value + b64("x" * 30_000))["status"] == 400
 
 
-def test_users_log_in_by_json(tmp_path: Path) -> None:
+def test_the_gateway_authenticates_users_and_enforces_their_permissions(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr") as made:
         call = Gateway(made.members[0].endpoint)
         for user in ("root", "app"):

@@ -187,7 +187,7 @@ def server(request: pytest.FixtureRequest) -> NodeProcess:
     return request.getfixturevalue(request.param)
 
 
-def test_each_watch_response_is_one_chunk(server):
+def test_each_watch_response_is_one_http_chunk(server):
     with results(server, "watch", *[{"create_request": {"key": b"watched"}}] * 3) as responses:
         assert all(next(responses)["created"] for _ in range(3))
         for size in (1, 13_000, 1_400_000):
@@ -207,20 +207,20 @@ def test_a_watch_response_above_the_stream_queue_limit_is_one_http_chunk(server)
         assert len(next(responses)["events"]) == 12_000
 
 
-def test_each_keep_alive_response_is_one_chunk(server):
+def test_each_keep_alive_response_is_one_http_chunk(server):
     lease = call(server, "lease/grant", TTL=600)["ID"]
     with results(server, "lease/keepalive", *[{"ID": lease}] * 5) as responses:
         assert [response["TTL"] for response in responses] == ["600"] * 5
 
 
-def test_each_observed_leader_is_one_chunk(server):
+def test_each_election_observe_response_is_one_http_chunk(server):
     lease = call(server, "lease/grant", TTL=600)["ID"]
     call(server, "election/campaign", name=b"election", lease=lease, value=bytes(50_000))
     with results(server, "election/observe", {"name": b"election"}) as responses:
         assert base64.b64decode(next(responses)["kv"]["value"]) == bytes(50_000)
 
 
-def test_each_snapshot_response_is_one_chunk(server):
+def test_each_snapshot_response_is_one_http_chunk(server):
     with results(server, "maintenance/snapshot", {}) as responses:
         *data, digest = (base64.b64decode(response["blob"]) for response in responses)
     assert hashlib.sha256(b"".join(data)).digest() == digest

@@ -48,7 +48,7 @@ def test_injected_bug_is_detected(plant: InjectedBug) -> None:
 # --- tests of the crash simulator ---
 
 
-def test_choice_tree_enumerates_every_path() -> None:
+def test_the_crash_state_search_enumerates_every_combination_of_choices() -> None:
     tree, paths, more = Tree(), [], True
     while more:
         first = tree.choose(2)

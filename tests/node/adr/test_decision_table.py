@@ -161,7 +161,7 @@ def test_row_5_disk_of_an_older_generation_than_the_log_buffer_is_rejected(membe
     assert_refused(member, 5, Refusal.MISMATCH, "older")
 
 
-def test_row_5_older_generation_is_rejected_with_a_prepared_manifest(member: Member) -> None:
+def test_row_5_disk_copied_during_the_startup_of_an_older_log_generation_is_rejected(member: Member) -> None:
     copy = member.folder / "copy"
     log, _ = member.open(files=CopyAtPrepared(member.data, copy))
     log.close(clean=False)
@@ -182,7 +182,7 @@ def test_row_6_log_buffer_with_same_generation_but_different_uuid_is_rejected(me
     assert_refused(member, 6, Refusal.MISMATCH, "histories differ")
 
 
-def test_row_7_prepared_manifest_with_a_used_log_buffer_is_rejected(member: Member) -> None:
+def test_row_7_disk_copied_during_startup_is_rejected_if_the_log_buffer_was_written_afterwards(member: Member) -> None:
     copy = member.folder / "copy"
     log, _ = member.open(files=CopyAtPrepared(member.data, copy))
     append_durably(log, entries(1, 1, 2))
@@ -207,7 +207,7 @@ def test_row_8_start_after_a_clean_shutdown_needs_no_log_buffer(member: Member, 
     assert len(member.rings()) == 1, "files of older generations are deleted"
 
 
-def test_row_8_generation_of_an_interrupted_start_is_not_reused(member: Member) -> None:
+def test_row_8_log_generation_number_of_an_interrupted_startup_is_not_reused(member: Member) -> None:
     write_and_close(member, clean=True)
     copy = member.folder / "copy"
     log, _ = member.open(files=CopyAtPrepared(member.data, copy))
@@ -225,7 +225,9 @@ def test_row_8_generation_of_an_interrupted_start_is_not_reused(member: Member) 
 
 
 @pytest.mark.parametrize("there", [True, False])
-def test_row_9_reboot_loses_a_log_buffer_with_process_durability(member: Member, there: bool) -> None:
+def test_row_9_log_buffer_that_only_survives_process_crashes_is_reported_as_lost_after_a_reboot(
+    member: Member, there: bool
+) -> None:
     member.machine.level = Level.PROCESS
     member.changes["minimum_durability"] = Level.PROCESS
     write_and_close(member, clean=False)
@@ -235,7 +237,9 @@ def test_row_9_reboot_loses_a_log_buffer_with_process_durability(member: Member,
     assert_refused(member, 9, Refusal.PROVEN_LOST, "rebooted")
 
 
-def test_row_9_loss_on_reboot_depends_on_the_recorded_host_and_durability(member: Member) -> None:
+def test_row_9_recorded_host_and_durability_level_determine_whether_a_reboot_lost_the_log_buffer(
+    member: Member,
+) -> None:
     write_and_close(member, clean=False)
     member.machine.boot = "boot-2"
     log, recovered = member.open()

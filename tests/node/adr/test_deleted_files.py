@@ -81,7 +81,7 @@ def test_d32_a_drain_of_the_log_buffer_into_a_deleted_directory_is_not_fatal(mem
     assert indexes_after_a_crash(member, log) == list(range(1, 10))
 
 
-def test_d32_old_segments_that_are_not_open_are_released_once_the_backend_covers_them(member: Member) -> None:
+def test_d32_unrecoverable_deleted_segments_are_dropped_once_the_backend_has_their_entries(member: Member) -> None:
     log = held_log(member, MAX_HELD_SEGMENTS + 2)
     shutil.rmtree(member.data / "wal")
     assert len(save(log)) == 2
@@ -89,7 +89,7 @@ def test_d32_old_segments_that_are_not_open_are_released_once_the_backend_covers
     assert indexes_after_a_crash(member, log) == list(range(7, log.last_index + 1))
 
 
-def test_d32_deleted_segments_that_are_no_longer_needed_are_released_if_the_volume_is_full(member: Member) -> None:
+def test_d32_deleted_segments_that_are_no_longer_needed_are_dropped_even_if_the_volume_is_full(member: Member) -> None:
     member.ring = False
     log = held_log(member)
     shutil.rmtree(member.data / "wal")
@@ -109,7 +109,7 @@ def test_d32_no_entry_is_lost_if_the_log_buffer_directory_is_moved_while_in_use(
     assert indexes_after_a_crash(member, log) == list(range(1, 10))
 
 
-def test_d32_another_log_in_the_same_place_is_not_overwritten(member: Member) -> None:
+def test_d32_restoring_deleted_files_does_not_overwrite_a_new_log_in_the_same_directory(member: Member) -> None:
     member.ring = False
     log = held_log(member)
     shutil.rmtree(member.data)

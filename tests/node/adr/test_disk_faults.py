@@ -124,7 +124,9 @@ def test_d15_segment_file_is_not_reused_after_its_creation_and_removal_fail(memb
     assert_recovers(member, first - 1)
 
 
-def test_d15_injected_retry_of_a_failed_sync_is_detected(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_d15_injected_bug_that_retries_a_failed_sync_on_the_same_file_is_detected(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Injected bug: the failed file is kept. The next sync succeeds, and a power cut exposes the lost data."""
     monkeypatch.setattr(Segments, "_suspect", property(lambda self: False, lambda self, value: None), raising=False)
     disk = FaultyDisk()
@@ -201,7 +203,7 @@ def test_d15_entries_recovered_after_a_failed_sync_survive_a_power_cut(folder: P
     assert_recovers(member, shown)
 
 
-def test_d15_injected_recovery_that_only_retries_the_sync_is_detected(
+def test_d15_injected_bug_where_recovery_syncs_a_segment_instead_of_rewriting_it_is_detected(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def sync_again(self: Segments, segment: Any) -> None:

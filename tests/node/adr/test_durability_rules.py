@@ -230,7 +230,7 @@ def test_d4_each_batch_issues_one_memory_fence(member: Member) -> None:
     log.close()
 
 
-def test_d4_stores_and_flushes_come_before_the_fence(path: Path) -> None:
+def test_d4_memory_writes_and_cache_line_flushes_precede_the_memory_fence(path: Path) -> None:
     ring, index = ring_at(path), LogIndex()
     recording = ring.record()
     ring.append(entries(1, 1, 3), index)
@@ -448,7 +448,7 @@ def test_d8_reused_ring_file_exposes_no_record_of_the_previous_generation(path: 
         assert scan_end(path, 0, 2) == (64 if all(choices) else 0, None)
 
 
-def test_d8_each_generation_has_its_own_uuid_file_and_secret(member: Member) -> None:
+def test_d8_each_log_generation_uses_a_new_log_buffer_file_with_a_new_uuid_and_secret(member: Member) -> None:
     seen = []
     for _ in range(3):
         log, _ = member.open()

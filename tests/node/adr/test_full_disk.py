@@ -96,7 +96,7 @@ def test_d14_segment_is_deleted_only_if_its_successor_was_synced(either: Member)
     log.close()
 
 
-def test_d14_a_running_log_deletes_released_segments_while_its_disk_is_full(either: Member) -> None:
+def test_d14_an_open_log_deletes_compacted_segments_while_its_disk_is_full(either: Member) -> None:
     disk = fill_disk(either)
     disk.room_bytes += 2 * SEGMENT_BYTES
     log, _ = either.open(files=disk, drain_interval_seconds=0.005)

@@ -16,7 +16,7 @@ from raftkv_node.adr.ring_log import RingLog
 from tests.support.adr.harness import Member, append_durably, entries
 
 
-def test_drain_beyond_the_durable_position_is_detected(member: Member) -> None:
+def test_injected_bug_that_drains_the_log_buffer_past_its_durable_position_is_detected(member: Member) -> None:
     """A drain that reads beyond the last fence finds no record there and fails."""
     log, _ = member.open()
     append_durably(log, entries(1, 1, 2))
@@ -57,7 +57,9 @@ def assert_stale_disk_is_rejected(member: Member) -> None:
         member.open()
 
 
-def test_missing_generation_increment_is_detected(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_injected_bug_that_reuses_the_log_generation_number_on_restart_is_detected(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
     following = next_generation._next_manifest
 
     def same(opened: Any, findings: Any, mode: Any) -> Any:

@@ -139,7 +139,7 @@ def test_d18_damage_to_the_last_block_does_not_lose_earlier_synced_entries(local
     assert recovered_indexes(local) == [1, 2]
 
 
-def test_d2_a_destroyed_block_before_a_later_sync_is_corruption(local: Member) -> None:
+def test_d2_a_zeroed_block_followed_by_synced_records_is_reported_as_corruption(local: Member) -> None:
     log, _ = local.open()
     lsn = append_durably(log, entries(1, 1, 2)) - 1
     append_durably(log, entries(1, 3, 1))
@@ -213,7 +213,7 @@ def test_d15_a_failed_write_or_sync_fails_the_log_and_is_not_retried(local: Memb
         (Level.PROCESS, True, Level.PROCESS),
     ],
 )
-def test_d12_power_durability_must_be_both_declared_and_detected(
+def test_d12_power_loss_durability_requires_both_the_flag_and_a_disk_detected_as_durable(
     local: Member, disk: Level, declared: bool, level: Level
 ) -> None:
     local.machine.disk_level = disk
@@ -223,7 +223,7 @@ def test_d12_power_durability_must_be_both_declared_and_detected(
     assert (log.level, log.medium) == (level, Medium.LOCAL_DISK)
 
 
-def test_error_for_undeclared_power_loss_safety_names_the_flag(local: Member) -> None:
+def test_the_low_durability_error_names_the_adr_survives_power_loss_flag_if_it_is_unset(local: Member) -> None:
     with pytest.raises(DurabilityTooLow, match=r"--adr-survives-power-loss.*level kernel"):
         local.open(adr_survives_power_loss=False)
 
@@ -238,7 +238,7 @@ def test_log_buffer_survives_a_reboot_but_does_not_prove_the_data_volume_is_curr
     assert not recovered.ring_proof
 
 
-def test_a_start_without_the_medium_is_refused_instead_of_lowering_the_level(local: Member) -> None:
+def test_startup_without_the_adr_medium_flag_fails_instead_of_lowering_the_durability_level(local: Member) -> None:
     """The operator of release 0.2.0 mounts a hostPath buffer, but does not pass --adr-medium."""
     local.changes.update(adr_survives_power_loss=False, minimum_durability=Level.KERNEL)
     killed_with_undrained_entries(local)
@@ -280,7 +280,7 @@ def test_an_older_copy_of_the_log_buffer_is_refused(local: Member) -> None:
 
 
 @pytest.mark.parametrize("medium", [None, Medium.LOCAL_DISK, Medium.MEMORY])
-def test_d9_after_a_clean_stop_the_data_volume_starts_on_any_host_and_medium(
+def test_d9_after_a_clean_shutdown_the_log_opens_on_another_host_with_any_log_buffer_medium(
     local: Member, medium: Medium | None
 ) -> None:
     log, _ = local.open()
@@ -305,7 +305,7 @@ def test_older_release_rejects_the_manifest_until_the_log_buffer_is_drained(loca
     assert recovered_indexes(local, adr_path=None) == [1, 2, 3]
 
 
-def test_only_a_local_disk_may_exceed_100_mib_and_its_size_is_whole_blocks(local: Member) -> None:
+def test_only_a_local_disk_log_buffer_may_exceed_100_mib_and_its_size_is_rounded_down_to_blocks(local: Member) -> None:
     local.options(adr_size_bytes=1 << 30).check()
     local.options(adr_size_bytes=1 << 30, adr_path=None).check()
     for changes in ({"adr_size_bytes": (1 << 30) + 1}, {"adr_size_bytes": 101 * MIB, "adr_medium": None}):
@@ -315,7 +315,7 @@ def test_only_a_local_disk_may_exceed_100_mib_and_its_size_is_whole_blocks(local
     assert local.rings()[0].file_size_bytes == 10 * BLOCK_BYTES
 
 
-def test_a_sync_of_one_block_does_not_dirty_the_zeros_around_it(tmp_path: Path) -> None:
+def test_a_small_append_dirties_only_a_few_pages_of_the_preallocated_log_buffer(tmp_path: Path) -> None:
     def dirtied_bytes() -> int:
         return int(Path("/proc/self/io").read_text().partition("\nwrite_bytes:")[2].split()[0])
 

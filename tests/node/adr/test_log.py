@@ -103,7 +103,7 @@ def test_a_snapshot_replaces_the_log(either: Member) -> None:
     log.close()
 
 
-def test_old_segments_are_released_and_the_rest_is_recovered(either: Member) -> None:
+def test_compaction_deletes_old_segments_and_the_remaining_entries_survive_a_crash(either: Member) -> None:
     log, _ = either.open(segment_size_bytes=2048, recovered_entries_bytes=1024)
     for first in range(1, 101, 5):
         append_durably(log, [hard_state(1, 9, first - 1), *entries(1, first, 5)])
@@ -376,7 +376,7 @@ def test_read_spans_segments_and_the_log_buffer(member: Member) -> None:
     log.close()
 
 
-def test_disk_mode_calls_back_when_durable(folder: Path) -> None:
+def test_disk_mode_invokes_the_on_durable_callback_once_an_append_is_durable(folder: Path) -> None:
     member = Member(folder, Machine(), ring=False).make()
     log, _ = member.open()
     seen: list[int] = []

@@ -284,7 +284,9 @@ def test_oversized_batch_is_rejected_immediately(room: Path) -> None:
         assert log.append([b"x" * MIB] * 2) == 2
 
 
-def test_wait_append_and_close_fail_after_a_failed_sync(room: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_wait_append_and_close_methods_raise_after_a_failed_sync(
+    room: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     log = DurableLog.open(room / "log", minimum_durability="process")
     log.wait(log.append(b"kept"))
 
@@ -315,7 +317,7 @@ def test_closed_log_rejects_append_replay_and_release(options: dict[str, Any]) -
     log.wait(1)
 
 
-def test_wait_rejects_a_position_that_was_not_appended(options: dict[str, Any]) -> None:
+def test_waiting_for_durability_of_a_position_outside_the_log_raises_value_error(options: dict[str, Any]) -> None:
     with DurableLog.open(**options) as log:
         for position in (1, -1):
             with pytest.raises(ValueError, match="ends at 0"):

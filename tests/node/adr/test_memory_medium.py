@@ -8,13 +8,13 @@ from raftkv_node.adr import Level, Medium
 from tests.support.adr.harness import Member, append_durably, entries, until
 
 
-def test_memory_medium_has_process_durability_even_on_persistent_memory(member: Member) -> None:
+def test_adr_medium_memory_guarantees_only_process_crash_durability_even_on_persistent_memory(member: Member) -> None:
     log, _ = member.open(adr_medium=Medium.MEMORY, minimum_durability=Level.PROCESS)
     log.close()
     assert (log.level, log.medium) == (Level.PROCESS, Medium.MEMORY)
 
 
-def test_an_eager_drain_copies_the_log_buffer_to_disk_immediately_until_it_is_disabled(member: Member) -> None:
+def test_the_log_buffer_is_copied_to_disk_immediately_only_while_eager_draining_is_enabled(member: Member) -> None:
     log, _ = member.open(adr_medium=Medium.MEMORY, minimum_durability=Level.PROCESS)
     lsn = append_durably(log, entries(1, 1, 2))
     assert member.manifest().drained_lsn < lsn and log.lag_seconds() > 0

@@ -54,7 +54,7 @@ def test_recovery_needs_much_less_memory_than_the_log_holds(tmp_path: Path, has_
 
 
 @both_modes
-def test_records_of_any_size_survive_chunk_boundaries(tmp_path: Path, has_ring: bool) -> None:
+def test_records_that_span_read_chunk_boundaries_are_recovered_intact(tmp_path: Path, has_ring: bool) -> None:
     rng, chunk_bytes = random.Random(1), segments.READ_CHUNK_BYTES
     sizes = [0, chunk_bytes - 64, 1, chunk_bytes - 63, 2 * chunk_bytes + 1, *rng.choices(range(300_000), k=20)]
     payloads = [rng.randbytes(size) for size in sizes]

@@ -91,7 +91,9 @@ def test_log_buffers_are_kept_for_a_damaged_disk_until_it_is_readable_again(memb
 
 
 @pytest.mark.parametrize("way", ["wiped", "adopted"])
-def test_deleting_log_buffers_also_deletes_their_keep_marker(member: Member, way: str) -> None:
+def test_deleting_log_buffers_also_deletes_the_marker_file_that_exempts_them_from_cleanup(
+    member: Member, way: str
+) -> None:
     run_and_stop(member)
     keep_rings(Files(), member.pmem, (CLUSTER, NUMBER))
     if way == "wiped":

@@ -414,7 +414,9 @@ def test_missing_sysfs_is_not_an_error(folder: Path, tmp_path: Path) -> None:
     assert (media.bad_blocks(folder), media.deep_flush(folder)) == (BadBlocks(), None)
 
 
-def test_deep_flush_is_requested_only_if_supported(folder: Path, sysfs: Sysfs, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_nvdimm_deep_flush_is_requested_only_if_the_region_supports_it(
+    folder: Path, sysfs: Sysfs, monkeypatch: pytest.MonkeyPatch
+) -> None:
     media = Media(sysfs.root)
     (sysfs.region / "deep_flush").write_text("0\n")
     assert media.deep_flush(folder) is None
@@ -437,7 +439,7 @@ def test_deep_flush_is_requested_only_if_supported(folder: Path, sysfs: Sysfs, m
     assert media.deep_flush(folder) is False
 
 
-def test_d7_header_gets_a_deep_flush_before_the_log_buffer_is_used(member: Member) -> None:
+def test_d7_log_buffer_header_is_persisted_with_an_nvdimm_deep_flush_before_first_use(member: Member) -> None:
     """Row 10 requires the shutdown count and the in-use flag to survive an unsafe shutdown."""
     seen: list[tuple[State, list[int]]] = []
 

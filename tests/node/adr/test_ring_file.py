@@ -108,7 +108,7 @@ def test_d7_header_with_an_out_of_range_field_is_invalid(member: Member, changes
         member.open()
 
 
-def test_d5_ring_without_an_initial_hard_state_is_corrupt(member: Member) -> None:
+def test_d5_log_buffer_without_an_initial_raft_hard_state_is_rejected_as_corrupt(member: Member) -> None:
     """Regression: the records were copied to a segment that the next start rejected."""
     log, _ = member.open()
     log.append([hard_state(1, 1, 0), *entries(1, 1, 3)])

@@ -289,7 +289,9 @@ def test_long_random_fault_sequences_lose_no_acknowledged_write(room: Path, leve
 
 
 @pytest.mark.parametrize("row", [5, 11])
-def test_disabling_a_startup_check_is_detected(room: Path, monkeypatch: pytest.MonkeyPatch, row: int) -> None:
+def test_fault_sequences_detect_an_injected_bug_that_skips_a_startup_check(
+    room: Path, monkeypatch: pytest.MonkeyPatch, row: int
+) -> None:
     """Injected bug: the log opens in the cases that this row of the decision table rejects."""
 
     def decide_without_row(observed: Observed) -> Verdict:
@@ -309,7 +311,7 @@ def test_disabling_a_startup_check_is_detected(room: Path, monkeypatch: pytest.M
                 run_scenario(room, [first, ("save_disk", opening), (event, ("write_and_die", None)), third])
 
 
-def test_disk_restore_sequences_pass_with_all_startup_checks_enabled(room: Path) -> None:
+def test_fault_sequences_with_a_disk_restore_violate_no_invariant_if_no_bug_is_injected(room: Path) -> None:
     for first, third in itertools.product(FIRST, ("restore_disk", "nothing")):
         for event in EVENTS:
             for opening in OPENINGS[:3]:

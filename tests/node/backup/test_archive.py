@@ -213,7 +213,9 @@ def test_restore_time_accepts_common_iso_formats() -> None:
         parse_time("yesterday")
 
 
-def test_archiver_with_a_login_records_a_gap_after_log_truncation(tmp_path: Path) -> None:
+def test_authenticated_archiver_resumes_with_a_gap_after_the_cluster_truncates_unarchived_entries(
+    tmp_path: Path,
+) -> None:
     place = str(tmp_path / "archive")
     (tmp_path / "password").write_text("secret\n")
     with cluster(tmp_path, 1, "disk", ("--log-retention-entries", "10", "--log-retention-bytes", "4Mi")) as members:

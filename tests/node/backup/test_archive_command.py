@@ -95,7 +95,7 @@ def guarded(tmp_path_factory):
         yield made.members[0], folder / "token"
 
 
-def test_admin_token_suffices_for_archiving_repairs_and_drills(guarded, tmp_path):
+def test_admin_token_suffices_to_write_and_repair_an_archive_and_to_run_restore_drills(guarded, tmp_path):
     member, token = guarded
     root, place = Client(member).log_in("root"), tmp_path / "archive"
     (tmp_path / "password").write_text("outdated")

@@ -123,7 +123,7 @@ def test_divergent_history_is_detected_despite_identical_last_entries(world):
         world.archiver(second).step()
 
 
-def test_unverifiable_history_starts_a_separate_chain(world, released):
+def test_archiver_starts_from_a_new_snapshot_if_it_cannot_verify_that_the_log_continues_the_archive(world, released):
     first, _ = archived(world)
     second = world.cluster()
     second.put(*keys("second", 6))
@@ -187,7 +187,7 @@ def test_restore_refuses_a_segment_of_another_history_even_if_the_revisions_agre
     assert world.restore(own + 1) == (own + 1, first.state)
 
 
-def test_mixed_histories_written_by_0_2_0_are_refused_and_replaced(world, released):
+def test_archive_in_which_0_2_0_mixed_two_clusters_fails_to_restore_until_the_archiver_repairs_it(world, released):
     first, second = world.cluster(), world.cluster()
     archive_with_0_2_0(released, world, first)
     first.put(*keys("first", 5))
@@ -222,7 +222,7 @@ def test_current_release_and_0_2_0_can_alternate_on_one_archive(world, released,
 
 
 @pytest.mark.parametrize("suffix", ["", "archive.json", ".snapshot", ".entries"])
-def test_deleted_files_are_noticed_in_the_next_step_and_replaced(world, suffix):
+def test_running_archiver_detects_deleted_files_and_makes_the_archive_restorable_again(world, suffix):
     cluster, archiver = archived(world)
     for name in world.storage.names(suffix):
         world.storage.delete(name)
@@ -237,7 +237,7 @@ def test_deleted_files_are_noticed_in_the_next_step_and_replaced(world, suffix):
     assert world.restore() == (6, cluster.state)
 
 
-def test_missing_log_segment_is_detected_by_the_next_listing(world, monkeypatch):
+def test_missing_log_segment_is_detected_when_the_archiver_next_lists_its_files(world, monkeypatch):
     cluster, archiver = archived(world)
     world.storage.delete(world.storage.names(".entries")[2])
     now = archiver_module.monotonic
@@ -281,7 +281,7 @@ def test_damaged_newest_snapshot_fails_instead_of_restoring_an_older_state(world
 
 
 @pytest.mark.parametrize("value_bytes", [1, 100, 5000])
-def test_a_versioned_bucket_stores_less_than_three_times_the_log(world, monkeypatch, value_bytes):
+def test_total_uploaded_bytes_stay_below_three_times_the_size_of_the_archived_log(world, monkeypatch, value_bytes):
     monkeypatch.setattr(segment_writer, "REPLACED_GRACE_SECONDS", 0)
     cluster, archiver = archived(world, 0)
     before, first = world.storage.written_bytes, len(cluster.log)
@@ -334,7 +334,7 @@ def _check_restorable(world, rng, archiver, cluster):
 
 
 @pytest.mark.parametrize("runs", [5, pytest.param(100, marks=pytest.mark.long)])
-def test_every_revision_reported_as_restorable_restores_to_a_real_state(tmp_path, monkeypatch, runs):
+def test_every_revision_reported_as_restorable_restores_to_a_state_that_a_cluster_had(tmp_path, monkeypatch, runs):
     """Clusters are restored again, rolled back and archived to one location, while files are lost."""
     monkeypatch.setattr(archiver_module, "LIST_SECONDS", 0)
     monkeypatch.setattr(archiver_module, "_LIST_SHARE", float("inf"))

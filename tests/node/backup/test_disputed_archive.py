@@ -9,7 +9,9 @@ from raftkv_node.backup.archive.replay import Point, restored
 from tests.support.backup.archive_world import World, settle
 
 
-def test_d22_a_snapshot_of_disputed_data_is_archived_only_if_needed_and_evicts_no_good_snapshot(tmp_path: Path) -> None:
+def test_d22_snapshot_during_a_data_mismatch_is_archived_only_after_a_log_gap_and_evicts_no_good_snapshot(
+    tmp_path: Path,
+) -> None:
     with World(tmp_path) as world:
         cluster, storage = world.cluster(), world.storage
 

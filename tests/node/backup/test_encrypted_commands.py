@@ -86,7 +86,7 @@ def test_no_temporary_file_at_the_destination_holds_plaintext(member, tmp_path, 
 
 
 @pytest.mark.long
-def test_age_zstd_and_etcdutl_alone_restore_a_snapshot(member, tmp_path):
+def test_encrypted_backup_can_be_restored_with_only_the_age_zstd_and_etcdutl_tools(member, tmp_path):
     age, key, file = unpacked(("age",)), tmp_path / "key", tmp_path / "backup.db"
     subprocess.run([age / "age-keygen", "-o", key], check=True)
     flag = f"--encryption-key-file={key}"
@@ -100,7 +100,7 @@ def test_age_zstd_and_etcdutl_alone_restore_a_snapshot(member, tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize("version", ["0.2.0", "0.4.0"])
-def test_earlier_releases_refuse_an_encrypted_archive_as_newer(member, tmp_path, version):
+def test_earlier_releases_refuse_an_encrypted_archive_as_a_newer_format(member, tmp_path, version):
     place = str(tmp_path / "archive")
     archive(member, place, key_flag(tmp_path / "key"))
     before = list(open_storage(place).list())

@@ -91,7 +91,7 @@ def flip_bit(at: int) -> Callable[[bytes], bytes]:
         (lambda data: b"a text" * 1000, Kind.FOREIGN),
     ],
 )
-def test_bad_file_is_classified_as_changed_truncated_or_foreign(
+def test_bad_file_is_classified_as_modified_truncated_or_not_a_snapshot(
     backend: Path, tmp_path: Path, change: Callable[[bytes], bytes], kind: Kind
 ) -> None:
     write_snapshot(backend, tmp_path / "snapshot")

@@ -59,7 +59,7 @@ def test_archiver_logs_a_retention_lock_once_and_keeps_taking_snapshots(world, m
         world.archiver(cluster, keep_bases=1).step()
 
 
-def test_revoked_credentials_are_not_mistaken_for_a_lock(world):
+def test_revoked_credentials_are_not_mistaken_for_a_retention_lock(world):
     archiver = settle(world.archiver(world.cluster()))
     world.storage.revoked = True
     with pytest.raises(Denied):

@@ -42,7 +42,7 @@ def original(data, keys):
 
 @MODES
 @pytest.mark.parametrize("size", [0, 1, 65536, 3 * BLOCK_BYTES])
-def test_a_file_round_trips_and_its_damage_is_detected(keys, encrypt, compress, size):
+def test_an_encrypted_or_compressed_file_round_trips_and_its_damage_is_detected(keys, encrypt, compress, size):
     data = os.urandom(size)
     stored = packed(data, keys if encrypt else None, compress)
     assert original(stored, keys) == data
@@ -59,7 +59,7 @@ def test_a_damaged_header_is_not_reported_as_a_wrong_key(keys):
 
 
 @pytest.mark.parametrize("size", [10, 65536 + 10])
-def test_a_full_disk_is_reported_as_such_for_every_write(keys, size):
+def test_encryption_and_decryption_propagate_a_disk_full_error_from_any_write(keys, size):
     stored = packed(bytes(size), keys)
     for run in (
         lambda write: pack([bytes(size)], write, keys, False),
@@ -102,7 +102,7 @@ def test_decompression_takes_bounded_memory(keys):
     assert peak < 16 * BLOCK_BYTES
 
 
-def test_key_files_may_come_from_windows_or_a_pipe_and_errors_never_quote_a_key(tmp_path):
+def test_key_file_with_bom_and_crlf_is_read_from_a_pipe_and_errors_never_contain_the_key(tmp_path):
     key, (read_end, write_end) = new_key(), os.pipe()
     os.write(write_end, f"\ufeff# created today\r\n\r\n{key}\r\n".encode())
     os.close(write_end)

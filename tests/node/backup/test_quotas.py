@@ -15,7 +15,7 @@ from tests.support.store.driver import Driver
 from tests.support.store.model import quota_exceeded
 
 
-def test_a_snapshot_restores_its_quotas_and_all_keys_above_their_limits(tmp_path: Path) -> None:
+def test_a_restore_keeps_prefix_quotas_and_all_keys_even_if_a_quota_is_exceeded(tmp_path: Path) -> None:
     source = Driver(tmp_path / "source")
     for key in (b"\xffa", b"\xffb", b"\xffc"):
         source.put(key, b"value")

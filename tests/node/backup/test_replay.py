@@ -72,7 +72,7 @@ def _state_at(storage: Storage, point: Point) -> tuple[int, dict[str, str]]:
         return state.revision, found
 
 
-def test_restore_reaches_every_revision_within_a_batch(tmp_path: Path) -> None:
+def test_restore_can_stop_at_any_revision_within_a_batched_log_entry(tmp_path: Path) -> None:
     grant = (commands.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=5, TTL=60).SerializeToString())
     batch = [_put("a", "1"), grant, _put("b", "2", 5), _delete("none"), _delete("a"), _put("c", "3")]
     storage = _archive(tmp_path, [batch, [_put("d", "4")]])

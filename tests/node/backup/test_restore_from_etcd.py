@@ -180,7 +180,7 @@ def test_cluster_restored_from_a_raftkv_snapshot_has_the_same_data_and_hash(tmp_
         assert root.maintenance.HashKV(rpc_pb2.HashKVRequest()).hash == hashed
 
 
-def test_restore_accepts_an_identity_issued_by_the_operator(saved: Path, tmp_path: Path) -> None:
+def test_restore_accepts_cluster_and_member_ids_assigned_by_the_operator(saved: Path, tmp_path: Path) -> None:
     identity = admin_pb2.Identity(cluster_id=0xC0FFEE, member_id=0xA1, number=1, disk_uuid=bytes(range(16)))
     request = json_format.MessageToJson(admin_pb2.BootstrapRequest(identity=identity))
     flags = ("--data-dir", tmp_path / "data", "--namespace", "default", "--cluster-name", "demo")

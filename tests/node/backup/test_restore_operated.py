@@ -46,7 +46,7 @@ def issued(node: ManagedMember, disk_uuid: bytes, size: int = 1) -> admin_pb2.Bo
     return admin_pb2.BootstrapRequest(identity=identity, settings=settings(size))
 
 
-def test_m1_restore_writes_only_to_the_disk_for_which_ids_were_issued(tmp_path: Path) -> None:
+def test_m1_restore_refuses_a_member_id_that_was_assigned_to_another_disk(tmp_path: Path) -> None:
     held = example(tmp_path / "source")
     (node,) = Cluster(tmp_path, 1).nodes
     try:

@@ -73,20 +73,20 @@ def store(tmp_path, monkeypatch):
         server.shutdown()
 
 
-def test_uploads_carry_only_content_md5_and_trust_the_system_store(store):
+def test_uploads_default_to_content_md5_as_the_only_checksum_and_to_the_system_ca_bundle(store):
     storage = open_storage(store.place)
     storage.put_bytes("small", b"data")
     storage.put_bytes("large", bytes(9 << 20))
     assert sorted(size for _, size in store.uploads) == [4, 1 << 20, 8 << 20]
 
 
-def test_configured_checksums_are_sent_and_named_when_the_store_rejects_them(store, monkeypatch):
+def test_error_names_the_checksum_setting_if_the_s3_server_rejects_the_configured_checksums(store, monkeypatch):
     monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", "when_supported")
     with pytest.raises(StorageError, match="AWS_REQUEST_CHECKSUM_CALCULATION"):
         open_storage(store.place).put_bytes("small", b"data")
 
 
-def test_a_configured_ca_replaces_the_system_store_and_is_read_again(store, tmp_path):
+def test_a_configured_ca_file_overrides_the_system_cas_and_is_reloaded_when_it_changes(store, tmp_path):
     other = CertificateAuthority(tmp_path, "other")
     storage = open_storage(f"{store.place}&ca={other.file}")
     with pytest.raises(StorageError, match="certificate is not trusted"):
@@ -96,7 +96,7 @@ def test_a_configured_ca_replaces_the_system_store_and_is_read_again(store, tmp_
 
 
 @pytest.mark.parametrize("size_bytes", [0, 78 << 30, 1 << 40, 4 << 40])
-def test_ten_thousand_parts_hold_a_file_that_exceeds_its_estimate_by_a_fifth(size_bytes):
+def test_multipart_upload_fits_in_10000_parts_if_the_file_is_20_percent_larger_than_estimated(size_bytes):
     assert 5 << 20 <= s3.part_bytes(size_bytes) <= 5 << 30
     assert 10_000 * s3.part_bytes(size_bytes) >= 1.2 * size_bytes
 
@@ -109,7 +109,9 @@ def test_the_part_size_follows_the_size_of_the_file(store, tmp_path, monkeypatch
     assert sorted(size >> 20 for _, size in store.uploads) == [8, 10, 10, 12]
 
 
-def test_rotated_keys_in_a_directory_are_used_instead_of_the_variables(store, tmp_path, monkeypatch):
+def test_credentials_directory_overrides_environment_variables_and_is_reloaded_after_rotation(
+    store, tmp_path, monkeypatch
+):
     monkeypatch.setenv("RAFTKV_S3_CREDENTIALS_DIR", str(tmp_path))
     storage = open_storage(store.place)
     storage.put_bytes("a", b"")

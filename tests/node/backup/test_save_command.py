@@ -68,7 +68,7 @@ def test_failed_save_keeps_the_previous_backup(one: Cluster, tmp_path: Path) -> 
         assert path.read_bytes() == b"the last one" and len(list(tmp_path.iterdir())) == 1
 
 
-def test_stop_writes_refuses_a_stale_snapshot(
+def test_save_with_the_stop_writes_flag_refuses_a_stale_snapshot(
     one: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A member without quorum may return a snapshot that lacks the latest writes."""
@@ -83,7 +83,7 @@ def test_stop_writes_refuses_a_stale_snapshot(
     client.kv.Put(rpc_pb2.PutRequest(key=b"k"))
 
 
-def test_stop_writes_blocks_writes_only_after_a_successful_save(one: Cluster, tmp_path: Path) -> None:
+def test_stop_writes_flag_leaves_writes_blocked_only_after_a_successful_save(one: Cluster, tmp_path: Path) -> None:
     """A later failed save does not unblock writes."""
     client = Client(one.members[0]).log_in("root")
     save = ("--stop-writes", "--user=root:pw", "--endpoints", one.members[0].endpoint)

@@ -79,7 +79,7 @@ def test_save_uses_the_most_current_member_and_marks_the_backup_incomplete_only_
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_existing_backup_files_are_listed_and_protected_without_contacting_a_cluster(tmp_path):
+def test_listing_backups_and_refusing_to_overwrite_them_require_no_cluster(tmp_path):
     folder, result = tmp_path / "backups", tmp_path / "result"
     assert run(result, "list", folder) == (0, {"files": []})
     (folder / "one.d").mkdir(parents=True)

@@ -94,7 +94,7 @@ def test_concurrent_snapshots_are_limited_and_cancellation_frees_a_slot(three: C
     assert sum(len(blob.blob) for blob in client.maintenance.Snapshot(rpc_pb2.SnapshotRequest())) > VALUES << 20
 
 
-def test_a_download_writes_no_file_and_ignores_later_changes_and_a_defragmentation(
+def test_snapshot_stream_needs_no_temporary_file_and_is_unaffected_by_later_writes_or_defragmentation(
     three: Cluster, tmp_path: Path
 ) -> None:
     member = three.leader()
@@ -117,7 +117,7 @@ def test_a_download_writes_no_file_and_ignores_later_changes_and_a_defragmentati
     assert found.revision == revision and b"before" in record
 
 
-def test_the_call_fails_if_the_subprocess_dies_halfway(three: Cluster) -> None:
+def test_snapshot_rpc_fails_if_the_subprocess_that_builds_the_snapshot_is_killed(three: Cluster) -> None:
     member = three.members[2]
     wait_until("no subprocess", lambda: not builders(member))
     stream = Client(member).maintenance.Snapshot(rpc_pb2.SnapshotRequest())
@@ -130,7 +130,7 @@ def test_the_call_fails_if_the_subprocess_dies_halfway(three: Cluster) -> None:
     assert failed.value.details() == "raftkv: cannot create the snapshot: its process exited with code -9"
 
 
-def test_a_cancellation_kills_a_subprocess_that_has_produced_nothing_yet(three: Cluster) -> None:
+def test_cancelling_the_rpc_kills_the_snapshot_subprocess_even_before_its_first_output(three: Cluster) -> None:
     member = three.members[1]
     wait_until("no subprocess", lambda: not builders(member))
     with _locked(member.data_dir / BACKEND, fcntl.LOCK_EX):  # The subprocess waits for this lock.
@@ -215,7 +215,7 @@ def test_a_stalled_client_is_disconnected(monkeypatch: pytest.MonkeyPatch, tmp_p
     assert answers == [CLIENT_STALLED]
 
 
-def test_d24_a_backup_waits_until_an_installed_snapshot_has_replaced_the_directory(tmp_path: Path) -> None:
+def test_d24_a_backup_waits_while_a_raft_snapshot_replaces_the_backend_directory(tmp_path: Path) -> None:
     member = Mock(store=Mock(applied_index=9, committed_index=9, db_size_bytes=0))
     service = snapshot_save.SnapshotService(tmp_path, member, Mock(), Mock(), Mock())
     steps: Any = service._save(Mock(), lambda: None)

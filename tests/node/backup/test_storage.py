@@ -79,14 +79,14 @@ class _FailingSource(io.BytesIO):
         return super().read(size)
 
 
-def test_a_broken_upload_leaves_nothing(place: str) -> None:
+def test_an_upload_whose_source_fails_leaves_no_partial_file(place: str) -> None:
     storage = open_storage(place)
     with pytest.raises(StorageError, match="the disk broke"):
         storage.put("backup.db", _FailingSource(bytes(20 << 20)))
     assert _names(storage) == []
 
 
-def test_a_killed_upload_leaves_nothing(place: str) -> None:
+def test_a_killed_upload_leaves_no_visible_file_and_cleanup_deletes_its_temporary_data(place: str) -> None:
     program = (
         "import sys; from raftkv_node.backup.storage import open_storage;"
         "open_storage(sys.argv[1]).put('a.db', sys.stdin.buffer)"

@@ -108,7 +108,7 @@ def test_multi_second_latencies_keep_report_columns_aligned() -> None:
     assert len(line) == len(nodes._HEAD)
 
 
-def test_search_finds_the_node_limit_within_ten_percent() -> None:
+def test_capacity_search_finds_the_maximum_node_count_within_ten_percent() -> None:
     for limit in (120, 999, 20_000, 47_000, 5_000_000, 9_999_999):
         asked: list[int] = []
 
@@ -122,7 +122,7 @@ def test_search_finds_the_node_limit_within_ten_percent() -> None:
     assert max_nodes.search_maximum(lambda count: False, 20_000, 5_000_000) == 0
 
 
-def test_search_treats_a_full_store_as_too_many_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_capacity_search_treats_an_out_of_space_error_as_too_many_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     def heard(target: object, beats: Heartbeats, *_: object, **__: object) -> Any:
         if beats.nodes > 30_000:
             raise RemoteError("no space")
@@ -166,7 +166,7 @@ class _Trials:
 
 
 @pytest.mark.parametrize(("limit", "max_long_trials"), [(50_000, 1), (45_000, 5), (26_000, 6), (13_000, 7)])
-def test_the_node_count_is_lowered_until_a_long_trial_passes(
+def test_capacity_search_lowers_the_node_count_until_a_long_confirmation_run_passes(
     limit: int, max_long_trials: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     trials = _Trials(monkeypatch, long_limit=limit)
@@ -175,11 +175,11 @@ def test_the_node_count_is_lowered_until_a_long_trial_passes(
     assert len(set(trials.long)) == len(trials.long) <= max_long_trials
 
 
-def test_a_result_that_no_long_trial_confirms_is_not_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_capacity_search_reports_no_node_count_if_every_confirmation_run_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     assert _Trials(monkeypatch, long_limit=0).confirmed_nodes() is None
 
 
-def test_a_long_trial_fails_if_its_compaction_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_capacity_search_rejects_a_node_count_at_which_compaction_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     found = _Trials(monkeypatch, long_limit=50_000, compacts_up_to=30_000).confirmed_nodes()
     assert found is not None and 30_000 / 1.1 <= found <= 30_000
 
@@ -188,7 +188,7 @@ def test_a_long_trial_fails_if_its_compaction_fails(monkeypatch: pytest.MonkeyPa
     ("slow", "missed", "errors", "expected"),
     [(10, 0, [], False), (11, 0, [], True), (0, 1, [], True), (0, 0, [(None, 14, "unavailable", 1)], True)],
 )
-def test_trial_cannot_pass_after_an_error_or_too_many_slow_renewals(
+def test_benchmark_run_fails_after_an_error_a_missed_lease_renewal_or_too_many_slow_renewals(
     slow: int, missed: int, errors: list[object], expected: bool
 ) -> None:
     latency, plan = Histogram(), Heartbeats(1).plan()
@@ -200,7 +200,9 @@ def test_trial_cannot_pass_after_an_error_or_too_many_slow_renewals(
     assert nodes.cannot_pass(snapshot, plan, 10_000, 0.01) is expected
 
 
-def test_a_long_trial_stops_as_soon_as_it_cannot_pass(member: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_benchmark_run_stops_early_once_it_cannot_meet_the_latency_target(
+    member: NodeProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(nodes, "COMPACT_SECONDS", 0.0)
     target, beats = Target(parse_endpoints(member.endpoint)[0]), Heartbeats(200, prefix=b"/stopped/")
     size, compactor = replace(_SIZE, duration_seconds=120), Compactor(target, beats.prefix)

@@ -74,7 +74,7 @@ def test_random_puts_stay_within_the_key_space_and_are_all_counted(member: NodeP
     assert 10 < len(kvs) <= 50
 
 
-def test_a_share_of_new_keys_grows_the_key_space(member: NodeProcess) -> None:
+def test_the_configured_fraction_of_puts_creates_new_keys(member: NodeProcess) -> None:
     _run(member, workloads.put(), replace(_SIZE, key_space=1, new_keys=0.5), b"/new/")
     assert 150 < len(_stored(member, b"/new/")) < 350
 
@@ -101,7 +101,7 @@ def test_uncontended_compare_and_swap_never_conflicts(member: NodeProcess, order
     assert 0 < conflicts <= 9
 
 
-def test_ordered_keys_sort_in_write_order(member: NodeProcess) -> None:
+def test_ordered_option_generates_keys_that_sort_in_write_order(member: NodeProcess) -> None:
     size = replace(_SIZE, clients=1, connections=1, key_space=40, total=40, sequential=True, ordered=True)
     _run(member, workloads.put(), size, b"/sorted/")
     revisions = [kv.mod_revision for kv in _stored(member, b"/sorted/")]
@@ -111,7 +111,7 @@ def test_ordered_keys_sort_in_write_order(member: NodeProcess) -> None:
     assert revisions != sorted(revisions)
 
 
-def test_transactions_put_each_of_their_keys(member: NodeProcess) -> None:
+def test_txn_workload_writes_the_configured_number_of_keys_per_transaction(member: NodeProcess) -> None:
     _run(member, workloads.txn(4), replace(_SIZE, total=10, key_space=40, sequential=True), b"/txn/")
     kvs = _stored(member, b"/txn/")
     assert sum(kv.version for kv in kvs) == 40
@@ -200,7 +200,9 @@ def test_server_stall_counts_in_the_latency_of_every_delayed_call(member: NodePr
     assert outcome.all_latencies().count > 500, "the delayed calls were sent"
 
 
-def test_calls_due_during_a_final_stall_are_sent_or_reported_as_unsent(member: NodeProcess) -> None:
+def test_calls_delayed_by_a_server_stall_at_the_end_of_a_run_are_sent_or_reported_as_unsent(
+    member: NodeProcess,
+) -> None:
     """A stall that lasts past the end of the run must appear in the results."""
 
     def stall() -> None:

@@ -78,7 +78,7 @@ def test_shell_completes_commands_flags_and_values(shell: tuple[str, ...], typed
         (["no-such-command", "-"], ":4"),
     ],
 )
-def test_kubectl_completes_its_plugin(
+def test_kubectl_plugin_completion_offers_commands_flags_and_values(
     typed: list[str], offered: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("sys.argv", ["kubectl_complete-raftkv", *typed])

@@ -39,7 +39,9 @@ def test_prefix_ends_after_the_slash_at_the_given_depth(key: bytes, depth: int, 
 
 
 @given(st.binary(max_size=12).map(lambda raw: raw.replace(b"a", b"/")), st.integers(1, 4))
-def test_prefix_is_a_prefix_of_the_key_and_of_deeper_prefixes(key: bytes, depth: int) -> None:
+def test_key_starts_with_its_reported_prefix_and_a_greater_depth_only_extends_that_prefix(
+    key: bytes, depth: int
+) -> None:
     prefix = prefix_of(key, depth)
     assert key.startswith(prefix)
     assert not prefix or prefix.endswith(b"/")

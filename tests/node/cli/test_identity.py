@@ -23,7 +23,9 @@ CASES = {
 
 
 @pytest.mark.parametrize(("files", "expected"), CASES.values(), ids=CASES)
-def test_directory_is_reported_as_empty_as_a_member_or_as_an_error(files, expected, tmp_path, capsys):
+def test_identity_command_distinguishes_empty_initialized_and_invalid_data_directories(
+    files, expected, tmp_path, capsys
+):
     for name, content in files.items():
         (tmp_path / name).write_bytes(content)
     assert main(["identity", str(tmp_path), "--json"]) == (1 if expected is None else 0)

@@ -188,7 +188,7 @@ def test_a_misspelled_flag_is_reported_without_its_value(name, start):
 
 
 @pytest.mark.parametrize("name", ["node", *sorted(PARSERS.keys() - OWN_PARSERS.keys())])
-def test_servers_and_the_plugin_report_a_misspelled_flag_without_its_value(name, tmp_path):
+def test_server_and_kubectl_plugin_commands_report_a_misspelled_flag_without_its_value(name, tmp_path):
     command = Command(tmp_path, [name, f"--pasword={SECRET}"], "", {"KUBECONFIG": str(tmp_path / "absent")})
     assert command.finish() == (2 if name in ("operator", "playground") else 64)
     assert "pasword" in command.output and SECRET not in command.output and "Traceback" not in command.output
@@ -262,7 +262,7 @@ def test_an_invalid_token_is_not_printed(name, flag, start):
 
 
 @pytest.mark.parametrize("name", CONNECTING)
-def test_a_ca_file_prevents_plaintext(name, start):
+def test_cacert_flag_enables_tls_for_an_endpoint_without_a_scheme(name, start):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(60)
         command = start(name, f"--endpoints=127.0.0.1:{listener.getsockname()[1]} --cacert={{ca}} --user=root:{SECRET}")
@@ -273,7 +273,7 @@ def test_a_ca_file_prevents_plaintext(name, start):
 
 
 @pytest.mark.parametrize("name", [name for name in CONNECTING if COMMANDS[name].get_default("endpoints")])
-def test_etcdctl_endpoints_is_ignored_with_a_warning(name, start, world):
+def test_etcdctl_endpoints_environment_variable_is_ignored_with_a_warning(name, start, world):
     command = start(name, f"--user=root:{SECRET}", environment={"ETCDCTL_ENDPOINTS": world["replica"]})
     assert_works(name, command)
     assert f"ETCDCTL_ENDPOINTS is ignored, and this command connects to http://{world['plain']}" in command.output
@@ -311,7 +311,7 @@ def test_file_that_is_not_a_snapshot_is_rejected(name, place, code, message, sta
 
 @pytest.mark.parametrize("name", READING)
 @pytest.mark.parametrize("gibibytes", [16, 512])
-def test_a_backup_at_a_file_url_is_read_in_a_small_address_space(name, gibibytes, start):
+def test_a_backup_at_a_file_url_can_be_read_under_a_virtual_memory_limit(name, gibibytes, start):
     for place in ("{snapshot}",) if name == "snapshot status" else ("{snapshot}", "{archive}"):
         assert_works(name, start(name, place=f"file://{place}", address_space_bytes=gibibytes << 30))
 
@@ -325,7 +325,9 @@ def test_json_output_is_one_document(name, start):
     assert json.loads(command.stdout.read_text())
 
 
-def test_plaintext_never_falls_back_to_the_working_directory(world, tmp_path, monkeypatch, capsys):
+def test_plaintext_temporary_files_of_an_encrypted_backup_never_default_to_the_working_directory(
+    world, tmp_path, monkeypatch, capsys
+):
     """A container with a read-only root may run in its backup volume, which is Python's last choice for TMPDIR."""
     (tmp_path / "key").write_text(str(x25519.Identity.generate()))
     monkeypatch.chdir(tmp_path)
@@ -338,7 +340,7 @@ def test_plaintext_never_falls_back_to_the_working_directory(world, tmp_path, mo
     assert cli.main([*save, "--encryption-key-file=key"]) == 0
 
 
-def test_a_snapshot_does_not_replace_its_key_file(start, tmp_path):
+def test_snapshot_save_refuses_to_overwrite_its_encryption_key_file(start, tmp_path):
     path, key = tmp_path / "key", str(x25519.Identity.generate())
     path.write_text(key)
     assert start("snapshot save", place=f"file://{path}", more=f"--encryption-key-file={path}").finish() == 64
@@ -374,7 +376,7 @@ def test_follow_reports_an_oversized_value_and_resumes_with_a_higher_limit(tmp_p
 
 
 @pytest.mark.parametrize("wal_dir", ["disk/wal", "data/member/wal"])
-def test_a_member_starts_from_a_restore_with_a_wal_directory(wal_dir, start, tmp_path):
+def test_a_member_starts_after_a_restore_with_the_wal_dir_flag(wal_dir, start, tmp_path):
     member = NodeProcess("default", tmp_path, *free_ports(2), [f"--wal-dir={tmp_path / wal_dir}"])
     more = f"--initial-advertise-peer-urls={member.peer_url} {member.arguments[0]}"
     assert start("snapshot restore", more=f"{more} --data-dir={member.data_dir}").finish() == 0

@@ -28,25 +28,25 @@ def in_file(text):
     return "--config-file=etcd.yml"
 
 
-def test_the_table_has_every_flag_of_etcd_with_its_arity_and_variable():
+def test_every_etcd_flag_is_defined_with_the_same_arity_and_environment_variable():
     for name in SWITCHES.split() + WITH_VALUE.split():
         flag = BY_NAME[name]
         assert flag.switch == (name in SWITCHES.split()), name
         assert f"ETCD_{name.upper().replace('-', '_')}" in flag.variables
 
 
-def test_no_two_settings_share_a_name_a_variable_or_a_key():
+def test_no_two_settings_share_a_flag_name_an_environment_variable_or_a_config_file_key():
     spellings = [one for flag in SETTINGS for one in (*flag.names, *flag.variables, *flag.keys)]
     assert len(spellings) == len(set(spellings))
 
 
-def test_every_switch_of_etcd_can_be_set_to_false():
+def test_every_boolean_etcd_flag_can_be_set_to_false():
     config = parse(*(f"--{name}=false" for name in SWITCHES.split()))
     assert not config.enable_grpc_gateway and not config.pre_vote
 
 
 @pytest.mark.parametrize("flag", [one for one in SETTINGS if one.treatment is Treatment.IGNORED], ids=lambda f: f.name)
-def test_a_setting_without_effect_is_reported_with_its_reason_from_every_source(flag):
+def test_an_ignored_flag_environment_variable_or_config_key_is_reported_with_a_reason(flag):
     for name in flag.names:
         assert unheeded([f"-{name}=1"], {}) == [((f"--{name}",), flag.help)]
     for variable in flag.variables:
@@ -78,7 +78,7 @@ def test_durations_have_the_syntax_of_go(text, seconds):
     assert parse("-grpc-keepalive-interval", text).grpc_keepalive_interval == seconds
 
 
-def test_the_security_sections_of_the_file_have_their_own_key_names():
+def test_transport_security_sections_of_the_config_file_map_to_client_and_peer_tls_settings():
     config = parse(
         in_file("""
         client-cert-auth: false
@@ -155,7 +155,7 @@ def test_security_settings_in_the_undocumented_fields_of_the_file_are_refused():
         ("--host-whitelist=etcd.example", "--host-whitelist is refused. The Host header is not checked"),
     ],
 )
-def test_a_restriction_that_cannot_be_enforced_is_refused(arguments, message):
+def test_a_security_setting_that_cannot_be_enforced_is_refused(arguments, message):
     with pytest.raises(ConfigError, match=message):
         parse(*arguments.split())
 
@@ -173,7 +173,7 @@ def test_a_restriction_that_cannot_be_enforced_is_refused(arguments, message):
         "--tls-min-version=TLS1.3 --cipher-suites=TLS_RSA_WITH_AES_128_GCM_SHA256",
     ],
 )
-def test_a_value_that_changes_nothing_is_accepted_with_one_warning(arguments):
+def test_a_flag_that_has_no_effect_in_the_given_configuration_is_accepted_with_one_warning(arguments):
     check_founding(parse(*arguments.split()))
     assert len(unheeded(arguments.split(), {})) == 1
 
@@ -255,7 +255,7 @@ def test_check_config_refuses_discovery_only_for_a_new_member(capfd):
         ("metrics-prefixes: /a/ /b/", "metrics-prefixes: A space"),
     ],
 )
-def test_a_probable_mistake_fails_check_config_but_only_warns_at_a_start(capfd, text, cause):
+def test_a_likely_mistake_such_as_a_duplicate_key_fails_check_config_but_only_warns_at_startup(capfd, text, cause):
     code, _, error = check_config(capfd, in_file(text))
     assert code == 64 and cause in error
     parse(in_file(text))
@@ -276,6 +276,6 @@ def test_check_config_accepts_unusual_but_unambiguous_settings(capfd, text):
     assert check_config(capfd, in_file(text))[0] == 0
 
 
-def test_version_is_recognized_anywhere_and_with_one_dash(capfd):
+def test_version_flag_is_recognized_after_other_flags_and_with_a_single_dash(capfd):
     assert main(["--name", "a", "-version"]) == 0
     assert capfd.readouterr().out.startswith("raftkv ")

@@ -121,7 +121,9 @@ def test_missing_config_file_is_reported(tmp_path: Path) -> None:
         ("bcrypt-cost", "0", 10),
     ],
 )
-def test_values_that_templates_produce_are_accepted(tmp_path: Path, key: str, text: str, expected: object) -> None:
+def test_yaml_values_such_as_scientific_notation_and_dates_are_parsed_as_the_type_of_their_setting(
+    tmp_path: Path, key: str, text: str, expected: object
+) -> None:
     (tmp_path / "etcd.yaml").write_text(f"{key}: {text}\n")
     config = parse_arguments([f"--config-file={tmp_path}/etcd.yaml"], {})
     assert getattr(config, key.replace("-", "_")) == expected

@@ -15,7 +15,7 @@ def parse(*arguments: str, **environment: str) -> NodeConfig:
     return parse_arguments(arguments, environment)
 
 
-def test_every_flag_has_a_field_and_every_field_a_flag() -> None:
+def test_flags_and_member_config_fields_correspond_one_to_one() -> None:
     assert [field.name for field in fields(NodeConfig)] == [*(flag.field for flag in FLAGS), "bootstrap_refusal"]
 
 

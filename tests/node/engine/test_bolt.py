@@ -54,13 +54,13 @@ def test_buckets_round_trip(tmp_path: Path, seed: int) -> None:
     assert reader.read(b"other", b"", 1) == []
 
 
-def test_count_only_mode_returns_the_same_first_pages_and_size_as_a_full_write() -> None:
+def test_writer_dry_run_returns_the_same_header_pages_and_file_size_as_a_real_write() -> None:
     buckets = shapes(random.Random(5))
     whole, size = encode(BoltWriter(), buckets)
     assert encode(BoltWriter(counts_only=True), buckets) == (whole[: 3 * PAGE_BYTES], size)
 
 
-def test_items_must_be_in_order() -> None:
+def test_writer_rejects_unsorted_duplicate_empty_or_oversized_keys() -> None:
     writer = BoltWriter()
     with pytest.raises(ValueError, match="begin a bucket"):
         writer.add([(b"a", b"")])
@@ -75,7 +75,7 @@ def test_items_must_be_in_order() -> None:
         writer.finish()
 
 
-def test_a_value_whose_page_the_reader_would_reject_is_not_written() -> None:
+def test_writer_rejects_a_value_that_is_too_large_to_read_back() -> None:
     writer = BoltWriter()
     writer.begin(b"one")
     with pytest.raises(ValueError, match="too long"):
@@ -114,7 +114,7 @@ def test_damaged_file_raises_bolt_error_and_never_crashes(tmp_path: Path) -> Non
         (lambda data: data.replace(b"\0\x10\0\0\0\0\0\0", b"\0\x20\0\0\0\0\0\0"), "damaged"),
     ],
 )
-def test_bad_file_is_classified_as_truncated_foreign_newer_or_damaged(
+def test_bad_file_is_classified_as_truncated_damaged_a_newer_version_or_not_a_bolt_file(
     tmp_path: Path, change: object, kind: str
 ) -> None:
     write_bolt(tmp_path / "whole", {b"a": [(b"k", b"v")]})

@@ -54,7 +54,7 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
     pair.close()
 
 
-def test_deferrable_frames_are_batched_until_a_count_is_exceeded(pair: Pair) -> None:
+def test_non_urgent_peer_frames_wake_the_event_loop_only_when_their_count_exceeds_a_threshold(pair: Pair) -> None:
     pair.send(DEFERRABLE)
     assert pair.frames(0.2, 1, LONG_SECONDS) == [DEFERRABLE], "the poll returns deferred frames at its timeout"
     pair.send(DEFERRABLE)

@@ -193,7 +193,7 @@ def test_lost_connection_cancels_its_calls(server: Harness) -> None:
     wait_for(lambda: server.stat("connections") == 0, "no connection")
 
 
-def test_metadata_is_captured(launch: Callable[..., Harness]) -> None:
+def test_only_configured_metadata_keys_are_passed_to_the_handler(launch: Callable[..., Harness]) -> None:
     server = launch(capture_metadata=["token", "HasLeader"]).start()
     with grpc.insecure_channel(server.target) as channel:
         echo = channel.unary_unary(ECHO)
@@ -206,7 +206,9 @@ def test_metadata_is_captured(launch: Callable[..., Harness]) -> None:
     assert server.event(native.EV_STREAM_OPEN)[3] == (b"s", None)
 
 
-def test_only_calls_to_the_named_method_report_their_remaining_time(launch: Callable[..., Harness]) -> None:
+def test_time_until_the_deadline_is_passed_to_the_handler_only_for_the_configured_method(
+    launch: Callable[..., Harness],
+) -> None:
     server = launch(capture_metadata=["token", f":timeout{ECHO}"]).start()
     with grpc.insecure_channel(server.target) as channel:
         channel.unary_unary(ECHO)(b"with a deadline", timeout=600)
@@ -303,7 +305,9 @@ def test_a_message_may_be_sent_in_parts(server: Harness, channel: grpc.Channel) 
         server.engine.stream_send_part(call_id, 1 << 32, b"")
 
 
-def test_half_sent_messages_are_bounded(launch: Callable[..., Harness]) -> None:
+def test_partially_received_message_above_the_connection_buffer_limit_returns_resource_exhausted(
+    launch: Callable[..., Harness],
+) -> None:
     server = launch(max_message_bytes=8 * MIB, max_queued_bytes_per_connection=MIB).start()
     with grpc.insecure_channel(server.target) as channel:
         with pytest.raises(grpc.RpcError) as error:
@@ -399,7 +403,7 @@ def test_keepalive_pings_on_an_idle_stream_are_allowed(launch: Callable[..., Har
         call.cancel()
 
 
-def test_capture_of_a_metadata_key_can_be_paused_and_resumed(launch: Callable[..., Harness]) -> None:
+def test_passing_a_metadata_key_to_the_handler_can_be_paused_and_resumed(launch: Callable[..., Harness]) -> None:
     server = launch(capture_metadata=["token", "version"]).start()
     with grpc.insecure_channel(server.target) as channel:
         for paused, sent in [(["version"], ["version"]), (["version"], ["token", "version"]), ([], ["version"])]:

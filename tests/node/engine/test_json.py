@@ -225,7 +225,7 @@ def test_a_message_sent_in_parts_becomes_one_http_chunk_if_memory_allows(
     assert engine.streams_queued_bytes() == 0
 
 
-def test_incomplete_line_counts_as_queued_until_the_client_disconnects(gateway: Harness) -> None:
+def test_partial_stream_response_counts_toward_queued_bytes_until_the_client_disconnects(gateway: Harness) -> None:
     with socket.create_connection(("127.0.0.1", gateway.port), 20) as sock:
         chunks(sock, "/v9/mute", "{}")
         _, call_id, *_ = gateway.event(native.EV_STREAM_OPEN)
@@ -384,7 +384,7 @@ def test_gateway_is_not_served_on_the_metrics_port(launch: Callable[..., Harness
     assert server.unary == []
 
 
-def test_invalid_or_late_gateway_registration_is_rejected() -> None:
+def test_gateway_routes_are_rejected_if_invalid_or_registered_after_startup() -> None:
     engine = native.Engine()
     with pytest.raises(ValueError, match="bad descriptors"):
         engine.register_gateway([], b"\x01")

@@ -40,7 +40,7 @@ def stall(server, sockets, path):
 
 
 @pytest.mark.parametrize("path", [ECHO, CHAT])
-def test_the_longest_stalled_request_is_cancelled_for_a_new_one(server, sockets, path):
+def test_the_longest_stalled_request_is_cancelled_to_free_memory_for_a_new_request(server, sockets, path):
     oldest, *others = [stall(server, sockets, path) for _ in range(4)]
     time.sleep(STALL_SECONDS)
     with grpc.insecure_channel(server.target) as channel:
@@ -56,7 +56,7 @@ def test_the_longest_stalled_request_is_cancelled_for_a_new_one(server, sockets,
 
 
 @pytest.mark.parametrize("head", [b"Content-Length: 2000000\r\n\r\n", b"Transfer-Encoding: chunked\r\n\r\nf4240\r\n"])
-def test_http1_bodies_count_towards_the_budget(server, sockets, head):
+def test_incomplete_http1_bodies_count_towards_the_request_memory_limit(server, sockets, head):
     for _ in range(12):
         sock = sockets.enter_context(socket.create_connection(("127.0.0.1", server.port), timeout=20))
         with suppress(ConnectionError):
@@ -65,14 +65,14 @@ def test_http1_bodies_count_towards_the_budget(server, sockets, head):
     wait_for(lambda: server.stat("partial_request_bytes") <= BUDGET_BYTES, "the release of their memory")
 
 
-def test_requests_that_stall_after_their_headers_count_towards_the_budget(server, sockets):
+def test_requests_that_stall_after_their_headers_count_towards_the_request_memory_limit(server, sockets):
     raw = Raw(server.port)
     sockets.enter_context(raw.sock)
     streams = [raw.request(ECHO, end=False, headers=(("padding", "x" * 3000),) * 20) for _ in range(100)]
     assert raw.answer(streams[0])[1]["grpc-status"] == "8"
 
 
-def test_some_requests_complete_when_active_clients_exceed_the_budget(server):
+def test_some_requests_complete_when_concurrent_uploads_exceed_the_request_memory_limit(server):
     with grpc.insecure_channel(server.target) as channel:
         calls = [channel.unary_unary(ECHO).future(BODY, timeout=60) for _ in range(40)]
         codes = {call.code() for call in calls}

@@ -67,13 +67,15 @@ def test_message_split_into_single_bytes_is_reassembled(raw: Raw) -> None:
         ("/nonsense", [message(b"")], 12, 'malformed method name: "/nonsense"'),
     ],
 )
-def test_malformed_requests_get_a_status(raw: Raw, path: str, chunks: list[bytes], code: int, text: str) -> None:
+def test_malformed_requests_get_a_grpc_error_and_leave_the_connection_usable(
+    raw: Raw, path: str, chunks: list[bytes], code: int, text: str
+) -> None:
     _, fields = raw.answer(raw.request(path, *chunks))
     assert (int(fields["grpc-status"]), fields["grpc-message"]) == (code, text)
     assert raw.answer(raw.request(ECHO, message(b"next")))[0] == message(b"next")
 
 
-def test_early_refusal_stops_the_upload(raw: Raw) -> None:
+def test_server_resets_the_stream_after_rejecting_a_request_that_is_still_being_sent(raw: Raw) -> None:
     stream = raw.request("/no/such", message(bytes(10)), end=False)
     _, fields = raw.answer(stream)
     assert fields["grpc-status"] == "12"
@@ -281,7 +283,7 @@ def test_a_malformed_request_is_reset_and_reported(server: Harness, fields: list
     assert failure[0] == "request" and reason in failure[2]
 
 
-def test_trailers_do_not_change_a_call(raw: Raw) -> None:
+def test_request_trailers_do_not_override_request_headers(raw: Raw) -> None:
     stream = raw.request(ECHO, message(b"x"), end=False)
     raw.h2.send_headers(stream, [("content-type", "text/plain")], end_stream=True)
     raw.flush()
@@ -296,7 +298,7 @@ def test_malformed_trailers_cancel_a_stream(server: Harness, raw: Raw) -> None:
     assert not server.of(native.EV_STREAM_HALF_CLOSE)
 
 
-def test_random_damage_never_breaks_the_engine(server: Harness) -> None:
+def test_server_keeps_serving_after_randomly_corrupted_http2_input(server: Harness) -> None:
     """Replays a recorded session many times, with flipped, dropped and duplicated bytes."""
     record = h2.connection.H2Connection(h2.config.H2Configuration(client_side=True))
     record.initiate_connection()

@@ -49,7 +49,7 @@ def test_other_threads_run_while_a_poll_waits() -> None:
     assert not poller.is_alive()
 
 
-def test_non_empty_batch_is_truthy_and_grouped_by_method(server: Harness) -> None:
+def test_poll_returns_pending_unary_calls_grouped_by_method(server: Harness) -> None:
     server.pause()
     with grpc.insecure_channel(server.target) as channel:
         calls = [channel.unary_unary(ECHO).future(b"%d" % i, timeout=60) for i in range(50)]
@@ -81,7 +81,7 @@ def test_calls_are_attributed_to_their_connections(server: Harness) -> None:
     assert runs == [(first, 2), (second, 1), (first, 1), (0, 1)] and len({first, second, 0}) == 3
 
 
-def test_second_start_late_registration_and_invalid_options_raise() -> None:
+def test_engine_rejects_starting_twice_registering_methods_after_startup_and_invalid_options() -> None:
     engine = native.Engine()
     engine.start()
     with pytest.raises(RuntimeError, match="already been started"):
@@ -96,7 +96,7 @@ def test_second_start_late_registration_and_invalid_options_raise() -> None:
         native.Engine(handshake_timeout_seconds=-1)
 
 
-def test_after_shutdown_calls_do_nothing(server: Harness) -> None:
+def test_engine_methods_have_no_effect_after_shutdown(server: Harness) -> None:
     server.close()
     engine = server.engine
     engine.reply([1], [b"x"])

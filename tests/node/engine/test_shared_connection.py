@@ -93,7 +93,9 @@ def test_server_stops_reading_from_a_client_that_reads_no_responses(server: Harn
     wait_for(lambda: server.stat("connections") == 0, "the connection is closed")
 
 
-def test_call_above_the_limit_is_refused_without_affecting_others(launch: Callable[..., Harness]) -> None:
+def test_call_above_the_concurrency_limit_is_refused_without_affecting_other_calls(
+    launch: Callable[..., Harness],
+) -> None:
     """All connections share the limit on calls. A refused call can be retried."""
     server = launch(max_calls=5).start()
     raw, other = Raw(server.port), Raw(server.port)

@@ -43,7 +43,7 @@ def _rounds_during(harness: Harness, act: Callable[[], None]) -> tuple[int, int]
     return after[0] - before[0], after[1] - before[1]
 
 
-def test_sequential_calls_are_served_inline_by_poll(choosing: Harness) -> None:
+def test_socket_io_for_sequential_calls_runs_mostly_on_the_polling_thread(choosing: Harness) -> None:
     with grpc.insecure_channel(choosing.target) as channel:
         echo = channel.unary_unary(ECHO)
         echo(b"first", timeout=60)

@@ -155,7 +155,7 @@ def test_the_source_address_of_a_peer_must_match_its_certificate(member, ca, mut
         assert not member.of(native.EV_PEER_INBOUND)
 
 
-def test_a_link_presents_its_separate_client_certificate(member, ca, mutual):
+def test_an_outgoing_peer_connection_presents_the_separately_configured_client_certificate(member, ca, mutual):
     client = ca.pair("caller", serves=False)
     link = mutual(client_cert_file=client.cert, client_key_file=client.key)
     connect_to_self(member, mutual(allowed_common_names=["caller"]), link)
@@ -184,7 +184,7 @@ def test_tls_1_1_is_refused(member, ca, mutual):
     assert refusals(member, "client") == ["tls: unsupported protocol"]
 
 
-def test_a_link_does_not_go_below_its_minimum_version(member, mutual):
+def test_an_outgoing_peer_connection_enforces_its_minimum_tls_version(member, mutual):
     connect_to_self(member, mutual(max_version="TLS1.2"), mutual(min_version="TLS1.3"))
     assert refusals(member, "link") == ["remote error: tls: protocol version not supported"]
 
@@ -205,7 +205,7 @@ def test_only_configured_cipher_suites_are_served(member, ca, mutual, suites, ac
     assert [suite for suite in offered if status(member.port, contexts[suite])] == accepted
 
 
-def test_rules_that_cannot_be_enforced_are_refused(ca, mutual):
+def test_invalid_crl_allowed_name_tls_version_and_cipher_suite_settings_are_rejected(ca, mutual):
     for rules, text in [
         ({"crl_file": ca.file}, "cannot read the revocation list .*ca.crt: expected a CRL"),
         ({"crl_file": "/nonexistent"}, "cannot read the revocation list /nonexistent"),

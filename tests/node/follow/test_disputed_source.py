@@ -12,7 +12,7 @@ from raftkv_node.remote.client import RemoteError
 from tests.support.salvage.files import MemberFiles, put
 
 
-def test_d22_a_disputed_snapshot_is_refused(tmp_path: Path) -> None:
+def test_d22_replication_refuses_a_snapshot_taken_during_a_data_mismatch_between_source_members(tmp_path: Path) -> None:
     files = MemberFiles(tmp_path)
     files.store(put(b"a", b"1"))
     files.kill()

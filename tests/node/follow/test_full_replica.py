@@ -13,7 +13,7 @@ from tests.support.server.users import Client
 
 
 @pytest.mark.slow
-def test_a_full_replica_pauses_replication_and_fails_a_cutover_until_space_is_freed(tmp_path):
+def test_a_nospace_alarm_on_the_replica_cluster_pauses_replication_and_fails_a_cutover(tmp_path):
     with (
         cluster(tmp_path / "a", 1, "adr") as first,
         cluster(tmp_path / "b", 1, "adr") as second,

@@ -10,7 +10,9 @@ from raftkv_node.follow import progress
 from raftkv_node.follow.leases import LeaseCopier
 
 
-def test_the_lag_grows_while_the_source_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reported_replication_lag_grows_while_the_source_cluster_is_unresponsive(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A silent source may have accepted more writes, so a lag of zero would understate the possible data loss."""
     now = [100.0]
     monkeypatch.setattr(progress, "time", SimpleNamespace(monotonic=lambda: now[0]))
@@ -33,7 +35,7 @@ def test_the_lag_grows_while_the_source_is_silent(monkeypatch: pytest.MonkeyPatc
     assert tracker.lag_seconds == 0
 
 
-def test_lease_copied_concurrently_by_another_command_is_not_revoked() -> None:
+def test_lease_copied_concurrently_by_another_replicator_is_not_revoked() -> None:
     granted, steps = [1], list[dict[str, Any]]()
 
     def list_replica() -> list[int]:

@@ -146,7 +146,7 @@ def test_revert_writes_one_key_per_revision_and_the_printed_command_undoes_it(sh
     assert sorted(path.name for path in tmp_path.iterdir()) == ["a.db", "my plan", "password"]
 
 
-def test_leased_keys_and_other_clients_changes_are_left_alone(shop):
+def test_a_revert_skips_keys_that_have_a_lease_or_were_modified_concurrently(shop):
     lease = shop.client.lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600)).ID
     shop.put(b"released", lease=lease)
     good = shop.fill(4)
@@ -166,7 +166,7 @@ def test_leased_keys_and_other_clients_changes_are_left_alone(shop):
 
 
 @pytest.mark.parametrize("undo_first", [False, True])
-def test_writes_with_a_lost_outcome_are_completed_or_undone(shop, monkeypatch, undo_first):
+def test_a_revert_interrupted_before_a_write_is_acknowledged_can_be_resumed_or_undone(shop, monkeypatch, undo_first):
     def interrupt(*_):
         raise KeyboardInterrupt
 
@@ -233,7 +233,7 @@ def test_a_revert_logs_in_again_when_its_token_is_revoked(shop, root, monkeypatc
 
 
 @only_raftkv
-def test_deletions_make_room_under_a_quota_and_rejected_writes_can_be_retried(shop):
+def test_a_revert_deletes_keys_first_to_free_quota_and_a_rerun_retries_rejected_writes(shop):
     arguments = (f"--to-revision={shop.fill(3)}", "--delete", *shop.apply, "--json")
     shop.delete()
     shop.put(b"y")
@@ -246,7 +246,9 @@ def test_deletions_make_room_under_a_quota_and_rejected_writes_can_be_retried(sh
 
 
 @only_raftkv
-def test_each_dangerous_revert_requires_its_own_flag(shop, tmp_path, capsys):
+def test_a_revert_with_an_empty_source_an_empty_prefix_or_another_cluster_requires_an_override_flag(
+    shop, tmp_path, capsys
+):
     now = shop.put(b"a")
     with cluster(tmp_path / "other", 1, "adr") as made:
         other = Tenant(Client(made.members[0]), tmp_path, capsys)
@@ -317,7 +319,7 @@ def test_a_long_running_command_prints_its_progress(monkeypatch):
         wait_until("progress", lambda: any(line.endswith("comparing keys: 1,000") for line in lines))
 
 
-def test_an_undo_includes_writes_that_were_applied_despite_a_nospace_error(shop, monkeypatch):
+def test_undoing_a_revert_includes_writes_that_were_applied_despite_a_nospace_error(shop, monkeypatch):
     """etcd applies the writes that cross its quota, and then returns the error."""
     error = SimpleNamespace(code=lambda: grpc.StatusCode.RESOURCE_EXHAUSTED, details=lambda: NO_SPACE.message)
     failed, pipelined = SimpleNamespace(exception=lambda: error), writer._pipelined

@@ -33,7 +33,7 @@ def stuck(lines: list[str]) -> bool:
     return not any("LEADER" in line and line.endswith("commit 2 applied 2") for line in lines)
 
 
-def test_m9_change_to_an_unreachable_quorum_is_rejected() -> None:
+def test_m9_membership_change_is_rejected_if_the_new_quorum_is_unreachable() -> None:
     lines = output_of(INTO_A_DEAD_QUORUM)
     assert "refused DEAD_QUORUM" in lines[0], lines
     assert not stuck(lines), lines

@@ -96,7 +96,7 @@ def test_in_memory_log_compacts_only_applied_entries() -> None:
     assert violation.value.name == Invariant.WINDOW_BELOW_APPLIED
 
 
-def test_entry_block_is_cached_until_the_log_changes() -> None:
+def test_a_requested_range_of_entries_is_cached_until_the_log_changes() -> None:
     log = make([1, 1])
     assert log.block(1, 100) is log.block(1, 100)
     before = log.block(1, 100)

@@ -76,7 +76,7 @@ def test_the_reported_number_of_acks_needed_to_commit_is_a_lower_bound(seed: int
     assert watched.least, "the lower bound is sometimes exact"
 
 
-def test_random_schedules_cover_commits_in_joint_configurations() -> None:
+def test_randomized_cluster_simulation_exercises_commits_in_joint_configurations() -> None:
     groups = [CheckedCluster(seed) for seed in range(20)]
     for group in groups:
         for _ in range(STEPS):

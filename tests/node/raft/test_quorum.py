@@ -45,7 +45,9 @@ def naive_can_win(voters: frozenset[int], votes: dict[int, bool]) -> bool:
 
 
 @given(voter_sets, match_maps)
-def test_agreed_value_is_the_highest_reached_by_a_quorum(voters: frozenset[int], values: dict[int, int]) -> None:
+def test_quorum_index_is_the_highest_match_index_reached_by_a_majority(
+    voters: frozenset[int], values: dict[int, int]
+) -> None:
     assert agreed_value(voters, values) == naive_agreed(voters, values)
 
 

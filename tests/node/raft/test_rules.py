@@ -14,7 +14,7 @@ def output_of(story: str) -> list[str]:
     return lines
 
 
-def test_m15_follower_commits_only_entries_verified_by_the_append() -> None:
+def test_m15_follower_commits_only_entries_known_to_match_the_log_of_the_leader() -> None:
     """Entries after the verified prefix may be from an older leader, so the commit index must not cover them."""
     story = """
 cluster 1 2 3

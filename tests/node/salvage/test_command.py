@@ -17,7 +17,9 @@ def _state(*directories: Path) -> dict[Path, tuple[int, bytes | bool]]:
     return {path: (path.stat().st_ctime_ns, path.is_file() and path.read_bytes()) for path in paths}
 
 
-def test_d33_loss_of_current_data_requires_the_flag(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_d33_salvage_that_loses_a_live_key_requires_the_accept_data_loss_flag(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     files = MemberFiles(tmp_path, ring=True)
     files.store(put(b"a\n\xff", b"current"), put(b"b", b"1"))
     files.kill()

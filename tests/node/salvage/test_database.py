@@ -112,7 +112,7 @@ def test_data_that_differs_between_members_is_reported_as_unverified(tmp_path: P
 
 
 @pytest.mark.parametrize("is_completed", [False, True])
-def test_replica_cluster_keeps_only_whole_revisions(tmp_path: Path, is_completed: bool) -> None:
+def test_salvage_of_a_replica_cluster_drops_a_partially_replicated_revision(tmp_path: Path, is_completed: bool) -> None:
     def step(phase: Any, **more: Any) -> admin_pb2.FollowStep:
         after = files.driver.store.following.position
         return admin_pb2.FollowStep(source_cluster_id=7, phase=phase, after=after, **more)
@@ -197,7 +197,7 @@ def _write_random_txn(files: MemberFiles, rng: random.Random, history: set[tuple
 
 
 @pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 100), marks=pytest.mark.long)], ids=str)
-def test_each_key_survives_several_page_faults_or_is_reported(seeds: range) -> None:
+def test_each_key_is_recovered_or_reported_after_random_page_corruption(seeds: range) -> None:
     for seed in seeds:
         with fast_folder() as root:
             files, rng, history = MemberFiles(Path(root)), random.Random(seed), set[tuple[int, bytes, bytes]]()

@@ -37,7 +37,7 @@ def test_undrained_log_buffer_is_replayed_and_its_absence_is_reported(tmp_path: 
     assert (files.salvage(), files.losses) == ({b"a": b"1"}, {LATER_WRITES})
 
 
-def test_complete_log_replaces_a_deleted_database(tmp_path: Path) -> None:
+def test_deleted_database_is_rebuilt_from_a_complete_raft_log(tmp_path: Path) -> None:
     files = MemberFiles(tmp_path)
     files.store(put(b"a", b"1"), put(b"a", b"2"), rpc_pb2.CompactionRequest(revision=3), keep_log=True)
     files.kill()
@@ -126,7 +126,7 @@ def test_log_buffer_that_has_wrapped_is_replayed_in_order(tmp_path: Path, medium
     assert (files.salvage(), files.losses, files.report.replayed_entries) == ({b"a": bytes([22]) * 100_000}, set(), 23)
 
 
-def test_member_with_peers_lists_uncommitted_writes(tmp_path: Path) -> None:
+def test_salvage_in_a_multi_member_cluster_keeps_and_reports_possibly_uncommitted_writes(tmp_path: Path) -> None:
     files = MemberFiles(tmp_path, voters=3)
     files.store(put(b"a", b"1"))
     files.append(put(b"b", b"2"))
@@ -158,7 +158,9 @@ def test_auth_stays_enabled_if_the_entry_that_enabled_it_is_lost(tmp_path: Path)
 
 
 @pytest.mark.parametrize("is_last", [False, True])
-def test_lost_entry_enables_auth_if_the_cluster_has_a_root_user(tmp_path: Path, is_last: bool) -> None:
+def test_salvage_enables_auth_as_a_precaution_if_a_log_entry_is_lost_and_a_root_user_exists(
+    tmp_path: Path, is_last: bool
+) -> None:
     files = MemberFiles(tmp_path)
     files.store(auth.add_user("root"), auth.grant_role("root", "root"), auth.add_user("alice"))
     files.append(put(b"a", b"same entry"), rpc_pb2.AuthEnableRequest(), is_committed=False)
@@ -172,7 +174,9 @@ def test_lost_entry_enables_auth_if_the_cluster_has_a_root_user(tmp_path: Path, 
 
 
 @pytest.mark.parametrize("voters", [1, 3])
-def test_disabled_auth_is_reported_if_later_entries_may_exist(tmp_path: Path, voters: int) -> None:
+def test_salvage_warns_that_auth_is_disabled_if_the_newest_log_entries_may_be_missing(
+    tmp_path: Path, voters: int
+) -> None:
     files = MemberFiles(tmp_path, voters=voters)
     files.store(put(b"a", b"1"))
     files.append(put(b"b", b"final"))

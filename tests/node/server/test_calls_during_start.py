@@ -74,7 +74,9 @@ def test_waiting_calls_and_streams_are_limited_in_bytes_and_fail_at_a_shutdown(s
 
 
 @fake_engine
-def test_an_internal_error_after_the_wait_fails_only_its_stream(starting: SteppedNode) -> None:
+def test_an_exception_while_opening_a_stream_queued_during_startup_fails_only_that_stream(
+    starting: SteppedNode,
+) -> None:
     starting.event(_engine.EV_STREAM_OPEN, 1, Method.WATCH, None)
     starting.event(_engine.EV_STREAM_OPEN, 2, Method.LEASE_KEEP_ALIVE, None)
     starting.node.frontend.watches.open = lambda *_: 1 / 0

@@ -39,7 +39,7 @@ def restart_alone(three):
     return member
 
 
-def test_calls_that_require_a_leader_wait_for_the_first_one_after_a_start(tmp_path):
+def test_require_leader_calls_to_a_restarted_member_wait_until_a_leader_is_elected(tmp_path):
     with cluster(tmp_path, 3, "disk") as three:
         with channel(three.leader().endpoint) as connection:
             revision = rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=b"k"), timeout=20).header.revision

@@ -133,7 +133,9 @@ def test_two_processes_on_one_directory_do_not_overwrite_the_identity(nodes: lis
         second.kill()
 
 
-def test_m5_a_stale_disk_is_detected_even_after_the_peer_restarts(nodes: list[NodeProcess], tmp_path: Path) -> None:
+def test_m5_a_member_on_an_outdated_copy_of_its_volume_exits_even_if_its_peer_has_restarted(
+    nodes: list[NodeProcess], tmp_path: Path
+) -> None:
     """M5: peers detect a volume that was restored from a snapshot, even if they have restarted since."""
     first, second, _ = nodes
     initial = f"n1={first.peer_url},n2={second.peer_url}"
@@ -204,7 +206,7 @@ def test_m5_a_peer_generation_that_fails_to_save_is_not_reported_as_stored(tmp_p
     assert (kept.stored, told) == ({0xA1: (7, 1)}, [1])
 
 
-def test_the_volume_of_another_member_number_is_rejected(nodes: list[NodeProcess]) -> None:
+def test_a_member_refuses_to_start_on_the_volume_of_another_member(nodes: list[NodeProcess]) -> None:
     """A PVC that is mounted in the wrong pod would let that pod impersonate the PVC's member."""
     member = nodes[0]
     member.arguments = ["--operated", "--number", "1"]
@@ -331,7 +333,7 @@ def test_a_full_worker_queue_fails_a_log_read_without_crashing_the_leader() -> N
     assert core.failed == [7]
 
 
-def test_a_reentrant_log_write_raises_no_error() -> None:
+def test_a_reentrant_logger_call_raises_no_error() -> None:
     """The stream raises "reentrant call" if a signal handler logs during another log call."""
 
     class Busy:

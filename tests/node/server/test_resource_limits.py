@@ -34,7 +34,7 @@ def connect(endpoint: str) -> grpc.Channel:
 
 
 @pytest.mark.parametrize("keys", [1000, 100_000])
-def test_ranges_of_85_mb_are_served_or_rejected_within_256_mib(tmp_path: Path, keys: int) -> None:
+def test_ranges_of_85_mb_are_served_or_rejected_under_a_256_mib_memory_limit(tmp_path: Path, keys: int) -> None:
     value = random.Random(1).randbytes(DATA_BYTES // keys)
     with limited_cluster(tmp_path, 1, f"--memory={LIMIT_BYTES}", f"--memory-swap={LIMIT_BYTES}") as running:
         (member,) = running.members
@@ -64,7 +64,9 @@ def test_ranges_of_85_mb_are_served_or_rejected_within_256_mib(tmp_path: Path, k
         assert member.healthy()
 
 
-def test_small_writes_on_280_mb_of_values_do_not_exceed_256_mib(tmp_path: Path) -> None:
+def test_a_member_limited_to_256_mib_of_memory_survives_small_requests_that_touch_280_mb_of_values(
+    tmp_path: Path,
+) -> None:
     value, keys = random.Random(1).randbytes(1_400_000), [b"k%03d" % number for number in range(200)]
     with limited_cluster(tmp_path, 1, f"--memory={LIMIT_BYTES}", f"--memory-swap={LIMIT_BYTES}") as running:
         (member,) = running.members
@@ -88,7 +90,7 @@ def test_small_writes_on_280_mb_of_values_do_not_exceed_256_mib(tmp_path: Path) 
         assert member.healthy()
 
 
-def test_a_member_serves_ranges_and_warns_while_its_index_fills_256_mib(tmp_path: Path) -> None:
+def test_a_member_serves_ranges_and_warns_as_its_key_index_nears_a_256_mib_memory_limit(tmp_path: Path) -> None:
     padding = b"." * 2000  # Long keys fill the index with few writes.
     with limited_cluster(tmp_path, 1, f"--memory={LIMIT_BYTES}", f"--memory-swap={LIMIT_BYTES}") as running:
         (member,) = running.members
@@ -115,7 +117,7 @@ def test_a_member_serves_ranges_and_warns_while_its_index_fills_256_mib(tmp_path
         assert member.healthy()
 
 
-def test_clients_that_stall_in_420_mb_of_puts_do_not_exceed_256_mib(tmp_path: Path) -> None:
+def test_a_member_limited_to_256_mib_of_memory_survives_420_mb_of_partly_sent_puts(tmp_path: Path) -> None:
     limits = f"--memory={LIMIT_BYTES}", f"--memory-swap={LIMIT_BYTES}"
     with limited_cluster(tmp_path, 1, *limits) as running, ExitStack() as stack:
         (member,) = running.members

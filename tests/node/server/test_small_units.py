@@ -94,7 +94,7 @@ def test_an_absolute_url_is_accepted_as_an_http_target() -> None:
 
 
 @pytest.mark.parametrize("target", ["/health/://host/metrics", "/livez/http://host/version", "/readyz/../metrics"])
-def test_a_path_below_a_probe_reaches_no_other_endpoint(target):
+def test_an_unknown_subpath_of_a_health_probe_returns_404(target):
     assert parse("GET", target).status == 404
 
 

@@ -152,7 +152,9 @@ def test_a_damaged_log_segment_is_reported_as_corrupt(node: NodeProcess) -> None
 
 
 @pytest.mark.parametrize("damaged", ["wal", "backend", "identity"])
-def test_m10_a_drained_log_buffer_is_kept_for_a_disk_that_is_damaged(node: NodeProcess, damaged: str) -> None:
+def test_m10_cleanup_keeps_the_log_buffer_of_a_removed_member_whose_data_directory_is_damaged(
+    node: NodeProcess, damaged: str
+) -> None:
     """Otherwise, after the member's removal, the next member to start on the host would delete the buffer."""
     node.start()
     wait_until("healthy member", node.healthy)

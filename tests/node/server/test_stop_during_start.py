@@ -94,7 +94,9 @@ def test_a_member_stopped_during_startup_drains_its_log_buffer_and_exits(
 
 
 @pytest.mark.parametrize("medium", ["local-disk"])
-def test_a_refused_start_changes_nothing(tmp_path: Path, killed: NodeProcess) -> None:
+def test_sigterm_during_startup_with_a_missing_log_buffer_leaves_the_data_directory_unchanged(
+    tmp_path: Path, killed: NodeProcess
+) -> None:
     def contents() -> dict[Path, bytes]:
         files = (path for path in killed.data_dir.rglob("*") if path.is_file() and path.name != "lock.mdb")
         return {path: path.read_bytes() for path in files}

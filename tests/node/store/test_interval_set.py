@@ -17,5 +17,5 @@ def within(key: bytes, interval: Interval) -> bool:
 
 
 @given(st.lists(intervals, max_size=6), keys)
-def test_a_key_is_in_a_union_when_it_is_in_one_of_its_intervals(union: list[Interval], key: bytes) -> None:
+def test_an_interval_set_contains_exactly_the_keys_of_its_intervals(union: list[Interval], key: bytes) -> None:
     assert (key in IntervalSet(union)) == any(within(key, one) for one in union)

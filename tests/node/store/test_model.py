@@ -56,7 +56,9 @@ def test_every_response_matches_the_reference_model(
     st.lists(quotas, max_size=3),
     st.lists(st.tuples(st.lists(writes_with_quotas, min_size=1, max_size=3), moments), min_size=4, max_size=12),
 )
-def test_quotas_reject_and_count_as_the_model_does(first: list[Any], steps: list[tuple[list[Any], str]]) -> None:
+def test_prefix_quota_rejections_and_usage_match_the_reference_model(
+    first: list[Any], steps: list[tuple[list[Any], str]]
+) -> None:
     """A second member has no cache and no waiting client, and must store the same bytes."""
     with fast_folder() as folder:
         pair = Pair(Path(folder) / "one")
@@ -85,7 +87,9 @@ def test_quotas_reject_and_count_as_the_model_does(first: list[Any], steps: list
     st.lists(st.tuples(st.one_of(writes, writes, ranges, range_txns), moments), max_size=20),
     st.lists(st.one_of(ranges, range_txns), max_size=4),
 )
-def test_deferred_reads_return_the_state_at_their_start(steps: list[tuple[Any, str]], late: list[Any]) -> None:
+def test_deferred_reads_are_unaffected_by_later_writes_and_compactions(
+    steps: list[tuple[Any, str]], late: list[Any]
+) -> None:
     """Writes, compactions, purges and commits do not affect a read that started before them and runs later."""
     with fast_folder() as folder:
         pair = Pair(Path(folder), value_cache_bytes=0)
@@ -178,7 +182,7 @@ def test_members_store_byte_identical_data(steps: list[tuple[list[Any], str, str
         two.close()
 
 
-def test_lease_revoked_before_a_backend_commit_keeps_the_format_version() -> None:
+def test_a_lease_revoked_before_it_is_persisted_does_not_raise_the_backend_format_version() -> None:
     put, grant, revoke = (
         rpc_pb2.PutRequest(key=b"a"),
         rpc_pb2.LeaseGrantRequest(ID=7, TTL=2),

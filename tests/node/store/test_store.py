@@ -237,7 +237,7 @@ def test_d13_backend_commit_is_synced_and_atomic(driver: Driver, monkeypatch: py
     again.close()
 
 
-def test_d14_a_commit_never_passes_the_durable_index(driver: Driver) -> None:
+def test_d14_the_backend_commits_only_entries_that_are_durable_in_the_raft_log(driver: Driver) -> None:
     for n in range(5):
         driver.put(b"k%d" % n)
     driver.store.set_durable_index(2)
@@ -286,7 +286,7 @@ def test_out_of_order_entries_are_rejected(driver: Driver) -> None:
             driver.store.apply_empty(index, term)
 
 
-def test_d16_an_unknown_command_stops_before_any_effect(driver: Driver) -> None:
+def test_d16_an_entry_with_an_unknown_command_fails_before_any_of_its_writes_is_applied(driver: Driver) -> None:
     batch = batch_of(rpc_pb2.PutRequest(key=b"a", value=b"b"), rpc_pb2.PutRequest(key=b"c"))
     newer = commands.Batch(1, 1, bytes([commands.PUT, 99]), batch.payloads)
     with pytest.raises(UnknownCommand, match="99"):
@@ -348,7 +348,7 @@ def test_exception_during_apply_fails_the_store(driver: Driver, monkeypatch: pyt
     assert not driver.store.backend.commit_now() and driver.store.committed_index == 0
 
 
-def test_change_outside_a_log_entry_fails_the_next_apply(driver: Driver) -> None:
+def test_modifying_the_store_without_a_log_entry_fails_the_next_apply(driver: Driver) -> None:
     """The change would belong to no chunk, so it would never be committed."""
     driver.put(b"a")
     driver.store.mvcc.put_as_revision(b"b", b"\x0a\x01b", b"\x01v")
@@ -356,7 +356,7 @@ def test_change_outside_a_log_entry_fails_the_next_apply(driver: Driver) -> None
         driver.put(b"c")
 
 
-def test_writes_sort_new_keys_once_the_merge_threshold_is_reached(driver: Driver) -> None:
+def test_writes_keep_the_number_of_unsorted_keys_in_the_index_bounded(driver: Driver) -> None:
     """Otherwise a range request would have to sort an unbounded number of keys."""
     for number in range(sorted_keys.MERGE_THRESHOLD_KEYS - 1):
         driver.put(b"%06d" % number)
@@ -399,7 +399,7 @@ def test_a_read_in_progress_holds_compaction_back(driver: Driver) -> None:
     assert not driver.store.compacting
 
 
-def test_the_backend_thread_commits_by_itself(tmp_path: Path) -> None:
+def test_the_backend_commits_in_the_background_and_on_close(tmp_path: Path) -> None:
     committed = threading.Event()
     indexes: list[int] = []
 
@@ -527,7 +527,7 @@ def test_full_write_buffer_is_committed_before_the_commit_interval(make_driver: 
 
 
 @pytest.mark.parametrize(("entries", "key_bytes"), [(3, 100_000), (1000, 1)])
-def test_entries_that_store_nothing_cause_backpressure_and_an_urgent_commit(
+def test_a_backlog_of_no_op_deletes_causes_backpressure_and_an_early_backend_commit(
     make_driver: Callable[..., Driver], entries: int, key_bytes: int
 ) -> None:
     driver = make_driver("s", commit_interval_seconds=60.0, buffer_limit_bytes=100_000)
@@ -636,7 +636,7 @@ def test_failure_to_create_the_backend_directory_is_reported(tmp_path: Path) -> 
         Store.open(tmp_path / "file" / "store")
 
 
-def test_error_constants_do_not_retain_rejected_requests(driver: Driver) -> None:
+def test_shared_error_objects_do_not_leak_memory_through_tracebacks(driver: Driver) -> None:
     """Regression: the tracebacks of shared error constants grew and retained the frames of rejected requests."""
     for value in (b"1", b"2", b"3"):
         driver.put(b"k", value)

@@ -6,7 +6,7 @@ import shutil
 from raftkv_node.util.scratch import MARKER, delete_abandoned, scratch_directory
 
 
-def test_only_abandoned_directories_are_deleted(tmp_path):
+def test_scratch_directories_are_deleted_only_if_their_process_has_exited(tmp_path):
     (tmp_path / "raftkv-mine").mkdir()
     with scratch_directory("test", tmp_path) as running:
         for name in ("killed", "other-host", "last-boot"):

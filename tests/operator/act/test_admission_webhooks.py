@@ -99,7 +99,7 @@ def test_a_deletion_that_waits_for_a_finalizer_is_not_reported_as_failed(resourc
 
 
 @pytest.mark.parametrize("fault", ["root's Secret", "AuthEnable"])
-def test_m2_a_cluster_rejects_clients_while_enabling_authentication_has_no_effect(fault, monkeypatch):
+def test_m2_a_new_cluster_rejects_clients_while_attempts_to_enable_auth_silently_fail(fault, monkeypatch):
     world = World({**sample(1), "auth": {}})
     if fault == "AuthEnable":
         monkeypatch.setattr(world.accounts, "_AuthEnable", lambda _: None)

@@ -158,7 +158,7 @@ def test_cluster_deletion_waits_until_a_rejected_claim_deletion_succeeds() -> No
     assert not world.of(CLAIMS)
 
 
-def test_scale_in_completes_although_the_wipe_and_other_actions_keep_failing() -> None:
+def test_scale_in_completes_although_wiping_removed_members_and_other_actions_keep_failing() -> None:
     """Other pending actions must not reset the timeout for wiping a removed member."""
     world = settled(5)
     loop = world.operator()

@@ -26,7 +26,7 @@ def member_config(spec: ClusterSpec) -> NodeConfig:
     return parse_arguments([], variables)
 
 
-def test_the_limits_of_declared_users_are_added_to_those_in_extra_args() -> None:
+def test_rate_limits_and_weights_of_spec_users_are_merged_with_those_in_extra_args() -> None:
     users = [
         {"name": "b", "weight": 2, "writeBytesPerSecond": "1Mi"},
         {"name": "a", "weight": 4, "requestsPerSecond": 9},
@@ -39,13 +39,13 @@ def test_the_limits_of_declared_users_are_added_to_those_in_extra_args() -> None
     assert "options" not in settings(spec_with(auth={"users": [{"name": "a"}]}))
 
 
-def test_a_user_limit_is_rejected_if_it_is_set_twice_or_members_would_ignore_it() -> None:
+def test_per_user_limits_are_rejected_if_also_set_in_extra_args_or_unsupported_by_the_version() -> None:
     auth = {"users": [{"name": "a", "weight": 2, "writeBytesPerSecond": 1000}]}
     assert "Remove one" in spec_with(auth=auth, options={"extraArgs": ["--user-weights=a=3"]}).options.validation_error
     assert "requires 0.4.0" in spec_with(auth=auth, version="0.3.0").options.validation_error
 
 
-def test_there_is_no_audit_log_and_no_new_setting_by_default() -> None:
+def test_the_default_spec_disables_the_audit_log_and_adds_no_member_options() -> None:
     assert member_config(spec_with()).audit_log_path == ""
     assert "options" not in settings(spec_with())
 
@@ -57,7 +57,7 @@ def test_an_empty_audit_field_enables_the_log_and_requires_a_restart() -> None:
     assert member_objects.template(spec).outdates(member_objects.template(spec_with()))
 
 
-def test_prefixes_reach_the_member_unchanged() -> None:
+def test_audited_key_prefixes_with_special_characters_reach_the_member_config_unchanged() -> None:
     prefixes = ["/a,b", "$(POD_IP)", "\\x41", " /\u00e4\n"]
     config = member_config(spec_with(audit={"writePrefixes": prefixes, "readPrefixes": ["/secrets/"]}))
     assert config.audit_write_prefixes == tuple(prefix.encode() for prefix in prefixes)

@@ -24,12 +24,12 @@ def _action_kinds(base: type[Action]) -> set[str]:
     return found | {base.__name__} if concrete else found
 
 
-def test_the_table_lists_exactly_the_kinds_of_actions() -> None:
+def test_the_table_of_status_reasons_lists_exactly_the_operator_action_types() -> None:
     assert _action_kinds(Action) - {WriteIdentity.__name__} | {*get_args(Step)} == reasons.ACTIONS.keys()
     assert {*filter(None, reasons.ACTIONS.values())} <= reasons.all_names()
 
 
-def test_every_literal_reason_is_in_the_table_and_every_row_is_used() -> None:
+def test_every_status_or_event_reason_in_the_source_is_declared_and_every_declared_reason_is_used() -> None:
     allowed = {
         "Stall": (0, reasons.STALLS),
         "Wait": (0, reasons.reasons_of("Reconciling")),

@@ -15,7 +15,7 @@ from tests.support.operator.backup_world import BackupWorld
 
 
 @pytest.mark.parametrize("name", ["../other", "..", ".", "a/b", "a%2Fb"])
-def test_a_name_that_would_change_the_url_is_not_found_without_a_request(name: str) -> None:
+def test_an_object_name_with_path_traversal_is_treated_as_not_found_without_an_api_request(name: str) -> None:
     assert asyncio.run(KubeClient(cast(ApiConnection, None)).get(SECRETS, "default", name)) is None
 
 

@@ -24,7 +24,7 @@ def _probe(body, status=200):
     return asyncio.run(run())
 
 
-def test_the_status_is_parsed():
+def test_the_archiver_status_response_is_parsed_into_progress_errors_and_restore_drill_results():
     drill = {"last_success": {"time": "2026-12-22T10:00:00Z", "revision": 5}, "last_failure": {"message": "differs"}}
     error = {"of": "storage", "message": "denied"}
     found = _probe(json.dumps({"restorable": True, "revision": 7, "age_seconds": 3, "error": error, "drill": drill}))

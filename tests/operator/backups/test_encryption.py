@@ -26,7 +26,7 @@ def test_a_location_keeps_its_encryption_when_it_is_copied():
     assert BackupLocation.parse(ENCRYPTED).beside("demo").to_spec() == ENCRYPTED
 
 
-def test_only_pods_that_read_or_write_contents_get_the_keys():
+def test_save_verify_and_archiver_pods_get_the_encryption_keys_but_delete_pods_do_not():
     world = BackupWorld()
     world.schedule(to=ENCRYPTED, immediate=True, archive={})
     world.run(60)
@@ -58,6 +58,6 @@ def test_an_encrypted_backup_waits_until_all_members_support_encryption():
     assert world.condition(BACKUPS, "one", "Complete")[0] == "True"
 
 
-def test_the_message_of_a_wrong_key_reaches_the_status():
+def test_a_pod_that_exits_on_a_wrong_encryption_key_has_its_error_message_reported():
     terminated = {"exitCode": WrongKey.exit_code, "message": "a.db is encrypted"}
     assert exit_message({}, "open", terminated) == "a.db is encrypted"

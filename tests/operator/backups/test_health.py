@@ -31,7 +31,7 @@ def _args(pod):
 # --- failing backups ---
 
 
-def test_a_schedule_is_not_ready_from_a_failed_backup_until_one_completes():
+def test_a_schedule_stays_unready_after_a_backup_fails_until_a_later_backup_completes():
     world = BackupWorld()
     world.pod_outcome = lambda _pod: "there is no bucket prod"
     world.schedule(schedule="@hourly", immediate=True)
@@ -171,7 +171,7 @@ def test_backups_and_the_archive_keep_the_running_image_during_a_failed_upgrade(
     assert {one["spec"]["containers"][0]["image"] for one in (*world.executed, _archive_pod(world))} == {f"r:{running}"}
 
 
-def test_a_pod_that_cannot_be_pulled_is_replaced_when_another_image_is_known_to_run():
+def test_a_backup_pod_with_an_image_pull_failure_is_recreated_with_the_image_that_members_run():
     world = BackupWorld()
     world.of(CLUSTERS)["demo"]["spec"] |= {"version": "0.9.9", "image": {"repository": "r"}}
     world.unpullable = {"r:0.9.9"}
@@ -182,7 +182,7 @@ def test_a_pod_that_cannot_be_pulled_is_replaced_when_another_image_is_known_to_
     assert world.of(BACKUPS)["one"]["status"]["phase"] == "Completed"
 
 
-def test_a_sidecar_blocks_neither_saving_nor_retrying_nor_deleting():
+def test_a_sidecar_in_backup_pods_does_not_block_saving_retrying_or_deleting_a_backup():
     world = BackupWorld()
     fates = iter(["nobody answers"])
     world.sidecar, world.pod_outcome = True, lambda _pod: next(fates, "")
@@ -194,7 +194,7 @@ def test_a_sidecar_blocks_neither_saving_nor_retrying_nor_deleting():
     assert not world.files and not world.of(BACKUPS)
 
 
-def test_helper_pod_settings_reach_every_pod_and_can_be_removed():
+def test_spec_helper_pods_applies_to_all_backup_and_archiver_pods_and_can_be_unset():
     world = BackupWorld()
     cluster = world.of(CLUSTERS)["demo"]
     cluster["spec"]["helperPods"] = {"serviceAccountName": "s3", "labels": {"a": "b"}}
@@ -230,7 +230,7 @@ def test_a_cluster_with_auth_is_backed_up_without_the_root_secret():
 # --- without a quorum ---
 
 
-def test_a_backup_without_a_quorum_must_be_allowed_and_is_marked():
+def test_a_backup_without_a_quorum_requires_allow_incomplete_and_is_marked_possibly_incomplete():
     world = BackupWorld()
     for member in world.of(CLUSTERS)["demo"]["status"]["members"]:
         member["ready"] = False
@@ -256,7 +256,7 @@ def test_a_possibly_incomplete_backup_does_not_expire_the_last_complete_one():
     assert [name[-4:] for name in world.of(BACKUPS)] == ["1300", "1600"]
 
 
-def test_d22_disputed_backups_are_marked_and_displace_no_undisputed_one():
+def test_d22_backups_taken_while_member_data_differs_are_marked_and_do_not_expire_good_backups():
     world = BackupWorld()
     world.schedule(schedule="@hourly", retention={"maxCount": 2})
     world.run(2 * HOUR + 60)
@@ -354,7 +354,7 @@ def test_an_ownerless_deployment_is_adopted_and_a_foreign_one_is_reported(owners
     assert ("has another owner" in _condition(world, "Archiving")[2]) == bool(owners)
 
 
-def test_the_archiver_listens_on_its_own_address():
+def test_the_archiver_listens_on_its_pod_ip():
     """Pods of the playground share one network namespace."""
     world = BackupWorld()
     world.schedule(archive={})
@@ -366,7 +366,7 @@ def test_the_archiver_listens_on_its_own_address():
 # --- the restore drill ---
 
 
-def test_the_status_keeps_the_last_successful_drill_and_reports_a_failure():
+def test_the_schedule_status_reports_a_failed_restore_drill_and_keeps_the_last_success():
     world = BackupWorld()
     schedule = world.schedule(archive={"drillEvery": "6h"})
     world.run(60)
@@ -434,7 +434,7 @@ def test_a_schedule_with_restore_drills_reports_a_lost_backup_file():
     assert "no longer exists" in _condition(world, "Ready")[2]
 
 
-def test_a_check_request_without_a_time_zone_does_not_freeze_the_status():
+def test_a_backup_file_check_annotation_without_a_time_zone_does_not_block_status_updates():
     world = BackupWorld()
     world.schedule(schedule="@hourly", immediate=True, archive={"drillEvery": "1d"})
     world.run(60)

@@ -94,7 +94,7 @@ def test_a_backup_restored_by_velero_without_annotations_looks_up_its_file_by_na
 
 
 @pytest.mark.parametrize("name", ["demo", "clone"])
-def test_a_cluster_and_its_backup_from_git_do_not_wait_for_each_other(name):
+def test_a_reapplied_backup_and_the_cluster_that_restores_from_it_do_not_deadlock(name):
     world, original = _with_old_backup()
     _recreate_cluster_from_backup(world, name)
     world.reapply(BACKUPS, "one", annotations=False)
@@ -122,7 +122,7 @@ def test_a_backup_needed_by_a_clone_is_taken_once_the_source_cluster_exists():
     assert _status(world)["phase"] == "Completed"
 
 
-def test_a_reused_name_fails_until_the_user_chooses_a_file_or_a_new_backup():
+def test_a_backup_with_a_reused_name_fails_until_the_user_selects_a_file_or_allows_the_reuse():
     world, original = _with_old_backup()
     file = original["place"].rpartition("/")[2]
     world.reapply(BACKUPS, "one", annotations=False)
@@ -148,7 +148,7 @@ def test_a_file_is_not_overwritten_when_status_and_annotations_are_both_lost():
 
 
 @pytest.mark.parametrize("file", ["other.00000002.db", "../one.00000002.db"])
-def test_annotations_cannot_select_the_file_of_another_name(file):
+def test_annotations_cannot_point_a_backup_at_the_file_of_another_backup(file):
     world = BackupWorld()
     notes = {ANNOTATION_FILE: file, ANNOTATION_RESULT: json.dumps({"file": file})}
     world.put(BACKUPS, "one", {"metadata": {"annotations": notes}, "spec": {"cluster": "demo", "to": TO}})

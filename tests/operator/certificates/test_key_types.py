@@ -67,7 +67,7 @@ def test_old_and_new_certificates_interoperate_across_random_renewals_and_rotati
         handshake(secrets(world)[MEMBERS], before[CLIENTS], tmp_path, HOSTS[0])
 
 
-def test_each_user_gets_one_key_of_the_new_type():
+def test_a_key_type_change_reissues_each_user_certificate_exactly_once():
     auth = {"users": [{"name": name, "clientCertificate": True} for name in "abc"]}
     world = created({**secure({"clientCertAuth": True}), "auth": auth, "replicas": 1})
     world.settle()

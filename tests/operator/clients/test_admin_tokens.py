@@ -126,7 +126,7 @@ def test_quorum_loss_during_token_rotation_is_reported(guarded: tuple[World, Clu
 
 
 @pytest.mark.parametrize("known", ["old", "new"])
-def test_keyword_arguments_reach_a_member_after_the_token_has_changed(known: str) -> None:
+def test_admin_calls_keep_their_keyword_arguments_with_either_the_old_or_the_new_token(known: str) -> None:
     """An in-place restore blocks and unblocks writes with a keyword argument."""
 
     def client(token: str) -> Any:

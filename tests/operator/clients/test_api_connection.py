@@ -213,7 +213,7 @@ def test_kopf_accepts_a_ca_without_key_usage_and_renews_the_exec_plugin_token(se
     assert server.plugin_runs == 2
 
 
-def test_concurrent_requests_share_one_renewal_and_keep_their_bodies(server):
+def test_concurrent_requests_share_one_token_renewal_and_are_retried_with_their_original_bodies(server):
     async def create(kube):
         await get(kube)
         server.accepted = "second"

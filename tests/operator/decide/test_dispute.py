@@ -18,7 +18,9 @@ def choose(world: World, value: str) -> None:
 
 
 @pytest.mark.parametrize("has_quorum", [True, False])
-def test_d31_only_an_annotation_that_names_the_dispute_and_a_member_resolves_it(has_quorum: bool) -> None:
+def test_d31_a_data_dispute_is_resolved_only_by_an_annotation_with_the_dispute_id_and_a_member_name(
+    has_quorum: bool,
+) -> None:
     world = settled(3)
     disks = world.running()
     disks[3].diverged = True

@@ -52,7 +52,7 @@ def test_m17_a_hibernated_cluster_causes_no_writes() -> None:
 
 
 @pytest.mark.parametrize("replicas", [1, 3, 5])
-def test_m17_waking_wakes_all_members_first_and_then_scales(replicas: int) -> None:
+def test_m17_a_waking_cluster_starts_all_hibernated_members_before_it_scales(replicas: int) -> None:
     world = hibernated(3)
     world.now += timedelta(days=30)
     late = world.of(CLAIMS)[0]["metadata"]["uid"]
@@ -125,4 +125,4 @@ def test_m17_an_injected_bug_that_scales_before_all_members_wake_is_detected(mon
     """If hibernation is not recorded, members that wake last appear unhealthy and are removed first."""
     monkeypatch.setattr(hibernation, "HIBERNATED_RULES", (hibernation.stop,))
     with pytest.raises(AssertionError):
-        test_m17_waking_wakes_all_members_first_and_then_scales(1)
+        test_m17_a_waking_cluster_starts_all_hibernated_members_before_it_scales(1)

@@ -107,7 +107,7 @@ def test_m2_replacing_the_cluster_identity_after_bootstrap_is_detected(monkeypat
         world.settle()
 
 
-def test_m10_deleting_a_member_on_a_stale_decision_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m10_deleting_a_member_after_its_scale_in_was_reverted_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """The operator decides during a scale-in, is suspended, and acts after the scale-in was reverted."""
     decided: list[Action] = []
     scaled_back = False
@@ -138,7 +138,9 @@ def test_m3_a_second_bootstrap_after_status_loss_is_detected(monkeypatch: pytest
         world.settle()
 
 
-def test_m3_assigning_an_identity_before_recording_it_on_the_claim_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m3_assigning_a_member_identity_before_recording_it_on_the_volume_claim_is_detected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(MemberView, "annotated", property(lambda self: True))
     with pytest.raises(ViolationError, match="before it stood on the claim"):
         World(sample(3)).settle()
@@ -186,7 +188,7 @@ def test_m11_a_restart_that_loses_the_quorum_is_detected(monkeypatch: pytest.Mon
         world.settle()
 
 
-def test_scale_in_violates_no_rule_without_an_injected_bug() -> None:
+def test_scale_in_violates_no_invariant_without_an_injected_bug() -> None:
     assert callable(decide)
     assert reconfiguration.remove in rules.RULES
     world = _scale_in()

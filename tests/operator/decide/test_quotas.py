@@ -30,7 +30,7 @@ def condition(world: World) -> tuple[str, str] | None:
     return found[0] if found else None
 
 
-def test_quotas_follow_the_spec_without_a_restart_and_those_set_by_command_are_kept() -> None:
+def test_prefix_quotas_follow_the_spec_without_a_restart_and_manually_set_quotas_are_kept() -> None:
     world = World({**sample(1), "quotas": [A, B]})
     loop = world.settle()
     assert quotas(world) == {b"/a/": Quota(b"/a/", max_bytes=1 << 20), b"/b/": Quota(b"/b/", max_keys=10)}
@@ -47,7 +47,7 @@ def test_quotas_follow_the_spec_without_a_restart_and_those_set_by_command_are_k
     assert world.writes == []
 
 
-def test_a_declared_quota_that_a_command_changed_or_deleted_is_restored() -> None:
+def test_a_quota_from_the_spec_is_restored_after_a_manual_change_or_deletion() -> None:
     world = World({**sample(1), "quotas": [A, B]})
     world.settle()
     declared = dict(quotas(world))
@@ -57,7 +57,7 @@ def test_a_declared_quota_that_a_command_changed_or_deleted_is_restored() -> Non
     assert quotas(world) == declared
 
 
-def test_removing_the_field_keeps_the_quotas_and_an_empty_list_deletes_them() -> None:
+def test_unsetting_spec_quotas_keeps_the_quotas_and_an_empty_list_deletes_them() -> None:
     world = World({**sample(1), "quotas": [A]})
     loop = world.settle()
     world.apply(sample(1))

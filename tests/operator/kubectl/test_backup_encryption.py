@@ -59,7 +59,7 @@ def test_a_backup_uses_the_schedules_keys_unless_a_flag_overrides_them(
     assert (f"Secret {keys}" in capsys.readouterr().err) == bool(keys)
 
 
-def test_unreadable_schedules_require_an_explicit_choice(
+def test_a_backup_requires_an_explicit_encryption_choice_if_listing_schedules_is_forbidden(
     client: Client, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def forbid(*_: object) -> None:

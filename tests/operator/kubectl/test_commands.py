@@ -176,7 +176,7 @@ def test_logs_stops_without_warnings_on_a_broken_pipe(
     assert not [str(one.message) for one in recwarn]
 
 
-def test_a_report_is_complete_has_mode_0600_and_overwrites_no_file(
+def test_a_bug_report_archive_is_complete_has_mode_0600_and_overwrites_no_file(
     server: Server, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert cli.report(["demo", "bug.tar.gz"]) == 0
@@ -192,7 +192,9 @@ def test_a_report_is_complete_has_mode_0600_and_overwrites_no_file(
     assert cli.report(["demo", "no/such/folder.tar.gz"]) == cli.EXIT_FAILED
 
 
-def test_a_report_keeps_the_newest_lines_of_a_large_log(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_bug_report_keeps_the_newest_lines_of_a_large_pod_log(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(bug_report, "LOG_BYTES", 20)
     assert cli.report(["demo", "bug.tar.gz"]) == 0
     with tarfile.open("bug.tar.gz") as found:
@@ -200,7 +202,7 @@ def test_a_report_keeps_the_newest_lines_of_a_large_log(server: Server, monkeypa
         assert log is not None and log.read() == b"and serves\n"
 
 
-def test_each_command_is_an_entry_point() -> None:
+def test_each_plugin_command_is_registered_as_an_entry_point_in_pyproject_toml() -> None:
     """Reads pyproject.toml, because the installed metadata may be outdated."""
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())
     points = project["project"]["entry-points"]["raftkv.commands"]

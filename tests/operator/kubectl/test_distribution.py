@@ -22,7 +22,7 @@ sys.exit(main())
 """
 
 
-def test_version_dependencies_and_commands_match_the_full_distribution():
+def test_the_plugin_package_matches_the_main_package_in_version_dependencies_and_commands():
     assert PLUGIN["version"] == FULL["version"]
     assert set(PLUGIN["dependencies"]) <= set(FULL["dependencies"])
     points = {name: target for name, target in FULL["entry-points"]["raftkv.commands"].items() if ".kubectl." in target}
@@ -49,7 +49,7 @@ def test_help_version_and_unknown_commands_have_the_expected_output_and_exit_cod
 
 
 @pytest.mark.parametrize(("words", "choice"), [(["st"], "status"), (["top", "--int"], "--interval")])
-def test_commands_and_flags_are_completed(words, choice, monkeypatch, capsys):
+def test_shell_completion_suggests_commands_and_flags(words, choice, monkeypatch, capsys):
     monkeypatch.setattr("sys.argv", ["kubectl_complete-raftkv", *words])
     main.complete()
     assert capsys.readouterr().out.split() == [choice, ":4"]

@@ -137,7 +137,7 @@ def test_a_cluster_without_a_status_suggests_checking_the_operator() -> None:
     assert "0/3 ready" in found and "Check that it is running" in found and "No members" in found
 
 
-def test_several_clusters_have_a_line_each() -> None:
+def test_the_status_overview_prints_one_line_per_cluster() -> None:
     clusters = [build_document(recorded()["cluster"]), build_document(settled(3).cluster)]
     lines = status_text.overview(clusters, Screen(90)).splitlines()
     assert lines[0].split() == ["NAMESPACE", "NAME", "READY", "QUORUM", "PHASE", "LEADER", "VERSION", "MESSAGE"]
@@ -213,7 +213,9 @@ def test_hibernate_and_wake_validate_the_state_and_describe_their_effect() -> No
 
 
 @pytest.mark.parametrize("released_operator", [False, True])
-def test_restart_approves_a_blocked_restart_with_the_expected_annotation(released_operator: bool) -> None:
+def test_the_restart_command_sets_the_annotation_that_approves_a_blocked_member_restart(
+    released_operator: bool,
+) -> None:
     world = blocked().fork()
     if released_operator:
         del world.status["remedy"]
@@ -300,7 +302,7 @@ def test_a_member_can_be_selected_by_number_name_or_pod_name() -> None:
             pod_of(names, wrong)
 
 
-def test_a_report_redacts_env_values_sidecar_args_and_foreign_annotations() -> None:
+def test_a_bug_report_redacts_env_values_sidecar_args_and_third_party_annotations() -> None:
     pod = deepcopy(settled(3).of(PODS)[0])
     pod["metadata"]["annotations"] = {"vault/token": "SECRET", f"{constants.GROUP}/pod-hash": "kept"}
     pod["spec"]["containers"][0]["env"] = [{"name": "PASSWORD", "value": "SECRET"}]

@@ -78,12 +78,12 @@ def test_an_expired_operator_lease_marks_the_status_stale_even_if_pods_are_ready
     assert _status(capsys, "demo").startswith("demo in shop: Stale, 3/3 ready, quorum Unknown")
 
 
-def test_a_lease_that_is_renewed_is_trusted_whatever_the_local_clock_says(api, capsys):
+def test_clock_skew_does_not_mark_the_status_stale_while_the_operator_renews_its_lease(api, capsys):
     api.lease_age = count(600, -2).__next__
     assert "stale" not in _status(capsys, "demo")
 
 
-def test_an_operator_of_other_namespaces_is_ignored(api, capsys):
+def test_the_expired_lease_of_an_operator_that_watches_only_other_namespaces_is_ignored(api, capsys):
     api.lease_age = lambda: 120
     container = api.deployment["spec"]["template"]["spec"]["containers"][0]
     container["args"] += ["--namespace=other"]
@@ -92,7 +92,7 @@ def test_an_operator_of_other_namespaces_is_ignored(api, capsys):
     assert "stale" in _status(capsys, "demo")
 
 
-def test_the_pods_are_checked_without_permission_to_read_the_lease(api, capsys):
+def test_a_failed_pod_marks_the_status_stale_even_if_reading_the_operator_lease_is_forbidden(api, capsys):
     api.forbidden = "/leases"
     _fail_pods(api, 0)
     shown = _status(capsys, "demo")

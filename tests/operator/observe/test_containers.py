@@ -23,7 +23,7 @@ def _member(world, number):
     return next(one for one in world.status["members"] if one["number"] == number)
 
 
-def test_a_member_behind_a_sidecar_is_judged_by_its_own_container():
+def test_member_state_is_read_from_the_member_container_even_if_a_sidecar_is_listed_first():
     world = World(sample())
     world.sidecar = True
     world.settle()
@@ -92,6 +92,6 @@ def test_the_previous_container_termination_is_used_only_in_a_crash_loop(status,
         (0, "Completed", ""),
     ],
 )
-def test_the_log_is_quoted_only_if_the_process_exited_by_itself(code, reason, expected):
+def test_the_exit_message_quotes_the_container_log_only_if_the_process_was_not_killed(code, reason, expected):
     terminated = {"exitCode": code, "reason": reason, "message": "first line\nlast line\n"}
     assert exit_message({}, "node", terminated) == expected

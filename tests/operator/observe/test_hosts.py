@@ -49,7 +49,7 @@ def test_a_server_error_keeps_the_cached_node_state_and_a_403_clears_it(monkeypa
     assert observe_hosts(world, hosts) == {}
 
 
-def test_the_hosts_of_running_members_are_not_read() -> None:
+def test_the_operator_does_not_read_the_node_objects_of_running_members() -> None:
     world = settled(3)
     hosts = Hosts(world.kube, lambda: world.now)
     assert observe_hosts(world, hosts) == {}

@@ -6,7 +6,7 @@ from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.world import settled
 
 
-def test_the_first_pass_after_all_pods_were_deleted_sends_every_member_the_new_addresses(monkeypatch):
+def test_the_first_reconcile_after_all_pods_are_recreated_sends_every_member_the_new_peer_addresses(monkeypatch):
     world = settled(3)
     loop = world.settle()
     old = {pod["status"]["podIP"] for pod in world.of(PODS)}

@@ -8,7 +8,7 @@ from raftkv_operator.observe.interfaces import SERVICES
 from tests.support.operator.world import sample, settled
 
 
-def test_traffic_fields_follow_the_spec_and_manual_ones_are_kept() -> None:
+def test_service_traffic_settings_follow_the_spec_and_manually_set_fields_are_kept() -> None:
     world = settled(1)
 
     def service(**fields: object) -> Object:

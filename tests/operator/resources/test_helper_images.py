@@ -30,7 +30,7 @@ def _member(image, state="ready", secrets=()):
         ([("r:0.9.0", "pulling")], "r:0.10.0"),
     ],
 )
-def test_the_oldest_running_image_is_chosen(members, expected):
+def test_helper_pods_use_the_oldest_image_that_a_member_runs(members, expected):
     spec = ClusterSpec(version="0.10.0", image_repository="r")
     assert images.runs_as(spec, [_member(*one) for one in members])["image"] == expected
 
@@ -41,6 +41,6 @@ def test_helper_pods_that_use_the_old_image_also_get_its_pull_secrets():
     assert user["imagePullSecrets"] == [{"name": "new"}, {"name": "old"}]
 
 
-def test_a_pre_release_has_the_flags_of_its_release():
+def test_a_pre_release_image_is_assumed_to_support_the_flags_of_its_final_release():
     assert images.supports({"image": "r:0.3.0-rc.1"}, "0.3.0")
     assert not images.supports({"image": "r:0.2.9"}, "0.3.0")

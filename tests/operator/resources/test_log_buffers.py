@@ -40,7 +40,7 @@ def _view(body: Object) -> StatefulSetView:
         ),
     ],
 )
-def test_a_member_gets_the_flags_of_its_medium(log_buffer: Object, flags: list[str]) -> None:
+def test_a_member_gets_the_command_line_flags_for_its_log_buffer_medium(log_buffer: Object, flags: list[str]) -> None:
     arguments = member.arguments(_spec(log_buffer), OWNER.names, 1)
     assert arguments[arguments.index("--adr-drain-size=8Mi") + 1 :] == flags
 
@@ -68,7 +68,7 @@ def test_a_claim_follows_its_template_and_the_pod_mounts_it() -> None:
     assert buffer_volume(pod)["persistentVolumeClaim"] == {"claimName": claim["metadata"]["name"]}
 
 
-def test_the_same_request_in_another_notation_keeps_the_claim() -> None:
+def test_the_same_log_buffer_claim_size_in_another_unit_requires_no_restart() -> None:
     first, second = (_spec(on_claim(resources={"requests": {"storage": size}})) for size in ("1Gi", 1 << 30))
     assert not member.template(second).outdates(member.template(first))
 
@@ -92,7 +92,7 @@ def test_a_request_size_limit_too_large_for_an_in_memory_log_buffer_is_rejected(
     assert "three eighths of the log buffer (8Mi)" in spec.options.validation_error
 
 
-def test_a_default_claim_fits_xfs_and_keeps_its_released_name_and_annotations() -> None:
+def test_the_default_log_buffer_claim_is_large_enough_for_xfs_and_has_the_metadata_of_earlier_releases() -> None:
     def claim(claim_spec: Object) -> Object:
         spec = _spec({**LOCAL_DISK, "source": {"volumeClaimTemplate": {"spec": claim_spec}}})
         assert spec.buffer_claim_template is not None

@@ -11,7 +11,7 @@ from tests.support.operator.log_buffers import edit, pod_uids
 from tests.support.operator.world import settled
 
 
-def test_helper_pods_get_a_proxy_but_keep_the_operators_variables():
+def test_helper_pod_env_can_add_a_proxy_variable_but_cannot_override_operator_set_variables():
     world, proxy = BackupWorld(), {"name": "HTTPS_PROXY", "value": "http://proxy.example:3128"}
     world.objects["raftkvclusters", "demo"]["spec"]["helperPods"] = {"env": [proxy, {"name": "TMPDIR", "value": "/"}]}
     world.backup()
@@ -27,7 +27,7 @@ def test_a_soft_spread_constraint_replaces_the_default(mode, keys):
 
 
 @pytest.mark.parametrize(("written", "released"), [("7d", "168h"), ("1d12h", "24h12h"), (1000, "1000"), (0, "0")])
-def test_members_get_the_retention_in_a_notation_that_every_release_reads(written, released):
+def test_auto_compaction_retention_is_passed_to_members_in_a_format_that_every_release_parses(written, released):
     specs = ({"replicas": 3, "options": {"autoCompaction": {"retention": value}}} for value in (written, released))
     first, second = map(template, map(ClusterSpec.parse, specs))
     assert first == second
@@ -70,7 +70,7 @@ def test_existing_and_new_claims_get_labels_and_annotations():
 
 
 @pytest.mark.parametrize("local_disks", [True, False])
-def test_local_volumes_on_karpenters_nodes_are_reported_until_the_pods_are_annotated(local_disks):
+def test_the_status_warns_of_local_volumes_on_karpenter_nodes_until_pods_are_annotated_do_not_disrupt(local_disks):
     world = settled(3, local_disks)
     for node in world.of(NODES):
         node["metadata"]["labels"]["karpenter.sh/nodepool"] = "default"

@@ -20,7 +20,7 @@ def parsed(**fields):
     return ClusterSpec.parse({"replicas": 3, **fields})
 
 
-def test_members_and_their_restore_get_the_service_account_environment_and_resources():
+def test_service_account_env_and_resources_reach_the_member_pod_and_its_restore_init_container():
     resources = HELPER_PODS["resources"]
     spec = parsed(pod={"serviceAccountName": "store", "env": ENV}, resources=resources)
     restore = Preparation(title="a backup", remedy="", arguments=("snapshot", "restore"))
@@ -33,7 +33,7 @@ def test_members_and_their_restore_get_the_service_account_environment_and_resou
 
 
 @pytest.mark.parametrize("name", ["RAFTKV_DATA_DIR", "ETCD_FORCE_NEW_CLUSTER", "POD_IP", "POD_NAME", "NODE_NAME"])
-def test_variables_that_would_set_flags_are_rejected(name):
+def test_environment_variables_that_would_set_member_flags_are_rejected(name):
     from_secret = {"valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}
     for value in ({"value": "x"}, from_secret):
         assert crd_messages.MESSAGE_RESERVED_ENV in broken_item_rules({"name": name, **value})
@@ -68,7 +68,7 @@ def test_every_node_affinity_term_keeps_the_operators_host_restriction(host, ope
     "edit",
     [{"pod": {"serviceAccountName": "store"}}, {"pod": {"env": ENV}}, {"scheduling": {"nodeAffinity": AFFINITY}}],
 )
-def test_pod_settings_require_a_restart_but_are_ignored_by_the_previous_operator(edit):
+def test_newer_pod_settings_require_a_restart_but_are_ignored_by_operator_0_2_0(edit):
     before, after = member.template(parsed()), member.template(parsed(**edit))
     assert after.outdates(before) and before.outdates(after)
     # Release 0.2.0 ignores these fields and compares the settings that it knows.
@@ -76,7 +76,7 @@ def test_pod_settings_require_a_restart_but_are_ignored_by_the_previous_operator
     assert "pod" not in after.settings and before.settings.items() < after.settings.items()
 
 
-def test_helper_settings_restart_no_member():
+def test_changing_spec_helper_pods_restarts_no_member():
     world = settled(3)
     pods = [pod["metadata"]["uid"] for pod in world.of(PODS)]
     world.apply({**sample(), "helperPods": HELPER_PODS})
@@ -100,14 +100,14 @@ def backups():
     return world
 
 
-def test_the_archive_gets_the_helper_settings(backups):
+def test_spec_helper_pods_applies_to_the_log_archiver_deployment(backups):
     backups.schedule(archive={})
     backups.run(10)
     (archive,) = backups.of(DEPLOYMENTS).values()
     check_customized(archive["spec"]["template"])
 
 
-def test_backup_and_delete_pods_get_helper_settings_even_after_cluster_deletion(backups):
+def test_spec_helper_pods_applies_to_backup_pods_and_to_backup_deletion_pods_after_the_cluster_is_deleted(backups):
     ran = {}
 
     def succeed(pod):

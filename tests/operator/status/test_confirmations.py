@@ -13,7 +13,7 @@ def confirmed(world):
     return {entry["type"] for entry in world.status["conditions"] if entry["status"] == "True"} & AWAITED
 
 
-def test_conditions_become_true_only_after_they_are_observed():
+def test_auth_spec_and_data_conditions_become_true_only_after_the_healthy_state_is_observed():
     world = World({**sample(1), "auth": {}})
     loop = world.operator()
     for _ in range(60):
@@ -26,7 +26,7 @@ def test_conditions_become_true_only_after_they_are_observed():
     assert confirmed(world) == {"DataIntact", "DataConsistent"}
 
 
-def test_a_stopped_member_changes_no_condition_unless_it_reports_damage():
+def test_the_data_intact_condition_stays_true_for_a_stopped_member_unless_it_reports_corruption():
     world = settled(3)
     run(world, 6)
     world.refusals[claim_uid(world, 2)] = (137, "killed")

@@ -40,7 +40,7 @@ def has_notice(world):
         ({"consensus": {"moveLeader": {"memberID": WRONG_ID, "term": 999}}}, "applies only to term 999"),
     ],
 )
-def test_an_ignored_request_is_reported_once_until_it_is_removed(change, text):
+def test_a_spec_field_without_effect_causes_one_warning_and_stays_in_the_status_until_it_is_removed(change, text):
     world = settled(3)
     world.apply({**sample(3), **change})
     world.settle()
@@ -62,7 +62,7 @@ def test_a_mistyped_cluster_id_is_reported_while_the_quorum_is_lost():
     assert f"but this cluster is {world.status['clusterID']}" in world.status["message"]
 
 
-def test_a_completed_recovery_is_reported_as_stale_and_warns_only_when_it_is_edited():
+def test_a_leftover_spec_recovery_is_reported_in_the_status_and_causes_a_warning_only_if_edited():
     world = settled(1)
     world.backups.places.add("s3://backups/monday.db")
     old = world.status["clusterID"]
@@ -83,14 +83,14 @@ def test_a_completed_recovery_is_reported_as_stale_and_warns_only_when_it_is_edi
     assert f"set clusterID to {world.status['clusterID']}" in warnings(world)[0]
 
 
-def test_a_recovery_of_a_hibernating_cluster_is_reported():
+def test_spec_recovery_is_reported_as_ignored_while_the_cluster_is_hibernated():
     world = settled(1)
     world.apply({**sample(0), "recovery": {"clusterID": world.status["clusterID"], "member": "demo-1"}})
     world.settle()
     assert "spec.recovery is ignored: the cluster is hibernated" in world.status["message"]
 
 
-def test_requests_that_were_carried_out_are_not_reported():
+def test_completed_bootstrap_and_member_replacement_requests_are_not_reported_as_ignored():
     spec = {**sample(3), "bootstrap": {"identity": "New"}}
     world = World(spec)
     world.settle()

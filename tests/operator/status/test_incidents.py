@@ -38,7 +38,9 @@ def _reason(world: IncidentWorld, condition: str) -> str:
 
 @pytest.mark.parametrize("replicas", [1, 3])
 @pytest.mark.parametrize(("version", "step"), [("0.4.0", "Salvage"), ("0.5.0", "OverwriteKeys")])
-def test_members_that_could_not_start_again_keep_their_pods(replicas: int, version: str, step: str) -> None:
+def test_pods_of_damaged_members_that_would_fail_to_restart_are_neither_evicted_nor_deleted(
+    replicas: int, version: str, step: str
+) -> None:
     world = running(replicas, version)
     user, pods = AdvisedUser(world), _pods(world)
     world.damage_record()
@@ -81,7 +83,7 @@ def test_the_status_keeps_reporting_deleted_files_and_data_mismatches_while_memb
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
-def test_a_loading_member_that_holds_deleted_files_keeps_its_pod(
+def test_the_pod_of_a_starting_member_that_holds_deleted_files_open_is_neither_evicted_nor_deleted(
     replicas: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world, read = running(replicas), PodView.read
@@ -135,7 +137,7 @@ def test_following_the_suggested_remedies_makes_the_cluster_ready(
     assert AdvisedUser(world).reach_ready() == steps.split()
 
 
-def test_a_denied_expansion_is_not_repeated_for_a_member_that_is_marked_for_replacement() -> None:
+def test_a_denied_volume_expansion_is_not_retried_for_a_member_that_is_marked_for_replacement() -> None:
     world = running(expandable=False)
     user = AdvisedUser(world)
     world.refusals[claim_uid(world, 2)] = (constants.EXIT_PROVEN_LOST, "lost")
@@ -199,7 +201,7 @@ def test_deleted_claims_are_reported_and_the_remedies_retain_their_volumes(repli
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
-def test_retained_volumes_are_brought_back_before_a_recovery_is_offered(replicas: int) -> None:
+def test_the_status_suggests_recreating_claims_for_retained_volumes_instead_of_a_quorum_recovery(replicas: int) -> None:
     user = AdvisedUser(running(replicas))
     user.commit("delete_claims", 1, 2)
     user.watch(3)
@@ -209,7 +211,7 @@ def test_retained_volumes_are_brought_back_before_a_recovery_is_offered(replicas
     assert user.reach_ready() == ["CreateClaims"]
 
 
-def test_an_adopted_cluster_whose_members_cannot_start_can_be_salvaged() -> None:
+def test_the_status_suggests_adopting_and_then_salvaging_a_damaged_volume_after_namespace_deletion() -> None:
     user = AdvisedUser(running(1))
     user.commit("damage_record")
     user.commit("delete_namespace")
@@ -229,7 +231,7 @@ def test_an_edited_stateful_set_is_reported_before_and_after_the_restart() -> No
 
 
 @pytest.mark.parametrize("by_webhook", [False, True])
-def test_a_removed_field_is_reported_unless_a_webhook_removed_it(by_webhook: bool) -> None:
+def test_a_field_removed_from_a_stateful_set_is_reported_unless_a_webhook_removed_it(by_webhook: bool) -> None:
     world = running()
     user, workload = AdvisedUser(world), world.get(STATEFUL_SETS, f"{NAME}-2")
     del workload["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]
@@ -252,7 +254,7 @@ def test_a_mutating_webhook_and_a_restore_tool_are_not_mistaken_for_edits() -> N
     assert AdvisedUser(world).watch(2) and not world.writes
 
 
-def test_a_quota_that_the_volumes_cannot_hold_causes_one_warning() -> None:
+def test_a_backend_quota_too_large_for_the_volumes_causes_one_warning() -> None:
     world = running(1)
     user = AdvisedUser(world)
     user.patch({"options": {"quotaBackendBytes": "8Gi"}})

@@ -200,7 +200,7 @@ def test_a_member_replacement_timeout_below_the_minimum_is_reported(patience: st
     assert world.condition("Ready")["status"] == "True"
 
 
-def test_a_single_member_is_reported_in_the_singular() -> None:
+def test_the_status_message_of_a_single_member_cluster_uses_singular_wording() -> None:
     assert settled(1).status["message"] == "The only member is ready"
 
 

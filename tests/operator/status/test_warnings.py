@@ -90,7 +90,7 @@ def test_a_member_with_a_large_quota_has_time_to_load_its_database():
     assert _warnings(world) == ["MembersNotReady", "QuorumCritical"]
 
 
-def test_a_host_that_fails_during_a_restart_warns_at_once():
+def test_a_host_failure_during_a_rolling_restart_causes_an_immediate_warning():
     world = settled(3)
     world.now += GRACE
     _until_a_member_restarts(world)
@@ -146,7 +146,7 @@ def test_an_alarm_is_reported_until_it_is_disarmed(alarm, reason, remedy):
         (("ADR_RING_FULL",), "LogBufferFull", "Reduce the write rate", "False"),
     ],
 )
-def test_a_log_alarm_is_reported_while_it_lasts(alarms, reason, remedy, stalled):
+def test_an_alarm_for_a_full_log_buffer_or_volume_is_reported_until_it_clears(alarms, reason, remedy, stalled):
     world = settled(3)
     world.alarms = {(alarm, _member_ids(world)[1]) for alarm in alarms}
     _run(world)
@@ -172,7 +172,7 @@ def test_a_member_can_be_replaced_while_a_corrupt_alarm_keeps_all_pods_unready()
 
 
 @pytest.mark.parametrize("fence", FENCES)
-def test_a_write_fence_is_not_reported_as_an_alarm(fence):
+def test_a_corrupt_alarm_raised_deliberately_to_block_writes_keeps_the_cluster_ready(fence):
     world = settled(3)
     world.alarms = {("CORRUPT", fence)}
     _run(world)
@@ -190,7 +190,7 @@ def test_an_alarm_that_names_no_member_is_reported_with_the_command_that_clears_
     assert "etcdctl alarm disarm" in world.status["message"]
 
 
-def test_alarms_are_read_from_a_describe_response():
+def test_alarm_types_and_member_ids_are_parsed_from_the_describe_rpc_response():
     answer = admin_pb2.DescribeResponse(
         identity=admin_pb2.Identity(member_id=7),
         alarms=[
@@ -217,7 +217,7 @@ def test_a_permission_error_in_the_log_buffer_names_the_host_and_its_directory()
     )
 
 
-def test_the_recovery_command_is_only_the_last_resort_while_members_may_return():
+def test_the_status_suggests_starting_members_instead_of_a_quorum_recovery_while_their_hosts_may_return():
     world = settled(3)
     world.dead_hosts |= {world.host_of("demo-2"), world.host_of("demo-3")}
     _run(world, 70)

@@ -30,7 +30,7 @@ def test_a_new_pod_prefers_an_empty_zone_but_does_not_require_one(zones: str, ho
     assert world.best_host(pod) == host
 
 
-def test_a_constraint_on_zones_replaces_the_default() -> None:
+def test_a_custom_zone_spread_constraint_replaces_the_default_constraint() -> None:
     strict = {"maxSkew": 1, "topologyKey": LABEL_ZONE, "whenUnsatisfiable": "DoNotSchedule"}
     (constraint,) = PodSettings(spread=(strict,)).to_spec({})["topologySpreadConstraints"]
     assert constraint["whenUnsatisfiable"] == "DoNotSchedule"

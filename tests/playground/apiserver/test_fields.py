@@ -117,7 +117,7 @@ def test_each_element_of_a_set_has_its_own_field_manager() -> None:
     assert live["tags"] == ["b"]
 
 
-def test_excess_update_managers_are_merged_into_one_entry() -> None:
+def test_field_managers_of_updates_beyond_the_limit_are_merged_into_one_entry() -> None:
     managers: Managers = {}
     item: dict[str, Any] = {"metadata": {}, "spec": {}}
     for n in range(15):
@@ -148,7 +148,7 @@ def test_field_paths_round_trip_through_fields_v1(item: dict[str, Any]) -> None:
 
 
 @given(_objects, _objects)
-def test_difference_is_empty_only_for_equal_objects(old: dict[str, Any], new: dict[str, Any]) -> None:
+def test_the_field_diff_is_empty_only_for_equal_objects(old: dict[str, Any], new: dict[str, Any]) -> None:
     difference = fields.compare(old, new, ANY)
     assert (old == new and not _type_change(old, new)) == (
         not (difference.added or difference.removed or difference.modified)

@@ -197,7 +197,7 @@ def test_service_cluster_ip_is_allocated_and_immutable(run: Run) -> None:
     run(scenario, service_network="127.78.0.0/16")
 
 
-def test_evictions_respect_the_budget(run: Run) -> None:
+def test_evictions_respect_the_pod_disruption_budget(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         budget = {
             "metadata": {"name": "d"},
@@ -291,7 +291,7 @@ def test_patch_of_managed_fields_transfers_ownership(run: Run) -> None:
     run(scenario)
 
 
-def test_other_built_in_kinds_are_validated_and_defaulted(run: Run) -> None:
+def test_built_in_kinds_such_as_config_maps_secrets_and_pvcs_are_validated_and_defaulted(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         frozen = {"metadata": {"name": "f"}, "immutable": True, "data": {"k": "v"}}
         await c.admin.create(CONFIG_MAPS, frozen, "default")

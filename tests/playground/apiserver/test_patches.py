@@ -160,7 +160,7 @@ def test_values_of_a_wrong_type_are_refused(spec: dict[str, Any], text: str) -> 
     assert text in str(refused.value)
 
 
-def test_pruning_follows_the_schema() -> None:
+def test_unknown_fields_are_pruned_unless_the_schema_preserves_them() -> None:
     shape = from_openapi(
         {
             "type": "object",

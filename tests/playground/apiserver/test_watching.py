@@ -74,7 +74,7 @@ def test_paginated_list_is_read_at_one_resource_version(run: Run) -> None:
     run(scenario)
 
 
-def test_initial_events_end_with_a_marked_bookmark(run: Run) -> None:
+def test_initial_watch_events_are_followed_by_a_bookmark_annotated_initial_events_end(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         await c.admin.create(CONFIG_MAPS, _map("m"), "default")
         query = {

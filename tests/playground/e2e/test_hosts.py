@@ -34,7 +34,9 @@ def _condition(play: Playground, kind: str, name: str, condition: str) -> dict[s
     return next(dict(one) for one in found if one["type"] == condition)
 
 
-def test_powered_off_node_becomes_unreachable_and_its_pod_returns_with_it(playground: Playground) -> None:
+def test_powered_off_node_becomes_unreachable_and_its_local_volume_pod_runs_again_after_power_on(
+    playground: Playground,
+) -> None:
     play = playground
     statefulset = app_stateful_set("homely", 1)
     statefulset["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"] = "local"

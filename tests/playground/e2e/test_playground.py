@@ -249,7 +249,7 @@ def test_killed_kubelet_is_restarted_with_its_pods(playground: Playground) -> No
     play.kubectl("delete", "pod", "survivor", "--timeout=60s")
 
 
-def test_nothing_is_left_when_the_supervisor_is_killed(fresh: Playground) -> None:
+def test_no_process_or_file_remains_after_the_main_playground_process_is_killed(fresh: Playground) -> None:
     play = fresh
     play.apply(a_pod("p", app_container("--child")))
     play.kubectl("wait", "pod/p", "--for=condition=Ready", "--timeout=60s")

@@ -141,7 +141,7 @@ def test_http_and_tcp_probes_report_success_and_failure(loopback: str) -> None:
     run(scenario())
 
 
-def test_exec_probes_run_listed_programs_only() -> None:
+def test_exec_probes_run_only_allowlisted_binaries() -> None:
     async def probe(*command: str, limit: float = 30.0) -> tuple[bool, str]:
         return await check({"exec": {"command": list(command)}}, target(1), limit)
 
@@ -176,7 +176,7 @@ def test_a_grpc_probe_passes_only_while_the_service_is_serving(loopback: str) ->
     run(scenario())
 
 
-def test_logs_are_followed_to_the_end(tmp_path: Path) -> None:
+def test_following_a_container_log_streams_appended_output_until_the_log_is_closed(tmp_path: Path) -> None:
     async def scenario() -> None:
         log = LogFile(tmp_path / "0.log")
         log.path.write_bytes(b"one\ntwo\n")
@@ -216,7 +216,9 @@ def test_log_manager_keeps_the_current_and_the_previous_log(tmp_path: Path) -> N
     assert found is not None and found.path == current.path
 
 
-def test_a_long_log_loses_its_older_half(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_container_log_above_the_size_limit_keeps_only_its_newest_lines(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("raftkv_playground.kubelet.logs.LOG_LIMIT_BYTES", 100)
     log = LogFile(tmp_path / "0.log")
     log.path.write_text("".join(f"line {i:3}\n" for i in range(30)))

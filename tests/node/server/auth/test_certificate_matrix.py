@@ -46,7 +46,7 @@ def test_each_client_certificate_is_accepted_or_refused_with_cause_and_remedy(ma
     assert not wrong, "\n".join(map(str, wrong.items()))
 
 
-def test_the_expected_certificate_verdicts_match_a_real_etcd(matrix, tmp_path):
+def test_real_etcd_accepts_and_rejects_client_certificates_as_the_test_matrix_expects(matrix, tmp_path):
     port, plain_port, peer_port = free_ports(3)
     etcd = EtcdProcess("etcd", tmp_path, plain_port, peer_port)
     etcd.arguments = [

@@ -198,7 +198,7 @@ def test_logging_of_failed_handshakes_is_rate_limited() -> None:
     )
 
 
-def test_client_failures_do_not_suppress_peer_failures() -> None:
+def test_log_rate_limit_for_client_connection_failures_does_not_hide_peer_connection_failures() -> None:
     engine, log = FailingEngine(), io.StringIO()
     engine.failures = [(side, f"10.0.{n}.1:1", "EOF", 1) for side in ("client", "request") for n in range(64)]
     engine.failures += [("peer", "10.1.0.1:1", "EOF", 1), ("link", "10.1.0.1:1", "EOF", 1)]

@@ -77,7 +77,9 @@ def test_role_grants_and_user_deletions_apply_on_every_member_immediately(three:
             assert refusal(user.kv.Range, range_of(b"a/")) == INVALID_TOKEN
 
 
-def test_snapshot_permission_is_checked_at_the_request_not_when_the_stream_opens(three: Cluster, root: Client) -> None:
+def test_snapshot_permission_is_checked_when_the_request_arrives_not_when_the_stream_opens(
+    three: Cluster, root: Client
+) -> None:
     """A client may open the stream long before it sends the request."""
     add_user(root, "saver")
     root.auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="saver", role="root"))

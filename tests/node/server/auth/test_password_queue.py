@@ -82,7 +82,7 @@ def test_a_login_flood_from_one_host_delays_another_host_by_one_password_check()
     assert logins.checked.index("ann@b") == 2, "after the running check and one more"
 
 
-def test_a_full_queue_rejects_the_newest_call_of_the_longest_queue() -> None:
+def test_a_full_queue_rejects_the_newest_login_of_the_client_with_the_most_waiting_logins() -> None:
     logins = Logins(max_waiting_calls=4)
     flood = [logins.log_in("a", "eve") for _ in range(6)]
     logins.log_in("a", "ann")
@@ -93,7 +93,7 @@ def test_a_full_queue_rejects_the_newest_call_of_the_longest_queue() -> None:
     assert sorted(logins.checked) == ["ann@a", "eve@a", "eve@a", "eve@a", "eve@b"]
 
 
-def test_a_cancelled_login_is_not_checked() -> None:
+def test_the_password_of_a_cancelled_login_is_not_checked() -> None:
     logins = Logins()
     calls = [logins.log_in(host, "ann") for host in "abcd"]
     logins.queue.cancel({calls[1], calls[3], 999})

@@ -183,7 +183,7 @@ def test_the_token_cache_is_bounded_and_respects_expiry(tmp_path: Path, monkeypa
         user_of(accounts, proof)
 
 
-def test_key_access_rejects_a_token_with_an_old_auth_revision(tmp_path: Path) -> None:
+def test_kv_requests_reject_a_token_with_an_old_auth_revision(tmp_path: Path) -> None:
     tokens = SignedTokens(with_files(tmp_path, "HS256"))
     accounts = AuthState()
     accounts.revision = 5
@@ -273,7 +273,7 @@ def test_a_signed_token_is_valid_on_every_member_and_after_a_restart(three: Clus
     Client(member, ann.token).kv.Put(put(b"a/again"))
 
 
-def test_an_auth_change_invalidates_older_tokens_only_for_key_access(three: Cluster, root: Client) -> None:
+def test_an_auth_change_invalidates_older_tokens_only_for_kv_and_watch_requests(three: Cluster, root: Client) -> None:
     ann = root.log_in("ann")
     root = root.log_in("root")
     lease = ann.lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600)).ID

@@ -233,7 +233,7 @@ def test_an_alarm_activated_by_a_client_is_not_cleared_automatically(turns: Alar
     assert turns.proposed == []
 
 
-def test_a_disarmed_alarm_is_not_raised_again_while_small_writes_fit(turns: AlarmHarness) -> None:
+def test_a_disarmed_nospace_alarm_is_not_raised_again_while_small_writes_fit_the_quota(turns: AlarmHarness) -> None:
     """One write exceeded the remaining quota, but smaller writes still fit."""
     turns.store.quota_bytes, turns.store.db_size_in_use_bytes = 1 << 20, 0
     turns.store.exceeds_quota = lambda size_bytes: size_bytes > 500

@@ -39,7 +39,7 @@ def compactions(
 
 
 @pytest.mark.parametrize("retention", ["1", "1h", "60m"])
-def test_the_history_of_the_last_hour_is_kept(retention: str) -> None:
+def test_periodic_mode_keeps_the_revisions_of_the_retention_period(retention: str) -> None:
     found = compactions(new_compactor("periodic", retention), 300)
     assert 3 <= len(found) <= 5, "one compaction per hour after the first hour"
     assert all(55 <= minute - at <= 67 for minute, at in found)

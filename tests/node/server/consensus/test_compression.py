@@ -52,7 +52,7 @@ REQUESTS = [
 
 
 @given(st.lists(st.sampled_from(REQUESTS), max_size=6))
-def test_every_reader_of_an_entry_sees_the_original_requests(requests: list[tuple[int, bytes]]) -> None:
+def test_a_compressed_entry_decodes_to_its_original_requests_and_metadata(requests: list[tuple[int, bytes]]) -> None:
     data, original = encode(*requests), uncompressed(*requests)
     batch = commands.decode_batch(data)
     assert list(zip(batch.kinds, batch.payloads, strict=True)) == requests
@@ -64,7 +64,7 @@ def test_every_reader_of_an_entry_sees_the_original_requests(requests: list[tupl
 
 
 @pytest.mark.parametrize("request_", [put(TEXT), compare_and_put(TEXT)], ids=["put", "compare-and-put"])
-def test_a_large_write_of_text_shrinks(request_: tuple[int, bytes]) -> None:
+def test_a_write_with_a_large_text_value_is_compressed(request_: tuple[int, bytes]) -> None:
     assert len(encode(request_)) < len(TEXT) // 10
 
 
@@ -94,7 +94,7 @@ def test_encrypted_values_suspend_compression_for_a_limited_number_of_requests()
     assert set(versions[skipped:]) == {commands.COMPRESSED_VERSION}
 
 
-def test_single_encrypted_values_do_not_suspend_compression() -> None:
+def test_encrypted_values_alternating_with_text_do_not_suspend_compression() -> None:
     assert len(encode(*[put(NOISE), put(TEXT)] * 10)) < 11 * len(NOISE)
 
 

@@ -86,7 +86,7 @@ def test_a_burst_of_ignore_value_puts_stops_at_the_quota(lone, method, payload, 
     assert (commands.level_of(b"".join(logged_kinds(lone, before))) == 3) == (level == 3)
 
 
-def test_a_burst_of_value_copying_transactions_is_split_across_log_entries(lone):
+def test_a_burst_of_transactions_with_ignore_value_puts_is_split_across_log_entries(lone):
     write(lone, KEYS[:3])
     before = lone.member.log.last_index
     assert results(lone, send(lone, Method.TXN, [copy_of(KEYS[:3])] * 10)) == [OK] * 10
@@ -100,7 +100,9 @@ def test_a_transaction_beyond_the_memory_limit_is_rejected(lone):
 
 
 @pytest.mark.parametrize(("room", "applied", "error"), [(5.5, 5, NO_SPACE), (1000, 20, TOO_MANY_REQUESTS)])
-def test_the_copy_limit_is_enforced_on_apply_if_a_value_grew_after_the_proposal(lone, room, applied, error):
+def test_size_limits_on_ignore_value_puts_are_enforced_on_apply_if_the_value_grew_after_the_proposal(
+    lone, room, applied, error
+):
     leave_room(lone, room)
     puts = admit_puts(list(range(1, 32)), [put_of(KEYS[0]), *[COPY] * 30], 1 << 20)
     lone.member.writes.expect_copies(lone.now)
@@ -118,7 +120,7 @@ def test_a_caller_without_permission_learns_nothing_about_the_size_of_values(lon
 
 
 @pytest.mark.parametrize("prepare", [bytes, lambda payload: checked(payload, 128)], ids=["inline", "worker"])
-def test_only_the_larger_branch_of_a_transaction_counts_toward_the_copy_limit(lone, prepare):
+def test_only_ignore_value_puts_in_the_larger_transaction_branch_count_toward_the_memory_limit(lone, prepare):
     write(lone, KEYS)
     puts = [RequestOp(request_put=PutRequest(key=key, ignore_value=True)) for key in KEYS]
     either = TxnRequest(success=puts[:11], failure=puts[11:])

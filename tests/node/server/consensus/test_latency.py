@@ -55,7 +55,7 @@ def test_write_stage_durations_add_up_to_the_commit_latency(
 
 
 @pytest.mark.parametrize(("as_leader", "expected"), [(True, [7, 11, 9]), (False, [0, 0, 0])])
-def test_only_the_leader_times_the_entries_of_other_members(as_leader: bool, expected: list[float]) -> None:
+def test_only_the_leader_records_the_latency_of_forwarded_writes(as_leader: bool, expected: list[float]) -> None:
     metrics = Metrics()
     appended(metrics, as_leader, 110.0, 121.0).record_forwarded(COMMITTED)
     assert (totals(metrics.forwarded_stages), metrics.forwarded_commit.total) == (expected, sum(expected))
@@ -68,7 +68,7 @@ def test_append_latency_includes_a_flush_that_finishes_after_the_entry_is_applie
     assert metrics.append.total == APPLIED - BEGAN
 
 
-def test_caller_identity_records_are_not_counted_as_writes() -> None:
+def test_write_metrics_do_not_count_the_user_metadata_in_an_entry_as_writes() -> None:
     metrics, writes = Metrics(), Writes(1, WriteLimits(), 60.0)
     for call_id, caller in ((1, b"ann"), (2, b"bob"), (NO_CALL, b"root")):
         writes.accept(commands.PUT, [call_id], [b"put"], RECEIVED, caller)

@@ -100,7 +100,7 @@ def test_d6_a_full_log_buffer_blocks_writes_but_not_reads_until_the_disk_recover
     assert (figures["adr_drain_stalled"], figures["adr_degraded"]) == (0.0, 0.0)
 
 
-def test_drain_metrics_are_exported(lone: SingleMember) -> None:
+def test_metrics_for_flushing_the_log_buffer_to_disk_are_exported(lone: SingleMember) -> None:
     lone.put(3)
     until(lambda: lone.member.log.lag_seconds() == 0)
     figures = metric_values(lone)  # type: ignore[arg-type]

@@ -89,7 +89,7 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
 
 
 @pytest.mark.interpreted("replaces the time budget")
-def test_keep_alives_and_serializable_reads_continue_during_a_revocation(server: Server) -> None:
+def test_keep_alives_and_serializable_reads_continue_while_a_lease_with_many_keys_is_revoked(server: Server) -> None:
     revoked = server.call(Method.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=LARGE_LEASE))
     while not server.member.store.paused:
         server.turn()
@@ -113,7 +113,7 @@ def test_keep_alives_and_serializable_reads_continue_during_a_revocation(server:
 
 
 @pytest.mark.interpreted("replaces the time budget")
-def test_later_writes_do_not_wait_for_the_ranges_of_a_transaction(server: Server) -> None:
+def test_later_writes_do_not_wait_for_the_range_reads_of_an_earlier_transaction(server: Server) -> None:
     txn = server.call(Method.TXN, SORTED_RANGES)
     server.wait_for(server.call(Method.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(**ALL)))
     assert txn not in server.answers and len(server.jobs) == 1
@@ -221,7 +221,7 @@ class LongRequests:
 
 
 @pytest.mark.long
-def test_the_leader_and_a_lease_survive_requests_over_100_000_keys_on_half_a_cpu(tmp_path: Path) -> None:
+def test_requests_spanning_100_000_keys_cause_no_election_or_lease_expiry_on_half_a_cpu(tmp_path: Path) -> None:
     done = threading.Event()
     ttls: list[int] = []
 

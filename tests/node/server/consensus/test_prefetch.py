@@ -232,7 +232,7 @@ def test_d17_values_that_a_transaction_compares_or_returns_are_prefetched(bench:
     assert bench.misses == 0
 
 
-def test_d17_a_transaction_of_another_member_loads_only_compared_values_before_apply(bench: Bench) -> None:
+def test_d17_only_compared_values_are_prefetched_for_a_transaction_proposed_by_another_member(bench: Bench) -> None:
     bench.foreign(rpc_pb2.TxnRequest(compare=[compare_value(b"k003", VALUE)], success=[range_op(b"k", b"l")]))
     bench.foreign(rpc_pb2.PutRequest(key=b"k004", ignore_value=True))
     assert not bench.apply()

@@ -88,7 +88,7 @@ def test_writes_beyond_the_queue_limit_are_rejected() -> None:
 
 
 @given(st.lists(st.lists(st.integers(0, 150), min_size=1, max_size=6), min_size=1, max_size=6))
-def test_entries_hold_every_write_once_in_order_and_within_the_bounds(groups: list[list[int]]) -> None:
+def test_every_write_is_proposed_once_in_order_and_within_the_batch_limits(groups: list[list[int]]) -> None:
     limits = WriteLimits(max_batch_requests=4, max_batch_bytes=100, max_entries_in_flight=1000)
     queue = writes(limits)
     number = 0

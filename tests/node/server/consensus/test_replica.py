@@ -142,7 +142,7 @@ def test_the_leader_sends_entries_before_it_appends_them_to_its_own_log(tmp_path
         log.close(clean=False)
 
 
-def test_an_old_entry_is_read_even_if_its_predecessor_exceeds_the_fetch_limit(tmp_path: Path) -> None:
+def test_an_entry_is_read_from_disk_even_if_the_preceding_entry_exceeds_the_read_size_limit(tmp_path: Path) -> None:
     """Regression: two consecutive large entries kept a lagging member from catching up.
 
     The preceding entry, which is read only for its term, used up the byte limit of the fetch.

@@ -52,7 +52,7 @@ def test_d26_a_member_without_spare_space_accepts_only_a_few_small_entries(gate:
 
 
 @pytest.mark.parametrize("others_commit", [True, False])
-def test_d26_a_full_follower_accepts_uncommitted_entries_only_if_commits_stall(
+def test_d26_a_follower_with_a_full_volume_accepts_uncommitted_entries_only_if_commits_stall(
     gate: SpaceGate, others_commit: bool
 ) -> None:
     gate.awaits_commits = True

@@ -90,7 +90,7 @@ def test_an_expensive_transaction_delays_the_next_dispatch_by_its_own_duration(q
     assert (queue.serve(), queue.dispatched) == (due_at, [0])
 
 
-def test_a_suspension_of_the_process_does_not_cause_an_equally_long_pause(queue: Queue) -> None:
+def test_the_delay_before_the_next_transaction_is_capped_after_a_long_process_pause(queue: Queue) -> None:
     queue.seconds_of["flood"] = 10.0
     queue.add("flood", range(2))
     assert queue.serve() == queue.now + large_txns.MAX_BACKOFF_SECONDS
@@ -161,7 +161,7 @@ def test_a_fault_in_the_validation_fails_only_its_call(clients: Clients, monkeyp
     assert (queue.errors, queue.txns.queue.shares.total_bytes) == ({1: INTERNAL_FAULT}, 0)
 
 
-def test_a_transaction_counts_as_waiting_and_expires_during_its_validation(clients: Clients) -> None:
+def test_a_transaction_being_validated_counts_toward_the_queue_limit_and_can_time_out(clients: Clients) -> None:
     message = nested_txn(b"a", b"b").SerializeToString()
     queue = Queue(clients, len(message))
     queue.txns.admit(Calls(Method.TXN, [1], [message], queue.now, user="flood"))
@@ -184,7 +184,7 @@ def test_a_transaction_that_is_cancelled_during_its_validation_is_not_dispatched
     assert (queue.serve(), queue.dispatched, queue.txns.queue.shares.total_bytes) == (None, [], 0)
 
 
-def test_a_member_applies_or_rejects_large_nested_transactions(tmp_path: Path) -> None:
+def test_a_large_nested_transaction_is_applied_unless_it_has_duplicate_keys(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr") as running:
         client = Client(running.members[0])
         with pytest.raises(grpc.RpcError, match="duplicate key"):

@@ -110,7 +110,7 @@ def test_a_rate_limit_counts_range_streams_and_watch_replays(tmp_path: Path) -> 
         assert [next(stream).canceled for _ in range(50)] == [False] * 50, "a watch without a replay is not counted"
 
 
-def test_a_watch_stream_keeps_its_order_while_a_replay_waits_for_the_rate_limit(tmp_path: Path) -> None:
+def test_watches_on_a_stream_are_created_in_order_while_a_history_replay_is_rate_limited(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr", ("--user-rate-limits=limited=4", "--bcrypt-cost=4")) as members:
         root = enable(members.members[0])
         add_user(root, "limited", (READWRITE, b"k", b""))
@@ -158,7 +158,7 @@ def test_unread_responses_of_one_user_do_not_block_transactions_of_another_user(
             connection.sock.close()
 
 
-def test_unread_responses_to_writes_leave_memory_for_another_user(tmp_path: Path) -> None:
+def test_unread_write_responses_of_one_user_do_not_exhaust_the_memory_for_another_user(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", ("--memory-limit=256Mi", "--bcrypt-cost=4")) as members:
         member = members.members[0]
         root = enable(member)

@@ -106,7 +106,9 @@ def test_a_client_skipped_by_the_scheduler_stays_in_the_queue() -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_each_call_leaves_the_queue_once_and_is_counted(clients: Clients, metrics: Metrics, seed: int) -> None:
+def test_each_call_is_dequeued_once_and_the_queue_metrics_match_the_outcomes(
+    clients: Clients, metrics: Metrics, seed: int
+) -> None:
     rng, queues, max_bytes = random.Random(seed), Queues(clients), 40 * CALL_BYTES
     outcomes: dict[int, EtcdError | None] = {}
     sent, cancelled = set[int](), set[int]()
@@ -139,7 +141,7 @@ def test_each_call_leaves_the_queue_once_and_is_counted(clients: Clients, metric
     assert metrics.rejected_requests == {("", "memory"): counts[TOO_MANY_REQUESTS] + counts[TIMEOUT] + counts[STOPPED]}
 
 
-def test_cancelled_calls_are_dequeued_before_the_cancellation_list_is_trimmed() -> None:
+def test_a_cancelled_call_is_dequeued_even_if_the_list_of_cancelled_ids_overflows() -> None:
     queue = new_queue({})
     queue.push("a", Waiting([0]))
     for call_id in range(MAX_CANCELLED_CALLS + 1):

@@ -73,13 +73,13 @@ def test_an_idle_user_saves_up_only_one_burst() -> None:
     assert limited.send(100) == 8
 
 
-def test_every_call_that_writes_is_counted() -> None:
+def test_every_write_rpc_counts_toward_the_rate_limit() -> None:
     served = {method: Limited("--user-rate-limits=alice=10").send(20, method=method) for method in Method}
     assert {count for method, count in served.items() if method.writes} == {10}
     assert served[Method.STATUS] == served[Method.LEASE_TIME_TO_LIVE] == 20
 
 
-def test_other_users_are_not_limited() -> None:
+def test_the_rate_limit_of_one_user_does_not_apply_to_other_users() -> None:
     assert Limited("--user-rate-limits=alice=1").send(10_000, user="bob") == 10_000
 
 
@@ -111,7 +111,7 @@ def store(tmp_path: Path) -> Iterator[Store]:
     ],
     ids=["put", "copy", "copy in a transaction", "many small records", "proclamation"],
 )
-def test_a_write_limit_counts_the_bytes_that_reach_the_history(store: Store, method: int, write: Any) -> None:
+def test_a_write_rate_limit_counts_the_bytes_added_to_the_mvcc_history(store: Store, method: int, write: Any) -> None:
     limited = Limited("--user-write-limits=alice=20000", "--user-rate-limits=alice=100", store=store)
     assert (limited.send(8, write.SerializeToString(), method=method), limited.rejected) == (2, [6, 7])
     read = rpc_pb2.TxnRequest(success=[{"request_range": {"key": b"k"}}]).SerializeToString()
@@ -119,7 +119,9 @@ def test_a_write_limit_counts_the_bytes_that_reach_the_history(store: Store, met
     assert [limited.due(now) for now in (100.0, 101.0, 102.0)] == [[], [2, 3], [4, 5]]
 
 
-def test_a_write_above_the_burst_is_served_and_delays_the_next_one(store: Store) -> None:
+def test_a_write_larger_than_the_burst_is_served_and_later_writes_are_rejected_until_tokens_refill(
+    store: Store,
+) -> None:
     limited, served = Limited("--user-write-limits=alice=1Ki", store=store), []
     for now in (100.0, 105.0, 110.0):
         limited.now = now
@@ -133,6 +135,6 @@ def test_user_weight_and_rate_limit_flags_are_parsed() -> None:
 
 
 @pytest.mark.parametrize("value", ["a", "=1", "a=0", "a=-1", "a=1.5", "a=1,a=2", "a=10000000"])
-def test_an_invalid_list_is_refused(value: str) -> None:
+def test_an_invalid_user_weights_flag_is_rejected(value: str) -> None:
     with pytest.raises(ConfigError, match="user-weights"):
         parse_arguments([f"--user-weights={value}"], {})

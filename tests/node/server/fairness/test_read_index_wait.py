@@ -24,7 +24,9 @@ def send_two(stepped: SteppedNode, method: int) -> None:
 
 
 @pytest.mark.parametrize("method", [Method.RANGE, Method.AUTHENTICATE, Method.LEASE_TIME_TO_LIVE, Method.MEMBER_REMOVE])
-def test_each_rejected_call_is_counted_once(stepped: SteppedNode, monkeypatch: pytest.MonkeyPatch, method: int) -> None:
+def test_a_call_rejected_by_a_full_read_index_queue_is_counted_once_in_the_metrics(
+    stepped: SteppedNode, monkeypatch: pytest.MonkeyPatch, method: int
+) -> None:
     stepped.member.store.accounts.enabled = method == Method.MEMBER_REMOVE  # This call then waits in the auth gate.
     with monkeypatch.context() as patch:
         patch.setattr(reads, "MAX_WAITING_READS", 0)

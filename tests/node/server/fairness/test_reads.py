@@ -111,7 +111,7 @@ def test_clients_share_the_slots_for_chunked_responses_fairly(server: Server) ->
 
 
 @cached_or_not
-def test_sorted_ranges_above_the_allowance_run_one_at_a_time_at_their_revision(server: Server) -> None:
+def test_sorted_ranges_above_the_memory_allowance_run_one_at_a_time_at_their_original_revision(server: Server) -> None:
     server.send(FLOOD, SORTED, calls=4)
     server.turn()
     server.workers.work()
@@ -149,7 +149,9 @@ def test_large_responses_are_chunked_or_delayed_while_unread_responses_exceed_th
     assert len(server.keys_of(FLOOD)) == KEYS
 
 
-def test_a_cached_transaction_is_served_inline_unless_its_client_has_too_many_unread_bytes(server: Server) -> None:
+def test_a_large_transaction_on_cached_keys_waits_only_if_its_client_has_too_many_unread_responses(
+    server: Server,
+) -> None:
     server.engine.unread_by_connection = {1: MEMORY.unread_response_bytes}
     for call_id, request in (FLOOD, GET_LARGE), (FLOOD + 1, range_of(limit=5)), (OTHER, GET_LARGE):
         server.send(call_id, rpc_pb2.TxnRequest(success=[{"request_range": request}]))
@@ -187,7 +189,7 @@ def test_queued_reads_do_not_see_a_partly_loaded_snapshot(server: Server) -> Non
     assert server.engine.errors == dict.fromkeys((FLOOD + 1, FLOOD + 2), REPLICA_LOADING.message)
 
 
-def test_a_read_in_progress_fails_if_a_replica_reload_drops_its_keys(server: Server) -> None:
+def test_a_read_in_progress_fails_if_a_replica_cluster_reloads_its_data(server: Server) -> None:
     server.send(FLOOD, rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=range_of(limit=10))] * 100))
     server.turn()
     reload_replica(server.store, [b"k0001"])
@@ -250,7 +252,7 @@ def test_unread_responses_delay_only_the_transactions_of_their_client(server: Se
 
 
 @uncached
-def test_a_replica_reload_fails_uncached_reads_and_chunked_responses(server: Server) -> None:
+def test_uncached_reads_and_chunked_responses_fail_if_a_replica_cluster_reloads_its_data(server: Server) -> None:
     server.send(FLOOD, GET)
     server.turn()
     server.chunked.add(OTHER, range_of())
@@ -272,7 +274,7 @@ def test_an_internal_read_is_batched_with_client_reads_in_one_worker_job(server:
 
 @uncached
 @pytest.mark.parametrize(("read", "failed"), [(GET, {2, 3}), (range_of(limit=1), {2})], ids=["keys", "ranges"])
-def test_a_bug_on_a_worker_fails_the_unanswered_calls_of_its_job(
+def test_an_exception_in_a_worker_job_fails_only_its_unanswered_reads(
     server: Server, monkeypatch: pytest.MonkeyPatch, read: Any, failed: set[int]
 ) -> None:
     monkeypatch.setattr(cold, "PART_BYTES", 1)

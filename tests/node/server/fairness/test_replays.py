@@ -12,7 +12,7 @@ from raftkv_node.store.watch.resync_job import JOB_RECORDS
 REVISIONS = 2 * JOB_RECORDS
 
 
-def test_replays_of_the_oldest_history_do_not_starve_another_client(tmp_path: Path) -> None:
+def test_watches_from_the_oldest_revision_do_not_starve_the_watch_of_another_client(tmp_path: Path) -> None:
     store = Store.open(tmp_path / "store", cluster_id=1, member_id=2, start_thread=False)
     store.set_term(1)
     payloads = [rpc_pb2.PutRequest(key=b"k", value=bytes(1000)).SerializeToString()] * REVISIONS

@@ -80,7 +80,7 @@ def test_a_client_can_start_a_stream_while_another_client_holds_all_stream_slots
     assert server.started[MAX_RANGE_STREAMS:] == other[:1]
 
 
-def test_concurrent_range_streams_never_exceed_the_limit_plus_its_reserve(server: Server) -> None:
+def test_concurrent_range_streams_are_limited_to_the_regular_and_reserved_slots(server: Server) -> None:
     for connection in range(1, 2 * MAX_RANGE_STREAMS):
         server.open(connection, 1)
     assert len(server.started) == MAX_RANGE_STREAMS + range_streams.RESERVED_STREAMS

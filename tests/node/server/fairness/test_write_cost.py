@@ -87,7 +87,7 @@ def test_a_deletion_of_few_keys_costs_as_much_as_a_put(store: Store, key: bytes,
     assert writes_in_first_entry(store, Method.DELETE_RANGE, delete) == FULL_ENTRY_COST
 
 
-def test_a_transaction_with_too_many_ranges_to_count_gets_the_maximum_cost(store: Store) -> None:
+def test_a_transaction_with_too_many_range_deletions_gets_the_maximum_scheduling_cost(store: Store) -> None:
     def nested(ranges: int) -> rpc_pb2.TxnRequest:
         deletes = txn(success=[{"request_delete_range": {"key": b"y", "range_end": b"z"}}] * (ranges // 2))
         return txn(success=[{"request_txn": deletes}], failure=[{"request_txn": deletes}])
@@ -96,7 +96,7 @@ def test_a_transaction_with_too_many_ranges_to_count_gets_the_maximum_cost(store
     assert txn_cost(store, nested(MAX_COUNTED_RANGES + 2)) == MAX_COST
 
 
-def test_the_write_queue_and_its_reserve_fit_in_the_memory_budget() -> None:
+def test_the_queued_writes_of_many_users_stay_within_the_memory_budget() -> None:
     memory, writes, payload = MemoryBudget.for_limit(256 << 20), Writes(1, WriteLimits(), 1), bytes(100_000)
     workers: Any = Workers()
     fair = Scheduler(parse_arguments([], {}), writes, new_queues(), memory, lambda *_: None, workers, float).writes

@@ -150,7 +150,7 @@ def test_batches_of_a_busy_client_shrink_while_another_member_has_a_low_volume_c
     assert [len(entry.call_ids) for entry in pipeline.in_flight] == [SMALL_ENTRY_COST] * LIMITED_ENTRIES_IN_FLIGHT
 
 
-def test_the_reduced_batch_size_scales_with_the_minimum_commit_latency(pipeline: Pipeline) -> None:
+def test_the_batch_size_for_competing_clients_scales_with_the_minimum_commit_latency(pipeline: Pipeline) -> None:
     for seconds in (0.5, 0.02, 0.3):
         pipeline.writes.record_commit(seconds)
     pipeline.send(FLOOD, 10_000)
@@ -158,7 +158,9 @@ def test_the_reduced_batch_size_scales_with_the_minimum_commit_latency(pipeline:
     assert [len(pipeline.turn()) for _ in range(12)][-1] == 500
 
 
-def test_batches_shrink_even_if_commit_latency_was_measured_only_under_heavy_load(pipeline: Pipeline) -> None:
+def test_batches_of_a_busy_client_shrink_even_if_commit_latency_was_measured_only_under_heavy_load(
+    pipeline: Pipeline,
+) -> None:
     def commit_seconds(writes: int) -> float:
         return 0.0002 + writes / 26_000
 
@@ -240,7 +242,7 @@ def test_one_expensive_write_does_not_suspend_fair_sharing(pipeline: Pipeline) -
     assert applied[FLOOD] / applied[OTHER] == pytest.approx(1, rel=0.02)
 
 
-def test_a_client_with_few_writes_stays_classified_as_light_between_ticks(pipeline: Pipeline) -> None:
+def test_a_client_sending_single_writes_stays_classified_as_low_volume_between_ticks(pipeline: Pipeline) -> None:
     pipeline.send(FLOOD, 1000)
     assert all(pipeline.fair.load.record(OTHER, 1, pipeline.now + number / 100) for number in range(100))
 

@@ -31,7 +31,9 @@ def integrity(member: NodeProcess) -> admin_pb2.Integrity:
         return admin_pb2_grpc.AdminStub(connection).Describe(admin_pb2.DescribeRequest(), timeout=30).integrity
 
 
-def test_d30_a_member_with_a_damaged_log_keeps_running_while_a_dispute_or_the_quorum_needs_it(tmp_path: Path) -> None:
+def test_d30_a_member_with_a_damaged_log_keeps_running_during_a_digest_mismatch_or_if_needed_for_quorum(
+    tmp_path: Path,
+) -> None:
     with cluster(tmp_path, 3, "disk", ("--scrub-interval=1s",)) as running:
         alone, kept, other = running.members
         put(alone, b"logged value")
@@ -55,7 +57,7 @@ def test_d30_a_member_with_a_damaged_log_keeps_running_while_a_dispute_or_the_qu
         assert alone.wait() == EXIT_CORRUPT
 
 
-def test_d32_a_repair_waits_until_the_member_can_restart(tmp_path: Path) -> None:
+def test_d32_a_database_repair_waits_while_deleted_data_files_prevent_a_restart(tmp_path: Path) -> None:
     def peer_states():
         yield lambda: True
         return {2: RecordsResponse(), 3: RecordsResponse()}

@@ -68,7 +68,9 @@ def test_d32_a_kill_after_data_files_are_deleted_on_every_member_loses_no_keys(
             assert "damaged" not in member.log_text()
 
 
-def test_d32_a_member_that_cannot_save_its_files_neither_acknowledges_nor_exits(tmp_path: Path) -> None:
+def test_d32_a_member_that_cannot_recreate_a_deleted_file_acknowledges_no_writes_and_delays_shutdown(
+    tmp_path: Path,
+) -> None:
     with cluster(tmp_path, 1, "disk") as running:
         (member,) = running.members
         put(member, "acknowledged")

@@ -48,7 +48,7 @@ def test_d22_an_incomplete_digest_can_prove_a_mismatch_but_not_a_match() -> None
     assert compared(dispute, SAME, SAME, PURGING) == [[1, 2], [3]]
 
 
-def test_d31_matching_digests_or_a_removal_end_a_dispute_for_good() -> None:
+def test_d31_matching_digests_or_a_member_removal_permanently_close_a_data_dispute() -> None:
     dispute = Dispute()
     compared(dispute, SAME, OTHER, SAME)
     stale, first_id = dispute.entries, dispute.id
@@ -63,7 +63,7 @@ def test_d31_matching_digests_or_a_removal_end_a_dispute_for_good() -> None:
     assert not dispute.is_open
 
 
-def test_d31_a_dispute_stays_open_until_all_members_have_copied_the_chosen_data() -> None:
+def test_d31_a_data_dispute_stays_open_until_all_members_have_copied_the_data_chosen_to_keep() -> None:
     dispute = Dispute()
     compared(dispute, SAME, OTHER, OTHER)
     dispute.keep(1)
@@ -75,7 +75,7 @@ def test_d31_a_dispute_stays_open_until_all_members_have_copied_the_chosen_data(
     assert not dispute.is_open
 
 
-def test_d31_conflicting_dispute_resolutions_cancel_each_other() -> None:
+def test_d31_conflicting_resolutions_of_a_data_dispute_cancel_each_other() -> None:
     first, second = Dispute(), Dispute()
     compared(first, SAME, OTHER)
     second.merge(first.entries)
@@ -100,13 +100,13 @@ def test_d31_conflicting_dispute_resolutions_cancel_each_other() -> None:
         ((DAMAGED, STORED, STORED), False),
     ],
 )
-def test_d21_checksums_are_stored_only_after_the_digests_of_the_members_are_compared(
+def test_d21_record_checksums_are_stored_only_after_the_members_compare_their_data_digests(
     digests: tuple[DigestResponse, ...], is_allowed: bool
 ) -> None:
     assert may_store_checksums(dict(enumerate(digests, 1)), 1, frozenset((1, 2, 3))) == is_allowed
 
 
-def test_d22_snapshot_sources_exclude_damaged_and_disputed_peers_and_prefer_peers_with_checksums() -> None:
+def test_d22_snapshot_sources_exclude_damaged_and_diverged_peers_and_prefer_peers_with_checksums() -> None:
     plain, stored = RecordsResponse(snapshot_index=9), RecordsResponse(has_checksums=True, snapshot_index=5)
     assert snapshot_sources({1: plain, 2: stored}, 5) == [2]
     assert snapshot_sources({1: plain, 2: stored}, 6) == []
@@ -115,7 +115,7 @@ def test_d22_snapshot_sources_exclude_damaged_and_disputed_peers_and_prefer_peer
 
 
 @pytest.mark.parametrize("method", sorted(PEER_METHODS))
-def test_a_peer_outside_the_configuration_is_refused(tmp_path: Path, method: int) -> None:
+def test_integrity_requests_from_a_non_member_are_rejected(tmp_path: Path, method: int) -> None:
     member, call = MagicMock(), MagicMock(method=method)
     member.config.data_dir, member.configuration.ids = tmp_path, {1, 2, 3}
     member.dispute = StoredDispute(tmp_path, 1)

@@ -86,7 +86,7 @@ def test_d22_a_lagging_member_gets_a_snapshot_only_from_a_member_with_matching_d
     assert [has(member, b"bug") for member in running.members] == [True, False, False]
 
 
-def test_d31_a_dispute_can_be_resolved_without_a_quorum(running: Cluster, tmp_path: Path, capsys) -> None:
+def test_d31_a_data_dispute_can_be_resolved_without_a_quorum(running: Cluster, tmp_path: Path, capsys) -> None:
     wrong, kept, other = running.members
     call(wrong, KVStub, "Put", rpc_pb2.PutRequest(key=b"late"))
     with closing(Remote(Access("the source", (f"http://{kept.endpoint}",)))) as remote:
@@ -113,14 +113,16 @@ def test_d31_a_dispute_can_be_resolved_without_a_quorum(running: Cluster, tmp_pa
 
 
 @pytest.mark.long
-def test_d31_the_data_of_a_minority_can_be_kept(running: Cluster) -> None:
+def test_d31_a_data_dispute_can_be_resolved_in_favor_of_the_minority(running: Cluster) -> None:
     assert resolve(running.members[2], "n1") == 0
     await_end(running, *running.members[1:])
     assert all(has(member, b"bug") for member in running.members)
 
 
 @pytest.mark.long
-def test_d22_a_repair_blocked_by_a_dispute_logs_the_cause_and_resumes_after_the_resolution(running: Cluster) -> None:
+def test_d22_a_repair_blocked_by_a_data_dispute_logs_the_cause_and_resumes_after_the_resolution(
+    running: Cluster,
+) -> None:
     wrong, kept, _ = running.members
     wrong.stop()
     os.truncate(wrong.data_dir / "backend" / "data.mdb", 8192)

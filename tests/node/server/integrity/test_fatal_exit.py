@@ -132,7 +132,7 @@ def test_d32_a_snapshot_deleted_during_its_installation_is_written_back_to_disk(
         pytest.param("signal.raise_signal(signal.SIGTERM)", marks=pytest.mark.long),
     ],
 )
-def test_d32_files_that_are_deleted_while_the_database_loads_are_saved(tmp_path: Path, then: str) -> None:
+def test_d32_files_deleted_while_the_database_loads_are_written_back_to_disk(tmp_path: Path, then: str) -> None:
     with cluster(tmp_path, 1, "adr") as running:
         (member,) = running.members
         put(member, 20)
@@ -148,7 +148,7 @@ def test_d32_files_that_are_deleted_while_the_database_loads_are_saved(tmp_path:
 
 
 @pytest.mark.long
-def test_d32_files_that_are_deleted_in_repair_mode_are_saved(tmp_path: Path) -> None:
+def test_d32_files_deleted_during_a_database_repair_are_written_back_to_disk(tmp_path: Path) -> None:
     with cluster(tmp_path, 2, "disk") as running:
         member, peer = running.members
         wait_until("checksums", lambda: member.metric("raftkv_checksums_stored"))
@@ -171,7 +171,7 @@ def test_d32_files_that_are_deleted_in_repair_mode_are_saved(tmp_path: Path) -> 
 
 
 @pytest.mark.long
-def test_d32_a_shutdown_saves_a_deleted_database_that_cannot_be_repaired(tmp_path: Path) -> None:
+def test_d32_a_deleted_database_file_is_written_back_at_shutdown_even_if_it_cannot_be_repaired(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", ("--scrub-interval=1s",)) as running:
         (member,) = running.members
         wait_until("checksums", lambda: member.metric("raftkv_checksums_stored"))

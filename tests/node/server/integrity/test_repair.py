@@ -164,7 +164,7 @@ def test_d19_a_value_that_every_member_has_lost_fails_only_the_requests_that_nee
 
 
 @pytest.mark.parametrize("running", [1], indirect=True)
-def test_d28_the_only_member_heals_a_zeroed_page_of_history_with_a_compaction(running: Cluster) -> None:
+def test_d28_compaction_repairs_a_zeroed_page_of_old_revisions_in_a_single_member_cluster(running: Cluster) -> None:
     (member,) = running.members
     for _ in range(30):
         put(member, b"account", bytes(500))
@@ -179,7 +179,7 @@ def test_d28_the_only_member_heals_a_zeroed_page_of_history_with_a_compaction(ru
 
 
 @pytest.mark.parametrize("running", [1], indirect=True)
-def test_d29_the_only_member_repairs_a_value_and_a_role_from_memory(running: Cluster) -> None:
+def test_d29_a_sole_member_repairs_a_damaged_value_and_auth_role_from_its_in_memory_copies(running: Cluster) -> None:
     (member,) = running.members
     await_commit(running)
     damage(member, 5)
@@ -287,7 +287,7 @@ def test_a_single_member_reports_an_unrepairable_revision_and_keeps_its_database
     assert file_of(member).read_bytes() == before
 
 
-def test_different_data_with_valid_checksums_is_reported_and_kept(running: Cluster) -> None:
+def test_diverged_member_data_with_valid_checksums_is_reported_and_not_overwritten(running: Cluster) -> None:
     leader = running.leader()
     member = next(member for member in running.members if member is not leader)
     member.stop()

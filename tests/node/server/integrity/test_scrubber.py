@@ -97,7 +97,7 @@ def harness(data_dir, monkeypatch):
         yield made
 
 
-def test_one_pass_runs_per_interval_and_continues_after_a_restart(harness):
+def test_one_scrub_runs_per_interval_and_resumes_after_a_restart(harness):
     assert harness.run() == 0
     whole = harness.run(scrubber.FIRST_PASS_SECONDS)
     harness.restart()
@@ -120,7 +120,7 @@ def test_a_scrub_detects_a_damaged_past_revision(harness, data_dir):
     assert harness.member.store.backend.damaged_ids() == [record_id(7)]
 
 
-def test_d24_a_scrub_bypasses_the_page_cache_and_clears_log_damage_that_has_disappeared(harness, data_dir):
+def test_d24_a_scrub_bypasses_the_page_cache_and_clears_a_log_read_error_after_a_successful_retry(harness, data_dir):
     file = data_dir / "backend" / "data.mdb"
     with ReadErrors().installed() as errors:
         errors.add(file, page_of(file, b"revision 7"), is_cached=True)
@@ -183,14 +183,14 @@ def test_d30_two_members_with_damaged_logs_do_not_both_exit(tmp_path):
         wait_until("health", paused.healthy)
 
 
-def test_d24_verify_reads_the_log_from_the_device(data_dir, capsys):
+def test_d24_the_verify_command_bypasses_the_page_cache_to_read_the_log(data_dir, capsys):
     with ReadErrors().installed() as errors:
         errors.add(next(data_dir.rglob("*.seg")), 0, is_cached=True)
         assert cli.main(["verify", str(data_dir)]) == 67
     assert "cannot be read from the device" in capsys.readouterr().out
 
 
-def test_verify_names_damaged_revisions_and_changes_nothing(data_dir, capsys):
+def test_the_verify_command_lists_damaged_revisions_and_modifies_no_files(data_dir, capsys):
     assert cli.main(["verify", str(data_dir)]) == 0
     assert capsys.readouterr().out == "log: intact\ndatabase: intact\n"
     corrupt_files(data_dir, "data.mdb")
@@ -201,7 +201,7 @@ def test_verify_names_damaged_revisions_and_changes_nothing(data_dir, capsys):
     assert {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()} == before
 
 
-def test_d24_verify_reports_a_damaged_log_and_survives_a_truncated_database(data_dir, capsys):
+def test_d24_the_verify_command_reports_a_damaged_log_and_a_truncated_database(data_dir, capsys):
     corrupt_files(data_dir, "*.seg")
     with (data_dir / "backend" / "data.mdb").open("r+b") as file:
         file.truncate(8192)

@@ -13,7 +13,7 @@ from tests.support.server.processes import cluster
 
 
 @pytest.mark.parametrize("damage", [Path.touch, Path.mkdir])
-def test_d22_an_unreadable_dispute_file_blocks_snapshots_and_marks_local_data_as_suspect(
+def test_d22_snapshots_are_blocked_and_local_data_is_distrusted_if_the_data_dispute_file_is_unreadable(
     tmp_path: Path, damage
 ) -> None:
     damage(tmp_path / FILE_NAME)
@@ -28,7 +28,9 @@ def test_d22_an_unreadable_dispute_file_blocks_snapshots_and_marks_local_data_as
     assert (dispute.may_send_to(2), dispute.may_send_to(3)) == (True, False)
 
 
-def test_d22_a_member_trusts_a_fetched_record_only_after_every_peer_has_responded(tmp_path: Path) -> None:
+def test_d22_a_member_with_a_damaged_data_dispute_file_distrusts_its_data_until_every_peer_responds(
+    tmp_path: Path,
+) -> None:
     with cluster(tmp_path, 3, "disk") as running:
         running.kill_all()
         damaged, intact, absent = running.members
@@ -46,7 +48,7 @@ def test_d22_a_member_trusts_a_fetched_record_only_after_every_peer_has_responde
         wait_until("complete record", lambda: not StoredDispute(damaged.data_dir, ids[0]).doubts_own_data())
 
 
-def test_d31_resolving_a_dispute_unblocks_snapshots_despite_an_unreadable_dispute_file(tmp_path: Path) -> None:
+def test_d31_resolving_a_data_dispute_unblocks_snapshots_despite_an_unreadable_dispute_file(tmp_path: Path) -> None:
     (tmp_path / FILE_NAME).touch()
     dispute = StoredDispute(tmp_path, 1)
     dispute.merge({1: Entry(1, 7), 2: Entry(1, 8)})

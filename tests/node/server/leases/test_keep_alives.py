@@ -190,7 +190,7 @@ def test_a_stream_with_too_many_keep_alives_does_not_close_another(
     assert member.closed == {1: status_of(TOO_MANY_REQUESTS)}
 
 
-def test_a_forwarded_batch_is_answered_in_order_or_rejected(member: Follower) -> None:
+def test_a_forwarded_batch_returns_ttls_in_order_unless_it_is_malformed_or_leadership_is_lost(member: Follower) -> None:
     answers: list[Any] = []
     call: Any = SimpleNamespace(ok=answers.append, error=answers.append)
     member.streams.renew_forwarded(call, pack_numbers([8, 7]), 10.0)

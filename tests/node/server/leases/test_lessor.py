@@ -453,7 +453,7 @@ def test_a_keep_alive_does_not_wait_for_other_leases_in_its_batch(leader: Leader
     assert not leader.store.leases.remaining, "the checkpoint is cleared for the retry"
 
 
-def test_a_keep_alive_does_not_wait_for_a_long_backlog(leader: Leader) -> None:
+def test_a_keep_alive_does_not_wait_for_many_unapplied_revocations_of_other_leases(leader: Leader) -> None:
     leader.grant(7, 8)
     unapplied = unapplied_revocations(leader, *range(100, 100 + lessor_module.SEARCHED_ITEMS_PER_TICK), 7)
     leader.keep_alive(7)

@@ -49,7 +49,9 @@ def early(stepped: SteppedNode, monkeypatch: pytest.MonkeyPatch) -> SteppedNode:
 
 
 @pytest.mark.interpreted("a fake engine")
-def test_l5_a_gated_call_waits_only_while_a_level_increase_is_imminent(early: SteppedNode) -> None:
+def test_l5_a_call_that_requires_a_higher_feature_level_waits_only_while_an_increase_is_imminent(
+    early: SteppedNode,
+) -> None:
     early.call(Method.LOCK, 1)
     early.tick(1.0)
     assert (early.errors, early.served) == ({}, [])
@@ -90,7 +92,7 @@ def test_l5_an_admin_call_waits_for_an_imminent_feature_level_increase(
 
 
 @pytest.mark.interpreted("a fake engine")
-def test_l5_waiting_calls_are_limited_in_bytes(early: SteppedNode) -> None:
+def test_l5_calls_waiting_for_a_feature_level_increase_are_limited_in_total_size(early: SteppedNode) -> None:
     for call_id in (1, 2):
         early.call(Method.LOCK, call_id, bytes(5 << 20))
     assert early.errors == {2: REFUSAL.message}

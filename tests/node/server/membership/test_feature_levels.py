@@ -206,7 +206,7 @@ def test_l2_the_rollback_period_restarts_in_a_new_term() -> None:
     assert leader.rises(1)
 
 
-def test_l2_a_restart_ticket_delays_finalization_but_keeps_the_elapsed_period() -> None:
+def test_l2_a_planned_restart_delays_finalization_without_resetting_the_rollback_period() -> None:
     leader = Upgraded()
     assert not leader.rises(15)
     leader.tickets.grant(2, leader.raft.configuration_index, leader.now, leader.done)
@@ -217,7 +217,7 @@ def test_l2_a_restart_ticket_delays_finalization_but_keeps_the_elapsed_period() 
     assert leader.rises(1)
 
 
-def test_l4_settings_never_change_the_level() -> None:
+def test_l4_a_cluster_settings_update_cannot_change_the_feature_level() -> None:
     leader = Upgraded()
     assert leader.rises(22)
     for wanted in (admin_pb2.Settings(), admin_pb2.Settings(feature_level=7)):
@@ -228,7 +228,7 @@ def test_l4_settings_never_change_the_level() -> None:
     assert desired_settings(admin_pb2.Settings(feature_level=7), b"").feature_level == 0
 
 
-def test_l5_the_error_of_a_gated_call_names_the_outdated_member_and_its_release() -> None:
+def test_l5_a_feature_level_error_names_the_outdated_member_and_its_release() -> None:
     runs = {1: LATER, 2: PRESENT, 3: LATER, 9: LATER}
     error = feature_level_error("Lease/LeaseGrant", 2, 1, configuration(level=1), runs)
     assert error.message == (

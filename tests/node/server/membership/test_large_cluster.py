@@ -116,7 +116,7 @@ def nine(tmp_path: Path) -> Iterator[Nine]:
             node.kill()
 
 
-def test_m7_m8_m9_m14_nine_members_lose_voters_and_standbys_take_over(nine: Nine) -> None:
+def test_m7_m8_m9_m14_standbys_replace_failed_voters_in_a_nine_member_cluster(nine: Nine) -> None:
     nine.form()
     voters = nine.settle(5)
     assert sorted(Counter(ZONES[one] for one in voters).values()) == [1, 2, 2]

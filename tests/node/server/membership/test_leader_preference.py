@@ -45,7 +45,7 @@ Windows = list[Mapping[str, int]]
 
 
 @given(preferences, candidates, windows)
-def test_leadership_moves_only_between_stable_voters_and_never_to_a_worse_zone(
+def test_leadership_moves_only_between_caught_up_voters_and_never_to_a_less_preferred_zone(
     preference: LeaderPreference, those: list[LeaderCandidate], recent: Windows
 ) -> None:
     move = desired_leader(preference, those, LEADER, recent, SETTLE)
@@ -78,7 +78,7 @@ def test_a_leadership_transfer_does_not_trigger_another(
 
 
 @given(preferences, candidates, windows, st.randoms(use_true_random=False))
-def test_the_order_of_the_members_does_not_matter(
+def test_the_order_of_the_members_does_not_affect_the_desired_leader(
     preference: LeaderPreference, those: list[LeaderCandidate], recent: Windows, order: random.Random
 ) -> None:
     shuffled = list(those)
@@ -93,7 +93,7 @@ def test_leadership_is_not_transferred_without_a_preference(those: list[LeaderCa
 
 
 @given(windows)
-def test_the_leader_follows_writers_only_to_a_consistently_dominant_zone(recent: Windows) -> None:
+def test_write_traffic_moves_leadership_only_to_a_zone_that_consistently_sends_most_writes(recent: Windows) -> None:
     side = dominant_side(recent)
     if side is not None:
         assert len(recent) == WINDOWS
@@ -155,7 +155,7 @@ def test_writes_are_counted_per_zone_and_time_window() -> None:
     assert counted == [{"a": 25, "member 3": 1}, {"a": 35, "member 3": 1}, {"a": 45, "member 3": 1}]
 
 
-def test_the_caught_up_time_resets_after_a_lag_or_a_term_change() -> None:
+def test_the_caught_up_duration_of_a_member_resets_when_it_lags_or_the_term_changes() -> None:
     steadiness = CaughtUpTracker()
     for _ in range(5):
         steadiness.tick(3, {1, 2})

@@ -117,7 +117,7 @@ def test_m5_m15_a_stale_copy_of_a_data_directory_taken_while_running_is_detected
         put(leader, b"k", b"and on")
 
 
-def test_m5_a_restarted_member_waits_for_a_dead_voter_only_until_the_timeout(tmp_path: Path) -> None:
+def test_m5_a_restarted_member_waits_for_a_dead_voter_only_until_the_stale_disk_check_times_out(tmp_path: Path) -> None:
     """One of three members is permanently down. The others restart, and the cluster serves again."""
     with cluster(tmp_path, 3, "disk", (*DISK, "--newest-disk-patience", "2s")) as under_test:
         put(under_test.members[0], b"k", b"1")
@@ -132,7 +132,9 @@ def test_m5_a_restarted_member_waits_for_a_dead_voter_only_until_the_timeout(tmp
         assert "timed out waiting for unreachable voters" in restarted.log_text()
 
 
-def test_m5_without_a_timeout_a_restarted_member_waits_for_a_quorum_of_peers(tmp_path: Path) -> None:
+def test_m5_a_restarted_member_waits_for_a_quorum_of_peers_if_the_stale_disk_check_has_no_timeout(
+    tmp_path: Path,
+) -> None:
     with cluster(tmp_path, 3, "disk", (*DISK, "--newest-disk-patience", "0s")) as under_test:
         put(under_test.members[0], b"k", b"1")
         dead, restarted, other = under_test.members

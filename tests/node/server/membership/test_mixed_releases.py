@@ -85,7 +85,9 @@ def levels(cluster: Cluster) -> set[float]:
     return {one.metric("raftkv_feature_level") for one in cluster.members}
 
 
-def test_l1_l2_l4_the_level_rises_after_the_last_upgrade_and_keeps_the_old_release_out(members: Cluster) -> None:
+def test_l1_l2_l4_the_feature_level_rises_once_all_members_upgrade_and_the_old_release_is_then_rejected(
+    members: Cluster,
+) -> None:
     third = members.members[2]
     assert isinstance(third, Member)
     leader = members.leader()

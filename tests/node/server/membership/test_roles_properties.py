@@ -105,7 +105,9 @@ def test_m14_roles_converge_in_one_step_without_flapping(
 
 
 @given(role_settings(), member_states())
-def test_m14_a_live_voter_keeps_its_vote_while_it_is_needed(wanted: RoleSettings, candidates: list[Candidate]) -> None:
+def test_m14_a_responsive_voter_is_not_demoted_unless_it_is_leaving_or_there_are_too_many_voters(
+    wanted: RoleSettings, candidates: list[Candidate]
+) -> None:
     """Apart from zone rebalancing, only unresponsiveness or a scale-down demotes a voter."""
     change = desired_voters(wanted, candidates, LEADER, LONG_AGO)
     if change is None or change.cause is Cause.SURPLUS:
@@ -188,7 +190,7 @@ def test_m14_zone_rebalancing_requires_a_stable_period_and_terminates(candidates
 
 
 @given(role_settings(), member_states())
-def test_m7_m13_learners_become_standbys_only_where_there_is_no_vacancy(
+def test_m7_m13_learners_become_standbys_only_if_the_cluster_has_enough_voters(
     wanted: RoleSettings, candidates: list[Candidate]
 ) -> None:
     surplus = surplus_learners(wanted, candidates)
@@ -203,7 +205,7 @@ def test_m7_m13_learners_become_standbys_only_where_there_is_no_vacancy(
         assert not surplus_learners(wanted, after)
 
 
-def test_the_documented_zone_outage_moves_and_restores_voters_as_described() -> None:
+def test_voters_of_a_failed_zone_are_replaced_and_voters_are_rebalanced_after_the_zone_recovers() -> None:
     """15 members in 3 zones have 2/2/1 voters. A lost zone's voters are replaced one by one, and later rebalanced."""
     zone = {one: "abc"[(one - 1) % 3] for one in range(1, 16)}
     wanted = RoleSettings(15, 5, AFTER, frozenset())

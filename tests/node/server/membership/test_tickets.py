@@ -47,7 +47,7 @@ def test_m11_the_leader_is_denied_a_restart_ticket() -> None:
 
 
 @pytest.mark.parametrize("state", [SILENT, NEVER_HEARD, BEHIND])
-def test_m11_no_restart_while_a_voter_is_missing(state: MemberStatus) -> None:
+def test_m11_a_restart_is_denied_while_another_voter_is_unavailable(state: MemberStatus) -> None:
     scene = with_states(m3=state)
     assert "voter 3 is unreachable" in str(denial(scene, SECOND))
     assert denial(scene, THIRD) is None, "the unavailable voter itself may restart"

@@ -87,7 +87,7 @@ def test_heartbeats_that_a_leader_sends_too_late_are_counted(tmp_path: Path) -> 
         wait_until("it noticed", lambda: one.metric("etcd_server_heartbeat_send_failures_total") > before)
 
 
-def test_a_member_exports_the_metrics_of_the_table_with_their_help_and_labels(busy: Cluster) -> None:
+def test_exported_metrics_match_their_declared_names_types_help_and_labels(busy: Cluster) -> None:
     exported = {
         family.name + "_total" * (family.type == "counter"): family
         for family in text_string_to_metric_families(busy.members[0].get("/metrics")[1])

@@ -100,7 +100,7 @@ def test_a_peer_awaiting_admission_cannot_connect_with_a_second_disk_uuid(
     assert node.stored().bindings == {PEER: DISK}
 
 
-def test_a_peer_whose_disk_cannot_be_saved_is_rejected_and_may_retry(
+def test_a_peer_whose_disk_uuid_cannot_be_saved_is_rejected_and_may_retry(
     node: Contacted, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:

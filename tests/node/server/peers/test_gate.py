@@ -49,7 +49,7 @@ def test_m5_a_sole_voter_may_vote_immediately_after_a_restart() -> None:
     assert one.reason == Reason.ALONE
 
 
-def test_m5_an_active_log_buffer_proves_that_the_disk_is_current() -> None:
+def test_m5_a_log_buffer_that_survives_a_restart_proves_that_the_disk_is_not_stale() -> None:
     assert gate(ring_proof=True).reason == Reason.RING
 
 
@@ -68,7 +68,7 @@ def test_m5_a_member_does_not_count_toward_confirming_its_own_log_generation() -
     assert not may_vote(3, frozenset({OWN, 2}))
 
 
-def test_m5_a_learner_waits_for_a_quorum_of_voters_without_a_timeout() -> None:
+def test_m5_the_stale_disk_check_of_a_learner_requires_a_quorum_of_voters_and_never_times_out() -> None:
     """A learner may have voted before, because its log may lack its latest promotion or demotion."""
     learner = Gate(9, False, TIMEOUT_SECONDS)
     learner.check(VoterSets(voters(3)), 0.0)
@@ -87,7 +87,7 @@ def test_m5_a_joint_configuration_requires_confirmation_from_both_voter_sets() -
     assert one.check(joint, 0.0)
 
 
-def test_m5_the_timeout_applies_to_an_incoming_voter_of_a_joint_configuration() -> None:
+def test_m5_the_stale_disk_check_can_time_out_for_an_incoming_voter_of_a_joint_configuration() -> None:
     """Regression: an incoming voter never timed out, so a change could not finish with two of five voters down."""
     both = VoterSets(frozenset({1, 5, 8, 9, 10}), frozenset({5, 8, 11}))
     new = gate()
@@ -183,19 +183,19 @@ def stale_vote_traces(number: int, strict: bool, dead_at_most: int) -> list[str]
 
 
 @pytest.mark.parametrize("number", [2, 3, 4, 5])
-def test_m5_without_a_timeout_a_stale_disk_never_votes(number: int) -> None:
+def test_m5_a_member_with_a_stale_disk_never_votes_if_the_stale_disk_check_has_no_timeout(number: int) -> None:
     """This holds for any partition and any number of unreachable members."""
     assert stale_vote_traces(number, strict=True, dead_at_most=number) == []
 
 
 @pytest.mark.parametrize("number", [2, 3, 4, 5])
-def test_m5_a_stale_disk_never_votes_while_failures_are_within_the_tolerance(number: int) -> None:
+def test_m5_a_member_with_a_stale_disk_never_votes_while_only_a_minority_has_failed(number: int) -> None:
     """The timeout is enabled. The stale copy counts as a failed disk, so one fewer peer may be unreachable."""
     borne = number - majority(number)
     assert stale_vote_traces(number, strict=False, dead_at_most=max(0, borne - 1)) == []
 
 
-def test_m5_with_a_timeout_a_stale_disk_can_vote_if_failures_exceed_the_tolerance() -> None:
+def test_m5_a_member_with_a_stale_disk_can_vote_after_the_disk_check_times_out_if_a_majority_has_failed() -> None:
     """The counterexample from the decision record, which has one more failed disk than three members tolerate.
 
     One member is permanently down, one was unreachable during the newest generation, and the third has a restored disk.
@@ -207,7 +207,7 @@ def test_m5_with_a_timeout_a_stale_disk_can_vote_if_failures_exceed_the_toleranc
 
 
 @pytest.mark.parametrize("number", [3, 5])
-def test_m5_the_timeout_lets_a_member_rejoin_while_a_minority_is_down(number: int) -> None:
+def test_m5_a_member_rejoins_after_the_stale_disk_check_times_out_while_a_minority_is_down(number: int) -> None:
     """Liveness: with the timeout, a quorum that includes the member suffices. Without it, the member waits."""
     borne = number - majority(number)
     for dead in combinations(sorted(voters(number) - {OWN}), borne):
@@ -222,7 +222,9 @@ def quorum_including_self(own: int, ids: frozenset[int]) -> int:
 
 
 @pytest.mark.interpreted("plants a bug")
-def test_m5_the_injected_bug_of_a_member_confirming_itself_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m5_the_injected_bug_of_a_member_counting_itself_in_its_stale_disk_check_is_detected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """If the member counts itself, a stale copy can find a quorum that does not know the newer generation."""
     monkeypatch.setattr("raftkv_node.server.peers.vote_gate.others_needed", quorum_including_self)
     for number in (3, 5):
@@ -230,7 +232,9 @@ def test_m5_the_injected_bug_of_a_member_confirming_itself_is_detected(monkeypat
 
 
 @pytest.mark.interpreted("plants a bug")
-def test_m5_the_injected_bug_of_voting_without_confirmation_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m5_the_injected_bug_of_voting_without_the_stale_disk_check_is_detected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """With this bug, an intact but stale disk votes again."""
     monkeypatch.setattr("raftkv_node.server.peers.vote_gate.others_needed", lambda own, ids: 0)
     assert stale_vote_traces(3, strict=True, dead_at_most=2)

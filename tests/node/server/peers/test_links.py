@@ -228,7 +228,9 @@ def raft_frame(message: Message) -> bytes:
     return b"\x01" + len(data).to_bytes(4, "little") + data
 
 
-def test_m5_an_inbound_connection_with_a_newer_generation_closes_older_connections(fixture: Fixture) -> None:
+def test_m5_an_inbound_connection_with_a_newer_log_generation_closes_older_connections_of_that_peer(
+    fixture: Fixture,
+) -> None:
     """Two processes run on copies of one disk, and the newer process does not know the votes of the older one.
 
     A peer that has accepted the newer process must ignore the older one's votes on every connection.
@@ -248,7 +250,9 @@ def test_m5_an_inbound_connection_with_a_newer_generation_closes_older_connectio
     assert fixture.peers.link_ids()[OTHER] != link, "the outbound link is re-created"
 
 
-def test_m5_an_outbound_link_with_a_newer_generation_closes_older_connections(fixture: Fixture) -> None:
+def test_m5_an_outbound_link_to_a_peer_with_a_newer_log_generation_closes_its_older_connections(
+    fixture: Fixture,
+) -> None:
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER).encode(), "address"))
     link = fixture.peers.link_ids()[OTHER]
     fixture.peers.handle((_engine.EV_PEER_UP, link, hello(OTHER, generation=2).encode()))

@@ -57,7 +57,9 @@ def boot_id(node: NodeProcess) -> str:
     return str(document["boot_id"])
 
 
-def test_m15_proven_data_loss_also_prevents_every_later_start(node: NodeProcess) -> None:
+def test_m15_a_member_that_detected_data_loss_refuses_to_start_even_after_the_evidence_disappears(
+    node: NodeProcess,
+) -> None:
     """Row 9: the record persists when the evidence disappears, for example after the disk moves to another host."""
     same = boot_id(node)
     manifest(node, boot_id="another boot")
@@ -71,7 +73,7 @@ def test_m15_proven_data_loss_also_prevents_every_later_start(node: NodeProcess)
     refused(node, EXIT_PROVEN_LOST, "proven lost", "damaged")
 
 
-def test_m15_verify_and_drain_report_recorded_data_loss(node: NodeProcess) -> None:
+def test_m15_the_verify_and_drain_commands_report_previously_detected_data_loss(node: NodeProcess) -> None:
     """`verify` still reports the intact part, which helps to choose a member to recover from."""
     same = boot_id(node)
     manifest(node, boot_id="another boot")

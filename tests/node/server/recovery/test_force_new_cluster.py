@@ -310,7 +310,7 @@ def interrupted(member: tuple[NodeConfig, Identity], tmp_path: Path) -> tuple[No
     return config, identity
 
 
-def test_m6_d15_an_interrupted_installation_of_a_snapshot_is_finished_first(
+def test_m6_d15_force_new_cluster_first_completes_an_interrupted_snapshot_installation(
     interrupted: tuple[NodeConfig, Identity],
 ) -> None:
     """Regression: the old backend was compared with the post-snapshot log, and was reported as corrupt."""

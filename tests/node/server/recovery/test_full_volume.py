@@ -103,7 +103,7 @@ def starve(*members: VolumeMember) -> None:
         pytest.param(3, "local disk", os.urandom, marks=pytest.mark.long),
     ],
 )
-def test_d26_volumes_that_fill_together_refuse_growth_until_keys_are_deleted(
+def test_d26_puts_are_rejected_when_all_volumes_are_full_until_keys_are_deleted(
     tmp_path: Path, size: int, mode: str, make_value: Callable[[int], bytes]
 ) -> None:
     with on_volumes(tmp_path, [VOLUME_BYTES] * size, mode) as (cluster, members):
@@ -119,7 +119,7 @@ def test_d26_volumes_that_fill_together_refuse_growth_until_keys_are_deleted(
         assert [member.stop() for member in members] == [0] * size
 
 
-def test_d26_a_leader_with_free_space_raises_the_alarm_for_a_full_majority(tmp_path: Path) -> None:
+def test_d26_a_leader_with_free_space_raises_the_nospace_alarm_if_a_majority_has_full_volumes(tmp_path: Path) -> None:
     with on_volumes(tmp_path, [4 * VOLUME_BYTES, VOLUME_BYTES, VOLUME_BYTES], "disk") as (cluster, members):
         written = fill(members[:1], bytes)
         assert [count(member) for member in members] == [written] * 3
@@ -147,7 +147,7 @@ def test_d26_a_leader_with_a_full_volume_transfers_leadership_and_catches_up_onc
 
 
 @pytest.mark.long
-def test_d25_a_member_whose_snapshot_does_not_fit_is_paused_until_keys_are_deleted(tmp_path: Path) -> None:
+def test_d25_a_member_without_disk_space_for_a_snapshot_catches_up_only_after_keys_are_deleted(tmp_path: Path) -> None:
     with on_volumes(tmp_path, [VOLUME_BYTES] * 3, "disk") as (cluster, (absent, *others)):
         assert all(put(absent, os.urandom(VALUE_BYTES)) for _ in range(100))
         absent.kill()
@@ -175,7 +175,9 @@ def test_d27_a_member_keeps_running_when_another_process_fills_its_volume(tmp_pa
 
 
 @pytest.mark.long
-def test_d26_a_deletion_whose_tombstones_do_not_fit_succeeds_in_parts(tmp_path: Path) -> None:
+def test_d26_a_range_deletion_without_space_for_its_tombstones_is_rejected_but_smaller_ranges_succeed(
+    tmp_path: Path,
+) -> None:
     with on_volumes(tmp_path, [VOLUME_BYTES], "disk") as (_, (member,)):
         with pytest.raises(grpc.RpcError, match=NO_SPACE.message):
             while True:

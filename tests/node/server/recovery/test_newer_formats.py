@@ -248,7 +248,9 @@ def test_data_of_a_newer_release_prevents_the_start_and_is_not_modified(node: No
 
 
 @pytest.mark.parametrize("what", LOG_CASES)
-def test_inspect_and_verify_report_a_newer_format_like_the_member(node: NodeProcess, what: str) -> None:
+def test_the_inspect_and_verify_commands_report_the_same_newer_format_error_as_the_member(
+    node: NodeProcess, what: str
+) -> None:
     path = CASES[what](node)
     refused(node, EXIT_NEWER)
     for tool in (inspect, verify):

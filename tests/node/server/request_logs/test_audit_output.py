@@ -60,7 +60,7 @@ def test_a_blocked_destination_blocks_no_call_and_dropped_records_are_counted() 
     assert records[-1]["method"] == "AuthDisable", "writes to keys cannot displace it"
 
 
-def test_callers_without_credentials_cannot_displace_the_record_of_a_users_change(tmp_path: Path) -> None:
+def test_a_flood_of_unauthenticated_calls_does_not_drop_audit_records_of_authenticated_users(tmp_path: Path) -> None:
     output = open_audit_output(parse_arguments([f"--audit-log-path={tmp_path / 'audit.log'}"], {}))
     callers: Any = SimpleNamespace(user_of=lambda _: "", has_admin_token=lambda _: False, auth_enabled=False)
     log = AuditLog(AuditPolicy([], []), output, "n1", callers)
@@ -115,7 +115,7 @@ def test_the_records_of_calls_in_progress_are_bounded_and_written_at_shutdown(tm
     assert [record["code"] for record in records if "code" in record] == ["Unavailable"] * (3000 - log.dropped_records)
 
 
-def test_the_waiting_calls_of_one_user_do_not_displace_the_records_of_another(tmp_path: Path) -> None:
+def test_pending_calls_of_one_user_do_not_cause_audit_records_of_another_user_to_be_dropped(tmp_path: Path) -> None:
     output = file_output(tmp_path / "audit.log")
     callers: Any = SimpleNamespace(user_of=lambda _: "greedy", has_admin_token=lambda _: False, auth_enabled=True)
     log = AuditLog(AuditPolicy([b"/"], []), output, "n1", callers)
@@ -131,7 +131,7 @@ def test_the_waiting_calls_of_one_user_do_not_displace_the_records_of_another(tm
     assert '"user":"modest"' in (tmp_path / "audit.log").read_text()
 
 
-def test_a_call_is_recorded_with_the_user_that_the_member_identifies_later(tmp_path: Path) -> None:
+def test_an_audit_record_names_a_user_who_is_authenticated_after_the_call_arrives(tmp_path: Path) -> None:
     output = file_output(tmp_path / "audit.log")
     log = log_to(output)
     log.calls_arrived(Method.AUTH_DISABLE, [7], [b""], None)

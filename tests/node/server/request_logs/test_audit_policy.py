@@ -41,7 +41,7 @@ def test_transactions_beyond_the_inspection_limit_are_recorded_as_truncated() ->
     assert POLICY.describe_all(Method.TXN, [large]) == [None]
 
 
-def test_a_range_touches_a_prefix_exactly_if_it_contains_a_key_with_that_prefix() -> None:
+def test_a_range_matches_an_audited_prefix_if_and_only_if_it_covers_a_key_with_that_prefix() -> None:
     def strings(longest: int) -> list[bytes]:
         return [bytes(item) for size in range(1, longest + 1) for item in itertools.product(b"\0a\xff", repeat=size)]
 
@@ -80,11 +80,13 @@ def test_a_range_touches_a_prefix_exactly_if_it_contains_a_key_with_that_prefix(
         (Method.FOLLOW, admin_pb2.FollowStep(phase=admin_pb2.FOLLOW_PHASE_TAKING_OVER), True),
     ],
 )
-def test_requests_are_selected_by_prefix_and_effect(method: Method, message: Any, recorded: bool) -> None:
+def test_requests_are_audited_by_key_prefix_and_by_whether_they_read_or_write(
+    method: Method, message: Any, recorded: bool
+) -> None:
     assert (describe(method, message) is not None) == recorded
 
 
-def test_without_prefixes_no_key_request_is_examined() -> None:
+def test_only_administrative_requests_are_audited_if_no_prefixes_are_configured() -> None:
     methods = AuditPolicy([], []).methods
     assert methods == ADMINISTRATIVE_METHODS
     assert not methods & {Method.PUT, Method.TXN, Method.RANGE, Method.LEASE_GRANT, Method.LEASE_KEEP_ALIVE}
@@ -149,14 +151,14 @@ def test_no_record_of_any_method_contains_a_value_or_a_password() -> None:
     assert {Method.PUT, Method.TXN, Method.CAMPAIGN, Method.AUTHENTICATE, Method.USER_ADD} <= with_secrets
 
 
-def test_a_key_of_any_bytes_is_printable_and_can_be_restored() -> None:
+def test_binary_keys_are_losslessly_escaped_as_printable_ascii() -> None:
     generator = random.Random(1)
     for key in (bytes(range(256)), b'\\x41"\n{', *(generator.randbytes(20) for _ in range(200))):
         text = describe(Method.PUT, rpc_pb2.PutRequest(key=b"/w/" + key))["operations"][0]["key"]
         assert text.isascii() and text.isprintable() and text_key(text) == b"/w/" + key
 
 
-def test_the_record_of_a_huge_request_is_bounded_and_marked() -> None:
+def test_the_record_of_a_huge_request_is_limited_in_size_and_marked_as_truncated() -> None:
     reads = [rpc_pb2.Compare(key=b"/r/" + b"\xff" * 10_000)] * 128
     details = describe(Method.TXN, rpc_pb2.TxnRequest(compare=reads, failure=[put(b"/w/last")]))
     assert details["truncated"] and details["operations"][0]["key"] == "/w/last"

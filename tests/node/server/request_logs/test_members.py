@@ -89,7 +89,7 @@ def test_a_forwarded_call_is_recorded_once_by_the_member_that_received_it(three:
         assert record(member, method="MemberRemove")["request"] == {"ID": f"{number:x}"}
 
 
-def test_accesses_under_the_prefixes_are_recorded_with_their_outcome(root: Client, ann: Client) -> None:
+def test_requests_for_audited_key_prefixes_are_recorded_with_their_outcome(root: Client, ann: Client) -> None:
     root.kv.Put(rpc_pb2.PutRequest(key=b"/unaudited", value=VALUE))
     ann.kv.Range(rpc_pb2.RangeRequest(key=b"/a/unaudited"))
     put = rpc_pb2.PutRequest(key=b"/a/secret/\xff\n", value=VALUE)
@@ -178,7 +178,7 @@ def test_no_log_contains_a_value_a_password_or_a_token(three: Cluster, root: Cli
             assert secret not in text
 
 
-def test_a_member_does_not_start_without_its_audit_log(tmp_path: Path) -> None:
+def test_a_member_does_not_start_if_it_cannot_open_its_audit_log(tmp_path: Path) -> None:
     (member,) = Cluster(tmp_path, 1, None, (f"--audit-log-path={tmp_path}/missing/audit.log",)).members
     member.start()
     assert member.wait() == 70

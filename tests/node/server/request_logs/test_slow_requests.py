@@ -59,7 +59,7 @@ def test_a_slow_request_is_logged_with_its_caller_keys_sizes_and_stage_durations
     )
 
 
-def test_a_key_cannot_start_a_new_line() -> None:
+def test_a_newline_in_a_logged_key_is_escaped() -> None:
     lines = Lines("text")
     lines.report(Method.PUT, rpc_pb2.PutRequest(key=b"a\n user=root\xff"))
     (line,) = lines.stream.getvalue().splitlines()
@@ -122,7 +122,7 @@ def test_the_log_is_on_by_default_with_the_threshold_of_etcd() -> None:
         assert parse_arguments(arguments, {}).slow_request_seconds == 0.3
 
 
-def test_the_engine_reports_each_finished_call_once_with_its_status() -> None:
+def test_the_grpc_server_reports_each_finished_call_once_with_its_status_code() -> None:
     server = Harness(capture_metadata=["token", ":client"])
     for path in (ECHO, FAIL, HANG, CHAT):
         server.engine.report_calls(METHOD_IDS[path], every_end=True, with_client=path == ECHO)
@@ -148,7 +148,7 @@ def test_the_engine_reports_each_finished_call_once_with_its_status() -> None:
             server.engine.report_calls(0)
 
 
-def test_the_engine_counts_every_slow_call_and_limits_the_reports() -> None:
+def test_the_grpc_server_counts_every_slow_call_but_rate_limits_slow_call_events() -> None:
     server = Harness(capture_metadata=["token"])
     server.engine.report_calls(METHOD_IDS[HANG], slow_seconds=0.05)
     with server.start(), channel(server.target) as client:

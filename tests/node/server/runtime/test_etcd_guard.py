@@ -67,12 +67,12 @@ class NestedLog(NodeProcess):
         return [*super().command(), f"--wal-dir={self.data_dir}/member/wal"]
 
 
-def test_etcd_exits_on_a_members_data_directory(stopped: NodeProcess) -> None:
+def test_etcd_refuses_to_start_in_a_raftkv_data_directory(stopped: NodeProcess) -> None:
     assert_etcd_exits(stopped)
     assert_serves_its_data(stopped)
 
 
-def test_etcd_exits_if_the_log_is_in_the_member_directory(tmp_path: Path) -> None:
+def test_etcd_refuses_to_start_if_the_raftkv_log_is_in_the_member_subdirectory(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", make=NestedLog) as running:
         (member,) = running.members
         put(member, b"key", b"value")
@@ -103,7 +103,7 @@ def test_an_earlier_release_restarts_with_the_guard_file_next_to_its_log(tmp_pat
 
 
 @pytest.mark.parametrize("name", ["snap/db", "wal/0.wal"])
-def test_the_cleanup_of_a_restore_keeps_etcd_data(tmp_path: Path, name: str) -> None:
+def test_the_cleanup_of_an_interrupted_restore_does_not_delete_etcd_files(tmp_path: Path, name: str) -> None:
     (tmp_path / identity.RESTORING).mkdir()
     file = tmp_path / "member" / name
     file.parent.mkdir(parents=True)
@@ -130,7 +130,7 @@ def test_existing_etcd_data_is_kept_and_reported(stopped: NodeProcess) -> None:
 
 
 @pytest.mark.long
-def test_an_earlier_release_starts_retires_and_restores_with_the_guard_file(tmp_path: Path) -> None:
+def test_the_guard_file_does_not_break_startup_data_deletion_or_restore_in_an_earlier_release(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", make=Released) as running:
         (member,) = running.members
         snapshot, file = [member.command()[0], "snapshot"], str(tmp_path / "backup.db")
@@ -170,7 +170,9 @@ def test_a_member_refuses_to_start_if_a_restore_replaced_only_the_member_subdire
         assert_serves_its_data(member)
 
 
-def test_a_copy_a_new_disk_uuid_or_a_damaged_guard_is_not_mistaken_for_a_restore(tmp_path: Path) -> None:
+def test_a_copied_data_directory_new_disk_uuid_or_damaged_guard_file_is_not_mistaken_for_a_restore(
+    tmp_path: Path,
+) -> None:
     (tmp_path / "data").mkdir()
     stored = identity.load_or_format(tmp_path / "data", 0, "n1")
     etcd_guard.create(tmp_path / "data")
@@ -184,7 +186,7 @@ def test_a_copy_a_new_disk_uuid_or_a_damaged_guard_is_not_mistaken_for_a_restore
         path.write_bytes(intact)
 
 
-def test_a_guard_file_of_the_previous_release_is_accepted_only_at_the_first_start(tmp_path: Path) -> None:
+def test_a_guard_file_in_the_old_format_is_accepted_only_at_the_first_start_after_an_upgrade(tmp_path: Path) -> None:
     stored = identity.load_or_format(tmp_path, 0, "n1")
     released = "This is a RaftKV data directory. This file keeps etcd from starting here with an empty store.\n"
     (tmp_path / "member").write_text(released)
@@ -195,7 +197,7 @@ def test_a_guard_file_of_the_previous_release_is_accepted_only_at_the_first_star
         etcd_guard.check(tmp_path, stored)
 
 
-def test_a_first_start_beside_the_default_directory_of_etcd_is_refused(
+def test_bootstrap_without_a_data_dir_flag_is_rejected_if_the_default_etcd_data_directory_exists(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)

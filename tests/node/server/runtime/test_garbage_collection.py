@@ -26,6 +26,6 @@ print(most)
 """
 
 
-def test_replacing_objects_does_not_grow_the_young_gc_generations() -> None:
+def test_continuous_object_churn_does_not_grow_the_young_gc_generations() -> None:
     done = subprocess.run([sys.executable, "-c", _RENEWALS], capture_output=True, text=True, timeout=120, check=True)
     assert int(done.stdout) < 2_000

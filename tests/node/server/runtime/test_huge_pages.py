@@ -25,7 +25,7 @@ PARTS = 12
 _REST_PER_WORK, _BUSY_REST_PER_WORK = huge_pages.PAUSE_RATIO, huge_pages.BUSY_PAUSE_RATIO
 
 
-def test_only_aligned_anonymous_writable_memory_is_selected() -> None:
+def test_only_aligned_anonymous_writable_memory_is_eligible_for_huge_pages() -> None:
     maps = """\
 00400000-0041f000 r--p 00000000 fe:00 1 /usr/bin/python3.11
 01000000-01900000 rw-p 00000000 00:00 0 [heap]

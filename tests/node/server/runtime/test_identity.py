@@ -52,7 +52,7 @@ def test_the_identity_survives_a_save_and_load_round_trip(tmp_path: Path) -> Non
     assert load_or_format(tmp_path, 9, "other") == ISSUED
 
 
-def test_an_empty_directory_is_formatted_once(tmp_path: Path) -> None:
+def test_an_empty_data_directory_gets_a_disk_uuid_that_later_starts_reuse(tmp_path: Path) -> None:
     first = load_or_format(tmp_path, 1, "one")
     assert not first.issued
     assert len(first.disk_uuid) == 16
@@ -75,12 +75,12 @@ def test_any_corrupted_byte_in_the_identity_file_is_detected(position: int, flip
 
 
 @given(st.binary())
-def test_arbitrary_bytes_are_refused(data: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_as_an_identity_file(data: bytes) -> None:
     with pytest.raises(IdentityError):
         Identity.decode(data)
 
 
-def test_issuing_an_identity_is_idempotent_and_a_different_one_is_rejected() -> None:
+def test_assigning_a_member_identity_is_idempotent_and_a_conflicting_identity_is_rejected() -> None:
     """M1."""
     empty = Identity(disk_uuid=DISK, number=2, name="demo-2")
     issued = empty.issue(ISSUED)

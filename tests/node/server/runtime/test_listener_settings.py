@@ -135,13 +135,13 @@ def test_a_damaged_revocation_list_keeps_the_previous_one_in_force(start, ca):
     assert status(member.client, client_context(revoked)) == 0
 
 
-def test_a_damaged_revocation_list_stops_a_member_without_a_peer_certificate(ca):
+def test_an_invalid_peer_revocation_list_is_rejected_even_if_no_peer_certificate_is_configured(ca):
     with pytest.raises(ValueError, match="cannot read the revocation list"):
         PortCertificates("peer", TlsSettings(ca_file=Path(ca.file), crl_file=Path(ca.file)))
 
 
 @pytest.mark.parametrize("kind", ["cn", "hostname"])
-def test_each_port_applies_its_own_allowed_names(start, ca, kind):
+def test_client_and_peer_ports_each_enforce_their_own_allowed_certificate_names(start, ca, kind):
     app, node = (ca.pair(name, hosts=(name,)) for name in ("app", "node"))
     member = start(f"--client-cert-allowed-{kind}=app", f"--peer-cert-allowed-{kind}=node")
     assert [status(member.client, client_context(pair)) for pair in (app, node)] == [200, 0]
@@ -156,7 +156,7 @@ def test_each_port_applies_its_own_allowed_names(start, ca, kind):
         ("--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", True),
     ],
 )
-def test_versions_and_suites_apply_to_all_ports(start, ca, flag, served):
+def test_tls_version_and_cipher_suite_flags_apply_to_all_ports(start, ca, flag, served):
     member, known, suite = start(flag), ca.pair("known"), "ECDHE-ECDSA-AES128-GCM-SHA256"
     context = client_context(known, ssl.TLSVersion.TLSv1_2, suite)
     assert [bool(status(port, context)) for port in (member.client, member.metrics)] == [served, served]

@@ -19,7 +19,7 @@ def parse(*arguments):
     ("argument", "level"),
     [("--log-level=panic", "error"), ("--log-level=fatal", "error"), ("--log-level=WARN", "warn"), ("-debug", "debug")],
 )
-def test_the_levels_of_etcd_are_accepted(argument, level):
+def test_etcd_log_levels_are_accepted(argument, level):
     assert parse(argument).log_level == level
 
 
@@ -72,7 +72,7 @@ def test_rotation_deletes_old_backups_and_no_other_files(tmp_path):
     assert len(list(tmp_path.glob("etcd-2*.log"))) == 1
 
 
-def test_the_rotation_is_configured_by_the_json_of_etcd():
+def test_log_rotation_config_json_is_parsed_and_validated():
     text = '{"maxsize": 5, "maxage": 2, "maxbackups": 3, "localtime": false, "compress": true}'
     assert parse("--log-rotation-config-json", text).log_rotation_config_json == LogRotation(5 << 20, 3, 2, False, True)
     assert parse().log_rotation_config_json == LogRotation(100 << 20)

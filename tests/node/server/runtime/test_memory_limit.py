@@ -48,7 +48,7 @@ NO_V1_LIMIT = "9223372036854771712"
         pytest.param("nonsense", V2, "/", {"memory.max": "300"}, 0, id="unknown format"),
     ],
 )
-def test_the_lowest_limit_of_the_own_cgroup_and_its_ancestors_applies(
+def test_the_lowest_memory_limit_of_the_process_cgroup_and_its_ancestors_applies(
     tmp_path: Path, cgroups: str, mounts: str, root: str, files: dict[str, str], expected: int
 ) -> None:
     mount = tmp_path / "control groups"
@@ -70,13 +70,13 @@ def test_resident_memory_excludes_mapped_files(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("limit_mib", [1, 128, 256, 1024, 4096])
-def test_all_budgets_are_positive_and_the_connection_budget_exceeds_the_stream_limit(limit_mib: int) -> None:
+def test_memory_budgets_are_positive_and_a_connection_can_buffer_more_than_a_single_stream(limit_mib: int) -> None:
     budget = MemoryBudget.for_limit(limit_mib << 20)
     assert min(asdict(budget).values()) > 0
     assert budget.connection_bytes > DEFAULT_STREAM_LIMIT_BYTES
 
 
-def test_a_generous_limit_keeps_the_default_sizes() -> None:
+def test_a_4_gib_memory_limit_changes_only_the_read_and_watcher_budgets() -> None:
     generous, unlimited = MemoryBudget.for_limit(4 << 30), MemoryBudget.for_limit(None)
     assert generous.watcher_bytes == generous.read_bytes, "both keep growing with the limit"
     generous = replace(generous, limit_bytes=0, read_bytes=unlimited.read_bytes, watcher_bytes=unlimited.watcher_bytes)
@@ -124,7 +124,7 @@ def test_a_member_warns_once_each_time_it_nears_its_limit() -> None:
     assert member.warnings == [{"used_bytes": mib << 20, "limit_bytes": 1000 << 20, "keys": 7} for mib in (910, 950)]
 
 
-def test_without_a_limit_nothing_is_resized() -> None:
+def test_memory_budgets_keep_their_defaults_without_a_memory_limit() -> None:
     member = Monitored(0)
     member.measure(1 << 20)
     assert (member.budget, member.warnings) == (MemoryBudget(), [])

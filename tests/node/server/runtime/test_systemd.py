@@ -60,7 +60,7 @@ def test_a_member_without_a_leader_reports_readiness_after_a_bounded_wait(manage
     assert manager.recv(100) == b"READY=1"
 
 
-def test_a_missing_socket_is_only_logged(tmp_path, monkeypatch):
+def test_a_missing_notify_socket_is_logged_and_is_not_fatal(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("NOTIFY_SOCKET", "notify")
     log = io.StringIO()

@@ -48,7 +48,7 @@ def test_a_new_log_is_stored_in_wal_dir_and_found_without_the_flag(node, tmp_pat
     assert "mount their volume there" in node.log_text()
 
 
-def test_an_existing_member_ignores_discovery_and_uses_wal_dir_once_its_log_is_moved(node, tmp_path):
+def test_an_existing_member_ignores_discovery_srv_and_uses_wal_dir_only_after_its_wal_is_moved_there(node, tmp_path):
     wal = tmp_path / "wal"
     arguments = f"--wal-dir={wal}", "--discovery-srv=example.invalid"
     assert write_and_kill(node) == 2
@@ -69,7 +69,7 @@ def test_a_mount_point_and_a_log_file_in_the_data_directory_do_not_prevent_the_f
     assert has_segments(wal)
 
 
-def test_wal_dir_does_not_hide_an_etcd_data_directory(tmp_path):
+def test_an_etcd_data_directory_is_rejected_even_if_wal_dir_points_to_its_wal(tmp_path):
     (tmp_path / "wal").mkdir()
     (tmp_path / "wal" / "0-0.wal").touch()
     config = Settings([f"--data-dir={tmp_path}", f"--wal-dir={tmp_path}/wal"], {}).checked()
@@ -77,7 +77,7 @@ def test_wal_dir_does_not_hide_an_etcd_data_directory(tmp_path):
         load_or_format(tmp_path, 0, "a", wal_dir.configured_entries(config))
 
 
-def test_adr_drain_dir_takes_precedence(tmp_path):
+def test_the_adr_drain_dir_flag_overrides_wal_dir_with_a_warning(tmp_path):
     settings = Settings([f"--data-dir={tmp_path}", f"--adr-drain-dir={tmp_path}/a"], {"ETCD_WAL_DIR": "b"})
     config = wal_dir.resolve(settings, settings.checked())
     assert (config.adr_drain_dir, config.wal_dir) == (tmp_path / "a", None)

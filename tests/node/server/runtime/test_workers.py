@@ -63,7 +63,7 @@ def test_long_jobs_run_at_nearly_normal_priority() -> None:
     )  # a client waits for its login
 
 
-def test_shutdown_stops_a_dedicated_job_at_its_next_pause() -> None:
+def test_shutdown_interrupts_a_sleeping_job_on_a_dedicated_thread() -> None:
     """The job may be reading a database that is about to be closed."""
     workers, rests = Workers(1, lambda: None), threading.Event()
 

@@ -82,7 +82,7 @@ def test_a_member_without_an_identity_waits_and_rejects_clients(cluster: Cluster
         assert unknown.value.code() == grpc.StatusCode.UNAUTHENTICATED
 
 
-def test_an_identity_is_issued_once(cluster: Cluster) -> None:
+def test_bootstrap_is_idempotent_across_restarts_and_rejects_a_mismatched_member_identity(cluster: Cluster) -> None:
     """M1: idempotent for the same content, refused for any other, kept over a restart."""
     node, other = cluster.nodes[:2]
     identity = node.identity()
@@ -288,7 +288,9 @@ async def _stop_writes(address: str, *, stopped: bool) -> NodeView:
         await channels.close()
 
 
-def test_m11_a_restart_ticket_blocks_other_restarts_across_a_leader_change(cluster: Cluster) -> None:
+def test_m11_permission_to_restart_is_granted_to_one_member_at_a_time_even_across_a_leader_change(
+    cluster: Cluster,
+) -> None:
     form(cluster)
     configuration = cluster.configuration()
     leader = next(node for node in cluster.nodes if 0xA0 + node.number == configuration.leader_id)

@@ -36,7 +36,9 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         node.kill()
 
 
-def test_clients_are_rejected_through_a_cutover_until_authentication_is_enabled(cluster: Cluster) -> None:
+def test_a_replica_cluster_requires_the_admin_token_until_auth_is_enabled_even_during_a_cutover(
+    cluster: Cluster,
+) -> None:
     (node,) = cluster.nodes
 
     def step(phase: Any, **fields: Any) -> None:
@@ -89,7 +91,9 @@ def test_a_restarted_member_rejects_clients_but_is_ready_and_serves_backups(clus
     subprocess.run([RAFTKV, *save], check=True, timeout=START_SECONDS)
 
 
-def test_a_cluster_that_has_admitted_clients_cannot_await_authentication_again(cluster: Cluster) -> None:
+def test_a_cluster_that_already_accepts_clients_cannot_be_set_to_reject_them_until_auth_is_enabled(
+    cluster: Cluster,
+) -> None:
     (node,) = cluster.nodes
     cluster.change("SetSettings", settings=settings(1, opened=True))
     index = cluster.configuration().configuration_index

@@ -71,7 +71,7 @@ class StartingMember:
                 self._requests.deliver_responses()
 
 
-def test_a_large_member_exits_if_late_peer_hashes_show_that_its_data_differs() -> None:
+def test_a_member_exits_if_late_peer_hashes_show_that_its_data_differs() -> None:
     member = StartingMember()
     member.finish_hashes({OWN_ID: WRONG})
     member.tick(PEER_HASH_SECONDS)
@@ -79,7 +79,7 @@ def test_a_large_member_exits_if_late_peer_hashes_show_that_its_data_differs() -
         member.finish_hashes({2: RIGHT, 3: RIGHT})
 
 
-def test_a_large_member_serves_clients_while_its_check_continues() -> None:
+def test_a_member_serves_clients_after_a_bounded_wait_while_a_slow_corruption_check_continues() -> None:
     member = StartingMember()
     member.tick(STARTUP_WAIT_SECONDS - 1)
     member.after_slice(1.0)

@@ -101,7 +101,7 @@ def rig(tmp_path: Path) -> Iterator[Rig]:
         yield made
 
 
-def test_damage_fails_the_call_with_the_same_error_as_a_read(rig, tmp_path):
+def test_defragmenting_a_damaged_database_returns_the_same_error_as_reading_it(rig, tmp_path):
     assert replace_bytes(tmp_path / BACKEND / "data.mdb", b"19" + VALUE[:9], b"18" + VALUE[:9])
     call = rig.request()
     rig.advance()

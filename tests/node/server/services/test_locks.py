@@ -205,7 +205,9 @@ def test_lock_errors_match_etcd(client: Client, name: bytes) -> None:
 # -- elections ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_leader_proclaims_and_resigns_and_the_next_one_leads(client: Client, name: bytes) -> None:
+def test_an_election_leader_can_proclaim_and_its_resignation_elects_the_next_candidate(
+    client: Client, name: bytes
+) -> None:
     ann, bob = client.grant(), client.grant()
     assert refusal(lambda: client.leader(name)) == (UNKNOWN, "election: no leader")
     won = client.campaign(name, ann, b"ann").result()

@@ -112,7 +112,7 @@ def test_a_recent_snapshot_does_not_reduce_the_number_of_retained_log_entries() 
 
 
 @pytest.mark.parametrize("cause", ["silent", "failed transfer", "removed, or leadership lost"])
-def test_no_log_is_kept_for_a_member_that_cannot_use_it(cause: str) -> None:
+def test_no_extra_log_is_retained_after_a_failed_transfer_or_for_an_unresponsive_or_removed_member(cause: str) -> None:
     leader = Leader(30 * GIB)
     leader.write(5000)
     leader.acknowledged(0 if cause == "failed transfer" else SNAPSHOT_INDEX, 301 if cause == "silent" else 0)

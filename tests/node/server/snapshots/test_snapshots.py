@@ -128,7 +128,7 @@ def test_a_follower_killed_during_a_snapshot_transfer_recovers(tmp_path: Path) -
         assert contents(follower) == contents(leader)
 
 
-def test_a_new_learner_joins_an_old_cluster_by_a_snapshot(tmp_path: Path) -> None:
+def test_a_new_learner_catches_up_from_a_snapshot_after_the_raft_log_is_compacted(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", SMALL_LOG) as started:
         (first,) = started.members
         fill_in_rounds(first, 0)

@@ -294,7 +294,7 @@ def test_only_a_newer_transfer_supersedes_the_current_one(scene: Scene) -> None:
     assert not scene.arrived
 
 
-def test_a_transfer_is_cancelled_once_the_log_has_caught_up(scene: Scene) -> None:
+def test_the_receiver_cancels_a_transfer_once_its_commit_index_reaches_the_snapshot_index(scene: Scene) -> None:
     scene.workers.work()
     scene.workers.work()
     scene.deliver()
@@ -450,7 +450,7 @@ def test_an_obsolete_snapshot_is_discarded(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("failing", ["open", "read"])
-def test_the_retry_delay_starts_when_a_slow_backend_fails(
+def test_the_retry_delay_is_measured_from_the_read_failure_and_not_from_the_start_of_the_transfer(
     scene: Scene, monkeypatch: pytest.MonkeyPatch, failing: str
 ) -> None:
     def fail(*_: object) -> None:

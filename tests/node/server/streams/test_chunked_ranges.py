@@ -62,7 +62,7 @@ def test_a_chunked_response_equals_the_unchunked_response(
     assert len(server.engine.parts[2]) > 2
 
 
-def test_a_sort_target_without_an_order_is_sorted_and_not_sent_in_parts(server: Server) -> None:
+def test_a_range_with_a_sort_target_but_no_sort_order_is_sorted_and_not_chunked(server: Server) -> None:
     request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", sort_target="VALUE", limit=2)
     assert not server.chunked.add(1, request)
     server.send(1, request)
@@ -142,7 +142,9 @@ def test_a_stalled_user_that_holds_all_response_slots_does_not_block_another_use
     assert server.chunked.waiting.length == MAX_CHUNKED_RESPONSES
 
 
-def test_the_reserved_slots_are_limited_to_one_per_user_and_in_total(server: Server) -> None:
+def test_a_bounded_number_of_other_users_get_one_extra_response_slot_each_when_all_slots_are_taken(
+    server: Server,
+) -> None:
     server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
     for call_id in range(MAX_CHUNKED_RESPONSES):
         server.chunked.add(call_id, ALL, "stalled")

@@ -145,7 +145,7 @@ def test_non_blocking_calls_are_accepted_when_too_many_calls_are_waiting(world: 
     [("ann", Client(5000, "bob")), ("", Client(CALLS_PER_CONNECTION))],
     ids=["users", "connections"],
 )
-def test_a_client_with_too_many_waiting_calls_causes_no_rejection_of_another(
+def test_a_client_with_too_many_waiting_calls_is_rejected_and_other_clients_are_not(
     world: World, flooder: str, other: Client
 ) -> None:
     calls = with_space_for(100)

@@ -251,9 +251,7 @@ def test_a_stream_without_a_request_holds_no_slot_and_is_evicted_at_the_limit(
     assert server.answer(2).count == server.answer(3).count == 100
 
 
-def test_a_waiting_stream_evicts_the_one_that_is_stalled_for_longest(
-    server: Server, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_waiting_stream_evicts_the_longest_stalled_stream(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RangeStreams, "slots", 2)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     for call_id in (1, 2, 3):

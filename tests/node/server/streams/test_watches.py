@@ -244,7 +244,7 @@ def listen(server: Server, *keys: bytes, **wishes: Any) -> tuple[list[rpc_pb2.Wa
     return heard, end
 
 
-def test_an_internal_watch_delivers_only_its_first_response(server: Server) -> None:
+def test_an_in_process_watch_closes_after_its_first_event_response(server: Server) -> None:
     heard, _ = listen(server, b"a", b"b")
     unheard, end = listen(server, b"b")
     assert not server.watches.flush(), "the creation response is not delivered"
@@ -258,7 +258,7 @@ def test_an_internal_watch_delivers_only_its_first_response(server: Server) -> N
     assert not server.transport.sent
 
 
-def test_an_internal_watch_gets_an_empty_response_for_a_very_large_revision(server: Server) -> None:
+def test_an_in_process_watch_gets_an_empty_response_if_the_events_of_a_revision_are_too_large(server: Server) -> None:
     heard, _ = listen(server, b"k", range_end=b"l")
     server.put_many()
     server.turn()
@@ -267,7 +267,7 @@ def test_an_internal_watch_gets_an_empty_response_for_a_very_large_revision(serv
     assert server.watches.count == 0 and not server.transport.sent
 
 
-def test_an_internal_watch_reports_a_compacted_start_revision(server: Server) -> None:
+def test_an_in_process_watch_reports_a_compacted_start_revision(server: Server) -> None:
     for _ in range(9):
         server.apply(commands.PUT, rpc_pb2.PutRequest(key=b"a"))
     server.apply(commands.COMPACT, rpc_pb2.CompactionRequest(revision=8))
@@ -278,7 +278,7 @@ def test_an_internal_watch_reports_a_compacted_start_revision(server: Server) ->
 
 
 @pytest.mark.parametrize("workers_busy", [False, True])
-def test_an_internal_error_in_a_large_revision_closes_only_its_stream(
+def test_an_exception_while_sending_chunked_events_closes_only_the_affected_stream(
     server: Server, monkeypatch: pytest.MonkeyPatch, workers_busy: bool
 ) -> None:
     def broken(_: object) -> None:

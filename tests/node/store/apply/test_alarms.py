@@ -31,7 +31,7 @@ def test_alarm_rejects_only_the_writes_that_follow_it_in_the_same_entry(driver: 
     assert [one.memberID for one in answers[1].alarms] == [1]
 
 
-def test_corrupt_alarm_takes_precedence_over_nospace_and_none_is_ignored(driver: Driver) -> None:
+def test_corrupt_alarm_takes_precedence_over_nospace_and_alarm_type_none_is_ignored(driver: Driver) -> None:
     driver.apply(alarm(Alarm.ACTIVATE), alarm(Alarm.ACTIVATE, kind="CORRUPT"), alarm(Alarm.ACTIVATE, 2, "NONE"))
     assert len(driver.store.alarms.raised) == 2
     assert (driver.put(b"k"), driver.delete(b"k")) == (CORRUPT, CORRUPT)

@@ -19,7 +19,7 @@ def errors(driver, limit, *requests):
     return [result if isinstance(result, EtcdError) else None for result in results]
 
 
-def test_a_request_beyond_the_limit_has_no_effect(driver):
+def test_an_ignore_value_put_over_the_limit_on_copied_bytes_is_rejected_without_effect(driver):
     driver.put(b"k", b"12345")
     txn = TxnRequest(success=[RequestOp(request_put=PutRequest(key=b"a")), RequestOp(request_put=COPY)])
     other_branch = TxnRequest(failure=txn.success)
@@ -27,14 +27,14 @@ def test_a_request_beyond_the_limit_has_no_effect(driver):
     assert driver.store.revision == 4 and not driver.range(b"a").kvs
 
 
-def test_an_entry_without_a_valid_limit_is_not_limited(driver):
+def test_ignore_value_puts_are_unlimited_if_their_log_entry_sets_no_valid_byte_limit(driver):
     driver.put(b"k", bytes(11))
     assert errors(driver, LIMIT, COPY) == [None, NO_SPACE]
     assert driver.apply(COPY)[0].header.revision == 3
     assert errors(driver, b"short", COPY) == [MALFORMED_REQUEST, None]
 
 
-def test_the_copy_limit_persists_while_a_restore_applies_an_entry_one_request_at_a_time(driver):
+def test_the_byte_limit_for_ignore_value_puts_holds_when_an_entry_is_applied_one_request_at_a_time(driver):
     driver.put(b"k", bytes(11))
     errors(driver, LIMIT)
     driver.store.applied_index -= 1

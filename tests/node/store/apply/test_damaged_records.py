@@ -70,7 +70,7 @@ def test_lease_comparison_and_ignore_lease_put_succeed_on_a_damaged_record(damag
 
 
 @pytest.mark.parametrize("write", [PutRequest(key=b"k", value=b"new"), DeleteRangeRequest(key=b"k")])
-def test_an_event_is_never_published_without_its_damaged_previous_record(damaged, write):
+def test_a_write_is_applied_but_its_watch_event_is_withheld_if_prev_kv_is_damaged(damaged, write):
     damaged.store.watching(True, True)
     applied = damaged.store.apply(damaged.index + 1, TERM, batch_of(write))
     assert (applied.revision, applied.events, applied.skipped.revision) == (3, [], 3)

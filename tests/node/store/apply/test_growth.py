@@ -104,7 +104,7 @@ SMALL_WRITES: dict[str, list[Any]] = {
 
 
 @pytest.mark.parametrize("state", STATES)
-def test_the_work_of_a_small_write_does_not_depend_on_the_state(
+def test_the_cpu_cost_of_a_small_write_does_not_grow_with_the_store_size(
     make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch, state: str
 ) -> None:
     if state == "permissions":
@@ -134,7 +134,9 @@ LARGE_WRITES: dict[str, Callable[[int], list[Any]]] = {
 
 
 @pytest.mark.parametrize("name", LARGE_WRITES)
-def test_the_work_of_a_large_write_grows_linearly(make_driver: Callable[..., Driver], name: str) -> None:
+def test_the_cpu_cost_of_a_large_write_grows_linearly_with_its_size(
+    make_driver: Callable[..., Driver], name: str
+) -> None:
     small, large = (
         lines(prepare(make_driver(str(size)), size, STATES["keys of the lease"]), *LARGE_WRITES[name](size))
         for size in (SMALL, LARGE)

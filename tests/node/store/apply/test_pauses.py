@@ -134,7 +134,9 @@ def test_a_transaction_compares_a_large_range_incrementally(
     assert result.results == [LEASE_NOT_FOUND], "the comparison held, and the error followed a pause"
 
 
-def test_apply_reads_no_record_for_the_large_ranges_of_a_transaction(make_driver: Callable[..., Driver]) -> None:
+def test_large_range_reads_in_a_write_transaction_are_deferred_until_after_apply(
+    make_driver: Callable[..., Driver],
+) -> None:
     driver = fill(make_driver(value_cache_bytes=0))
     store = driver.store
     by_value = Range(**ALL, sort_target=Range.VALUE, sort_order=Range.DESCEND, limit=2)
@@ -157,7 +159,7 @@ def test_apply_reads_no_record_for_the_large_ranges_of_a_transaction(make_driver
     assert [([kv.value for kv in one.kvs], one.count) for one in others] == [([b"z", highest[0]], len(KEYS) + 1)] * 2
 
 
-def test_the_search_for_values_to_load_before_apply_examines_a_bounded_number_of_keys(driver: Driver) -> None:
+def test_prefetching_values_for_a_transaction_examines_a_bounded_number_of_keys(driver: Driver) -> None:
     store = fill(driver).store
     needs = store.needs_of(batch_of(Txn(compare=[Compare(**ALL, target=Compare.VALUE)] * 100)), True)
     assert needs is not None
@@ -255,7 +257,9 @@ def test_a_replica_reloads_a_snapshot_incrementally_without_exposing_partial_sta
 
 
 @pytest.mark.parametrize("count", [1, 3, lease_state.MAX_UNORDERED_KEYS + 1, 3000])
-def test_the_keys_of_a_lease_of_any_size_are_listed_and_checked(driver: Driver, count: int) -> None:
+def test_keys_of_small_and_large_leases_are_listed_and_checked_against_permitted_ranges(
+    driver: Driver, count: int
+) -> None:
     driver.grant(LEASE)
     driver.apply(*[Put(key=key, lease=LEASE) for key in reversed(KEYS[: count + 1])], want=False)
     driver.put(KEYS[count])
@@ -270,7 +274,7 @@ def test_the_keys_of_a_lease_of_any_size_are_listed_and_checked(driver: Driver, 
 
 
 @pytest.mark.parametrize("count", [0, lease_state.MAX_UNORDERED_KEYS - 2])
-def test_a_repeated_permission_check_sees_every_change_of_the_lease(driver: Driver, count: int) -> None:
+def test_a_cached_lease_permission_check_reflects_newly_attached_and_deleted_keys(driver: Driver, count: int) -> None:
     driver.grant(LEASE)
     driver.apply(*[Put(key=key, lease=LEASE) for key in KEYS[:count]], want=False)
     leases, allowed = driver.store.leases, IntervalSet([(b"k", b"l")])
@@ -289,7 +293,9 @@ def test_a_repeated_permission_check_sees_every_change_of_the_lease(driver: Driv
 
 
 @pytest.mark.interpreted("counts calls")
-def test_a_repeated_permission_check_does_not_visit_the_keys(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_repeated_lease_permission_check_does_not_rescan_the_attached_keys(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     driver.grant(LEASE)
     driver.apply(*[Put(key=key, lease=LEASE) for key in KEYS[:1000]])
     allowed, visited = IntervalSet([(b"k", b"l")]), []

@@ -170,7 +170,7 @@ def test_replica_reloads_a_snapshot_after_the_source_compacts(make_driver: Calla
     driver.crash()
 
 
-def test_key_dropped_during_a_compaction_does_not_reappear_after_a_restart(
+def test_key_removed_by_a_snapshot_reload_during_a_compaction_does_not_reappear_after_a_restart(
     make_driver: Callable[..., Driver],
 ) -> None:
     source, driver = make_driver("source"), make_driver("driver")
@@ -187,7 +187,9 @@ def test_key_dropped_during_a_compaction_does_not_reappear_after_a_restart(
     driver.crash()
 
 
-def test_the_backend_commits_after_consecutive_replication_steps_drop_keys(make_driver: Callable[..., Driver]) -> None:
+def test_backend_commits_continue_after_consecutive_snapshot_reload_batches_remove_keys(
+    make_driver: Callable[..., Driver],
+) -> None:
     """A member that catches up applies several steps before compaction runs again."""
     source, driver = make_driver("source"), make_driver("driver")
     source.put(b"a")
@@ -425,7 +427,7 @@ def test_replication_counts_toward_a_quota_but_is_never_rejected(tmp_path: Path)
 
 
 @pytest.mark.parametrize(("confirms", "unconfirmed"), [(True, []), (False, [1])])
-def test_a_replicated_lease_ttl_can_be_confirmed_even_if_it_equals_the_placeholder_ttl(
+def test_a_lease_ttl_confirmed_by_the_source_is_not_mistaken_for_the_equal_default_for_unknown_ttls(
     driver: Driver, confirms: bool, unconfirmed: Any
 ) -> None:
     leases = driver.store.leases

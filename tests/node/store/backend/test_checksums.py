@@ -86,7 +86,7 @@ def test_checksum_list_and_its_stored_blocks_match_a_reference_model(seed: int) 
         assert len(listed.blocks(b"", 10_000)) <= len(model) // 32 + 2
 
 
-def test_d21_no_checksums_are_stored_before_the_migration(driver: Driver) -> None:
+def test_d21_defragmenting_a_format_version_1_database_stores_no_checksums(driver: Driver) -> None:
     backend = fill(driver).store.backend
     rewrite(backend, driver.path, Files())
     with backend.env.begin() as txn:

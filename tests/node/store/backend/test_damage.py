@@ -85,7 +85,9 @@ def test_d19_every_read_path_detects_a_corrupted_or_missing_record(make_filled, 
         (b"checksums", b"\0"),
     ],
 )
-def test_d19_damage_in_auxiliary_tables_is_detected_by_scrub_open_and_rewrite(make_filled, table, key, lose):
+def test_d19_damage_in_auxiliary_tables_is_detected_when_scrubbing_opening_and_defragmenting(
+    make_filled, table, key, lose
+):
     driver = make_filled()
     corrupt(driver, key, table, lose)
     find_damage(driver.store.backend)
@@ -121,7 +123,7 @@ def test_d20_a_stale_meta_page_fails_snapshots_and_commits(make_filled):
     assert not backend.commit_now() and isinstance(backend.failure, StoreDamaged)
 
 
-def test_d24_a_failed_commit_is_damage_only_if_the_file_is_malformed(make_filled):
+def test_d24_a_failed_commit_is_reported_as_corruption_only_if_the_database_file_is_malformed(make_filled):
     driver = make_filled()
     backend, error = driver.store.backend, lmdb.Error("mdb_txn_commit: Input/output error")
     assert not isinstance(commit_failure(error, backend.database, backend.path, backend.quota_bytes), StoreDamaged)
@@ -130,7 +132,9 @@ def test_d24_a_failed_commit_is_damage_only_if_the_file_is_malformed(make_filled
     assert isinstance(commit_failure(error, backend.database, backend.path, backend.quota_bytes), StoreDamaged)
 
 
-def test_d24_a_failed_commit_checks_the_file_in_its_renamed_directory(make_filled, tmp_path):
+def test_d24_a_failed_commit_reports_corruption_at_the_new_path_after_the_backend_directory_is_renamed(
+    make_filled, tmp_path
+):
     backend = make_filled("snapshot").store.backend
     directory = backend.path.rename(tmp_path / "backend")
     backend.renamed_to("backend")

@@ -57,7 +57,9 @@ def test_the_page_reader_agrees_with_lmdb_and_finds_no_defect_in_an_intact_file(
 
 
 @pytest.mark.parametrize(("version", "is_last_page"), [(0, False), (100, False), (199, True)])
-def test_d28_a_zeroed_history_page_is_repaired_by_a_compaction_and_a_rewrite(history, version, is_last_page):
+def test_d28_a_zeroed_page_of_old_revisions_is_repaired_by_compaction_and_defragmentation(
+    history, version, is_last_page
+):
     backend, file = history.store.backend, history.path / "data.mdb"
     zero_page(file, page_of(file, b"version %d." % version))
     find_damage(backend)
@@ -114,7 +116,7 @@ def test_d28_a_corrupted_length_field_causes_no_large_allocation(make_driver):
 
 
 @pytest.mark.parametrize("is_cached", [False, True])
-def test_d24_a_read_error_is_damage_until_the_page_verifies_again(history, is_cached):
+def test_d24_records_on_an_unreadable_page_are_marked_as_damaged_until_a_reread_succeeds(history, is_cached):
     backend, file, expected = history.store.backend, history.path / "data.mdb", history.hash()
     with ReadErrors().installed() as errors:
         errors.add(file, page_of(file, b"version 100."), is_cached)

@@ -270,7 +270,7 @@ with lmdb.open(sys.argv[1], readonly=True, max_dbs=8) as env, env.begin() as txn
 
 
 @pytest.mark.parametrize("killed", [False, True])
-def test_a_reader_in_another_process_keeps_the_original_until_it_exits(sparse: Driver, killed: bool) -> None:
+def test_the_old_database_file_is_kept_until_a_reader_in_another_process_exits(sparse: Driver, killed: bool) -> None:
     expected = sum(sum(value) for _, value in contents(sparse.store)[b"revisions"])
     command = [sys.executable, "-c", READER, str(sparse.path)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as reader:
@@ -300,7 +300,7 @@ def test_the_database_file_is_not_replaced_while_another_process_is_opening_it(s
     assert contents(sparse.store) == expected
 
 
-def test_a_hard_link_to_the_original_is_not_truncated(root: Path, sparse: Driver) -> None:
+def test_a_hard_link_to_the_old_database_file_is_not_truncated(root: Path, sparse: Driver) -> None:
     (root / "link").hardlink_to(sparse.path / DATA_FILE)
     expected = (root / "link").read_bytes()
     task = start(sparse)
@@ -359,7 +359,9 @@ class FailingCopySync(Disk):
 
 
 @pytest.mark.parametrize("fault", ["the disk fills up", "the sync fails"])
-def test_a_copy_that_fails_is_deleted_and_the_backend_continues(sparse: Driver, fault: str) -> None:
+def test_a_failed_defragmentation_deletes_its_temporary_file_and_leaves_the_backend_usable(
+    sparse: Driver, fault: str
+) -> None:
     disk = FailingCopySync() if fault == "the sync fails" else Disk()
     before, inode = contents(sparse.store), (sparse.path / DATA_FILE).stat().st_ino
     task = start(sparse, disk)
@@ -483,14 +485,16 @@ def test_etcd_14685_a_kill_or_power_cut_at_any_step_leaves_the_last_commit(
     ]
 
 
-def test_d14_a_start_syncs_the_rename_of_a_killed_process(sparse: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_d14_startup_syncs_the_backend_directory_in_case_a_crash_left_a_rename_unsynced(
+    sparse: Driver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     synced: list[Path] = []
     monkeypatch.setattr(Files, "sync_folder", lambda _, path: synced.append(path))
     defragment.recover(sparse.path)
     assert synced == [sparse.path]
 
 
-def test_d15_a_snapshot_may_be_installed_at_any_step_and_a_kill_leaves_one_whole_backend(root: Path) -> None:
+def test_d15_installing_a_snapshot_at_any_defragmentation_step_is_crash_safe(root: Path) -> None:
     with closing(open_sparse(root / "leader")) as leader:
         leader.put(b"newer")
         leader.commit()

@@ -26,7 +26,7 @@ Database(root / "empty.mdb", 1 << 20, subdir=False)
 """
 
 
-def test_the_environment_does_not_select_the_format_of_new_files(tmp_path):
+def test_new_files_use_the_lmdb_0_9_format_even_if_an_environment_variable_selects_lmdb_1(tmp_path):
     environment = {**os.environ, "LMDB_DEFAULT_LIB_VERSION": "1"}
     subprocess.run([sys.executable, "-c", CREATE_FILES, tmp_path], env=environment, check=True)
     for name in ("backend", "defrag.mdb", "snapshot", "restore", "empty.mdb"):

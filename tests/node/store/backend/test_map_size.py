@@ -20,7 +20,7 @@ def test_an_entry_that_grows_the_database_by_over_a_gibibyte_is_committed(make_d
     assert driver.store.committed_index == 2
 
 
-def test_each_start_reserves_space_beyond_the_existing_file(make_driver, monkeypatch):
+def test_the_lmdb_map_size_exceeds_the_existing_file_size_after_every_restart(make_driver, monkeypatch):
     monkeypatch.setattr(database, "MAP_HEADROOM_BYTES", 2 * MIB)
     for _ in range(4):
         driver = make_driver(quota_backend_bytes=4096)
@@ -30,6 +30,6 @@ def test_each_start_reserves_space_beyond_the_existing_file(make_driver, monkeyp
     assert driver.store.committed_index == 4
 
 
-def test_a_limited_address_space_is_not_used_up(make_driver, monkeypatch):
+def test_the_lmdb_map_uses_only_a_fraction_of_the_address_space_limit(make_driver, monkeypatch):
     monkeypatch.setattr(resource, "getrlimit", lambda _: (8 << 30, 8 << 30))
     assert make_driver(quota_backend_bytes=MIB).store.backend.env.info()["map_size"] == (1024 + 2) * MIB

@@ -56,7 +56,7 @@ def test_commits_keep_up_with_a_steady_write_rate(seconds: float) -> None:
         assert run.waits <= 1
 
 
-def test_a_backlog_is_worked_off_over_seconds(run: Run) -> None:
+def test_the_backlog_after_a_disk_stall_is_committed_over_several_seconds(run: Run) -> None:
     """Regression: after a disk stall all members committed two seconds of writes at once, doubling p99 put latency."""
     run.pass_after(2.0)
     backlog = run.waits

@@ -24,7 +24,9 @@ def test_reads_the_same_items_as_lmdb(tmp_path: Path, lib_version: int) -> None:
         assert not pages.skipped
 
 
-def test_media_error_costs_only_its_block(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_bad_sector_is_reported_and_all_other_blocks_are_still_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def failing(fd: int, size_bytes: int, offset: int) -> bytes:
         if offset // BLOCK_BYTES == 2:
             raise OSError(errno.EIO, "bad sector")

@@ -49,7 +49,9 @@ def test_d25_a_commit_waits_for_free_space_and_then_writes_only_the_entries_that
 
 
 @pytest.mark.parametrize("value_bytes", [0, 300, 1400, 2050, 4100])
-def test_d25_no_commit_outgrows_its_allocation_even_without_reusable_pages(driver: Driver, value_bytes: int) -> None:
+def test_d25_a_commit_fits_in_its_preallocated_disk_space_even_without_reusable_pages(
+    driver: Driver, value_bytes: int
+) -> None:
     backend, rng = driver.store.backend, random.Random(value_bytes)
     backend.store_checksums()
     with backend.env.begin():  # A reader prevents the reuse of pages.

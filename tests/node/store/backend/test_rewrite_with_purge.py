@@ -34,7 +34,7 @@ def blocked(make_driver):
     return driver
 
 
-def test_d28_a_crash_right_after_the_rename_leaves_an_intact_database(blocked, tmp_path_factory):
+def test_d28_a_crash_right_after_defragmentation_replaces_the_file_leaves_an_intact_database(blocked, tmp_path_factory):
     crashed = tmp_path_factory.mktemp("crashed")
 
     class CopyAfterRename(Files):
@@ -60,7 +60,7 @@ def test_d28_defragmentation_waits_until_the_compaction_is_durable_in_the_log(bl
 
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOENT])
-def test_d28_a_failed_rename_does_not_count_as_a_commit(blocked, code):
+def test_d28_a_failure_to_replace_the_database_file_does_not_advance_the_persisted_applied_index(blocked, code):
     class FailingRename(Files):
         def rename(self, source, target):
             raise OSError(code, "injected failure")

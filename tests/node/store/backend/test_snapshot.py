@@ -152,7 +152,7 @@ def test_d14_snapshot_contains_only_state_committed_to_the_backend(tmp_path: Pat
     assert isinstance(read, bytes) and b"not committed" not in read
 
 
-def test_backend_without_a_configuration_sends_the_bootstrap_configuration(tmp_path: Path) -> None:
+def test_snapshot_contains_the_bootstrap_membership_if_the_backend_has_no_stored_membership(tmp_path: Path) -> None:
     founding = initial_configuration((1, 2, 3))
     young = Store.open(tmp_path / "backend", start_thread=False)
     apply(young, put(b"a", b"1"))
@@ -554,7 +554,7 @@ def test_large_replaced_index_is_freed_in_the_background_after_its_last_reader(
     shutil.rmtree(folder / install.BACKEND)
 
 
-def test_installing_a_snapshot_does_not_decrease_counters(tmp_path: Path) -> None:
+def test_installing_a_snapshot_does_not_decrease_metric_counters(tmp_path: Path) -> None:
     folder, stream = old_and_new(tmp_path)
     store = Store.open(folder / install.BACKEND, start_thread=False)
     apply(store, put(b"k", b"1"))

@@ -32,13 +32,13 @@ def test_concurrent_writes_and_deletes_are_not_reported_as_damage(backend, tmp_p
     assert backend.env.info()["last_txnid"] > 40
 
 
-def test_replacing_the_file_cancels_the_check(backend, tmp_path):
+def test_replacing_the_database_file_cancels_the_integrity_check(backend, tmp_path):
     path = tmp_path / "data.mdb"
     with pytest.raises(scrub.CheckCancelled, match="replaced"):
         scrub.check_structure(backend, path, lambda: shutil.copy(path, tmp_path / "copy").rename(path))
 
 
-def test_a_growing_file_cancels_the_check(backend, tmp_path):
+def test_excessive_database_growth_cancels_the_integrity_check(backend, tmp_path):
     def grow():
         backend.size_bytes += 2 * scrub.MAX_SPARE_BYTES
 

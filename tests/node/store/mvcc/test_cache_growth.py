@@ -164,7 +164,7 @@ def test_finished_reads_release_their_pinned_revisions_without_a_compaction(make
     assert len(driver.store._pins._counts) <= 1 and len(driver.store._pins._released) <= 1
 
 
-def test_full_cache_admits_a_repeated_list_gradually(make_driver) -> None:
+def test_full_cache_gradually_admits_the_values_of_a_repeatedly_read_range(make_driver) -> None:
     driver, keys = (
         make_driver(value_cache_bytes=1 << 20),
         [b"a%03d" % number for number in range(2 * MAX_OFFERED_RECORDS)],

@@ -38,7 +38,7 @@ def random_range(rng: random.Random, oldest: int, newest: int) -> Get:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_event_loop_and_worker_both_match_the_model(tmp_path, seed) -> None:
+def test_cached_and_uncached_reads_both_match_the_reference_model(tmp_path, seed) -> None:
     rng, pair, inline = random.Random(seed), Pair(tmp_path), 0
     pair.write(rpc_pb2.LeaseGrantRequest(ID=LEASE, TTL=60))
     for _ in range(60):

@@ -49,7 +49,7 @@ def accepted(result: object) -> bool:
     return not isinstance(result, EtcdError)
 
 
-def test_a_write_above_the_limit_is_rejected_and_others_in_its_entry_are_applied(store: Driver) -> None:
+def test_a_write_over_its_prefix_quota_is_rejected_and_other_writes_in_the_log_entry_are_applied(store: Driver) -> None:
     store.set_quota(b"/a/", max_bytes=10)
     full, over, other = store.apply(Put(key=b"/a/1", value=b"123456"), Put(key=b"/a/2", value=b"x"), Put(key=b"/b"))
     assert over.message == (
@@ -188,7 +188,7 @@ def test_the_error_escapes_a_prefix_that_is_not_text(store: Driver) -> None:
     assert r'prefix "\xff\x0a" is limited' in store.put(b"\xff\n").message
 
 
-def test_invalid_and_surplus_quotas_are_rejected(store: Driver) -> None:
+def test_invalid_quotas_and_quotas_beyond_the_maximum_count_are_rejected(store: Driver) -> None:
     for prefix, max_keys in ((b"", 1), (bytes(MAX_PREFIX_BYTES + 1), 1), (b"a", 0)):
         assert store.set_quota(prefix, max_keys=max_keys).grpc_code == INVALID_ARGUMENT
     limits = [admin_pb2.Quota(prefix=b"%d/" % number, max_keys=1) for number in range(MAX_QUOTAS)]

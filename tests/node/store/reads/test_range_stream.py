@@ -249,7 +249,9 @@ def test_stream_with_a_limit_at_a_past_revision_matches_range(driver: Driver, li
         assert reader.merged == expected
 
 
-def test_keys_only_stream_batches_keys_of_large_past_values(make_driver: Callable[..., Driver]) -> None:
+def test_keys_only_stream_at_a_past_revision_sends_many_keys_per_chunk_despite_large_values(
+    make_driver: Callable[..., Driver],
+) -> None:
     driver = make_driver(value_cache_bytes=0)
     for n in range(200):
         driver.put(b"k%03d" % n, bytes(5000))

@@ -448,7 +448,7 @@ def test_watch_starting_inside_a_batch_skips_the_earlier_revisions(watching: Wat
     assert delivered_events == {0: [4, 5], 1: [3, 4, 5]}
 
 
-def test_batch_missed_by_a_full_stream_is_delivered_later(driver: Driver) -> None:
+def test_events_skipped_while_a_stream_buffer_is_full_are_delivered_after_it_drains(driver: Driver) -> None:
     watching = Watching(driver, stream_limit_bytes=100)
     stream = watching.hub.open_stream(0.0)
     create(stream, b"a")

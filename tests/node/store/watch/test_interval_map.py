@@ -17,7 +17,7 @@ SHAPES = {
 
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.booleans(), KEYS, st.none() | KEYS, KEYS), min_size=20))
-def test_queries_match_a_scan_after_each_change(steps):
+def test_key_lookups_match_a_linear_search_after_each_interval_insertion_or_removal(steps):
     intervals, expected = IntervalMap(), {}
     for value, (removes, start, end, key) in enumerate(steps):
         if removes and value % 2 and expected:

@@ -64,7 +64,7 @@ def test_m3_a_cluster_that_lost_its_status_is_adopted() -> None:
     assert world.status["identity"]["nextNumber"] == 4
 
 
-def test_m3_a_majority_of_the_disks_is_enough_and_the_rest_is_replaced() -> None:
+def test_m3_adoption_succeeds_with_a_majority_of_the_disks_and_replaces_the_missing_member() -> None:
     world = recreated(3, keep=2)
     world.settle()
     assert world.status["clusterID"] == hex_id(only_cluster(world))
@@ -195,7 +195,7 @@ def test_a_malformed_configuration_annotation_is_ignored(text: str) -> None:
     assert RecordedConfiguration.parse(text) is None
 
 
-def test_m3_a_readopted_superseded_cluster_keeps_its_id_after_status_loss() -> None:
+def test_m3_an_old_cluster_adopted_instead_of_its_successor_keeps_its_id_after_status_loss() -> None:
     """The claims of the newer cluster still record the adopted cluster as superseded."""
     world = recreated(3, "New")
     old = only_cluster(world)

@@ -135,7 +135,7 @@ def test_changing_bootstrap_restore_after_the_restore_has_no_effect() -> None:
     assert [event["reason"] for event in world.events].count("BootstrapIgnored") == 1
 
 
-def test_an_adopted_cluster_reports_no_origin_and_is_not_restored_again() -> None:
+def test_a_cluster_adopted_after_status_loss_reports_no_source_backup_and_is_not_restored_again() -> None:
     world = restorable(restore_spec())
     loop = world.settle()
     world.cluster.pop("status")
@@ -207,7 +207,7 @@ def test_bootstrap_waits_for_the_named_backup_to_complete() -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_the_reported_origin_matches_the_data_after_random_bootstrap_faults(seed: int) -> None:
+def test_the_status_names_the_backup_that_was_actually_restored_after_random_bootstrap_faults(seed: int) -> None:
     """The faults are spec edits, operator crashes, failed requests and deleted pods."""
     chance = random.Random(seed)
     specs = [restore_spec(), restore_spec("other.db"), restore_spec("missing.db"), sample(3)]

@@ -87,7 +87,7 @@ def test_a_previously_ignored_restore_request_runs_when_the_cluster_is_recreated
     assert world.status["identity"]["origin"] == "s3://backups/monday.db"
 
 
-def test_bootstrap_identity_supersede_repeats_a_restore_only_once():
+def test_a_request_to_supersede_a_cluster_id_restores_the_backup_again_only_once():
     world = running(manifest())
     first = world.status["clusterID"]
     reapply(world, manifest(f"Supersede {first}"))
@@ -125,7 +125,7 @@ def test_a_stale_adopt_request_does_not_revive_a_replaced_cluster():
     assert f"Adopt {second}" in stall_message(world)
 
 
-def test_a_cluster_restored_by_an_older_operator_is_recorded_after_the_upgrade():
+def test_a_repeated_restore_request_is_detected_if_an_older_operator_ran_the_original():
     world = running(manifest())
     forget_requests(world)
     world.settle()
@@ -133,7 +133,7 @@ def test_a_cluster_restored_by_an_older_operator_is_recorded_after_the_upgrade()
     assert "came from this same request" in stall_message(world)
 
 
-def test_a_cluster_restored_and_recovered_by_an_older_operator_is_recorded_after_the_upgrade():
+def test_a_repeated_restore_request_is_detected_after_an_in_place_restore_by_an_older_operator():
     world = running(manifest())
     restore_in_place(world)
     forget_requests(world)

@@ -96,7 +96,7 @@ def test_a_promotion_keeps_the_pod_that_is_loading_a_snapshot(world):
     assert run(world) == "Done"
 
 
-def test_a_cutover_waits_for_the_user_to_confirm_that_the_source_is_closed(world):
+def test_a_cutover_waits_for_the_user_to_confirm_that_the_source_is_closed_to_clients(world):
     world.apply(replica(cutover=True))
     assert run(world) == "TakingOver"
     assert "set spec.bootstrap.follow.sourceIsClosed to true" in world.status["message"]
@@ -107,7 +107,7 @@ def test_a_cutover_waits_for_the_user_to_confirm_that_the_source_is_closed(world
     assert run(world) == "Done"
 
 
-def test_a_changed_password_replaces_the_pod_and_a_missing_secret_does_not(world):
+def test_a_changed_source_password_recreates_the_replication_pod_but_a_missing_secret_does_not(world):
     first = template(world)
     run(world, passes=3)
     assert template(world) == first
@@ -184,7 +184,7 @@ def test_an_upgrade_of_the_operator_does_not_interrupt_a_cutover():
     assert run(world) == "Done"
 
 
-def test_helper_pod_settings_reach_the_replication_pod(world):
+def test_spec_helper_pods_sets_the_service_account_and_annotations_of_the_replication_pod(world):
     settings = {"serviceAccountName": "mover", "annotations": {"sidecar.istio.io/inject": "false"}}
     world.apply({**replica(), "helperPods": settings})
     world.settle()

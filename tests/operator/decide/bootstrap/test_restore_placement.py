@@ -76,7 +76,7 @@ def test_no_disk_is_provisioned_until_the_location_of_a_named_backup_is_known():
     world.check_restored()
 
 
-def test_a_mistyped_claim_can_be_corrected():
+def test_a_restore_completes_after_a_mistyped_backup_pvc_name_is_corrected():
     world = LocalBackupWorld(restoring({"from": {"volume": {"claimName": "bakcups", "path": "demo.db"}}}))
     world.run()
     assert "persistentvolumeclaim not found" in world.status["message"]
@@ -124,7 +124,7 @@ def test_a_member_is_added_for_the_restore_if_no_disk_is_on_the_host_of_the_back
 
 
 @pytest.mark.parametrize("passes", (25, 60))
-def test_a_restore_can_be_withdrawn_while_its_first_member_changes(passes):
+def test_a_restore_can_be_cancelled_while_it_is_being_moved_to_a_member_on_the_backup_host(passes):
     world = _misplaced("n4")
     world.run(passes)
     world.apply(sample(3))

@@ -56,7 +56,7 @@ def test_claims_are_reported_and_not_modified_until_the_user_confirms(replicas):
 
 
 @pytest.mark.parametrize(("buffer", "drained"), [("pmem", 0), ("pmem", 1), ("claim", 0), ("disk", 0), ("memory", 3)])
-def test_members_return_to_their_undrained_log_buffers(buffer, drained):
+def test_adopted_members_restart_with_their_original_undrained_log_buffers(buffer, drained):
     world = settled_on(buffer)
     if buffer == "pmem":  # the scheduler would choose the opposite order
         for disk, pod, host in zip(world.running().values(), world.of(PODS), ("n3", "n2", "n1"), strict=True):
@@ -124,7 +124,7 @@ def test_unformatted_volumes_are_left_unused_once_the_user_confirms_a_new_cluste
     assert "ignored" not in world.status["message"]
 
 
-def test_no_new_cluster_is_offered_beside_a_volume_that_fails_to_mount_for_another_reason():
+def test_a_new_cluster_is_not_suggested_while_a_volume_that_may_hold_data_fails_to_mount():
     world = World(sample(3))
     add_unmountable_claims(world, {1: UNFORMATTED, 2: "Multi-Attach error"})
     assert "Multi-Attach error" in stall(world) and world.status["remedy"]["action"] == "RepeatInspection"
@@ -137,7 +137,7 @@ def test_unformatted_volumes_do_not_block_the_adoption_of_a_readable_disk():
     check_recovered(world, [1])
 
 
-def test_adoption_waits_until_most_disks_are_readable_and_replaces_the_last_member():
+def test_adoption_waits_for_a_majority_of_readable_disks_and_replaces_the_unreachable_member():
     world = recreated(settled(3, local_disks=True))
     edit(world, bootstrap={"identity": f"Adopt {hex_id(*world.clusters)}"})
     world.dead_hosts |= {"n2", "n3"}
@@ -166,7 +166,7 @@ def test_a_volume_under_the_wrong_claim_is_reported():
 
 
 @pytest.mark.parametrize("buffer", ["pmem", "claim"])
-def test_an_existing_cluster_takes_its_recreated_claims_back_without_confirmation(buffer):
+def test_an_existing_cluster_adopts_its_recreated_pvcs_without_user_confirmation(buffer):
     world = settled_on(buffer)
     world.deletions.released = {claim["metadata"]["name"]: claim for claim in world.of(CLAIMS)}
     for pod in world.of(PODS):

@@ -58,7 +58,7 @@ def test_each_integrity_problem_sets_a_condition_and_emits_one_event() -> None:
 
 
 @pytest.mark.parametrize("obstacle", ["damage", "divergence"])
-def test_a_failing_leader_is_replaced_once_the_others_hold_verified_copies(obstacle: str) -> None:
+def test_a_leader_with_a_failing_disk_is_replaced_only_once_the_other_members_have_intact_data(obstacle: str) -> None:
     world = settled(3)
     leader = int(world.status["leader"].rpartition("-")[2])
     other = world.running()[leader % 3 + 1]
@@ -74,7 +74,9 @@ def test_a_failing_leader_is_replaced_once_the_others_hold_verified_copies(obsta
     world.check_settled()
 
 
-def test_damage_during_a_replacement_keeps_the_old_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_being_replaced_is_not_removed_while_another_member_has_damaged_data(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     world = settled(3)
     world.running()[1].integrity = FAILING
     run(world, 9)
@@ -104,7 +106,7 @@ def test_members_in_startup_repair_are_reported_and_do_not_count_toward_the_quor
 
 @pytest.mark.slow
 @pytest.mark.parametrize("history", [*range(3), *(pytest.param(n, marks=pytest.mark.long) for n in range(3, 40))])
-def test_no_failing_disk_remains_after_a_random_history(history: int) -> None:
+def test_the_operator_replaces_every_member_with_a_failing_disk_after_random_faults(history: int) -> None:
     chance = random.Random(choose_seed() + history)
     world = settled(chance.randint(2, 4))
     life = ClusterHistory(world, world.operator())
@@ -118,7 +120,7 @@ def test_no_failing_disk_remains_after_a_random_history(history: int) -> None:
     pytest.fail(world.status["message"])
 
 
-def test_a_shared_remedy_is_reported_once() -> None:
+def test_a_repair_error_common_to_several_members_appears_once_in_the_condition_message() -> None:
     world = settled(3)
     for number, member in world.running().items():
         member.integrity = Integrity(damage=f"page {number % 2}", repair_error="restore a backup")
@@ -137,7 +139,7 @@ def test_a_failed_final_backup_of_damaged_data_suggests_a_bootstrap_restore() ->
     assert "final backup failed" in world.status["message"] and "spec.bootstrap.restore" in world.status["message"]
 
 
-def test_the_status_shows_a_running_in_place_restore_as_restore_in_place() -> None:
+def test_status_output_labels_the_rewind_operation_type_as_restore_in_place() -> None:
     (line,) = _operation({"currentOperation": {"type": "Rewind"}}, datetime.now(UTC))
     assert line.endswith(": restore in place")
 

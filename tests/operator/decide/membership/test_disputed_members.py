@@ -58,7 +58,7 @@ def disputed() -> World:
 
 
 @pytest.mark.parametrize("change", [scale_in, change_storage_class, lose_log_buffer, stay_absent, delete_claim])
-def test_j19_no_member_is_removed_until_the_user_resolves_the_dispute(change: Callable[[World], None]) -> None:
+def test_j19_no_member_is_removed_until_the_user_resolves_the_data_divergence(change: Callable[[World], None]) -> None:
     world = disputed()
     disk = world.running()[3]
     change(world)
@@ -83,7 +83,7 @@ def test_j19_no_member_is_removed_until_the_user_resolves_the_dispute(change: Ca
         ({"demo-1"}, lose_log_buffer, False),
     ],
 )
-def test_j19_the_only_member_with_the_chosen_data_is_not_removed(
+def test_j19_the_only_member_with_the_data_chosen_to_resolve_a_divergence_is_not_removed(
     monkeypatch: pytest.MonkeyPatch, kept: set[str], change: Callable[[World], None], stays: bool
 ) -> None:
     world = settled(3)
@@ -121,7 +121,7 @@ def test_recovery_advice_warns_that_members_hold_different_data(
 
 @pytest.mark.parametrize("code", [constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT])
 @pytest.mark.parametrize("kept", [set(), {"demo-3"}])
-def test_j19_the_remedy_warns_of_diverged_data_while_all_members_are_down(
+def test_j19_recovery_advice_warns_of_diverged_data_while_all_members_are_down(
     monkeypatch: pytest.MonkeyPatch, kept: set[str], code: int
 ) -> None:
     world = settled(3)
@@ -137,7 +137,7 @@ def test_j19_the_remedy_warns_of_diverged_data_while_all_members_are_down(
     assert world.condition("DataConsistent")["status"] == "False"
 
 
-def test_j19_a_dispute_stays_open_until_the_absent_member_is_listed_for_replacement() -> None:
+def test_j19_data_divergence_stays_unresolved_until_the_failed_member_is_listed_for_replacement() -> None:
     world = running(3, "0.4.0")
     disk = world.running()[3]
     disk.diverged = True
@@ -150,7 +150,7 @@ def test_j19_a_dispute_stays_open_until_the_absent_member_is_listed_for_replacem
     assert members(world) == [1, 2, 4] and "dispute" not in world.status
 
 
-def test_j19_a_report_from_a_member_unaware_of_the_dispute_does_not_clear_the_status(
+def test_j19_data_divergence_stays_in_the_cluster_status_if_the_only_live_member_does_not_report_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = disputed()
@@ -165,7 +165,7 @@ def test_j19_a_report_from_a_member_unaware_of_the_dispute_does_not_clear_the_st
 
 
 @pytest.mark.parametrize("version", ["0.4.0", "0.5.0"])
-def test_j19_a_dispute_survives_recreation_of_the_resource_while_all_members_are_down(version: str) -> None:
+def test_j19_data_divergence_is_still_reported_if_the_cr_is_recreated_while_all_members_are_down(version: str) -> None:
     world = running(3, version)
     user = AdvisedUser(world)
     user.commit("diverge", 3)

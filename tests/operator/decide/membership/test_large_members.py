@@ -44,7 +44,7 @@ def _after(world: World, duration: timedelta) -> None:
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
-def test_no_recovery_is_suggested_while_the_voters_load(replicas: int) -> None:
+def test_quorum_loss_recovery_is_not_suggested_while_the_voters_load_their_databases(replicas: int) -> None:
     world = _large(replicas)
     _load(world, world.of(PODS))
     _after(world, WITHIN_ALLOWANCE)
@@ -56,7 +56,7 @@ def test_no_recovery_is_suggested_while_the_voters_load(replicas: int) -> None:
 
 
 @pytest.mark.parametrize(("lost", "suggested"), [((3,), False), ((2, 3), True)])
-def test_a_loading_voter_delays_recovery_advice_only_if_it_completes_a_quorum(
+def test_a_voter_loading_its_database_delays_recovery_advice_only_if_it_would_restore_the_quorum(
     lost: tuple[int, ...], suggested: bool
 ) -> None:
     world = _large()
@@ -75,7 +75,7 @@ def test_a_crash_loop_does_not_postpone_recovery_advice() -> None:
     assert world.status["recovery"]["command"]
 
 
-def test_an_edit_keeps_the_pod_of_a_crashed_member_with_an_in_memory_log_buffer_while_it_loads() -> None:
+def test_a_spec_edit_keeps_a_crashed_pod_with_an_in_memory_log_buffer_while_it_loads_its_database() -> None:
     world = _large(logBuffer=MEMORY)
     _load(world, [world.pod_of(2)], {"terminated": {"exitCode": KILLED}})
     _after(world, WITHIN_ALLOWANCE)
@@ -86,7 +86,7 @@ def test_an_edit_keeps_the_pod_of_a_crashed_member_with_an_in_memory_log_buffer_
     assert "its container may still restart" in world.status["message"]
 
 
-def test_new_members_are_held_back_while_a_member_loads_after_a_change_of_anti_affinity() -> None:
+def test_new_members_do_not_start_while_a_member_restarted_for_anti_affinity_loads_its_database() -> None:
     world = World({**sample(3), **LARGE})
     world.parks_pods = True
     for host in HOSTS[3:]:

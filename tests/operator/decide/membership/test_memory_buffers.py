@@ -28,7 +28,7 @@ def test_draining_a_host_moves_its_member_without_replacing_it() -> None:
     assert world.host_of(f"{NAME}-2") != host
 
 
-def test_a_force_deleted_pod_is_replaced_without_a_grace_period() -> None:
+def test_a_member_whose_pod_is_force_deleted_is_replaced_immediately() -> None:
     world = settled_on("memory")
     start = world.now
     world.end_pod(world.pod_of(2), clean=False)
@@ -100,7 +100,7 @@ def test_a_crashed_member_gets_time_to_recover_before_an_edit_deletes_its_pod() 
     assert len(before - pod_uids(world)) == 1
 
 
-def test_hibernation_waits_for_a_crashed_member_to_drain() -> None:
+def test_hibernation_waits_for_a_crashed_member_to_flush_its_log_buffer() -> None:
     world = settled_on("memory")
     world.refusals[claim_uid(world, 2)] = (KILLED, "killed")
     world.tick()
@@ -116,7 +116,9 @@ def test_hibernation_waits_for_a_crashed_member_to_drain() -> None:
 
 
 @pytest.mark.parametrize("restarts", [True, False])
-def test_a_deletion_that_retains_the_disks_gives_crashed_members_time_to_drain(restarts: bool) -> None:
+def test_cluster_deletion_with_retained_disks_gives_crashed_members_time_to_flush_their_log_buffers(
+    restarts: bool,
+) -> None:
     world = settled_on("memory")
     edit(world, storage={"retentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"}})
     for number in (1, 2):

@@ -92,7 +92,7 @@ def test_j1_an_image_pull_failure_causes_no_replacement() -> None:
     assert disk_uuids(world) == before
 
 
-def test_j1_a_halted_member_keeps_its_disk_when_the_spec_is_corrected() -> None:
+def test_j1_a_member_stopped_after_a_fatal_startup_error_keeps_its_disk_when_the_spec_is_corrected() -> None:
     world = settled(3)
     loop, before = world.operator(), disk_uuids(world)
     claim = world.get(CLAIMS, f"data-{NAME}-2")
@@ -304,7 +304,7 @@ def test_j5_replacing_a_member_without_its_log_buffer_keeps_three_voters() -> No
     assert any(e["reason"] == "ReplacingMember" and e["type"] == "Warning" for e in world.events)
 
 
-def test_j5_a_failed_member_frees_its_host_if_the_replacement_has_no_other() -> None:
+def test_j5_a_failed_member_frees_its_host_if_no_other_host_can_run_its_replacement() -> None:
     world = three_hosts()
     loop = world.operator()
     claim = world.get(CLAIMS, f"data-{NAME}-2")
@@ -404,7 +404,7 @@ def test_j8_a_member_is_not_hibernated_while_its_claim_is_being_deleted() -> Non
     world.check_settled()
 
 
-def test_j8_a_member_is_not_halted_while_its_claim_is_being_deleted() -> None:
+def test_j8_a_member_with_a_fatal_startup_error_is_replaced_if_its_pvc_is_being_deleted() -> None:
     world = settled(3)
     loop = world.operator()
     claim = world.get(CLAIMS, f"data-{NAME}-2")

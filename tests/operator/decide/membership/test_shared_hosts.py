@@ -75,7 +75,7 @@ def test_j10_a_restart_of_the_only_voter_for_a_scale_out_is_blocked():
     assert _run(world, 20) == {"RestartBlocked"}
 
 
-def test_j10_no_outage_is_announced_if_the_quorum_survives_the_restart():
+def test_j10_the_status_does_not_warn_of_an_outage_if_the_quorum_survives_a_member_restart():
     world = _on_hosts({"replicas": 5}, 5)
     world.drain(world.host_of("demo-5"))
     world.apply({"replicas": 5, **PREFERRED})
@@ -103,7 +103,7 @@ def _restart_all(world):
     world.settle()
 
 
-def test_a_majority_on_one_host_is_reported_once_and_restarts_nobody():
+def test_a_majority_of_voters_on_one_host_causes_one_warning_and_no_restart():
     world = _crowded()
     condition = world.condition("VotersSpread")
     assert (condition["status"], condition["reason"]) == ("False", "MajorityOnOneHost")
@@ -124,7 +124,7 @@ def test_a_rolling_restart_spreads_the_voters(spec):
     assert _reasons(world, "Warning") == ["MajorityOnOneHost"]
 
 
-def test_members_on_node_local_volumes_stay_and_the_warning_is_not_repeated():
+def test_a_rolling_restart_leaves_members_with_local_volumes_on_one_host_without_a_second_warning():
     world = _crowded(local_disks=True)
     _restart_all(world)
     assert _per_host(world) == [3]

@@ -209,7 +209,7 @@ def test_m2_recovery_creates_a_new_cluster_from_a_backup() -> None:
 
 
 @pytest.mark.parametrize("named", [False, True])
-def test_m2_a_new_cluster_waits_for_the_log_buffer_of_a_member_that_was_killed(named: bool) -> None:
+def test_m2_recovery_waits_for_the_cordoned_host_that_holds_the_log_buffer_of_a_killed_member(named: bool) -> None:
     """The host is cordoned but healthy, and has the only copy of the latest acknowledged writes."""
     world = settled(3)
     old, home = int(world.status["clusterID"], 16), world.host_of(f"{NAME}-3")
@@ -322,7 +322,7 @@ def test_m2_an_injected_bug_that_recovers_before_members_stop_is_detected(
         world.settle()
 
 
-def test_m2_another_member_can_be_named_when_the_disk_of_the_first_cannot_be_read() -> None:
+def test_m2_recovery_can_be_retried_from_another_member_if_the_chosen_disk_is_unreadable() -> None:
     world = settled(3)
     old = int(world.status["clusterID"], 16)
     hosts = [world.pod_of(number)["spec"]["nodeName"] for number in (1, 2)]
@@ -380,7 +380,7 @@ def copied(**recovery: Any) -> tuple[World, int]:
     return world, old
 
 
-def test_m5_a_copy_in_another_namespace_can_be_recovered_as_a_separate_cluster() -> None:
+def test_m5_a_cluster_copied_to_another_namespace_can_be_recovered_as_a_separate_cluster() -> None:
     world, old = copied()
     loop = world.operator()
     for _ in range(100):
@@ -392,7 +392,7 @@ def test_m5_a_copy_in_another_namespace_can_be_recovered_as_a_separate_cluster()
     check(world, old)
 
 
-def test_m5_a_copy_created_with_a_recovery_request_becomes_a_separate_cluster() -> None:
+def test_m5_a_copied_cluster_created_with_a_recovery_request_becomes_a_separate_cluster() -> None:
     world, old = copied(member=f"{NAME}-3")
     world.settle()
     check(world, old)

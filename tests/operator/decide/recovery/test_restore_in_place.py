@@ -134,7 +134,7 @@ def test_a_failed_final_backup_blocks_the_restore_and_reports_a_remedy() -> None
     check(world, old)
 
 
-def test_writes_are_unblocked_if_the_second_final_backup_fails() -> None:
+def test_writes_are_unblocked_if_the_backup_taken_after_blocking_them_fails() -> None:
     """The second backup covers the writes that arrived after the first."""
     world, old = healthy()
     request_restore(world)

@@ -27,7 +27,9 @@ def with_slow_pods(buffer: str, start_seconds: int = 8, stop_seconds: int = 5) -
 
 @pytest.mark.parametrize("minutes_down", [0, 4])
 @pytest.mark.parametrize(("buffer", "graceful"), [("memory", True), ("pmem", True), ("disk", False)])
-def test_an_edit_waits_for_voters_that_return_after_a_reboot(buffer: str, graceful: bool, minutes_down: int) -> None:
+def test_a_rollout_waits_for_voters_that_are_starting_after_a_host_reboot(
+    buffer: str, graceful: bool, minutes_down: int
+) -> None:
     world = with_slow_pods(buffer)
     before = pod_uids(world)
     for host in HOSTS[:2]:
@@ -71,7 +73,9 @@ def test_an_uncordon_does_not_delete_a_pod_that_is_starting_on_another_host() ->
 
 
 @pytest.mark.parametrize("terminating", [(1,), (1, 2)])
-def test_the_quorum_is_not_safe_while_a_terminating_voter_still_serves(terminating: tuple[int, ...]) -> None:
+def test_the_quorum_is_reported_as_critical_while_a_terminating_voter_still_serves(
+    terminating: tuple[int, ...],
+) -> None:
     world = with_slow_pods("memory")
     for number in terminating:
         world.end_pod(world.pod_of(number))

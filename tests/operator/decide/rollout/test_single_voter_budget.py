@@ -60,7 +60,7 @@ def test_an_unreadable_persistent_volume_object_blocks_evictions_but_not_rollout
     assert pod_uids(world) != before
 
 
-def test_an_edit_restarts_a_protected_voter_unless_its_host_is_being_drained() -> None:
+def test_a_spec_edit_restarts_the_only_voter_with_a_local_disk_unless_its_host_is_cordoned() -> None:
     world = settled(1, local_disks=True)
     before = pod_uids(world)
     world.writes.clear()
@@ -83,7 +83,9 @@ def test_an_edit_restarts_a_protected_voter_unless_its_host_is_being_drained() -
         {"nodeAffinity": {"required": {"nodeSelectorTerms": [BY_NAME]}}},
     ],
 )
-def test_a_local_volume_without_a_host_label_is_protected(source: Object) -> None:
+def test_the_only_voter_cannot_be_evicted_even_if_its_local_volume_has_no_hostname_label_affinity(
+    source: Object,
+) -> None:
     world = settled(1, local_disks=True)
     before = pod_uids(world)
     for volume in world.of(PERSISTENT_VOLUMES):

@@ -90,7 +90,7 @@ def test_an_upgrade_can_be_rolled_back_until_it_is_finalized() -> None:
     ]
 
 
-def test_a_cluster_at_level_1_can_roll_back_until_it_reaches_the_highest_level() -> None:
+def test_an_upgrade_from_0_2_0_can_be_rolled_back_until_the_feature_level_is_raised() -> None:
     previous = {**sample(3), "version": "0.2.0"}
     world = World(previous)
     loop = world.settle()
@@ -152,7 +152,7 @@ def test_an_upgrade_is_not_finalized_during_a_rollback() -> None:
     assert raft.settings.finalize_after_seconds == 86_400
 
 
-def test_finalize_after_never_prevents_finalization() -> None:
+def test_an_upgrade_is_not_finalized_if_finalize_after_is_set_to_never() -> None:
     world, loop = cluster_of_0_1_0()
     world.apply({**FIRST, "version": "0.2.0", "upgrade": {"finalizeAfter": "Never"}})
     world.settle(loop)
@@ -262,7 +262,7 @@ def test_a_pre_release_is_rejected_only_if_older_than_the_running_one() -> None:
 # --- what a release says of files that it cannot read ---
 
 
-def test_files_of_a_newer_release_stall_the_rollout_and_cause_no_replacement() -> None:
+def test_data_files_written_by_a_newer_release_stall_the_rollout_and_cause_no_member_replacement() -> None:
     world = settled(3)
     loop = world.operator()
     world.apply({**sample(3), "version": "0.5.1"})

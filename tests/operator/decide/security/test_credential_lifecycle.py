@@ -205,7 +205,7 @@ SUPPLIED = {"secretName": "servers", "clientSecretName": "apps"}
         ({"issuerRef": {"name": "self-signed"}}, (f"{MEMBERS}-issued", f"{CLIENTS}-issued"), "SelfSigned"),
     ],
 )
-def test_certificates_from_two_cas_are_not_ready_and_reach_no_member(tls, names, remedy):
+def test_server_and_client_certificates_from_different_cas_are_reported_and_not_given_to_members(tls, names, remedy):
     world = created({**sample(1), "tls": tls})
     first, second = (pem.new_ca(name, world.now) for name in ("first", "second"))
     provide_certificate(world, names[0], first, HOSTS)
@@ -254,7 +254,7 @@ def test_auth_that_stays_on_after_its_removal_from_the_spec_is_reported(world):
     assert not world.accounts.enabled and "authentication" not in world.status["message"]
 
 
-def test_auth_in_a_restored_backup_that_the_spec_lacks_is_reported():
+def test_auth_that_is_enabled_in_a_restored_backup_but_missing_from_the_spec_is_reported():
     world = World({**sample(1), "bootstrap": {"restore": {"from": {"s3": {"bucket": "backups", "path": "a.db"}}}}})
     world.backups.places.add("s3://backups/a.db")
     world.accounts.enabled = True

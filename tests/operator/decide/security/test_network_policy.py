@@ -57,7 +57,7 @@ def test_only_members_reach_the_peer_port_and_only_chosen_clients_the_client_por
         assert open_ports(world, labels, namespace) == {METRICS}
 
 
-def test_empty_lists_admit_nobody():
+def test_empty_client_and_metrics_allowlists_open_no_port_to_application_pods():
     assert open_ports(with_policy(settled(3), clients=[], metrics=[]), {"app": "shop"}) == set()
 
 

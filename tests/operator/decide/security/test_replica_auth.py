@@ -60,7 +60,7 @@ def test_a_promoted_cluster_without_a_root_password_rejects_clients_after_adopti
     assert _awaits_auth(world) and not world.accounts.enabled
 
 
-def test_replicated_authentication_admits_clients_permanently() -> None:
+def test_a_replica_cluster_permanently_stops_rejecting_clients_once_auth_is_replicated() -> None:
     world = _following(AUTH)
     for enabled in (True, False):
         world.accounts.enabled = enabled
@@ -68,7 +68,7 @@ def test_replicated_authentication_admits_clients_permanently() -> None:
         assert not _awaits_auth(world) and not world.accounts.users
 
 
-def test_disabling_authentication_in_the_spec_admits_clients_permanently() -> None:
+def test_a_replica_cluster_permanently_stops_rejecting_clients_once_the_spec_disables_auth() -> None:
     world = _following(AUTH)
     for enabled in (False, True):
         edit(world, auth={**AUTH, "enabled": enabled})

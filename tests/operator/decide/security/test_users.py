@@ -192,7 +192,7 @@ def test_a_revocation_waits_neither_for_scaling_nor_for_a_supplied_root_password
     assert "shop" not in world.accounts.users and "shop" not in world.accounts.roles
 
 
-def test_secret_metadata_follows_the_spec_and_keeps_foreign_keys() -> None:
+def test_user_secret_metadata_follows_the_spec_and_keeps_annotations_added_by_others() -> None:
     template = {"labels": {"copy": "yes"}, "annotations": {"to": "shop"}}
     world = _running({**AUTH, "users": [{**SHOP, "secretTemplate": template}]})
     meta = _secret(world)["metadata"]
@@ -232,7 +232,7 @@ def test_no_user_certificate_has_the_name_of_the_operator_or_the_members(name: s
     assert world.accounts.users[name] == [MARKER_ROLE]
 
 
-def test_a_user_with_the_name_of_the_shared_certificate_keeps_its_roles_and_is_reported() -> None:
+def test_a_user_named_like_the_cn_of_the_shared_client_certificate_keeps_its_roles_and_is_reported() -> None:
     world = _running({"users": [{"name": "demo-client", "roles": ["root"]}]}, tls={"clientCertAuth": True})
     assert "root" in world.accounts.users["demo-client"]
     assert world.condition("AuthManaged")["reason"] == "SharedCertificateUser"
@@ -249,7 +249,9 @@ def test_a_user_without_a_password_is_reported_and_does_not_block_scaling(name: 
 
 
 @pytest.mark.parametrize(("name", "opens"), [("shop", True), ("root", False)])
-def test_only_a_passwordless_root_user_keeps_a_restored_cluster_from_serving_clients(name: str, opens: bool) -> None:
+def test_a_passwordless_user_keeps_a_restored_cluster_from_serving_clients_only_if_it_is_root(
+    name: str, opens: bool
+) -> None:
     world = _restoring(AUTH)
     del world.accounts.passwords[name]
     _run(world, 30)
@@ -269,7 +271,7 @@ def test_an_existing_user_gets_no_role_until_its_password_is_the_declared_one() 
     assert "shop" in world.accounts.users["shop"]
 
 
-def test_a_working_user_keeps_its_access_while_its_secrets_are_missing() -> None:
+def test_an_existing_user_keeps_its_password_and_role_while_its_secrets_are_missing() -> None:
     world = _running(AUTH)
     password = world.accounts.passwords["shop"]
     _edit(world, auth=NO_SHOP)

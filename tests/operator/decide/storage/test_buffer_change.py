@@ -46,7 +46,9 @@ def test_members_change_their_log_buffer_one_at_a_time_and_keep_their_disks(old:
 
 
 @pytest.mark.parametrize(("old", "new"), DURABLE_CHANGES)
-def test_m18_members_that_stopped_without_a_drain_recover_on_the_old_log_buffer_first(old: str, new: str) -> None:
+def test_m18_members_that_stopped_uncleanly_recover_from_the_old_log_buffer_before_switching(
+    old: str, new: str
+) -> None:
     world = settled_on(old)
     edit(world, logBuffer=BUFFERS[new])
     loop = world.operator()

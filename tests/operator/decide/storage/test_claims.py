@@ -108,7 +108,7 @@ def test_an_explicit_access_mode_fixes_unbound_claims_if_volumes_cannot_be_liste
     world.check_settled()
 
 
-def test_a_claim_that_binds_at_the_last_moment_is_not_deleted():
+def test_a_pending_pvc_that_binds_just_before_the_delete_request_is_not_deleted():
     class BindsFirst(FakeKube):
         async def delete(self, resource, *arguments):
             if resource is CLAIMS:
@@ -155,7 +155,7 @@ def test_a_new_claim_is_protected_from_argocd_pruning():
 
 
 @pytest.mark.parametrize("replicas", [3, 0])
-def test_existing_and_retained_claims_are_protected_and_keep_the_users_options(replicas):
+def test_existing_and_retained_pvcs_get_argocd_prune_protection_and_keep_custom_sync_options(replicas):
     world = World(sample(4, whenScaled="Retain"))
     world.settle()
     for count in (3, replicas):

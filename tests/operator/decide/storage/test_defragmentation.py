@@ -116,7 +116,7 @@ def test_a_failure_is_reported_once_and_does_not_block_the_other_members() -> No
     assert report(world, first)["message"] == "the disk is full"
 
 
-def test_a_defragmentation_that_a_restart_interrupted_is_reported_and_repeated() -> None:
+def test_a_defragmentation_interrupted_by_a_member_restart_is_reported_and_retried() -> None:
     world = cluster()
     (number,) = active(world)
     disks(world)[number].defragmentation = SPARSE

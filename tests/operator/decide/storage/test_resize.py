@@ -188,7 +188,7 @@ def test_a_misspelled_storage_class_can_be_corrected() -> None:
     assert set(disks(world)) == before
 
 
-def test_a_full_disk_grows_while_its_cluster_wakes() -> None:
+def test_a_full_volume_is_expanded_while_its_cluster_wakes_from_hibernation() -> None:
     world = small()
     loop = world.operator()
     world.scale(0)
@@ -275,7 +275,7 @@ def new_sizes(world: World, **edit: object) -> list[str]:
 
 
 @pytest.mark.parametrize("size", ["1Gi", "10Gi"])
-def test_a_size_below_that_of_the_disks_is_refused_and_no_new_disk_gets_it(size: str) -> None:
+def test_a_storage_size_below_the_current_volume_size_is_rejected_and_not_used_for_new_volumes(size: str) -> None:
     world = grown()
     unset_storage(world, "size")
     set_storage(world, size=size)
@@ -293,7 +293,7 @@ def test_retained_claims_of_removed_members_do_not_affect_the_new_volume_size() 
 
 
 @pytest.mark.parametrize("said", [False, True], ids=["no size", "the first size"])
-def test_a_cluster_without_recorded_defaults_uses_its_current_volume_size(said: bool) -> None:
+def test_new_volumes_get_the_current_volume_size_if_the_status_records_no_default_size(said: bool) -> None:
     """This applies to clusters of release 0.1.0, whose claims could only be expanded manually."""
     world = grown()
     del world.cluster["status"]["identity"]["defaults"]

@@ -87,7 +87,7 @@ def test_m3_a_recreated_claim_does_not_get_the_identity_of_the_running_member() 
 
 
 @pytest.mark.parametrize("lost", [IDENTITY, ()], ids=["identity", "all"])
-def test_m10_retain_keeps_member_claims_that_lost_their_annotations(lost: tuple[str, ...]) -> None:
+def test_m10_the_retain_policy_keeps_member_claims_that_lost_their_annotations(lost: tuple[str, ...]) -> None:
     world = retained()
     loop = world.settle()
     before = uids(world)
@@ -99,7 +99,7 @@ def test_m10_retain_keeps_member_claims_that_lost_their_annotations(lost: tuple[
     assert uids(world) == before
 
 
-def test_m10_a_claim_that_never_had_an_identity_is_deleted_with_the_cluster() -> None:
+def test_m10_a_claim_that_never_had_a_member_identity_is_deleted_despite_the_retain_policy() -> None:
     world = World(sample(3, whenDeleted="Retain"))
     loop = world.operator()
     while not world.of(CLAIMS):
