@@ -35,7 +35,7 @@ def test_every_test_path_and_module_in_the_makefile_exists() -> None:
     assert [path for path in sorted(paths) if not (ROOT / path).exists()] == []
 
 
-def test_the_workflows_call_only_existing_targets() -> None:
+def test_github_workflows_call_only_existing_make_targets() -> None:
     called = {target for path in WORKFLOWS for target in re.findall(r"run: make ([\w-]+)", path.read_text())}
     assert called and called <= set(TARGETS)
 

@@ -81,7 +81,7 @@ def test_kubectl_without_test_isolation_connects_to_the_server_in_the_users_kube
 
 
 @pytest.mark.parametrize("package", ["tests", "benchmarks"])
-def test_clients_find_no_ambient_configuration_after_the_package_is_imported(run_as_user, decoy, package):
+def test_kubectl_and_boto3_ignore_the_users_configuration_in_tests_and_benchmarks(run_as_user, decoy, package):
     source = (
         f"import {package}, boto3, os; os.system('env; kubectl config view');"
         "assert os.environ['AWS_EC2_METADATA_DISABLED'] == 'true' and boto3.Session().get_credentials() is None;"

@@ -5,7 +5,7 @@ import raftkv_operator
 import raftkv_playground
 
 
-def test_native_engine_is_built_for_this_version() -> None:
+def test_the_native_engine_has_the_same_version_as_the_python_package() -> None:
     from importlib.metadata import version
 
     assert engine.__version__ == version("raftkv")

@@ -8,7 +8,7 @@ import pytest
 from tests.support.polling import async_wait_until, wait_until
 
 
-def test_the_first_true_value_is_returned() -> None:
+def test_polling_returns_the_first_truthy_result_of_the_condition() -> None:
     condition = Mock(side_effect=[None, KeyError(), "m1"])
     assert wait_until("a leader", condition, interval_seconds=0, retry_on=(KeyError,)) == "m1"
 

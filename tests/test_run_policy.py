@@ -52,7 +52,7 @@ def run(directory, source, name="tests/test_sample.py", options=(), **variables)
         ("def test_it(): pytest.skip('no IPv6 here')", "1 skipped"),
     ],
 )
-def test_a_missing_prerequisite_fails_only_in_ci(tmp_path, source, in_ci):
+def test_a_test_with_a_missing_prerequisite_is_skipped_locally_and_fails_in_ci(tmp_path, source, in_ci):
     assert run(tmp_path, source) == "1 skipped"
     assert run(tmp_path, source, CI="true") == in_ci
 
@@ -65,7 +65,7 @@ def test_a_missing_prerequisite_fails_only_in_ci(tmp_path, source, in_ci):
         ("tests/node/adr/test_crash_states.py", "AssertionError", "1 failed"),
     ],
 )
-def test_only_timing_failures_of_tests_on_the_retry_list_are_retried(tmp_path, name, error, outcome):
+def test_only_timing_failures_of_tests_listed_as_timing_sensitive_are_retried(tmp_path, name, error, outcome):
     assert run(tmp_path, FAILS_ONCE.format(error=error), name, CI="true") == outcome
 
 
@@ -75,7 +75,7 @@ def test_long_tests_run_only_on_request(tmp_path):
     assert run(tmp_path, source, LONG="1") == "1 passed"
 
 
-def test_the_retry_list_matches_only_existing_test_files_outside_the_data_safety_suites():
+def test_patterns_for_retryable_tests_match_existing_files_and_no_data_safety_suite():
     files = [str(path.relative_to(ROOT)) for path in (ROOT / "tests").rglob("test_*.py")]
     safety = ("adr", "chaos", "compat", "dax", "fuzz", "histories", "moves", "raft", "simulation", "store")
     for pattern in run_policy.TIMING_TESTS:
@@ -85,13 +85,13 @@ def test_the_retry_list_matches_only_existing_test_files_outside_the_data_safety
 
 
 @pytest.mark.parametrize("pattern", run_policy.TIMING_TESTS)
-def test_each_pattern_on_the_retry_list_matches_a_test(pattern):
+def test_each_pattern_for_retryable_tests_matches_an_existing_test(pattern):
     files, _, name = pattern.partition("::")
     sources = "".join(path.read_text() for path in ROOT.glob(files) if path.suffix == ".py")
     assert any(fnmatchcase(test, name) for test in re.findall(r"def (test_\w+)", sources))
 
 
-def test_the_lists_of_longest_disruptive_and_playground_only_tests_name_existing_files():
+def test_all_files_listed_as_slow_or_disruptive_or_playground_only_exist():
     playground_only = [f"tests/e2e/{name.partition('::')[0]}" for name in cluster_suite.PLAYGROUND_ONLY]
     paths = [*run_policy.LONGEST, *cluster_suite.DISRUPTIVE, *playground_only]
     assert [path for path in paths if not (ROOT / path).exists()] == []
@@ -119,7 +119,7 @@ def test_no_suite_runs_after_a_failed_build(tmp_path, capfd, parallel):
     assert not (tmp_path / "ran").exists()
 
 
-def test_parallel_suites_overlap_after_the_build_and_keep_their_output_apart(tmp_path, capfd):
+def test_parallel_suites_run_concurrently_after_the_build_and_write_separate_logs(tmp_path, capfd):
     # Opening a named pipe blocks until its other end is opened, so these two suites finish only if they overlap.
     pipe = tmp_path / "pipe"
     commands = {
@@ -133,7 +133,7 @@ def test_parallel_suites_overlap_after_the_build_and_keep_their_output_apart(tmp
     assert [(tmp_path / f"{name}.log").read_text() for name in ("reader", "writer")] == ["message\n", "error\n"]
 
 
-def test_the_simulation_runs_beside_later_suites_and_its_failure_fails_the_run(tmp_path, capfd):
+def test_the_simulation_suite_runs_in_the_background_and_its_failure_fails_the_test_run(tmp_path, capfd):
     pipe = tmp_path / "pipe"
     commands = {
         "artifacts": ["mkfifo", str(pipe)],
@@ -152,7 +152,7 @@ def test_a_suite_without_its_prerequisites_is_not_reported_as_passed(capfd):
 
 
 @pytest.mark.parametrize("options", [(), ("-p", "xdist", "-n", "1")])
-def test_each_failure_is_listed_once_on_one_line(tmp_path, options):
+def test_the_failure_report_has_exactly_one_line_per_failed_test(tmp_path, options):
     source = (
         "def test_call(): raise ValueError('two\\n lines')\n"
         "@pytest.fixture\n"
@@ -168,13 +168,13 @@ def test_each_failure_is_listed_once_on_one_line(tmp_path, options):
     ]
 
 
-def test_a_crashed_worker_is_listed_with_its_signal_and_location(tmp_path):
+def test_the_failure_report_includes_the_signal_and_source_line_of_a_crashed_pytest_worker(tmp_path):
     listed = tmp_path / "failures"
     run(tmp_path, "def test_it(): __import__('os').abort()", options=("-p", "xdist", "-n1"), FAILURE_LIST=str(listed))
     assert re.search(r"Aborted .* test_sample.py:2 in test_it", listed.read_text()[: suites.MAX_FAILURE_CHARACTERS])
 
 
-def test_a_failed_import_is_listed(tmp_path):
+def test_the_failure_report_includes_a_test_module_that_cannot_be_imported(tmp_path):
     listed = tmp_path / "failures"
     run(tmp_path, "import not_installed", FAILURE_LIST=str(listed))
     assert re.fullmatch(r"tests/test_sample.py - .* No module named 'not_installed'\n", listed.read_text())
@@ -217,7 +217,7 @@ def test_a_suite_that_passed_with_fewer_iterations_does_not_count_as_a_full_pass
     assert record.describe("dax") == "passed on a, with CUTS=1, 2 skipped"
 
 
-def test_the_version_of_a_tarball_changes_with_its_sources_and_not_with_build_output(tmp_path):
+def test_the_source_hash_outside_a_git_checkout_depends_on_source_files_and_not_on_build_output(tmp_path):
     (tmp_path / "source.py").write_text("1")
     before = source_version(tmp_path)
     (tmp_path / "build").mkdir()

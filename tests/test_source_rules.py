@@ -87,7 +87,7 @@ def test_no_attribute_in_a_compiled_module_collides_with_a_c_keyword() -> None:
         assert not re.search(rf"\bself\._({'|'.join(words.split())})\b", text), name
 
 
-def test_no_shared_exception_instance_is_raised() -> None:
+def test_member_code_never_raises_an_exception_instance_stored_in_a_module_constant() -> None:
     """A shared instance would retain its traceback and the frames of every request. Use `EtcdError.fresh`."""
     for path in sorted((_ROOT / "node" / "raftkv_node").rglob("*.py")):
         assert not re.search(r"^\s*raise [A-Z][A-Z_]+( from .*)?$", path.read_text(), flags=re.MULTILINE), path

@@ -46,7 +46,7 @@ _ALONE = Row("c", "t", "ring-recovery", "ring-recovery", "s", "", None, 2.0, Fal
         (replace(_MORE, has_target=False), 0.1, "no target"),
     ],
 )
-def test_the_verdict_depends_on_how_close_a_result_is_to_its_target(row: Row, value: float, verdict: str) -> None:
+def test_a_result_is_graded_by_how_close_it_is_to_its_benchmark_target(row: Row, value: float, verdict: str) -> None:
     assert row.verdict(value) == verdict
 
 
@@ -187,7 +187,9 @@ def test_a_result_is_compared_with_its_target_even_without_an_etcd_no_fsync_base
     assert table([judged]).splitlines()[2].endswith("| met | - | - |")
 
 
-def test_the_legend_shows_the_detected_durability_levels(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_report_legend_shows_the_durability_level_that_members_detected(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     _stand_in(monkeypatch, {"etcd": set(), "disk": {"kernel"}, "etcd-nofsync": set(), "adr": {"process"}}, [])
     rows = chosen("disk-1000,puts-1000")
     results = Results()
@@ -317,7 +319,9 @@ def test_single_client_latency_and_memory_are_measured_on_idle_members(monkeypat
     ]
 
 
-def test_a_failed_stage_is_reported_and_the_others_run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_failed_benchmark_stage_is_reported_and_the_remaining_stages_run(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     def fail(*_: object) -> dict[str, float]:
         raise RuntimeError("no such luck")
 
@@ -434,7 +438,7 @@ def test_slow_disk_stages_measure_every_value_that_the_report_needs(
         ),
     ],
 )
-def test_the_output_of_check_perf_is_parsed(text: str, figures: tuple[float, ...], tmp_path: Path) -> None:
+def test_the_output_of_etcdctl_check_perf_is_parsed(text: str, figures: tuple[float, ...], tmp_path: Path) -> None:
     etcdctl = tmp_path / "etcdctl"
     etcdctl.write_text(f"#!/bin/sh\ncat <<'END'\n{text}END\n")
     etcdctl.chmod(0o755)
@@ -465,5 +469,5 @@ def test_a_benchmark_stops_its_members_on_sigterm() -> None:
         os.kill(member, 0)
 
 
-def test_a_full_log_buffer_is_recovered_completely() -> None:
+def test_the_recovery_time_of_a_full_log_buffer_is_measured() -> None:
     assert stages.log_buffer_recovery(None, Path("/dev/shm"))["ring-recovery"] > 0

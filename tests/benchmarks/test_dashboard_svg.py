@@ -71,7 +71,7 @@ def test_a_stat_panel_with_one_series_shows_its_name_only_if_configured() -> Non
     assert _texts(_drawn(_stat(textMode="name"), one))[-1:] == ["demo-1-0"]
 
 
-def test_a_value_above_80_is_red_where_no_threshold_is_set() -> None:
+def test_a_stat_panel_without_thresholds_shows_values_above_80_in_red() -> None:
     colours = [
         [*_drawn(_stat(), Series("", [(0, value)])).iter(f"{_SVG}text")][-1].attrib["fill"] for value in (79, 81)
     ]

@@ -18,7 +18,7 @@ def _install(directory: Path, output: str) -> Path:
     return directory / "etcd-next"
 
 
-def test_the_selected_binary_and_its_tools_are_used_and_its_version_is_printed(
+def test_the_etcd_environment_variable_selects_the_etcd_and_etcdctl_binaries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     binary = _install(tmp_path, "etcd Version: 3.9.1")

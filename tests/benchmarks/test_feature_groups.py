@@ -40,7 +40,7 @@ def test_a_short_run_measures_every_benchmark_of_a_feature_group(group: str, tmp
     ],
 )
 @pytest.mark.parametrize("measured", [True, False])
-def test_a_released_benchmark_command_fails_on_a_missing_result_but_not_on_a_missed_target(
+def test_a_benchmark_alias_command_fails_on_a_missing_result_but_not_on_a_missed_target(
     command: str, group: str, kept_percent: int | None, measured: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def miss_targets(rows: list[Row], setup: Setup, rounds: int, scale: float, results: Results) -> None:

@@ -28,7 +28,9 @@ def setup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Setup:
 
 
 @pytest.mark.parametrize(("column", "pattern"), [("local-slow", "*.ring"), ("etcd-wal-slow", "*.wal")])
-def test_only_the_log_is_on_the_fast_disk(column: str, pattern: str, setup: Setup, tmp_path: Path) -> None:
+def test_benchmark_members_keep_the_log_on_the_fast_disk_and_other_data_on_the_slow_disk(
+    column: str, pattern: str, setup: Setup, tmp_path: Path
+) -> None:
     with MEDIA_COLUMNS[column].make(setup) as cluster:
         assert cluster.members[0].folder.is_relative_to(tmp_path / "slow")
         assert list((tmp_path / "fast").rglob(pattern))
@@ -66,7 +68,7 @@ class FakeDisk:
         self.is_stalled = False
 
 
-def test_all_workloads_run_with_slow_flushes_and_the_disk_stall_is_measured_separately(
+def test_the_slow_volume_benchmark_measures_latency_before_during_and_after_a_disk_stall(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     disk: Any = FakeDisk()

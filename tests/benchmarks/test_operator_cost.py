@@ -21,7 +21,7 @@ REST_SECONDS = 25.0
 """Two resyncs of each cluster."""
 
 
-def test_api_requests_stay_within_budget_when_idle_and_per_edit(tmp_path: Path) -> None:
+def test_the_operator_stays_within_its_api_request_budget_when_idle_and_per_cluster_edit(tmp_path: Path) -> None:
     async def scenario() -> tuple[int, float]:
         async with bench(tmp_path, members=3) as found:
             await found.grow(CLUSTERS)
@@ -39,7 +39,7 @@ def _size(clusters: int, memory: int) -> Size:
     return Size(clusters, [0.1], [0.2], 20.0, {"list pods": 2.0 * clusters}, 1.0 * clusters, memory)
 
 
-def test_the_verdict_distinguishes_flat_from_growing_cost_per_cluster() -> None:
+def test_the_report_shows_whether_memory_per_cluster_grows_with_the_number_of_clusters() -> None:
     flat = [_size(n, 1000_000 + 50_000 * n) for n in (1, 50, 200)]
     square = [_size(n, 1000_000 + 1_000 * n * n) for n in (1, 50, 200)]
     assert marginal(flat, "memory_bytes") == [50_000, 50_000]

@@ -41,7 +41,7 @@ def test_points_are_inside_the_frame_and_larger_values_are_drawn_higher(
             assert value <= other or place <= other_place
 
 
-def test_names_are_escaped() -> None:
+def test_xml_special_characters_in_titles_and_labels_are_escaped() -> None:
     text = chart('a <b> & "c"', Axis("x & y"), Axis("z"), [Line("<l>", [(1, 1), (2, 2)])])
     root = ElementTree.fromstring(text)
     assert root.find(f"{_SVG}title").text == 'a <b> & "c"'  # type: ignore[union-attr]
@@ -54,7 +54,7 @@ def test_a_chart_rejects_empty_data_and_zero_on_a_logarithmic_axis() -> None:
         chart("t", Axis("x"), Axis("y"), [Line("l", [])])
 
 
-def test_no_two_lines_look_alike() -> None:
+def test_each_line_has_a_unique_combination_of_colour_and_dash_pattern() -> None:
     lines = [Line(f"l{number}", [(1, number), (2, number)]) for number in range(9)]
     root = ElementTree.fromstring(chart("t", Axis("x"), Axis("y"), lines[:8]))
     paths = [one.attrib for one in root.iter(f"{_SVG}path") if one.attrib.get("stroke-width") == "2"]

@@ -35,7 +35,7 @@ def test_each_stage_measures_every_value_that_the_report_needs(stage, member):
 
 
 @pytest.mark.parametrize("stage", _WITH_AUTH)
-def test_stages_with_auth_measure_as_an_ordinary_user(stage):
+def test_auth_benchmarks_send_requests_as_a_non_root_user(stage):
     with RaftKVCluster(1, extra=_FLAGS, tls=stage == "tls-auth") as cluster:
         check_figures(stage, cluster)
 

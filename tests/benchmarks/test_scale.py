@@ -17,7 +17,7 @@ from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import RAFTKV, NodeProcess
 
 
-def test_the_report_checks_ratios_to_etcd_and_scaling_with_database_size_against_targets() -> None:
+def test_the_report_compares_results_with_etcd_and_across_database_sizes() -> None:
     text, missed = scale.tables(
         {
             1: {"etcd": {"restart": 2, "restore": 1}, "RaftKV": {"restart": 1, "restore": 4}},
@@ -64,7 +64,7 @@ def _run(members: int, monkeypatch: pytest.MonkeyPatch, etcdctl: Path | None = N
     return ScaleRun(store, 0.001, members, lambda run, name: None, with_backup=etcdctl is not None)
 
 
-def test_a_missing_key_fails_one_step_and_the_benchmark_continues_and_cleans_up(
+def test_the_benchmark_reports_a_key_lost_in_a_restart_and_runs_its_remaining_steps(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     start_and_wait = scale_stages._start_and_wait

@@ -166,7 +166,7 @@ def test_server_and_client_response_counts_may_differ_only_by_unanswered_calls()
 # -- the plan --------------------------------------------------------------------------------------------------------
 
 
-def test_a_schedule_is_reproducible_and_includes_every_kind_of_fault() -> None:
+def test_a_fault_schedule_is_reproducible_and_includes_every_kind_of_fault() -> None:
     kinds = usable_kinds(Epoch(tls=True, archive=True), frozenset(), True)
     assert set(kinds) == set(Kind) == set(SECONDS)
 
@@ -371,7 +371,7 @@ def test_a_permission_fault_denies_file_access_and_then_restores_it(tmp_path: Pa
     assert before == [(one.stat().st_mode, one.stat().st_uid) for one in (tmp_path / "data", inside, file)]
 
 
-def test_large_values_are_recorded_as_distinct_digests() -> None:
+def test_large_values_in_recorded_responses_are_replaced_by_their_hashes() -> None:
     def event(value: bytes) -> rpc_pb2.WatchResponse:
         response = rpc_pb2.WatchResponse()
         response.events.add().kv.value = value

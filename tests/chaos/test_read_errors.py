@@ -54,7 +54,9 @@ def assert_repaired(member: NodeProcess) -> None:
     [VALUES[10], pytest.param(b"revisions", marks=pytest.mark.long), pytest.param(b"", marks=pytest.mark.long)],
     ids=["records", "list of tables", "meta page"],
 )
-def test_a_member_that_starts_on_an_unreadable_page_is_repaired_by_its_peers(disk: disks.Disk, content: bytes) -> None:
+def test_a_member_that_starts_with_an_unreadable_database_page_is_repaired_by_its_peers(
+    disk: disks.Disk, content: bytes
+) -> None:
     with cluster(disk.mount, 3, "disk") as running:
         member = running.leader()
         file = fill(member)

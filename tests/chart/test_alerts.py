@@ -181,7 +181,7 @@ def test_the_durability_alert_names_every_cause_for_which_it_fires() -> None:
         assert cause in rule["annotations"]["summary"]
 
 
-def test_each_alert_has_its_section_in_the_manual() -> None:
+def test_each_alert_has_a_runbook_section_in_the_docs() -> None:
     titles = re.findall(r"^## (\w+)$", (ROOT / "docs" / "alerts.md").read_text(), flags=re.MULTILINE)
     assert titles == [rule["alert"] for rule in _rules()]
     for rule in _rules():

@@ -42,13 +42,13 @@ def test_a_custom_cluster_label_replaces_the_default_in_every_query_and_legend(r
     assert any('rkv=\\"$cluster' in text for text in texts)
 
 
-def test_each_namespace_has_monitors_for_its_own_pods(release: Release) -> None:
+def test_each_namespace_has_a_pod_monitor_for_its_own_pods(release: Release) -> None:
     monitors = [monitor for monitor in release.of("PodMonitor") if monitor["metadata"]["name"].endswith("-members")]
     assert sorted(monitor["metadata"]["namespace"] for monitor in monitors) == ["bank", "raftkv-system", "shop"]
     assert not any("namespaceSelector" in monitor["spec"] for monitor in release.of("PodMonitor"))
 
 
-def test_the_rules_of_a_namespace_fire_only_for_its_clusters(release: Release, tmp_path: Path) -> None:
+def test_alerting_rules_fire_only_for_clusters_in_their_own_namespace(release: Release, tmp_path: Path) -> None:
     (rules,) = (rules for rules in release.of("PrometheusRule") if rules["metadata"]["namespace"] == "shop")
     (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules["spec"]))
     alarms = [f'raftkv_alarm{{Alarm="CORRUPT", namespace="{name}", rkv="demo"}}' for name in ("shop", "bank")]

@@ -19,7 +19,7 @@ def operator_pod(release):
 
 
 @pytest.mark.parametrize("version", ["0.3.0+1a2b3c4d5e6f.2", f"0.3.0+{'a' * 40}.1"])
-def test_a_version_with_build_metadata_gives_valid_labels(tmp_path, version):
+def test_labels_are_valid_if_the_chart_version_has_semver_build_metadata(tmp_path, version):
     helm("package", str(CHART), "--version", version, "--app-version", version, "--destination", str(tmp_path))
     (package,) = tmp_path.glob("*.tgz")
     objects = [
@@ -52,7 +52,7 @@ def test_the_operator_is_evicted_as_soon_as_its_node_is_unreachable():
     assert seconds == {"node.kubernetes.io/unreachable": 0, "node.kubernetes.io/not-ready": 30}
 
 
-def test_network_policies_can_select_a_renamed_operator():
+def test_network_policies_select_the_operator_pods_when_name_override_is_set():
     pod = operator_pod(render("mine", "system", {"nameOverride": "store"}))
     variables = {one["name"]: one.get("value") for one in pod["spec"]["containers"][0]["env"]}
     peer = operator_peer(variables[OPERATOR_PODS_VARIABLE])

@@ -136,7 +136,7 @@ async def test_revoked_lease_is_reported_to_its_holder_and_to_a_lock_waiter(thre
 
 
 @async_test
-async def test_election_observer_sees_each_value_of_the_leader(three: Cluster) -> None:
+async def test_election_observer_sees_each_value_that_the_leader_proclaims(three: Cluster) -> None:
     async with connected(three) as client, client.leaders("office") as leaders:
         async with client.elect("office", "first") as leadership:
             assert (await anext(leaders)).value == b"first"

@@ -153,7 +153,7 @@ def test_write_with_an_unknown_outcome_is_not_retried(loss: Failure) -> None:
     assert [one.member for one in sent] == [1, 2, 0]
 
 
-def test_read_attempt_reserves_part_of_its_timeout_for_other_members() -> None:
+def test_a_read_reserves_part_of_its_timeout_for_retries_on_other_members() -> None:
     sent = run_flow(Members(3, 8, None, None, None).send(requests.read(b"key")), iter([TIMED_OUT, READ]))
     assert 3.5 < (sent[0].timeout or 0) <= 4
     alone = run_flow(Members(1, 8, None, None, None).send(requests.read(b"key")), iter([READ]))
@@ -227,7 +227,7 @@ def test_the_observer_callback_receives_the_method_and_status_of_every_request_a
     assert observed == [("KV/Put", "UNAVAILABLE"), ("KV/Put", "OK")]
 
 
-def test_a_grant_that_took_longer_than_the_ttl_is_renewed_before_use(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lease_is_renewed_before_use_if_granting_it_took_longer_than_its_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [100.0]
     monkeypatch.setattr("raftkv_client.leases.time", SimpleNamespace(monotonic=lambda: now[0]))
 

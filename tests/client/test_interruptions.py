@@ -62,7 +62,7 @@ def test_a_write_skips_an_endpoint_whose_name_does_not_resolve(three, client):
     assert client.get("k").version == 1
 
 
-def test_polling_a_quiet_watch_survives_a_compaction(three, client):
+def test_an_idle_watch_polled_with_timeouts_still_receives_events_after_a_compaction(three, client):
     async def main():
         async with aio.Client(endpoints(three)) as polling, polling.watch("quiet") as watch:
             for _ in range(3):

@@ -126,7 +126,9 @@ def test_read_at_a_compacted_revision_fails(three: Cluster, client: Client) -> N
 
 @pytest.mark.parametrize("branch", ["then", "otherwise"])
 @pytest.mark.parametrize("nested", [False, True])
-def test_a_write_transaction_built_from_a_generator_is_not_retried(branch: str, nested: bool) -> None:
+def test_a_transaction_whose_puts_come_from_a_generator_is_classified_as_unsafe_to_retry(
+    branch: str, nested: bool
+) -> None:
     txn = Txn(iter([Key("a").missing]), **{branch: (Put(key, "1") for key in "ab")})
     first, second = (requests.txn(Txn(then=iter([txn])) if nested else txn) for _ in range(2))
     assert not first.repeatable

@@ -87,7 +87,7 @@ def held(store: Store) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=name)
-def test_a_data_directory_of_a_release_opens_with_all_its_data(archive: Path, tmp_path: Path) -> None:
+def test_a_data_directory_written_by_an_earlier_release_opens_with_all_its_data(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     expected = json.loads((tmp_path / "expected.json").read_text())
     del expected["keys"]  # the hash covers them
@@ -110,7 +110,7 @@ def test_a_data_directory_of_a_release_opens_with_all_its_data(archive: Path, tm
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=name)
-def test_salvage_keeps_every_key_in_a_data_directory_of_a_release(archive: Path, tmp_path: Path) -> None:
+def test_the_salvage_command_recovers_every_key_written_by_an_earlier_release(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     salvage(tmp_path / "data", tmp_path / "salvaged.db", adr_path=tmp_path / "ring", accept_data_loss=True)
     found = keys_of(tmp_path / "salvaged.db")
@@ -140,7 +140,7 @@ class Resumed(NodeProcess):
     [path for path in ARCHIVES if state(path) in ("ring-killed", "ring-installing", "disk-killed")],
     ids=name,
 )
-def test_a_member_serves_and_restarts_on_a_data_directory_of_a_release(archive: Path, tmp_path: Path) -> None:
+def test_a_member_serves_and_restarts_with_data_written_by_an_earlier_release(archive: Path, tmp_path: Path) -> None:
     """The member serves its old data, accepts new writes, and shuts down cleanly."""
     unpack(archive, tmp_path)
     node = Resumed("m1", tmp_path, *free_ports(2), arguments=flags(tmp_path)[2:])

@@ -35,7 +35,7 @@ def today() -> Surface:
 
 
 @pytest.mark.parametrize("release", FROZEN, ids=lambda path: path.stem)
-def test_no_released_name_is_removed_or_changed_incompatibly(release: Path, today: Surface) -> None:
+def test_the_public_interface_has_no_breaking_changes_since_any_release(release: Path, today: Surface) -> None:
     frozen = json.loads(release.read_text())
     assert len(frozen) == (8 if release.stem == "0.1.0" else len(today)) and all(frozen.values())
     found = [sentence for part, names in frozen.items() for sentence in breaking_changes(part, names, today[part])]
@@ -75,6 +75,6 @@ def test_making_a_required_flag_optional_is_not_a_breaking_change() -> None:
     assert not list(breaking_changes("flag", {"--a": {"required": True}}, {"--a": {}}))
 
 
-def test_metric_labels_are_not_compared_if_they_were_not_recorded_for_one_version() -> None:
+def test_metric_labels_are_compared_only_if_they_were_recorded_for_both_versions() -> None:
     unseen, seen = {"m": {"labels": None}}, {"m": {"labels": ["cluster"]}}
     assert not [*breaking_changes("metric", unseen, seen), *breaking_changes("metric", seen, unseen)]

@@ -8,7 +8,7 @@ from tests.damage.single_member import run_single
 from tests.support.store.page_faults import KINDS
 
 
-def test_each_kind_of_fault_is_repaired_on_stopped_and_running_members(tmp_path: Path) -> None:
+def test_each_kind_of_file_damage_is_repaired_on_stopped_and_running_members(tmp_path: Path) -> None:
     counts: Counter[str] = Counter()
     run_cluster(tmp_path, 1, 2 * len(KINDS), counts)
     assert any(name.startswith("outcome: repaired") for name in counts), counts

@@ -27,6 +27,6 @@ def test_every_operational_procedure_is_documented_and_run_by_a_cluster_or_e2e_t
     ],
     ids=["heading", "step of another section", "order"],
 )
-def test_a_missing_or_misplaced_step_is_detected(procedure: Procedure) -> None:
+def test_a_procedure_step_that_is_missing_or_misplaced_in_the_docs_is_detected(procedure: Procedure) -> None:
     with pytest.raises(AssertionError, match="lacks the"):
         procedure.steps()

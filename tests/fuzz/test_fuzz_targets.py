@@ -53,7 +53,7 @@ def spend(target: Target, data: bytes) -> None:
     assert time.monotonic() - began < PATIENCE_SECONDS
 
 
-def test_a_target_that_allocates_from_an_unchecked_length_is_detected() -> None:
+def test_a_parser_that_allocates_memory_from_an_unchecked_length_field_is_detected() -> None:
     def trusting(data: bytes) -> None:
         assert len([0] * (int.from_bytes(data[:4], "big") >> 12)) >= 0
 

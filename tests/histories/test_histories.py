@@ -142,7 +142,7 @@ def test_an_indeterminate_write_may_take_effect_late_but_at_most_once() -> None:
         check(History([unknown, _put(b"b", b"2", 2, 3, 2), late, _get(b"c", 7, 8, 4)]))
 
 
-def test_the_search_backtracks_when_a_later_response_contradicts_it() -> None:
+def test_the_checker_backtracks_if_a_later_read_shows_which_indeterminate_write_took_effect() -> None:
     first = Operation("c", rpc_pb2.PutRequest(key=b"a", value=b"1"), 1)
     second = Operation("d", rpc_pb2.PutRequest(key=b"b", value=b"2"), 1)
     # Either write could have created revision 2. Only the version that is read at revision 3 decides it.
@@ -248,7 +248,7 @@ class Recorder:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_generated_requests_are_valid_and_their_history_is_accepted(seed: int) -> None:
+def test_the_checker_accepts_a_history_of_random_valid_requests(seed: int) -> None:
     rng, recorder = random.Random(seed), Recorder()
     requests = Requests(rng, "c", [b"k%d" % number for number in range(12)])
     for lease in range(1, 8):
@@ -322,13 +322,13 @@ def test_the_checker_rejects_a_lease_reported_as_expired_while_its_keys_still_ex
     assert leased.violated_rule() == rule
 
 
-def test_an_expiry_deletes_all_keys_in_one_revision(leased: Recorder) -> None:
+def test_the_checker_rejects_a_lease_expiry_that_deletes_only_some_attached_keys(leased: Recorder) -> None:
     leased.now = 20
     leased.apply(rpc_pb2.DeleteRangeRequest(key=b"a"))
     assert leased.violated_rule() == "VALUE_WAS_WRITTEN"
 
 
-def test_a_revoked_lease_cannot_be_renewed(leased: Recorder) -> None:
+def test_the_checker_rejects_a_successful_keep_alive_of_a_revoked_lease(leased: Recorder) -> None:
     leased.call(REVOKE)
     assert leased.violated_rule() is None
     leased.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveResponse(ID=7, TTL=10))

@@ -25,7 +25,7 @@ def _make_image(folder: Path, docker: str, **variables: str) -> tuple[subprocess
     return done, notes.read_text().splitlines()
 
 
-def test_three_images_are_built_on_the_given_base_and_pushed(tmp_path: Path) -> None:
+def test_all_images_are_built_from_the_configured_base_image_and_pushed(tmp_path: Path) -> None:
     done, calls = _make_image(tmp_path, "exit 0", PUSH="registry.example/team/", BASE="my-debian")
     assert done.returncode == 0, done.stderr
     names = [f"registry.example/team/{name}:{_VERSION}" for name in ("raftkv", "raftkv-node", "raftkv-operator")]

@@ -80,7 +80,7 @@ def test_an_unknown_flag_is_reported_with_exit_code_64(image: str) -> None:
     assert "--no-such-flag" in done.stderr
 
 
-def test_a_member_needs_no_kubernetes_client(image: str, node_image: str) -> None:
+def test_the_member_image_runs_member_commands_and_excludes_the_operator(image: str, node_image: str) -> None:
     for words in (("node", "--help"), ("snapshot", "save", "--help"), ("bench", "--help")):
         done = _docker("run", "--rm", node_image, *words)
         assert done.returncode == 0, done.stderr

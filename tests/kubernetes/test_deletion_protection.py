@@ -62,7 +62,7 @@ def policy(api):
 
 
 @pytest.mark.parametrize("path", [f"{CORE}/persistentvolumeclaims", f"{CORE}/secrets", "/api/v1/namespaces"])
-def test_only_labelled_objects_are_protected(api, path):
+def test_only_objects_with_the_protection_label_are_protected_from_deletion(api, path):
     body = CLAIM if path.endswith("claims") else {}
     create(api, path, "plain", body, labelled=False)
     create(api, path, "labelled", body)
@@ -81,7 +81,7 @@ def test_a_cluster_cannot_be_deleted_while_spec_deletion_protection_is_true(api)
         assert is_protected(api, f"{CLUSTERS}/demo") == is_protected(api, CLUSTERS) == bool(value)
 
 
-def test_the_crd_is_protected_until_it_is_exempted(api):
+def test_the_crd_cannot_be_deleted_until_its_deletion_protection_is_disabled(api):
     path = f"{CRDS}/raftkvclusters.raftkv.dev"
     assert is_protected(api, path) and is_protected(api, CRDS)
     api.call("PATCH", path, EXEMPTION)

@@ -160,7 +160,7 @@ def test_the_rendered_chart_is_accepted_without_a_warning(
         served.in_namespace(namespace).run(*tried)
 
 
-def test_backups_and_schedules_are_validated_with_the_expected_messages(served: ApiServer) -> None:
+def test_invalid_backups_and_backup_schedules_are_rejected_with_the_expected_messages(served: ApiServer) -> None:
     group = CLUSTERS.rpartition("/")[0]
     to = {"volume": {"claimName": "backups", "path": "prod"}}
 

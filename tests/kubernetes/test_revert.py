@@ -12,7 +12,7 @@ from raftkv_node import cli
 MAPS = "/api/v1/namespaces/default/configmaps"
 
 
-def test_deleted_config_maps_return_with_their_uids_and_an_open_watch_sees_them(api, store, tmp_path):
+def test_revert_restores_deleted_config_maps_with_their_uids_and_notifies_watchers(api, store, tmp_path):
     def uids(objects):
         return {found["metadata"]["name"]: found["metadata"]["uid"] for found in objects}
 

@@ -10,7 +10,7 @@ from raftkv_node.follow.target import OPENED
 from tests.moves.harness import Follow, move
 
 
-def test_writes_to_the_source_after_its_write_fence_is_lifted_are_reported_by_every_cutover_retry(tmp_path):
+def test_every_cutover_retry_reports_writes_that_the_source_accepted_while_unfenced(tmp_path):
     with move(tmp_path) as sides:
         etcd, member = sides.etcd.members[0], sides.cluster.members[0]
         sides.source.put(b"before")

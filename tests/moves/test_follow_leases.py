@@ -34,7 +34,7 @@ def test_a_cutover_keeps_the_ttls_of_100_000_new_leases(tmp_path):
         assert list(target.leases().granted_seconds) == [DAY_SECONDS] * 100_000
 
 
-def test_keys_never_arrive_before_their_leases(tmp_path, monkeypatch):
+def test_leases_are_replicated_before_the_keys_attached_to_them(tmp_path, monkeypatch):
     monkeypatch.setattr("raftkv_node.follow.leases.LEASES_PER_STEP", 2)
     with move(tmp_path) as sides:
         replicator = sides.catch_up()
@@ -43,7 +43,7 @@ def test_keys_never_arrive_before_their_leases(tmp_path, monkeypatch):
         assert sides.replica.leases() == dict.fromkeys(range(1, 31), DAY_SECONDS)
 
 
-def test_a_reused_lease_id_gets_its_new_ttl(tmp_path):
+def test_the_new_ttl_is_replicated_when_the_source_reuses_a_lease_id(tmp_path):
     with move(tmp_path) as sides:
         sides.source.grant(1, 600)
         replicator = sides.catch_up()
@@ -53,7 +53,7 @@ def test_a_reused_lease_id_gets_its_new_ttl(tmp_path):
         assert sides.replica.leases() == {1: DAY_SECONDS}
 
 
-def test_a_cutover_fails_if_a_ttl_differs(tmp_path):
+def test_a_cutover_fails_if_a_lease_ttl_differs_between_source_and_replica(tmp_path):
     with move(tmp_path) as sides:
         grant_with_keys(sides.source, 3)
         replicator = sides.catch_up()
@@ -63,7 +63,7 @@ def test_a_cutover_fails_if_a_ttl_differs(tmp_path):
         assert sides.source.put(b"unfenced")
 
 
-def test_promoting_a_replica_cluster_lists_only_the_leases_whose_ttl_is_unknown(tmp_path, capsys):
+def test_promoting_a_replica_cluster_reports_the_leases_whose_ttl_was_not_replicated(tmp_path, capsys):
     with move(tmp_path) as sides:
         replicator = sides.catch_up()
         for lease in (0xAAA, 0xBBB):
@@ -78,7 +78,7 @@ def test_promoting_a_replica_cluster_lists_only_the_leases_whose_ttl_is_unknown(
         assert sides.replica.put(b"promoted")
 
 
-def test_a_cutover_detects_the_new_ttl_of_a_reused_lease_id_without_keys(tmp_path):
+def test_a_cutover_detects_that_a_lease_without_keys_was_granted_again_with_a_different_ttl(tmp_path):
     with move(tmp_path) as sides:
         sides.source.grant(1, 600)
         replicator = sides.catch_up()

@@ -28,7 +28,9 @@ def write(client, numbers, value):
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-def test_a_restored_source_is_rejected_even_after_it_passes_its_previous_revision(etcd, tmp_path, compacted):
+def test_replication_from_a_source_restored_from_backup_fails_even_if_its_revision_has_caught_up(
+    etcd, tmp_path, compacted
+):
     """Both histories write the same keys at the same revisions. Only the values differ."""
     member, snapshot = etcd.members[0], tmp_path / "backup.db"
     source = Client(member.endpoint)
@@ -112,7 +114,7 @@ def test_a_partly_replicated_revision_is_checked_against_the_source_before_resum
         assert target.range().kvs == source.range(revision=3).kvs
 
 
-def test_a_concurrent_snapshot_load_is_not_reported_as_divergence(etcd, tmp_path):
+def test_a_snapshot_load_by_a_second_replicator_is_not_mistaken_for_a_diverged_source(etcd, tmp_path):
     write(Client(etcd.members[0].endpoint), [0, 1, 0], b"a")
     with cluster(tmp_path / "replica", 1, "disk") as replica:
         ahead, behind = (new_replicator(etcd, replica, tmp_path) for _ in range(2))
@@ -129,7 +131,7 @@ def test_a_concurrent_snapshot_load_is_not_reported_as_divergence(etcd, tmp_path
             behind.target.step(LOADING)
 
 
-def test_a_hash_request_timeout_does_not_close_the_shared_connection(monkeypatch):
+def test_a_hash_request_timeout_leaves_the_grpc_channel_open(monkeypatch):
     monkeypatch.setattr(continuity, "READ_SECONDS", 0.1)
     monkeypatch.setattr(continuity, "compare_keys", lambda *_: 0)
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -164,7 +166,7 @@ def test_a_source_endpoint_counts_as_closed_only_if_its_shutdown_was_observed(et
     assert "cannot be reached" in endpoint.open_reason()
 
 
-def test_the_timer_that_confirms_the_source_shutdown_resets_if_the_source_responds_again(monkeypatch):
+def test_a_cutover_restarts_its_wait_for_source_shutdown_if_the_source_responds_again(monkeypatch):
     now, lines = [0.0], []
 
     class Clock:

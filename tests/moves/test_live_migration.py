@@ -105,7 +105,9 @@ def test_migration_from_etcd_loses_no_write_or_watch_event(etcd: Cluster, here: 
 
 
 @long
-def test_follow_takes_a_new_snapshot_after_a_gap_in_the_history(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
+def test_replication_loads_a_new_snapshot_if_the_source_compacted_unreplicated_revisions(
+    etcd: Cluster, here: Cluster, tmp_path: Path
+) -> None:
     """Also covers a revision that is larger than one step, and users that were added meanwhile."""
     source, target = Client(etcd.members[0].endpoint), Client(here.members[0].endpoint)
     fill(source, 2, KEYS)
@@ -138,7 +140,7 @@ def test_follow_takes_a_new_snapshot_after_a_gap_in_the_history(etcd: Cluster, h
 
 
 @long
-def test_follow_authenticates_to_both_clusters_once_users_are_copied(etcd: Cluster, tmp_path: Path) -> None:
+def test_a_migration_succeeds_with_auth_enabled_and_copies_the_root_user(etcd: Cluster, tmp_path: Path) -> None:
     """Uses the operator's setup: the admin token, and a user that the replica has only after the snapshot."""
     source, member = Client(etcd.members[0].endpoint), etcd.members[0]
     fill(source, 8, KEYS)
@@ -182,7 +184,7 @@ def follower_of(etcd: Cluster, target: Target, buffer: Path) -> Replicator:
 
 
 @pytest.mark.parametrize(("moment", "fence_seconds"), [("compare_keys", 60.0), ("lift_fence", 0.0)])
-def test_a_failed_cutover_keeps_the_write_fence_of_a_concurrent_cutover(
+def test_a_failed_cutover_leaves_the_source_read_only_if_another_cutover_is_running(
     etcd: Cluster, here: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, moment: str, fence_seconds: float
 ) -> None:
     """Otherwise clients could write to the source after the new cluster has opened.
@@ -208,7 +210,7 @@ def test_a_failed_cutover_keeps_the_write_fence_of_a_concurrent_cutover(
         source.put(b"slipped")
 
 
-def test_a_failed_cutover_lifts_the_write_fence_of_a_killed_cutover(
+def test_a_failed_cutover_makes_the_source_writable_even_if_an_earlier_attempt_left_it_read_only(
     etcd: Cluster, here: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = Client(etcd.members[0].endpoint)
@@ -227,7 +229,9 @@ def test_a_failed_cutover_lifts_the_write_fence_of_a_killed_cutover(
 
 
 @long
-def test_a_migration_resumes_after_kills_at_random_times(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
+def test_a_migration_resumes_after_its_processes_are_killed_at_random_times(
+    etcd: Cluster, here: Cluster, tmp_path: Path
+) -> None:
     """Repeatedly kills `raftkv follow` and a member, and then kills the cutover while writes are fenced."""
     source, target = Client(etcd.members[0].endpoint), Client(here.members[0].endpoint)
     rng = random.Random(6)

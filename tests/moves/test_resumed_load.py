@@ -34,7 +34,7 @@ def test_an_interrupted_snapshot_load_resumes_if_the_source_history_is_unchanged
         assert_same(sides.source, sides.replica)
 
 
-def test_a_diverged_source_changes_neither_the_replica_nor_its_downloaded_snapshot(tmp_path):
+def test_replication_from_a_diverged_source_fails_without_changing_the_replica_or_its_snapshot(tmp_path):
     with move(tmp_path) as sides:
         target = partly_loaded(sides, b"before the restore")
         (tmp_path / SNAPSHOT).write_bytes(b"the snapshot that a promotion needs")

@@ -99,7 +99,7 @@ def test_scaling_in_removes_unhealthy_members_first() -> None:
     assert 2 not in {i.number for i, _ in raft.members.values()}
 
 
-def test_a_cancelled_scaling_out_leaves_nothing_behind() -> None:
+def test_a_cancelled_scale_out_leaves_no_extra_members_or_pvcs() -> None:
     world = settled(3)
     loop = world.operator()
     world.scale(7)
@@ -123,7 +123,7 @@ def test_the_cluster_converges_if_replicas_is_raised_during_a_scale_in() -> None
 
 
 @pytest.mark.parametrize("code", [constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT])
-def test_a_lost_member_is_replaced_at_once_under_a_new_number(code: int) -> None:
+def test_a_member_that_lost_its_data_is_replaced_immediately_by_a_member_with_a_new_number(code: int) -> None:
     world = settled(3)
     loop = world.operator()
     claim = world.get(CLAIMS, f"data-{NAME}-2")
@@ -137,7 +137,7 @@ def test_a_lost_member_is_replaced_at_once_under_a_new_number(code: int) -> None
     assert any(e["reason"] == "ReplacingMember" and e["type"] == "Warning" for e in world.events)
 
 
-def test_two_members_lost_at_once_are_both_replaced() -> None:
+def test_two_members_that_lose_their_data_simultaneously_are_replaced_one_at_a_time() -> None:
     world = settled(5)
     loop = world.operator()
     for number in (1, 2):
@@ -158,7 +158,7 @@ def test_two_members_lost_at_once_are_both_replaced() -> None:
     assert [m["number"] for m in world.status["identity"]["members"]] == [3, 4, 5, 6, 7]
 
 
-def test_a_replacement_that_is_lost_itself_is_replaced() -> None:
+def test_a_replacement_member_that_also_loses_its_data_is_replaced() -> None:
     world = settled(3)
     loop = world.operator()
     lost = world.get(CLAIMS, f"data-{NAME}-2")
@@ -174,7 +174,7 @@ def test_a_replacement_that_is_lost_itself_is_replaced() -> None:
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 3, 5]
 
 
-def test_a_member_without_its_log_buffer_is_replaced_after_the_timeout() -> None:
+def test_a_member_whose_log_buffer_is_missing_is_replaced_after_the_node_loss_timeout() -> None:
     world = World({**sample(3), "nodeLossPolicy": {"replaceAfter": "10m"}})
     loop = world.settle()
     claim = world.get(CLAIMS, f"data-{NAME}-2")
@@ -217,7 +217,7 @@ def test_a_crash_looping_member_is_not_replaced() -> None:
     assert world.condition("Degraded")["status"] == "True"
 
 
-def test_nothing_is_destroyed_without_a_quorum() -> None:
+def test_the_operator_reports_a_lost_quorum_and_deletes_no_stateful_set() -> None:
     world = settled(3)
     loop = world.operator()
     for number in (2, 3):
@@ -295,7 +295,7 @@ def test_a_member_number_is_skipped_if_its_stateful_set_name_is_taken() -> None:
     assert [m["number"] for m in world.status["identity"]["members"]] == [2]
 
 
-def test_an_edit_restarts_members_one_by_one_and_the_leader_last() -> None:
+def test_a_version_change_restarts_members_one_by_one_and_the_leader_last() -> None:
     world = settled(3)
     loop = world.operator()
     (raft,) = world.clusters.values()
@@ -313,7 +313,7 @@ def test_an_edit_restarts_members_one_by_one_and_the_leader_last() -> None:
     assert world.condition("MembersUpdated")["status"] == "True"
 
 
-def test_pause_stops_all_actions_and_is_reported() -> None:
+def test_a_paused_cluster_has_the_paused_phase_and_is_not_scaled_until_it_is_resumed() -> None:
     world = settled(3)
     loop = world.operator()
     world.apply({**sample(5), "paused": True})
@@ -326,7 +326,7 @@ def test_pause_stops_all_actions_and_is_reported() -> None:
     world.check_settled()
 
 
-def test_a_cluster_at_rest_causes_no_write_and_no_event() -> None:
+def test_reconciling_an_unchanged_cluster_causes_no_api_write_and_no_event() -> None:
     world = settled(3)
     loop = world.operator()
     world.writes.clear()
@@ -378,7 +378,7 @@ def test_deletion_completes_after_an_operator_crash_at_any_write(when: str) -> N
 @pytest.mark.parametrize(
     "failure", [KubeError(0, "Unreachable", "x"), KubeError(500, "", "x"), KubeError(409, "Conflict", "x")], ids=str
 )
-def test_failed_requests_are_retried(failure: KubeError) -> None:
+def test_the_operator_retries_failed_kubernetes_api_requests_during_bootstrap(failure: KubeError) -> None:
     for at in range(12):
         world = World(sample(3))
         loop = world.operator()
@@ -389,7 +389,7 @@ def test_failed_requests_are_retried(failure: KubeError) -> None:
         world.check_settled()
 
 
-def test_a_transient_rejection_by_the_leader_emits_no_event() -> None:
+def test_a_transient_unhealthy_cluster_error_during_scale_out_causes_no_kubernetes_event() -> None:
     world = settled(3)
     loop = world.operator()
     world.scale(5)
@@ -426,7 +426,7 @@ def _fill(cache: Cache, world: World) -> None:
             cache.feed(resource, pickle.loads(pickle.dumps(body)), deleted=False)
 
 
-def test_an_idle_cluster_uses_the_cache_and_a_stale_cache_causes_no_write() -> None:
+def test_the_operator_reads_an_idle_cluster_from_its_watch_cache_and_does_not_act_on_stale_entries() -> None:
     world = settled(3)
     dirty: list[tuple[str, str]] = []
     cache = Cache(dirty.append)
@@ -633,7 +633,7 @@ def test_service_labels_and_annotations_removed_from_the_spec_are_deleted() -> N
 
 
 @pytest.mark.parametrize("forbidden", [False, True])
-def test_a_pod_that_needs_no_restart_gets_the_revision_of_its_stateful_set(forbidden: bool) -> None:
+def test_a_pod_that_needs_no_restart_is_labelled_with_the_update_revision_of_its_stateful_set(forbidden: bool) -> None:
     world = settled(1)
     pod = world.pod_of(1)
     world.of(STATEFUL_SETS)[0]["status"]["updateRevision"] = "pinned"

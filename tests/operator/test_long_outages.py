@@ -47,7 +47,7 @@ def fail_for_a_week(world, kube, requests, code, step):
         asyncio.run(run())
 
 
-def test_a_schedule_takes_a_backup_after_a_week_of_api_errors(requests, code):
+def test_a_scheduled_backup_succeeds_after_a_week_of_kubernetes_api_errors(requests, code):
     world = BackupWorld()
     world.schedule(immediate=True)
     fail_for_a_week(

@@ -92,13 +92,13 @@ def test_cel_rules_compile_and_avoid_functions_that_older_api_servers_lack() -> 
             assert absent not in rule["rule"], path
 
 
-def test_cel_rule_messages_match_the_exported_constants() -> None:
+def test_cel_rule_messages_in_the_crd_match_the_message_constants_in_the_operator_code() -> None:
     modules = (crd_messages, location)
     published = {value for one in modules for name, value in vars(one).items() if name.startswith("MESSAGE_")}
     assert {rule["message"] for _, _, rule in _rules()} == published
 
 
-def test_defaults_satisfy_schema_and_rules_before_nested_defaults_are_filled_in() -> None:
+def test_every_crd_default_value_passes_the_schema_and_cel_rules_of_its_field() -> None:
     for path, schema in _nodes(SCHEMA):
         if "default" not in schema:
             continue
@@ -162,7 +162,7 @@ def test_cluster_names_are_validated(name: str, good: bool) -> None:
 
 
 @pytest.mark.parametrize("path", sorted((ROOT / "deploy/samples").glob("*.yaml")), ids=lambda p: p.stem)
-def test_samples_are_valid(path: Path) -> None:
+def test_sample_manifests_pass_crd_validation(path: Path) -> None:
     for document in yaml.safe_load_all(path.read_text()):
         assert document["apiVersion"] == constants.API_VERSION
         if document["kind"] == constants.KIND:
@@ -181,7 +181,7 @@ def test_defaults_of_the_crd_and_of_the_code_agree() -> None:
     assert ClusterSpec.parse(defaulted) == ClusterSpec(replicas=3)
 
 
-def test_the_status_that_is_written_is_in_the_schema() -> None:
+def test_the_status_written_by_the_operator_conforms_to_the_crd_schema() -> None:
     from tests.support.operator.world import settled
 
     world = settled(3)
@@ -244,7 +244,7 @@ def test_the_chart_and_plain_manifests_have_the_same_crd_and_rbac() -> None:
 # --- builders ---
 
 
-def test_exit_code_constants_match_those_of_the_member() -> None:
+def test_the_operator_and_the_member_define_the_same_exit_codes() -> None:
     ours = {n: v for n, v in vars(constants).items() if n.startswith("EXIT_") and n != "EXIT_USAGE"}
     assert ours == {n: getattr(adr, n) for n in ours}
 
@@ -253,7 +253,7 @@ def test_operator_and_member_use_the_same_id_for_the_alarm_that_deliberately_blo
     assert constants.FENCE_ID == alarms.OPERATOR_FENCE
 
 
-def test_a_stateful_set_reads_back_as_it_was_built() -> None:
+def test_member_identity_and_pod_settings_round_trip_through_a_stateful_set() -> None:
     spec = ClusterSpec(medium="PersistentMemory", log_buffer_path="/mnt/pmem0")
     body = member_objects.stateful_set(spec, OWNER, 7, replicas=0, host="n1", halted="X: y")
     body["metadata"]["uid"] = "u"
@@ -314,7 +314,9 @@ def test_tls_settings_reach_the_member_config(tmp_path: Path, peers: Any, client
 @pytest.mark.parametrize(
     ("drain", "wished"), [({}, 8 << 20), ({"size": "1Mi"}, 1 << 20), ({"size": "100Mi"}, 100 << 20)]
 )
-def test_the_log_buffer_drain_size_reaches_the_member_config(drain: dict[str, Any], wished: int) -> None:
+def test_the_size_for_draining_the_log_buffer_to_disk_is_passed_from_the_spec_to_the_member(
+    drain: dict[str, Any], wished: int
+) -> None:
     from raftkv_node.config import parse_arguments
 
     given = {"replicas": 3, "logBuffer": {**PMEM, "drain": drain}}
@@ -332,7 +334,7 @@ def test_the_backend_quota_reaches_the_member_config() -> None:
         assert parse_arguments([], environment).quota_backend_bytes == wished
 
 
-def test_disk_mode_has_no_log_buffer() -> None:
+def test_a_member_pod_has_no_log_buffer_volume_or_flags_by_default() -> None:
     body = member_objects.stateful_set(ClusterSpec(), OWNER, 1)
     assert "ring" not in {v["name"] for v in body["spec"]["template"]["spec"]["volumes"]}
     assert not any("--adr" in a for a in member_objects.arguments(ClusterSpec(), OWNER.names, 1))
@@ -393,7 +395,9 @@ def test_edits_to_pod_settings_require_a_restart(edit: dict[str, Any]) -> None:
         ({"logBuffer": {**PMEM, "size": "8Mi"}}, {"logBuffer": {**PMEM, "size": "8192Ki"}}),
     ],
 )
-def test_the_same_size_in_another_unit_requires_no_restart(before: dict[str, Any], after: dict[str, Any]) -> None:
+def test_rewriting_a_spec_quantity_in_another_unit_requires_no_member_restart(
+    before: dict[str, Any], after: dict[str, Any]
+) -> None:
     assert not _template(**after).outdates(_template(**before))
     assert _template(**after).outdates(_template())
 
@@ -447,7 +451,7 @@ def test_unknown_settings_of_a_later_release_do_not_make_a_pod_outdated() -> Non
 
 
 @pytest.mark.parametrize("text", ["no JSON", "[]", '"text"'])
-def test_a_malformed_settings_annotation_is_ignored(text: str) -> None:
+def test_a_malformed_pod_settings_annotation_causes_no_member_restart(text: str) -> None:
     made = _template()
     spoiled = Template.read({**made.annotations(), constants.ANNOTATION_SETTINGS: text})
     assert spoiled.settings == {}
@@ -481,7 +485,7 @@ def test_user_and_group_ids_can_be_omitted_from_the_pod_security_context(
     assert pod["securityContext"]["runAsNonRoot"] is True
 
 
-def test_custom_image_metadata_and_scheduling_settings_reach_the_pod() -> None:
+def test_image_labels_annotations_and_scheduling_settings_from_the_spec_are_applied_to_the_member_pod() -> None:
     digest = f"sha256:{'a1' * 32}"
     wishes = {
         "image": {"digest": digest, "pullSecrets": [{"name": "registry"}]},
@@ -608,7 +612,7 @@ def test_prometheus_finds_the_members_and_the_operator_by_their_labels_and_ports
     assert not kept("raftkv-backup", member) and not kept("raftkv-backup", operator)
 
 
-def test_the_kubeadm_patch_runs_the_entry_point_of_the_image() -> None:
+def test_the_kubeadm_patch_replaces_the_etcd_command_with_the_entry_point_of_the_raftkv_image() -> None:
     command = ["etcd", "--name=a"]
     for change in yaml.safe_load((ROOT / "deploy/kubeadm/patches/etcd+json.yaml").read_text()):
         parent, _, index = change["path"].rpartition("/")

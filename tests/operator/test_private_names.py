@@ -25,11 +25,11 @@ def test_dependencies_whose_private_api_is_used_have_an_upper_version_bound(pack
 
 
 @pytest.mark.parametrize("name", KOPF_WATCH_LOGGERS)
-def test_kopf_uses_the_filtered_logger(name):
+def test_kopf_still_uses_the_logger_names_that_the_operator_filters(name):
     assert importlib.import_module(name).logger is logging.getLogger(name)
 
 
-def test_aiohttp_connects_with_the_assigned_tls_context():
+def test_aiohttp_uses_the_tls_context_assigned_to_the_private_ssl_attribute_of_a_request():
     async def check():
         request = aiohttp.ClientRequest("GET", URL("https://localhost"), loop=asyncio.get_running_loop())
         request._ssl = context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

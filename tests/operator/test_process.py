@@ -105,7 +105,9 @@ def test_the_operator_waits_for_an_unreachable_api_server_and_stops_cleanly(
 
 
 @pytest.mark.parametrize("content", [None, "clusters: [", "{}"])
-def test_a_missing_or_invalid_kubeconfig_exits_with_a_one_line_remedy(tmp_path: Path, content: str | None) -> None:
+def test_the_operator_exits_with_a_one_line_error_if_the_kubeconfig_is_missing_or_invalid(
+    tmp_path: Path, content: str | None
+) -> None:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("KUBE", "HOME"))}
     environment["HOME"] = str(tmp_path)
     if content is not None:

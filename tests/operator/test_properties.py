@@ -115,7 +115,7 @@ BUFFER_CHANGES = st.one_of(
 
 @settings(max_examples=25, **SETTINGS)
 @given(st.lists(st.lists(BUFFER_CHANGES, max_size=8), min_size=1, max_size=3), st.permutations(range(len(LOG_BUFFERS))))
-def test_a_log_buffer_change_converges_unless_a_majority_loses_its_log_buffers(
+def test_a_cluster_converges_after_log_buffer_spec_changes_unless_most_voters_lose_their_log_buffers(
     rounds: list[list[tuple[str, int]]], buffers: list[int]
 ) -> None:
     world = settled(3)

@@ -48,7 +48,7 @@ def test_upgrading_the_operator_updates_pod_templates_without_a_restart() -> Non
     assert all("raftkv.dev/settings" in one["metadata"]["annotations"] for one in templates(world))
 
 
-def test_an_edit_restarts_members_created_by_operator_0_1_0() -> None:
+def test_a_spec_change_restarts_members_created_by_operator_0_1_0() -> None:
     for edit in (
         {"consensus": {"heartbeatInterval": "200ms", "electionTimeout": "2s"}},
         {"securityContext": {}},
@@ -89,7 +89,7 @@ def test_rolling_the_operator_back_to_0_1_0_changes_no_pod_or_template(spec: dic
     assert {words for words in world.writes if not words.startswith(("merge RaftKVCluster", "create Event"))} == set()
 
 
-def test_alternating_operator_releases_scale_a_cluster_without_a_restart() -> None:
+def test_switching_operator_releases_before_and_after_a_scale_out_restarts_no_member() -> None:
     world = World(FIRST)
     world.settle()
     before = pods(world)
@@ -105,7 +105,7 @@ def test_alternating_operator_releases_scale_a_cluster_without_a_restart() -> No
     assert pods(world) == grown
 
 
-def test_a_cluster_keeps_its_defaults_after_operator_0_1_0_drops_them_from_the_status() -> None:
+def test_a_cluster_keeps_its_default_image_after_operator_0_1_0_drops_the_image_from_the_status() -> None:
     world = World(FIRST)
     world.settle(world.operator(node_image="mirror.example/raftkv"))
     before, defaults = pods(world), world.status["identity"]["defaults"]
@@ -124,7 +124,7 @@ def test_a_cluster_keeps_its_defaults_after_operator_0_1_0_drops_them_from_the_s
     assert world.status["identity"]["defaults"] == defaults
 
 
-def test_a_changed_built_in_pod_setting_updates_templates_without_a_restart(
+def test_changing_the_operators_hard_coded_probe_period_updates_pod_templates_without_a_restart(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = settled(3)

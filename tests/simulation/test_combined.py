@@ -101,7 +101,9 @@ def test_an_injected_bug_that_skips_defragmentation_is_detected(method, replacem
     assert any(outcome.rule == rule and "defragment" in outcome.text.lower() for outcome in outcomes)
 
 
-def test_an_injected_bug_that_lets_ignore_value_puts_copy_no_bytes_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_injected_bug_that_wrongly_rejects_puts_with_ignore_value_is_detected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     prepend, zero = Writes.prepend_copy_limit, COPY_LIMIT_PAYLOAD.pack(0, False)
     monkeypatch.setattr(Writes, "prepend_copy_limit", lambda self, proposal, _: prepend(self, proposal, zero))
     assert any("may not copy" in play(run_of(seed)).text for seed in SEEDS)

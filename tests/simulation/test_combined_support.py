@@ -10,14 +10,14 @@ from raftkv_node.store import budget
 from tests.support.combined import coverage, thresholds
 
 
-def test_lowered_size_thresholds_apply_in_importing_modules_and_are_restored_afterwards() -> None:
+def test_overridden_size_constants_change_in_modules_that_import_them_and_are_restored_afterwards() -> None:
     original, values = worker_reads.SMALL_RESPONSE_BYTES, thresholds.draw(random.Random(1), share=1.0)
     with thresholds.shrunk(values):
         assert values["server.services.worker_reads.SMALL_RESPONSE_BYTES"] == reads.SMALL_RESPONSE_BYTES < original
     assert original == reads.SMALL_RESPONSE_BYTES == worker_reads.SMALL_RESPONSE_BYTES
 
 
-def test_coverage_records_a_pause_in_applying_an_entry_only_when_the_work_budget_is_exhausted() -> None:
+def test_pausing_the_apply_of_a_raft_entry_counts_as_covered_only_if_a_pause_occurs() -> None:
     ran: list[str] = []
     work = budget.Budget()
     work.must_pause = lambda: True

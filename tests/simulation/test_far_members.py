@@ -222,7 +222,7 @@ def test_commit_latency_depends_only_on_the_three_fastest_of_five_members() -> N
     ThirdFastest(1, five()).run()
 
 
-def test_the_backlog_of_a_stalled_member_is_bounded() -> None:
+def test_the_replication_backlog_for_a_stalled_follower_is_bounded() -> None:
     Backlog(1, five()).run()
 
 

@@ -56,7 +56,7 @@ def test_random_seeds_violate_no_invariant() -> None:
 
 
 @pytest.mark.parametrize("seed", [82524067481, 82524067490])
-def test_a_peer_handshake_is_not_reused_after_its_sender_restarts(seed: int) -> None:
+def test_the_simulator_does_not_reuse_a_peer_handshake_after_its_sender_restarts(seed: int) -> None:
     """Regression test for a simulator bug that a real connection cannot have.
 
     A handshake arrived after its sender had died, and the leader attributed it to the next incarnation. The leader then
@@ -66,7 +66,7 @@ def test_a_peer_handshake_is_not_reused_after_its_sender_restarts(seed: int) -> 
     assert not outcome.rule, outcome.text
 
 
-def test_prev_kv_determines_which_indeterminate_write_took_effect() -> None:
+def test_the_history_checker_uses_prev_kv_to_determine_which_unacknowledged_write_took_effect() -> None:
     """The checker used to choose another write that fitted all responses, and then rejected a valid watch event."""
     outcome = play(run_of(250871188133))
     assert not outcome.rule, outcome.text
@@ -202,7 +202,7 @@ def test_copying_log_buffer_records_to_disk_before_they_are_durable_violates_an_
         place.copied(1001)
 
 
-def test_a_double_vote_after_log_buffer_loss_is_reported_under_its_own_invariant_name() -> None:
+def test_voting_twice_in_a_term_after_log_buffer_loss_violates_a_dedicated_invariant() -> None:
     checks = Checks()
     checks.ringless.add(1)
     checks.vote(1, 7, 2)
@@ -211,7 +211,9 @@ def test_a_double_vote_after_log_buffer_loss_is_reported_under_its_own_invariant
 
 
 @pytest.mark.interpreted("plants a bug")
-def test_a_failure_shrinks_to_a_smaller_run_with_the_same_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failing_simulation_is_minimized_to_fewer_faults_that_violate_the_same_invariant(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     class InjectedBug(HardwareWorld):
         def __init__(self, seed: int, setup: Any) -> None:
             super().__init__(seed, setup, injected={scan: {"decide": starts_without_its_ring}})

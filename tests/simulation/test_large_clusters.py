@@ -110,7 +110,7 @@ def promotions(world: MemberWorld) -> int:
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_m7_m8_m14_a_lost_zone_is_replaced_by_standbys(seed: int) -> None:
+def test_m7_m8_m14_standby_members_replace_the_voters_of_a_failed_zone(seed: int) -> None:
     world = LostZone(seed, fifteen())
     world.run()
     assert world.votes_lost in (1, 2)

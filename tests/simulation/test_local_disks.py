@@ -46,7 +46,9 @@ def run(world_class: Any, shape: Shape, seed: int) -> MemberWorld:
     ],
     ids=["power cuts", "snapshots", "lost buffers", "failing disks"],
 )
-def test_members_with_local_disks_violate_no_invariant(world_class: Any, shape: Shape, events: tuple[str, ...]) -> None:
+def test_members_with_log_buffers_on_faulty_local_disks_violate_no_invariant(
+    world_class: Any, shape: Shape, events: tuple[str, ...]
+) -> None:
     counts: Counter[str] = Counter()
     for seed in range(MAX_SEEDS):
         world = run(world_class, shape, seed)

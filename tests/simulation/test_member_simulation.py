@@ -129,7 +129,7 @@ class ClientsOnly(MemberWorld):
 
 
 @pytest.mark.interpreted("plants a bug")
-def test_the_client_history_alone_reveals_a_stale_read() -> None:
+def test_the_linearizability_check_detects_an_injected_stale_read_from_the_client_history_alone() -> None:
     for seed in range(MAX_SEEDS):
         try:
             ClientsOnly(seed, freezes(random.Random(seed)), raft_class=ReusedReadContext).run()

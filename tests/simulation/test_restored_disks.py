@@ -152,7 +152,7 @@ BLIND = {
 
 
 @pytest.mark.interpreted("plants a bug")
-def test_m5_an_injected_bug_that_lets_an_outdated_disk_vote_is_found() -> None:
+def test_m5_an_injected_bug_that_lets_a_member_with_an_outdated_disk_vote_is_detected() -> None:
     rules = set()
     for seed in PLANTED_SEEDS:
         try:

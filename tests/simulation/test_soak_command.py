@@ -33,7 +33,7 @@ def test_merging_soak_results_sums_event_counts_and_keeps_the_git_commit_and_see
 @pytest.mark.parametrize(
     ("other", "why"), [(record("def", range(20, 25)), "it is of abc"), (record("abc", range(15, 25)), "15 to 19")]
 )
-def test_the_merge_check_rejects_soak_results_with_another_git_commit_or_duplicate_seeds(
+def test_soak_results_with_different_git_commits_or_duplicate_seeds_are_rejected_before_merging(
     other: Record, why: str
 ) -> None:
     with pytest.raises(MergeError, match=why):
@@ -73,7 +73,7 @@ def test_a_run_whose_process_dies_is_reported_as_a_failure_with_its_seed(monkeyp
     assert sorted(played) == [0, 1, 2, 3, 4]
 
 
-def test_pending_runs_are_limited_to_the_process_count_plus_one() -> None:
+def test_unfinished_simulation_runs_are_limited_to_the_number_of_worker_processes_plus_one() -> None:
     supply = soak.Supply(range(100), time.monotonic() + 3600, 2)
     runs = iter(supply)
     assert [next(runs).seed for _ in range(3)] == [0, 1, 2]

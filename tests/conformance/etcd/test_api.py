@@ -129,7 +129,7 @@ def test_the_hash_rpc_result_is_constant_between_writes_and_changes_with_each_wr
     assert len(hashes) == 3
 
 
-def test_headers_name_cluster_member_revision_and_term(kv: Any, connection: grpc.Channel) -> None:
+def test_response_headers_contain_the_cluster_id_member_id_revision_and_term(kv: Any, connection: grpc.Channel) -> None:
     before = kv.Range(Range(key=b"header"), timeout=10).header
     after = kv.Put(Put(key=b"header", value=b"v"), timeout=10).header
     assert after.revision == before.revision + 1
@@ -353,7 +353,7 @@ def test_an_idle_watch_receives_periodic_progress_notifications(kv: Any, watchin
     assert not any(answer.events or answer.watch_id < 0 for answer in answers)
 
 
-def test_an_ignored_flag_is_logged(alone: Cluster) -> None:
+def test_an_etcd_flag_that_has_no_effect_is_logged(alone: Cluster) -> None:
     assert "a setting has no effect setting=--snapshot-count" in alone.members[0].log_text()
 
 

@@ -49,7 +49,7 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
-def test_responses_for_every_caller_match_those_recorded_from_etcd(three: Cluster) -> None:
+def test_responses_with_auth_enabled_match_those_recorded_from_etcd(three: Cluster) -> None:
     wanted = {}
     for line in RECORDED.read_text().splitlines():
         name = next((one for one in DIFFERS if line.startswith(f"{one}: ")), "")

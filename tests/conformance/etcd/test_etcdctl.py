@@ -167,7 +167,7 @@ def test_move_leader_works_only_through_the_leaders_endpoint(three: Cluster) -> 
     assert {one["Status"]["leader"] for one in as_json(three, "endpoint", "status")} == {target}
 
 
-def test_leases_hold_keys_and_can_be_kept_alive(three: Cluster) -> None:
+def test_lease_commands_grant_renew_list_and_revoke_a_lease(three: Cluster) -> None:
     granted = run(three, "lease", "grant", "100")
     lease = granted.split()[1]
     assert granted == f"lease {lease} granted with TTL(100s)\n"

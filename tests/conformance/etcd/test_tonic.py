@@ -20,7 +20,7 @@ pytestmark = [
 ]
 
 
-def test_a_rust_tonic_client_passes_its_checks(tmp_path: Path) -> None:
+def test_a_rust_tonic_client_can_use_the_etcd_api(tmp_path: Path) -> None:
     command = ["cargo", "build", "--quiet", "--locked"]
     subprocess.run(command, cwd=_CRATE, check=True, timeout=_BUILD_SECONDS)
     with cluster(tmp_path, 1, "adr", ()) as made:

@@ -129,7 +129,7 @@ def test_a_failed_call_has_only_trailers(etcd, raftkv):
     assert grpc_frames(raftkv, {}, message(b"")) == [trailers]
 
 
-def test_a_member_without_tls_logs_protocol_errors(raftkv):
+def test_a_member_without_tls_logs_a_clients_http2_protocol_error(raftkv):
     raw = Raw(raftkv.client_port)
     with raw.sock:
         raw.sock.sendall(bytes(9))  # a DATA frame for stream 0
@@ -196,7 +196,7 @@ def test_each_watch_response_is_one_http_chunk(server):
                 assert base64.b64decode(next(responses)["events"][0]["kv"]["value"]) == bytes(size)
 
 
-def test_a_watch_response_above_the_stream_queue_limit_is_one_http_chunk(server):
+def test_a_very_large_watch_response_is_one_http_chunk(server):
     keys = {"key": b"large/", "range_end": b"large0"}
     for batch in range(100):
         puts = [{"request_put": {"key": b"large/%d/%d" % (batch, n), "value": bytes(1000)}} for n in range(120)]

@@ -67,14 +67,14 @@ def test_changed_missing_and_extra_fields_are_reported() -> None:
     assert made_up == "00000000-0000-0000-0000-000000000000"
 
 
-def test_a_known_difference_covers_only_its_request_and_field() -> None:
+def test_an_allowlisted_response_difference_matches_only_its_request_and_field() -> None:
     known = Known("pod *", "body.items[*].a", "because")
     assert known.covers(Difference("pod get", "body.items[3].a", 1, 2))
     assert not known.covers(Difference("sts get", "body.items[3].a", 1, 2))
     assert not known.covers(Difference("pod get", "body.b", 1, 2))
 
 
-def test_requests_for_custom_resources_allow_no_known_differences() -> None:
+def test_response_differences_cannot_be_allowlisted_for_custom_resource_requests() -> None:
     requests = [
         {"label": "cr get", "path": "/apis/example.dev/v1/namespaces/conf/widgets/a"},
         {"label": "openapi", "path": "/openapi/v3/apis/example.dev/v1"},

@@ -111,7 +111,7 @@ def test_verify_fails_for_a_truncated_or_missing_log_buffer(real: Member, cli: C
     assert cli("verify", real.data)[0] == EXIT_ABSENT
 
 
-def test_verify_and_drain_leave_a_running_member_alone(real: Member, cli: Cli) -> None:
+def test_verify_and_drain_refuse_to_run_while_the_member_is_running(real: Member, cli: Cli) -> None:
     log, _ = real.open()
     append_durably(log, entries(1, 1, 3))
     for command in ("verify", "drain"):
@@ -145,7 +145,9 @@ def test_missing_log_or_invalid_manifest_is_reported(folder: Path, cli: Cli, com
 # --- drain ---
 
 
-def test_d9_drain_brings_a_killed_members_log_to_disk_and_marks_it_clean(real: Member, cli: Cli) -> None:
+def test_d9_drain_writes_a_killed_members_log_buffer_to_disk_and_records_a_clean_shutdown(
+    real: Member, cli: Cli
+) -> None:
     """After a drain the log buffer is not needed, so the member can move or switch to disk mode."""
     write_and_close(real, clean=False, drained=True)
     generation = real.manifest().generation
@@ -180,7 +182,7 @@ def test_row_12_drain_rejects_a_data_directory_older_than_the_log_buffer(real: M
     assert lines[0].startswith("refused (mismatch, row 12)")
 
 
-def test_drain_marks_a_disk_mode_log_clean(real: Member, cli: Cli) -> None:
+def test_drain_records_a_clean_shutdown_for_a_log_without_a_log_buffer(real: Member, cli: Cli) -> None:
     real.ring = False
     write_and_close(real, clean=False)
     assert cli("drain", real.data)[0] == 0
@@ -234,7 +236,7 @@ class CrashingFiles(Files):
         super().sync_folder(path)
 
 
-def test_a_drain_that_is_killed_anywhere_loses_nothing(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_killing_the_drain_command_at_any_step_loses_no_entry(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from raftkv_node.adr.log import LogOptions
 
     original = LogOptions
@@ -356,7 +358,7 @@ def test_d12_probe_explains_the_durability_level(found: Probe, because: str) -> 
     assert because in ring_reason(found)
 
 
-def test_probe_reports_each_check(folder: Path, tmp_path: Path) -> None:
+def test_probe_reports_the_result_of_each_persistent_memory_check(folder: Path, tmp_path: Path) -> None:
     sysfs = Sysfs(tmp_path / "sys", folder)
     (sysfs.disk / "badblocks").write_text("8 2\n")
     found = Probe(Level.POWER, Medium.PMEM, "ext4", "uuid:1", True, True, "memory_controller", "auto", 2, 2)

@@ -24,7 +24,7 @@ def case_id(item: Scenario | InjectedBug) -> str:
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=case_id)
-def test_every_crash_state_recovers_what_was_acknowledged(scenario: Scenario) -> None:
+def test_acknowledged_records_are_recovered_from_every_crash_state(scenario: Scenario) -> None:
     """D2 to D9: in every crash state the log opens, has all acknowledged records, and has no unwritten record."""
     seed = choose_seed()
     tally = run(scenario, seed, QUICK, worlds=1)
@@ -48,7 +48,7 @@ def test_injected_bug_is_detected(plant: InjectedBug) -> None:
 # --- tests of the crash simulator ---
 
 
-def test_the_crash_state_search_enumerates_every_combination_of_choices() -> None:
+def test_the_crash_state_search_visits_every_path_of_a_decision_tree() -> None:
     tree, paths, more = Tree(), [], True
     while more:
         first = tree.choose(2)
@@ -57,7 +57,7 @@ def test_the_crash_state_search_enumerates_every_combination_of_choices() -> Non
     assert paths == [(0,), (1, 0), (1, 1), (2, 0), (2, 1)]
 
 
-def test_simulated_power_cut_keeps_synced_data_and_any_unsynced_sectors() -> None:
+def test_simulated_power_cut_keeps_synced_data_and_an_arbitrary_subset_of_unsynced_sectors() -> None:
     disk = Disk({1: Inode(b"a" * 600, b"a" * 512 + b"b" * 588)}, {"f": 1}, {"f": 1, "g": None})
     tree, seen, more = Tree(), set(), True
     while more:

@@ -137,7 +137,7 @@ def test_row_2_a_flipped_bit_of_the_manifest_is_found(either: Member) -> None:
         assert_refused(either, 2, Refusal.CORRUPT)
 
 
-def test_row_3_empty_data_directory_with_a_log_buffer_is_reported_as_disk_loss(member: Member) -> None:
+def test_row_3_empty_data_directory_is_reported_as_disk_loss_if_the_log_buffer_still_exists(member: Member) -> None:
     write_and_close(member, clean=True)
     shutil.rmtree(member.data)
     member.make()
@@ -154,14 +154,14 @@ def test_row_4_directory_with_only_an_identity_file_starts_a_new_log(either: Mem
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_row_5_disk_of_an_older_generation_than_the_log_buffer_is_rejected(member: Member, clean: bool) -> None:
+def test_row_5_data_directory_older_than_the_log_buffer_is_rejected(member: Member, clean: bool) -> None:
     write_and_close(member, clean=clean)
     with old_disk(member):
         write_and_close(member, clean=False)
     assert_refused(member, 5, Refusal.MISMATCH, "older")
 
 
-def test_row_5_disk_copied_during_the_startup_of_an_older_log_generation_is_rejected(member: Member) -> None:
+def test_row_5_data_directory_copied_during_an_earlier_startup_is_rejected(member: Member) -> None:
     copy = member.folder / "copy"
     log, _ = member.open(files=CopyAtPrepared(member.data, copy))
     log.close(clean=False)
@@ -182,7 +182,9 @@ def test_row_6_log_buffer_with_same_generation_but_different_uuid_is_rejected(me
     assert_refused(member, 6, Refusal.MISMATCH, "histories differ")
 
 
-def test_row_7_disk_copied_during_startup_is_rejected_if_the_log_buffer_was_written_afterwards(member: Member) -> None:
+def test_row_7_data_directory_copied_during_startup_is_rejected_if_the_log_buffer_has_later_writes(
+    member: Member,
+) -> None:
     copy = member.folder / "copy"
     log, _ = member.open(files=CopyAtPrepared(member.data, copy))
     append_durably(log, entries(1, 1, 2))
@@ -237,7 +239,7 @@ def test_row_9_log_buffer_that_only_survives_process_crashes_is_reported_as_lost
     assert_refused(member, 9, Refusal.PROVEN_LOST, "rebooted")
 
 
-def test_row_9_recorded_host_and_durability_level_determine_whether_a_reboot_lost_the_log_buffer(
+def test_row_9_log_buffer_is_reported_as_lost_only_if_it_is_volatile_and_its_host_rebooted(
     member: Member,
 ) -> None:
     write_and_close(member, clean=False)
@@ -285,7 +287,7 @@ def test_d10_each_startup_refusal_has_its_own_exit_code_and_changes_no_file(memb
     assert len(set(EXITS.values())) == len(Refusal) == 4
 
 
-def test_row_10_increased_unsafe_shutdown_count_marks_the_log_buffer_lost(member: Member) -> None:
+def test_row_10_log_buffer_is_reported_as_lost_if_the_nvdimm_unsafe_shutdown_count_increased(member: Member) -> None:
     member.machine.shutdowns = 4
     write_and_close(member, clean=False)
     member.machine.shutdowns = 5
@@ -361,7 +363,7 @@ def test_row_11_error_for_a_locally_missing_log_buffer_names_the_local_path(
     assert "not here" not in assert_refused(member, 11, Refusal.ABSENT, says.format(place=member.pmem))
 
 
-def test_row_12_disk_that_lacks_already_drained_records_is_rejected(member: Member) -> None:
+def test_row_12_data_directory_that_lacks_records_drained_from_the_log_buffer_is_rejected(member: Member) -> None:
     log, _ = member.open()
     assert isinstance(log, RingLog)
     append_durably(log, entries(1, 1, 2))
@@ -425,7 +427,7 @@ def test_truncated_log_buffer_is_reported_as_corrupt(member: Member) -> None:
 
 
 @pytest.mark.parametrize("where", ["header", "record", "zeros", "name", "short"])
-def test_a_garbage_segment_is_corrupt(either: Member, where: str) -> None:
+def test_a_damaged_segment_is_reported_as_corrupt(either: Member, where: str) -> None:
     write_and_close(either, clean=True)
     segment = either.segments()[0]
     data = bytearray(segment.read_bytes())
@@ -460,7 +462,7 @@ def test_read_only_disk_is_reported_and_loses_no_data(either: Member) -> None:
     log.close()
 
 
-def test_durability_below_the_minimum_is_rejected(either: Member) -> None:
+def test_startup_fails_if_the_durability_level_is_below_the_configured_minimum(either: Member) -> None:
     either.machine.level = Level.KERNEL
     either.machine.disk_level = Level.POWER if either.ring else Level.PROCESS
     for minimum in (Level.POWER, Level.POWER if either.ring else Level.KERNEL):

@@ -483,7 +483,7 @@ def test_reopening_the_log_truncates_preallocated_zeros(on_disk: Member, clean: 
     assert segment.stat().st_size == SEGMENT_HEADER_BYTES + end
 
 
-def test_zero_preallocation_covers_each_segment_and_overwrites_no_record(on_disk: Member) -> None:
+def test_every_segment_is_preallocated_with_zeros_without_overwriting_a_record(on_disk: Member) -> None:
     files = WriteRecorder()
     log = open_log(on_disk, files, zero_ahead_bytes=1 << 10, segment_size_bytes=4 << 10)
     index = 1
@@ -502,7 +502,9 @@ def test_zero_preallocation_covers_each_segment_and_overwrites_no_record(on_disk
 
 
 @pytest.mark.parametrize("payload_bytes", [LARGE_WRITE_BYTES // 2, LARGE_WRITE_BYTES])
-def test_zeros_are_preallocated_only_after_small_writes(on_disk: Member, payload_bytes: int) -> None:
+def test_segment_files_are_preallocated_with_zeros_only_after_small_appends(
+    on_disk: Member, payload_bytes: int
+) -> None:
     log, _ = on_disk.open(zero_ahead_bytes=4096, segment_size_bytes=1 << 20)
     append_durably(log, [entry(1, 1, 0, b"x" * payload_bytes)])
     (segment,) = on_disk.data.rglob("*.seg")
@@ -510,7 +512,7 @@ def test_zeros_are_preallocated_only_after_small_writes(on_disk: Member, payload
     log.close(clean=False)
 
 
-def test_zero_preallocation_does_not_take_space_from_records(on_disk: Member) -> None:
+def test_segment_preallocation_does_not_reduce_the_number_of_records_that_fit_on_the_disk(on_disk: Member) -> None:
     """Records overwrite the zeros, so exactly as many records fit as without preallocation."""
     log = open_log(on_disk, Files(), zero_ahead_bytes=0)
     append_durably(log, entries(1, 1, 40))
@@ -529,7 +531,7 @@ def test_zero_preallocation_does_not_take_space_from_records(on_disk: Member) ->
     assert_recovers(on_disk, 80)
 
 
-def test_zero_preallocation_on_a_full_disk_is_not_retried_at_every_flush(on_disk: Member) -> None:
+def test_segment_preallocation_on_a_full_disk_is_not_retried_at_every_flush(on_disk: Member) -> None:
     files = WriteRecorder()
     files.zeros_fail_with = errno.ENOSPC
     tries: list[int] = []
@@ -544,7 +546,7 @@ def test_zero_preallocation_on_a_full_disk_is_not_retried_at_every_flush(on_disk
     assert_recovers(on_disk, 200)
 
 
-def test_d15_io_error_during_zero_preallocation_fails_the_log(on_disk: Member) -> None:
+def test_d15_io_error_during_segment_preallocation_fails_the_log(on_disk: Member) -> None:
     """As after a failed record write, the file's contents on disk are unknown."""
     files = WriteRecorder()
     log = open_log(on_disk, files)
@@ -559,7 +561,9 @@ def test_d15_io_error_during_zero_preallocation_fails_the_log(on_disk: Member) -
 
 
 @pytest.mark.parametrize(("ring", "ahead"), [(True, 4096), (False, 0)])
-def test_zeros_are_not_preallocated_with_a_log_buffer_or_when_disabled(folder: Path, ring: bool, ahead: int) -> None:
+def test_segment_files_are_not_preallocated_if_a_log_buffer_is_used_or_preallocation_is_off(
+    folder: Path, ring: bool, ahead: int
+) -> None:
     """No client waits for a drain, so preallocation would only add writes."""
     member = Member(folder, Machine(), ring=ring).make()
     files = WriteRecorder()

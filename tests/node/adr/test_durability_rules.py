@@ -124,7 +124,7 @@ def test_d2_recovery_scan_ignores_already_drained_records(path: Path) -> None:
     assert scan_end(path, starts[3]) == (starts[3], None)
 
 
-def test_d2_unreadable_bytes_in_the_scanned_range_are_corruption(path: Path) -> None:
+def test_d2_a_log_buffer_read_error_during_recovery_is_reported_as_corruption(path: Path) -> None:
     """A read beyond the end of the file fails like a read of a poisoned page."""
     starts = three_batches(path)
     image = RingImage.load(str(path), 2048)
@@ -138,7 +138,7 @@ def test_d2_unreadable_bytes_in_the_scanned_range_are_corruption(path: Path) -> 
 
 
 @pytest.mark.parametrize("page", [1, 2])
-def test_d2_a_record_that_reaches_into_unreadable_bytes_is_corruption(path: Path, page: int) -> None:
+def test_d2_a_partly_unreadable_record_is_reported_as_corruption(path: Path, page: int) -> None:
     """Only the header of the last record is readable, and no later record proves that it was durable."""
     path.write_bytes(bytes(DATA_OFFSET_BYTES + 32768))
     ring, index = ring_at(path), LogIndex()
@@ -165,7 +165,7 @@ def test_d2_segment_scan_distinguishes_a_torn_tail_from_corruption() -> None:
     assert log_scan(rotten, 0, 1, SEED)[2] is not None
 
 
-def test_d2_a_segment_of_disk_mode_that_cannot_be_read_is_corrupt(
+def test_d2_an_unreadable_segment_is_reported_as_corrupt_in_disk_mode(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member = Member(folder, Machine(), ring=False).make()
@@ -277,7 +277,7 @@ def test_d4_disk_mode_reports_durability_only_after_the_sync(folder: Path) -> No
 # --- D5 ---
 
 
-def test_d5_every_segment_begins_with_hard_state_membership_and_position(either: Member) -> None:
+def test_d5_every_segment_begins_with_hard_state_membership_and_log_position_records(either: Member) -> None:
     log, _ = either.open(segment_size_bytes=1024)
     for first in range(1, 41, 2):
         append_durably(log, [hard_state(first, 7, first - 1), *entries(first, first, 2)])
@@ -345,7 +345,7 @@ def test_d6_undrained_bytes_are_never_overwritten(path: Path) -> None:
 # --- D7 ---
 
 
-def test_d7_newest_valid_header_copy_is_used(member: Member) -> None:
+def test_d7_recovery_uses_the_newest_valid_copy_of_the_log_buffer_header(member: Member) -> None:
     log, _ = member.open()
     assert isinstance(log, RingLog)
     for first in range(1, 6):
@@ -486,7 +486,7 @@ def test_d11_log_files_are_accessible_only_to_their_owner(member: Member) -> Non
     assert member.ring_directory == member.pmem / "00000000000000c1" / "3"
 
 
-def test_d11_missing_adr_path_is_reported_and_not_created(member: Member) -> None:
+def test_d11_missing_log_buffer_directory_is_reported_and_not_created(member: Member) -> None:
     shutil.rmtree(member.pmem)
     with pytest.raises(Refused, match="does not exist") as caught:
         member.open()

@@ -46,7 +46,9 @@ def fill_disk(member: Member) -> SmallDisk:
 
 
 @pytest.mark.parametrize("committed", [30, 101])
-def test_d14_startup_deletes_committed_segments_to_free_space(either: Member, committed: int) -> None:
+def test_d14_startup_frees_space_by_deleting_segments_already_committed_to_the_backend(
+    either: Member, committed: int
+) -> None:
     disk = fill_disk(either)
     before = len(either.segments())
     with pytest.raises(Unusable, match="no space"):

@@ -75,5 +75,5 @@ def test_injected_bug_that_reuses_the_log_generation_number_on_restart_is_detect
         assert_stale_disk_is_rejected(member)
 
 
-def test_stale_disk_is_rejected_when_no_bug_is_injected(member: Member) -> None:
+def test_outdated_data_directory_is_rejected_when_no_bug_is_injected(member: Member) -> None:
     assert_stale_disk_is_rejected(member)

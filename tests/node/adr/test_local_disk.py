@@ -91,7 +91,7 @@ def recovered_indexes(member: Member, **changes: object) -> list[int]:
     return [found.index for found in recovered.entries]
 
 
-def test_d4_appends_do_not_wait_for_a_sync_and_share_the_next_one(local: Member) -> None:
+def test_d4_appends_during_a_sync_do_not_block_and_are_batched_into_the_next_sync(local: Member) -> None:
     files = Gated(local.pmem)
     log, _ = local.open(files=files, stalled_after_seconds=0.01)
     reported: list[int] = []
@@ -213,7 +213,7 @@ def test_d15_a_failed_write_or_sync_fails_the_log_and_is_not_retried(local: Memb
         (Level.PROCESS, True, Level.PROCESS),
     ],
 )
-def test_d12_power_loss_durability_requires_both_the_flag_and_a_disk_detected_as_durable(
+def test_d12_power_loss_durability_requires_a_durable_disk_and_the_adr_survives_power_loss_flag(
     local: Member, disk: Level, declared: bool, level: Level
 ) -> None:
     local.machine.disk_level = disk
@@ -228,7 +228,9 @@ def test_the_low_durability_error_names_the_adr_survives_power_loss_flag_if_it_i
         local.open(adr_survives_power_loss=False)
 
 
-def test_log_buffer_survives_a_reboot_but_does_not_prove_the_data_volume_is_current(local: Member) -> None:
+def test_recovery_after_a_reboot_replays_the_log_buffer_but_does_not_rule_out_a_stale_data_volume(
+    local: Member,
+) -> None:
     local.changes.update(adr_survives_power_loss=False, minimum_durability=Level.KERNEL)
     killed_with_undrained_entries(local)
     local.machine.boot = "boot-2"
@@ -250,7 +252,7 @@ def test_startup_without_the_adr_medium_flag_fails_instead_of_lowering_the_durab
 
 
 @pytest.mark.parametrize("file_system", ["uuid:pmem0", "uuid:formatted-again"])
-def test_a_member_whose_undrained_log_buffer_is_gone_is_refused(local: Member, file_system: str) -> None:
+def test_startup_fails_if_an_undrained_log_buffer_is_missing(local: Member, file_system: str) -> None:
     killed_with_undrained_entries(local)
     shutil.rmtree(local.pmem)
     local.make().machine.file_system = file_system

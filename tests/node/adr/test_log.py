@@ -62,7 +62,7 @@ def test_all_durable_records_are_recovered_after_reopening(either: Member, clean
     log.close()
 
 
-def test_conflicting_entry_replaces_the_log_from_its_index(either: Member) -> None:
+def test_appending_a_conflicting_entry_truncates_the_log_at_that_index(either: Member) -> None:
     log, _ = either.open()
     append_durably(log, entries(1, 1, 8))
     append_durably(log, entries(2, 4, 2, b"new"))
@@ -126,7 +126,7 @@ def test_compaction_deletes_old_segments_and_the_remaining_entries_survive_a_cra
     log.close()
 
 
-def test_a_disk_log_compacted_to_one_segment_survives_a_crash(folder: Path) -> None:
+def test_a_log_compacted_to_one_segment_survives_a_crash_in_disk_mode(folder: Path) -> None:
     member = Member(folder, Machine(), ring=False, changes={"segment_size_bytes": 500}).make()
     log, _ = member.open()
     append_durably(log, [hard_state(1, 1, 0)])

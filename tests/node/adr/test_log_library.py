@@ -117,7 +117,7 @@ def test_appended_items_can_be_replayed_before_and_after_reopening(options: dict
         assert log.append(b"five") == 5
 
 
-def test_releasing_old_items_takes_effect_immediately_and_survives_a_crash(options: dict[str, Any]) -> None:
+def test_truncating_the_start_of_the_log_takes_effect_immediately_and_survives_a_crash(options: dict[str, Any]) -> None:
     options["segment_size_bytes"] = 20_000
     log = DurableLog.open(**options)
     for number in range(1, 101):
@@ -140,7 +140,7 @@ def test_releasing_old_items_takes_effect_immediately_and_survives_a_crash(optio
         assert (log.first, log.last, log.append(b"next")) == (101, 100, 101)
 
 
-def test_segments_of_released_items_are_deleted(options: dict[str, Any]) -> None:
+def test_truncating_the_start_of_the_log_deletes_old_segment_files(options: dict[str, Any]) -> None:
     with DurableLog.open(**options, segment_size_bytes=20_000, drain_interval_seconds=0.01) as log:
         for number in range(60):
             log.wait(log.append(b"%d" % number * 1000))
@@ -152,7 +152,7 @@ def test_segments_of_released_items_are_deleted(options: dict[str, Any]) -> None
         until(released)
 
 
-def test_replay_fails_if_its_items_are_released_concurrently(options: dict[str, Any]) -> None:
+def test_replay_fails_if_the_log_is_truncated_concurrently(options: dict[str, Any]) -> None:
     with DurableLog.open(**options, segment_size_bytes=100_000, drain_interval_seconds=0.01) as log:
         for _ in range(60):
             log.wait(log.append(b"x" * 60_000))
@@ -204,7 +204,7 @@ def test_threads_can_append_and_replay_concurrently(options: dict[str, Any]) -> 
             assert [int(number) for who, number in found if int(who) == name] == list(range(200))
 
 
-def test_append_to_a_full_log_buffer_waits_for_the_drain(room: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_append_blocks_until_a_full_log_buffer_is_copied_to_disk(room: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     gate, drain = threading.Event(), RingLog.drain
 
     def held(self: RingLog) -> None:
@@ -329,7 +329,7 @@ def test_open_log_cannot_be_opened_again(options: dict[str, Any]) -> None:
         DurableLog.open(**options)
 
 
-def test_concurrent_creation_does_not_overwrite_the_log_identity(
+def test_second_of_two_concurrent_attempts_to_create_a_log_fails_and_leaves_the_log_intact(
     options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The second caller finds the directory empty just before the first creates the log and its `log.json`."""
@@ -364,7 +364,7 @@ def test_directory_with_unrelated_files_is_rejected_unchanged(room: Path) -> Non
         DurableLog.open(room / "log", minimum_durability="forever")
 
 
-def test_medium_below_the_default_minimum_durability_is_rejected(room: Path) -> None:
+def test_open_rejects_storage_that_survives_only_process_crashes_by_default(room: Path) -> None:
     with pytest.raises(DurabilityTooLow):
         DurableLog.open(room / "log", ring=room / "ring", environment=Machine(level=Level.PROCESS))
     with DurableLog.open(room / "log", ring=room / "ring", environment=Machine()) as log:

@@ -8,7 +8,7 @@ from raftkv_node.adr import Level, Medium
 from tests.support.adr.harness import Member, append_durably, entries, until
 
 
-def test_adr_medium_memory_guarantees_only_process_crash_durability_even_on_persistent_memory(member: Member) -> None:
+def test_log_buffer_configured_as_volatile_memory_reports_only_process_crash_durability(member: Member) -> None:
     log, _ = member.open(adr_medium=Medium.MEMORY, minimum_durability=Level.PROCESS)
     log.close()
     assert (log.level, log.medium) == (Level.PROCESS, Medium.MEMORY)
@@ -30,7 +30,7 @@ def test_the_log_buffer_is_copied_to_disk_immediately_only_while_eager_draining_
 
 
 @pytest.mark.parametrize("restorable", [False, True])
-def test_m5_a_log_buffer_that_could_be_a_restored_copy_does_not_rule_out_a_stale_disk(
+def test_m5_log_buffer_proves_that_the_disk_is_current_unless_both_can_be_restored_from_a_backup(
     member: Member, restorable: bool
 ) -> None:
     log, _ = member.open(adr_restorable=restorable)

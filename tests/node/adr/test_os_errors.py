@@ -85,7 +85,7 @@ def test_segment_access_error_is_not_reported_as_corruption(
     assert contents(either.folder) == before
 
 
-def test_inaccessible_previous_log_buffer_is_not_reported_as_absent(
+def test_permission_error_on_the_previous_log_buffer_directory_is_not_reported_as_data_loss(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The member crashes and restarts with another --adr-path. The previous directory holds the tail of its log."""
@@ -107,7 +107,7 @@ def test_inaccessible_previous_log_buffer_is_not_reported_as_absent(
     log.close()
 
 
-def test_permission_error_names_the_blocking_path_owner_and_mode(
+def test_permission_error_names_the_inaccessible_path_with_its_owner_and_mode(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The blocking path is the file or an inaccessible parent directory."""
@@ -124,7 +124,7 @@ def test_permission_error_names_the_blocking_path_owner_and_mode(
     assert "lsattr" in os_errors.describe_error(error), "owner and mode are not the cause"
 
 
-def test_verify_reports_file_descriptor_exhaustion(member: Member) -> None:
+def test_log_verification_reports_file_descriptor_exhaustion(member: Member) -> None:
     log, _ = member.open()
     append_durably(log, entries(1, 1, 3))
     log.close(clean=False)

@@ -40,7 +40,7 @@ def test_record_scanner_handles_arbitrary_bytes(data: bytes, lsn: int, generatio
 
 
 @given(st.binary(max_size=4096), st.integers(0, 2**40).map(lambda n: n * 64), words)
-def test_ring_scanner_finds_no_records_in_arbitrary_bytes(data: bytes, lsn: int, generation: int) -> None:
+def test_log_buffer_scanner_finds_no_records_in_arbitrary_bytes(data: bytes, lsn: int, generation: int) -> None:
     with tempfile.NamedTemporaryFile() as file:
         file.write(bytes(8192) + data)
         file.flush()

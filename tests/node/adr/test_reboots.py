@@ -148,7 +148,9 @@ def test_killed_member_recovers_after_a_host_change_only_with_its_log_buffer(
 
 
 @pytest.mark.parametrize("first, then", [("type:ext4", UUID), (UUID, "type:ext4")])
-def test_stale_disk_is_detected_when_the_file_system_id_format_changes(member: Member, first: str, then: str) -> None:
+def test_outdated_copy_of_the_data_directory_is_rejected_even_if_the_file_system_id_format_changes(
+    member: Member, first: str, then: str
+) -> None:
     """Row 12: the file system ID does not indicate the age of the volume."""
     member.machine.file_system = first
     log, _ = member.open()
@@ -168,7 +170,7 @@ def test_stale_disk_is_detected_when_the_file_system_id_format_changes(member: M
 
 
 @pytest.mark.parametrize("recorded, found", [("type:ext4", UUID), (UUID, "type:ext4")])
-def test_previous_adr_path_is_recognized_when_the_file_system_id_format_changes(
+def test_previous_log_buffer_directory_is_recognized_when_the_file_system_id_format_changes(
     member: Member, recorded: str, found: str
 ) -> None:
     """The killed member restarts with another persistent memory directory and another kernel."""

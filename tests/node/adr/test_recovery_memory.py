@@ -72,7 +72,9 @@ def flip_a_bit(path: Path, offset: int) -> None:
 
 
 @pytest.mark.parametrize(("owner", "name"), [(RingImage, "scan"), (recovery, "_replay"), (segments, "_absorb")])
-def test_a_transient_misread_fails_recovery_without_dropping_the_record(tmp_path: Path, owner: Any, name: str) -> None:
+def test_transient_bit_flip_fails_log_recovery_and_a_retry_recovers_every_record(
+    tmp_path: Path, owner: Any, name: str
+) -> None:
     payloads = [b"first" * 50_000, b"<marker>" + b"last" * 50_000]  # Python buffers smaller reads.
     has_ring = owner is not segments
     member = crashed(tmp_path, has_ring, payloads, 16 * MIB)

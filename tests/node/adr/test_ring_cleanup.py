@@ -77,7 +77,7 @@ def test_cleanup_ignores_a_missing_directory(member: Member) -> None:
     assert clean_up_removed_rings(Files(), member.pmem / "none", NEXT, {MEMBER}) == []
 
 
-def test_log_buffers_are_kept_for_a_damaged_disk_until_it_is_readable_again(member: Member) -> None:
+def test_successful_member_start_makes_a_protected_log_buffer_eligible_for_cleanup_again(member: Member) -> None:
     keep_rings(Files(), member.pmem, (CLUSTER, NUMBER))
     assert not member.ring_directory.exists(), "there is nothing to keep"
     run_and_stop(member)

@@ -95,7 +95,7 @@ def test_d8_unreachable_old_log_buffer_is_deleted_at_a_later_start(member: Membe
     assert member.manifest().old_places == ()
 
 
-def test_d8_manifest_records_a_limited_number_of_previous_directories(member: Member) -> None:
+def test_d8_manifest_records_a_limited_number_of_previous_log_buffer_directories(member: Member) -> None:
     for number in range(MAX_FORMER_DIRECTORIES + 3):
         member.place = f"gone-{number}"
         member.pmem.mkdir()
@@ -107,7 +107,9 @@ def test_d8_manifest_records_a_limited_number_of_previous_directories(member: Me
     assert names == [f"gone-{number}" for number in range(3, MAX_FORMER_DIRECTORIES + 3)]
 
 
-def test_row_11_previous_adr_path_on_a_different_file_system_is_not_used(member: Member) -> None:
+def test_row_11_recovery_fails_if_the_previous_log_buffer_directory_is_now_on_another_file_system(
+    member: Member,
+) -> None:
     """The recorded directory is valid only on the recorded file system. Its files are not changed."""
     last = write_and_close(member, clean=False)
     old = member.pmem
@@ -124,7 +126,7 @@ def test_row_11_previous_adr_path_on_a_different_file_system_is_not_used(member:
     log.close()
 
 
-def test_row_11_previous_adr_path_is_not_used_from_another_host(member: Member) -> None:
+def test_row_11_recovery_does_not_use_the_previous_log_buffer_directory_on_another_host(member: Member) -> None:
     """Two hosts share a path, as in the playground. The log buffer still belongs to its original host (D10)."""
     last = write_and_close(member, clean=False)
     home = member.machine.name
@@ -153,7 +155,9 @@ def test_row_11_log_buffer_copied_to_another_file_system_is_rejected(member: Mem
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_row_5_stale_disk_is_detected_after_the_adr_path_changes(member: Member, clean: bool) -> None:
+def test_row_5_outdated_copy_of_the_data_directory_is_rejected_after_the_log_buffer_path_changes(
+    member: Member, clean: bool
+) -> None:
     """A restored disk starts with a new directory, while the recorded directory holds a newer log buffer."""
     write_and_close(member, clean=clean)
     copy = member.folder / "copy"
@@ -203,7 +207,7 @@ def test_d8_log_buffer_can_be_resized_at_a_restart(
     log.close()
 
 
-def test_d12_switch_to_disk_mode_needs_a_clean_stop_and_deletes_the_log_buffer(member: Member) -> None:
+def test_d12_switching_to_a_disk_only_log_requires_a_clean_shutdown_and_deletes_the_log_buffer(member: Member) -> None:
     last = write_and_close(member, clean=False)
     member.ring = False
     with pytest.raises(Refused) as caught:
@@ -310,7 +314,7 @@ def test_damaged_log_buffer_is_kept_even_when_space_runs_out(member: Member) -> 
     assert aside.exists()
 
 
-def test_failed_move_to_a_full_directory_keeps_the_old_log_buffer(member: Member) -> None:
+def test_log_buffer_is_kept_if_moving_it_fails_for_lack_of_space(member: Member) -> None:
     last = write_and_close(member, clean=False)
     member.place = ELSEWHERE
     with pytest.raises(Unusable, match="does not fit"):
@@ -321,7 +325,7 @@ def test_failed_move_to_a_full_directory_keeps_the_old_log_buffer(member: Member
     log.close()
 
 
-def test_concurrent_creation_of_the_cluster_directory_is_tolerated(member: Member) -> None:
+def test_log_opens_if_another_process_creates_its_directories_concurrently(member: Member) -> None:
     class RacingMkdir(Files):
         def mkdir(self, path: Path) -> None:
             path.mkdir(mode=DIRECTORY_MODE, exist_ok=True)
@@ -494,7 +498,7 @@ def test_log_buffer_allocation_avoids_bad_blocks(member: Member, hits: int) -> N
     log.close()
 
 
-def test_start_fails_without_data_loss_if_every_allocation_has_bad_blocks(member: Member) -> None:
+def test_start_fails_without_data_loss_if_no_log_buffer_can_be_allocated_without_bad_blocks(member: Member) -> None:
     last = write_and_close(member, clean=False)
     worn = BadBlockHost(bad=BadBlocks(2, ((4096, 1024),)))
     worn.hits = 100
@@ -561,7 +565,7 @@ class InterruptedFiles(Files):
 
 
 @pytest.mark.parametrize("deletions", range(7))
-def test_interrupted_wipe_can_be_completed(member: Member, deletions: int) -> None:
+def test_interrupted_deletion_of_a_members_log_files_can_be_resumed(member: Member, deletions: int) -> None:
     """The member has log buffers in two directories, a separate segment directory and a partly rebuilt segment."""
     drain = member.folder / "drain"
     drain.mkdir()
@@ -593,7 +597,7 @@ def test_interrupted_wipe_can_be_completed(member: Member, deletions: int) -> No
     log.close()
 
 
-def test_wipe_does_not_delete_the_log_buffer_of_another_cluster(member: Member) -> None:
+def test_deleting_a_members_log_files_is_refused_if_a_log_buffer_belongs_to_another_cluster(member: Member) -> None:
     write_and_close(member, clean=True)
     header = member.rings()[0].header
     path = ring_directory(member.pmem, CLUSTER, NUMBER) / ("ff" * 16 + ".ring")

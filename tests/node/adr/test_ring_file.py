@@ -65,7 +65,7 @@ def bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("bounded")
 @pytest.mark.parametrize("state", [State.DIRTY, State.PREPARED])
 @pytest.mark.parametrize("more_bytes", [-64, 64, LARGE])
-def test_d7_size_mismatch_between_header_and_manifest_is_corruption(
+def test_d7_log_buffer_is_rejected_as_corrupt_if_its_header_and_the_manifest_record_different_sizes(
     member: Member, more_bytes: int, state: State
 ) -> None:
     """A wrong size shifts the position of every record.
@@ -156,7 +156,7 @@ def test_manifest_with_an_invalid_value_is_corrupt(member: Member, changes: dict
     assert (found.value.kind, found.value.row) == (Refusal.CORRUPT, 2)
 
 
-def test_log_buffer_too_small_for_its_initial_records_is_rejected(member: Member) -> None:
+def test_restart_with_too_small_a_log_buffer_fails_without_changing_any_file(member: Member) -> None:
     """Regression: the buffer was found to be full only after the manifest had marked it as in use."""
     log, _ = member.open()
     log.append([mark(MARK_USER + n, 1, 0, b"m" * 900) for n in range(3)])

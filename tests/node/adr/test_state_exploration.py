@@ -311,7 +311,7 @@ def test_fault_sequences_detect_an_injected_bug_that_skips_a_startup_check(
                 run_scenario(room, [first, ("save_disk", opening), (event, ("write_and_die", None)), third])
 
 
-def test_fault_sequences_with_a_disk_restore_violate_no_invariant_if_no_bug_is_injected(room: Path) -> None:
+def test_fault_sequences_that_restore_an_old_disk_copy_violate_no_recovery_invariant(room: Path) -> None:
     for first, third in itertools.product(FIRST, ("restore_disk", "nothing")):
         for event in EVENTS:
             for opening in OPENINGS[:3]:

@@ -213,7 +213,7 @@ def test_restore_time_accepts_common_iso_formats() -> None:
         parse_time("yesterday")
 
 
-def test_authenticated_archiver_resumes_with_a_gap_after_the_cluster_truncates_unarchived_entries(
+def test_archiver_resumes_with_a_revision_gap_after_the_cluster_truncates_unarchived_log_entries(
     tmp_path: Path,
 ) -> None:
     place = str(tmp_path / "archive")

@@ -96,7 +96,7 @@ def test_archiver_refuses_a_divergent_history_at_startup(world, written):
     assert world.restore() == (6, first.state)
 
 
-def test_replaced_cluster_is_refused_until_the_archive_is_emptied(world):
+def test_archiver_refuses_to_archive_a_different_cluster_until_the_archive_is_emptied(world):
     endpoints = Endpoints(world.cluster())
     archiver = settle(world.archiver(endpoints))
     endpoints.cluster.put(*keys("first", 5))
@@ -111,7 +111,7 @@ def test_replaced_cluster_is_refused_until_the_archive_is_emptied(world):
     assert world.restore() == (26, second.state)
 
 
-def test_divergent_history_is_detected_despite_identical_last_entries(world):
+def test_archiver_detects_a_divergent_raft_log_even_if_the_last_entry_matches_the_archive(world):
     first, archiver = archived(world)
     second = world.cluster()
     second.put(*keys("second", 5))
@@ -137,7 +137,7 @@ def test_archiver_starts_from_a_new_snapshot_if_it_cannot_verify_that_the_log_co
     assert world.restore() == restore_with_0_2_0(released, world) == (6, first.state)
 
 
-def test_hashes_detect_a_different_history_if_the_cluster_has_truncated_its_log(world):
+def test_archiver_detects_a_different_cluster_by_its_data_hash_if_the_raft_log_is_truncated(world):
     first, _ = archived(world)
     second = world.cluster()
     second.put(*keys("second", 5))
@@ -148,7 +148,7 @@ def test_hashes_detect_a_different_history_if_the_cluster_has_truncated_its_log(
     assert settle(world.archiver(first)).progress.restorable.revision == 6
 
 
-def test_log_entries_are_not_chained_to_a_snapshot_whose_last_entry_is_unknown(world):
+def test_log_of_another_cluster_is_not_replayed_onto_a_snapshot_whose_last_log_entry_is_unknown(world):
     first, second = world.cluster(), world.cluster()
     first.put(*keys("first", 5))
     first.forget_log()
@@ -176,7 +176,7 @@ def test_a_restarted_archiver_continues_without_a_new_snapshot(world):
 
 
 @pytest.mark.parametrize("own", [0, 5], ids=["after the snapshot", "after a segment"])
-def test_restore_refuses_a_segment_of_another_history_even_if_the_revisions_agree(world, own):
+def test_restore_refuses_a_log_segment_of_another_cluster_even_if_the_revisions_are_contiguous(world, own):
     first, _ = archived(world, own)
     with World(world.folder) as other:
         archived(other, 8)
@@ -187,7 +187,7 @@ def test_restore_refuses_a_segment_of_another_history_even_if_the_revisions_agre
     assert world.restore(own + 1) == (own + 1, first.state)
 
 
-def test_archive_in_which_0_2_0_mixed_two_clusters_fails_to_restore_until_the_archiver_repairs_it(world, released):
+def test_restore_rejects_a_release_0_2_0_archive_that_mixes_two_clusters_until_the_archiver_repairs_it(world, released):
     first, second = world.cluster(), world.cluster()
     archive_with_0_2_0(released, world, first)
     first.put(*keys("first", 5))
@@ -205,7 +205,9 @@ def test_archive_in_which_0_2_0_mixed_two_clusters_fails_to_restore_until_the_ar
     assert world.restore() == (26, second.state)
 
 
-def test_current_release_and_0_2_0_can_alternate_on_one_archive(world, released, monkeypatch):
+def test_archive_written_alternately_by_this_release_and_release_0_2_0_is_restorable_by_both(
+    world, released, monkeypatch
+):
     monkeypatch.setattr(segment_writer, "MERGE_SEGMENTS", 3)
     monkeypatch.setattr(segment_writer, "REPLACED_GRACE_SECONDS", 0)
     cluster = world.cluster()
@@ -249,7 +251,7 @@ def test_missing_log_segment_is_detected_when_the_archiver_next_lists_its_files(
     assert world.restore() == (6, cluster.state)
 
 
-def test_restoring_the_newest_point_warns_of_a_missing_segment(world, tmp_path, capsys):
+def test_verify_command_warns_of_lost_revisions_if_a_log_segment_is_missing(world, tmp_path, capsys):
     archived(world)
     place = tmp_path / "archive"
     for name, data in world.storage.files.items():
@@ -260,7 +262,7 @@ def test_restoring_the_newest_point_warns_of_a_missing_segment(world, tmp_path, 
     assert "revisions after 3 are lost" in capsys.readouterr().err
 
 
-def test_deleted_files_are_reported_while_the_cluster_is_unreachable(world):
+def test_archiver_detects_a_deleted_snapshot_even_while_the_cluster_is_unreachable(world):
     endpoints = Endpoints(world.cluster())
     archiver = settle(world.archiver(endpoints))
     endpoints.cluster = None
@@ -270,7 +272,7 @@ def test_deleted_files_are_reported_while_the_cluster_is_unreachable(world):
     assert archiver.progress.restorable is None
 
 
-def test_damaged_newest_snapshot_fails_instead_of_restoring_an_older_state(world):
+def test_restore_fails_instead_of_returning_older_data_if_a_required_snapshot_is_damaged(world):
     cluster, _ = archived(world)
     cluster.put("a", "b")
     cluster.forget_log()
@@ -334,7 +336,9 @@ def _check_restorable(world, rng, archiver, cluster):
 
 
 @pytest.mark.parametrize("runs", [5, pytest.param(100, marks=pytest.mark.long)])
-def test_every_revision_reported_as_restorable_restores_to_a_state_that_a_cluster_had(tmp_path, monkeypatch, runs):
+def test_revisions_reported_as_restorable_restore_correctly_after_random_rollbacks_and_file_losses(
+    tmp_path, monkeypatch, runs
+):
     """Clusters are restored again, rolled back and archived to one location, while files are lost."""
     monkeypatch.setattr(archiver_module, "LIST_SECONDS", 0)
     monkeypatch.setattr(archiver_module, "_LIST_SHARE", float("inf"))

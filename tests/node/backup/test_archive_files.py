@@ -49,7 +49,7 @@ def _segment(first: int, last: int, before: int = 1, term: int = 1) -> Segment:
     return Segment(first, last, before, term, last, last * 10)
 
 
-def test_segment_chain_spans_overlaps_and_stops_at_a_gap() -> None:
+def test_restorable_range_extends_across_overlapping_log_segments_and_stops_at_a_gap() -> None:
     base, later = Base(1, 10, 10, 100), Base(1, 50, 50, 500)
     segments = [_segment(5, 12), _segment(11, 20), _segment(15, 25), _segment(26, 30), _segment(40, 60)]
     found = Catalogue(7, [later, base], segments, (30, 1, 777))
@@ -58,7 +58,7 @@ def test_segment_chain_spans_overlaps_and_stops_at_a_gap() -> None:
     assert [(one.base, one.index) for one in found.chains()] == [(base, 30), (later, 60)]
 
 
-def test_segment_chain_follows_the_history_with_the_higher_term() -> None:
+def test_log_segments_with_the_higher_raft_term_are_chosen_when_segments_conflict() -> None:
     base = Base(1, 10, 10, 100)
     old, new = [_segment(11, 20), _segment(21, 30)], [_segment(11, 15, 1, 3), _segment(16, 18, 3, 3)]
     assert Catalogue(7, [base], [*old, *new], (0, 0, 0)).chain(base).segments == new

@@ -9,7 +9,7 @@ from raftkv_node.backup.archive.replay import Point, restored
 from tests.support.backup.archive_world import World, settle
 
 
-def test_d22_snapshot_during_a_data_mismatch_is_archived_only_after_a_log_gap_and_evicts_no_good_snapshot(
+def test_d22_archiver_keeps_the_last_good_snapshot_while_member_data_hashes_differ(
     tmp_path: Path,
 ) -> None:
     with World(tmp_path) as world:

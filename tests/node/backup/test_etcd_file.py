@@ -126,7 +126,7 @@ def test_valid_bolt_file_with_unsupported_contents_is_rejected(
     assert found.value.kind is kind, found.value
 
 
-def test_bumped_revision_is_read_and_written_as_by_etcdutl(backend: Path, tmp_path: Path) -> None:
+def test_revision_bump_is_read_and_written_in_the_format_that_etcdutl_uses(backend: Path, tmp_path: Path) -> None:
     """etcdutl marks a bumped revision with an item that has no value.
 
     RaftKV writes the same marker if a member's revision is higher than that of its last record.

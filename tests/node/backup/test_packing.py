@@ -79,7 +79,7 @@ def test_encryption_and_decryption_propagate_a_disk_full_error_from_any_write(ke
 
 
 @MODES
-def test_failed_source_stream_stores_no_file(tmp_path, keys, encrypt, compress):
+def test_no_file_is_stored_if_reading_the_input_stream_fails(tmp_path, keys, encrypt, compress):
     class Breaking(io.BytesIO):
         def read(self, size):
             if block := super().read(size):
@@ -158,7 +158,7 @@ def test_wrong_or_missing_key_is_reported_and_leaves_the_archive_unchanged(tmp_p
         assert raw.files == before
 
 
-def test_a_damaged_encrypted_snapshot_falls_back_to_an_older_one(tmp_path, keys):
+def test_restore_uses_an_older_snapshot_if_the_newest_encrypted_snapshot_is_damaged(tmp_path, keys):
     with World(tmp_path) as world:
         raw, cluster = world.storage, world.cluster()
         world.storage = PackedStorage(raw, keys, True)

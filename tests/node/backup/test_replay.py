@@ -100,7 +100,7 @@ def test_snapshot_taken_during_a_compaction_is_restored(tmp_path: Path) -> None:
     assert _state_at(storage, Point(revision=last)) == (last, {"a": str(last)})
 
 
-def test_replica_archive_restores_to_a_revision_within_a_replicated_batch(tmp_path: Path) -> None:
+def test_archive_of_a_replica_cluster_can_be_restored_to_any_revision_within_one_log_entry(tmp_path: Path) -> None:
     def step(phase: int, first: int, last: int, **more: int) -> list[tuple[int, bytes]]:
         told = admin_pb2.FollowStep(
             source_cluster_id=9,
@@ -137,7 +137,7 @@ def test_restore_to_a_time_excludes_later_writes(tmp_path: Path) -> None:
         _state_at(storage, Point(time=10_000))
 
 
-def test_unknown_command_is_reported_as_written_by_a_newer_release(tmp_path: Path) -> None:
+def test_log_entry_of_an_unknown_type_is_reported_as_written_by_a_newer_release(tmp_path: Path) -> None:
     storage = _archive(tmp_path, [[_put("a", "1")], [(200, b"")]])
     assert _state_at(storage, Point(revision=2)) == (2, {"a": "1"})
     with pytest.raises(Newer, match="newer release") as caught:

@@ -45,7 +45,9 @@ def restored(held: Content, bump: int = 0) -> type[NodeProcess]:
 
 
 @pytest.mark.parametrize(("size", "mode"), [(1, "disk"), (3, "adr"), (5, "disk")])
-def test_restored_cluster_of_any_size_continues_from_the_backup(size: int, mode: str, tmp_path: Path) -> None:
+def test_restored_cluster_of_any_size_has_the_revisions_leases_and_users_of_the_backup(
+    size: int, mode: str, tmp_path: Path
+) -> None:
     held = example(tmp_path / "source")
     minimum = () if mode == "adr" else ("--minimum-durability", "process")
     with cluster(tmp_path, size, mode, minimum, restored(held)) as made:

@@ -35,7 +35,9 @@ def held(tmp_path_factory: pytest.TempPathFactory) -> Content:
     return example(tmp_path_factory.mktemp("held"), keys=5)
 
 
-def test_m6_cluster_id_depends_on_backup_token_and_revision_bump(held: Content, tmp_path: Path) -> None:
+def test_m6_cluster_id_depends_on_the_backup_the_initial_cluster_token_and_the_revision_bump(
+    held: Content, tmp_path: Path
+) -> None:
     first, second = (restore(held, member(tmp_path, name)) for name in ("a", "b"))
     assert (first.cluster_id, first.founding) == (second.cluster_id, second.founding)
     assert first.member_id != second.member_id
@@ -139,7 +141,9 @@ def assert_restored(folder: Path, held: Content) -> None:
         store.close(commit=False)
 
 
-def test_restored_directory_without_its_log_manifest_is_refused(held: Content, tmp_path: Path) -> None:
+def test_opening_the_log_fails_if_a_restored_data_directory_has_lost_its_manifest(
+    held: Content, tmp_path: Path
+) -> None:
     identity = restore(held, member(tmp_path))
     for name in ("manifest.json", "feature-level"):
         (tmp_path / "a" / name).unlink()

@@ -60,7 +60,7 @@ def test_unarchived_writes_and_compactions_do_not_fail_the_drill(world):
     assert result["last_failure"] is None and result["last_success"]["revision"] == 6
 
 
-def test_hash_mismatch_is_reported_until_the_next_successful_drill(world):
+def test_hash_mismatch_between_archive_and_cluster_is_reported_until_a_restore_drill_succeeds(world):
     other = world.cluster()
     other.put("a", "b", "a", "c", "a", value="other")
     drill, progress = new_drill(world, other)

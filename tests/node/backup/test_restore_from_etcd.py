@@ -104,7 +104,7 @@ def test_etcd_data_directory_is_refused_as_a_restore_source(
     assert not (tmp_path / "new").exists()
 
 
-def test_an_etcd_3_4_cluster_can_be_restored_from_a_snapshot_but_not_followed(tmp_path: Path) -> None:
+def test_etcd_3_4_is_accepted_as_a_snapshot_source_but_rejected_as_a_replication_source(tmp_path: Path) -> None:
     programs = installed("etcd")  # conda-forge has 3.4
     file, password = tmp_path / "snapshot.db", tmp_path / "password"
     password.write_text("pw")
@@ -139,7 +139,7 @@ def test_three_members_restored_from_etcd_serve_the_same_data(was: tuple[Path, d
         (lambda data: b"a text" * 1000, 76, "is not an etcd or RaftKV snapshot"),
     ],
 )
-def test_bad_snapshot_has_a_specific_exit_code_and_creates_no_files(
+def test_verify_and_restore_reject_a_bad_snapshot_with_a_specific_exit_code_and_create_no_files(
     change: Callable[[bytes], bytes], code: int, text: str, tmp_path: Path, saved: Path
 ) -> None:
     bad = tmp_path / "bad.db"

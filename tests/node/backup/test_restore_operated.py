@@ -129,7 +129,7 @@ def test_m1_first_member_starts_from_the_backup_and_a_second_joins(tmp_path: Pat
             node.kill()
 
 
-def test_init_container_arguments_restore_the_member(tmp_path: Path) -> None:
+def test_init_container_command_generated_by_the_operator_restores_the_member(tmp_path: Path) -> None:
     """Runs the init container's command on the disk of a waiting member. Only the paths are replaced."""
     backups = tmp_path / "backups"
     backups.mkdir()

@@ -162,7 +162,7 @@ def test_snapshot_that_fails_verification_is_not_stored(
     assert not list(tmp_path.iterdir())
 
 
-def test_delete_removes_a_partial_save_but_no_unrelated_file(tmp_path: Path) -> None:
+def test_delete_removes_a_backup_and_its_partial_download_but_refuses_other_files(tmp_path: Path) -> None:
     path, key = tmp_path / "backup.db", tmp_path / "key"
     for one in (path, path.with_name("backup.db.part"), key):
         one.write_text("x")

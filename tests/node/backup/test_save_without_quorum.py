@@ -52,7 +52,7 @@ def test_snapshot_without_quorum_is_saved_and_marked_incomplete(saved, capsys):
             assert ("newer writes may be missing" in capsys.readouterr().err) == warns
 
 
-def test_verify_reports_the_same_result_as_the_original_save(saved, tmp_path):
+def test_verify_and_save_commands_report_the_same_summary_of_a_snapshot(saved, tmp_path):
     folder, whole, survivor = saved
     for name, (_, original) in (("whole.db", whole), ("survivor.db", survivor)):
         os.utime(folder / name, (86400, 86400))

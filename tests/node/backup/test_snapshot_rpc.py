@@ -140,7 +140,7 @@ def test_cancelling_the_rpc_kills_the_snapshot_subprocess_even_before_its_first_
         wait_until("no subprocess", lambda: not builders(member))
 
 
-def test_a_download_is_cancelled_before_the_backend_runs_out_of_space(tmp_path: Path) -> None:
+def test_snapshot_stream_is_cancelled_before_the_backend_runs_out_of_space(tmp_path: Path) -> None:
     builder = snapshot_save._Builder(tmp_path)
     builder.start(cast(Any, Mock(path=tmp_path, committed_index=0, size_bytes=1000, map_bytes=3000)))
     builder.close()

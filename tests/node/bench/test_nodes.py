@@ -79,7 +79,7 @@ def test_node_without_a_timely_renewal_is_counted_as_lost(member: NodeProcess, m
     assert heard.lost >= 40
 
 
-def test_the_compactor_compacts_to_the_revision_of_its_previous_run(
+def test_each_periodic_compaction_uses_the_revision_recorded_one_interval_earlier(
     member: NodeProcess, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     target = Target(parse_endpoints(member.endpoint)[0])

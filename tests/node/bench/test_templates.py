@@ -41,7 +41,7 @@ def test_filled_compare_and_swap_template_decodes_to_the_expected_txn() -> None:
 
 @settings(max_examples=50, deadline=None)
 @given(number=st.integers(0, (1 << 63) - 1), key=st.binary(min_size=12, max_size=12))
-def test_list_continues_after_the_last_key_at_the_same_revision(number: int, key: bytes) -> None:
+def test_next_page_request_starts_after_the_last_key_and_keeps_the_revision(number: int, key: bytes) -> None:
     plan = workloads.kubernetes((1, 1, 1), 500, workloads.Watchers())
     made = template(_SHAPE, plan.operations[1].make)
     body = _filled(made, {"client_bytes": key, "client_number": _varint(number)})
@@ -68,7 +68,7 @@ def test_keys_and_values_have_the_size_asked_for(key_bytes: int, value_bytes: in
     assert message.key.startswith(b"/p/")
 
 
-def test_placeholder_that_changes_the_message_length_is_refused() -> None:
+def test_request_template_is_rejected_if_its_encoded_length_depends_on_a_placeholder_value() -> None:
     def make(fill: Placeholders) -> Message:
         return rpc_pb2.PutRequest(key=fill.key(), lease=0 if b"\1" in fill.key() else 1)
 

@@ -154,7 +154,7 @@ def test_every_watcher_sees_every_put(member: NodeProcess, streams: int) -> None
     assert outcome.snapshot.events.min_ns > 0
 
 
-def test_large_events_throttle_watch_streams_without_resetting_them(member: NodeProcess) -> None:
+def test_watchers_receive_every_event_of_a_large_burst_without_a_stream_reset(member: NodeProcess) -> None:
     """Regression test: over 64 MiB of events in one event loop iteration reset streams that had fast readers."""
     size = replace(_SIZE, connections=1, total=60)
     outcome = _run(member, workloads.put(Watchers(800, 40)), size, b"/many/", value_bytes=8192)
@@ -294,7 +294,7 @@ def test_unreachable_endpoint_is_reported() -> None:
         run(Target(parse_endpoints("localhost:1")[0]), workloads.put(), _SIZE, Shape(b"/x/", 24, 8))
 
 
-def test_workload_continues_after_its_member_restarts(tmp_path: Path) -> None:
+def test_workload_continues_after_the_server_restarts(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr") as made:
         (member,) = made.members
 
@@ -341,7 +341,7 @@ def test_lease_keepalives_do_not_write_to_the_raft_log(member: NodeProcess) -> N
     assert member.metric("etcd_server_proposals_committed_total") - before < 10
 
 
-def test_the_bench_logs_in_as_etcdctl_does(tmp_path: Path) -> None:
+def test_bench_authenticates_with_a_password_for_both_simple_and_jwt_tokens(tmp_path: Path) -> None:
     """A simple token fits in the HPACK table, but a long JWT does not. Both must be sent with every call."""
     key = rsa.generate_private_key(65537, 4096)
     form = (serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())

@@ -34,12 +34,14 @@ from tests.support.server.processes import RAFTKV, NodeProcess, cluster
         (b"", 1, b""),
     ],
 )
-def test_prefix_ends_after_the_slash_at_the_given_depth(key: bytes, depth: int, prefix: bytes) -> None:
+def test_keys_are_grouped_by_their_leading_path_components_up_to_the_given_depth(
+    key: bytes, depth: int, prefix: bytes
+) -> None:
     assert prefix_of(key, depth) == prefix
 
 
 @given(st.binary(max_size=12).map(lambda raw: raw.replace(b"a", b"/")), st.integers(1, 4))
-def test_key_starts_with_its_reported_prefix_and_a_greater_depth_only_extends_that_prefix(
+def test_prefix_computed_for_a_key_is_a_leading_path_that_never_shrinks_as_the_depth_grows(
     key: bytes, depth: int
 ) -> None:
     prefix = prefix_of(key, depth)
@@ -85,7 +87,7 @@ def _run_contents(node: NodeProcess, *arguments: str) -> str:
     return subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
 
 
-def test_report_counts_keys_history_writes_and_watches(filled: NodeProcess) -> None:
+def test_contents_command_counts_keys_old_revisions_writes_and_watches(filled: NodeProcess) -> None:
     (answer,) = json.loads(_run_contents(filled, "-o", "json")).values()
     found = {base64.b64decode(one.get("prefix", "")): one for one in answer["prefixes"]}
     assert found.keys() == {b"/images/large/", b"/leases/busy/", b""}

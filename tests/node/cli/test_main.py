@@ -85,7 +85,7 @@ def test_kubectl_plugin_help_lists_only_kubernetes_commands(
     assert capsys.readouterr().err == "kubectl raftkv: 'xyz' is not a command; see kubectl raftkv --help\n"
 
 
-def test_external_command_reports_usage_errors_with_its_own_exit_code(
+def test_subcommand_from_another_package_reports_usage_errors_with_its_own_exit_code(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with pytest.raises(SystemExit) as end:
@@ -100,7 +100,7 @@ def test_missing_subcommand_prints_the_available_subcommands(capsys: pytest.Capt
     assert "report the durability level" in capsys.readouterr().err
 
 
-def test_external_command_is_listed_and_receives_all_its_arguments(
+def test_subcommand_from_another_package_is_listed_in_the_help_and_receives_its_arguments(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(cli, "_installed", lambda: {"count": EntryPoint("count", "builtins:len", cli.GROUP)})
@@ -141,6 +141,6 @@ def test_kubectl_style_output_flag_selects_json(tmp_path: Path, capsys: pytest.C
     assert answers[0] == answers[1] == answers[2]
 
 
-def test_node_flag_help_wraps_to_the_terminal_width(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_help_for_the_server_flags_wraps_to_the_terminal_width(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "60")
     assert all(len(line) < 60 for line in flags_help().splitlines() if line.startswith(" " * 8))

@@ -177,7 +177,7 @@ def assert_works(name, command):
     assert IS_WORKING.get(name, "") in command.output
 
 
-def test_every_command_has_a_registered_parser():
+def test_usage_error_tests_cover_all_built_in_commands_except_node_and_version():
     assert set(cli.OWN_COMMANDS) - {name.split()[0] for name in COMMANDS} == {"node", "version"}
 
 
@@ -279,7 +279,7 @@ def test_etcdctl_endpoints_environment_variable_is_ignored_with_a_warning(name, 
     assert f"ETCDCTL_ENDPOINTS is ignored, and this command connects to http://{world['plain']}" in command.output
 
 
-def test_a_frozen_first_endpoint_is_skipped(start, world, tmp_path):
+def test_commands_use_the_next_endpoint_if_the_first_is_unresponsive(start, world, tmp_path):
     connection = LOGIN.replace("{plain}", "{frozen},{plain}")
     with cluster(tmp_path / "fenced", 1, "adr") as fenced:
         stopping = start("snapshot save", f"--endpoints={{frozen}},{fenced.members[0].endpoint} --stop-writes")
@@ -295,7 +295,7 @@ def test_a_frozen_first_endpoint_is_skipped(start, world, tmp_path):
 
 @pytest.mark.parametrize("name", LOCATED)
 @pytest.mark.parametrize("place", ["gs://bucket/a.db", "s3:/bucket/a.db", f"s3://key:{SECRET}@bucket", "-"])
-def test_an_unsupported_location_is_rejected(name, place, start):
+def test_an_unsupported_backup_location_is_rejected(name, place, start):
     command = start(name, place=place)
     assert command.finish() == 64 and not command.stdout.read_text()
 
@@ -359,7 +359,7 @@ def test_snapshot_save_and_delete_print_their_results(start, world, tmp_path):
         assert deleting.finish() == 0 and deleting.output == f"file://{path}: {outcome}\n"
 
 
-def test_follow_reports_an_oversized_value_and_resumes_with_a_higher_limit(tmp_path):
+def test_replication_to_a_replica_cluster_fails_on_an_oversized_value_until_max_request_bytes_is_raised(tmp_path):
     limit = "--max-request-bytes=4000000"
     with cluster(tmp_path / "a", 1, "disk", (limit,)) as source, cluster(tmp_path / "b", 1, "disk") as replica:
         for value in (b"small", bytes(3_000_000)):

@@ -148,7 +148,7 @@ def test_a_quota_survives_a_forced_new_cluster_and_only_root_manages_it(tmp_path
             assert quota(member, *arguments, "--user=root", password)[0] == 0
 
 
-def test_l5_a_quota_is_not_proposed_below_feature_level_2() -> None:
+def test_l5_setting_a_quota_is_rejected_while_the_cluster_feature_level_is_below_2() -> None:
     errors: list[EtcdError] = []
     answers: Any = SimpleNamespace(error=lambda _call_id, error: errors.append(error))
     member: Any = SimpleNamespace(

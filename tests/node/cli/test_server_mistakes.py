@@ -54,7 +54,9 @@ def kubeconfig(port):
 
 
 @pytest.mark.parametrize(("words", "mistake", "message"), MISTAKES, ids=lambda text: text.partition(" ")[0])
-def test_invalid_arguments_are_reported_without_leaking_secrets_tracebacks_or_files(words, mistake, message, tmp_path):
+def test_invalid_arguments_are_reported_without_printing_secrets_or_tracebacks_or_leaving_files(
+    words, mistake, message, tmp_path
+):
     with socket.create_server(("127.0.0.1", 0)) as busy, socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
         values = {"root": tmp_path, "busy": busy.getsockname()[1], "refusing": refusing.getsockname()[1]}

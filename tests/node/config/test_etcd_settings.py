@@ -106,7 +106,7 @@ def test_transport_security_sections_of_the_config_file_map_to_client_and_peer_t
 
 @pytest.mark.parametrize("section", ["client-transport-security", "peer-transport-security"])
 @pytest.mark.parametrize("name", ["Example, Inc", ""])
-def test_an_allowed_common_name_that_is_empty_or_has_a_comma_is_rejected(section, name):
+def test_allowed_cn_setting_rejects_a_name_that_is_empty_or_has_a_comma(section, name):
     with pytest.raises(ConfigError, match=f"allowed-cn: '{name}' is empty, or has a comma"):
         parse(in_file(f"{section}: {{trusted-ca-file: pem, allowed-cn: ['{name}']}}"))
 
@@ -120,13 +120,13 @@ def test_a_warning_reports_that_the_trusted_ca_does_not_protect_the_metrics_url(
     assert not unheeded([*secure, "--listen-metrics-urls=http://localhost:2381", "--metrics-tls=both"], {})
 
 
-def test_an_unknown_key_is_reported_even_if_it_is_false():
+def test_an_unknown_config_file_key_is_reported_even_if_its_value_is_false():
     ((names, reason),) = unheeded([in_file("enable-grpc-gatway: false")], {})
     assert names == ("etcd.yml: enable-grpc-gatway",)
     assert "did you mean enable-grpc-gateway?" in reason
 
 
-def test_security_settings_in_the_undocumented_fields_of_the_file_are_refused():
+def test_undocumented_etcd_config_key_client_tls_info_is_rejected():
     with pytest.raises(ConfigError, match="ClientTLSInfo is not supported; use client-transport-security"):
         parse(in_file("ClientTLSInfo: {CRLFile: pem}"))
 

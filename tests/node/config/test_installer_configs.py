@@ -100,7 +100,7 @@ def put(connection, timeout):
 
 
 @pytest.mark.parametrize("installer", INSTALLERS)
-def test_member_serves_with_the_etcd_configuration_of_each_installer(installer, tmp_path):
+def test_member_serves_clients_with_the_configurations_that_common_etcd_installers_generate(installer, tmp_path):
     authority = CertificateAuthority(tmp_path)
     pair = authority.pair("member")
     files = {"ca": Path(authority.file), "cert": Path(pair.cert), "key": Path(pair.key)}

@@ -71,7 +71,9 @@ def test_a_large_response_is_sent_completely_while_the_request_queue_is_full(lau
     raw.sock.close()
 
 
-def test_a_call_waits_while_unread_responses_exceed_the_limit(launch: Callable[..., Harness]) -> None:
+def test_new_request_is_delayed_while_unread_responses_exceed_the_connection_buffer_limit(
+    launch: Callable[..., Harness],
+) -> None:
     server = launch(max_queued_bytes_per_connection=64 << 20).start()
     raw = Raw(server.port)
     raw.auto_window = False

@@ -84,7 +84,9 @@ def test_peer_link_reconnects_with_the_renewed_certificate(
         old.recv(100)
 
 
-def test_renewal_cannot_drop_the_certificate_or_the_ca(authority: CertificateAuthority) -> None:
+def test_tls_reload_is_rejected_if_the_new_config_omits_the_certificate_or_the_ca(
+    authority: CertificateAuthority,
+) -> None:
     pair = authority.pair("server")
     both, only_own, only_others = (
         native.TlsConfig(pair.cert, pair.key, authority.file),
@@ -96,7 +98,9 @@ def test_renewal_cannot_drop_the_certificate_or_the_ca(authority: CertificateAut
             both.renew(other)
 
 
-def test_validity_period_matches_the_certificate(authority: CertificateAuthority, tmp_path: Path) -> None:
+def test_tls_config_reports_the_validity_periods_of_its_certificate_and_ca(
+    authority: CertificateAuthority, tmp_path: Path
+) -> None:
     for days in [(-3, 40), (-1, 36_500)]:  # the second expiry is encoded with a four-digit year
         pair = authority.pair("server", days)
         certificate = x509.load_pem_x509_certificate(Path(pair.cert).read_bytes())

@@ -68,7 +68,7 @@ def test_non_urgent_peer_frames_wake_the_event_loop_only_when_their_count_exceed
     assert time.monotonic() - began < LONG_SECONDS / 3, "two frames wake the poll"
 
 
-def test_urgent_peer_frame_or_wake_call_makes_poll_return_without_the_batching_delay(pair: Pair) -> None:
+def test_urgent_peer_frame_or_explicit_wakeup_wakes_the_event_loop_immediately(pair: Pair) -> None:
     pair.send(DEFERRABLE, URGENT)
     began = time.monotonic()
     got: list[bytes] = []
@@ -82,14 +82,14 @@ def test_urgent_peer_frame_or_wake_call_makes_poll_return_without_the_batching_d
     assert time.monotonic() - began < LONG_SECONDS / 2
 
 
-def test_deferred_frames_are_delivered_after_the_maximum_delay(pair: Pair) -> None:
+def test_non_urgent_peer_frames_are_delivered_after_the_maximum_batching_delay(pair: Pair) -> None:
     pair.send(DEFERRABLE)
     began = time.monotonic()
     assert pair.frames(LONG_SECONDS, 1000, 0.1) == [DEFERRABLE]
     assert 0.05 < time.monotonic() - began < LONG_SECONDS / 2
 
 
-def test_poll_defers_no_frames_by_default(pair: Pair) -> None:
+def test_non_urgent_peer_frames_are_delivered_immediately_by_default(pair: Pair) -> None:
     pair.send(DEFERRABLE)
     began = time.monotonic()
     batch = pair.receiver.poll(LONG_SECONDS)

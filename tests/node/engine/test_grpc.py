@@ -106,7 +106,7 @@ def test_a_unary_call_is_cancelled_at_its_deadline(server: Harness, channel: grp
     wait_for(lambda: server.stat("calls") == 0, "the call is forgotten")
 
 
-def test_a_late_reply_is_ignored(server: Harness, channel: grpc.Channel) -> None:
+def test_a_handler_response_to_an_expired_call_is_ignored(server: Harness, channel: grpc.Channel) -> None:
     with pytest.raises(grpc.RpcError):
         channel.unary_unary(HANG)(b"x", timeout=0.05)
     server.event(native.EV_CANCELLED)
@@ -206,7 +206,7 @@ def test_only_configured_metadata_keys_are_passed_to_the_handler(launch: Callabl
     assert server.event(native.EV_STREAM_OPEN)[3] == (b"s", None)
 
 
-def test_time_until_the_deadline_is_passed_to_the_handler_only_for_the_configured_method(
+def test_handler_receives_the_call_timeout_only_for_methods_that_opt_in(
     launch: Callable[..., Harness],
 ) -> None:
     server = launch(capture_metadata=["token", f":timeout{ECHO}"]).start()
@@ -220,7 +220,7 @@ def test_time_until_the_deadline_is_passed_to_the_handler_only_for_the_configure
     assert server.event(native.EV_STREAM_OPEN)[3] is None
 
 
-def test_slow_reader_causes_backpressure_and_an_event_once_its_send_queue_empties(
+def test_handler_is_notified_when_a_slow_client_drains_a_full_send_queue(
     launch: Callable[..., Harness],
 ) -> None:
     server = launch(stream_queue_high_bytes=MIB).start()
@@ -238,7 +238,9 @@ def test_slow_reader_causes_backpressure_and_an_event_once_its_send_queue_emptie
     assert server.event(native.EV_STREAM_DRAINED) == (native.EV_STREAM_DRAINED, call_id)
 
 
-def test_streams_above_the_connection_limit_are_throttled_and_not_reset(launch: Callable[..., Harness]) -> None:
+def test_streams_that_together_exceed_the_connection_buffer_limit_are_throttled_and_not_reset(
+    launch: Callable[..., Harness],
+) -> None:
     """Each stream is below its own limit, but together they exceed the connection's limit, as busy watches can."""
     server = launch(stream_queue_high_bytes=MIB, max_queued_bytes_per_connection=8 * MIB).start()
     with grpc.insecure_channel(server.target) as channel:
@@ -339,7 +341,7 @@ def test_requests_that_arrive_while_the_request_queue_is_full_are_read_later(lau
         assert all(len(call.result()) == 10_000 for call in calls)
 
 
-def test_paused_handler_throttles_clients_and_bounds_memory(launch: Callable[..., Harness]) -> None:
+def test_server_stops_reading_from_clients_while_the_request_queue_is_full(launch: Callable[..., Harness]) -> None:
     server = launch(max_inbox_bytes=4 * MIB).start()
     message = bytes(10_000)  # fits a frame, so that few messages are half received
     with grpc.insecure_channel(server.target) as channel:

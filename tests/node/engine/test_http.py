@@ -45,7 +45,7 @@ def test_an_http_only_port_serves_http1_and_rejects_http2(launch: Callable[..., 
     assert exchange(port, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").startswith(b"HTTP/1.1 400 ")
 
 
-def test_post_chunked_put_and_head_share_a_connection(server: Harness) -> None:
+def test_one_connection_serves_a_post_a_chunked_put_and_a_head_request(server: Harness) -> None:
     connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=20)
     connection.request("POST", "/v3/kv/put", body=b'{"key": "Zm9v"}')
     assert connection.getresponse().read() == b'POST /v3/kv/put {"key": "Zm9v"}'

@@ -154,7 +154,9 @@ def test_client_disconnect_cancels_its_stream(gateway: Harness) -> None:
     wait_for(lambda: gateway.stat("calls") == 0, "it is forgotten")
 
 
-def test_client_disconnect_is_detected_despite_unread_input(launch: Callable[..., Harness]) -> None:
+def test_client_disconnect_is_detected_even_if_the_server_has_not_read_all_request_bytes(
+    launch: Callable[..., Harness],
+) -> None:
     """While the stream is open, the engine buffers at most one more request from the client."""
     server = start(launch, max_header_bytes=1000, max_http_body_bytes=1000)
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
@@ -234,7 +236,7 @@ def test_partial_stream_response_counts_toward_queued_bytes_until_the_client_dis
     wait_for(lambda: gateway.engine.streams_queued_bytes() == 0, "the release of the line")
 
 
-def test_unread_stream_is_queued_and_drains_when_the_client_reads(gateway: Harness) -> None:
+def test_stream_messages_are_queued_until_the_client_reads_them(gateway: Harness) -> None:
     with socket.create_connection(("127.0.0.1", gateway.port), timeout=20) as sock:
         sock.sendall(b"POST /v9/mute HTTP/1.1\r\n\r\n")
         _, call_id, *_ = gateway.event(native.EV_STREAM_OPEN)

@@ -65,7 +65,9 @@ def test_one_port_serves_http_with_and_without_tls(
             assert connection.recv(1000).endswith(b"GET /metrics ")
 
 
-def test_silent_client_is_disconnected_without_a_response(launch: Callable[..., Harness], pair: Pair) -> None:
+def test_client_that_sends_no_data_is_disconnected_without_a_response(
+    launch: Callable[..., Harness], pair: Pair
+) -> None:
     server = launch(handshake_timeout_seconds=0.2).start(tls=native.TlsConfig(pair.cert, pair.key).or_plain())
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
         assert sock.recv(100) == b""

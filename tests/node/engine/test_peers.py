@@ -121,7 +121,7 @@ def test_link_connects_to_a_peer_that_starts_later(node: Callable[..., Harness])
     assert a.event(native.EV_PEER_UP) == (native.EV_PEER_UP, 7, b"welcome early")
 
 
-def test_link_to_an_unresolvable_name_can_be_replaced(node: Callable[..., Harness]) -> None:
+def test_link_id_can_be_reused_after_closing_a_link_to_an_unresolvable_hostname(node: Callable[..., Harness]) -> None:
     a = node()
     a.engine.peer_connect(1, "no-such-host.invalid", 1, b"")
     time.sleep(0.1)
@@ -130,7 +130,7 @@ def test_link_to_an_unresolvable_name_can_be_replaced(node: Callable[..., Harnes
     assert a.event(native.EV_PEER_UP)[1] == 1
 
 
-def test_rejected_link_retries_until_it_is_accepted(node: Callable[..., Harness]) -> None:
+def test_link_reconnects_until_the_peer_accepts_its_handshake(node: Callable[..., Harness]) -> None:
     a, b = node(), node()
     b.accept_hello = lambda hello: False
     a.engine.peer_connect(1, "127.0.0.1", b.port, b"stranger")
@@ -185,7 +185,7 @@ def test_frames_have_the_exact_wire_format(node: Callable[..., Harness]) -> None
     b.event(native.EV_PEER_INBOUND_CLOSED)
 
 
-def test_frames_sent_together_with_the_hello_are_delivered(node: Callable[..., Harness]) -> None:
+def test_frames_sent_together_with_the_handshake_are_delivered(node: Callable[..., Harness]) -> None:
     b = node()
     _, inbound = raw_inbound(b, PREFACE + frame(b"raw") + frame(b"eager") + frame(b"more"))
     wait_for(lambda: b.frames.get(inbound) == [b"eager", b"more"], "both frames")

@@ -235,7 +235,9 @@ def test_malformed_frames_close_only_their_connection(server: Harness, garbage: 
     assert (side, times) == ("client", 1) and remote.startswith("127.0.0.1:") and reason.startswith("http")
 
 
-def test_the_goaway_of_a_closing_go_client_is_not_reported(server: Harness, raw: Raw) -> None:
+def test_goaway_from_a_closing_grpc_go_client_is_not_reported_as_a_connection_failure(
+    server: Harness, raw: Raw
+) -> None:
     stream = raw.request(ECHO, message(b"x"))
     raw.answer(stream)
     raw.h2.close_connection(last_stream_id=stream, additional_data=b"client transport shutdown")
@@ -271,7 +273,9 @@ GRPC = ("content-type", "application/grpc")
         *(([*HEAD, ("content-length", text)], "differs from content-length") for text in ("5", "7")),
     ],
 )
-def test_a_malformed_request_is_reset_and_reported(server: Harness, fields: list[tuple[str, str]], reason: str) -> None:
+def test_server_resets_the_stream_of_a_malformed_request_and_records_the_reason(
+    server: Harness, fields: list[tuple[str, str]], reason: str
+) -> None:
     raw = Raw(server.port, normalize_outbound_headers=False)
     with raw.sock:
         raw.h2.send_headers(1, [*fields, GRPC])
@@ -336,7 +340,7 @@ def test_server_keeps_serving_after_randomly_corrupted_http2_input(server: Harne
     wait_for(lambda: server.stat("calls") == 0 and server.stat("connections") == 0, "nothing is left behind")
 
 
-def test_continuation_flood_is_bounded(server: Harness) -> None:
+def test_server_closes_the_connection_on_a_flood_of_continuation_frames(server: Harness) -> None:
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
         sock.sendall(PREFACE + EMPTY_SETTINGS + b"\0\0\x01\x01\0\0\0\0\x01\x82")
         try:

@@ -69,7 +69,7 @@ def test_poll_returns_pending_unary_calls_grouped_by_method(server: Harness) -> 
         server.resume()
 
 
-def test_calls_are_attributed_to_their_connections(server: Harness) -> None:
+def test_the_engine_reports_which_connection_each_call_arrived_on(server: Harness) -> None:
     options = [("grpc.use_local_subchannel_pool", 1)]
     with grpc.insecure_channel(server.target, options) as one, grpc.insecure_channel(server.target, options) as other:
         sent = [(one, b"a"), (one, b"b"), (other, b"c"), (one, b"d")]

@@ -41,7 +41,7 @@ def headers(path: str) -> bytes:
     return b"".join(b"\0" + bytes([len(n)]) + n.encode() + bytes([len(v)]) + v.encode() for n, v in fields.items())
 
 
-def test_refused_uploads_do_not_affect_other_streams(server: Harness, raw: Raw) -> None:
+def test_rejecting_oversized_requests_does_not_affect_other_streams(server: Harness, raw: Raw) -> None:
     """Regression test: each in-flight frame of a rejected message counted as client misbehaviour."""
     chat = raw.request(CHAT, message(b"before"), end=False)
     raw.pump(lambda: raw.of(h2.events.DataReceived, chat))

@@ -74,7 +74,7 @@ def test_bursts_of_calls_are_served_by_the_io_thread(choosing: Harness) -> None:
     assert threaded > by_poll
 
 
-def test_io_thread_takes_over_when_the_caller_stops_polling(inline: Harness) -> None:
+def test_io_thread_takes_over_socket_io_when_the_event_loop_stops_polling(inline: Harness) -> None:
     """Socket I/O continues during a long iteration of the caller's event loop."""
     with grpc.insecure_channel(inline.target) as channel:
         echo = channel.unary_unary(ECHO)
@@ -170,7 +170,7 @@ def test_shutdown_completes_while_another_thread_polls(rounds: str) -> None:
         harness.close()
 
 
-def test_switching_between_inline_and_threaded_io_loses_no_call(choosing: Harness) -> None:
+def test_no_call_is_lost_when_socket_io_moves_between_the_polling_thread_and_the_io_thread(choosing: Harness) -> None:
     """Alternates single calls and bursts, while another thread keeps waking the engine."""
     stop = threading.Event()
 

@@ -48,7 +48,7 @@ def connect_to_self(member, listener, link):
 
 
 @pytest.mark.parametrize("encoding", [Encoding.PEM, Encoding.DER], ids=["PEM", "DER"])
-def test_a_revoked_client_is_refused(member, ca, mutual, encoding):
+def test_a_client_with_a_revoked_certificate_is_refused(member, ca, mutual, encoding):
     valid, revoked = ca.pair("valid"), ca.pair("revoked")
     member.start(tls=mutual(crl_file=ca.revoke(revoked, encoding=encoding)))
     for version in (TLS12, TLS13):
@@ -96,13 +96,15 @@ def test_only_allowed_hostnames_are_served(member, ca, mutual):
 
 
 @pytest.mark.parametrize(("address", "expected"), [("127.0.0.1", 200), ("127.0.0.2", 0)])
-def test_an_allowed_hostname_may_be_an_address(member, ca, mutual, address, expected):
+def test_an_allowed_hostname_may_be_an_ip_address(member, ca, mutual, address, expected):
     member.start(tls=mutual(allowed_hostnames=[address]))
     assert status(member.port, client_context(ca.pair("client"))) == expected
 
 
 @pytest.mark.parametrize("rule", ["crl_file", "allowed_common_names", "allowed_hostnames"])
-def test_peer_link_checks_the_server_against_crl_and_allowed_names(member, ca, mutual, rule):
+def test_an_outgoing_peer_connection_checks_the_server_certificate_against_the_crl_and_allowed_names(
+    member, ca, mutual, rule
+):
     other = ca.pair("other")
     value = ca.revoke(other) if rule == "crl_file" else ["server"]
     connect_to_self(member, native.TlsConfig(other.cert, other.key), mutual(**{rule: value}))
@@ -171,7 +173,7 @@ def test_an_outgoing_peer_connection_presents_the_separately_configured_client_c
         ({"cipher_suites": ["TLS_AES_128_GCM_SHA256", "TLS_ECDHE_ECDSA_WITH_RC4_128_SHA"]}, [TLS13]),
     ],
 )
-def test_only_configured_versions_are_served(member, ca, mutual, rules, accepted):
+def test_only_configured_tls_versions_are_accepted(member, ca, mutual, rules, accepted):
     member.start(tls=mutual(**rules))
     client = ca.pair("client")
     assert [version for version in (TLS12, TLS13) if status(member.port, client_context(client, version))] == accepted

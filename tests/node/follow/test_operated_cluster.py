@@ -16,7 +16,9 @@ from tests.support.server.users import Client
 
 
 @pytest.mark.parametrize("awaits_auth", [False, True])
-def test_operator_managed_cluster_replicates_a_source_and_cuts_over(tmp_path: Path, awaits_auth: bool) -> None:
+def test_an_operator_managed_cluster_replicates_another_cluster_and_accepts_writes_after_the_cutover(
+    tmp_path: Path, awaits_auth: bool
+) -> None:
     opened = settings(1, opened=True)
     opened.awaits_auth = awaits_auth
     metadata = [("authorization", f"Bearer {TOKEN}")] if awaits_auth else []

@@ -35,7 +35,7 @@ def test_reported_replication_lag_grows_while_the_source_cluster_is_unresponsive
     assert tracker.lag_seconds == 0
 
 
-def test_lease_copied_concurrently_by_another_replicator_is_not_revoked() -> None:
+def test_a_lease_just_copied_to_the_replica_cluster_by_a_second_replication_process_is_not_revoked() -> None:
     granted, steps = [1], list[dict[str, Any]]()
 
     def list_replica() -> list[int]:

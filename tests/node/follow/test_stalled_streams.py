@@ -47,7 +47,7 @@ def test_a_stream_times_out_if_the_member_sends_nothing_but_not_if_the_client_re
         next(stream)
 
 
-def test_the_watch_fails_if_the_directory_for_buffered_events_is_full(remote):
+def test_the_replication_watch_fails_if_there_is_no_disk_space_to_buffer_events(remote):
     def put(_):
         raise OSError("No space left on device")
 

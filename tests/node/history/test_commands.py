@@ -88,7 +88,7 @@ def shop(root, tmp_path, capsys):
     return Tenant(root.log_in("shop"), tmp_path, capsys)
 
 
-def test_history_lists_changes_and_reports_where_it_starts(shop, root, tmp_path):
+def test_the_history_command_lists_key_changes_and_the_revision_range_it_covers(shop, root, tmp_path):
     first = shop.put(b"a")
     root.kv.Compact(rpc_pb2.CompactionRequest(revision=first))
     expected = [(shop.put(b"a", b"new"), "update"), (shop.put(b"ab"), "create"), *[(shop.delete(), "delete")] * 2]
@@ -105,7 +105,9 @@ def test_history_lists_changes_and_reports_where_it_starts(shop, root, tmp_path)
     assert "only the revisions" in shop.run("diff", f"--from-revision={first - 1}", *source, code=64)
 
 
-def test_diff_is_the_same_from_a_cluster_and_a_snapshot_and_escapes_all_bytes(shop, tmp_path):
+def test_the_diff_command_gives_equal_results_for_a_cluster_and_a_snapshot_and_escapes_unprintable_bytes(
+    shop, tmp_path
+):
     odd = b"\x1b[2J\xff" + b"k" * 600
     for name, value in ((b"same", b""), (b"gone", b""), (b"text", b"a\nb"), (odd, bytes(range(256)))):
         before = shop.put(name, value)
@@ -199,7 +201,7 @@ def test_a_second_run_completes_a_killed_revert(shop, tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
-def test_a_revert_continues_on_another_member(fault, tmp_path, capsys, monkeypatch):
+def test_a_revert_fails_over_to_another_endpoint_if_the_leader_crashes_or_freezes(fault, tmp_path, capsys, monkeypatch):
     with cluster(tmp_path, 3, "adr") as three:
         leader, request = three.leader(), writer._request
         other = next(member for member in three.members if member is not leader)
@@ -246,7 +248,7 @@ def test_a_revert_deletes_keys_first_to_free_quota_and_a_rerun_retries_rejected_
 
 
 @only_raftkv
-def test_a_revert_with_an_empty_source_an_empty_prefix_or_another_cluster_requires_an_override_flag(
+def test_reverting_to_an_empty_state_with_an_empty_prefix_or_from_another_cluster_needs_an_override_flag(
     shop, tmp_path, capsys
 ):
     now = shop.put(b"a")
@@ -281,7 +283,9 @@ def test_a_revert_with_an_empty_source_an_empty_prefix_or_another_cluster_requir
 
 @only_raftkv
 @pytest.mark.slow
-def test_encrypted_archive_shows_who_deleted_a_prefix_and_can_revert_it(shop, root, tmp_path):
+def test_a_prefix_deletion_can_be_traced_to_its_user_and_reverted_from_an_encrypted_backup_archive(
+    shop, root, tmp_path
+):
     (tmp_path / "key").write_text(str(x25519.Identity.generate()))
     place, key = tmp_path / "archive", f"{FLAG}={tmp_path}/key"
     source = (f"--from={place}", key)
@@ -332,7 +336,7 @@ def test_undoing_a_revert_includes_writes_that_were_applied_despite_a_nospace_er
     assert shop.state() == {b"a": b"newer"}
 
 
-def test_large_values_after_small_ones_are_read_in_pages_of_bounded_size(shop, monkeypatch):
+def test_the_diff_command_bounds_the_size_of_range_responses_when_large_values_follow_small_values(shop, monkeypatch):
     max_bytes, call, sizes = 50_000, Remote.call, []
 
     def measured(*given):

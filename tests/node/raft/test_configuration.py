@@ -43,7 +43,7 @@ changes = st.builds(
 
 
 @given(configurations(), changes)
-def test_change_is_rejected_or_produces_the_requested_configuration(
+def test_a_membership_change_is_rejected_or_produces_the_requested_configuration(
     before: Configuration, change: ConfigurationChange
 ) -> None:
     try:

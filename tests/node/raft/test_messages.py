@@ -77,7 +77,7 @@ def test_damaged_or_truncated_messages_are_rejected_or_round_trip(message: Messa
         assert encode_message(decoded) == damaged
 
 
-def test_truncated_or_extended_message_is_rejected() -> None:
+def test_a_message_that_is_truncated_or_has_trailing_bytes_is_rejected() -> None:
     entries = EntryBlock([Entry(1, 1, 0, b"abc"), Entry(2, 2, 0, b"defg")])
     data = encode_message(Message(MessageType.APPEND, 1, 2, 3, context=b"c", data=b"d", entries=entries))
     for length in range(len(data)):

@@ -68,7 +68,7 @@ class CheckedCluster:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_the_reported_number_of_acks_needed_to_commit_is_a_lower_bound(seed: int) -> None:
+def test_the_leader_never_overestimates_the_number_of_acks_still_needed_to_commit(seed: int) -> None:
     watched = CheckedCluster(seed)
     for _ in range(STEPS):
         watched.act()

@@ -65,7 +65,7 @@ def test_m8_leader_of_a_joint_configuration_steps_down_if_either_quorum_is_lost(
     assert not lines[-1].startswith("1 is LEADER"), lines
 
 
-def test_m15_follower_reports_no_log_loss_while_it_persists_a_snapshot() -> None:
+def test_m15_follower_does_not_mistake_a_snapshot_still_being_persisted_for_lost_log_entries() -> None:
     """In disk mode, an append is still being written when a snapshot replaces the log."""
     story = """
 cluster 1 2 3

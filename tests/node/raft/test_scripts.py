@@ -13,7 +13,7 @@ SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=[path.stem for path in SCRIPTS])
-def test_raft_script_produces_its_recorded_output(path: Path) -> None:
+def test_each_scripted_raft_scenario_matches_its_golden_output(path: Path) -> None:
     expected = path.read_text()
     actual = run_script(expected)
     if os.environ.get("RAFT_REWRITE"):

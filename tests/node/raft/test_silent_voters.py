@@ -32,5 +32,5 @@ def test_the_leader_and_an_isolated_voter_report_lost_contact_until_the_partitio
     assert reporting(*ELECTED, "isolate 3", "elapse 4", "heal", "elapse 2") == set()
 
 
-def test_the_leader_ignores_a_silent_learner() -> None:
+def test_the_leader_does_not_report_an_isolated_learner_as_an_unresponsive_voter() -> None:
     assert reporting(*ELECTED, "node 4", "change 1 add=4", "run silent", "isolate 4", "elapse 4") == {4}

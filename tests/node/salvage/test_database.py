@@ -71,7 +71,7 @@ def test_zeroed_page_without_records_loses_nothing(tmp_path: Path, role: str) ->
     assert (files.salvage(), files.losses) == (keys | {b"last": b"1"}, set())
 
 
-def test_tables_are_found_without_meta_pages(tmp_path: Path) -> None:
+def test_keys_are_recovered_if_both_lmdb_meta_pages_are_zeroed(tmp_path: Path) -> None:
     files = MemberFiles(tmp_path)
     files.store(put(b"a", b"1"))
     files.store(put(b"a", b"2"))
@@ -169,7 +169,9 @@ def test_damaged_auth_state_grants_no_access(tmp_path: Path, damage: tuple, drop
 
 
 @pytest.mark.parametrize("zeroed_sums", [1, 2, 5])
-def test_zeroed_table_checksums_do_not_drop_keys_or_disable_auth(tmp_path: Path, zeroed_sums: int) -> None:
+def test_salvage_keeps_keys_and_leaves_auth_enabled_if_table_checksums_are_zeroed(
+    tmp_path: Path, zeroed_sums: int
+) -> None:
     files = MemberFiles(tmp_path)
     files.store(auth.add_user("root"), auth.grant_role("root", "root"), put(b"a", b"1"), rpc_pb2.AuthEnableRequest())
     files.store(AsUser("root"), put(b"b", b"2"))

@@ -25,7 +25,9 @@ def _put_if(key: bytes, value: bytes) -> rpc_pb2.TxnRequest:
     )
 
 
-def test_undrained_log_buffer_is_replayed_and_its_absence_is_reported(tmp_path: Path) -> None:
+def test_salvage_replays_entries_from_the_log_buffer_and_reports_possible_loss_if_the_buffer_is_missing(
+    tmp_path: Path,
+) -> None:
     files = MemberFiles(tmp_path, ring=True)
     files.store(put(b"a", b"1"))
     files.append(put(b"b", b"2"), is_committed=False)
@@ -64,7 +66,9 @@ def test_damaged_value_is_rebuilt_from_the_log(tmp_path: Path) -> None:
         (b"final", b"abc", {LATER_WRITES}),
     ],
 )
-def test_replay_never_crosses_a_gap(tmp_path: Path, ring: bool, damaged: bytes, keys: bytes, losses: set) -> None:
+def test_log_replay_stops_at_the_first_damaged_unapplied_entry(
+    tmp_path: Path, ring: bool, damaged: bytes, keys: bytes, losses: set
+) -> None:
     files = MemberFiles(tmp_path, ring=ring)
     files.store(put(b"a", b"applied"), keep_log=True)
     for request in (put(b"b", b"1"), put(b"c", b"middle"), put(b"d", b"final")):
@@ -188,7 +192,7 @@ def test_salvage_warns_that_auth_is_disabled_if_the_newest_log_entries_may_be_mi
     assert any("authentication is disabled in the snapshot" in finding.message for finding in files.report.findings)
 
 
-def test_damaged_manifest_and_segment_header_lose_no_entry(tmp_path: Path) -> None:
+def test_salvage_replays_all_entries_despite_a_damaged_log_manifest_and_segment_header(tmp_path: Path) -> None:
     files = MemberFiles(tmp_path)
     files.store(put(b"a", b"1"))
     files.append(put(b"b", b"2"))

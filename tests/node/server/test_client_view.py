@@ -56,7 +56,7 @@ def test_require_leader_calls_to_a_restarted_member_wait_until_a_leader_is_elect
             assert read.result().count == 1
 
 
-def test_the_wait_for_the_first_leader_is_bounded(tmp_path):
+def test_require_leader_calls_to_a_restarted_member_fail_if_no_leader_is_elected_in_time(tmp_path):
     with cluster(tmp_path, 3, "disk") as three, channel(restart_alone(three).endpoint) as connection:
         for _ in range(2):
             with pytest.raises(grpc.RpcError, match="etcdserver: no leader"):
@@ -80,7 +80,7 @@ def test_the_process_start_time_is_exported(tmp_path):
         assert before - 2 <= one.members[0].metric("process_start_time_seconds") <= time.time() + 2
 
 
-def test_a_learner_rejects_writes_with_a_status_code_that_the_client_version_retries(tmp_path):
+def test_a_learner_rejects_writes_with_the_status_code_that_each_etcd_client_version_treats_as_retryable(tmp_path):
     with cluster(tmp_path, 1, "disk") as one:
         voter, learner = one.members[0], add_member(one, is_learner=True)
         one.wait_healthy()

@@ -22,7 +22,7 @@ from raftkv_node.server.services.admin import AdminService
     ("kind", "block_bytes", "page_bytes", "warns"),
     [("xfs", 4096, 4096, False), ("xfs", 65536, 4096, True), ("xfs", 4096, 65536, True), ("zfs", 65536, 4096, False)],
 )
-def test_d18_a_member_warns_if_large_blocks_or_pages_expose_acknowledged_log_records_to_torn_writes(
+def test_d18_a_member_warns_if_the_file_system_block_size_or_page_size_risks_torn_log_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, block_bytes: int, page_bytes: int, warns: bool
 ) -> None:
     config = parse_arguments([f"--adr-path={tmp_path}", "--adr-medium=local-disk", "--adr-survives-power-loss"], {})

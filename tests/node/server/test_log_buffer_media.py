@@ -139,7 +139,9 @@ def test_an_evicted_member_closes_its_in_memory_log_buffer_without_waiting_for_i
 
 
 @pytest.mark.parametrize("failure", [signal.SIGKILL, signal.SIGSTOP], ids=["closed connection", "frozen host"])
-def test_an_in_memory_log_buffer_is_drained_early_while_a_voter_is_unresponsive(tmp_path: Path, failure: int) -> None:
+def test_an_in_memory_log_buffer_is_flushed_to_disk_early_while_a_voter_is_unresponsive(
+    tmp_path: Path, failure: int
+) -> None:
     with cluster(tmp_path, 3, "adr", ("--adr-medium=memory", *NEVER_DRAIN)) as made:
         leader = made.leader()
         silent, follower = (one for one in made.members if one is not leader)

@@ -17,7 +17,7 @@ from tests.support.adr.sysfs import Sysfs
 @pytest.mark.parametrize(
     ("flag", "warns"), [("flush_fail", True), ("save_fail", True), ("restore_fail", True), ("smart_notify", False)]
 )
-def test_a_failure_flag_is_logged_with_its_module_and_a_remedy(
+def test_an_nvdimm_failure_flag_is_logged_with_the_device_name_and_a_remedy(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch, flag: str, warns: bool
 ) -> None:
     sysfs = Sysfs(tmp_path_factory.mktemp("sys"), tmp_path)

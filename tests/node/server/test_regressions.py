@@ -48,7 +48,7 @@ def nodes(tmp_path: Path) -> Iterator[list[NodeProcess]]:
             one.kill()
 
 
-def test_a_member_with_an_identity_but_a_deleted_log_refuses_to_start(nodes: list[NodeProcess]) -> None:
+def test_a_member_with_an_identity_file_but_a_deleted_raft_log_refuses_to_start(nodes: list[NodeProcess]) -> None:
     """A member with its identity and nothing else has forgotten votes and entries: it must not start empty (M1)."""
     member = nodes[0]
     member.start()
@@ -87,7 +87,9 @@ def test_m1_m4_a_wiped_member_does_not_come_back_under_its_old_id(nodes: list[No
     assert first.get("/health")[0] != 200, "two members are needed, and one of them has lost its votes"
 
 
-def test_a_log_error_during_bootstrap_exits_with_its_specific_code(nodes: list[NodeProcess]) -> None:
+def test_a_member_bootstrapped_on_insufficiently_durable_storage_exits_with_the_matching_code(
+    nodes: list[NodeProcess],
+) -> None:
     """The operator distinguishes errors by exit code. Regression: the code was 72 until the next start."""
     member = nodes[0]
     ring = member.folder / "ring"
@@ -107,7 +109,7 @@ def test_a_log_error_during_bootstrap_exits_with_its_specific_code(nodes: list[N
     assert member.wait() == EXIT_DURABILITY, member.log_text()
 
 
-def test_two_processes_on_one_directory_do_not_overwrite_the_identity(nodes: list[NodeProcess]) -> None:
+def test_a_second_process_on_the_same_data_directory_cannot_overwrite_the_member_id(nodes: list[NodeProcess]) -> None:
     """The log is locked only once there is an identity. Regression: a second process overwrote it on Join."""
     first, second = nodes[0], replace(nodes[1], folder=nodes[0].folder)
     identity = admin_pb2.Identity(cluster_id=0xC1, member_id=0xA1, number=1, peer_url=first.peer_url)
@@ -194,7 +196,7 @@ def test_m5_log_generations_of_peers_are_persisted_and_a_damaged_file_is_detecte
             PeerGenerations(tmp_path, jobs, pytest.fail, pytest.fail)
 
 
-def test_m5_a_peer_generation_that_fails_to_save_is_not_reported_as_stored(tmp_path: Path) -> None:
+def test_m5_the_log_generation_of_a_peer_is_not_acknowledged_until_it_is_saved_to_disk(tmp_path: Path) -> None:
     jobs, told, warned = Jobs(), [], []
     kept = PeerGenerations(tmp_path / "folder", jobs, lambda: told.append(1), warned.append)
     kept.record(0xA1, 7, 1)

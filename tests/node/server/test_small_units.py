@@ -67,7 +67,7 @@ def test_the_dns_resolver_passes_host_names_through_unchanged() -> None:
         ("/metrics", MetricsQuery()),
     ],
 )
-def test_probe_version_and_metrics_urls_are_parsed(target: str, query: object) -> None:
+def test_urls_of_the_health_version_and_metrics_endpoints_are_parsed(target: str, query: object) -> None:
     assert parse("GET", target) == query
 
 
@@ -137,7 +137,7 @@ def test_a_scrape_is_retried_if_metrics_change_during_collection(times: int, sta
     assert (b"figure_2 2.0" in reply.body) == (status == 200)
 
 
-def test_a_histogram_supports_weights_and_has_inclusive_upper_bounds() -> None:
+def test_a_histogram_counts_weighted_observations_in_buckets_with_inclusive_upper_bounds() -> None:
     histogram = Histogram((1.0, 2.0))
     histogram.add(1.0, 3)
     histogram.add(1.5)

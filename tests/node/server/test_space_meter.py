@@ -9,7 +9,7 @@ from raftkv_node.server.space.meter import Meter
 
 
 @pytest.mark.parametrize(("free_gib", "has_ballast"), [(50, False), (1, True)])
-def test_d27_a_large_volume_gets_a_space_reserve_file_only_when_free_space_is_low(
+def test_d27_a_ballast_file_is_created_on_a_large_volume_only_when_free_space_is_low(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, free_gib: int, has_ballast: bool
 ) -> None:
     volume, store = Volume(tmp_path), MagicMock(db_size_bytes=0)

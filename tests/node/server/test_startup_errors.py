@@ -53,7 +53,7 @@ def drained(node: NodeProcess) -> bool:
     return found is not None and float(found[1]) > 0
 
 
-def test_invalid_flags_exit_with_a_one_line_usage_error() -> None:
+def test_a_member_with_invalid_flags_exits_with_a_one_line_usage_error() -> None:
     for arguments in (["--no-such-flag"], ["--adr-size", "200Mi"], ["--initial-cluster", "a=http://b:1"]):
         result = subprocess.run([RAFTKV, "node", *arguments], capture_output=True, text=True, timeout=60, check=False)
         assert result.returncode == EXIT_USAGE
@@ -94,7 +94,7 @@ def test_a_read_only_disk_prevents_the_start_and_loses_no_data(node: NodeProcess
     wait_until("healthy member", node.healthy)
 
 
-def test_durability_below_the_minimum_prevents_the_start(node: NodeProcess) -> None:
+def test_a_member_refuses_to_start_on_storage_below_the_minimum_durability_level(node: NodeProcess) -> None:
     node.arguments[node.arguments.index("--minimum-durability") + 1] = "power"
     refused(node, EXIT_DURABILITY, "power")
 
@@ -152,7 +152,7 @@ def test_a_damaged_log_segment_is_reported_as_corrupt(node: NodeProcess) -> None
 
 
 @pytest.mark.parametrize("damaged", ["wal", "backend", "identity"])
-def test_m10_cleanup_keeps_the_log_buffer_of_a_removed_member_whose_data_directory_is_damaged(
+def test_m10_the_log_buffer_of_a_removed_member_is_not_deleted_if_its_data_directory_is_damaged(
     node: NodeProcess, damaged: str
 ) -> None:
     """Otherwise, after the member's removal, the next member to start on the host would delete the buffer."""
@@ -206,7 +206,7 @@ def test_the_log_buffer_of_another_cluster_is_rejected_and_not_modified(node: No
     assert place.read_bytes() == content
 
 
-def test_sigterm_and_sigint_exit_with_code_0(node: NodeProcess) -> None:
+def test_a_member_exits_with_code_0_on_sigterm_and_sigint(node: NodeProcess) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         node.start()
         wait_until("healthy member", node.healthy)

@@ -77,7 +77,7 @@ def killed(tmp_path: Path, medium: str) -> Iterator[NodeProcess]:
     ("medium", "instant"),
     [("memory", "interpreter"), ("auto", "imports"), ("local-disk", "log recovery"), ("disk", "log recovery")],
 )
-def test_a_member_stopped_during_startup_drains_its_log_buffer_and_exits(
+def test_a_member_stopped_during_startup_flushes_its_log_buffer_to_disk_and_exits(
     tmp_path: Path, killed: NodeProcess, instant: str
 ) -> None:
     stopped = run_stopped(tmp_path, instant, *killed.command()[1:])
@@ -107,7 +107,7 @@ def test_sigterm_during_startup_with_a_missing_log_buffer_leaves_the_data_direct
     assert contents() == before
 
 
-def test_a_new_member_exits_without_creating_its_data_directory(tmp_path: Path) -> None:
+def test_a_new_member_stopped_during_startup_does_not_create_its_data_directory(tmp_path: Path) -> None:
     node = NodeProcess("n1", tmp_path / "n1", *free_ports(2))
     node.arguments = ["--initial-cluster", f"n1={node.peer_url}"]
     assert run_stopped(tmp_path, "imports", *node.command()[1:]).returncode == 0

@@ -67,7 +67,9 @@ def test_response_header_encoding_matches_protobuf(cluster: int, member: int, te
 
 
 @given(st.binary(max_size=140), st.binary(max_size=140), st.integers(-2, 2))
-def test_put_fast_path_matches_only_a_short_key_and_value_without_options(key: bytes, value: bytes, cut: int) -> None:
+def test_put_fast_path_requires_a_short_key_a_non_empty_value_and_no_options(
+    key: bytes, value: bytes, cut: int
+) -> None:
     payload = rpc_pb2.PutRequest(key=key, value=value).SerializeToString()
     simple = 0 < len(key) < 128 and len(value) > 0
     assert enc.simple_put(payload) == (len(key) + 2 if simple else 0)
@@ -83,7 +85,7 @@ def test_put_fast_path_matches_only_a_short_key_and_value_without_options(key: b
 
 @settings(max_examples=500)
 @given(st.one_of(st.binary(max_size=40), st.binary(max_size=12).map(lambda data: b"\x0a\x02ab\x12" + data)))
-def test_put_fast_path_matches_only_canonical_protobuf(payload: bytes) -> None:
+def test_put_fast_path_accepts_only_canonically_encoded_requests(payload: bytes) -> None:
     end = enc.simple_put(payload)
     if end:
         message = rpc_pb2.PutRequest.FromString(payload)
@@ -100,7 +102,7 @@ commands_of_a_batch = st.lists(st.tuples(st.integers(0, 255), st.binary(max_size
 
 
 @given(uint64s, uint64s, commands_of_a_batch)
-def test_batch_encoding_round_trips(origin: int, first: int, items: list[tuple[int, bytes]]) -> None:
+def test_command_batch_encoding_round_trips(origin: int, first: int, items: list[tuple[int, bytes]]) -> None:
     kinds = bytes(kind for kind, _ in items)
     payloads = [payload for _, payload in items]
     batch = commands.decode_batch(commands.encode_batch(origin, first, kinds, payloads))
@@ -108,7 +110,7 @@ def test_batch_encoding_round_trips(origin: int, first: int, items: list[tuple[i
 
 
 @given(st.one_of(st.binary(max_size=60), st.binary(max_size=60).map(lambda data: b"\x01" + data)))
-def test_decoding_arbitrary_bytes_as_a_batch_fails_or_round_trips(data: bytes) -> None:
+def test_decoding_arbitrary_bytes_as_a_command_batch_fails_or_round_trips(data: bytes) -> None:
     try:
         batch = commands.decode_batch(data)
     except CommandError:
@@ -117,7 +119,9 @@ def test_decoding_arbitrary_bytes_as_a_batch_fails_or_round_trips(data: bytes) -
 
 
 @given(commands_of_a_batch, st.data())
-def test_a_truncated_or_extended_batch_is_rejected(items: list[tuple[int, bytes]], data: st.DataObject) -> None:
+def test_a_command_batch_with_missing_or_trailing_bytes_is_rejected(
+    items: list[tuple[int, bytes]], data: st.DataObject
+) -> None:
     whole = commands.encode_batch(1, 1, bytes(kind for kind, _ in items), [payload for _, payload in items])
     cut = data.draw(st.integers(0, len(whole) - 1))
     for bad in (whole[:cut], whole + b"\0"):
@@ -125,7 +129,7 @@ def test_a_truncated_or_extended_batch_is_rejected(items: list[tuple[int, bytes]
             commands.decode_batch(bad)
 
 
-def test_invalid_batches_are_rejected() -> None:
+def test_a_command_batch_with_an_invalid_count_command_type_or_version_is_rejected() -> None:
     with pytest.raises(CommandError):
         commands.encode_batch(1, 1, b"\x01", [])
     with pytest.raises(CommandError):
@@ -147,11 +151,15 @@ key_steps = st.lists(
 
 @settings(deadline=None)
 @given(key_steps, st.lists(st.tuples(st.integers(0, 300), st.integers(0, 300), st.integers(0, 5)), max_size=10))
-def test_sorted_keys_match_a_reference_model(steps: list[tuple[str, int]], reads: list[tuple[int, int, int]]) -> None:
+def test_the_sorted_key_index_matches_a_reference_model(
+    steps: list[tuple[str, int]], reads: list[tuple[int, int, int]]
+) -> None:
     _check_order(steps, reads, sorted_keys.MERGE_THRESHOLD_KEYS)
 
 
-def test_sorted_keys_match_a_reference_model_with_small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_sorted_key_index_matches_a_reference_model_when_stored_in_small_chunks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(sorted_keys, "CHUNK_KEYS", 4)
     monkeypatch.setattr(sorted_keys, "UNSORTED_KEYS", 3)
     monkeypatch.setattr(sorted_keys, "_BISECTED_SHARE", 3)
@@ -164,7 +172,7 @@ def test_sorted_keys_match_a_reference_model_with_small_chunks(monkeypatch: pyte
     check()
 
 
-def test_sorted_keys_match_a_reference_model_with_many_random_keys() -> None:
+def test_the_sorted_key_index_matches_a_reference_model_with_many_random_keys() -> None:
     """Uses the production chunk size, and reads and changes chunks while their tails are unsorted."""
     chance, order, model = random.Random(1), SortedKeys(), set()
     for _ in range(60):
@@ -188,7 +196,9 @@ def test_sorted_keys_match_a_reference_model_with_many_random_keys() -> None:
 @pytest.mark.parametrize(
     "count", [len, lambda order: order.count(b"", None), lambda order: len(order.slice(b"", None))]
 )
-def test_read_during_a_concurrent_sort_misses_no_key(count, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_counting_keys_misses_none_while_another_thread_sorts_the_key_index(
+    count, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The event loop reads without the store's lock while a worker may be sorting a chunk."""
     order, seen = SortedKeys(), []
     order.build(b"%04d" % number for number in range(3000))
@@ -324,7 +334,7 @@ def test_valid_txn_branch_has_no_conflicting_writes(request_: Any) -> None:
 
 
 @given(st.one_of(puts, deletes, ranges))
-def test_generated_requests_pass_validation(request_: Any) -> None:
+def test_requests_generated_for_property_tests_pass_validation(request_: Any) -> None:
     checks = {
         rpc_pb2.PutRequest: validate.check_put,
         rpc_pb2.DeleteRangeRequest: validate.check_delete,

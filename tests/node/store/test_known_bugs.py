@@ -104,7 +104,7 @@ def test_etcd_18667_txn_that_reads_a_compacted_revision_causes_no_divergence(
         assert len(states) == 1, f"members diverged at a read of revision {revision}"
 
 
-def test_etcd_15220_progress_never_overtakes_events(driver: Driver) -> None:
+def test_etcd_15220_watch_progress_notifications_never_overtake_events(driver: Driver) -> None:
     """In etcd, a progress notification bypassed the event queue and announced undelivered revisions."""
     watching = Watching(driver, stream_limit_bytes=200, response_bytes=100)
     stream = watching.hub.open_stream(0.0)
@@ -184,7 +184,7 @@ def test_etcd_20221_watch_from_a_future_revision_gets_no_earlier_events(
     assert summary(watching.take(stream)) == [(0, [(0, b"b", 6)])]
 
 
-def test_etcd_17529_a_starved_stream_loses_no_event(driver: Driver) -> None:
+def test_etcd_17529_a_starved_watch_stream_loses_no_event(driver: Driver) -> None:
     """Events were lost when one stream starved another. Here one of two reads nothing for a long time."""
     watching = Watching(driver, stream_limit_bytes=300, response_bytes=100)
     starved, lively = watching.hub.open_stream(0.0), watching.hub.open_stream(0.0)

@@ -87,7 +87,7 @@ def test_prefix_quota_rejections_and_usage_match_the_reference_model(
     st.lists(st.tuples(st.one_of(writes, writes, ranges, range_txns), moments), max_size=20),
     st.lists(st.one_of(ranges, range_txns), max_size=4),
 )
-def test_deferred_reads_are_unaffected_by_later_writes_and_compactions(
+def test_reads_in_progress_are_unaffected_by_later_writes_and_compactions(
     steps: list[tuple[Any, str]], late: list[Any]
 ) -> None:
     """Writes, compactions, purges and commits do not affect a read that started before them and runs later."""

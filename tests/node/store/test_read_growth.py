@@ -68,7 +68,7 @@ def test_comparison_of_metadata_reads_no_values(make_driver, keys) -> None:
 
 
 @sizes
-def test_small_cached_reads_are_served_without_a_worker(driver, keys) -> None:
+def test_small_cached_reads_are_served_without_a_worker_thread(driver, keys) -> None:
     past = fill(driver, keys)
     for request in (
         Get(**ALL, count_only=True),

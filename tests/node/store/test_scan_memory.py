@@ -38,7 +38,7 @@ def fill(driver, commit=True):
     return driver
 
 
-def test_hashing_queued_and_committed_records_uses_bounded_memory(driver):
+def test_hash_kv_uses_bounded_memory_before_and_after_backend_commits(driver):
     fill(driver, commit=False)
     hashes = set()
     for committed in (0, VERSIONS // 2, VERSIONS):
@@ -67,14 +67,14 @@ def test_prefix_metrics_use_bounded_memory_at_startup_and_during_compaction(make
     assert prefix_stats(listed, driver.store.mvcc)[b"k"].bytes // MIB == 1
 
 
-def test_loading_past_values_before_apply_stops_at_the_byte_limit(driver):
+def test_prefetching_values_of_past_revisions_uses_bounded_memory(driver):
     store = fill(driver).store
     with heap_below(MAX_PREFETCH_BYTES + 2 * MIB):
         found = store.read_records([record_id(2 + number) for number in range(VERSIONS)])
     assert len(found) == MAX_PREFETCH_BYTES // MIB
 
 
-def test_a_keys_only_range_does_not_hold_all_values(make_driver):
+def test_a_keys_only_range_over_large_values_uses_bounded_memory(make_driver):
     driver = make_driver(value_cache_bytes=3 * MIB)
     keys = [b"k%02d" % number for number in range(VERSIONS)]
     for key in keys[::2] + keys[1::2]:
@@ -84,7 +84,7 @@ def test_a_keys_only_range_does_not_hold_all_values(make_driver):
         assert [kv.key for kv in driver.range(b"k", b"l", keys_only=True).kvs] == keys
 
 
-def test_paginated_reads_do_not_retain_long_keys(driver):
+def test_paginated_reads_with_very_long_range_ends_use_bounded_memory(driver):
     driver.apply(PutRequest(key=b"a"), PutRequest(key=b"b"))
     with heap_below(6 * MIB):
         for number in range(VERSIONS):
@@ -99,7 +99,7 @@ def test_paginated_reads_do_not_retain_long_keys(driver):
         TxnRequest(compare=[Compare(key=b"k", target=Compare.VALUE)]),
     ],
 )
-def test_apply_can_yield_after_parsing_each_large_value(driver, request_):
+def test_apply_can_pause_after_each_request_that_parses_a_large_value(driver, request_):
     driver.put(b"k", bytes(MIB))
     assert len(list(slices(driver.store, *[request_] * 8))) >= 8
 

@@ -36,7 +36,7 @@ def test_bulk_removal_rejects_non_consecutive_keys() -> None:
         order.remove_run([b"a", b"c"])
 
 
-def test_tail_returns_the_last_keys_of_a_range_across_chunks() -> None:
+def test_reading_the_last_n_keys_of_a_range_matches_the_end_of_a_full_scan() -> None:
     keys = SortedKeys()
     assert keys.tail(b"", None, 1) == []
     keys.build(b"%04d" % number for number in range(3000))

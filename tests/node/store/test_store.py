@@ -194,7 +194,7 @@ def test_range_with_a_limit_still_counts_all_keys(driver: Driver) -> None:
     assert driver.range(b"\0", b"\0", keys_only=True).count == 10
 
 
-def test_restart_keeps_what_was_committed(driver: Driver) -> None:
+def test_restart_restores_keys_and_membership_as_of_the_last_backend_commit(driver: Driver) -> None:
     driver.put(b"a", b"1")
     driver.store.apply_configuration(2, TERM, b"members")
     driver.apply(rpc_pb2.Member(ID=5, name="n5", clientURLs=["http://x"]))
@@ -257,7 +257,7 @@ def test_d14_log_truncation_lowers_the_durable_index(driver: Driver) -> None:
     assert driver.store.committed_index == 1
 
 
-def test_d14_commit_during_log_truncation_excludes_the_replacement_entries(driver: Driver) -> None:
+def test_d14_backend_commit_during_log_truncation_excludes_the_new_leaders_non_durable_entries(driver: Driver) -> None:
     """The log is truncated by one entry after the commit thread has examined the first chunk."""
     backend = driver.store.backend
 
@@ -365,7 +365,7 @@ def test_writes_keep_the_number_of_unsorted_keys_in_the_index_bounded(driver: Dr
     assert not driver.store.mvcc.index.live.fresh
 
 
-def test_values_outside_the_cache_are_read_by_a_worker(make_driver: Callable[..., Driver]) -> None:
+def test_values_outside_the_cache_are_read_on_a_worker_thread(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver(value_cache_bytes=2000)
     for n in range(100):
         driver.put(b"k%03d" % n, b"v" * 200)
@@ -382,7 +382,7 @@ def test_values_outside_the_cache_are_read_by_a_worker(make_driver: Callable[...
     assert isinstance(driver.store.start_range(RangeRequest(key=b"k000")), bytes)
 
 
-def test_a_read_in_progress_holds_compaction_back(driver: Driver) -> None:
+def test_compaction_does_not_finish_until_an_earlier_read_completes(driver: Driver) -> None:
     for n in range(600):
         driver.put(b"k%03d" % n, b"1")
     cold = driver.store.start_range(RangeRequest(key=b"k", range_end=b"l"))
@@ -470,7 +470,7 @@ def test_small_commit_is_not_throttled(make_resting: Callable[..., Driver]) -> N
     assert seconds_to_commit(driver) < 30
 
 
-def test_commit_does_not_pause_under_backpressure(make_resting: Callable[..., Driver]) -> None:
+def test_backend_commit_is_not_throttled_while_the_write_buffer_is_full(make_resting: Callable[..., Driver]) -> None:
     """No entry is added while apply waits, so no new write can signal that the commit is urgent."""
     value = bytes(100)
     size = 4 * writer.SLICE_RECORDS * len(value)
@@ -482,7 +482,9 @@ def test_commit_does_not_pause_under_backpressure(make_resting: Callable[..., Dr
     assert seconds_to_commit(driver) < 30
 
 
-def test_commit_stops_pausing_when_the_write_buffer_fills(make_resting: Callable[..., Driver]) -> None:
+def test_throttling_of_a_running_backend_commit_stops_when_the_write_buffer_fills(
+    make_resting: Callable[..., Driver],
+) -> None:
     value = bytes(100)
     size = 8 * writer.SLICE_RECORDS * len(value)
     driver = make_resting("s", buffer_limit_bytes=size)
@@ -507,7 +509,7 @@ def commits_of_a_backlog(driver: Driver) -> int:
     return driver.store.backend.commits_total - before
 
 
-def test_backlog_is_committed_gradually(make_driver: Callable[..., Driver]) -> None:
+def test_a_write_backlog_is_spread_over_several_backend_commits(make_driver: Callable[..., Driver]) -> None:
     """Regression: after a stall every member committed up to 16 MiB in one transaction at the same time."""
     driver = make_driver("s", start_thread=True, commit_interval_seconds=0.01)
     assert commits_of_a_backlog(driver) > 4
@@ -564,7 +566,7 @@ def test_commit_thread_does_not_spin_while_entries_are_not_durable(
 
 
 @pytest.mark.parametrize("limit", [1, 2, 3, 5, 6, 7, 20, 29, 30, 31])
-def test_range_limit_and_count_are_correct_across_index_slices(
+def test_range_limit_and_count_are_correct_when_the_key_index_is_scanned_incrementally(
     driver: Driver, monkeypatch: pytest.MonkeyPatch, limit: int
 ) -> None:
     """Regression: after reaching its limit, the read truncated the keys left to count and failed without a response."""
@@ -807,7 +809,7 @@ def test_compaction_outpaces_writes_even_with_slow_commits(driver: Driver) -> No
     assert driver.store.backend.queue.queued_deletes > written
 
 
-def test_large_backend_loads_at_low_priority_and_reports_corruption(
+def test_loading_a_large_backend_runs_at_low_cpu_priority_and_propagates_corruption_errors(
     make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     driver = make_driver()

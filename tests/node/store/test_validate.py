@@ -78,7 +78,7 @@ def test_txn_conflict_detection_matches_a_naive_search() -> None:
     assert 500 < verdicts.count(None) < 1000
 
 
-def test_an_invalid_operation_is_reported_before_an_earlier_conflict() -> None:
+def test_txn_validation_reports_an_empty_key_in_preference_to_an_earlier_duplicate_key() -> None:
     assert check_txn(TxnRequest(success=[put(b"a"), put(b"a")], failure=[txn([put(b"")])])) == EMPTY_KEY
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftkv_node.util.scans import scan_timeout_seconds
 
 
-def test_an_empty_database_gets_the_base_timeout() -> None:
+def test_the_scan_timeout_is_not_extended_for_an_empty_database() -> None:
     assert scan_timeout_seconds(600.0, 0) == 600.0
 
 

@@ -114,7 +114,7 @@ def test_m2_a_new_cluster_rejects_clients_while_attempts_to_enable_auth_silently
     assert world.accounts.enabled and world.status["identity"]["phase"] == "Opened"
 
 
-def test_a_schedule_keeps_taking_backups_while_a_webhook_prevents_their_expiry():
+def test_scheduled_backups_continue_while_a_webhook_prevents_deleting_expired_backups():
     world = BackupWorld()
     world.webhooks[BACKUPS] = enforcing(spec={"deletionPolicy": "Retain"})
     world.schedule(schedule="*/2 * * * *", retention={"maxCount": 1})
@@ -126,7 +126,7 @@ def test_a_schedule_keeps_taking_backups_while_a_webhook_prevents_their_expiry()
     assert len(world.files) == 1 and world.condition(SCHEDULES, "nightly", "Ready")[0] == "True"
 
 
-def test_a_schedule_reports_that_a_webhook_overrides_its_archiver_deployment():
+def test_backup_schedule_status_reports_when_a_webhook_reverts_changes_to_the_archiver_deployment():
     world = BackupWorld()
     world.webhooks[DEPLOYMENTS] = enforcing(spec={"strategy": {"type": "RollingUpdate"}})
     world.schedule(archive={})

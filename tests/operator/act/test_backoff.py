@@ -106,7 +106,7 @@ def test_a_spec_edit_resets_the_backoff() -> None:
 
 @pytest.mark.parametrize("failure", [REFUSED, KubeError(500, "InternalError", "x"), KubeError(409, "Conflict", "x")])
 @pytest.mark.parametrize("founding", ["latch", "merge PersistentVolumeClaim"])
-def test_a_failing_prerequisite_action_blocks_the_creation_of_members(founding: str, failure: KubeError) -> None:
+def test_new_members_are_not_created_while_the_operator_fails_to_record_them(founding: str, failure: KubeError) -> None:
     """Members must be recorded before they are created. Otherwise a number could be reused after status loss."""
     world = settled(3)
     loop = world.operator()
@@ -158,7 +158,7 @@ def test_cluster_deletion_waits_until_a_rejected_claim_deletion_succeeds() -> No
     assert not world.of(CLAIMS)
 
 
-def test_scale_in_completes_although_wiping_removed_members_and_other_actions_keep_failing() -> None:
+def test_scale_in_completes_despite_repeated_failures_to_wipe_the_data_of_removed_members() -> None:
     """Other pending actions must not reset the timeout for wiping a removed member."""
     world = settled(5)
     loop = world.operator()

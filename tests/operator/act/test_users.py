@@ -52,7 +52,7 @@ def test_permissions_are_parsed_into_key_ranges(group: Object, key: bytes, end: 
     assert Permission.parse(group) == Permission(key, end, "ReadWrite")
 
 
-def test_auth_is_enabled_last_and_manually_created_users_are_kept() -> None:
+def test_auth_is_enabled_after_users_are_reconciled_and_manually_created_users_are_kept() -> None:
     by_hand = AuthState(False, {"old": frozenset({MARKER_ROLE}), "other": frozenset({"x"})}, {"x": frozenset()})
     found = list(steps(declared(SHOP), by_hand))
     assert found[-1] == Step("Enable")

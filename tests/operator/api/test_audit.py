@@ -26,7 +26,7 @@ def member_config(spec: ClusterSpec) -> NodeConfig:
     return parse_arguments([], variables)
 
 
-def test_rate_limits_and_weights_of_spec_users_are_merged_with_those_in_extra_args() -> None:
+def test_per_user_rate_limits_and_weights_from_spec_auth_and_extra_args_are_merged() -> None:
     users = [
         {"name": "b", "weight": 2, "writeBytesPerSecond": "1Mi"},
         {"name": "a", "weight": 4, "requestsPerSecond": 9},
@@ -64,13 +64,13 @@ def test_audited_key_prefixes_with_special_characters_reach_the_member_config_un
     assert config.audit_read_prefixes == (b"/secrets/",)
 
 
-def test_a_spec_that_members_cannot_apply_is_rejected() -> None:
+def test_invalid_or_unsupported_audit_settings_are_rejected() -> None:
     assert "version 0.2.0 has no audit log" in spec_with(audit={}, version="0.2.0").options.validation_error
     assert "longer than 256 bytes" in spec_with(audit={"readPrefixes": ["\u00e4" * 129]}).options.validation_error
     assert "Set audit instead" in spec_with(options={"extraArgs": ["--audit-log-path=/a"]}).options.validation_error
 
 
-def test_the_slow_request_threshold_restarts_only_members_that_apply_it() -> None:
+def test_the_slow_request_threshold_is_passed_only_to_member_versions_that_support_it() -> None:
     options = {"extraArgs": ["--warning-unary-request-duration=1s"]}
     assert member_config(spec_with(options=options)).slow_request_seconds == 1.0
     old = spec_with(options=options, version="0.2.0").options

@@ -132,7 +132,7 @@ def test_backup_clients_log_in_as_root_if_auth_is_enabled() -> None:
         assert [one["secret"]["secretName"] for one in found.volumes] == ["demo-user-root"] * enabled
 
 
-def test_admin_access_mounts_the_admin_token_secret() -> None:
+def test_pods_that_call_the_admin_api_mount_the_admin_token_secret() -> None:
     found = client_settings(ClusterSpec(), Names("prod", "demo"), [], admin=True)
     assert found.arguments == ("--endpoints=demo.prod.svc:2379", "--token-file=/etc/raftkv/admin/token")
     assert [one["secret"]["secretName"] for one in found.volumes] == ["demo-admin"]

@@ -107,7 +107,7 @@ def test_former_etcd_flag_names_are_accepted() -> None:
             assert parsed({"extraArgs": [f"--{flag.former}={value}"]}) == NodeOptions({flag.name: value})
 
 
-def test_flags_without_effect_are_recorded_and_not_passed_to_members() -> None:
+def test_no_op_etcd_flags_are_listed_as_ignored_and_not_passed_to_members() -> None:
     ignored = [flag for flag in SETTINGS if flag.treatment is Treatment.IGNORED and "." not in flag.name]
     accepted = [flag for flag in ignored if not options.RESERVED.fullmatch(flag.name)]
     assert {flag.name.removeprefix("experimental-") for flag in accepted} == options.WITHOUT_EFFECT
@@ -117,7 +117,7 @@ def test_flags_without_effect_are_recorded_and_not_passed_to_members() -> None:
 
 
 @pytest.mark.parametrize("version", ["0.1.0", "0.2.0", options.RELEASE, "99.0.0"])
-def test_settings_for_directories_identity_and_certificates_are_refused_for_every_version(version: str) -> None:
+def test_operator_managed_flags_are_rejected_in_extra_args_for_every_member_version(version: str) -> None:
     names = [name for flag in SETTINGS if flag.treatment is Treatment.REFUSED for name in flag.names]
     names += ["wal-dir", "log-outputs", "log-output", "discovery-password", "listen-client-http-urls"]
     names += ["auto-tls", "peer-auto-tls", "self-signed-cert-validity", "metrics-client-cert-auth"]
@@ -160,7 +160,7 @@ def test_max_request_bytes_must_fit_in_the_log_buffer() -> None:
     assert parsed({"maxRequestBytes": "3Mi"}, logBuffer=ring).validation_error == ""
 
 
-def test_option_fields_reach_the_member_config() -> None:
+def test_spec_options_are_passed_to_the_member_config() -> None:
     given = {
         "maxRequestBytes": "2Mi",
         "maxTxnOperations": 500,
@@ -219,7 +219,9 @@ def test_a_new_cluster_gets_defaults_for_unset_fields(spec: Object, size: str, c
     assert complete(spec, {}) == spec
 
 
-def test_recorded_defaults_survive_a_change_of_the_operators_default_image(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_existing_clusters_keep_their_image_when_the_operators_default_image_changes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setitem(os.environ, "RAFTKV_NODE_IMAGE", "mirror/raftkv")
     world = World({"replicas": 1})
     loop = world.settle()
@@ -236,7 +238,7 @@ def test_recorded_defaults_survive_a_change_of_the_operators_default_image(monke
     assert pods(world) == before
 
 
-def test_a_cluster_without_recorded_defaults_gets_no_auto_compaction() -> None:
+def test_auto_compaction_stays_off_for_a_cluster_created_before_defaults_were_stored_in_status() -> None:
     world = World({"replicas": 1})
     loop = world.settle()
     del world.cluster["status"]["identity"]["defaults"]

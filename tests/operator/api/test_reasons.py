@@ -24,7 +24,7 @@ def _action_kinds(base: type[Action]) -> set[str]:
     return found | {base.__name__} if concrete else found
 
 
-def test_the_table_of_status_reasons_lists_exactly_the_operator_action_types() -> None:
+def test_the_mapping_from_operator_actions_to_status_reasons_covers_exactly_the_defined_actions() -> None:
     assert _action_kinds(Action) - {WriteIdentity.__name__} | {*get_args(Step)} == reasons.ACTIONS.keys()
     assert {*filter(None, reasons.ACTIONS.values())} <= reasons.all_names()
 

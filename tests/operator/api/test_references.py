@@ -19,7 +19,7 @@ def test_an_object_name_with_path_traversal_is_treated_as_not_found_without_an_a
     assert asyncio.run(KubeClient(cast(ApiConnection, None)).get(SECRETS, "default", name)) is None
 
 
-def test_each_invalid_name_is_reported_with_its_field() -> None:
+def test_each_invalid_object_name_in_a_spec_is_reported_with_its_field_path() -> None:
     spec = {
         "auth": {"roles": [{"name": "Any Name"}], "users": [{"name": "a", "passwordSecretName": "../b"}]},
         "image": {"pullSecrets": [{"name": "valid.name-1"}, {"name": "Upper"}]},

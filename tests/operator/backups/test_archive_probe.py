@@ -33,7 +33,7 @@ def test_the_archiver_status_response_is_parsed_into_progress_errors_and_restore
 
 
 @pytest.mark.parametrize(("age", "expected"), [("4.5", 4.5), ("+Inf", None)])
-def test_the_metrics_of_release_0_2_0_are_parsed(age, expected):
+def test_archiver_progress_is_parsed_from_the_metrics_of_release_0_2_0(age, expected):
     assert _probe(f"raftkv_archive_newest_age_seconds {age}\nraftkv_archive_revision 7.0\n") == Progress(7, expected)
 
 

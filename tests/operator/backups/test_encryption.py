@@ -22,7 +22,7 @@ def has_keys(pod_spec):
     return found
 
 
-def test_a_location_keeps_its_encryption_when_it_is_copied():
+def test_a_backup_location_derived_from_another_inherits_the_encryption_settings():
     assert BackupLocation.parse(ENCRYPTED).beside("demo").to_spec() == ENCRYPTED
 
 

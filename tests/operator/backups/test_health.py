@@ -67,7 +67,7 @@ def test_a_schedule_is_not_ready_while_its_backup_cannot_start(cause):
     assert _condition(world, "Ready")[:2] == ("False", "BackupFailed") and cause in _condition(world, "Ready")[2]
 
 
-def test_a_rejected_deployment_is_reported_and_does_not_prevent_backups():
+def test_an_api_server_rejection_of_the_archiver_deployment_is_reported_and_backups_continue():
     world = BackupWorld()
     world.rejected = {DEPLOYMENTS.plural: "denied by policy"}
     world.schedule(immediate=True, archive={})
@@ -132,7 +132,7 @@ def test_retention_spares_a_backup_until_the_cluster_has_restored_it(by):
     assert list(world.of(BACKUPS)) == ["nightly-20261201-1600"]
 
 
-def test_a_pinned_backup_is_kept_and_not_counted():
+def test_retention_keeps_a_pinned_backup_and_excludes_it_from_max_count():
     world = BackupWorld()
     world.schedule(schedule="@hourly", retention={"maxCount": 2})
     world.run(2 * HOUR + 60)
@@ -156,7 +156,7 @@ def test_a_recreated_schedule_ignores_old_backups_of_another_cluster():
 
 
 @pytest.mark.parametrize("running", ["0.2.0", "0.3.0"])
-def test_backups_and_the_archive_keep_the_running_image_during_a_failed_upgrade(running):
+def test_backup_and_archiver_pods_use_the_image_of_running_members_during_a_failed_upgrade(running):
     world = BackupWorld()
     world.of(CLUSTERS)["demo"]["spec"] |= {"version": "0.9.9", "image": {"repository": "typo"}}
     world.unpullable = {"typo:0.9.9"}
@@ -194,7 +194,7 @@ def test_a_sidecar_in_backup_pods_does_not_block_saving_retrying_or_deleting_a_b
     assert not world.files and not world.of(BACKUPS)
 
 
-def test_spec_helper_pods_applies_to_all_backup_and_archiver_pods_and_can_be_unset():
+def test_the_helper_pods_field_sets_labels_and_the_service_account_of_backup_and_archiver_pods():
     world = BackupWorld()
     cluster = world.of(CLUSTERS)["demo"]
     cluster["spec"]["helperPods"] = {"serviceAccountName": "s3", "labels": {"a": "b"}}
@@ -247,7 +247,7 @@ def test_a_backup_without_a_quorum_requires_allow_incomplete_and_is_marked_possi
     assert backup["status"]["possiblyIncomplete"]
 
 
-def test_a_possibly_incomplete_backup_does_not_expire_the_last_complete_one():
+def test_retention_keeps_the_last_complete_backup_if_newer_backups_were_taken_without_a_quorum():
     world = BackupWorld()
     world.schedule(schedule="@hourly", retention={"maxCount": 1})
     world.run(HOUR + 60)
@@ -327,7 +327,7 @@ def test_the_archive_status_is_reset_when_the_cluster_id_changes():
 
 
 @pytest.mark.parametrize(("version", "starts"), [("0.2.0", 2), ("0.3.0", 1)])
-def test_the_archiver_picks_up_rotated_keys(version, starts):
+def test_the_archiver_picks_up_rotated_s3_credentials(version, starts):
     world = BackupWorld()
     world.run_members(f"r:{version}")
     world.put(SECRETS, "demo-admin", {"data": {"token": "t"}})
@@ -343,7 +343,7 @@ def test_the_archiver_picks_up_rotated_keys(version, starts):
 
 
 @pytest.mark.parametrize("owners", [[], [{"uid": "other", "controller": True}]])
-def test_an_ownerless_deployment_is_adopted_and_a_foreign_one_is_reported(owners):
+def test_an_existing_archiver_deployment_is_adopted_if_ownerless_and_reported_if_it_has_another_owner(owners):
     world = BackupWorld()
     schedule = world.schedule(archive={})
     world.run(60)
@@ -434,7 +434,7 @@ def test_a_schedule_with_restore_drills_reports_a_lost_backup_file():
     assert "no longer exists" in _condition(world, "Ready")[2]
 
 
-def test_a_backup_file_check_annotation_without_a_time_zone_does_not_block_status_updates():
+def test_a_backup_annotation_timestamp_without_a_time_zone_does_not_block_status_updates():
     world = BackupWorld()
     world.schedule(schedule="@hourly", immediate=True, archive={"drillEvery": "1d"})
     world.run(60)

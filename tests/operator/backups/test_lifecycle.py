@@ -48,7 +48,7 @@ def test_a_backup_is_saved_once_and_its_pod_is_deleted() -> None:
     assert world.writes == writes, "a completed backup causes no writes"
 
 
-def test_a_restarted_watch_does_not_requeue_completed_backups() -> None:
+def test_an_operator_restart_does_not_requeue_completed_backups() -> None:
     """Otherwise every operator start would read thousands of old backups."""
     world = BackupWorld()
     world.backup("done")
@@ -271,7 +271,7 @@ def test_an_invalid_schedule_is_reported_with_the_cause(spec: dict[str, str], wo
     assert ready["reason"] == "InvalidSchedule" and words in ready["message"] and not world.of(BACKUPS)
 
 
-def test_the_archiver_deployment_is_created_updated_and_deleted_with_the_spec() -> None:
+def test_the_archiver_deployment_is_created_updated_and_deleted_to_match_the_schedule_spec() -> None:
     world = BackupWorld()
     schedule = world.schedule(archive={"keep": "30d"})
     world.run(60)
@@ -336,7 +336,7 @@ def _with_final_backup(goal: str) -> BackupWorld:
     return world
 
 
-def test_the_final_backup_before_a_restore_first_verifies_the_restore_source() -> None:
+def test_the_pod_for_a_pre_restore_backup_verifies_the_restore_source_in_an_init_container() -> None:
     back_to = Restore(BackupLocation(bucket="backups", path="prod/old", secret_name="keys"), at="2026-12-22T10:00:00Z")
     world = _with_final_backup(goal(back_to))
     (pod,) = world.of(PODS).values()

@@ -35,7 +35,7 @@ def _validation_errors(resource: Resource, spec: dict[str, Any], old: dict[str, 
 
 
 @pytest.mark.parametrize("resource", [BACKUPS, SCHEDULES], ids=lambda one: one.plural)
-def test_schemas_are_bounded_and_their_rules_compile(resource: Resource) -> None:
+def test_backup_crds_limit_spec_string_lengths_and_have_cel_rules_that_compile(resource: Resource) -> None:
     for path, schema in _nodes(_schema(resource)):
         assert "type" in schema or schema.get("x-kubernetes-int-or-string"), path
         if path.startswith(".spec") and schema.get("type") == "string":
@@ -48,7 +48,7 @@ def test_schemas_are_bounded_and_their_rules_compile(resource: Resource) -> None
     }
 
 
-def test_every_location_has_the_same_schema() -> None:
+def test_backup_location_fields_have_the_same_schema_in_all_crds() -> None:
     cluster_crd = yaml.safe_load((ROOT / "deploy/crd.yaml").read_text())
     cluster = cluster_crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]
     first, *others = (
@@ -146,7 +146,7 @@ def test_backup_pods_use_the_registry_and_pull_secrets_of_the_members() -> None:
         assert spec["imagePullSecrets"] == [{"name": "registry"}]
 
 
-def test_the_chart_contains_the_same_backup_crds() -> None:
+def test_backup_crds_in_the_helm_chart_match_the_plain_manifests() -> None:
     template = (ROOT / "charts/raftkv-operator/templates/crd-backups.yaml").read_text()
     documents = yaml.safe_load_all("\n".join(line for line in template.splitlines() if not line.startswith("{{")))
     for one in documents:

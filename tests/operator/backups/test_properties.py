@@ -246,7 +246,7 @@ def test_every_reported_restore_point_is_a_past_state_of_the_cluster(runs):
         _live(seed)
 
 
-def test_an_injected_bug_that_retakes_reapplied_backups_is_found(monkeypatch):
+def test_the_property_test_detects_an_injected_bug_that_retakes_a_backup_when_its_manifest_is_reapplied(monkeypatch):
     namespace = Namespace(0)
     monkeypatch.setattr(record, "belongs_to", lambda _name, _file: False)
     monkeypatch.setattr(record, "pattern", lambda _name: "nothing")

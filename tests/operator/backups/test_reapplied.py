@@ -73,7 +73,7 @@ def test_a_backup_that_had_failed_is_not_taken_when_it_is_applied_again():
     assert _status(world)["phase"] == "Failed" and not world.files
 
 
-def test_a_backup_of_release_0_2_0_is_annotated_so_that_it_can_be_reapplied():
+def test_a_backup_created_by_release_0_2_0_is_annotated_so_that_its_manifest_can_be_reapplied():
     world, original = _with_old_backup()
     del world.of(BACKUPS)["one"]["metadata"]["annotations"], _status(world)["hash"]
     world.run(10)
@@ -83,7 +83,7 @@ def test_a_backup_of_release_0_2_0_is_annotated_so_that_it_can_be_reapplied():
 
 
 @pytest.mark.parametrize("lost", [False, True])
-def test_a_backup_restored_by_velero_without_annotations_looks_up_its_file_by_name(lost):
+def test_a_backup_resource_restored_by_velero_without_annotations_is_matched_to_its_file_by_name(lost):
     world, original = _with_old_backup()
     if lost:
         world.files.clear()
@@ -102,7 +102,7 @@ def test_a_reapplied_backup_and_the_cluster_that_restores_from_it_do_not_deadloc
     assert (_status(world)["phase"], _status(world)["place"]) == ("Completed", original["place"])
 
 
-def test_a_backup_without_a_file_fails_immediately_if_its_cluster_is_restoring_from_it():
+def test_a_backup_fails_immediately_if_its_file_is_missing_and_its_cluster_is_waiting_to_restore_it():
     world = BackupWorld()
     _recreate_cluster_from_backup(world)
     world.backup()
@@ -156,7 +156,7 @@ def test_annotations_cannot_point_a_backup_at_the_file_of_another_backup(file):
     assert _status(world)["place"] == "backups:demo/one.00000002.db"
 
 
-def test_a_reapplied_backup_deletes_its_original_file():
+def test_deleting_a_reapplied_backup_resource_deletes_the_original_backup_file():
     world, _ = _with_old_backup(deletionPolicy="Delete")
     world.reapply(BACKUPS, "one")
     world.run(60)
@@ -165,7 +165,7 @@ def test_a_reapplied_backup_deletes_its_original_file():
     assert not world.files and not world.of(BACKUPS) and not world.of(EVENTS)
 
 
-def test_a_copy_in_another_namespace_does_not_delete_the_shared_file():
+def test_deleting_a_backup_resource_copied_to_another_namespace_keeps_the_shared_file():
     world, _ = _with_old_backup(deletionPolicy="Delete", to={"s3": {"bucket": "prod"}})
     world.reapply(BACKUPS, "one")["metadata"]["namespace"] = "staging"
     world.run(60)
@@ -175,7 +175,7 @@ def test_a_copy_in_another_namespace_does_not_delete_the_shared_file():
     assert len(world.files) == 1 and not world.of(BACKUPS) and "namespace default" in event["message"]
 
 
-def test_a_file_that_was_found_by_its_name_in_a_shared_bucket_is_not_deleted():
+def test_deleting_a_backup_resource_keeps_an_s3_file_that_was_matched_to_it_only_by_name():
     world, original = _with_old_backup(deletionPolicy="Delete", to={"s3": {"bucket": "prod"}})
     copy = world.reapply(BACKUPS, "one", annotations=False)
     copy["metadata"] |= {"namespace": "staging", "labels": {"velero.io/restore-name": "r"}}

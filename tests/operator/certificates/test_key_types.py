@@ -37,7 +37,7 @@ def key_sizes(world, *names):
     return [pem.read(secret_value(world, name))[0].public_key().key_size for name in names]
 
 
-def test_a_new_key_type_applies_to_certificates_at_once_and_to_the_ca_at_its_rotation():
+def test_a_key_type_change_applies_to_leaf_certificates_at_once_and_to_the_ca_at_the_next_ca_rotation():
     world = created()
     world.settle()
     pod = world.pod_of(1)["metadata"]["uid"]

@@ -30,7 +30,7 @@ from tests.support.operator.certificates import (
 from tests.support.operator.world import NAME, World, sample
 
 
-def test_spec_tls_gives_a_new_cluster_working_certificates(tmp_path: Path) -> None:
+def test_a_new_cluster_with_tls_enabled_gets_working_certificates(tmp_path: Path) -> None:
     world = created()
     world.settle()
     world.check_settled()

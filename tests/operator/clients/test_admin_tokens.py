@@ -53,7 +53,7 @@ def guarded() -> tuple[World, ClusterLoop, dict[str, str]]:
     return world, loop, known
 
 
-def test_a_deleted_secret_is_recreated_with_the_current_token(
+def test_a_deleted_admin_token_secret_is_recreated_with_the_token_that_members_use(
     guarded: tuple[World, ClusterLoop, dict[str, str]],
 ) -> None:
     world, loop, known = guarded
@@ -126,7 +126,7 @@ def test_quorum_loss_during_token_rotation_is_reported(guarded: tuple[World, Clu
 
 
 @pytest.mark.parametrize("known", ["old", "new"])
-def test_admin_calls_keep_their_keyword_arguments_with_either_the_old_or_the_new_token(known: str) -> None:
+def test_keyword_arguments_reach_an_admin_rpc_whether_the_member_accepts_the_old_or_the_new_token(known: str) -> None:
     """An in-place restore blocks and unblocks writes with a keyword argument."""
 
     def client(token: str) -> Any:

@@ -158,7 +158,7 @@ def test_the_client_accepts_a_ca_without_key_usage(server):
     assert server.served == [("raftkv-operator", "")]
 
 
-def test_a_server_with_another_ca_or_name_is_rejected(server):
+def test_an_api_server_certificate_with_an_untrusted_ca_or_a_wrong_hostname_is_rejected(server):
     trusted = dict(server.cluster)
     other_ca = Certificate(server.directory, "other")
     for change in ({"certificate-authority": str(other_ca.path)}, {"tls-server-name": "other.test"}):
@@ -247,7 +247,7 @@ def test_kopf_stops_instead_of_looping_when_the_credentials_stay_rejected(server
     server.run(watch)
 
 
-def test_a_failing_plugin_is_reported_instead_of_connecting_anonymously(server):
+def test_a_failing_exec_credential_plugin_causes_an_error_instead_of_an_anonymous_connection(server):
     server.issue()
     with pytest.raises(KubeconfigError, match="returned neither a token nor a certificate"):
         server.run(get)

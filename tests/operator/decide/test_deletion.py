@@ -75,7 +75,7 @@ def test_deletion_protection_restarts_no_member_and_is_reported_as_inactive_with
     assert "deletionProtection" not in world.status["message"]
 
 
-def test_a_protected_cluster_replaces_members_scales_in_and_removes_users(protected):
+def test_deletion_protection_does_not_block_member_replacement_scale_in_or_user_removal(protected):
     edit(protected, replaceMembers=[protected.status["members"][0]["id"]])
     protected.settle()
     assert numbers(protected) == [2, 3, 4] and labels(protected) == {ENABLED}
@@ -97,7 +97,7 @@ def test_protection_labels_are_removed_if_deletion_immediately_follows_disabling
     assert labels(protected) == {""}
 
 
-def test_a_protected_cluster_keeps_its_disks_if_no_admission_policy_blocks_its_deletion(protected):
+def test_disks_are_kept_if_a_cluster_is_deleted_despite_deletion_protection(protected):
     protected.delete_cluster()
     protected.settle()
     assert len(protected.of(CLAIMS)) == 6 and not any(disk.wiped for disk in protected.disks.values())

@@ -18,7 +18,7 @@ def choose(world: World, value: str) -> None:
 
 
 @pytest.mark.parametrize("has_quorum", [True, False])
-def test_d31_a_data_dispute_is_resolved_only_by_an_annotation_with_the_dispute_id_and_a_member_name(
+def test_d31_data_divergence_is_resolved_only_by_an_annotation_with_the_reported_id_and_a_member_name(
     has_quorum: bool,
 ) -> None:
     world = settled(3)

@@ -40,7 +40,7 @@ def test_m17_hibernation_stops_every_member_and_keeps_claims_and_membership() ->
     assert world.condition("Degraded")["status"] == "False"
 
 
-def test_m17_a_hibernated_cluster_causes_no_writes() -> None:
+def test_m17_the_operator_sends_no_write_requests_for_a_hibernated_cluster() -> None:
     world = hibernated(3)
     loop = world.operator()
     world.step(loop)

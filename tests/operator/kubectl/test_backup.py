@@ -65,7 +65,9 @@ def world(monkeypatch: pytest.MonkeyPatch) -> _Access:
     return found
 
 
-def test_the_destination_defaults_to_that_of_the_schedule(world: _Access, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_destination_defaults_to_the_destination_of_the_clusters_backup_schedule(
+    world: _Access, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert cli.backup(["demo"]) == 1
     assert "Specify one with --to" in capsys.readouterr().err
     world.schedule(to={"volume": {"claimName": "backups"}})

@@ -48,7 +48,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> Client:
         (["keys"], ["--no-encryption"], ""),
     ],
 )
-def test_a_backup_uses_the_schedules_keys_unless_a_flag_overrides_them(
+def test_a_manual_backup_uses_the_encryption_keys_of_the_backup_schedule_unless_a_flag_overrides_them(
     client: Client, capsys: pytest.CaptureFixture[str], schedules: list[str], flags: list[str], keys: str
 ) -> None:
     for index, secret in enumerate(schedules):
@@ -71,6 +71,6 @@ def test_a_backup_requires_an_explicit_encryption_choice_if_listing_schedules_is
     assert cli.backup(["demo", "--to=backups", "--no-encryption"]) == 0
 
 
-def test_an_empty_secret_name_is_rejected(client: Client) -> None:
+def test_an_empty_encryption_secret_flag_is_rejected(client: Client) -> None:
     assert cli.backup(["demo", "--to=backups", "--encryption-secret="]) == 1
     assert not client.of(BACKUPS)

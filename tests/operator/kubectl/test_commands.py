@@ -34,7 +34,7 @@ def test_status_shows_a_named_cluster_or_lists_all_clusters(server: Server, caps
 
 
 @pytest.mark.parametrize("forbidden", ["/proxy/", "/pods", "/events", "/persistentvolumeclaims"])
-def test_status_reports_forbidden_reads_and_shows_the_rest(
+def test_the_status_command_reports_rbac_errors_and_still_shows_the_readable_resources(
     server: Server, capsys: pytest.CaptureFixture[str], forbidden: str
 ) -> None:
     server.forbidden = forbidden
@@ -53,7 +53,7 @@ def test_status_reports_forbidden_reads_and_shows_the_rest(
         (cli.replace, ["--after=5m"], {"spec": {"nodeLossPolicy": {"replaceAfter": "5m"}}}),
     ],
 )
-def test_edit_commands_send_the_same_patch_with_and_without_dry_run(
+def test_commands_that_modify_a_cluster_send_the_same_patch_with_and_without_dry_run(
     server: Server,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
@@ -83,7 +83,7 @@ def test_edit_commands_send_the_same_patch_with_and_without_dry_run(
         "certificates --renew",
     ],
 )
-def test_edit_commands_support_json_output(
+def test_commands_that_modify_a_cluster_support_json_output(
     server: Server, capsys: pytest.CaptureFixture[str], words: str, dry_run: bool
 ) -> None:
     command, *more = words.split()
@@ -96,7 +96,7 @@ def test_edit_commands_support_json_output(
     assert told["outlook"] and "spec.paused" in told["remark"] and told["command"].startswith("kubectl patch")
 
 
-def test_logs_and_report_support_json_output(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_logs_and_report_commands_support_json_output(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.logs(["demo", "-o", "json"]) == 0
     lines = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     assert len(lines) == 4 and lines[2] == {"member": "demo-2", "line": "demo-2 has begun"}
@@ -105,7 +105,7 @@ def test_logs_and_report_support_json_output(server: Server, capsys: pytest.Capt
     assert Path(told["file"]).is_file() and any("the log of demo-3-0" in one for one in told["missing"])
 
 
-def test_member_names_are_resolved_to_ids_in_the_patch(server: Server) -> None:
+def test_the_replace_and_move_leader_commands_resolve_member_names_to_ids(server: Server) -> None:
     cluster = server.record["cluster"]
     first = cluster["status"]["members"][0]["id"]
     assert cli.replace(["demo", "1"]) == cli.move_leader(["demo", "demo-1"]) == 0
@@ -162,7 +162,7 @@ def test_log_lines_of_several_members_are_prefixed_with_the_member_name(
     assert cli.logs(["demo", "3"]) == cli.logs(["demo", "x"]) == cli.EXIT_FAILED
 
 
-def test_logs_stops_without_warnings_on_a_broken_pipe(
+def test_the_logs_command_stops_without_warnings_on_a_broken_pipe(
     server: Server, monkeypatch: pytest.MonkeyPatch, recwarn: pytest.WarningsRecorder
 ) -> None:
     class Closed(io.StringIO):

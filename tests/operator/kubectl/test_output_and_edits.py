@@ -75,7 +75,7 @@ def test_events_in_the_same_second_are_ordered_by_resource_version() -> None:
     assert [one["reason"] for one in document_of(record)["events"]] == ["MembersNotReady", "AsWished"]
 
 
-def test_alarms_are_deduplicated_and_lag_comes_from_the_newest_leader() -> None:
+def test_status_shows_each_alarm_once_and_reads_replication_lag_from_the_leader_with_the_highest_term() -> None:
     record = recorded()
     ids = {one["name"]: one["id"].lstrip("0") for one in record["cluster"]["status"]["members"]}
     alarm = f'raftkv_alarm{{Alarm="NOSPACE",Member="{ids["demo-3"]}"}} 1.0\n'
@@ -145,7 +145,7 @@ def test_the_status_overview_prints_one_line_per_cluster() -> None:
     assert status_text.overview(clusters, Screen(20)).splitlines()[1] == "default     demo"
 
 
-def test_a_custom_resource_of_the_first_release_is_shown() -> None:
+def test_status_shows_a_cluster_whose_custom_resource_lacks_the_fields_of_newer_releases() -> None:
     record = recorded()
     status = record["cluster"]["status"]
     for name in ("featureLevel", "oldestVersion"):
@@ -188,7 +188,7 @@ def quorum_lost() -> World:
 
 
 @pytest.mark.parametrize("make", [lambda: settled(1), blocked, hibernated, quorum_lost, lambda: World(sample(3))])
-def test_the_output_always_includes_the_status_message(make: Callable[[], World]) -> None:
+def test_the_status_command_always_prints_the_status_message_of_the_cluster(make: Callable[[], World]) -> None:
     world = make()
     found = seen(world)
     words = " ".join(shown(found).split())
@@ -196,7 +196,7 @@ def test_the_output_always_includes_the_status_message(make: Callable[[], World]
     assert json.loads(json.dumps(found)) == found
 
 
-def test_hibernate_and_wake_validate_the_state_and_describe_their_effect() -> None:
+def test_hibernate_rejects_a_hibernated_cluster_and_wake_restores_its_replica_count() -> None:
     world = hibernated()
     assert not world.of(PODS)
     with pytest.raises(edits.EditRejectedError, match="already hibernated"):
@@ -264,7 +264,7 @@ def test_move_leader_to_a_zone_sets_the_leader_preference() -> None:
     assert "caught-up voter in c" in edits.move_leader(cluster, ["c"], {}).effect, "without permission to read Nodes"
 
 
-def test_the_leave_hosts_command_patches_the_spec_and_lists_the_members_that_move() -> None:
+def test_the_leave_hosts_command_excludes_hosts_in_the_spec_and_lists_the_members_that_will_move() -> None:
     cluster = deepcopy(settled(3).cluster)
     host = cluster["status"]["members"][1]["host"]
     edit = edits.leave_hosts(cluster, [host, host])

@@ -61,7 +61,7 @@ def test_rates_are_computed_between_two_samples() -> None:
     ]
 
 
-def test_a_leader_without_clients_shows_the_latency_of_forwarded_writes() -> None:
+def test_top_shows_the_latency_of_forwarded_writes_for_a_leader_without_direct_clients() -> None:
     def measured(text: str) -> dict[str, object]:
         before = rates.read(text.format(puts=1000, ranges=0, fast=900, cpu=10), 100.0)
         return rates.between(before, rates.read(text.format(puts=1200, ranges=0, fast=1000, cpu=11), 102.0))

@@ -51,11 +51,11 @@ def _waiting(reason: str, message: str = "") -> dict[str, Any]:
         ({}, ""),
     ],
 )
-def test_the_blocking_reason_is_read_from_the_pod_status(status: dict[str, Any], words: str) -> None:
+def test_the_reason_why_a_pod_cannot_start_is_read_from_its_status(status: dict[str, Any], words: str) -> None:
     assert _blocking_reason(status) == words
 
 
-def test_long_messages_are_truncated_and_a_ready_pod_is_not_blocked() -> None:
+def test_an_image_pull_error_is_truncated_if_long_and_ignored_if_the_pod_is_ready() -> None:
     assert len(_blocking_reason(_waiting("ErrImagePull", "x" * 5000))) == MESSAGE_LIMIT_CHARACTERS
     ready = {"type": "Ready", "status": "True"}
     assert _blocking_reason({**_waiting("ErrImagePull", PULL), "conditions": [ready]}) == ""

@@ -40,7 +40,7 @@ def test_member_state_is_read_from_the_member_container_even_if_a_sidecar_is_lis
     assert [one["number"] for one in world.status["members"]] == [1, 3, 4]
 
 
-def test_an_oom_killed_member_is_reported_with_its_limit_and_without_its_log():
+def test_the_status_of_an_oom_killed_member_includes_the_memory_limit_and_omits_the_container_log():
     world = World({**sample(), "resources": {"limits": {"memory": "256Mi"}}})
     world.settle()
     world.out_of_memory.add(world.claim_uid(world.pod_of(2)))
@@ -52,7 +52,7 @@ def test_an_oom_killed_member_is_reported_with_its_limit_and_without_its_log():
     assert [one["type"] for one in world.events if one["reason"] == "OOMKilled"] == ["Warning"]
 
 
-def test_an_earlier_crash_is_not_reported_as_the_cause_of_a_lost_quorum():
+def test_a_crash_that_a_member_recovered_from_is_not_reported_as_the_cause_of_a_later_quorum_loss():
     world = settled(3)
     world.refusals[world.claim_uid(world.pod_of(1))] = (70, "raftkv: the disk is full")
     _run(world)
@@ -75,7 +75,7 @@ def test_an_earlier_crash_is_not_reported_as_the_cause_of_a_lost_quorum():
         ({"state": {"waiting": {"reason": "ImagePullBackOff"}}}, False),
     ],
 )
-def test_the_previous_container_termination_is_used_only_in_a_crash_loop(status, current):
+def test_the_last_termination_state_of_a_container_is_reported_only_during_a_crash_loop(status, current):
     assert current_termination({**status, "lastState": OLD}) == (OLD["terminated"] if current else {})
 
 

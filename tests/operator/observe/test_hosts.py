@@ -24,7 +24,9 @@ def observe_hosts(world: World, hosts: Hosts) -> dict[str, HostView]:
     return dict(asyncio.run(observe()).hosts)
 
 
-def test_a_server_error_keeps_the_cached_node_state_and_a_403_clears_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_node_state_is_kept_if_the_api_server_returns_500_and_cleared_if_it_returns_403(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     world = settled(3)
     host = world.host_of(f"{NAME}-2")
     loop = world.operator()

@@ -30,12 +30,12 @@ def _member(image, state="ready", secrets=()):
         ([("r:0.9.0", "pulling")], "r:0.10.0"),
     ],
 )
-def test_helper_pods_use_the_oldest_image_that_a_member_runs(members, expected):
+def test_backup_and_archiver_pods_use_the_oldest_image_that_a_member_runs(members, expected):
     spec = ClusterSpec(version="0.10.0", image_repository="r")
     assert images.runs_as(spec, [_member(*one) for one in members])["image"] == expected
 
 
-def test_helper_pods_that_use_the_old_image_also_get_its_pull_secrets():
+def test_backup_and_archiver_pods_get_the_old_pull_secrets_while_members_run_the_old_image():
     spec = ClusterSpec.parse({"replicas": 3, "image": {"repository": "new", "pullSecrets": [{"name": "new"}]}})
     user = images.runs_as(spec, [_member("old:0.2.0", secrets=["old"])])
     assert user["imagePullSecrets"] == [{"name": "new"}, {"name": "old"}]

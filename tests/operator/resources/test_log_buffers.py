@@ -51,7 +51,7 @@ def test_an_in_memory_log_buffer_uses_an_empty_dir_of_twice_its_size() -> None:
     assert not any("hostPath" in volume for volume in pod["spec"]["volumes"])
 
 
-def test_a_claim_follows_its_template_and_the_pod_mounts_it() -> None:
+def test_the_log_buffer_pvc_is_built_from_its_volume_claim_template_and_used_by_the_member_pod() -> None:
     template = {"metadata": {"labels": {"team": "a"}, "annotations": {"b": "c"}}, "spec": {"storageClassName": "nvme"}}
     spec = _spec({**LOCAL_DISK, "size": "256Mi", "source": {"volumeClaimTemplate": template}})
     assert spec.buffer_claim_template is not None
@@ -82,7 +82,7 @@ def test_log_buffer_settings_round_trip_through_a_stateful_set(name: str) -> Non
 
 
 @pytest.mark.parametrize("name", ["claim", "memory"])
-def test_changing_the_log_buffer_medium_marks_a_pod_of_the_first_release_as_outdated(name: str) -> None:
+def test_changing_the_log_buffer_medium_requires_a_restart_of_pods_created_by_operator_0_1_0(name: str) -> None:
     desired = member.template(_spec(BUFFERS[name]))
     assert desired.outdates(Template(first=desired.first))
 
@@ -92,7 +92,7 @@ def test_a_request_size_limit_too_large_for_an_in_memory_log_buffer_is_rejected(
     assert "three eighths of the log buffer (8Mi)" in spec.options.validation_error
 
 
-def test_the_default_log_buffer_claim_is_large_enough_for_xfs_and_has_the_metadata_of_earlier_releases() -> None:
+def test_the_log_buffer_pvc_defaults_to_320_mib_and_has_the_same_metadata_as_in_earlier_releases() -> None:
     def claim(claim_spec: Object) -> Object:
         spec = _spec({**LOCAL_DISK, "source": {"volumeClaimTemplate": {"spec": claim_spec}}})
         assert spec.buffer_claim_template is not None

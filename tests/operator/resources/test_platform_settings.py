@@ -11,7 +11,7 @@ from tests.support.operator.log_buffers import edit, pod_uids
 from tests.support.operator.world import settled
 
 
-def test_helper_pod_env_can_add_a_proxy_variable_but_cannot_override_operator_set_variables():
+def test_custom_env_of_a_backup_pod_can_add_a_proxy_but_cannot_override_variables_set_by_the_operator():
     world, proxy = BackupWorld(), {"name": "HTTPS_PROXY", "value": "http://proxy.example:3128"}
     world.objects["raftkvclusters", "demo"]["spec"]["helperPods"] = {"env": [proxy, {"name": "TMPDIR", "value": "/"}]}
     world.backup()
@@ -21,7 +21,7 @@ def test_helper_pod_env_can_add_a_proxy_variable_but_cannot_override_operator_se
 
 
 @pytest.mark.parametrize(("mode", "keys"), [("ScheduleAnyway", ["rack"]), ("DoNotSchedule", ["rack", LABEL_ZONE])])
-def test_a_soft_spread_constraint_replaces_the_default(mode, keys):
+def test_a_schedule_anyway_topology_spread_constraint_replaces_the_default_constraint(mode, keys):
     settings = PodSettings(spread=({"maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": mode},))
     assert [entry["topologyKey"] for entry in settings.to_spec({})["topologySpreadConstraints"]] == keys
 
@@ -33,13 +33,13 @@ def test_auto_compaction_retention_is_passed_to_members_in_a_format_that_every_r
     assert first == second
 
 
-def test_run_as_non_root_does_not_change_the_pods():
+def test_setting_run_as_non_root_in_the_spec_leaves_the_pod_template_unchanged():
     specs = ({"replicas": 3, "securityContext": {"fsGroup": 5, **more}} for more in ({}, {"runAsNonRoot": True}))
     first, second = map(template, map(ClusterSpec.parse, specs))
     assert first == second
 
 
-def test_similar_user_names_do_not_share_a_secret():
+def test_users_whose_names_differ_only_by_hyphen_or_underscore_get_separate_password_secrets():
     world = settled(1)
     edit(world, auth={"users": [{"name": "my_app"}, {"name": "my-app"}]})
     world.settle()

@@ -45,13 +45,13 @@ def broken_item_rules(variable):
     return list(_broken_rules(schema, variable, None))
 
 
-def test_helper_pods_cannot_be_labelled_as_members():
+def test_the_crd_rejects_the_reserved_cluster_label_in_spec_helper_pods():
     spec = {"replicas": 3, "helperPods": {"labels": {constants.LABEL_CLUSTER: "demo"}}}
     assert _validate(spec) == [crd_messages.MESSAGE_HELPER_LABELS]
 
 
 @pytest.mark.parametrize(("host", "operator", "named"), [("n1", "In", "n1"), ("", "NotIn", "old")])
-def test_every_node_affinity_term_keeps_the_operators_host_restriction(host, operator, named):
+def test_the_operator_adds_pinned_or_excluded_hosts_to_every_required_node_affinity_term(host, operator, named):
     spec = parsed(scheduling={"nodeAffinity": AFFINITY, "leaveHosts": ["old"]})
     body = member.stateful_set(spec, OWNER, 1, host=host)
     fields = [{"key": "metadata.name", "operator": operator, "values": [named]}]
@@ -68,7 +68,7 @@ def test_every_node_affinity_term_keeps_the_operators_host_restriction(host, ope
     "edit",
     [{"pod": {"serviceAccountName": "store"}}, {"pod": {"env": ENV}}, {"scheduling": {"nodeAffinity": AFFINITY}}],
 )
-def test_newer_pod_settings_require_a_restart_but_are_ignored_by_operator_0_2_0(edit):
+def test_pod_settings_added_after_0_2_0_require_a_restart_but_are_ignored_by_operator_0_2_0(edit):
     before, after = member.template(parsed()), member.template(parsed(**edit))
     assert after.outdates(before) and before.outdates(after)
     # Release 0.2.0 ignores these fields and compares the settings that it knows.
@@ -124,7 +124,7 @@ def test_spec_helper_pods_applies_to_backup_pods_and_to_backup_deletion_pods_aft
     check_customized(ran["delete"])
 
 
-def test_helper_pods_inherit_the_members_tolerations_and_keep_their_own_resources():
+def test_backup_and_archiver_pods_inherit_member_tolerations_and_keep_explicit_container_resources():
     own = {"limits": {"memory": "8Gi"}}
     pod = {"metadata": {}, "spec": {"initContainers": [{"resources": {}}], "containers": [{"resources": own}]}}
     spec = parsed(scheduling={"tolerations": TOLERATIONS}, helperPods={"resources": HELPER_PODS["resources"]})
@@ -139,7 +139,7 @@ def test_helper_pods_inherit_the_members_tolerations_and_keep_their_own_resource
     ("state", "phase"),
     [({"terminated": {"exitCode": 0}}, "Succeeded"), ({"terminated": {"exitCode": 1}}, "Failed"), ({}, "Running")],
 )
-def test_the_phase_of_a_helper_pod_ignores_running_sidecars(state, phase):
+def test_running_sidecars_are_ignored_when_deciding_whether_a_backup_pod_has_finished(state, phase):
     sidecar = {"name": "istio-proxy", "state": {"running": {}}}
     pod = {"status": {"phase": "Running", "containerStatuses": [sidecar, {"name": "backup", "state": state}]}}
     assert helper_pods.phase(pod, "backup") == phase

@@ -13,7 +13,7 @@ def confirmed(world):
     return {entry["type"] for entry in world.status["conditions"] if entry["status"] == "True"} & AWAITED
 
 
-def test_auth_spec_and_data_conditions_become_true_only_after_the_healthy_state_is_observed():
+def test_auth_enforced_and_other_status_conditions_become_true_only_after_the_operator_verifies_them():
     world = World({**sample(1), "auth": {}})
     loop = world.operator()
     for _ in range(60):

@@ -53,7 +53,7 @@ def test_a_spec_field_without_effect_causes_one_warning_and_stays_in_the_status_
     assert not has_notice(world) and "ignored" not in world.status["message"]
 
 
-def test_a_mistyped_cluster_id_is_reported_while_the_quorum_is_lost():
+def test_a_wrong_cluster_id_in_spec_recovery_is_reported_while_the_quorum_is_lost():
     world = settled(3)
     world.dead_hosts |= {world.host_of("demo-1"), world.host_of("demo-2")}
     world.apply({**sample(3), "recovery": {"clusterID": WRONG_ID, "member": "demo-3"}})
@@ -62,7 +62,7 @@ def test_a_mistyped_cluster_id_is_reported_while_the_quorum_is_lost():
     assert f"but this cluster is {world.status['clusterID']}" in world.status["message"]
 
 
-def test_a_leftover_spec_recovery_is_reported_in_the_status_and_causes_a_warning_only_if_edited():
+def test_a_completed_recovery_request_left_in_the_spec_is_reported_and_causes_a_warning_only_if_edited():
     world = settled(1)
     world.backups.places.add("s3://backups/monday.db")
     old = world.status["clusterID"]
@@ -99,7 +99,7 @@ def test_completed_bootstrap_and_member_replacement_requests_are_not_reported_as
     assert not has_notice(world) and not warnings(world)
 
 
-def test_log_buffer_settings_without_a_log_buffer_are_reported():
+def test_the_log_buffer_size_is_reported_as_ignored_if_the_medium_is_disk():
     world = World({"replicas": 1, "logBuffer": {"medium": "Disk", "size": "32Mi", "drain": {"size": "8Mi"}}})
     run(world, passes=1)
     assert world.condition("SpecApplied")["message"] == "spec.logBuffer.size is ignored: medium Disk has no log buffer"

@@ -54,7 +54,9 @@ def test_pods_of_damaged_members_that_would_fail_to_restart_are_neither_evicted_
     assert user.reach_ready() == ["CancelHibernation", step]
 
 
-def test_a_damaged_member_stays_protected_from_eviction_when_a_call_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_with_corrupt_data_stays_protected_from_eviction_when_the_describe_rpc_times_out(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def time_out(*_: object) -> None:
         raise MemberError("DEADLINE_EXCEEDED", "no response")
 
@@ -66,7 +68,7 @@ def test_a_damaged_member_stays_protected_from_eviction_when_a_call_times_out(mo
     assert world.evict_pods() == 0
 
 
-def test_the_status_keeps_reporting_deleted_files_and_data_mismatches_while_members_are_in_repair_mode(
+def test_the_status_keeps_reporting_deleted_files_and_data_mismatches_while_members_are_loading(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def repairing(*_: object) -> NodeView:
@@ -101,7 +103,7 @@ def test_the_pod_of_a_starting_member_that_holds_deleted_files_open_is_neither_e
     assert world.evict_pods() == 0 and _pods(world) == pods
 
 
-def test_a_damaged_member_blocks_neither_an_approved_restart_nor_cluster_deletion() -> None:
+def test_the_pod_of_a_member_with_corrupt_data_is_deleted_on_an_approved_restart_or_cluster_deletion() -> None:
     world = running()
     user, pods = AdvisedUser(world), _pods(world)
     world.damage_record()
@@ -156,7 +158,7 @@ def test_the_plugin_prints_the_command_of_a_remedy_on_one_line() -> None:
     assert f"  {world.status['remedy']['command']}" in shown.splitlines() and shown.count("kubectl patch") == 1
 
 
-def test_a_second_volume_expansion_is_not_suggested_during_the_restart_backoff() -> None:
+def test_the_status_suggests_no_second_volume_expansion_while_the_crashed_member_waits_to_restart() -> None:
     world = running(1, "0.4.0")
     user = AdvisedUser(world)
     world.refusals[claim_uid(world, 1)] = (72, "mdb_txn_commit: Input/output error (its disk has 0 bytes free)")
@@ -167,7 +169,9 @@ def test_a_second_volume_expansion_is_not_suggested_during_the_restart_backoff()
 
 
 @pytest.mark.parametrize(("fault", "step"), [("fill_volumes", "GrowVolumes"), ("damage_record", "Salvage")])
-def test_recovery_from_an_unusable_disk_is_refused_and_keeps_the_cluster_id(fault: str, step: str) -> None:
+def test_quorum_recovery_from_a_member_with_an_unusable_disk_is_refused_and_the_cluster_id_is_unchanged(
+    fault: str, step: str
+) -> None:
     world = running(3, "0.4.0")
     user, cluster_id = AdvisedUser(world), world.status["clusterID"]
     getattr(world, fault)()
@@ -180,7 +184,7 @@ def test_recovery_from_an_unusable_disk_is_refused_and_keeps_the_cluster_id(faul
     assert user.reach_ready() == ["CancelRecovery", step]
 
 
-def test_recovery_from_the_disk_is_suggested_if_only_the_log_buffer_is_damaged() -> None:
+def test_the_status_suggests_quorum_recovery_and_warns_of_data_loss_if_only_the_log_buffer_is_damaged() -> None:
     world = running(1)
     world.refusals[claim_uid(world, 1)] = (67, f"the log buffer {constants.LOG_BUFFER_DIR}/1.ring is damaged: CRC")
     AdvisedUser(world).watch()
@@ -188,7 +192,7 @@ def test_recovery_from_the_disk_is_suggested_if_only_the_log_buffer_is_damaged()
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
-def test_deleted_claims_are_reported_and_the_remedies_retain_their_volumes(replicas: int) -> None:
+def test_the_status_reports_deleted_pvcs_and_suggests_retaining_their_volumes(replicas: int) -> None:
     world = running(replicas)
     user, labels = AdvisedUser(world), {"namespace": NAMESPACE, "cluster": NAME}
     world.delete_claims()
@@ -211,14 +215,14 @@ def test_the_status_suggests_recreating_claims_for_retained_volumes_instead_of_a
     assert user.reach_ready() == ["CreateClaims"]
 
 
-def test_the_status_suggests_adopting_and_then_salvaging_a_damaged_volume_after_namespace_deletion() -> None:
+def test_the_status_suggests_reusing_a_corrupt_volume_and_salvaging_its_data_after_namespace_deletion() -> None:
     user = AdvisedUser(running(1))
     user.commit("damage_record")
     user.commit("delete_namespace")
     assert user.reach_ready() == ["Adopt", "Salvage"]
 
 
-def test_an_edited_stateful_set_is_reported_before_and_after_the_restart() -> None:
+def test_a_manual_stateful_set_edit_is_reported_before_and_after_its_pod_restarts() -> None:
     world = running()
     user = AdvisedUser(world)
     world.set_resources(2)
@@ -244,7 +248,7 @@ def test_a_field_removed_from_a_stateful_set_is_reported_unless_a_webhook_remove
     assert "edited" not in str(world.status)
 
 
-def test_a_mutating_webhook_and_a_restore_tool_are_not_mistaken_for_edits() -> None:
+def test_stateful_set_changes_by_a_webhook_or_velero_are_not_reported_as_manual_edits() -> None:
     world = running()
     workload = world.get(STATEFUL_SETS, f"{NAME}-2")
     workload["spec"]["template"]["spec"]["containers"][0]["resources"] = {"limits": {"cpu": "1"}}

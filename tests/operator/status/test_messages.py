@@ -78,7 +78,7 @@ def test_a_forbidden_pod_is_reported_with_the_stateful_set_event_message() -> No
     assert BASELINE not in str(world.status)
 
 
-def test_events_are_read_only_for_blocked_members_and_are_cached() -> None:
+def test_the_operator_fetches_and_caches_kubernetes_events_only_for_members_that_cannot_start() -> None:
     world = settled(3)
     loop = world.operator()
     asked = []
@@ -116,7 +116,7 @@ CLASS = 'storageclass.storage.k8s.io "fast" not found'
         (None, "set", BASELINE),
     ],
 )
-def test_the_latest_warning_event_of_the_blocked_object_is_selected(
+def test_the_latest_warning_event_is_reported_as_the_reason_why_a_member_cannot_start(
     pod: PodView | None, about: str, words: str
 ) -> None:
     """Mount and provisioning failures appear only in Events."""

@@ -67,7 +67,7 @@ def _until_a_member_restarts(world):
     assert _warnings(world) == []
 
 
-def test_a_restart_that_takes_too_long_warns_once():
+def test_a_member_restart_that_exceeds_the_grace_period_causes_each_warning_event_once():
     world = settled(3)
     _until_a_member_restarts(world)
     world.now += GRACE
@@ -75,7 +75,7 @@ def test_a_restart_that_takes_too_long_warns_once():
     assert _warnings(world) == ["MembersNotReady", "QuorumCritical"]
 
 
-def test_a_member_with_a_large_quota_has_time_to_load_its_database():
+def test_a_large_backend_quota_delays_the_warning_about_a_slow_member_restart():
     world = settled(3)
     world.apply({**world.cluster["spec"], "options": {"quotaBackendBytes": "30Gi"}, "storage": {"size": "61Gi"}})
     world.settle()
@@ -102,7 +102,7 @@ def test_a_host_failure_during_a_rolling_restart_causes_an_immediate_warning():
 @pytest.mark.parametrize(
     ("replicas", "expected"), [(1, ["MembersNotReady", "QuorumLost"]), (3, ["MembersNotReady", "QuorumCritical"])]
 )
-def test_an_unplanned_failure_warns_at_once(replicas, expected):
+def test_a_host_failure_causes_an_immediate_warning_event(replicas, expected):
     world = settled(replicas)
     world.dead_hosts.add(world.host_of("demo-1"))
     world.tick()
@@ -206,7 +206,7 @@ def test_alarm_types_and_member_ids_are_parsed_from_the_describe_rpc_response():
     assert _alarms(answer) == of_log | {("NOSPACE", 7), ("NOSPACE", 0x1F), ("CORRUPT", 0)}
 
 
-def test_a_permission_error_in_the_log_buffer_names_the_host_and_its_directory():
+def test_the_status_names_the_host_and_directory_if_a_member_lacks_permission_to_use_its_log_buffer():
     world = settled(3)
     error = f"raftkv: cannot use {constants.LOG_BUFFER_DIR}: Permission denied; it belongs to 0:0 with mode 0755"
     world.refusals[world.claim_uid(world.pod_of(2))] = (70, error)

@@ -23,7 +23,7 @@ def in_zones(zones: str) -> World:
 
 
 @pytest.mark.parametrize(("zones", "host"), [("ababc", "n5"), ("aaa", "n3"), ("---", "n3")])
-def test_a_new_pod_prefers_an_empty_zone_but_does_not_require_one(zones: str, host: str) -> None:
+def test_a_new_pod_prefers_but_does_not_require_a_zone_without_members(zones: str, host: str) -> None:
     world = in_zones(zones)
     pod = world.pod_of(3)
     world.end_pod(pod)
@@ -40,7 +40,7 @@ def test_a_custom_zone_spread_constraint_replaces_the_default_constraint() -> No
     ("zones", "warns"),
     [("aabc", True), ("aaabc", True), ("abca", False), ("aabb", False), ("aaa--", False), ("---abc", False)],
 )
-def test_a_majority_in_one_zone_is_reported_once_if_three_zones_exist(zones: str, warns: bool) -> None:
+def test_a_voter_majority_in_one_zone_causes_one_warning_event_if_three_zones_exist(zones: str, warns: bool) -> None:
     world = in_zones(zones)
     run(world, 3)
     condition = world.condition("VotersSpread")

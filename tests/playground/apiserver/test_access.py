@@ -70,7 +70,7 @@ def test_role_grants_only_its_listed_permissions(run: Run) -> None:
     run(scenario)
 
 
-def test_subresources_are_granted_by_name(run: Run) -> None:
+def test_rbac_rule_for_a_subresource_does_not_grant_access_to_the_parent_resource(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         body = {"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}}
         await c.admin.create(PODS, body, "default")

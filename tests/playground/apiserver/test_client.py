@@ -103,7 +103,7 @@ def test_watch_returns_changes_in_order_until_its_timeout(run: Callable[..., Non
     run(scenario)
 
 
-def test_kubeconfig_is_private_and_valid_credentials_are_required(run: Callable[..., None]) -> None:
+def test_kubeconfig_has_mode_0600_and_the_server_requires_valid_credentials(run: Callable[..., None]) -> None:
     async def scenario(c: Cluster) -> None:
         path = c.server.kubeconfig
         assert stat.S_IMODE(path.stat().st_mode) == 0o600

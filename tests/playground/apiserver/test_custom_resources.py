@@ -139,7 +139,7 @@ def test_generation_increases_only_on_spec_changes(run: Run) -> None:
     run(scenario)
 
 
-def test_stricter_schema_allows_unchanged_invalid_fields(run: Run) -> None:
+def test_update_is_accepted_if_only_unchanged_fields_violate_a_tightened_crd_schema(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         await establish(c, definition())
         await c.admin.create(THINGS, thing(size=9), "default")

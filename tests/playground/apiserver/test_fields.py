@@ -117,7 +117,7 @@ def test_each_element_of_a_set_has_its_own_field_manager() -> None:
     assert live["tags"] == ["b"]
 
 
-def test_field_managers_of_updates_beyond_the_limit_are_merged_into_one_entry() -> None:
+def test_excess_managed_fields_entries_are_merged_into_one_entry() -> None:
     managers: Managers = {}
     item: dict[str, Any] = {"metadata": {}, "spec": {}}
     for n in range(15):

@@ -103,7 +103,7 @@ def test_malformed_request_bodies_are_rejected(run: Run) -> None:
     run(scenario)
 
 
-def test_options_of_a_deletion_may_be_protobuf(run: Run) -> None:
+def test_delete_options_are_accepted_in_protobuf_encoding(run: Run) -> None:
     """Helm 4 sends DeleteOptions as protobuf."""
 
     async def scenario(c: Cluster) -> None:

@@ -36,7 +36,7 @@ async def _events(c: Cluster, version: str, **query: str) -> list[tuple[str, str
     ]
 
 
-def test_object_that_stops_matching_the_selector_sends_a_deleted_event(run: Run) -> None:
+def test_watch_sends_a_deleted_event_when_an_object_stops_matching_the_selector(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         _, version = await c.admin.list(CONFIG_MAPS, "default")
         await c.admin.create(CONFIG_MAPS, _map("x", "b"), "default")
@@ -147,7 +147,9 @@ async def _serve(handler: Any, host: str) -> tuple[web.AppRunner, int]:
     return runner, runner.addresses[0][1]
 
 
-def test_logs_come_from_the_kubelet_and_proxies_reach_pods_and_services(run: Run, loopback: str) -> None:
+def test_api_server_forwards_log_requests_to_the_kubelet_and_proxy_requests_to_pods_and_services(
+    run: Run, loopback: str
+) -> None:
     async def scenario(c: Cluster) -> None:
         async def answer(request: web.Request) -> web.Response:
             assert "Authorization" not in request.headers

@@ -115,7 +115,7 @@ def a_volume(name: str, size: str, claim: Object | None = None, **more: Any) -> 
     return {"metadata": {"name": name, "uid": name}, "spec": spec | ({"claimRef": claim} if claim else {})}
 
 
-def test_claim_selects_a_reserved_or_the_smallest_matching_volume() -> None:
+def test_pvc_is_matched_to_its_pre_bound_volume_or_else_to_the_smallest_suitable_volume() -> None:
     claim = {
         "metadata": {"name": "d", "namespace": "ns", "uid": "u"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}},
@@ -207,7 +207,7 @@ def test_recreate_strategy_scales_down_the_old_replicaset_first() -> None:
     assert not any(old and new for old, new in history)
 
 
-def test_replicaset_counts_pending_pod_creations() -> None:
+def test_replicaset_creates_no_extra_pods_while_pod_creations_are_pending() -> None:
     owner = {
         "apiVersion": "apps/v1",
         "kind": "ReplicaSet",

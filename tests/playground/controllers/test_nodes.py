@@ -20,7 +20,7 @@ def taint_effects(node: Object) -> list[tuple[str, str]]:
     return [(taint["key"].removeprefix("node.kubernetes.io/"), taint["effect"]) for taint in taints_of(node)]
 
 
-def test_node_state_sets_taints_and_preserves_custom_taints() -> None:
+def test_unready_unreachable_and_cordoned_nodes_are_tainted_and_custom_taints_are_kept() -> None:
     own = {"key": "mine", "effect": "NoSchedule"}
     assert taint_effects(a_node("True", taints=[own])) == [("mine", "NoSchedule")]
     assert taint_effects(a_node("True", unschedulable=True)) == [("unschedulable", "NoSchedule")]

@@ -121,7 +121,7 @@ def test_ordered_creation_waits_for_each_pod() -> None:
     assert world.step() == ["+web-2"]
 
 
-def test_parallel_creation_does_not_wait() -> None:
+def test_parallel_pod_management_policy_creates_all_pods_at_once() -> None:
     world = World(a_set(podManagementPolicy="Parallel"))
     assert world.step() == ["+web-0", "+web-1", "+web-2"]
 
@@ -276,7 +276,7 @@ def test_min_ready_seconds_delays_the_next_pod() -> None:
 
 
 @pytest.mark.parametrize("policy", [{"whenDeleted": "Delete", "whenScaled": "Retain"}])
-def test_when_deleted_policy_makes_the_statefulset_own_its_claims(policy: Object) -> None:
+def test_statefulset_owns_its_pvcs_if_the_when_deleted_retention_policy_is_delete(policy: Object) -> None:
     template = {"metadata": {"name": "data"}, "spec": {}}
     world = World(a_set(1, volumeClaimTemplates=[template], persistentVolumeClaimRetentionPolicy=policy))
     world.settle()
@@ -286,7 +286,7 @@ def test_when_deleted_policy_makes_the_statefulset_own_its_claims(policy: Object
     assert world.claims["data-web-0"]["metadata"]["ownerReferences"] == []
 
 
-def test_when_scaled_policy_makes_the_removed_pod_own_its_claim() -> None:
+def test_scaled_down_pod_owns_its_pvc_if_the_when_scaled_retention_policy_is_delete() -> None:
     template = {"metadata": {"name": "data"}, "spec": {}}
     world = World(
         a_set(2, volumeClaimTemplates=[template], persistentVolumeClaimRetentionPolicy={"whenScaled": "Delete"})

@@ -34,7 +34,7 @@ def _condition(play: Playground, kind: str, name: str, condition: str) -> dict[s
     return next(dict(one) for one in found if one["type"] == condition)
 
 
-def test_powered_off_node_becomes_unreachable_and_its_local_volume_pod_runs_again_after_power_on(
+def test_pod_with_a_local_volume_runs_again_after_its_node_is_powered_off_and_on(
     playground: Playground,
 ) -> None:
     play = playground

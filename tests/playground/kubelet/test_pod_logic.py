@@ -37,7 +37,7 @@ def test_repository_name_is_extracted_from_an_image_reference(reference: str, na
     assert repository_name(reference) == name
 
 
-def test_only_binaries_listed_for_the_image_can_run() -> None:
+def test_container_command_is_rejected_unless_it_is_mapped_to_a_local_binary() -> None:
     assert TOOL.command_line([], ["a"]) == ["/opt/tool", "a"]
     assert TOOL.command_line(["/usr/bin/tool", "b"], ["a"]) == ["/opt/tool", "b", "a"]
     with pytest.raises(LookupError):
@@ -47,7 +47,7 @@ def test_only_binaries_listed_for_the_image_can_run() -> None:
         image_map(["no-command"])
 
 
-def test_image_mapping_can_apply_to_a_single_tag() -> None:
+def test_a_single_image_tag_can_be_mapped_to_its_own_local_binary() -> None:
     images = image_map(["raftkv:0.1.0=/old/raftkv"])
     assert find(images, "ghcr.io/x/raftkv:0.1.0") is images["raftkv:0.1.0"]
     assert find(images, "ghcr.io/x/raftkv:0.2.0@sha256:abc") is images["raftkv"]
@@ -74,7 +74,7 @@ def test_image_mapping_can_apply_to_a_single_tag() -> None:
         ("0.0.0.0/0", "127.7.7.7/0"),
     ],
 )
-def test_mount_paths_and_wildcard_addresses_are_rewritten(value: str, result: str) -> None:
+def test_mount_paths_are_rewritten_to_host_paths_and_wildcard_addresses_to_the_pod_ip(value: str, result: str) -> None:
     assert Rewriter({"/data": "/H/d", "/data/log/": "/H/l"}, "127.7.7.7")(value) == result
 
 
@@ -258,7 +258,7 @@ def test_service_proxy_routes_cluster_ips_to_ready_endpoints() -> None:
     assert backends(frontend, slices) == [("127.77.0.2", 1)]
 
 
-def test_log_offsets_are_found_by_line_count_and_by_time(tmp_path: Any) -> None:
+def test_container_log_offsets_are_computed_for_tail_lines_and_since_time(tmp_path: Any) -> None:
     log = LogFile(tmp_path / "0.log")
     log.path.write_bytes(b"one\n")
     log.note(100.0)
@@ -281,6 +281,8 @@ def test_log_offsets_are_found_by_line_count_and_by_time(tmp_path: Any) -> None:
         ("", []),
     ],
 )
-def test_pull_secret_returns_only_credentials_for_the_requested_registry(text: str, expected: list[str]) -> None:
+def test_only_credentials_for_the_requested_registry_are_read_from_a_pull_secret(
+    text: str, expected: list[str]
+) -> None:
     secret = {"data": {registries.KEY: base64.b64encode(text.encode()).decode()}}
     assert list(registries.logins(secret, "r.example.com")) == expected

@@ -70,7 +70,7 @@ def test_real_etcd_accepts_and_rejects_client_certificates_as_the_test_matrix_ex
 
 @pytest.mark.parametrize("version", ["TLS1.2", "TLS1.3"])
 @pytest.mark.parametrize("kind", ["RSA-2048", "P-256", "P-384", "P-521", "Ed25519"])
-def test_members_connect_with_each_key_type(matrix, tmp_path, kind, version):
+def test_peer_tls_works_with_rsa_ecdsa_and_ed25519_keys(matrix, tmp_path, kind, version):
     own = Issued(matrix.root, LOCALHOST, key=kind).write(tmp_path / "own")
     tls = _engine.TlsConfig(own.cert, own.key, matrix.ca_file, True, servers_only=True, max_version=version)
     with Harness() as member:
@@ -80,7 +80,9 @@ def test_members_connect_with_each_key_type(matrix, tmp_path, kind, version):
 
 
 @pytest.mark.parametrize("name", ["trusted path last", "trusted issuer with another key"])
-def test_a_peer_link_tries_each_chain_of_a_cross_signed_server_certificate(matrix, tmp_path, name):
+def test_an_outgoing_peer_connection_accepts_a_cross_signed_certificate_only_if_one_chain_is_trusted(
+    matrix, tmp_path, name
+):
     case = matrix.cases[f"cross-signed, {name}"]
     own = case.client.write(tmp_path / "own", case.sent)
     with Harness() as member:

@@ -104,7 +104,7 @@ def test_snapshot_permission_is_checked_when_the_request_arrives_not_when_the_st
     assert (failure.value.code(), failure.value.details()) == DENIED
 
 
-def test_a_call_forwarded_to_the_leader_keeps_its_user(three: Cluster, root: Client) -> None:
+def test_a_call_forwarded_to_the_leader_is_authorized_as_the_original_user(three: Cluster, root: Client) -> None:
     """Followers forward these calls to the leader."""
     ann = root.log_in("ann", PASSWORD)
     lease = root.lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600)).ID

@@ -101,7 +101,7 @@ def test_the_password_of_a_cancelled_login_is_not_checked() -> None:
     assert (logins.checked, logins.queue.waiting) == (["ann@a", "ann@c"], 0)
 
 
-def test_the_queue_continues_after_a_call_fails() -> None:
+def test_a_password_check_that_raises_an_exception_does_not_block_later_logins() -> None:
     logins = Logins()
     faulty = logins.log_in("a", "ann", lambda: lambda: int("not a number"))
     deleted = logins.log_in("a", "bob", lambda: AUTH_FAILED)
@@ -117,7 +117,7 @@ def test_the_queue_continues_after_a_call_fails() -> None:
     ("client", "host"),
     [(b"10.0.0.7:5123", "10.0.0.7"), (b"[fd00::1]:5123 a name: b", "[fd00::1]"), (b"unix", ""), (None, "")],
 )
-def test_the_client_host_is_extracted_without_its_port_or_certificate_name(client: bytes | None, host: str) -> None:
+def test_the_host_is_parsed_from_a_client_address(client: bytes | None, host: str) -> None:
     assert host_of(client) == host
 
 
@@ -153,7 +153,7 @@ def test_wrong_passwords_do_not_lock_another_user_out(tmp_path: Path) -> None:
         assert Client(member).log_in("root").token
 
 
-def test_logins_succeed_while_the_same_password_is_set_again(tmp_path: Path) -> None:
+def test_logins_succeed_during_a_password_change_that_keeps_the_same_password(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", ("--bcrypt-cost", "4")) as single:
         root = enable(single.members[0])
         add_user(root, "ann")

@@ -105,7 +105,7 @@ def test_a_write_through_one_member_is_read_through_the_others(secured: Secured)
                 assert answer.kvs[0].value == b"%d" % number
 
 
-def test_clients_without_a_known_certificate_are_not_served(secured: Secured) -> None:
+def test_clients_without_a_trusted_certificate_are_rejected(secured: Secured) -> None:
     member = secured.members[0]
     for pair in (None, secured.stranger):
         with secured.channel(member, pair) as channel:
@@ -191,7 +191,7 @@ def test_the_ca_can_be_rotated_without_a_restart(tmp_path: Path) -> None:
                 f"the link of {other.name}", lambda one=other, old=links: one.log_text().count("link is up") > old
             )
         test_a_write_through_one_member_is_read_through_the_others(renewed_clients)
-        test_clients_without_a_known_certificate_are_not_served(renewed_clients)
+        test_clients_without_a_trusted_certificate_are_rejected(renewed_clients)
         wait_until("the refusal's line", lambda: "rejected connection on client endpoint" in first.log_text())
         expires = 'raftkv_certificate_expiration_timestamp_seconds{kind="certificate",port="peer"}'
         assert expires in first.get("/metrics")[1]

@@ -247,7 +247,9 @@ def test_a_disarmed_nospace_alarm_is_not_raised_again_while_small_writes_fit_the
     assert (turns.alarms.names, len(turns.proposed)) == (set(), 1)
 
 
-def test_the_leader_clears_the_automatic_alarm_of_a_disconnected_member(turns: AlarmHarness) -> None:
+def test_the_leader_clears_an_alarm_raised_automatically_by_a_member_that_stays_disconnected(
+    turns: AlarmHarness,
+) -> None:
     turns.raised(2)
     turns.raised(3)
     turns.raised(4, commands.ALARM)

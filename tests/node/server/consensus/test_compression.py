@@ -73,18 +73,18 @@ def test_a_write_with_a_large_text_value_is_compressed(request_: tuple[int, byte
     [TEXT[: MIN_REQUEST_BYTES - 16], NOISE, bytes(commands.MAX_COMPRESSED_REQUEST_BYTES)],
     ids=["small", "encrypted", "huge"],
 )
-def test_small_encrypted_and_huge_values_are_not_compressed(value: bytes) -> None:
+def test_values_that_are_too_small_too_large_or_incompressible_are_stored_uncompressed(value: bytes) -> None:
     assert encode(put(value)) == uncompressed(put(value))
 
 
-def test_the_size_of_an_entry_does_not_reveal_that_two_requests_are_alike() -> None:
+def test_requests_are_compressed_separately_so_that_the_entry_size_does_not_leak_shared_content() -> None:
     secret, guess = TEXT + NOISE[:500], TEXT + NOISE[500:1000]
     alone = len(encode(put(secret))) - len(encode())
     assert len(encode(put(guess), put(secret))) - len(encode(put(guess))) == alone
     assert len(encode(put(secret), put(secret))) - len(encode(put(secret))) == alone
 
 
-def test_encrypted_values_suspend_compression_for_a_limited_number_of_requests() -> None:
+def test_compression_is_skipped_for_a_limited_number_of_requests_after_many_incompressible_values() -> None:
     compressor = Compressor()
     for _ in range(3000):
         encode(put(NOISE), compressor=compressor)

@@ -93,7 +93,7 @@ def test_a_burst_of_transactions_with_ignore_value_puts_is_split_across_log_entr
     assert max(kinds.count(commands.TXN) for kinds in logged_kinds(lone, before)) == 1
 
 
-def test_a_transaction_beyond_the_memory_limit_is_rejected(lone):
+def test_a_transaction_is_rejected_if_the_values_kept_by_its_ignore_value_puts_exceed_the_memory_limit(lone):
     write(lone, KEYS)
     large, small = results(lone, send(lone, Method.TXN, [copy_of(KEYS), copy_of(KEYS[:1])]))
     assert "memory limit" in large and small == OK

@@ -37,7 +37,7 @@ def test_a_request_of_32_mib_is_forwarded_and_replicated(tmp_path):
 
 
 @pytest.mark.long
-def test_requests_of_the_maximum_size_are_watched_recovered_and_sent_to_a_lagging_member(tmp_path):
+def test_a_put_of_the_maximum_size_survives_a_crash_and_reaches_watchers_and_a_lagging_member(tmp_path):
     limit = MAX_REQUEST_BYTES
     value = random.Random(1).randbytes(limit - 16)
     with started(tmp_path, 3, limit) as running:

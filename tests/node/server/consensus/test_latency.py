@@ -68,7 +68,7 @@ def test_append_latency_includes_a_flush_that_finishes_after_the_entry_is_applie
     assert metrics.append.total == APPLIED - BEGAN
 
 
-def test_write_metrics_do_not_count_the_user_metadata_in_an_entry_as_writes() -> None:
+def test_write_latency_metrics_count_only_the_client_writes_in_a_log_entry() -> None:
     metrics, writes = Metrics(), Writes(1, WriteLimits(), 60.0)
     for call_id, caller in ((1, b"ann"), (2, b"bob"), (NO_CALL, b"root")):
         writes.accept(commands.PUT, [call_id], [b"put"], RECEIVED, caller)

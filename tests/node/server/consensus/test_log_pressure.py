@@ -111,7 +111,9 @@ def test_metrics_for_flushing_the_log_buffer_to_disk_are_exported(lone: SingleMe
     assert set(figures["adr_drain_errors_total"]) == {("space",), ("io",), ("sync",)}
 
 
-def test_the_event_loop_does_not_spin_while_an_entry_waits_for_space(lone: SingleMember, disk: FaultyDisk) -> None:
+def test_the_event_loop_does_not_spin_while_an_entry_waits_for_space_in_the_log_buffer(
+    lone: SingleMember, disk: FaultyDisk
+) -> None:
     disk.flowing.clear()
     member = lone.member
     lone.fill(PRESSURE_SHRINK)

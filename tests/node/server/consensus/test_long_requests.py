@@ -135,7 +135,9 @@ def test_an_applied_write_returns_a_timeout_if_no_worker_can_build_its_response(
 
 
 @pytest.mark.interpreted("replaces the time budget")
-def test_a_partly_applied_entry_completes_despite_a_timeout_and_a_full_commit_queue(server: Server) -> None:
+def test_a_partly_applied_range_deletion_completes_despite_a_timeout_and_a_full_backend_commit_queue(
+    server: Server,
+) -> None:
     store = server.member.store
     deleted = server.call(Method.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(**ALL, prev_kv=True))
     while not store.paused:
@@ -149,7 +151,7 @@ def test_a_partly_applied_entry_completes_despite_a_timeout_and_a_full_commit_qu
 
 
 @pytest.mark.interpreted("replaces the time budget")
-def test_requests_for_the_keys_of_a_large_lease_run_on_a_worker_one_at_a_time(server: Server) -> None:
+def test_lease_time_to_live_calls_that_list_many_keys_run_one_at_a_time_on_a_worker_thread(server: Server) -> None:
     service = LeaseService(server.lone.config, server.member, server.lone.workers)
     responses: list[bytes] = []
     call: Any = SimpleNamespace(ok=responses.append, error=pytest.fail, forwarded=False, user="")

@@ -287,7 +287,7 @@ def test_d17_a_watcher_created_just_before_apply_gets_prefetched_previous_values
     assert bench.misses == 0
 
 
-def test_d17_history_that_a_transaction_reads_is_loaded_before_apply(bench: Bench) -> None:
+def test_d17_values_that_a_transaction_reads_at_a_past_revision_are_loaded_before_apply(bench: Bench) -> None:
     bench.foreign(rpc_pb2.PutRequest(key=b"k003", value=b"new"))
     bench.apply()
     bench.commit()

@@ -27,7 +27,7 @@ def writes(limits: WriteLimits = SMALL) -> Writes:
     return Writes(1000, limits, 7.0)
 
 
-def test_waiting_writes_form_one_entry_with_consecutive_sequence_numbers() -> None:
+def test_queued_writes_are_batched_into_one_log_entry_and_numbered_consecutively() -> None:
     queue = writes()
     queue.accept(PUT, [1, 2], [b"a", b"b"], 0.0)
     queue.accept(DELETE_RANGE, [3], [b"c"], 0.5)
@@ -107,7 +107,7 @@ def test_every_write_is_proposed_once_in_order_and_within_the_batch_limits(group
     assert queue.waiting == 0
 
 
-def test_a_full_log_buffer_makes_entries_smaller() -> None:
+def test_fewer_writes_are_batched_per_entry_when_the_log_buffer_is_nearly_full() -> None:
     queue = writes(WriteLimits(max_batch_requests=64))
     queue.accept(PUT, list(range(64)), [b"x"] * 64, 0.0)
     assert len(queue.take(0.0, small=True).call_ids) == 8
@@ -148,7 +148,7 @@ def test_m16_only_proposals_lost_in_a_term_change_are_proposed_again() -> None:
     assert again.first_seq not in (forwarded.first_seq, own.first_seq)
 
 
-def test_m16_unsubmitted_proposals_and_those_of_the_current_term_stay_pending() -> None:
+def test_m16_a_proposal_is_not_considered_lost_unless_it_was_submitted_in_an_earlier_term() -> None:
     queue = writes()
     queue.accept(PUT, [1], [b"a"], 0.0)
     entry = queue.take(0.0)
@@ -310,7 +310,7 @@ def test_reads_that_wait_for_the_applied_index_time_out() -> None:
     assert len(answered.told) == 1
 
 
-def test_a_call_does_not_inherit_the_deadline_of_a_much_older_call() -> None:
+def test_a_recently_queued_request_does_not_time_out_together_with_a_much_older_request() -> None:
     """Calls of different ages accumulate while there is no leader."""
     reads, ended = Reads(7.0), dict[str, EtcdError | None]()
     for name, came in (("first", 0.0), ("with it", 0.4), ("late", 6.9)):

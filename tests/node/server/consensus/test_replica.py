@@ -59,7 +59,7 @@ def append(first: int, count: int) -> Message:
     return Message(MessageType.APPEND, 1, 2, 1, first - 1, 1 if first > 1 else 0, entries=EntryBlock(entries))
 
 
-def test_a_batch_larger_than_the_log_buffer_is_acknowledged_once_fully_durable(tmp_path: Path) -> None:
+def test_a_follower_acknowledges_appends_that_overflow_its_log_buffer_only_once_all_are_durable(tmp_path: Path) -> None:
     replica, log, sent = follower(tmp_path)
     try:
         for first in range(1, 41, 4):
@@ -77,7 +77,9 @@ def test_a_batch_larger_than_the_log_buffer_is_acknowledged_once_fully_durable(t
 
 
 @pytest.mark.parametrize("survive", [1, 2])
-def test_a_crash_during_an_append_does_not_commit_the_entries_it_would_replace(tmp_path: Path, survive: int) -> None:
+def test_a_follower_that_crashes_while_overwriting_conflicting_entries_does_not_recover_them_as_committed(
+    tmp_path: Path, survive: int
+) -> None:
     """Regression, found by the simulation: the hard state was written before the entries that it committed.
 
     After a crash between the two, entries of an older term at those indexes were applied as committed.
@@ -105,7 +107,7 @@ def test_a_crash_during_an_append_does_not_commit_the_entries_it_would_replace(t
     assert len(committed) >= 2
 
 
-def test_the_commit_index_is_persisted_with_the_next_batch(tmp_path: Path) -> None:
+def test_the_commit_index_is_persisted_with_the_next_log_append(tmp_path: Path) -> None:
     replica, log, _ = follower(tmp_path)
     try:
         replica.step([Message(MessageType.APPEND, 1, 2, 1, 0, 0, commit=2, entries=append(1, 2).entries)])

@@ -37,12 +37,14 @@ def admitted(gate: SpaceGate, entries: int, value_bytes: int, commit: int = 0) -
     return 0 if message is None else len(message.entries.items)
 
 
-def test_d26_entries_are_admitted_until_their_uncompressed_size_reaches_the_space_budget(gate: SpaceGate) -> None:
+def test_d26_a_follower_accepts_entries_until_their_uncompressed_size_reaches_its_disk_space_budget(
+    gate: SpaceGate,
+) -> None:
     gate.renew(FULL)
     assert admitted(gate, 200, MIB) == 8
 
 
-def test_d26_a_member_without_spare_space_accepts_only_a_few_small_entries(gate: SpaceGate) -> None:
+def test_d26_a_member_with_a_nearly_full_volume_accepts_only_a_limited_number_of_small_entries(gate: SpaceGate) -> None:
     budget = budget_of(Space(unit_bytes=32 * MIB, available_bytes=4 * MIB))
     gate.renew(budget)
     assert admitted(gate, 1, MIB) == 0

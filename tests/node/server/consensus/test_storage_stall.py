@@ -92,7 +92,7 @@ def test_a_leader_with_a_stalled_disk_transfers_leadership_and_stops_accepting_e
 
 
 @pytest.mark.long
-def test_leadership_stays_if_all_volumes_stall(three: Cluster) -> None:
+def test_the_leader_does_not_change_if_the_disks_of_all_members_stall(three: Cluster) -> None:
     leader = three.leader()
     follower = next(member for member in three.members if member is not leader)
     term = status(leader).raftTerm

@@ -34,7 +34,9 @@ def clock() -> SimpleNamespace:
     return SimpleNamespace(milliseconds=5000)
 
 
-def test_a_timestamp_is_proposed_only_after_new_entries_and_at_most_once_a_second(clock: SimpleNamespace) -> None:
+def test_a_wall_clock_timestamp_entry_is_proposed_only_after_new_entries_and_at_most_once_a_second(
+    clock: SimpleNamespace,
+) -> None:
     raft, store = _Raft(), SimpleNamespace(applied_term=2, newest_time=0)
     marks = Timestamps(raft, store, lambda: clock.milliseconds)  # type: ignore[arg-type]
     marks.tick(1.0, 1)
@@ -55,7 +57,7 @@ def test_a_timestamp_is_proposed_only_after_new_entries_and_at_most_once_a_secon
     assert raft.proposed == [(11, 5000), (13, 6000), (15, 6500)]
 
 
-def test_timestamps_increase_strictly(clock: SimpleNamespace) -> None:
+def test_wall_clock_timestamps_in_the_raft_log_strictly_increase(clock: SimpleNamespace) -> None:
     raft, store = _Raft(), SimpleNamespace(applied_term=3, newest_time=5000)
     marks = Timestamps(raft, store, lambda: clock.milliseconds)  # type: ignore[arg-type]
     marks.tick(1.0, 1)

@@ -42,7 +42,7 @@ def test_a_busy_client_cannot_occupy_all_worker_threads(clients: Clients) -> Non
     assert [pool.jobs.tick(), pool.jobs.tick()] == [True, False]
 
 
-def test_clients_get_equal_time_whatever_the_length_of_their_jobs(clients: Clients) -> None:
+def test_clients_get_equal_worker_thread_time_regardless_of_job_duration(clients: Clients) -> None:
     pool = Pool(clients)
     lengths = {"a": 1, "b": 2, "c": 5, "d": 10}
     for user, seconds in lengths.items():

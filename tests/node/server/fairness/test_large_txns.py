@@ -83,14 +83,16 @@ def test_cheap_transactions_are_dispatched_in_one_event_loop_iteration(queue: Qu
     assert (queue.serve(), queue.dispatched) == (None, list(range(10)))
 
 
-def test_an_expensive_transaction_delays_the_next_dispatch_by_its_own_duration(queue: Queue) -> None:
+def test_the_next_large_transaction_is_delayed_for_as_long_as_the_previous_one_blocked_the_event_loop(
+    queue: Queue,
+) -> None:
     queue.add("flood", range(3))
     due_at = queue.serve()
     assert due_at == pytest.approx(queue.now + 0.25 - TURN_SECONDS)
     assert (queue.serve(), queue.dispatched) == (due_at, [0])
 
 
-def test_the_delay_before_the_next_transaction_is_capped_after_a_long_process_pause(queue: Queue) -> None:
+def test_the_backoff_between_large_transactions_is_capped(queue: Queue) -> None:
     queue.seconds_of["flood"] = 10.0
     queue.add("flood", range(2))
     assert queue.serve() == queue.now + large_txns.MAX_BACKOFF_SECONDS
@@ -116,7 +118,7 @@ def test_a_full_queue_rejects_only_the_client_that_filled_it(queue: Queue) -> No
     assert queue.errors == {MAX_WAITING: TOO_MANY_REQUESTS}
 
 
-def test_cancelled_and_expired_transactions_are_not_dispatched_and_free_their_space(queue: Queue) -> None:
+def test_cancelled_and_timed_out_transactions_leave_the_queue_without_running(queue: Queue) -> None:
     queue.add("flood", range(MAX_WAITING))
     queue.queues.cancel(set(range(1, MAX_WAITING)))
     queue.queues.tick(queue.now)
@@ -138,7 +140,9 @@ def nested_txn(*keys: bytes) -> rpc_pb2.TxnRequest:
     return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_txn=inner)])
 
 
-def test_a_worker_validates_a_large_nested_transaction(clients: Clients) -> None:
+def test_a_large_nested_transaction_is_validated_on_a_worker_thread_without_blocking_other_transactions(
+    clients: Clients,
+) -> None:
     queue, message = Queue(clients, 1 << 20), nested_txn(b"a", b"a").SerializeToString()
     queue.txns.admit(Calls(Method.TXN, [1], [message], queue.now, user="other"))
     queue.txns.admit(Calls(Method.TXN, [2], [large_txn(b"a", b"b").SerializeToString()], queue.now, user="other"))
@@ -151,7 +155,9 @@ def test_a_worker_validates_a_large_nested_transaction(clients: Clients) -> None
 
 
 @pytest.mark.interpreted("replaces the validation")
-def test_a_fault_in_the_validation_fails_only_its_call(clients: Clients, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_exception_during_transaction_validation_returns_an_internal_error_and_frees_queue_space(
+    clients: Clients, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(large_txns, "checked", lambda *_: 1 / 0)
     queue = Queue(clients, 1 << 20)
     queue.txns.admit(Calls(Method.TXN, [1], [nested_txn(b"a", b"b").SerializeToString()], queue.now, user="other"))

@@ -35,7 +35,7 @@ def store(tmp_path: Path) -> Iterator[Store]:
         (True, [(YIELDING_SLICE_KEYS, False), *[(YIELDING_SLICE_KEYS, True)] * 2, (MIN_LOOKUP_KEYS, True)]),
     ],
 )
-def test_range_scans_read_small_batches_under_a_lock_only_while_writes_have_priority(
+def test_long_range_scans_take_turns_in_small_batches_only_while_the_event_loop_has_priority(
     store: Store, monkeypatch: pytest.MonkeyPatch, urgent: bool, expected: list[tuple[int, bool]]
 ) -> None:
     slices: list[tuple[int, bool]] = []

@@ -29,7 +29,7 @@ LIMIT_BYTES = 256 << 20
 KEYS, VALUE_BYTES = 850, 100_000
 
 
-def test_four_concurrent_ranges_of_85_mb_stay_within_256_mib(tmp_path: Path) -> None:
+def test_a_member_serves_four_concurrent_85_mb_range_responses_within_a_256_mib_memory_limit(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", ("--memory-limit=256Mi",)) as members:
         member = members.members[0]
         assert member.process is not None
@@ -61,7 +61,7 @@ def test_four_concurrent_ranges_of_85_mb_stay_within_256_mib(tmp_path: Path) -> 
         assert read_all(stubs[0]) == 0
 
 
-def test_a_burst_of_writes_is_queued_and_a_rate_limit_applies_only_to_its_user(tmp_path: Path) -> None:
+def test_a_burst_of_writes_succeeds_unless_the_user_has_a_rate_limit(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr", ("--user-rate-limits=limited=5", "--bcrypt-cost=4")) as members:
         member = members.members[0]
         size = runner.Size(clients=6000, connections=4, total=12_000, call_timeout_seconds=START_SECONDS)

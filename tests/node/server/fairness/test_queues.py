@@ -38,7 +38,7 @@ def serve(queue: FairQueue[Waiting], items: int) -> list[tuple[Client, int]]:
     return served
 
 
-def test_a_single_client_is_served_in_its_order_of_arrival() -> None:
+def test_requests_of_a_single_client_are_served_in_arrival_order() -> None:
     queue = new_queue({})
     for item in (1, 2, 3):
         queue.push("a", Waiting([item]))
@@ -74,7 +74,7 @@ def test_a_new_client_is_served_before_the_backlog_of_a_busy_client() -> None:
     assert serve(queue, 1) == [("new", 1)]
 
 
-def test_a_client_earns_no_credit_while_it_is_idle() -> None:
+def test_a_client_gets_no_larger_share_after_being_idle() -> None:
     queue = new_queue({})
     queue.push("idle", Waiting([1]))
     for _ in range(200):
@@ -85,7 +85,7 @@ def test_a_client_earns_no_credit_while_it_is_idle() -> None:
     assert Counter(client for client, _ in serve(queue, 20))["busy"] in (9, 10)
 
 
-def test_a_client_stays_charged_for_an_expensive_request_after_its_queue_empties() -> None:
+def test_a_client_waits_longer_after_an_expensive_request_even_if_its_queue_emptied_in_between() -> None:
     queue = new_queue({})
     queue.push("lists", Waiting([50]))
     for _ in range(100):
@@ -97,7 +97,7 @@ def test_a_client_stays_charged_for_an_expensive_request_after_its_queue_empties
     assert ("lists", 50) in serve(queue, 2)
 
 
-def test_a_client_skipped_by_the_scheduler_stays_in_the_queue() -> None:
+def test_a_dequeue_that_excludes_a_client_leaves_the_requests_of_that_client_queued() -> None:
     queue = new_queue({})
     queue.push("a", Waiting([1]))
     queue.push("b", Waiting([2]))
@@ -141,7 +141,7 @@ def test_each_call_is_dequeued_once_and_the_queue_metrics_match_the_outcomes(
     assert metrics.rejected_requests == {("", "memory"): counts[TOO_MANY_REQUESTS] + counts[TIMEOUT] + counts[STOPPED]}
 
 
-def test_a_cancelled_call_is_dequeued_even_if_the_list_of_cancelled_ids_overflows() -> None:
+def test_a_cancelled_call_leaves_the_queue_even_if_more_calls_are_cancelled_than_can_be_tracked() -> None:
     queue = new_queue({})
     queue.push("a", Waiting([0]))
     for call_id in range(MAX_CANCELLED_CALLS + 1):
@@ -150,12 +150,12 @@ def test_a_cancelled_call_is_dequeued_even_if_the_list_of_cancelled_ids_overflow
     assert (queue.length, list(queue.queues.cancelled)) == (0, list(range(1, MAX_CANCELLED_CALLS + 1)))
 
 
-def test_a_full_queue_still_accepts_clients_with_few_items(clients: Clients) -> None:
+def test_a_full_queue_still_accepts_requests_from_clients_with_few_queued_requests(clients: Clients) -> None:
     holdings = [(999, 999), (1000, 1000), (9, 1999), (0, 2000)]
     assert [clients.admits("a", 1, own, total, 1000) for own, total in holdings] == [True, False, True, False]
 
 
-def test_reads_that_wait_for_the_quorum_are_limited_in_bytes_with_a_reserve_for_small_requests() -> None:
+def test_the_linearizable_read_queue_at_its_byte_limit_rejects_large_requests_but_accepts_small_requests() -> None:
     reads, outcomes = Reads(7.0, max_waiting_bytes=1 << 20), list[EtcdError | None]()
     for _ in range(2):
         for size_bytes in (1 << 20, 1 << 20, 100):

@@ -66,7 +66,7 @@ def test_requests_above_the_burst_wait_in_order_at_the_configured_rate() -> None
     assert limited.due(100.75) == [13, 14]
 
 
-def test_an_idle_user_saves_up_only_one_burst() -> None:
+def test_the_token_bucket_of_an_idle_user_refills_only_up_to_the_burst_size() -> None:
     limited = Limited("--user-rate-limits=alice=8")
     assert limited.send(8) == 8
     limited.now = 5000.0
@@ -83,7 +83,7 @@ def test_the_rate_limit_of_one_user_does_not_apply_to_other_users() -> None:
     assert Limited("--user-rate-limits=alice=1").send(10_000, user="bob") == 10_000
 
 
-def test_the_waiting_requests_of_a_user_are_limited_in_size() -> None:
+def test_the_total_size_of_the_queued_requests_of_a_rate_limited_user_is_bounded() -> None:
     limited = Limited("--user-rate-limits=alice=100")
     assert (limited.send(103, bytes(MAX_WAITING_BYTES // 3)), limited.rejected) == (100, [102])
 

@@ -65,7 +65,7 @@ def test_a_get_does_not_wait_for_the_ranges_of_another_client(server: Server) ->
     assert (len(server.engine.responses), server.reads.reads_left) == (201, False)
 
 
-def test_cancelled_reads_do_not_delay_their_retries(server: Server) -> None:
+def test_cancelled_reads_leave_the_queue_and_do_not_delay_later_reads(server: Server) -> None:
     server.send(FLOOD, range_of(limit=10), calls=100)
     server.send(FLOOD + 100, range_of(limit=10), calls=100)
     server.send(OTHER, range_of(limit=10), calls=50)
@@ -93,7 +93,7 @@ def test_a_full_read_queue_rejects_only_the_client_that_filled_it(
 
 
 @cached_or_not
-def test_a_range_above_its_memory_allowance_is_sent_in_chunks(server: Server) -> None:
+def test_a_range_response_above_the_per_request_memory_limit_is_sent_in_chunks(server: Server) -> None:
     server.send(FLOOD, range_of())
     server.send(OTHER, range_of(limit=50, revision=900))
     server.finish()
@@ -102,7 +102,7 @@ def test_a_range_above_its_memory_allowance_is_sent_in_chunks(server: Server) ->
     assert set(server.engine.parts) == {FLOOD}
 
 
-def test_clients_share_the_slots_for_chunked_responses_fairly(server: Server) -> None:
+def test_a_chunked_response_does_not_wait_behind_the_whole_backlog_of_another_client(server: Server) -> None:
     server.engine.unread_by_connection = dict.fromkeys((1, 2), MEMORY.unread_response_bytes)
     server.send(FLOOD, GET_LARGE, calls=3 * MAX_CHUNKED_RESPONSES)
     server.send(OTHER, GET_LARGE)
@@ -111,7 +111,9 @@ def test_clients_share_the_slots_for_chunked_responses_fairly(server: Server) ->
 
 
 @cached_or_not
-def test_sorted_ranges_above_the_memory_allowance_run_one_at_a_time_at_their_original_revision(server: Server) -> None:
+def test_large_sorted_range_requests_run_one_at_a_time_and_do_not_see_writes_made_while_they_wait(
+    server: Server,
+) -> None:
     server.send(FLOOD, SORTED, calls=4)
     server.turn()
     server.workers.work()
@@ -263,7 +265,7 @@ def test_uncached_reads_and_chunked_responses_fail_if_a_replica_cluster_reloads_
 
 
 @uncached
-def test_an_internal_read_is_batched_with_client_reads_in_one_worker_job(server: Server) -> None:
+def test_a_read_issued_by_the_member_itself_is_batched_with_client_reads_in_one_worker_job(server: Server) -> None:
     internal: list[Any] = []
     server.send(server.answers.expect(internal.append), GET, calls=3)
     server.turn()
@@ -288,7 +290,7 @@ def test_an_exception_in_a_worker_job_fails_only_its_unanswered_reads(
 
 
 @uncached
-def test_uncached_key_reads_share_one_job_and_do_not_wait_for_ranges(server: Server) -> None:
+def test_uncached_single_key_reads_are_batched_and_do_not_wait_for_range_scans(server: Server) -> None:
     server.send(FLOOD, range_of(limit=1), calls=10)
     server.send(FLOOD + 10, GET, calls=100)
     server.send(OTHER, GET)

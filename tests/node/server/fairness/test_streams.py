@@ -73,20 +73,22 @@ def server(tmp_path: Path, clients: Clients) -> Iterator[Server]:
     store.close(commit=False)
 
 
-def test_a_client_can_start_a_stream_while_another_client_holds_all_stream_slots(server: Server) -> None:
+def test_a_client_can_start_one_range_stream_even_if_another_client_has_reached_the_concurrency_limit(
+    server: Server,
+) -> None:
     flood = server.open(FLOOD, 2 * MAX_RANGE_STREAMS)
     assert server.started == flood[:MAX_RANGE_STREAMS]
     other = server.open(OTHER, 3)
     assert server.started[MAX_RANGE_STREAMS:] == other[:1]
 
 
-def test_concurrent_range_streams_are_limited_to_the_regular_and_reserved_slots(server: Server) -> None:
+def test_the_number_of_concurrent_range_streams_across_all_clients_is_bounded(server: Server) -> None:
     for connection in range(1, 2 * MAX_RANGE_STREAMS):
         server.open(connection, 1)
     assert len(server.started) == MAX_RANGE_STREAMS + range_streams.RESERVED_STREAMS
 
 
-def test_clients_get_equal_shares_of_freed_range_stream_slots(server: Server) -> None:
+def test_queued_range_streams_of_two_clients_start_in_equal_numbers_as_running_streams_close(server: Server) -> None:
     flood = server.open(FLOOD, 2 * MAX_RANGE_STREAMS)
     server.open(OTHER, 50)
     for call_id in flood[:20]:
@@ -96,7 +98,7 @@ def test_clients_get_equal_shares_of_freed_range_stream_slots(server: Server) ->
     assert (later.count(FLOOD), later.count(OTHER)) == (10, 10)
 
 
-def test_a_client_that_opens_too_many_streams_causes_no_rejection_of_another(server: Server) -> None:
+def test_only_the_client_that_opens_too_many_range_streams_is_rejected(server: Server) -> None:
     flood = server.open(FLOOD, MAX_OPEN_STREAMS + 1)
     server.open(OTHER, 10)
     assert server.errors == {flood[-1]: TOO_MANY_REQUESTS.message}

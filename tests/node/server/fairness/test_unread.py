@@ -10,7 +10,7 @@ from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from tests.support.server.connections import CALLS_PER_CONNECTION, Connections
 
 
-def test_unread_responses_throttle_all_connections_of_their_user_before_other_users() -> None:
+def test_a_user_with_too_many_unread_responses_is_throttled_on_all_connections_before_other_users_are() -> None:
     engine = Connections()
     unread = UnreadResponses(Clients(engine, Metrics(), {}, ()), MemoryBudget(unread_response_bytes=1000))
 

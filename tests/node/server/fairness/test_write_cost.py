@@ -82,7 +82,9 @@ def test_writes_that_affect_many_keys_are_proposed_in_small_batches(store: Store
 
 
 @pytest.mark.parametrize(("key", "range_end"), [(b"k0001", b""), (b"k0001", b"k0003"), (b"y", b"z"), (b"l", b"k")])
-def test_a_deletion_of_few_keys_costs_as_much_as_a_put(store: Store, key: bytes, range_end: bytes) -> None:
+def test_a_deletion_of_few_keys_has_the_same_scheduling_cost_as_a_put(
+    store: Store, key: bytes, range_end: bytes
+) -> None:
     delete = rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end)
     assert writes_in_first_entry(store, Method.DELETE_RANGE, delete) == FULL_ENTRY_COST
 
@@ -107,7 +109,7 @@ def test_the_queued_writes_of_many_users_stay_within_the_memory_budget() -> None
 
 @pytest.mark.parametrize("key_bytes", [8, 1400, 2100])
 @pytest.mark.parametrize("kind", [commands.DELETE_RANGE, commands.LEASE_REVOKE])
-def test_puts_and_their_tombstones_use_at_most_four_times_the_bytes_counted_by_the_write_rate_limit(
+def test_writing_and_deleting_keys_grows_the_database_by_at_most_4_times_the_bytes_the_rate_limit_counts(
     tmp_path: Path, kind: int, key_bytes: int
 ) -> None:
     """The sizing rule for write limits in docs/tenants.md relies on this factor."""

@@ -158,7 +158,7 @@ def test_the_batch_size_for_competing_clients_scales_with_the_minimum_commit_lat
     assert [len(pipeline.turn()) for _ in range(12)][-1] == 500
 
 
-def test_batches_of_a_busy_client_shrink_even_if_commit_latency_was_measured_only_under_heavy_load(
+def test_a_high_initial_commit_latency_does_not_prevent_shrinking_the_batches_of_a_busy_client(
     pipeline: Pipeline,
 ) -> None:
     def commit_seconds(writes: int) -> float:
@@ -234,7 +234,9 @@ def test_writes_stay_in_the_fair_queue_while_no_entry_can_be_proposed(pipeline: 
     assert not pipeline.fair.may_release(pipeline.now), "the event loop would spin"
 
 
-def test_one_expensive_write_does_not_suspend_fair_sharing(pipeline: Pipeline) -> None:
+def test_two_busy_clients_still_get_equal_throughput_after_an_expensive_write_by_a_third_client(
+    pipeline: Pipeline,
+) -> None:
     pipeline.send(FLOOD, 1000)
     pipeline.send(OTHER + 1, 1, operations=FULL_ENTRY_COST)
     pipeline.applied(2)
@@ -242,7 +244,7 @@ def test_one_expensive_write_does_not_suspend_fair_sharing(pipeline: Pipeline) -
     assert applied[FLOOD] / applied[OTHER] == pytest.approx(1, rel=0.02)
 
 
-def test_a_client_sending_single_writes_stays_classified_as_low_volume_between_ticks(pipeline: Pipeline) -> None:
+def test_a_client_sending_one_write_every_10_ms_stays_classified_as_low_volume(pipeline: Pipeline) -> None:
     pipeline.send(FLOOD, 1000)
     assert all(pipeline.fair.load.record(OTHER, 1, pipeline.now + number / 100) for number in range(100))
 

@@ -57,7 +57,9 @@ def test_d30_a_member_with_a_damaged_log_keeps_running_during_a_digest_mismatch_
         assert alone.wait() == EXIT_CORRUPT
 
 
-def test_d32_a_database_repair_waits_while_deleted_data_files_prevent_a_restart(tmp_path: Path) -> None:
+def test_d32_a_member_postpones_the_restart_for_a_database_repair_while_its_data_files_are_missing(
+    tmp_path: Path,
+) -> None:
     def peer_states():
         yield lambda: True
         return {2: RecordsResponse(), 3: RecordsResponse()}

@@ -42,13 +42,13 @@ def test_d22_data_is_copied_only_between_members_with_matching_digests() -> None
     assert dispute.id == first_id
 
 
-def test_d22_an_incomplete_digest_can_prove_a_mismatch_but_not_a_match() -> None:
+def test_d22_a_digest_taken_during_compaction_can_prove_a_data_mismatch_but_not_a_match() -> None:
     dispute = Dispute()
     assert compared(dispute, SAME, PURGING, DigestResponse(items=9)) == [[1], [2], [3]]
     assert compared(dispute, SAME, SAME, PURGING) == [[1, 2], [3]]
 
 
-def test_d31_matching_digests_or_a_member_removal_permanently_close_a_data_dispute() -> None:
+def test_d31_a_data_mismatch_is_cleared_once_all_digests_match_or_the_diverged_member_is_removed() -> None:
     dispute = Dispute()
     compared(dispute, SAME, OTHER, SAME)
     stale, first_id = dispute.entries, dispute.id
@@ -63,7 +63,7 @@ def test_d31_matching_digests_or_a_member_removal_permanently_close_a_data_dispu
     assert not dispute.is_open
 
 
-def test_d31_a_data_dispute_stays_open_until_all_members_have_copied_the_data_chosen_to_keep() -> None:
+def test_d31_a_data_mismatch_is_cleared_only_once_all_members_have_the_data_chosen_as_authoritative() -> None:
     dispute = Dispute()
     compared(dispute, SAME, OTHER, OTHER)
     dispute.keep(1)
@@ -100,7 +100,7 @@ def test_d31_conflicting_resolutions_of_a_data_dispute_cancel_each_other() -> No
         ((DAMAGED, STORED, STORED), False),
     ],
 )
-def test_d21_record_checksums_are_stored_only_after_the_members_compare_their_data_digests(
+def test_d21_a_member_adds_checksums_to_its_database_only_if_its_data_digest_matches_those_of_its_peers(
     digests: tuple[DigestResponse, ...], is_allowed: bool
 ) -> None:
     assert may_store_checksums(dict(enumerate(digests, 1)), 1, frozenset((1, 2, 3))) == is_allowed
@@ -115,7 +115,7 @@ def test_d22_snapshot_sources_exclude_damaged_and_diverged_peers_and_prefer_peer
 
 
 @pytest.mark.parametrize("method", sorted(PEER_METHODS))
-def test_integrity_requests_from_a_non_member_are_rejected(tmp_path: Path, method: int) -> None:
+def test_peer_rpcs_for_data_verification_and_repair_reject_non_members(tmp_path: Path, method: int) -> None:
     member, call = MagicMock(), MagicMock(method=method)
     member.config.data_dir, member.configuration.ids = tmp_path, {1, 2, 3}
     member.dispute = StoredDispute(tmp_path, 1)

@@ -78,7 +78,7 @@ def count_keys(member: NodeProcess) -> int:
     ],
     ids=["deleted", "replaced"],
 )
-def test_d32_a_fatal_error_exits_only_after_deleted_data_files_are_written_back_to_disk(
+def test_d32_a_member_writes_deleted_data_files_back_to_disk_before_it_exits_on_a_fatal_error(
     tmp_path: Path, mode: str, deletion: str
 ) -> None:
     with cluster(tmp_path, 1, mode) as running:

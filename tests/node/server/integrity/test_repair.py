@@ -164,7 +164,9 @@ def test_d19_a_value_that_every_member_has_lost_fails_only_the_requests_that_nee
 
 
 @pytest.mark.parametrize("running", [1], indirect=True)
-def test_d28_compaction_repairs_a_zeroed_page_of_old_revisions_in_a_single_member_cluster(running: Cluster) -> None:
+def test_d28_a_sole_member_repairs_a_zeroed_database_page_once_the_revisions_on_it_are_compacted(
+    running: Cluster,
+) -> None:
     (member,) = running.members
     for _ in range(30):
         put(member, b"account", bytes(500))
@@ -209,7 +211,7 @@ def test_d29_members_with_different_damaged_records_repair_each_other_at_startup
         assert all(name in file_of(member).read_bytes() for name in (b"next-commit", b"lease-01", b"lease-02"))
 
 
-def test_a_snapshot_from_a_lagging_member_keeps_the_acknowledged_entries(running: Cluster) -> None:
+def test_repairing_a_database_with_a_snapshot_from_a_lagging_peer_loses_no_acknowledged_write(running: Cluster) -> None:
     leader = running.leader()
     victim, lagging = (member for member in running.members if member is not leader)
     lagging.stop()
@@ -233,7 +235,9 @@ def test_a_snapshot_from_a_lagging_member_keeps_the_acknowledged_entries(running
     assert call(victim, rpc_pb2_grpc.KVStub, "Range", rpc_pb2.RangeRequest(key=b"late")).kvs[0].value == b"acknowledged"
 
 
-def test_a_repair_from_a_lagging_member_stays_within_the_memory_limit(running: Cluster) -> None:
+def test_a_member_stays_within_its_memory_limit_while_repairing_its_database_from_a_lagging_peer(
+    running: Cluster,
+) -> None:
     limit_bytes, puts, value = 160 << 20, 160, random.Random(1).randbytes(1 << 20)
     leader = running.leader()
     victim, lagging = (member for member in running.members if member is not leader)

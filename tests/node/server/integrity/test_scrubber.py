@@ -132,7 +132,7 @@ def test_d24_a_scrub_bypasses_the_page_cache_and_clears_a_log_read_error_after_a
     assert not harness.scrubber.log_damage
 
 
-def test_a_damaged_free_list_is_repaired_by_an_idle_member(tmp_path):
+def test_an_idle_member_detects_and_repairs_a_damaged_lmdb_free_list(tmp_path):
     with cluster(tmp_path, 1, "disk", ("--scrub-interval=1s",)) as running:
         member = running.leader()
         put(member, b"value")
@@ -149,7 +149,7 @@ def test_a_damaged_free_list_is_repaired_by_an_idle_member(tmp_path):
     assert cli.main(["verify", str(member.data_dir)]) == 0
 
 
-def test_a_damaged_log_is_reported_at_each_retry_and_makes_the_scrub_overdue(harness, data_dir):
+def test_each_scrub_attempt_reports_a_damaged_raft_log_and_does_not_count_as_a_completed_scrub(harness, data_dir):
     corrupt_files(data_dir, "*.seg")
     harness.run(3 * DAY)
     harness.run(scrubber.RETRY_SECONDS)

@@ -13,7 +13,7 @@ from tests.support.server.processes import cluster
 
 
 @pytest.mark.parametrize("damage", [Path.touch, Path.mkdir])
-def test_d22_snapshots_are_blocked_and_local_data_is_distrusted_if_the_data_dispute_file_is_unreadable(
+def test_d22_a_member_neither_sends_nor_accepts_snapshots_if_its_record_of_data_mismatches_is_unreadable(
     tmp_path: Path, damage
 ) -> None:
     damage(tmp_path / FILE_NAME)
@@ -28,7 +28,7 @@ def test_d22_snapshots_are_blocked_and_local_data_is_distrusted_if_the_data_disp
     assert (dispute.may_send_to(2), dispute.may_send_to(3)) == (True, False)
 
 
-def test_d22_a_member_with_a_damaged_data_dispute_file_distrusts_its_data_until_every_peer_responds(
+def test_d22_a_member_with_a_damaged_record_of_data_mismatches_distrusts_its_data_until_all_peers_respond(
     tmp_path: Path,
 ) -> None:
     with cluster(tmp_path, 3, "disk") as running:

@@ -180,7 +180,7 @@ def test_malformed_requests_and_queue_overflows_close_only_their_own_stream(
     assert member.streams.count == 0
 
 
-def test_a_stream_with_too_many_keep_alives_does_not_close_another(
+def test_a_keep_alive_queue_overflow_closes_only_the_stream_that_filled_the_queue(
     member: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "MAX_WAITING", 100)
@@ -190,7 +190,9 @@ def test_a_stream_with_too_many_keep_alives_does_not_close_another(
     assert member.closed == {1: status_of(TOO_MANY_REQUESTS)}
 
 
-def test_a_forwarded_batch_returns_ttls_in_order_unless_it_is_malformed_or_leadership_is_lost(member: Follower) -> None:
+def test_the_leader_returns_the_ttls_of_forwarded_keep_alives_in_request_order_or_returns_an_error(
+    member: Follower,
+) -> None:
     answers: list[Any] = []
     call: Any = SimpleNamespace(ok=answers.append, error=answers.append)
     member.streams.renew_forwarded(call, pack_numbers([8, 7]), 10.0)
@@ -221,7 +223,7 @@ def test_responses_match_the_standard_protobuf_encoding(member: Follower) -> Non
         assert made.SerializeToString(deterministic=True) == seen[-1]
 
 
-def test_only_the_unanswered_leases_of_a_batch_are_retried(member: Follower) -> None:
+def test_only_the_unanswered_keep_alives_of_a_forwarded_batch_are_retried(member: Follower) -> None:
     member.say(1, 7, 8)
     member.say(2, 9)
     member.streams.half_closed(1)
@@ -236,7 +238,7 @@ def test_only_the_unanswered_leases_of_a_batch_are_retried(member: Follower) -> 
 
 
 @pytest.mark.parametrize(("level", "expected"), [(1, NOT_LEADER), (2, pack_numbers([module.UNDECIDED, 60]))])
-def test_a_partial_response_to_a_forwarded_batch_requires_feature_level_2(
+def test_the_leader_answers_part_of_a_forwarded_keep_alive_batch_only_from_feature_level_2(
     member: Follower, level: int, expected: Any
 ) -> None:
     responses: list[Any] = []

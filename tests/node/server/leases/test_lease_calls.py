@@ -89,7 +89,7 @@ def test_a_lease_can_be_granted_inspected_renewed_and_revoked(client: Client) ->
     assert [(one.ID, one.TTL) for one in client.keep_alive(lease)] == [(lease, 0)]
 
 
-def test_explicit_ids_ttl_limits_and_errors_match_etcd(client: Client) -> None:
+def test_client_chosen_lease_ids_ttl_limits_and_lease_errors_behave_as_in_etcd(client: Client) -> None:
     assert client.grant(1, lease=-77).TTL == 2
     assert refused(lambda: client.grant(60, lease=-77)) == (
         grpc.StatusCode.FAILED_PRECONDITION,

@@ -227,7 +227,7 @@ def test_e4_a_process_pause_does_not_extend_leases_granted_or_renewed_after_it(l
 
 
 @pytest.mark.parametrize("gap_seconds", [4, 60])
-def test_e4_a_lease_renewed_late_in_an_outage_is_not_extended_by_the_whole_outage(
+def test_e4_a_lease_renewed_just_before_quorum_returns_is_not_extended_by_the_whole_time_without_quorum(
     leader: Leader, gap_seconds: int
 ) -> None:
     leader.grant(6, 7, ttl=5)
@@ -260,7 +260,7 @@ def test_e2_a_keep_alive_for_an_expiring_lease_waits_until_the_expiry_is_applied
     assert leader.answered == {7: 0}
 
 
-def test_e7_mass_expiry_is_rate_limited_and_does_not_delay_a_later_lease(leader: Leader) -> None:
+def test_e7_mass_expiry_is_rate_limited_and_a_lease_with_a_later_deadline_still_expires_on_time(leader: Leader) -> None:
     leader.grant(*range(1, 5001), ttl=5)
     leader.grant(10_000, ttl=7)
     granted = leader.now
@@ -396,7 +396,7 @@ def test_a_reused_lease_id_reports_its_new_ttl_immediately(leader: Leader) -> No
     ],
     ids=["revoke", "grant", "expire", "checkpoint"],
 )
-def test_e5_a_keep_alive_waits_only_for_the_quorum_and_for_commands_about_its_lease(
+def test_e5_a_keep_alive_waits_only_for_the_read_index_and_unapplied_entries_that_affect_its_lease(
     leader: Leader, kind: int, payload: bytes
 ) -> None:
     leader.grant(7, 8)

@@ -38,7 +38,7 @@ def status(behind: int, ticks: int | None) -> MemberStatus:
         (None, False),
     ],
 )
-def test_m12_a_member_is_caught_up_only_within_the_entry_and_time_lag_limits(
+def test_m12_a_member_counts_as_caught_up_only_if_it_lags_by_few_entries_and_was_recently_up_to_date(
     state: MemberStatus | None, caught_up: bool
 ) -> None:
     assert is_caught_up(state, ELECTION_TICKS) is caught_up
@@ -126,7 +126,7 @@ def test_m14_the_promotion_delay_restarts_in_a_new_term() -> None:
     assert leader.tick(10) == [Cause.SILENCE]
 
 
-def test_m7_m13_a_caught_up_learner_becomes_a_standby_if_no_voter_is_needed() -> None:
+def test_m7_m13_a_caught_up_learner_becomes_a_standby_if_the_cluster_has_enough_voters() -> None:
     leader = Leader(frozenset({4, 5}))
     leader.lead()
     leader.silent = {5}

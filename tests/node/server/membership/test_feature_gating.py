@@ -19,13 +19,13 @@ REFUSAL = EtcdError(FAILED_PRECONDITION, "member 2 runs release 0.1.0")
 GATED_ADMIN_METHODS = (Method.FOLLOW, Method.READ_LOG, Method.SET_QUOTA, Method.DELETE_QUOTA)
 
 
-def test_l5_no_rpc_or_command_requires_a_level_above_that_of_this_release() -> None:
+def test_l5_this_release_supports_the_feature_level_of_every_rpc_and_raft_command() -> None:
     assert methods.HIGHEST_LEVEL <= FEATURE_LEVEL and commands.HIGHEST_LEVEL <= FEATURE_LEVEL
     gated = {BY_NUMBER[number] for number in ALWAYS_SERVED if BY_NUMBER[number].level}
     assert gated == set(GATED_ADMIN_METHODS), "the others are answered without a cluster"
 
 
-def test_l5_commands_of_release_0_1_0_require_level_0() -> None:
+def test_l5_only_the_raft_commands_known_to_release_0_1_0_are_allowed_at_feature_level_0() -> None:
     """Members of that release exit on any other command kind."""
     assert [kind for kind, level in commands.LEVELS.items() if level == 0] == [1, 2, 3, 4, 5]
     assert commands.level_of(bytes((commands.PUT, commands.TXN, commands.PUT))) == 0
@@ -49,7 +49,7 @@ def early(stepped: SteppedNode, monkeypatch: pytest.MonkeyPatch) -> SteppedNode:
 
 
 @pytest.mark.interpreted("a fake engine")
-def test_l5_a_call_that_requires_a_higher_feature_level_waits_only_while_an_increase_is_imminent(
+def test_l5_a_call_that_needs_a_higher_feature_level_is_queued_only_while_the_level_is_about_to_rise(
     early: SteppedNode,
 ) -> None:
     early.call(Method.LOCK, 1)

@@ -52,12 +52,12 @@ def test_l2_the_level_rises_once_all_members_support_it_for_the_rollback_period(
 
 
 @pytest.mark.parametrize("member", [2, 9])
-def test_l2_a_voter_or_standby_on_an_older_release_blocks_finalization(member: int) -> None:
+def test_l2_a_voter_or_standby_on_an_older_release_blocks_upgrade_finalization(member: int) -> None:
     old = replace(STATE, runs={**STATE.runs, member: OLD})
     assert level_status(old, DAY) == LevelStatus(1, f"member {member:x} runs release 0.1.0")
 
 
-def test_l2_an_unresponsive_member_blocks_finalization() -> None:
+def test_l2_an_unresponsive_member_blocks_upgrade_finalization() -> None:
     gone = replace(STATE, runs=dict.fromkeys((1, 2, 9), PRESENT))
     assert level_status(gone, DAY) == LevelStatus(1, "member 3 does not respond")
     assert level_status(replace(STATE, answering={1, 9}), DAY) == LevelStatus(
@@ -65,12 +65,12 @@ def test_l2_an_unresponsive_member_blocks_finalization() -> None:
     )
 
 
-def test_l2_a_membership_change_or_restart_delays_finalization() -> None:
+def test_l2_a_membership_change_or_restart_delays_upgrade_finalization() -> None:
     assert level_status(replace(STATE, changing=True), DAY) == LevelStatus(1, CHANGING)
     assert level_status(replace(STATE, restarting=True), DAY) == LevelStatus(1, RESTARTING)
 
 
-def test_l2_finalization_can_be_postponed_indefinitely() -> None:
+def test_l2_upgrade_finalization_can_be_postponed_indefinitely() -> None:
     assert level_status(replace(STATE, finalize_after_seconds=None), 1000 * DAY) == LevelStatus(1, HELD)
 
 
@@ -83,7 +83,7 @@ def test_l2_the_level_rises_directly_to_the_highest_that_all_members_support() -
     assert level_status(replace(there, leader_id=2), DAY) == LevelStatus(), "a leader ignores levels above its own"
 
 
-def test_l2_the_releases_of_non_members_are_ignored() -> None:
+def test_l2_a_non_member_on_an_older_release_does_not_block_upgrade_finalization() -> None:
     assert level_status(replace(STATE, runs={**STATE.runs, 77: OLD}), DAY) == LevelStatus(1)
     assert level_status(replace(STATE, runs={**dict.fromkeys(STATE.runs, LATER), 77: PRESENT}), DAY) == LevelStatus(2)
 
@@ -120,7 +120,9 @@ STATES = st.builds(
 
 
 @given(STATES, st.floats(0, 100))
-def test_l2_l3_the_level_rises_only_if_all_preconditions_hold(scene: ObservedState, ready_seconds: float) -> None:
+def test_l2_l3_the_feature_level_rises_only_if_all_members_respond_and_support_the_new_level(
+    scene: ObservedState, ready_seconds: float
+) -> None:
     found = level_status(scene, ready_seconds)
     present = settings(scene.configuration.settings).feature_level
     if not found.level:
@@ -206,7 +208,7 @@ def test_l2_the_rollback_period_restarts_in_a_new_term() -> None:
     assert leader.rises(1)
 
 
-def test_l2_a_planned_restart_delays_finalization_without_resetting_the_rollback_period() -> None:
+def test_l2_a_planned_restart_delays_upgrade_finalization_without_resetting_the_rollback_period() -> None:
     leader = Upgraded()
     assert not leader.rises(15)
     leader.tickets.grant(2, leader.raft.configuration_index, leader.now, leader.done)

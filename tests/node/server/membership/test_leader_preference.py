@@ -155,7 +155,7 @@ def test_writes_are_counted_per_zone_and_time_window() -> None:
     assert counted == [{"a": 25, "member 3": 1}, {"a": 35, "member 3": 1}, {"a": 45, "member 3": 1}]
 
 
-def test_the_caught_up_duration_of_a_member_resets_when_it_lags_or_the_term_changes() -> None:
+def test_the_time_that_a_member_has_been_caught_up_resets_when_it_lags_or_the_term_changes() -> None:
     steadiness = CaughtUpTracker()
     for _ in range(5):
         steadiness.tick(3, {1, 2})

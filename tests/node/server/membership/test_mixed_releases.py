@@ -140,7 +140,9 @@ def test_l3_a_new_cluster_starts_at_the_highest_feature_level(tmp_path: Path, re
         made.kill_all()
 
 
-def test_l3_a_restart_during_bootstrap_does_not_start_a_rollback_period(tmp_path: Path) -> None:
+def test_l3_a_new_cluster_reaches_the_highest_feature_level_even_if_members_restart_during_bootstrap(
+    tmp_path: Path,
+) -> None:
     """The member's log is no longer empty, but no older release has written to it."""
     made = Cluster(tmp_path, 3, None, ("--finalize-upgrade-after", "never"))
     made.members = [Member(one.name, one.folder, one.client_port, one.peer_port, one.arguments) for one in made.members]

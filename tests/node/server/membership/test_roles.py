@@ -72,7 +72,7 @@ def test_m7_max_voters_bounds_the_voters() -> None:
     assert next_voters(settings(7, max_voters=3), members([1, 2, 3, 4, 5], ready=[6, 7])) == {1, 2, 3}
 
 
-def test_m7_a_leaving_voter_keeps_its_vote_until_a_replacement_has_caught_up() -> None:
+def test_m7_a_voter_marked_for_removal_is_not_demoted_until_a_replacement_has_caught_up() -> None:
     assert next_voters(settings(3, leaving=[3]), members([1, 2, 3], late=[4])) is None
     assert next_voters(settings(3, leaving=[3]), members([1, 2, 3], ready=[4])) == {1, 2, 4}
 
@@ -97,7 +97,7 @@ def test_m14_unresponsive_voters_are_replaced_by_standbys_one_at_a_time() -> Non
     assert next_voters(settings(3, after=30), members([1, 2, 3], late=[4], silent=[2])) is None
 
 
-def test_m7_leaving_members_do_not_count_toward_the_desired_number_of_voters() -> None:
+def test_m7_members_marked_for_removal_do_not_count_toward_the_desired_number_of_voters() -> None:
     assert desired_voter_count(settings(5), range(1, 6)) == 5
     assert desired_voter_count(settings(5, leaving=[4, 5]), range(1, 6)) == 3
 
@@ -108,7 +108,7 @@ def test_m14_the_leader_is_never_replaced_as_unresponsive() -> None:
     assert next_voters(settings(3, after=30), candidates) is None
 
 
-def test_m14_a_leaving_voter_and_an_unresponsive_voter_are_replaced_together() -> None:
+def test_m14_a_voter_marked_for_removal_and_an_unresponsive_voter_are_replaced_together() -> None:
     """Replacing a leaving voter does not count toward the limit of one replacement."""
     candidates = members([1, 2, 3], ready=[4, 5], silent=[2, 3])
     candidates[1] = replace(candidates[1], silent_seconds=100.0)
@@ -131,7 +131,7 @@ def test_the_member_with_the_least_lag_is_promoted() -> None:
     assert next_voters(settings(3), candidates) == {1, 2, 4}
 
 
-def test_a_role_change_reports_its_cause() -> None:
+def test_a_voter_change_is_attributed_to_a_missing_unresponsive_or_surplus_voter() -> None:
     def cause(one: RoleSettings, candidates: list[Candidate]) -> Cause | None:
         change = desired_voters(one, candidates, 1, LONG_AGO)
         return None if change is None else change.cause
@@ -142,7 +142,7 @@ def test_a_role_change_reports_its_cause() -> None:
     assert cause(settings(1), members([1, 2, 3])) == Cause.SURPLUS
 
 
-def test_m13_a_learner_that_leaves_or_lags_does_not_become_a_standby() -> None:
+def test_m13_a_learner_that_lags_or_is_marked_for_removal_does_not_become_a_standby() -> None:
     candidates = members([1, 2, 3], ready=[4, 5], late=[6])
     assert surplus_learners(settings(3), candidates) == {4, 5}
     assert surplus_learners(settings(3, leaving=[5]), candidates) == {4}
@@ -183,11 +183,11 @@ def test_voters_are_not_rebalanced_if_the_quorum_survives_any_zone_loss() -> Non
     assert rebalanced_voters(placed(five | {4: "a"}, {6: "d"})) == {1, 2, 3, 5, 6}
 
 
-def test_rebalancing_promotes_the_least_lagging_member_of_the_emptiest_zone() -> None:
+def test_rebalancing_promotes_the_least_lagging_member_of_the_zone_with_the_fewest_voters() -> None:
     candidates = placed({1: "a", 2: "a", 3: "a", 4: "b", 5: "a"}, {6: "b", 7: "c", 8: "c"})
     candidates = [replace(one, entries_behind=9 if one.member_id == 7 else 1) for one in candidates]
     assert rebalanced_voters(candidates) == {1, 2, 3, 4, 8}
 
 
-def test_largest_odd_rounds_down_to_an_odd_number() -> None:
+def test_a_voter_count_is_rounded_down_to_an_odd_number() -> None:
     assert [largest_odd(number) for number in range(7)] == [0, 1, 1, 3, 3, 5, 5]

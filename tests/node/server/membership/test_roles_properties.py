@@ -105,7 +105,7 @@ def test_m14_roles_converge_in_one_step_without_flapping(
 
 
 @given(role_settings(), member_states())
-def test_m14_a_responsive_voter_is_not_demoted_unless_it_is_leaving_or_there_are_too_many_voters(
+def test_m14_a_responsive_voter_is_not_demoted_unless_it_is_surplus_or_marked_for_removal(
     wanted: RoleSettings, candidates: list[Candidate]
 ) -> None:
     """Apart from zone rebalancing, only unresponsiveness or a scale-down demotes a voter."""

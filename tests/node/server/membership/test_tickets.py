@@ -100,7 +100,7 @@ def test_m11_the_ticket_of_a_removed_member_blocks_no_restart() -> None:
     assert denial(replace(STATE, configuration=configuration(3, ticket)), SECOND) is None
 
 
-def test_m11_a_settings_change_cannot_modify_the_restart_ticket() -> None:
+def test_m11_updating_the_cluster_settings_preserves_the_current_restart_ticket() -> None:
     ticket = admin_pb2.Ticket(member_id=SECOND, generation=4, number=8)
     desired = admin_pb2.Settings(replicas=5, restart=admin_pb2.Ticket(member_id=THIRD, number=99))
     kept = desired_settings(desired, configuration(3, ticket).settings)

@@ -38,7 +38,7 @@ def busy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield three
 
 
-def test_every_member_counts_the_changes_that_it_applied(busy: Cluster) -> None:
+def test_mvcc_put_delete_and_txn_counters_include_writes_received_by_other_members(busy: Cluster) -> None:
     """As in etcd, the counts include calls that other members received, and operations in transactions."""
     for one in busy.members:
         assert one.metric("etcd_mvcc_put_total") == PUTS + 1

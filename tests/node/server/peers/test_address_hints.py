@@ -11,7 +11,7 @@ from tests.support.server.managed_members import TOKEN, Cluster, ManagedMember, 
 from tests.support.server.peer_links import INBOUND, OTHER, Fixture, hello
 
 
-def test_a_peer_address_hint_overrides_dns_until_it_expires():
+def test_a_peer_ip_from_the_operator_temporarily_overrides_dns():
     now = [0.0]
     resolver = Resolver(lambda: now[0])
     resolver.set_hints({"A.svc": "10.0.0.7", "b.svc": "elsewhere.example", "c.svc": "fd00::1"})
@@ -20,7 +20,7 @@ def test_a_peer_address_hint_overrides_dns_until_it_expires():
     assert resolver.address("a.svc") == "a.svc"
 
 
-def test_a_disconnected_outbound_link_uses_a_new_address_hint_despite_an_inbound_connection():
+def test_a_member_dials_the_new_ip_of_a_peer_even_if_the_peer_has_an_inbound_connection():
     made = Fixture()
     resolver = made.peers._resolver
     resolver.set_hints({"host-2": "10.0.0.1"})
@@ -41,7 +41,7 @@ class Named(ManagedMember):
         return identity
 
 
-def test_restarted_members_accept_writes_although_every_name_resolves_to_an_old_address(tmp_path):
+def test_restarted_members_reconnect_using_peer_ips_from_the_operator_while_dns_is_stale(tmp_path):
     hosts = tmp_path / "hosts"
     cluster = Cluster(tmp_path, 3)
     current = {f"{node.name}.test": "127.0.0.1" for node in cluster.nodes}

@@ -76,7 +76,7 @@ def end_of_stall(node: Contacted, monkeypatch: pytest.MonkeyPatch) -> Iterator[t
     event.set()
 
 
-def test_writes_are_acknowledged_while_a_new_peer_waits_for_a_stalled_data_volume(
+def test_writes_are_acknowledged_while_saving_the_disk_uuid_of_a_new_peer_is_stalled(
     node: Contacted, end_of_stall: threading.Event
 ) -> None:
     node.connect(FIRST, DISK)
@@ -89,7 +89,7 @@ def test_writes_are_acknowledged_while_a_new_peer_waits_for_a_stalled_data_volum
     assert node.stored().bindings == {PEER: DISK}
 
 
-def test_a_peer_awaiting_admission_cannot_connect_with_a_second_disk_uuid(
+def test_a_peer_cannot_connect_with_a_second_disk_uuid_while_the_first_uuid_is_being_saved(
     node: Contacted, end_of_stall: threading.Event
 ) -> None:
     node.connect(FIRST, DISK)
@@ -115,7 +115,7 @@ def test_a_peer_whose_disk_uuid_cannot_be_saved_is_rejected_and_may_retry(
     assert node.decision(SECOND) == ACCEPTED, "nothing of the rejected hello was kept"
 
 
-def test_saving_a_peer_disk_uuid_does_not_clear_the_stale_disk_marker(node: Contacted) -> None:
+def test_a_member_stays_marked_as_having_a_stale_disk_after_it_saves_the_disk_uuid_of_a_peer(node: Contacted) -> None:
     busy = threading.Event()
     node.workers.submit(busy.wait)  # type: ignore[arg-type]  # the result is ignored
     node.connect(FIRST, DISK)

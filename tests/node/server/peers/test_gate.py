@@ -49,14 +49,16 @@ def test_m5_a_sole_voter_may_vote_immediately_after_a_restart() -> None:
     assert one.reason == Reason.ALONE
 
 
-def test_m5_a_log_buffer_that_survives_a_restart_proves_that_the_disk_is_not_stale() -> None:
+def test_m5_a_member_passes_the_stale_disk_check_if_its_log_buffer_survived_the_restart() -> None:
     assert gate(ring_proof=True).reason == Reason.RING
 
 
 @pytest.mark.parametrize(
     ("number", "needed", "borne"), [(2, 1, 1), (3, 2, 1), (4, 3, 2), (5, 3, 2), (7, 4, 3), (9, 5, 4)]
 )
-def test_m5_voting_requires_a_quorum_of_peers_to_store_the_log_generation(number: int, needed: int, borne: int) -> None:
+def test_m5_a_restarted_member_may_vote_only_after_enough_peers_confirm_that_its_disk_is_not_stale(
+    number: int, needed: int, borne: int
+) -> None:
     assert (others_needed(OWN, voters(number)), others_needed_after_timeout(OWN, voters(number))) == (needed, borne)
     for stored in subsets(voters(number) - {OWN}):
         assert may_vote(number, stored) == (len(stored) >= needed)
@@ -64,7 +66,7 @@ def test_m5_voting_requires_a_quorum_of_peers_to_store_the_log_generation(number
         assert may_vote(number, stored, 1e9, patience=0) == (len(stored) >= needed), "a timeout of 0 waits forever"
 
 
-def test_m5_a_member_does_not_count_toward_confirming_its_own_log_generation() -> None:
+def test_m5_a_member_does_not_count_itself_toward_the_quorum_of_its_stale_disk_check() -> None:
     assert not may_vote(3, frozenset({OWN, 2}))
 
 
@@ -78,7 +80,7 @@ def test_m5_the_stale_disk_check_of_a_learner_requires_a_quorum_of_voters_and_ne
     assert learner.check(VoterSets(voters(3)), 1e9)
 
 
-def test_m5_a_joint_configuration_requires_confirmation_from_both_voter_sets() -> None:
+def test_m5_the_stale_disk_check_requires_both_voter_sets_of_a_joint_configuration() -> None:
     one = gate()
     joint = VoterSets(frozenset({1, 2, 3}), frozenset({1, 4, 5}))
     one.stored_by |= {2, 3, 4}

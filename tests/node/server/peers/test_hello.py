@@ -40,7 +40,7 @@ def test_a_handshake_survives_an_encode_and_decode_round_trip(hello: Hello) -> N
 
 
 @given(st.one_of(st.binary(), st.binary(max_size=120).map(lambda tail: HELLO.encode()[:20] + tail)))
-def test_arbitrary_bytes_are_rejected_or_decoded_losslessly(data: bytes) -> None:
+def test_the_handshake_decoder_rejects_arbitrary_bytes_or_decodes_them_losslessly(data: bytes) -> None:
     try:
         hello = Hello.decode(data)
     except HelloError:
@@ -83,7 +83,7 @@ def test_m4_m5_a_peer_with_a_wrong_id_disk_or_log_generation_is_rejected(change:
     assert reason in refusal
 
 
-def test_m5_a_newer_log_generation_is_accepted() -> None:
+def test_m5_a_restarted_peer_with_a_newer_log_generation_is_accepted() -> None:
     """M5."""
     assert VALIDATOR.refusal(replace(HELLO, generation=8, nonce=1)) is None
 
@@ -131,7 +131,7 @@ def test_l1_a_handshake_carries_the_release_and_feature_level() -> None:
         ("level=1&release=0.2.0", ReleaseInfo()),
     ],
 )
-def test_l1_release_info_in_the_url_is_parsed_or_defaults_to_the_first_release(
+def test_l1_the_release_of_a_peer_is_parsed_from_its_handshake_url_and_defaults_to_the_first_release(
     fragment: str, runs: ReleaseInfo
 ) -> None:
     assert replace(HELLO, url=f"http://b:2380#{fragment}").runs == runs
@@ -143,7 +143,7 @@ def test_l1_parsing_release_info_from_an_arbitrary_url_never_fails(url: str) -> 
     assert 0 <= runs.level <= 9999 and len(runs.release) <= 40
 
 
-def test_l4_a_peer_below_the_cluster_level_is_rejected_with_upgrade_advice() -> None:
+def test_l4_a_peer_below_the_feature_level_of_the_cluster_is_rejected_with_upgrade_advice() -> None:
     """Release 0.1.0 stops permanently on certain rejection texts. The member must be able to rejoin once upgraded."""
     validator = replace(VALIDATOR, level=1)
     reason = validator.refusal(HELLO)

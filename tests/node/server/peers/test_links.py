@@ -95,7 +95,7 @@ def defer(_hello: Hello) -> str | None:
 
 
 @pytest.mark.parametrize("closed", [False, True], ids=["open", "closed meanwhile"])
-def test_a_deferred_handshake_completes_later_if_its_connection_is_still_open(
+def test_a_handshake_that_awaits_peer_admission_resumes_only_if_its_connection_is_still_open(
     fixture: Fixture, monkeypatch: pytest.MonkeyPatch, closed: bool
 ) -> None:
     with monkeypatch.context() as patched:
@@ -117,7 +117,9 @@ def test_a_deferred_handshake_completes_later_if_its_connection_is_still_open(
     assert len(fixture.peers.receive([(link, [frame])], 0.0)) == (0 if closed else 1)
 
 
-def test_frames_held_for_a_deferred_handshake_are_bounded(fixture: Fixture, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_frames_from_a_peer_that_awaits_admission_are_buffered_up_to_a_limit(
+    fixture: Fixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     frame = bytes(MAX_HELD_BYTES // 2)
     with monkeypatch.context() as patched:
         patched.setattr(fixture.host, "refusal", defer)
@@ -137,7 +139,7 @@ def test_the_outbound_link_is_preferred_until_it_disconnects(fixture: Fixture) -
     assert [connection for connection, _ in fixture.transport.sent] == [link, INBOUND]
 
 
-def test_peers_with_dropped_messages_are_tracked(fixture: Fixture) -> None:
+def test_a_peer_is_flagged_if_a_raft_message_to_it_may_have_been_dropped(fixture: Fixture) -> None:
     """Messages count as dropped if there is no connection, the queue is full, or the link fails."""
     link = fixture.up(OTHER)
     fixture.peers.send([heartbeat(OTHER), heartbeat(THIRD)])
@@ -228,7 +230,7 @@ def raft_frame(message: Message) -> bytes:
     return b"\x01" + len(data).to_bytes(4, "little") + data
 
 
-def test_m5_an_inbound_connection_with_a_newer_log_generation_closes_older_connections_of_that_peer(
+def test_m5_old_connections_to_a_peer_are_closed_when_an_inbound_handshake_shows_that_it_restarted(
     fixture: Fixture,
 ) -> None:
     """Two processes run on copies of one disk, and the newer process does not know the votes of the older one.
@@ -250,7 +252,7 @@ def test_m5_an_inbound_connection_with_a_newer_log_generation_closes_older_conne
     assert fixture.peers.link_ids()[OTHER] != link, "the outbound link is re-created"
 
 
-def test_m5_an_outbound_link_to_a_peer_with_a_newer_log_generation_closes_its_older_connections(
+def test_m5_old_connections_to_a_peer_are_closed_when_an_outbound_handshake_shows_that_it_restarted(
     fixture: Fixture,
 ) -> None:
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER).encode(), "address"))
@@ -281,7 +283,7 @@ def test_a_malformed_frame_only_closes_its_connection(frame: bytes) -> None:
     assert understood or made.transport.closed == [INBOUND]
 
 
-def test_m5_stored_log_generations_are_reported_on_inbound_and_outbound_connections(fixture: Fixture) -> None:
+def test_m5_peers_exchange_stale_disk_check_reports_on_inbound_and_outbound_connections(fixture: Fixture) -> None:
     link = fixture.up(OTHER)
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(THIRD).encode(), "address"))
     assert fixture.transport.told == [link, INBOUND]

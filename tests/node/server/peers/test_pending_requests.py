@@ -20,7 +20,7 @@ from raftkv_node.server.peers.pending_requests import PendingRequests
         (Method.MEMBER_ADD, 3, TIMEOUT),
     ],
 )
-def test_a_leader_change_aborts_only_forwarded_lease_queries(method, leader_id, expected):
+def test_a_leader_change_aborts_forwarded_lease_queries_but_not_other_peer_requests(method, leader_id, expected):
     requests, results = PendingRequests(SimpleNamespace(forward=lambda *_: True)), []
     assert requests.ask(2, method, b"", 7.0, results.append)
     requests.tick(1.0, leader_id)

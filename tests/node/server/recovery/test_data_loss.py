@@ -57,7 +57,7 @@ def boot_id(node: NodeProcess) -> str:
     return str(document["boot_id"])
 
 
-def test_m15_a_member_that_detected_data_loss_refuses_to_start_even_after_the_evidence_disappears(
+def test_m15_a_member_that_once_detected_data_loss_refuses_to_start_on_every_later_attempt(
     node: NodeProcess,
 ) -> None:
     """Row 9: the record persists when the evidence disappears, for example after the disk moves to another host."""

@@ -237,7 +237,7 @@ def accepting(config: NodeConfig, identity: Identity) -> NodeConfig:
     return replace(config, force_new_cluster_accept_loss=f"{identity.cluster_id:x}")
 
 
-def test_m6_possible_data_loss_is_reported_and_nothing_changes_until_it_is_accepted(
+def test_m6_force_new_cluster_changes_nothing_until_the_user_accepts_the_reported_risk_of_data_loss(
     member: tuple[NodeConfig, Identity],
 ) -> None:
     config, identity = member
@@ -267,7 +267,7 @@ def test_m6_the_new_cluster_has_new_ids_and_marks_all_old_members_as_removed(
     assert "has already run" in lines[0]
 
 
-def test_the_new_cluster_uses_the_updated_peer_url(member: tuple[NodeConfig, Identity]) -> None:
+def test_force_new_cluster_uses_the_latest_peer_url_in_the_raft_log(member: tuple[NodeConfig, Identity]) -> None:
     config, identity = member
     before = Configuration.decode(identity.founding)
     there = encode_attributes(admin_pb2.Identity(member_id=identity.member_id, peer_url="http://moved:1"))
@@ -329,7 +329,7 @@ def test_m6_d15_force_new_cluster_first_completes_an_interrupted_snapshot_instal
 
 @pytest.mark.parametrize("old_is_left", [True, False])
 @pytest.mark.parametrize("ring_is_lost", [True, False])
-def test_m6_d15_a_snapshot_installation_interrupted_between_renames_keeps_the_snapshot(
+def test_m6_d15_force_new_cluster_keeps_a_received_snapshot_after_a_crash_while_replacing_the_backend(
     interrupted: tuple[NodeConfig, Identity], monkeypatch: pytest.MonkeyPatch, old_is_left: bool, ring_is_lost: bool
 ) -> None:
     """Regression: without the log buffer, an empty backend was created, and the old one and the snapshot deleted."""
@@ -392,7 +392,7 @@ def test_m6_force_new_cluster_is_atomic_across_a_crash_at_any_step(
         pytest.param(lambda old: (old.cluster_id, old.member_id ^ 1), id="only the member id is new"),
     ],
 )
-def test_m6_the_injected_bug_of_reusing_an_old_id_is_detected(
+def test_m6_the_injected_bug_of_reusing_the_old_cluster_or_member_id_is_detected(
     member: tuple[NodeConfig, Identity], monkeypatch: pytest.MonkeyPatch, ids: Any
 ) -> None:
     config, identity = member
@@ -402,7 +402,7 @@ def test_m6_the_injected_bug_of_reusing_an_old_id_is_detected(
         check_new_cluster(identity, new, started(config, new))
 
 
-def test_m6_settings_are_kept_and_all_former_members_are_marked_as_removed() -> None:
+def test_m6_force_new_cluster_keeps_the_cluster_settings_and_marks_past_and_current_members_as_removed() -> None:
     first = initial_cluster_of([("n1", ("http://a:1",)), ("n2", ("http://b:1",))], "t").configuration
     ids = sorted(first.ids)
     later = Configuration(

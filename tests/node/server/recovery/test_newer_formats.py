@@ -270,7 +270,7 @@ def test_a_newer_format_with_a_bad_checksum_is_reported_as_damage(node: NodeProc
     refused(node, code)
 
 
-def test_an_unknown_field_of_the_manifest_is_ignored(node: NodeProcess) -> None:
+def test_a_member_starts_despite_an_unknown_field_in_its_log_manifest_file(node: NodeProcess) -> None:
     path = node.data_dir / "manifest.json"
     document = read_document(path)
     assert document is not None
@@ -307,7 +307,7 @@ def test_a_member_exits_on_a_log_entry_of_an_unknown_format(node: NodeProcess, w
 
 
 @pytest.mark.interpreted("calls a method of the node on a stand-in")
-def test_a_member_exits_if_a_worker_finds_a_newer_format() -> None:
+def test_a_member_exits_if_a_worker_thread_reads_data_in_a_newer_format() -> None:
     """An example is a snapshot from a leader on a newer release."""
     workers = SimpleNamespace(failures=deque([StoreNewer("a snapshot", "version 2")]), done=deque())
     with pytest.raises(StoreNewer) as caught:

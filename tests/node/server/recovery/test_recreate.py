@@ -118,7 +118,9 @@ def test_m6_a_cluster_is_recreated_from_one_member_and_accepts_new_members(old: 
     assert get(survivor, "kept") == "2"
 
 
-def test_m5_a_copied_disk_forms_a_separate_cluster_on_the_host_of_the_original(old: Cluster) -> None:
+def test_m5_a_cluster_recreated_from_a_copied_data_directory_can_share_a_host_with_the_original_member(
+    old: Cluster,
+) -> None:
     original = old.nodes[0]
     put(original, "kept", "1")
     assert original.stop() == 0

@@ -86,7 +86,9 @@ def test_a_permission_error_is_reported_with_the_file_owner_and_is_recoverable(n
     wait_until("healthy member", node.healthy)
 
 
-def test_an_address_space_limit_is_reported_and_is_recoverable(node: Unprivileged) -> None:
+def test_a_member_reports_an_insufficient_address_space_limit_and_starts_once_the_limit_is_lifted(
+    node: Unprivileged,
+) -> None:
     """The backend reserves its whole address space at startup, which `ulimit -v` can prevent."""
     node.limits = ("prlimit", f"--as={4 << 30}")
     refused(node, EXIT_UNUSABLE, "backend: Cannot allocate memory", "ulimit -v")

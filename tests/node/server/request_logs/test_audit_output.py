@@ -40,7 +40,7 @@ def file_output(path: Path) -> Output:
     return open_audit_output(parse_arguments(flags, {}))
 
 
-def test_a_blocked_destination_blocks_no_call_and_dropped_records_are_counted() -> None:
+def test_audit_records_are_dropped_and_counted_without_delaying_calls_while_the_output_is_blocked() -> None:
     reading, writing = os.pipe()
     output = Output(writing, audit_log.MAX_QUEUED_BYTES)
     log = log_to(output)

@@ -28,7 +28,7 @@ def put(key: bytes) -> rpc_pb2.RequestOp:
     return rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=b"v"))
 
 
-def test_transactions_beyond_the_inspection_limit_are_recorded_as_truncated() -> None:
+def test_audit_records_are_marked_as_truncated_if_a_batch_has_too_many_large_transactions_to_parse() -> None:
     large = rpc_pb2.TxnRequest(success=[put(b"other")] * 4000).SerializeToString()
     small = rpc_pb2.TxnRequest(success=[put(b"/w/small")]).SerializeToString()
     compare_and_put = rpc_pb2.TxnRequest(
@@ -93,7 +93,7 @@ def test_only_administrative_requests_are_audited_if_no_prefixes_are_configured(
     assert {Method.AUTHENTICATE, Method.USER_ADD, Method.MEMBER_REMOVE, Method.SET_SETTINGS, Method.COMPACT} <= methods
 
 
-def test_a_transaction_lists_the_matching_operations_of_both_branches_at_every_depth() -> None:
+def test_the_record_of_a_transaction_lists_audited_operations_of_both_branches_and_nested_transactions() -> None:
     nested = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(success=[put(b"/w/deep")]))
     request = rpc_pb2.TxnRequest(
         compare=[rpc_pb2.Compare(key=b"/r/a", value=b"v")], success=[put(b"/x"), put(b"/w/a")], failure=[nested]

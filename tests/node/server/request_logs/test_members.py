@@ -124,7 +124,7 @@ def test_json_gateway_calls_are_recorded_in_the_audit_log(ann: Client) -> None:
     assert written["address"].startswith("127.0.0.1:")
 
 
-def test_slow_requests_are_logged_with_their_stages(three: Cluster, ann: Client) -> None:
+def test_slow_requests_are_logged_with_a_latency_breakdown(three: Cluster, ann: Client) -> None:
     client = ann.at(three.members[1])
     key = b"/a/slow"
 
@@ -147,7 +147,7 @@ def test_slow_requests_are_logged_with_their_stages(three: Cluster, ann: Client)
     assert client.member.metric("raftkv_slow_requests_total") >= 2
 
 
-def test_a_write_that_its_client_cancels_is_recorded(three: Cluster, ann: Client) -> None:
+def test_a_write_cancelled_by_its_client_is_recorded_in_the_audit_log(three: Cluster, ann: Client) -> None:
     """Such a write may still be applied."""
     member, *others = three.members
     wait_until(

@@ -66,7 +66,7 @@ def test_a_newline_in_a_logged_key_is_escaped() -> None:
     assert r'key="a\\x0a user=root\\xff"' in line
 
 
-def test_each_method_has_its_own_rate_limit_and_omitted_requests_are_counted() -> None:
+def test_slow_request_logging_is_rate_limited_per_method_and_reports_the_number_of_omitted_lines() -> None:
     lines = Lines()
     for _ in range(100):
         lines.report(Method.PUT, PUT)
@@ -88,7 +88,7 @@ def test_each_method_has_its_own_rate_limit_and_omitted_requests_are_counted() -
         (Method.AUTHENTICATE, rpc_pb2.AuthenticateRequest(name="ann", password="SECRET"), (b"", b"")),
     ],
 )
-def test_only_keys_are_extracted_from_a_truncated_request(
+def test_the_logged_key_range_of_a_truncated_request_never_includes_other_fields(
     method: Method, message: Any, expected: tuple[bytes, bytes]
 ) -> None:
     encoded = message.SerializeToString()
@@ -104,7 +104,7 @@ def test_malformed_requests_raise_no_exception() -> None:
         assert all(part in message for part in first_key_range(Method.TXN, message))
 
 
-def test_stage_timings_of_running_calls_are_retained_up_to_a_limit() -> None:
+def test_latency_breakdowns_are_kept_for_a_bounded_number_of_running_calls() -> None:
     times = StageTimes()
     times.note([1], READ_STAGES, [1.0, 2.0])
     times.note([2], READ_STAGES, [3.0, 4.0])
@@ -117,12 +117,12 @@ def test_stage_timings_of_running_calls_are_retained_up_to_a_limit() -> None:
     assert times.find(2) == ((), ())
 
 
-def test_the_log_is_on_by_default_with_the_threshold_of_etcd() -> None:
+def test_slow_request_logging_is_on_by_default_with_the_300_ms_threshold_of_etcd() -> None:
     for arguments in ([], ["--experimental-warning-unary-request-duration=0"]):
         assert parse_arguments(arguments, {}).slow_request_seconds == 0.3
 
 
-def test_the_grpc_server_reports_each_finished_call_once_with_its_status_code() -> None:
+def test_the_grpc_server_emits_one_completion_event_per_call_with_its_status_code() -> None:
     server = Harness(capture_metadata=["token", ":client"])
     for path in (ECHO, FAIL, HANG, CHAT):
         server.engine.report_calls(METHOD_IDS[path], every_end=True, with_client=path == ECHO)

@@ -89,7 +89,7 @@ def test_etcd_refuses_to_start_if_the_raftkv_log_is_in_the_member_subdirectory(t
 
 
 @pytest.mark.long
-def test_an_earlier_release_restarts_with_the_guard_file_next_to_its_log(tmp_path: Path) -> None:
+def test_an_earlier_raftkv_release_restarts_with_the_etcd_guard_file_in_its_wal_directory(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", make=Released) as running:
         (member,) = running.members
         put(member, b"key", b"value")
@@ -112,7 +112,7 @@ def test_the_cleanup_of_an_interrupted_restore_does_not_delete_etcd_files(tmp_pa
     assert file.read_bytes() == b"etcd"
 
 
-def test_existing_etcd_data_is_kept_and_reported(stopped: NodeProcess) -> None:
+def test_a_member_warns_about_etcd_files_in_its_data_directory_and_never_deletes_them(stopped: NodeProcess) -> None:
     (stopped.data_dir / "member").unlink()
     (stopped.data_dir / etcd_guard.SEEN_FILE_NAME).unlink()  # as before the first start of 0.5.0
     database = stopped.data_dir / "member" / "snap" / "db"
@@ -130,7 +130,9 @@ def test_existing_etcd_data_is_kept_and_reported(stopped: NodeProcess) -> None:
 
 
 @pytest.mark.long
-def test_the_guard_file_does_not_break_startup_data_deletion_or_restore_in_an_earlier_release(tmp_path: Path) -> None:
+def test_an_earlier_raftkv_release_can_start_wipe_and_restore_a_member_despite_the_etcd_guard_file(
+    tmp_path: Path,
+) -> None:
     with cluster(tmp_path, 1, "disk", make=Released) as running:
         (member,) = running.members
         snapshot, file = [member.command()[0], "snapshot"], str(tmp_path / "backup.db")
@@ -170,7 +172,7 @@ def test_a_member_refuses_to_start_if_a_restore_replaced_only_the_member_subdire
         assert_serves_its_data(member)
 
 
-def test_a_copied_data_directory_new_disk_uuid_or_damaged_guard_file_is_not_mistaken_for_a_restore(
+def test_the_etcd_guard_check_accepts_a_copied_data_directory_a_new_disk_uuid_and_a_damaged_guard_file(
     tmp_path: Path,
 ) -> None:
     (tmp_path / "data").mkdir()

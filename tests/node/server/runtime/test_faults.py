@@ -52,7 +52,9 @@ def test_an_exception_in_an_http_handler_returns_500(stepped: SteppedNode) -> No
     [StoreError("the backend failed"), InvariantViolation(Invariant.COMMIT_MONOTONIC, "back"), EtcdError(2, "stray")],
     ids=["store", "invariant", "stray answer"],
 )
-def test_errors_that_indicate_broken_state_are_fatal(stepped: SteppedNode, error: Exception) -> None:
+def test_errors_in_a_call_handler_are_fatal_if_they_indicate_broken_member_state(
+    stepped: SteppedNode, error: Exception
+) -> None:
     break_handlers(stepped, error)
     with pytest.raises(type(error)):
         stepped.call(Method.PUT, 7)

@@ -70,7 +70,7 @@ def test_l6_a_damaged_level_file_is_rejected(folder: Path) -> None:
         read_feature_level(folder)
 
 
-def test_l6_the_level_file_is_not_written_before_the_log_manifest(tmp_path: Path) -> None:
+def test_l6_the_feature_level_file_cannot_be_written_before_the_raft_log_is_created(tmp_path: Path) -> None:
     """Release 0.1.0 would mistake such a directory for one with a lost log."""
     with pytest.raises(AssertionError):
         levels.write_feature_level(levels.Files(), tmp_path, FEATURE_LEVEL)

@@ -40,7 +40,7 @@ def test_only_aligned_anonymous_writable_memory_is_eligible_for_huge_pages() -> 
     assert list(anonymous_ranges(maps)) == [(0x1000000, 0x1800000), (0x7F0000200000, 0x7F0000600000)]
 
 
-def test_only_resident_pages_in_the_pagemap_are_counted() -> None:
+def test_the_resident_page_count_excludes_swapped_and_absent_pages() -> None:
     present, shared, swapped = (bytes(7) + bytes((flags,)) for flags in (0x81, 0xA0, 0x40))
     assert present_pages(present * 3 + swapped * 2 + shared + bytes(8) * 4) == 4
 
@@ -113,7 +113,7 @@ needs_huge_pages = pytest.mark.skipif(not huge_pages.is_enabled(), reason="this 
 
 
 @needs_huge_pages
-def test_dense_memory_is_collapsed_into_huge_pages_once_without_data_changes(
+def test_mostly_resident_memory_is_collapsed_into_huge_pages_once_and_keeps_its_contents(
     make_memory: Callable[[int], Memory], pages: HugePages
 ) -> None:
     memory = make_memory(64)
@@ -180,7 +180,7 @@ def test_a_collapse_that_fails_for_lack_of_memory_is_retried_later(
     assert pages.run_pass() >= PARTS - 1
 
 
-def test_a_busy_memory_range_is_skipped_without_aborting_the_pass(
+def test_a_memory_range_that_fails_to_collapse_with_eagain_does_not_block_later_ranges(
     make_memory: Callable[[int], Memory], pages: HugePages, kernel: Kernel
 ) -> None:
     """Regression: a permanently busy range aborted each pass, so later ranges were never collapsed."""
@@ -194,7 +194,7 @@ def test_a_busy_memory_range_is_skipped_without_aborting_the_pass(
 
 
 @pytest.mark.parametrize(("processors", "rest_per_work"), [(0.0, 19), (0.05, 19), (0.2, 99)])
-def test_collapsing_uses_5_percent_of_a_cpu_when_idle_and_1_percent_when_busy(
+def test_huge_page_collapsing_uses_5_percent_of_a_cpu_on_an_idle_member_and_1_percent_on_a_busy_member(
     make_memory: Callable[[int], Memory],
     pages: HugePages,
     kernel: Kernel,
@@ -240,7 +240,7 @@ def test_missing_kernel_support_is_logged_and_stops_further_attempts(
     assert "huge pages are unavailable" in "".join(capfd.readouterr())
 
 
-def test_failures_after_a_successful_pass_do_not_disable_huge_pages(
+def test_kernel_errors_do_not_disable_huge_pages_once_a_collapse_has_succeeded(
     make_memory: Callable[[int], Memory], pages: HugePages, kernel: Kernel
 ) -> None:
     """This also holds during a full rescan."""

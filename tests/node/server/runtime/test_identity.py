@@ -97,7 +97,7 @@ def test_assigning_a_member_identity_is_idempotent_and_a_conflicting_identity_is
             issued.issue(other)
 
 
-def test_an_identity_for_another_disk_or_member_number_is_rejected() -> None:
+def test_a_member_rejects_an_identity_issued_for_another_disk_uuid_or_member_ordinal() -> None:
     """M1: Bootstrap and Join name the target's disk and number."""
     empty = Identity(disk_uuid=DISK, number=2)
     with pytest.raises(IdentityError, match="disk UUID is"):

@@ -76,7 +76,7 @@ def echo(target, credentials=None):
         return channel.unary_unary(ECHO)(b"echo", timeout=60)
 
 
-def test_a_trusted_ca_requires_certificates_of_clients_and_peers(start, ca):
+def test_clients_and_peers_must_present_certificates_if_a_trusted_ca_is_configured(start, ca):
     member, known = start(), ca.pair("known")
     assert [status(member.client, client_context(pair)) for pair in (None, known)] == [0, 200]
     assert [member.accepts_peer(pair) for pair in (None, known)] == [False, True]
@@ -104,7 +104,7 @@ def test_the_source_address_of_a_peer_is_checked_against_its_certificate_only_if
     assert ("source address of a peer is not compared" in log.getvalue()) == warns
 
 
-def test_client_tls_mode_both_accepts_plaintext(start):
+def test_the_client_port_accepts_plaintext_if_the_client_tls_flag_is_set_to_both(start):
     member = start("--client-tls=both")
     assert (status(member.client, None), status(member.client, client_context())) == (200, 0)
 
@@ -126,7 +126,7 @@ def test_each_port_applies_its_own_revocation_list_and_reloads_it(start, ca, tmp
     assert [status(member.client, client_context(pair)) for pair in (one, other)] == [200, 0]
 
 
-def test_a_damaged_revocation_list_keeps_the_previous_one_in_force(start, ca):
+def test_a_revoked_certificate_is_still_rejected_after_the_crl_file_is_damaged(start, ca):
     revoked = ca.pair("revoked")
     path = Path(ca.revoke(revoked))
     member = start(f"--client-crl-file={path}")
@@ -185,7 +185,7 @@ def test_metrics_can_require_a_certificate_while_probes_need_none(start, ca):
     assert [status(member.metrics, client_context(pair), "/metrics") for pair in (known, revoked)] == [200, 0]
 
 
-def test_separate_http_urls_disable_http_on_the_client_urls(start):
+def test_client_urls_serve_only_grpc_if_listen_client_http_urls_is_set(start):
     member = start(
         "--listen-client-urls=http://127.0.0.1:{client}", "--listen-client-http-urls=http://127.0.0.1:{http}"
     )
@@ -263,7 +263,7 @@ def test_a_cluster_runs_with_auto_tls_and_without_the_gateway(tmp_path):
             assert status(member.client_port, client_context(), "/v3/kv/range", '{"key": "YQ=="}') == 404
 
 
-def test_the_common_name_does_not_authenticate_without_client_cert_auth(tmp_path, ca):
+def test_a_client_is_not_authenticated_by_its_certificate_common_name_without_client_cert_auth(tmp_path, ca):
     own, (port, plain_port, peer_port) = ca.pair("member"), free_ports(3)
     member = NodeProcess("n1", tmp_path, plain_port, peer_port)
     member.arguments = [

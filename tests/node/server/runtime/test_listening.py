@@ -72,7 +72,9 @@ def test_an_address_shared_by_two_urls_is_bound_once(tmp_path: Path, engine: _en
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.0.0.2"])
-def test_a_port_that_is_taken_on_one_address_is_refused(tmp_path: Path, engine: _engine.Engine, host: str) -> None:
+def test_startup_fails_if_the_port_is_in_use_on_any_address_of_the_listen_host(
+    tmp_path: Path, engine: _engine.Engine, host: str
+) -> None:
     with socket.socket() as other:
         other.bind((host, 0))
         other.listen()

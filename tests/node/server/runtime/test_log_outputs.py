@@ -37,7 +37,7 @@ def test_each_destination_gets_each_line_once(tmp_path, capsys, monkeypatch):
     assert (err, path.read_text()) == (out, f"earlier\n{out}")
 
 
-def test_standard_error_replaces_a_file_that_cannot_be_opened(tmp_path, capsys):
+def test_logging_falls_back_to_stderr_if_the_log_file_cannot_be_opened(tmp_path, capsys):
     open_logger(parse(f"--log-outputs={tmp_path}/missing/etcd.log")).info("shown")
     first, second = capsys.readouterr().err.splitlines()
     assert "cannot open the log file" in first and "missing/etcd.log" in first

@@ -60,7 +60,7 @@ def test_the_lowest_memory_limit_of_the_process_cgroup_and_its_ancestors_applies
     assert cgroup_memory_limit(tmp_path) == expected
 
 
-def test_a_system_without_proc_has_no_limit(tmp_path: Path) -> None:
+def test_no_memory_limit_is_detected_without_procfs(tmp_path: Path) -> None:
     assert (cgroup_memory_limit(tmp_path), resident_bytes(tmp_path)) == (0, 0)
 
 
@@ -76,7 +76,7 @@ def test_memory_budgets_are_positive_and_a_connection_can_buffer_more_than_a_sin
     assert budget.connection_bytes > DEFAULT_STREAM_LIMIT_BYTES
 
 
-def test_a_4_gib_memory_limit_changes_only_the_read_and_watcher_budgets() -> None:
+def test_a_4_gib_memory_limit_leaves_memory_budgets_at_their_defaults_except_for_reads_and_watchers() -> None:
     generous, unlimited = MemoryBudget.for_limit(4 << 30), MemoryBudget.for_limit(None)
     assert generous.watcher_bytes == generous.read_bytes, "both keep growing with the limit"
     generous = replace(generous, limit_bytes=0, read_bytes=unlimited.read_bytes, watcher_bytes=unlimited.watcher_bytes)
@@ -109,7 +109,7 @@ def test_cache_and_response_budgets_shrink_as_memory_usage_nears_the_limit() -> 
     assert (budget, cache.limit_bytes) == (MemoryBudget.for_limit(1 << 30), 112 << 20)
 
 
-def test_a_full_cache_shrinks_in_steps() -> None:
+def test_a_full_cache_is_evicted_in_bounded_steps_under_memory_pressure() -> None:
     member = Monitored(1 << 30)
     member.cache.used_bytes = member.cache.capacity_bytes = 112 << 20
     for _ in range(2):

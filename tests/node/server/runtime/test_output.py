@@ -88,7 +88,7 @@ def test_a_full_queue_drops_the_oldest_lines_and_reports_their_count_once(pipe: 
     assert logger.dropped_lines == dropped
 
 
-def test_a_closed_pipe_only_drops_log_lines() -> None:
+def test_logging_to_a_closed_pipe_drops_lines_without_raising_an_error() -> None:
     pipe = Pipe(*os.pipe())
     stream, output = stream_to(pipe, 1000)
     os.close(pipe.reader)
@@ -99,7 +99,7 @@ def test_a_closed_pipe_only_drops_log_lines() -> None:
     os.close(pipe.writer)
 
 
-def test_a_full_non_blocking_pipe_loses_no_lines(pipe: Pipe) -> None:
+def test_logging_to_a_full_non_blocking_pipe_loses_no_lines(pipe: Pipe) -> None:
     os.set_blocking(pipe.writer, False)
     stream, _ = stream_to(pipe, 1000)
     print("late", file=stream)

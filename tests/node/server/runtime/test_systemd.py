@@ -37,7 +37,9 @@ def test_a_member_reports_that_it_is_ready_and_that_it_is_stopping(manager, tmp_
 
 
 @pytest.mark.parametrize("is_learner", [False, True])
-def test_an_added_member_has_its_requested_role_when_it_reports_readiness(manager, tmp_path, is_learner):
+def test_a_new_member_reports_readiness_only_once_it_is_a_voter_unless_it_was_added_as_a_learner(
+    manager, tmp_path, is_learner
+):
     # The leader promotes in a tick, so long ticks widen the time in which the new member is a learner.
     with cluster(tmp_path, 1, "disk", ("--heartbeat-interval=500", "--election-timeout=5000")) as one:
         assert manager.recv(100) == b"READY=1"

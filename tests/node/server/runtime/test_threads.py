@@ -39,7 +39,7 @@ def niceness(node: NodeProcess) -> dict[str, set[int]]:
     ("ring", "nicer", "flusher"),
     [(True, {"adr-drain", "store-backend"}, set()), (False, {"store-backend"}, {"adr-flush"})],
 )
-def test_only_drain_and_backend_threads_run_at_a_lower_priority(
+def test_only_background_disk_writer_threads_run_at_a_lower_priority(
     node: NodeProcess, tmp_path: Path, ring: bool, nicer: set[str], flusher: set[str]
 ) -> None:
     """With a log buffer, both are background work. In disk mode, acknowledgements wait for the flush thread."""

@@ -34,7 +34,7 @@ def write_and_kill(node, *arguments):
     return response.header.revision
 
 
-def test_a_new_log_is_stored_in_wal_dir_and_found_without_the_flag(node, tmp_path):
+def test_a_new_member_stores_its_wal_in_wal_dir_and_finds_it_after_a_restart_without_the_flag(node, tmp_path):
     wal = tmp_path / "disk" / "wal"
     (wal / "lost+found").mkdir(parents=True)
     assert write_and_kill(node, f"--wal-dir={wal}") == 2
@@ -84,7 +84,7 @@ def test_the_adr_drain_dir_flag_overrides_wal_dir_with_a_warning(tmp_path):
     assert [one.names for one in settings.warnings(bootstrapping=True)] == [("ETCD_WAL_DIR",)]
 
 
-def test_a_segment_directory_below_the_minimum_durability_is_refused(tmp_path):
+def test_a_wal_directory_on_storage_below_the_minimum_durability_level_is_rejected(tmp_path):
     data, volatile = tmp_path / "data", tmp_path / "volatile"
     data.mkdir()
     volatile.mkdir()

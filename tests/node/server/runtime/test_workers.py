@@ -54,7 +54,7 @@ def test_a_failed_long_job_is_reported_and_the_next_job_runs() -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux's threads have nice values of their own")
-def test_long_jobs_run_at_nearly_normal_priority() -> None:
+def test_long_jobs_run_at_most_3_nice_levels_above_the_main_thread() -> None:
     workers = Workers(0, lambda: None)
     found: SimpleQueue[int] = SimpleQueue()
     workers.submit_long(lambda: found.put(os.getpriority(os.PRIO_PROCESS, threading.get_native_id())))

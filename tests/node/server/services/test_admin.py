@@ -65,7 +65,7 @@ def test_l3_the_first_member_bootstraps_at_its_highest_feature_level(tmp_path: P
         node.kill()
 
 
-def test_a_member_without_an_identity_waits_and_rejects_clients(cluster: Cluster) -> None:
+def test_a_member_rejects_clients_while_it_waits_for_a_bootstrap_or_join_call(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     described = node.describe()
     assert described.phase == admin_pb2.PHASE_WAITING
@@ -327,7 +327,9 @@ def test_m11_permission_to_restart_is_granted_to_one_member_at_a_time_even_acros
     assert again.number == leave.number + 1
 
 
-def test_the_lag_of_a_member_that_never_caught_up_is_reported_only_in_entries(cluster: Cluster) -> None:
+def test_the_lag_of_a_member_that_never_caught_up_is_reported_in_entries_but_not_in_milliseconds(
+    cluster: Cluster,
+) -> None:
     form(cluster)
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))

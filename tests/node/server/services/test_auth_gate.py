@@ -30,7 +30,7 @@ def metadata(token: bytes, *, needs_leader: bool = False) -> tuple[bytes | None,
 
 @pytest.mark.interpreted("a stand-in for the member")
 @pytest.mark.parametrize(("is_learner", "leader_id"), [(False, 0), (True, 7), (True, 0)])
-def test_calls_keep_their_own_tokens_when_an_earlier_call_in_the_batch_is_rejected(
+def test_rejecting_one_call_of_a_batch_does_not_mix_up_the_auth_tokens_of_the_other_calls(
     stepped: SteppedNode, monkeypatch: pytest.MonkeyPatch, is_learner: bool, leader_id: int
 ) -> None:
     monkeypatch.setattr(Member, "is_learner", is_learner)
@@ -45,7 +45,7 @@ def test_calls_keep_their_own_tokens_when_an_earlier_call_in_the_batch_is_reject
 
 @pytest.mark.interpreted("a stand-in for the member")
 @pytest.mark.parametrize("cause", ["password change", "expiry"])
-def test_a_waiting_read_fails_once_its_token_is_invalid(cause: str) -> None:
+def test_a_pending_read_fails_if_its_auth_token_expires_or_the_password_changes(cause: str) -> None:
     sessions = {hash_token(b"of ann"): "ann"}
     accounts = SimpleNamespace(
         revision=5, enabled=True, sessions=SimpleNamespace(now=1.0, user_of=lambda t: sessions.get(t, ""))

@@ -36,7 +36,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         node.kill()
 
 
-def test_a_replica_cluster_requires_the_admin_token_until_auth_is_enabled_even_during_a_cutover(
+def test_a_replica_cluster_serves_only_callers_with_the_admin_token_until_auth_is_enabled(
     cluster: Cluster,
 ) -> None:
     (node,) = cluster.nodes
@@ -76,7 +76,9 @@ def test_a_replica_cluster_requires_the_admin_token_until_auth_is_enabled_even_d
         put(node, b"a", b"b")
 
 
-def test_a_restarted_member_rejects_clients_but_is_ready_and_serves_backups(cluster: Cluster, tmp_path: Path) -> None:
+def test_until_auth_is_enabled_a_restarted_member_rejects_clients_but_is_ready_and_serves_backups(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     (node,) = cluster.nodes
     node.kill()
     node.start()
@@ -91,7 +93,7 @@ def test_a_restarted_member_rejects_clients_but_is_ready_and_serves_backups(clus
     subprocess.run([RAFTKV, *save], check=True, timeout=START_SECONDS)
 
 
-def test_a_cluster_that_already_accepts_clients_cannot_be_set_to_reject_them_until_auth_is_enabled(
+def test_a_cluster_that_already_serves_clients_cannot_return_to_waiting_for_auth_setup(
     cluster: Cluster,
 ) -> None:
     (node,) = cluster.nodes

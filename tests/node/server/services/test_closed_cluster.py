@@ -44,7 +44,7 @@ def test_only_the_operator_can_set_up_users_before_the_cluster_accepts_clients(t
 
 
 @pytest.mark.interpreted
-def test_a_lagging_member_rejects_clients_until_it_applies_the_setting_that_admits_them() -> None:
+def test_a_member_rejects_clients_until_it_applies_the_log_entry_that_enables_client_access() -> None:
     identity = admin_pb2.Identity(member_id=1)
     closed, opened = (bootstrap_configuration(identity, settings(1, opened=value)) for value in (False, True))
     member: Any = Member.__new__(Member)

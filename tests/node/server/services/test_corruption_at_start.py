@@ -71,7 +71,7 @@ class StartingMember:
                 self._requests.deliver_responses()
 
 
-def test_a_member_exits_if_late_peer_hashes_show_that_its_data_differs() -> None:
+def test_a_member_exits_on_a_hash_mismatch_even_if_peer_hashes_arrive_after_the_startup_wait() -> None:
     member = StartingMember()
     member.finish_hashes({OWN_ID: WRONG})
     member.tick(PEER_HASH_SECONDS)
@@ -93,7 +93,7 @@ def test_a_member_serves_clients_after_a_bounded_wait_while_a_slow_corruption_ch
     assert "incomplete" not in member.log.getvalue()
 
 
-def test_clients_wait_for_the_local_hash_once_all_peer_hashes_have_arrived() -> None:
+def test_a_member_that_has_all_peer_hashes_serves_no_clients_until_its_own_hash_is_computed() -> None:
     member = StartingMember()
     member.finish_hashes({2: RIGHT, 3: RIGHT})
     member.tick(STARTUP_WAIT_SECONDS)
@@ -107,7 +107,7 @@ def test_a_member_with_a_mismatched_hash_refuses_to_start_even_if_one_peer_is_un
         member.tick(STARTUP_WAIT_SECONDS)
 
 
-def test_unreachable_members_are_awaited_for_two_election_timeouts_and_then_reported() -> None:
+def test_the_corruption_check_skips_unreachable_peers_with_a_warning_after_two_election_timeouts() -> None:
     member = StartingMember(connected=False)
     member.tick(9.9)
     assert not member._jobs

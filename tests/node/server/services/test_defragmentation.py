@@ -166,7 +166,7 @@ def test_insufficient_space_fails_the_call_and_is_reported(rig: Rig) -> None:
     assert rig.member.metrics.defragmentation.failures == 1 and not rig.completed
 
 
-def test_insufficient_space_is_reported_if_the_deadline_arrives_during_a_compaction(rig: Rig) -> None:
+def test_a_defragment_call_that_waits_for_a_compaction_reports_insufficient_space_before_its_deadline(rig: Rig) -> None:
     rig.free = 1000
     rig.compact()
     call = rig.request(5.0)
@@ -191,7 +191,7 @@ def test_defragmentation_restarts_after_a_snapshot_replaces_the_backend(rig: Rig
     assert call.results == [b""] and rig.completed == 1
 
 
-def test_the_number_of_waiting_calls_is_limited(rig: Rig) -> None:
+def test_the_number_of_pending_defragment_calls_is_limited(rig: Rig) -> None:
     calls = [rig.request() for _ in range(MAX_WAITING_CALLS + 1)]
     assert [call.results for call in calls] == [[]] * MAX_WAITING_CALLS + [[TOO_MANY_REQUESTS]]
 
@@ -204,7 +204,9 @@ def data_file(node: NodeProcess) -> Path:
 
 
 @pytest.mark.slow
-def test_a_member_shrinks_its_file_while_it_serves_and_survives_a_kill_meanwhile(tmp_path: Path) -> None:
+def test_online_defragmentation_shrinks_the_database_file_and_loses_no_data_if_the_member_is_killed(
+    tmp_path: Path,
+) -> None:
     with cluster(tmp_path, 1, "disk") as running, channel(running.members[0].endpoint) as connection:
         (node,) = running.members
         kv, maintenance = rpc_pb2_grpc.KVStub(connection), rpc_pb2_grpc.MaintenanceStub(connection)

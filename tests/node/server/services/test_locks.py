@@ -182,7 +182,7 @@ def test_a_cancelled_waiter_can_retry_with_the_same_lease(client: Client, name: 
     assert candidate.result().leader.key == key_of(name, holder)
 
 
-def test_revoking_a_lease_fails_its_waiter_or_releases_its_lock(client: Client, name: bytes) -> None:
+def test_revoking_a_lease_fails_its_pending_lock_call_or_releases_its_lock(client: Client, name: bytes) -> None:
     holder, waiter, last = (client.grant() for _ in range(3))
     client.lock(name, holder).result()
     ended = client.lock(name, waiter)
@@ -343,7 +343,7 @@ def test_a_waiter_keeps_its_queue_position_when_its_member_shuts_down(tmp_path: 
 
 
 @pytest.mark.parametrize("kind", ["lock", "campaign"])
-def test_a_late_cancellation_does_not_release_the_lock_acquired_by_a_retry(
+def test_a_delayed_cancellation_of_a_lock_call_does_not_release_the_lock_acquired_by_a_retry(
     three: Cluster, name: bytes, kind: str
 ) -> None:
     leader = three.leader()

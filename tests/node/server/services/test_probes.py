@@ -15,7 +15,7 @@ def probe(node: Any, target: str) -> tuple[int, str]:
     return answers[0]
 
 
-def test_a_member_waiting_for_its_identity_is_unready_but_not_reported_as_corrupt() -> None:
+def test_a_member_that_has_not_joined_a_cluster_is_unready_but_not_reported_as_corrupt() -> None:
     waiting = SimpleNamespace(member=None)
     assert probe(waiting, "/readyz") == (
         503,

@@ -12,7 +12,7 @@ from tests.support.polling import wait_until
 from tests.support.server.processes import NodeProcess, free_ports
 
 
-def test_liveness_succeeds_during_a_long_start_while_it_makes_progress() -> None:
+def test_the_liveness_probe_succeeds_while_a_slow_startup_makes_progress() -> None:
     progress = StartupProgress(0.0, 0)
     alive = [progress.is_alive(60.0 * minute, minute * MIN_PROGRESS_FAULTS) for minute in range(120)]
     assert alive == [False] * 5 + [True] * 115
@@ -47,7 +47,7 @@ class SlowMember(NodeProcess):
 
 
 @pytest.mark.slow
-def test_a_loading_member_is_live_but_not_ready_on_its_metrics_port(tmp_path: Path) -> None:
+def test_probes_on_the_metrics_port_report_live_but_not_ready_while_the_database_loads(tmp_path: Path) -> None:
     client_port, peer_port, metrics_port = free_ports(3)
     node = SlowMember("n1", tmp_path, client_port, peer_port)
     node.arguments = [

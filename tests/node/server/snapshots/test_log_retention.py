@@ -105,7 +105,7 @@ def test_the_log_retained_for_a_snapshot_receiver_is_bounded(
     assert leader.kept_entries == kept_entries
 
 
-def test_a_recent_snapshot_does_not_reduce_the_number_of_retained_log_entries() -> None:
+def test_the_leader_retains_the_usual_number_of_log_entries_at_the_start_of_a_snapshot_transfer() -> None:
     leader = Leader(30 * GIB)
     leader.write(1)
     assert leader.kept_entries == RETAINED_ENTRIES

@@ -350,7 +350,7 @@ def test_a_damaged_chunk_is_dropped_and_resent(scene: Scene) -> None:
     assert hit and scene.arrived
 
 
-def test_a_stalled_or_overlong_transfer_fails_and_releases_the_backend(scene: Scene) -> None:
+def test_a_transfer_that_stalls_or_times_out_fails_and_the_sender_closes_the_snapshot(scene: Scene) -> None:
     scene.run(lambda message: False)
     scene.tick(sending_module.STALL_SECONDS)
     assert scene.core.failed == [RECEIVER] and scene.sending.running == 0
@@ -385,7 +385,9 @@ def test_the_transfer_timeout_grows_with_the_database_size(scene: Scene, monkeyp
 
 
 @pytest.mark.parametrize("responds", [True, False])
-def test_the_sender_waits_for_a_receiver_that_takes_minutes_to_build_its_index(scene: Scene, responds: bool) -> None:
+def test_the_sender_waits_for_a_responsive_receiver_that_takes_minutes_to_load_the_snapshot(
+    scene: Scene, responds: bool
+) -> None:
     """A cancelled transfer releases the log behind the snapshot, so the receiver would need another snapshot."""
     while not scene.receiving.preparing:
         assert scene.deliver() or scene.workers.work()
@@ -443,14 +445,14 @@ def test_a_snapshot_in_a_newer_format_is_a_fatal_error(scene: Scene, monkeypatch
         scene.run()
 
 
-def test_an_obsolete_snapshot_is_discarded(scene: Scene) -> None:
+def test_the_receiver_discards_a_snapshot_that_raft_does_not_accept(scene: Scene) -> None:
     scene.receiver.takes = False
     scene.run()
     assert scene.places.discarded == 1 and not scene.receiving.in_progress
 
 
 @pytest.mark.parametrize("failing", ["open", "read"])
-def test_the_retry_delay_is_measured_from_the_read_failure_and_not_from_the_start_of_the_transfer(
+def test_the_retry_delay_after_a_snapshot_read_error_starts_at_the_time_of_the_error(
     scene: Scene, monkeypatch: pytest.MonkeyPatch, failing: str
 ) -> None:
     def fail(*_: object) -> None:

@@ -70,7 +70,9 @@ def test_a_range_with_a_sort_target_but_no_sort_order_is_sorted_and_not_chunked(
     assert server.keys_of(1) == [b"k0000", b"k0100"]
 
 
-def test_slow_clients_pause_their_responses_and_other_calls_wait_for_a_slot(server: Server) -> None:
+def test_chunked_responses_pause_for_slow_clients_and_calls_above_the_concurrency_limit_are_queued(
+    server: Server,
+) -> None:
     server.engine.unread_by_connection = UNREAD
     server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
     for call_id in range(MAX_CHUNKED_RESPONSES + 3):
@@ -100,7 +102,7 @@ def test_slow_clients_pause_their_responses_and_other_calls_wait_for_a_slot(serv
     assert all(server.response(call_id).count == KEYS for call_id in range(1000, 1004))
 
 
-def test_chunked_responses_fail_on_compaction_size_limit_overload_and_shutdown(
+def test_a_chunked_range_fails_if_it_is_compacted_or_too_large_or_the_member_is_overloaded_or_stopping(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server.engine.unread_by_connection = UNREAD
@@ -126,7 +128,7 @@ def test_chunked_responses_fail_on_compaction_size_limit_overload_and_shutdown(
     assert server.engine.errors[4] == STOPPED.message
 
 
-def test_a_stalled_user_that_holds_all_response_slots_does_not_block_another_user(server: Server) -> None:
+def test_a_user_whose_stalled_responses_reach_the_concurrency_limit_does_not_block_another_user(server: Server) -> None:
     server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
     for call_id in range(2 * MAX_CHUNKED_RESPONSES):
         server.chunked.add(call_id, ALL, "stalled")
@@ -142,7 +144,7 @@ def test_a_stalled_user_that_holds_all_response_slots_does_not_block_another_use
     assert server.chunked.waiting.length == MAX_CHUNKED_RESPONSES
 
 
-def test_a_bounded_number_of_other_users_get_one_extra_response_slot_each_when_all_slots_are_taken(
+def test_a_bounded_number_of_users_may_each_exceed_the_concurrency_limit_by_one_response(
     server: Server,
 ) -> None:
     server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
@@ -174,7 +176,7 @@ def purge(server: Server) -> int:
     return server.store.compacted_keys_total
 
 
-def test_overlapping_responses_survive_compactions_and_let_compacted_records_be_deleted(server: Server) -> None:
+def test_compacted_revisions_are_deleted_only_after_the_chunked_responses_that_read_them_finish(server: Server) -> None:
     start_and_compact(server, 0)
     for call_id, value in enumerate([b"999" * 100, b"0", b"1"]):
         start_and_compact(server, call_id + 1)
@@ -210,7 +212,7 @@ def test_a_slow_client_delays_deletion_of_compacted_records_only_for_a_bounded_t
 
 
 @pytest.mark.parametrize("request_", [ALL, rpc_pb2.RangeRequest(key=b"large")], ids=["worker", "cache"])
-def test_a_queued_range_fails_if_its_token_is_invalid_when_it_gets_a_slot(server, monkeypatch, request_):
+def test_a_range_fails_if_its_auth_token_expires_while_the_request_is_queued(server, monkeypatch, request_):
     def current_user_of(_call_id):
         if has_expired:
             raise INVALID_AUTH_TOKEN.fresh()

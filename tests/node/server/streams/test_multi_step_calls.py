@@ -95,7 +95,7 @@ def test_a_cancelled_call_waits_for_its_pending_write_and_then_undoes_it(world: 
     assert client.answers == [REQUEST_CANCELED]
 
 
-def test_a_failed_step_runs_the_cleanup_and_returns_its_error(world: World, calls: MultiStepCalls) -> None:
+def test_a_call_with_a_failed_step_undoes_its_write_and_returns_the_error(world: World, calls: MultiStepCalls) -> None:
     client = Client(1)
     calls.begin(client, world.work(), may_wait=True)
     world.resume["make"](b"a")

@@ -147,7 +147,9 @@ def test_a_stream_pauses_for_a_slow_client(server: Server) -> None:
     assert server.answer(7).count == 100 and server.transport.ended == {7: (0, "")}
 
 
-def test_a_stream_completes_if_a_chunk_is_reported_as_sent_before_its_worker_finishes(server: Server) -> None:
+def test_a_stream_completes_if_its_send_queue_drains_before_the_worker_thread_reports_completion(
+    server: Server,
+) -> None:
     """The engine may report a chunk as sent before the event loop learns that the worker queued it."""
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     server.open(7)
@@ -203,7 +205,7 @@ def test_invalid_requests_are_rejected(server: Server) -> None:
     assert server.streams.count == 0 and server.work() == 0
 
 
-def test_200_streams_at_once_wait_for_a_slot_and_all_succeed(server: Server) -> None:
+def test_streams_above_the_concurrency_limit_start_in_order_of_arrival_and_all_succeed(server: Server) -> None:
     for call_id in range(200):
         server.open(call_id)
     assert server.streams.waiting.length == 200 - range_streams.MAX_RANGE_STREAMS
@@ -225,7 +227,9 @@ def test_the_number_of_waiting_streams_is_bounded(server: Server, monkeypatch: p
     assert [server.answer(call_id).count for call_id in (1, 2, 3)] == [100] * 3
 
 
-def test_cancelled_streams_leave_their_slots_and_the_queue(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cancelling_running_and_queued_streams_lets_the_next_stream_start(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(RangeStreams, "slots", 1)
     for call_id in (1, 2, 3):
         server.open(call_id)
@@ -236,7 +240,7 @@ def test_cancelled_streams_leave_their_slots_and_the_queue(server: Server, monke
     assert 2 not in server.transport.sent and server.streams.count == 0
 
 
-def test_a_stream_without_a_request_holds_no_slot_and_is_evicted_at_the_limit(
+def test_a_stream_that_sends_no_request_blocks_no_other_stream_and_is_evicted_at_the_open_stream_limit(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(RangeStreams, "slots", 1)
@@ -251,7 +255,9 @@ def test_a_stream_without_a_request_holds_no_slot_and_is_evicted_at_the_limit(
     assert server.answer(2).count == server.answer(3).count == 100
 
 
-def test_a_waiting_stream_evicts_the_longest_stalled_stream(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_longest_stalled_stream_is_evicted_so_that_a_queued_stream_can_start(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(RangeStreams, "slots", 2)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     for call_id in (1, 2, 3):
@@ -311,7 +317,9 @@ def test_chunks_shrink_as_the_number_of_streams_grows(server: Server, monkeypatc
     assert all(server.answer(call_id).count == 100 for call_id in range(8))
 
 
-def test_a_stream_that_waits_for_a_worker_keeps_its_slot(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stream_that_waits_for_a_worker_thread_is_not_evicted_as_stalled(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(RangeStreams, "slots", 1)
     server.open(1)  # Its first chunk waits for a worker.
     server.now = 10 * range_streams.STALL_SECONDS

@@ -94,7 +94,7 @@ def test_a_large_watch_replay_delivers_all_events_with_bounded_memory(
 
 
 @pytest.mark.parametrize("fragment", [False, True])
-def test_a_large_deletion_delivers_all_previous_values_with_bounded_memory(
+def test_a_watch_delivers_every_prev_kv_of_a_large_range_deletion_with_bounded_memory(
     member: NodeProcess, connection: grpc.Channel, fragment: bool
 ) -> None:
     _put(connection, b"gone/")
@@ -129,7 +129,7 @@ def test_stalled_watchers_miss_no_events(member: NodeProcess, connection: grpc.C
     assert reading.read().watch_id == -1
 
 
-def test_queued_bytes_are_released_once_watchers_catch_up(member: NodeProcess) -> None:
+def test_stream_send_queues_are_empty_once_slow_watchers_catch_up(member: NodeProcess) -> None:
     with _connect(member) as made:
         watches = [Watch(made, b"back/") for _ in range(3)]
         _put(made, b"back/", 60)

@@ -144,7 +144,7 @@ def test_a_client_with_too_many_watches_is_refused_and_others_are_not(server: Se
     assert (limited.hub.watcher_bytes, limited.hub.watcher_bytes_by_client) == (0, {})
 
 
-def test_chunks_are_sent_at_the_pace_of_the_client(server: Server) -> None:
+def test_a_large_watch_response_is_sent_in_chunks_at_the_pace_of_the_client(server: Server) -> None:
     server.watch(7)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     server.put_many()
@@ -157,7 +157,9 @@ def test_chunks_are_sent_at_the_pace_of_the_client(server: Server) -> None:
     assert events(server, 7) == COUNT
 
 
-def test_a_watch_delivers_all_events_if_a_chunk_is_reported_as_sent_before_its_worker_finishes(server: Server) -> None:
+def test_a_watch_delivers_all_events_if_its_send_queue_drains_before_the_worker_thread_reports_completion(
+    server: Server,
+) -> None:
     """The engine may report a chunk as sent before the event loop learns that the worker queued it."""
     server.watch(7)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
@@ -172,7 +174,7 @@ def test_a_watch_delivers_all_events_if_a_chunk_is_reported_as_sent_before_its_w
     assert events(server, 7) == COUNT
 
 
-def test_the_event_loop_sends_the_chunks_if_the_worker_queue_is_full(
+def test_a_large_watch_response_is_delivered_even_if_the_worker_queue_is_full(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
@@ -204,7 +206,7 @@ def test_compacting_a_partly_sent_revision_fails_the_stream(server: Server) -> N
     assert server.watches.count == 0
 
 
-def test_a_revision_above_the_maximum_message_size_fails_the_stream(
+def test_a_watch_stream_fails_if_the_events_of_one_revision_exceed_the_maximum_message_size(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watches, "MAX_MESSAGE_BYTES", 10_000_000)
@@ -216,7 +218,7 @@ def test_a_revision_above_the_maximum_message_size_fails_the_stream(
     assert server.transport.ended == {7: (error.grpc_code, error.message)} and server.watches.count == 0
 
 
-def test_a_large_fan_out_of_events_is_flushed_early_and_respects_the_queue_limit(
+def test_a_large_event_reaches_all_of_many_watchers_with_bounded_buffering(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If too many events are unread, the remaining watchers later catch up from the store."""
@@ -244,7 +246,7 @@ def listen(server: Server, *keys: bytes, **wishes: Any) -> tuple[list[rpc_pb2.Wa
     return heard, end
 
 
-def test_an_in_process_watch_closes_after_its_first_event_response(server: Server) -> None:
+def test_a_server_internal_watch_closes_after_its_first_event_response(server: Server) -> None:
     heard, _ = listen(server, b"a", b"b")
     unheard, end = listen(server, b"b")
     assert not server.watches.flush(), "the creation response is not delivered"
@@ -258,7 +260,9 @@ def test_an_in_process_watch_closes_after_its_first_event_response(server: Serve
     assert not server.transport.sent
 
 
-def test_an_in_process_watch_gets_an_empty_response_if_the_events_of_a_revision_are_too_large(server: Server) -> None:
+def test_a_server_internal_watch_gets_an_empty_response_if_the_events_of_a_revision_are_too_large(
+    server: Server,
+) -> None:
     heard, _ = listen(server, b"k", range_end=b"l")
     server.put_many()
     server.turn()
@@ -267,7 +271,7 @@ def test_an_in_process_watch_gets_an_empty_response_if_the_events_of_a_revision_
     assert server.watches.count == 0 and not server.transport.sent
 
 
-def test_an_in_process_watch_reports_a_compacted_start_revision(server: Server) -> None:
+def test_a_server_internal_watch_reports_a_compacted_start_revision(server: Server) -> None:
     for _ in range(9):
         server.apply(commands.PUT, rpc_pb2.PutRequest(key=b"a"))
     server.apply(commands.COMPACT, rpc_pb2.CompactionRequest(revision=8))

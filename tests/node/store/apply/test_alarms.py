@@ -23,7 +23,9 @@ def alarm(action: Alarm.AlarmAction.ValueType, member: int = 1, kind: str = "NOS
     return Alarm(action=action, memberID=member, alarm=kind)
 
 
-def test_alarm_rejects_only_the_writes_that_follow_it_in_the_same_entry(driver: Driver) -> None:
+def test_within_one_raft_entry_only_writes_applied_while_the_nospace_alarm_is_active_are_rejected(
+    driver: Driver,
+) -> None:
     put = rpc_pb2.PutRequest(key=b"k", value=b"v")
     answers = driver.apply(put, alarm(Alarm.ACTIVATE), put, alarm(Alarm.DEACTIVATE), put)
     assert answers[2] == NO_SPACE

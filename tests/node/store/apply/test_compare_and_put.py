@@ -241,7 +241,7 @@ plain_or_not = st.one_of(
 
 @settings(max_examples=500, derandomize=True, deadline=None)
 @given(st.lists(st.tuples(plain_or_not, st.sampled_from([0, 0, 0, 1, 3])), min_size=1, max_size=4))
-def test_entry_qualifies_for_the_fast_path_only_if_all_its_requests_do(requests) -> None:
+def test_raft_entry_uses_the_fast_path_only_if_every_request_is_a_plain_put_or_a_compare_and_put(requests) -> None:
     """Includes truncated requests that are followed by the bytes of the next request."""
     kinds = [KINDS[type(one)][0] for one, _ in requests]
     payloads = [one.SerializeToString()[: -cut or None] for one, cut in requests]

@@ -19,7 +19,7 @@ def errors(driver, limit, *requests):
     return [result if isinstance(result, EtcdError) else None for result in results]
 
 
-def test_an_ignore_value_put_over_the_limit_on_copied_bytes_is_rejected_without_effect(driver):
+def test_an_ignore_value_put_is_rejected_once_its_log_entry_reuses_too_many_bytes_of_existing_values(driver):
     driver.put(b"k", b"12345")
     txn = TxnRequest(success=[RequestOp(request_put=PutRequest(key=b"a")), RequestOp(request_put=COPY)])
     other_branch = TxnRequest(failure=txn.success)

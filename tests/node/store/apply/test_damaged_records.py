@@ -45,7 +45,7 @@ def damaged(make_driver):
 
 
 @pytest.mark.parametrize("name", REQUESTS)
-def test_a_request_that_parses_a_damaged_record_stops_the_store(damaged, name):
+def test_applying_a_request_that_depends_on_a_damaged_value_is_a_fatal_store_error(damaged, name):
     index = damaged.index
     with pytest.raises(StoreCorrupt, match=r"revision 2 .* fails its checksum"):
         damaged.apply(REQUESTS[name])

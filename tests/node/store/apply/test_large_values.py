@@ -76,7 +76,7 @@ CHANGES_VALUES = {
 
 
 @pytest.mark.parametrize("name", RETURNS_VALUES)
-def test_a_worker_reads_the_values_of_a_large_response(make_driver, name):
+def test_values_of_a_large_response_are_read_after_apply_instead_of_blocking_it(make_driver, name):
     requests = RETURNS_VALUES[name]
     driver, inline = fill(make_driver("deferred", value_cache_bytes=0)), fill(make_driver("inline"))
     *_, result = slices(driver.store, *requests)
@@ -85,7 +85,7 @@ def test_a_worker_reads_the_values_of_a_large_response(make_driver, name):
 
 
 @pytest.mark.parametrize("name", CHANGES_VALUES)
-def test_watchers_read_many_large_previous_values_from_the_history(make_driver, name):
+def test_large_prev_kv_values_are_read_during_watch_catch_up_instead_of_during_apply(make_driver, name):
     driver = fill(make_driver(value_cache_bytes=0))
     watching = Watching(driver)
     stream = watching.hub.open_stream(0.0)
@@ -104,7 +104,7 @@ def test_watchers_read_many_large_previous_values_from_the_history(make_driver, 
     assert changed == [(key, True) for key in KEYS]
 
 
-def test_values_loaded_before_apply_are_limited_in_bytes(make_driver):
+def test_prefetching_before_apply_selects_values_only_up_to_a_byte_limit(make_driver):
     store = fill(make_driver(value_cache_bytes=0)).store
     needs = store.needs_of(batch_of(*RETURNS_VALUES["puts"]), True)
     assert len(store.cold_records(needs, {})) == prefetch.MAX_PREFETCH_BYTES // VALUE_BYTES

@@ -53,7 +53,7 @@ def stored(driver: Driver) -> list[tuple[bytes, bytes]]:
 
 
 @pytest.mark.parametrize("name", DELETIONS)
-def test_large_deletion_is_applied_in_slices_and_becomes_visible_atomically(
+def test_large_deletion_is_applied_incrementally_and_becomes_visible_atomically(
     make_driver: Callable[..., Driver], name: str
 ) -> None:
     driver, unsliced = fill(make_driver("sliced")), fill(make_driver("unsliced"))
@@ -168,7 +168,7 @@ def test_prefetching_values_for_a_transaction_examines_a_bounded_number_of_keys(
     assert len(KEYS) < cold.examined <= prefetch.MAX_EXAMINED_KEYS + 1
 
 
-def test_only_affected_watchers_read_a_large_revision_from_history(driver: Driver) -> None:
+def test_deleting_many_keys_makes_only_the_watchers_of_those_keys_unsynced(driver: Driver) -> None:
     watching = Watching(fill(driver))
     stream = watching.hub.open_stream(0.0)
     create(stream, b"a", b"k", watch_id=1)
@@ -185,7 +185,9 @@ def test_only_affected_watchers_read_a_large_revision_from_history(driver: Drive
     assert [event.prev_kv.value for event in events[2:-1]] == [key[::-1] for key in KEYS]
 
 
-def test_replicated_revision_is_applied_in_slices_and_appears_atomically(make_driver: Callable[..., Driver]) -> None:
+def test_a_replica_cluster_applies_a_large_revision_incrementally_and_exposes_it_atomically(
+    make_driver: Callable[..., Driver],
+) -> None:
     source, replica = fill(make_driver("source")), make_driver("replica", value_cache_bytes=0)
     filled = source.store.revision
     source.delete(**ALL)
@@ -257,7 +259,7 @@ def test_a_replica_reloads_a_snapshot_incrementally_without_exposing_partial_sta
 
 
 @pytest.mark.parametrize("count", [1, 3, lease_state.MAX_UNORDERED_KEYS + 1, 3000])
-def test_keys_of_small_and_large_leases_are_listed_and_checked_against_permitted_ranges(
+def test_lease_key_listing_and_permission_checks_are_correct_with_few_or_many_attached_keys(
     driver: Driver, count: int
 ) -> None:
     driver.grant(LEASE)
@@ -363,7 +365,7 @@ class PausingPair(Pair):
     st.booleans(),
     st.integers(0, 2),
 )
-def test_pausing_and_resuming_apply_gives_the_same_results_as_the_model(
+def test_pausing_and_resuming_apply_gives_the_same_results_as_the_reference_model(
     steps: list[tuple[list[Any], str]], watch_first: bool, limit: int
 ) -> None:
     with fast_folder() as directory, pytest.MonkeyPatch.context() as patch:

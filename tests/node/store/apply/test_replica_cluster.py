@@ -110,7 +110,7 @@ def assert_same(driver: Driver, source: Driver) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_replica_matches_the_source_despite_duplicates_and_restarts(
+def test_replica_matches_the_source_despite_resent_revisions_and_restarts(
     make_driver: Callable[..., Driver], seed: int
 ) -> None:
     rng = random.Random(seed)
@@ -187,7 +187,7 @@ def test_key_removed_by_a_snapshot_reload_during_a_compaction_does_not_reappear_
     driver.crash()
 
 
-def test_backend_commits_continue_after_consecutive_snapshot_reload_batches_remove_keys(
+def test_backend_still_commits_after_a_snapshot_reload_removes_keys_in_consecutive_log_entries(
     make_driver: Callable[..., Driver],
 ) -> None:
     """A member that catches up applies several steps before compaction runs again."""
@@ -309,7 +309,7 @@ def test_skipped_or_duplicated_revisions_are_rejected(
         ("back", LOADING, [], {"revision": 1}),
     ],
 )
-def test_invalid_replication_step_is_rejected_without_effect(
+def test_invalid_replication_command_is_rejected_without_effect(
     make_driver: Callable[..., Driver], why: str, phase: int, records: list[Record], more: dict[str, Any]
 ) -> None:
     source, driver = make_driver("source"), make_driver("driver")
@@ -427,7 +427,7 @@ def test_replication_counts_toward_a_quota_but_is_never_rejected(tmp_path: Path)
 
 
 @pytest.mark.parametrize(("confirms", "unconfirmed"), [(True, []), (False, [1])])
-def test_a_lease_ttl_confirmed_by_the_source_is_not_mistaken_for_the_equal_default_for_unknown_ttls(
+def test_a_replicated_lease_ttl_is_not_treated_as_unknown_just_because_it_equals_the_placeholder_ttl(
     driver: Driver, confirms: bool, unconfirmed: Any
 ) -> None:
     leases = driver.store.leases

@@ -177,7 +177,7 @@ def test_writes_with_an_old_auth_revision_are_rejected(guarded: Driver) -> None:
     assert apply_as(guarded, "root", add_role("more"), revision=revision)[0].header.revision, "as with etcd"
 
 
-def test_internal_commands_require_no_user(guarded: Driver) -> None:
+def test_member_updates_and_lease_expiry_require_no_authenticated_user(guarded: Driver) -> None:
     guarded.apply(rpc_pb2.Member(ID=5, name="five"))
     assert guarded.store.members[5]
     assert not isinstance(guarded.expire(OWN), e.EtcdError)
@@ -193,7 +193,7 @@ def test_every_non_internal_command_requires_a_user(guarded: Driver) -> None:
 
 
 @pytest.mark.parametrize("may", [True, False])
-def test_a_request_keeps_its_user_when_apply_pauses_and_resumes(guarded: Driver, may: bool) -> None:
+def test_a_request_is_authorized_as_the_same_user_after_apply_pauses_and_resumes(guarded: Driver, may: bool) -> None:
     store, many = guarded.store, [b"a%05d" % number for number in range(2 * SLICE_KEYS)]
     for prefix in (b"", b"n"):
         guarded.apply(AsUser("root"), *[Put(key=prefix + key) for key in many])

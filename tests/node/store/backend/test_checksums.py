@@ -62,7 +62,7 @@ def test_stored_checksums_have_the_documented_format() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_checksum_list_and_its_stored_blocks_match_a_reference_model(seed: int) -> None:
+def test_record_checksums_match_a_reference_model_in_memory_and_after_reloading(seed: int) -> None:
     rng, listed, main, sub = random.Random(seed), ChecksumList(), 1, 0
     model: dict[bytes, bytes] = {}
     stored: dict[bytes, bytes | None] = {}
@@ -163,7 +163,7 @@ def test_d22_a_snapshot_has_the_digest_and_checksums_of_its_source(make_driver: 
         (lambda n: admin_pb2.Quota(prefix=b"p", max_keys=n), "items"),
     ],
 )
-def test_d22_the_digest_covers_all_state(
+def test_d22_digest_comparison_identifies_which_part_of_the_state_differs(
     make_driver: MakeDriver, make_request: Callable[[int], Request], part: str
 ) -> None:
     digests = []
@@ -187,7 +187,7 @@ def test_d22_digest_is_computed_at_exactly_the_requested_index(make_driver: Make
     assert ahead.store.request_digest(1).result(30) is None
 
 
-def test_a_retained_read_exception_does_not_keep_the_damaged_file_open(driver: Driver) -> None:
+def test_a_reference_to_a_read_exception_does_not_keep_the_old_database_open_after_a_repair(driver: Driver) -> None:
     backend, rid = fill(driver).store.backend, record_id(300)
     record, damaged_file = backend.reader.read(rid), weakref.ref(backend.database)
     assert replace_bytes(driver.path / "data.mdb", record, bytes(len(record)))

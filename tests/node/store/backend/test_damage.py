@@ -85,7 +85,7 @@ def test_d19_every_read_path_detects_a_corrupted_or_missing_record(make_filled, 
         (b"checksums", b"\0"),
     ],
 )
-def test_d19_damage_in_auxiliary_tables_is_detected_when_scrubbing_opening_and_defragmenting(
+def test_d19_damage_outside_the_key_value_table_is_detected_when_scrubbing_opening_and_defragmenting(
     make_filled, table, key, lose
 ):
     driver = make_filled()
@@ -109,7 +109,7 @@ def test_d29_defragmentation_detects_a_damaged_lease_and_a_retry_repairs_it_from
         assert reopened.store.backend.contents.load_leases() == [((1).to_bytes(8), original)]
 
 
-def test_d20_a_stale_meta_page_fails_snapshots_and_commits(make_filled):
+def test_d20_snapshots_and_commits_fail_if_the_lmdb_meta_pages_revert_to_an_older_commit(make_filled):
     driver = make_filled()
     backend, older = driver.store.backend, (driver.path / "data.mdb").read_bytes()
     driver.put(b"lost")
@@ -145,7 +145,7 @@ def test_d24_a_failed_commit_reports_corruption_at_the_new_path_after_the_backen
     )
 
 
-def test_d23_a_damaged_checksum_list_is_recomputed(make_filled, make_driver):
+def test_d23_defragmentation_recomputes_damaged_record_checksums(make_filled, make_driver):
     driver = make_filled()
     corrupt(driver, BALANCE, b"checksums")
     driver.crash()
@@ -173,7 +173,7 @@ def test_d23_a_damaged_peer_can_supply_its_intact_records_for_a_repair(make_fill
 
 
 @pytest.mark.parametrize("limit", ["MAX_DAMAGED_RECORDS", "MAX_SUPPLIED_BYTES"])
-def test_d23_extensive_damage_needs_a_snapshot(make_filled, monkeypatch, limit):
+def test_d23_repair_requires_a_snapshot_if_too_many_records_are_damaged(make_filled, monkeypatch, limit):
     monkeypatch.setattr(damage, limit, 1)
     driver = make_filled()
     originals = {rid: corrupt(driver, rid) for rid in (BALANCE, DELETED)}
@@ -192,7 +192,7 @@ def test_d24_a_record_deleted_by_compaction_is_not_reported_as_damaged(make_fill
     assert (driver.store.backend.reader.read(DELETED), driver.store.backend.damage) == (None, None)
 
 
-def test_d19_seeded_page_faults_cause_no_wrong_result():
+def test_d19_random_corruption_of_database_pages_causes_no_wrong_result():
     command = [sys.executable, "-m", "tests.support.store.fault_runs", "0", "40"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert result.returncode == 0 and "repaired" in result.stdout, result.stderr

@@ -130,7 +130,7 @@ def test_d24_records_on_an_unreadable_page_are_marked_as_damaged_until_a_reread_
     assert (backend.damage, history.hash()) == (None, expected)
 
 
-def test_d29_current_records_are_repaired_from_memory_and_the_rest_are_reported_by_key(history):
+def test_d29_damaged_records_are_repaired_from_memory_if_possible_and_otherwise_reported_by_key(history):
     backend, file = history.store.backend, history.path / "data.mdb"
     history.put(b"deleted\n", b"value")
     history.delete(b"deleted\n")

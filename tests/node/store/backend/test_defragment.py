@@ -343,7 +343,7 @@ def test_reads_on_other_threads_succeed_while_the_backend_thread_defragments(roo
 # -- refusals and failures -------------------------------------------------------------------------------------------
 
 
-def test_defragmentation_is_rejected_up_front_if_the_copy_does_not_fit(sparse: Driver) -> None:
+def test_defragmentation_is_rejected_up_front_without_enough_free_disk_space(sparse: Driver) -> None:
     disk = Disk()
     disk.free = sparse.store.db_size_in_use_bytes + defragment.RESERVE_BYTES - 1
     task = start(sparse, disk)
@@ -448,7 +448,7 @@ def recovered(data_dir: Path, marker: tuple[int, int] | None = None) -> Contents
 
 
 @pytest.mark.parametrize("transfer", [False, True], ids=["alone", "beside a snapshot transfer"])
-def test_etcd_14685_a_kill_or_power_cut_at_any_step_leaves_the_last_commit(
+def test_etcd_14685_a_kill_or_power_cut_at_any_defragmentation_step_preserves_the_last_commit(
     root: Path, sparse: Driver, transfer: bool
 ) -> None:
     """D13, D14: the log may release the entries of every commit, so no crash may bring back an older one."""

@@ -128,7 +128,7 @@ def test_any_backlog_is_eventually_committed(steps: list[tuple[float, int]]) -> 
     assert run.waits == 0
 
 
-def test_pacer_tolerates_a_commit_larger_than_it_planned() -> None:
+def test_commit_pacing_continues_after_a_commit_writes_more_bytes_than_planned() -> None:
     """A commit includes whole chunks, including those that arrived after the pass started."""
     run = Run()
     run.pass_after(INTERVAL_SECONDS)

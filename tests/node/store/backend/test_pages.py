@@ -11,7 +11,7 @@ from raftkv_node.store.backend.pages import BLOCK_BYTES, PageFile, read_blocks
 
 
 @pytest.mark.parametrize("lib_version", [0, 1])
-def test_reads_the_same_items_as_lmdb(tmp_path: Path, lib_version: int) -> None:
+def test_parsing_raw_pages_returns_the_keys_and_values_that_lmdb_wrote(tmp_path: Path, lib_version: int) -> None:
     rng = random.Random(1)
     items = sorted((b"%d" % number, rng.randbytes(rng.choice((0, 7, 300, 9000)))) for number in range(900))
     with lmdb.open(str(tmp_path), max_dbs=2, lib_version=lib_version) as env, env.begin(write=True) as txn:

@@ -67,7 +67,9 @@ def test_prefix_metrics_match_the_stored_records(make_driver: Callable[..., Driv
 
 
 @given(st.lists(st.binary(min_size=1, max_size=4), min_size=1, max_size=8), st.binary(max_size=6))
-def test_a_record_counts_for_the_longest_prefix_of_its_key(prefixes: list[bytes], key: bytes) -> None:
+def test_a_record_counts_only_toward_the_longest_monitored_prefix_that_matches_its_key(
+    prefixes: list[bytes], key: bytes
+) -> None:
     listed = PrefixMatcher(prefixes)
     numbers, _ = listed.sizes([(b"", bytes((10, len(key))) + key)])
     longest = max((one for one in prefixes if key.startswith(one)), key=len, default=None)

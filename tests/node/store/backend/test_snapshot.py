@@ -459,7 +459,7 @@ def test_d15_recovery_does_not_repeat_a_completed_installation(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("remove", ["at a start", "beside clients", "for the next one"])
-def test_d15_crash_while_deleting_a_snapshot_keeps_the_backend(
+def test_d15_backend_survives_a_crash_while_a_received_snapshot_is_being_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, remove: str
 ) -> None:
     """The process is killed during a long deletion. The log still records an older snapshot."""
@@ -486,7 +486,7 @@ def test_d15_crash_while_deleting_a_snapshot_keeps_the_backend(
     assert applied(folder) == 10 and not leftovers(folder)
 
 
-def test_an_unreadable_snapshot_fails_closed(tmp_path: Path) -> None:
+def test_startup_reports_corruption_if_a_partly_installed_snapshot_is_unreadable(tmp_path: Path) -> None:
     """The log has recorded the snapshot, so the old backend cannot be used as a fallback."""
     folder, stream = old_and_new(tmp_path)
     receive_snapshot(folder, stream)
@@ -529,7 +529,7 @@ def test_reads_in_progress_finish_on_the_state_before_the_snapshot(tmp_path: Pat
     assert applied(folder) == 61
 
 
-def test_large_replaced_index_is_freed_in_the_background_after_its_last_reader(
+def test_large_key_index_replaced_by_a_snapshot_is_freed_in_the_background_once_unused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Regression: freeing millions of keys at once blocked the event loop for almost a second."""

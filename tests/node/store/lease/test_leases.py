@@ -98,7 +98,7 @@ def test_grant_rejects_an_excessive_ttl_and_a_zero_or_duplicate_id(driver: Drive
     assert driver.grant(-7) == e.LEASE_EXISTS
 
 
-def test_truncated_expiry_or_checkpoint_is_rejected_without_effect(driver: Driver) -> None:
+def test_truncated_lease_expiry_or_ttl_checkpoint_command_is_rejected_without_effect(driver: Driver) -> None:
     class Odd(Expiry):
         def SerializeToString(self) -> bytes:
             return super().SerializeToString()[:-1]

@@ -78,7 +78,7 @@ def test_key_removed_from_the_index_frees_its_history() -> None:
     assert not index.entries and compacted.history is None and dropped.history is None
 
 
-def test_index_entry_can_hold_the_maximum_record_id() -> None:
+def test_the_key_index_can_store_the_maximum_revision_and_sub_revision() -> None:
     for version in 0, 1:
         rid = record_id((1 << 63) - 1, MAX_SUB_REVISION, tombstone=not version)
         assert Index().restore(b"key", rid, version, version).rid == rid

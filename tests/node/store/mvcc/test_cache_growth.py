@@ -70,7 +70,7 @@ def test_full_cache_admits_keys_on_their_second_read(make_driver) -> None:
         assert driver.store.metrics()["cache_bytes"] <= INITIAL_CAPACITY_BYTES
 
 
-def test_reads_evict_nothing_and_exceed_the_cache_capacity_by_a_bounded_amount(make_driver) -> None:
+def test_reads_overfill_a_full_cache_by_a_bounded_amount_instead_of_evicting(make_driver) -> None:
     driver = write_all(make_driver(value_cache_bytes=INITIAL_CAPACITY_BYTES))
     before = set(cached(driver))
     for key in KEYS[:50] * 2:
@@ -98,7 +98,7 @@ def test_cache_grows_to_hold_values_that_caused_misses(driver, read) -> None:
 
 
 @pytest.mark.parametrize("read", [lambda driver: driver.range(b"k", b"l"), stream_all], ids=["range", "stream"])
-def test_a_long_range_of_large_values_does_not_grow_the_cache(driver, read) -> None:
+def test_scanning_many_large_values_does_not_grow_the_cache(driver, read) -> None:
     read(write_all(driver))
     assert driver.store.metrics()["cache_bytes"] <= INITIAL_CAPACITY_BYTES + SCAN_BYTES
 

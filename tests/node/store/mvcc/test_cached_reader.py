@@ -63,14 +63,16 @@ def test_cached_and_uncached_reads_both_match_the_reference_model(tmp_path, seed
 
 
 @pytest.mark.parametrize(("keys", "value_bytes"), [(INLINE_KEYS // 2, 1), (1, INLINE_BYTES // 2)])
-def test_all_ranges_of_a_transaction_share_one_limit_for_cached_reads(driver, keys, value_bytes) -> None:
+def test_a_transaction_is_not_served_from_the_cache_if_its_ranges_together_are_too_large(
+    driver, keys, value_bytes
+) -> None:
     driver.apply(*(Put(key=b"k%d" % number, value=bytes(value_bytes)) for number in range(keys)))
     op = {"request_range": Get(key=b"k", range_end=b"l")}
     assert driver.store.cached_txn(Txn(success=[op])) is not None
     assert driver.store.cached_txn(Txn(success=[op] * 3)) is None
 
 
-def test_only_the_most_recently_read_past_records_stay_in_memory(make_driver) -> None:
+def test_the_cache_of_past_revisions_keeps_only_the_most_recently_read_values(make_driver) -> None:
     driver = make_driver(value_cache_bytes=PAST_SHARE * 5000)
     revisions = [driver.put(b"key", bytes(1000)).header.revision for _ in range(21)][:-1]
     driver.commit()

@@ -13,7 +13,7 @@ subs = st.sampled_from([0, 0, 0, 1, 1 << 7, 1 << 15, 1 << 23, MAX_SUB_REVISION])
 
 @settings(max_examples=300, derandomize=True, deadline=None)
 @given(st.lists(st.builds(record_id, revisions, subs, st.booleans()), unique=True), st.integers(1, 5))
-def test_purge_queue_returns_all_record_ids_in_order(ids, many) -> None:
+def test_compacted_records_are_dequeued_for_deletion_in_revision_order(ids, many) -> None:
     purge = Purge()
     for at in range(0, len(ids), many):
         purge.add(b"".join(ids[at : at + many]))
@@ -24,7 +24,7 @@ def test_purge_queue_returns_all_record_ids_in_order(ids, many) -> None:
     assert taken == sorted(ids)
 
 
-def test_large_revision_is_purged_in_small_steps() -> None:
+def test_compacted_records_of_a_large_revision_are_dequeued_for_deletion_in_small_batches() -> None:
     ids = [record_id(main, sub, True) for main in (7, 8) for sub in range(10_000)] + [record_id(9), record_id(300)]
     purge = Purge()
     purge.add(b"".join(reversed(ids)))

@@ -104,7 +104,7 @@ def test_a_key_that_a_transaction_deletes_and_writes_again_frees_nothing(store: 
     assert store.quota_usage() == {b"b": (1, 2)}
 
 
-def test_lease_expiry_and_deletion_free_usage_and_history_does_not_count(store: Driver) -> None:
+def test_expired_deleted_and_overwritten_values_do_not_count_toward_a_quota(store: Driver) -> None:
     store.set_quota(b"k", max_bytes=12)
     store.grant(7)
     for _ in range(20):
@@ -183,7 +183,7 @@ def test_a_caller_without_permission_learns_nothing_about_a_quota(store: Driver)
     assert store.apply(AsUser("root"), Put(key=b"s2", value=b"v"))[1] == quota_exceeded(b"s", "1 keys")
 
 
-def test_the_error_escapes_a_prefix_that_is_not_text(store: Driver) -> None:
+def test_the_quota_exceeded_error_escapes_unprintable_bytes_in_the_prefix(store: Driver) -> None:
     store.set_quota(b"\xff\n", max_bytes=1)
     assert r'prefix "\xff\x0a" is limited' in store.put(b"\xff\n").message
 

@@ -65,7 +65,7 @@ piece_sizes = st.sampled_from([1, 60, 250, 10_000])
     first_keys=st.sampled_from([1, 2, 10]),
     data=st.data(),
 )
-def test_merged_chunks_equal_the_range_at_the_start_revision(
+def test_merged_chunks_equal_the_range_response_at_the_time_the_stream_was_opened(
     steps: list[tuple[list[Any], str]], opened: list[tuple[Range, int, int]], first_keys: int, data: st.DataObject
 ) -> None:
     with fast_folder() as folder, pytest.MonkeyPatch.context() as patch:
@@ -229,7 +229,9 @@ def test_deleted_keys_cause_no_empty_chunks_or_long_index_scans(driver: Driver, 
 
 @pytest.mark.parametrize("piece_bytes", [1, 120, 100_000])
 @pytest.mark.parametrize("limit", [0, 1, 3, 9, 10, 11, 12, 19, 20, 21, 30])
-def test_stream_with_a_limit_at_a_past_revision_matches_range(driver: Driver, limit: int, piece_bytes: int) -> None:
+def test_stream_with_a_limit_at_a_past_revision_returns_the_same_result_as_the_range_rpc(
+    driver: Driver, limit: int, piece_bytes: int
+) -> None:
     """Each key beyond the limit is counted once if it existed at the requested revision."""
     for n in range(30):
         driver.put(b"k%02d" % n, b"v")

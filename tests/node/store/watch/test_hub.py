@@ -440,7 +440,9 @@ def test_catch_up_never_splits_a_revision_across_responses(
     assert sorted(seen) == list(range(2, 42))
 
 
-def test_watch_starting_inside_a_batch_skips_the_earlier_revisions(watching: Watching, stream: WatchStream) -> None:
+def test_watch_skips_revisions_before_its_start_revision_within_the_same_log_entry(
+    watching: Watching, stream: WatchStream
+) -> None:
     create(stream, b"a", start_revision=4)
     create(stream, b"a", b"z", start_revision=3)
     watching.apply(*(rpc_pb2.PutRequest(key=b"a", value=b"%d" % n) for n in range(4)))

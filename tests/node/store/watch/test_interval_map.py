@@ -33,7 +33,7 @@ def test_key_lookups_match_a_linear_search_after_each_interval_insertion_or_remo
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_ten_times_as_many_intervals_take_less_than_three_times_the_comparisons_per_change(shape):
+def test_the_cost_of_inserting_or_removing_an_interval_grows_sublinearly_with_the_interval_count(shape):
     class CountedKey(bytes):
         comparisons = 0
 

@@ -170,7 +170,7 @@ def test_watcher_that_matches_few_keys_of_a_large_revision_stays_synced(server: 
     assert delivered == {0: 100, 1: 1, 2: 1}
 
 
-def test_catch_up_delivers_a_few_keys_of_a_large_revision_without_chunking(server: Server) -> None:
+def test_single_key_watchers_catch_up_on_a_large_revision_in_one_pass(server: Server) -> None:
     server.watching.apply(_txn(100))
     wire = server.open()
     for n in range(50):
@@ -185,7 +185,7 @@ def test_catch_up_delivers_a_few_keys_of_a_large_revision_without_chunking(serve
     assert sum(len(response.events) for response in server.read_all(wire)) == 50
 
 
-def test_responses_wait_until_a_partly_sent_message_is_complete(server: Server) -> None:
+def test_a_partly_sent_watch_response_is_completed_before_other_responses_on_its_stream(server: Server) -> None:
     wire, watching = server.open(), server.watching
     create(wire.stream, b"k", b"l")
     watching.apply(_txn(100))
@@ -202,7 +202,7 @@ def test_responses_wait_until_a_partly_sent_message_is_complete(server: Server) 
     assert event.events[0].kv.key == b"z"
 
 
-def test_cancelled_watcher_does_not_receive_a_pending_large_revision(server: Server) -> None:
+def test_cancelled_watcher_does_not_receive_the_unsent_events_of_a_large_revision(server: Server) -> None:
     wire, watching = server.open(), server.watching
     create(wire.stream, b"k", b"l")
     create(wire.stream, b"k", b"l")
@@ -214,7 +214,9 @@ def test_cancelled_watcher_does_not_receive_a_pending_large_revision(server: Ser
 
 
 @pytest.mark.parametrize("begun", [False, True])
-def test_compacting_a_pending_large_revision_cancels_the_watch_or_stream(server: Server, begun: bool) -> None:
+def test_compacting_an_undelivered_large_revision_cancels_the_watch_or_closes_the_stream_if_partly_sent(
+    server: Server, begun: bool
+) -> None:
     wire, watching = server.open(), server.watching
     create(wire.stream, b"k", b"l")
     watching.apply(_txn(100))

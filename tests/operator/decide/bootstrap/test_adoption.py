@@ -132,7 +132,7 @@ def test_m3_bootstrap_identity_new_creates_a_cluster_and_keeps_the_old_claims() 
     assert world.condition("Ready")["status"] == "True", "bootstrap.identity can be removed afterwards"
 
 
-def test_m3_bootstrap_identity_new_is_not_repeated_after_status_loss() -> None:
+def test_m3_status_loss_creates_no_further_cluster_while_bootstrap_identity_is_still_set_to_new() -> None:
     """``New`` stays in the spec, as it does under GitOps. Losing the status must not create a third cluster."""
     world = recreated(3, "New")
     world.settle()
@@ -184,18 +184,18 @@ def test_m3_an_injected_bug_that_bootstraps_twice_is_detected(monkeypatch: pytes
 
 
 @pytest.mark.parametrize("others", [frozenset[int](), frozenset({4, 1 << 63})])
-def test_the_configuration_annotation_round_trips(others: frozenset[int]) -> None:
+def test_the_raft_membership_annotation_round_trips(others: frozenset[int]) -> None:
     voters = frozenset({1, 2, 3})
     noted = RecordedConfiguration(6, 17, voters, voters | others)
     assert RecordedConfiguration.parse(noted.encode()) == noted
 
 
 @pytest.mark.parametrize("text", ["", "6 17", "6 17 x -", "6 x 1 -", "6 17 1,2 3 4"])
-def test_a_malformed_configuration_annotation_is_ignored(text: str) -> None:
+def test_a_malformed_raft_membership_annotation_is_ignored(text: str) -> None:
     assert RecordedConfiguration.parse(text) is None
 
 
-def test_m3_an_old_cluster_adopted_instead_of_its_successor_keeps_its_id_after_status_loss() -> None:
+def test_m3_an_explicitly_adopted_cluster_keeps_its_id_after_status_loss_despite_pvcs_of_a_newer_cluster() -> None:
     """The claims of the newer cluster still record the adopted cluster as superseded."""
     world = recreated(3, "New")
     old = only_cluster(world)

@@ -238,7 +238,7 @@ def test_the_status_names_the_backup_that_was_actually_restored_after_random_boo
     assert origin.partition(",")[0] == "".join(made)
 
 
-def test_a_restore_uses_the_same_bootstrap_request_as_an_empty_cluster() -> None:
+def test_the_json_bootstrap_request_for_a_restore_matches_the_grpc_request_for_an_empty_cluster() -> None:
     identity = NodeIdentity(1 << 63, (1 << 64) - 1, 1, "00ff" * 8, "demo-1", "http://a:2380", ("http://a:2379",))
     settings = Settings(3, 5, 30_000, finalize_after_seconds=86_400)
     made = json_format.Parse(bootstrap_request(identity, settings), admin_pb2.BootstrapRequest())

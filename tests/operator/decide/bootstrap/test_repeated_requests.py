@@ -65,7 +65,7 @@ def forget_requests(world):
     ],
     ids=["unchanged", "identity added", "credentials changed", "without a restore"],
 )
-def test_a_repeated_bootstrap_request_stalls_until_the_existing_cluster_is_adopted(first, again):
+def test_a_cr_recreated_with_an_already_used_bootstrap_spec_stalls_until_the_existing_cluster_is_adopted(first, again):
     world = running(first)
     restores = world.backups.tries
     old = reapply(world, again)
@@ -87,7 +87,7 @@ def test_a_previously_ignored_restore_request_runs_when_the_cluster_is_recreated
     assert world.status["identity"]["origin"] == "s3://backups/monday.db"
 
 
-def test_a_request_to_supersede_a_cluster_id_restores_the_backup_again_only_once():
+def test_setting_bootstrap_identity_to_supersede_allows_exactly_one_more_restore_of_the_same_backup():
     world = running(manifest())
     first = world.status["clusterID"]
     reapply(world, manifest(f"Supersede {first}"))
@@ -109,7 +109,7 @@ def test_a_repeated_bootstrap_request_is_detected_after_recovery_and_claim_delet
     assert f"Adopt {second}" in stall_message(world)
 
 
-def test_a_stale_adopt_request_does_not_revive_a_replaced_cluster():
+def test_a_stale_adoption_request_does_not_undo_a_restore_in_place():
     world = running(manifest("", ""))
     first = world.status["clusterID"]
     adopt = manifest(f"Adopt {first}", "")
@@ -142,7 +142,7 @@ def test_a_repeated_restore_request_is_detected_after_an_in_place_restore_by_an_
     assert "came from this same request" in stall_message(world)
 
 
-def test_a_possibly_repeated_request_stalls_if_an_older_operator_did_not_record_it():
+def test_a_recreated_cr_stalls_if_the_pvcs_do_not_record_whether_its_bootstrap_request_already_ran():
     world = running(manifest("", ""))
     reapply(world, manifest())
     world.settle()
@@ -152,5 +152,5 @@ def test_a_possibly_repeated_request_stalls_if_an_older_operator_did_not_record_
 
 
 @pytest.mark.parametrize("text", [None, "", "New", "{}", "[1]"])
-def test_an_invalid_annotation_counts_as_missing(text):
+def test_an_invalid_annotation_of_past_bootstrap_requests_is_treated_as_missing(text):
     assert decode_requests(text) is None

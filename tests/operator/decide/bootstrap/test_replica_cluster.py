@@ -159,7 +159,7 @@ def test_removing_bootstrap_follow_stops_replication_and_is_reported() -> None:
     assert world.get(DEPLOYMENTS, "demo-follow") is not None
 
 
-def test_hibernation_deletes_the_follow_deployment_and_waking_recreates_it() -> None:
+def test_hibernation_deletes_the_replication_deployment_and_waking_recreates_it() -> None:
     world = World(replica_spec())
     loop = world.settle()
     world.apply(replica_spec(0))
@@ -170,7 +170,7 @@ def test_hibernation_deletes_the_follow_deployment_and_waking_recreates_it() -> 
     assert world.get(DEPLOYMENTS, "demo-follow") is not None
 
 
-def test_a_follow_deployment_with_another_owner_is_reported() -> None:
+def test_the_status_reports_that_the_replication_deployment_belongs_to_another_owner() -> None:
     world = World(replica_spec())
     other = {"metadata": {"name": "demo-follow", "ownerReferences": [{"uid": "x", "controller": True}]}, "spec": {}}
     world.store(DEPLOYMENTS, other)
@@ -253,7 +253,7 @@ def test_exactly_one_cutover_completes_after_random_edits_and_faults(operations:
     assert world.get(DEPLOYMENTS, "demo-follow") is None
 
 
-def test_the_follow_pod_has_credentials_for_both_clusters_and_no_api_token() -> None:
+def test_the_replication_pod_has_source_and_replica_credentials_but_no_service_account_token() -> None:
     wish = Follow(("https://a:2379", "https://b:2379"), "ca", "client", "user", 50, cutover=True, source_is_closed=True)
     owner = Owner(Names("shop", "demo"), "uid", 1)
     body = follower(ClusterSpec(), wish, owner, FollowerPlan(True, (1, 3)), by_tls=True)
@@ -279,7 +279,9 @@ def test_the_follow_pod_has_credentials_for_both_clusters_and_no_api_token() -> 
     assert "raftkv.dev/cluster" not in body["spec"]["template"]["metadata"]["labels"], "the pod is not a member"
 
 
-def test_a_real_member_reports_progress_and_is_live_but_unready_while_loading(tmp_path: Path) -> None:
+def test_a_member_process_reports_replication_progress_and_is_live_but_unready_during_the_snapshot_load(
+    tmp_path: Path,
+) -> None:
     (tmp_path / "token").write_text("admin")
     with cluster(tmp_path, 1, "disk", ("--admin-token-file", str(tmp_path / "token"))) as made:
         (node,) = made.members
@@ -305,7 +307,7 @@ def test_a_real_member_reports_progress_and_is_live_but_unready_while_loading(tm
         assert [node.get(probe)[0] for probe in ("/livez", "/readyz")] == [200, 503]
 
 
-def test_writes_that_the_cutover_missed_stay_in_the_status_and_cause_one_warning() -> None:
+def test_source_revisions_missing_after_a_cutover_are_reported_in_the_status_and_in_one_warning_event() -> None:
     world = World(replica_spec())
     loop = world.settle()
     world.apply(replica_spec(cutover=True))

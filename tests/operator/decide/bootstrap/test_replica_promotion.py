@@ -58,7 +58,7 @@ def test_the_status_suggests_promotion_when_the_source_is_unreachable(world, cut
     assert "spec.bootstrap.follow.promote" in world.status["follow"]["message"]
 
 
-def test_promote_ends_replication_without_a_cutover(world):
+def test_promoting_a_replica_cluster_stops_replication_without_a_cutover(world):
     world.move.silent_seconds = 60
     world.apply(replica(promote=True, cutover=True))
     assert run(world, passes=1) == "Promoting"
@@ -79,14 +79,14 @@ def test_a_refused_promotion_stalls_with_the_cause(world):
     assert stalled["reason"] == "PromotionFailed" and "the replica has diverged" in stalled["message"]
 
 
-def test_a_new_cluster_with_promote_already_set_fails_without_replicating():
+def test_a_promotion_requested_at_cluster_creation_fails_and_replication_does_not_start():
     world = World(replica(promote=True))
     assert run(world, passes=30) == "PromotionFailed"
     assert world.move.phase is FollowPhase.NONE
     assert world.get(DEPLOYMENTS, "demo-follow") is None
 
 
-def test_a_promotion_keeps_the_pod_that_is_loading_a_snapshot(world):
+def test_a_promotion_does_not_restart_the_replication_pod_during_the_snapshot_load(world):
     world.move.phase, world.move.slow = FollowPhase.LOADING, True
     before = template(world)
     world.apply(replica(promote=True))
@@ -120,7 +120,7 @@ def test_a_changed_source_password_recreates_the_replication_pod_but_a_missing_s
     assert template(world) == second
 
 
-def test_a_changed_password_interrupts_a_cutover_only_if_the_pod_fails(world):
+def test_a_source_password_change_during_a_cutover_recreates_the_replication_pod_only_if_that_pod_fails(world):
     world.apply(replica(cutover=True))
     run(world)
     before = template(world)
@@ -132,7 +132,7 @@ def test_a_changed_password_interrupts_a_cutover_only_if_the_pod_fails(world):
     assert template(world) != before
 
 
-def test_the_replication_pod_keeps_its_image_when_an_upgrade_cannot_be_pulled(world):
+def test_the_replication_pod_keeps_its_image_if_the_image_of_a_new_version_cannot_be_pulled(world):
     world.scale(3)
     world.settle()
     image = template(world)["spec"]["containers"][0]["image"]

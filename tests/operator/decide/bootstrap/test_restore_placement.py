@@ -124,7 +124,7 @@ def test_a_member_is_added_for_the_restore_if_no_disk_is_on_the_host_of_the_back
 
 
 @pytest.mark.parametrize("passes", (25, 60))
-def test_a_restore_can_be_cancelled_while_it_is_being_moved_to_a_member_on_the_backup_host(passes):
+def test_a_restore_can_be_cancelled_while_the_operator_reassigns_it_to_a_member_on_the_backup_host(passes):
     world = _misplaced("n4")
     world.run(passes)
     world.apply(sample(3))
@@ -132,7 +132,7 @@ def test_a_restore_can_be_cancelled_while_it_is_being_moved_to_a_member_on_the_b
     world.check_settled()
 
 
-def test_the_first_member_is_kept_if_its_restore_finished_before_the_operator_noticed():
+def test_a_restore_that_finished_unnoticed_by_the_operator_is_not_repeated_on_another_member():
     world = LocalBackupWorld(restoring(MISSING), "n3")
     world.run(40)
     (pod,) = [one for one in world.of(PODS) if one["spec"].get("initContainers")]
@@ -164,7 +164,7 @@ def test_a_restore_skips_disks_that_bind_to_a_host_without_the_backup():
     ImmediateBindingWorld("n3", ["n1", "n2", "n3"]).check_restored()
 
 
-def test_placement_attempts_are_limited_and_the_volume_conflict_is_reported():
+def test_the_operator_stops_adding_members_and_reports_it_if_no_disk_binds_on_the_backup_host():
     world = ImmediateBindingWorld("n4", ["n1", "n2", "n3"])
     world.run(120)
     assert "o host can mount both the disk of demo-3 and the backup's volume" in world.status["message"]

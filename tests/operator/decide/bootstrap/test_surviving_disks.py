@@ -45,7 +45,7 @@ def check_recovered(world, members=(1, 2, 3), loop=None):
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
-def test_claims_are_reported_and_not_modified_until_the_user_confirms(replicas):
+def test_unlabeled_pvcs_with_data_are_reported_and_not_modified_until_the_user_confirms_their_adoption(replicas):
     world = recreated(settled(replicas))
     claims = copy_of(world.of(CLAIMS))
     message = stall(world)
@@ -75,7 +75,7 @@ def test_adoption_survives_an_operator_crash(moment):
         check_recovered(world)
 
 
-def test_adopt_without_any_claim_creates_no_cluster():
+def test_an_adoption_request_stalls_if_no_pvc_exists():
     assert "no claim" in stall(World({**sample(3), "bootstrap": {"identity": f"Adopt {hex_id(255)}"}}))
 
 
@@ -96,7 +96,7 @@ def test_bootstrap_identity_new_leaves_the_claims_untouched():
     assert world.of(CLAIMS)[:3] == claims and numbers(world) == [4, 5, 6] and not world.of(INSPECTIONS)
 
 
-def test_an_empty_claim_stalls_a_new_cluster_only_while_it_is_unreadable():
+def test_a_preexisting_empty_pvc_blocks_bootstrap_only_while_its_volume_is_unreadable():
     world = World(sample(3))
     world.store(CLAIMS, {"metadata": {"name": "data-demo-2", "labels": {}}, "spec": {}})
     world.deletions.unreadable.add("data-demo-2")
@@ -148,7 +148,7 @@ def test_adoption_waits_for_a_majority_of_readable_disks_and_replaces_the_unreac
     check_recovered(world, [1, 2, 4])
 
 
-def test_a_claim_that_is_created_after_the_adoption_restores_the_quorum():
+def test_an_adopted_cluster_regains_its_quorum_when_the_missing_pvcs_are_recreated():
     world = recreated(settled(3), "data-demo-1")
     confirm(world)
     run(world, 80)
@@ -156,7 +156,7 @@ def test_a_claim_that_is_created_after_the_adoption_restores_the_quorum():
     check_recovered(world)
 
 
-def test_a_volume_under_the_wrong_claim_is_reported():
+def test_a_volume_bound_to_the_pvc_of_another_member_is_reported():
     world = settled(1)
     spec = world.deletions.delete_namespace()
     world.deletions.released = {"data-demo-2": world.deletions.released["data-demo-1"]}
@@ -193,7 +193,7 @@ def test_tls_and_authentication_stay_required_after_the_secrets_are_lost():
     assert world.accounts.passwords["root"] != password
 
 
-def test_an_adopted_cluster_uses_operator_defaults_and_reports_them_until_the_spec_sets_them():
+def test_the_status_of_an_adopted_cluster_lists_assumed_defaults_until_the_spec_sets_those_fields():
     world = recreated(settled(3))
     confirm(world)
     assert UNREGISTERED_IMAGE not in json.dumps(world.of(INSPECTIONS))
@@ -207,7 +207,7 @@ def test_an_adopted_cluster_uses_operator_defaults_and_reports_them_until_the_sp
     assert "assumed" not in world.status["message"] and pod_uids(world) == pods
 
 
-def test_running_members_keep_their_image_if_no_defaults_are_recorded():
+def test_members_are_not_restarted_for_a_new_default_image_if_the_record_of_the_old_default_is_lost():
     world = settled(3)
     pods = pod_uids(world)
     del world.cluster["status"]

@@ -88,7 +88,7 @@ def test_a_member_being_replaced_is_not_removed_while_another_member_has_damaged
         run(world, 3)
 
 
-def test_members_in_startup_repair_are_reported_and_do_not_count_toward_the_quorum(
+def test_members_repairing_damaged_data_at_startup_are_reported_and_do_not_count_toward_the_quorum(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def describe(*_: object) -> NodeView:
@@ -129,7 +129,7 @@ def test_a_repair_error_common_to_several_members_appears_once_in_the_condition_
     assert world.condition("DataIntact")["message"] == expected
 
 
-def test_a_failed_final_backup_of_damaged_data_suggests_a_bootstrap_restore() -> None:
+def test_the_status_suggests_bootstrap_restore_if_the_pre_restore_backup_of_a_damaged_cluster_fails() -> None:
     world = settled(3)
     for member in world.running().values():
         member.integrity = replace(DAMAGED, repair_error="no intact copy")
@@ -139,12 +139,12 @@ def test_a_failed_final_backup_of_damaged_data_suggests_a_bootstrap_restore() ->
     assert "final backup failed" in world.status["message"] and "spec.bootstrap.restore" in world.status["message"]
 
 
-def test_status_output_labels_the_rewind_operation_type_as_restore_in_place() -> None:
+def test_kubectl_status_displays_a_restore_in_place_under_its_user_facing_name() -> None:
     (line,) = _operation({"currentOperation": {"type": "Rewind"}}, datetime.now(UTC))
     assert line.endswith(": restore in place")
 
 
-def test_the_status_message_separates_member_damage_from_the_current_action() -> None:
+def test_the_status_message_shows_the_operator_action_and_the_member_damage_as_separate_clauses() -> None:
     summary = DecisionSummary("NoteConfiguration", "recording on the claim of demo-6", "demo-6")
     text = _with_member_cause(summary, [{"name": "demo-6", "message": "a segment is damaged"}])
     assert text == "recording on the claim of demo-6; demo-6: a segment is damaged"

@@ -83,7 +83,7 @@ def test_j19_no_member_is_removed_until_the_user_resolves_the_data_divergence(ch
         ({"demo-1"}, lose_log_buffer, False),
     ],
 )
-def test_j19_the_only_member_with_the_data_chosen_to_resolve_a_divergence_is_not_removed(
+def test_j19_a_member_is_not_removed_while_it_has_the_only_copy_of_the_data_the_user_chose_to_keep(
     monkeypatch: pytest.MonkeyPatch, kept: set[str], change: Callable[[World], None], stays: bool
 ) -> None:
     world = settled(3)

@@ -59,7 +59,7 @@ def test_j7_every_member_counts_as_a_possible_voter_if_the_voters_are_unknown() 
     assert all(blind.may_vote(m) for m in blind.present)
 
 
-def test_a_rollout_completes_despite_a_leftover_budget_that_blocks_evictions() -> None:
+def test_a_rollout_completes_despite_a_leftover_pdb_that_blocks_evictions() -> None:
     world = settled(3)
     (budget,) = world.of(DISRUPTION_BUDGETS)
     budget["spec"] = {"maxUnavailable": 0, "selector": budget["spec"]["selector"]}

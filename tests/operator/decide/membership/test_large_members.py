@@ -75,7 +75,7 @@ def test_a_crash_loop_does_not_postpone_recovery_advice() -> None:
     assert world.status["recovery"]["command"]
 
 
-def test_a_spec_edit_keeps_a_crashed_pod_with_an_in_memory_log_buffer_while_it_loads_its_database() -> None:
+def test_a_pod_with_an_in_memory_log_buffer_is_not_recreated_for_a_spec_edit_during_slow_crash_recovery() -> None:
     world = _large(logBuffer=MEMORY)
     _load(world, [world.pod_of(2)], {"terminated": {"exitCode": KILLED}})
     _after(world, WITHIN_ALLOWANCE)
@@ -86,7 +86,7 @@ def test_a_spec_edit_keeps_a_crashed_pod_with_an_in_memory_log_buffer_while_it_l
     assert "its container may still restart" in world.status["message"]
 
 
-def test_new_members_do_not_start_while_a_member_restarted_for_anti_affinity_loads_its_database() -> None:
+def test_a_scale_out_waits_while_a_member_loads_its_database_after_an_anti_affinity_change() -> None:
     world = World({**sample(3), **LARGE})
     world.parks_pods = True
     for host in HOSTS[3:]:

@@ -53,7 +53,9 @@ def test_a_member_on_a_lost_host_is_replaced_after_one_minute() -> None:
 
 
 @pytest.mark.parametrize("lost", [(1, 2), (1, 2, 3)], ids=["majority", "all"])
-def test_the_cluster_stops_and_offers_a_recovery_when_a_majority_is_lost(lost: tuple[int, ...]) -> None:
+def test_the_status_suggests_a_working_recovery_command_when_a_majority_of_log_buffers_is_lost(
+    lost: tuple[int, ...],
+) -> None:
     world = settled_on("memory")
     for number in lost:
         world.end_pod(world.pod_of(number), clean=False)
@@ -71,7 +73,7 @@ def test_the_cluster_stops_and_offers_a_recovery_when_a_majority_is_lost(lost: t
 
 
 @pytest.mark.parametrize("code", [KILLED, constants.EXIT_NEWER, constants.EXIT_USAGE])
-def test_an_edit_does_not_delete_the_pods_of_crashed_members_that_the_quorum_needs(code: int) -> None:
+def test_pods_of_crashed_members_that_the_quorum_needs_are_not_recreated_for_a_spec_edit(code: int) -> None:
     world = settled_on("memory")
     for number in (1, 2):
         world.refusals[claim_uid(world, number)] = (code, "exited")
@@ -87,7 +89,7 @@ def test_an_edit_does_not_delete_the_pods_of_crashed_members_that_the_quorum_nee
     check_changed(world)
 
 
-def test_a_crashed_member_gets_time_to_recover_before_an_edit_deletes_its_pod() -> None:
+def test_a_crashed_member_gets_time_to_recover_before_its_pod_is_recreated_for_a_spec_edit() -> None:
     world = settled_on("memory")
     world.refusals[claim_uid(world, 2)] = (KILLED, "killed")
     world.tick()

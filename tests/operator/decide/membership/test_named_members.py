@@ -58,7 +58,7 @@ def test_a_running_member_is_replaced_without_reducing_the_live_voters(size: int
     assert f"{name}: it is listed in spec.replaceMembers" in told and "Updating" in said
 
 
-def test_all_listed_members_are_replaced_one_at_a_time() -> None:
+def test_members_listed_for_replacement_are_replaced_one_at_a_time() -> None:
     world = settled(3)
     edit(world, edits.replace_members(world.cluster, ["1", "2", "3"]))
     loop, (raft,) = world.operator(), world.clusters.values()
@@ -68,7 +68,7 @@ def test_all_listed_members_are_replaced_one_at_a_time() -> None:
     assert {*ids(world)} == {f"{NAME}-{number}" for number in (4, 5, 6)}
 
 
-def test_a_listed_member_that_is_down_is_replaced_first() -> None:
+def test_among_members_listed_for_replacement_the_failed_member_is_replaced_first() -> None:
     world = settled(3)
     loop = world.operator()
     crashes(world, f"{NAME}-3")
@@ -134,7 +134,7 @@ def test_stale_member_ids_in_the_spec_do_not_affect_a_recreated_cluster() -> Non
     assert not [event for event in world.events if event["reason"] in ("ReplacingMember", "LeaderMoved")]
 
 
-def test_the_replace_command_keeps_listed_members_and_drops_stale_ids() -> None:
+def test_the_replace_command_adds_to_the_replacement_list_and_drops_ids_of_former_members() -> None:
     cluster = deepcopy(settled(3).cluster)
     first, second, _ = (one["id"] for one in cluster["status"]["members"])
     cluster["spec"]["replaceMembers"] = ["0123456789abcdef", first]

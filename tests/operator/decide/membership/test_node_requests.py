@@ -58,7 +58,7 @@ def test_a_member_keeps_running_while_a_placeholder_pod_requests_a_node_from_the
 
 
 @pytest.mark.parametrize("buffer", ["pmem", "claim"])
-def test_a_node_is_requested_in_the_disk_zone_of_a_member_evicted_by_a_drain(buffer: str) -> None:
+def test_after_a_drain_the_autoscaler_is_asked_for_a_node_in_the_zone_of_the_evicted_members_disk(buffer: str) -> None:
     world = without_spare_hosts(settled_on(buffer))
     volume = world.get(PERSISTENT_VOLUMES, world.claim_of(world.pod_of(2))["spec"]["volumeName"])
     term = {"matchExpressions": [{"key": LABEL_ZONE, "operator": "In", "values": ["zone-b"]}]}
@@ -70,7 +70,7 @@ def test_a_node_is_requested_in_the_disk_zone_of_a_member_evicted_by_a_drain(buf
     check_moves_to_a_new_host(world, {LABEL_ZONE: "zone-b"})
 
 
-def test_a_new_member_does_not_exclude_cordoned_or_deleted_hosts_by_name() -> None:
+def test_the_node_affinity_of_a_new_pod_omits_excluded_hosts_that_are_cordoned_or_deleted() -> None:
     world = without_spare_hosts(settled(3, local_disks=True))
     world.cordon(HOME)
     edit(world, scheduling={"leaveHosts": [HOME, "deleted-long-ago"]})
@@ -92,7 +92,7 @@ def test_a_restarted_operator_deletes_an_unneeded_autoscaler_placeholder_pod(cha
     assert not world.of(NODE_REQUESTS)
 
 
-def test_a_member_moves_even_if_a_resource_quota_rejects_its_node_request_pod() -> None:
+def test_a_member_moves_even_if_a_resource_quota_rejects_its_autoscaler_placeholder_pod() -> None:
     world = settled(3)
     world.refused[f"create Pod {NAME}-2-node-request"] = KubeError(403, "Forbidden", "exceeded quota")
     edit(world, scheduling={"leaveHosts": [HOME]})
@@ -101,7 +101,7 @@ def test_a_member_moves_even_if_a_resource_quota_rejects_its_node_request_pod() 
     assert not world.pods_on(HOME)
 
 
-def test_the_scratch_volume_of_a_helper_pod_does_not_block_a_scale_down() -> None:
+def test_empty_dir_volumes_of_non_member_pods_are_marked_safe_to_evict_for_the_cluster_autoscaler() -> None:
     user = helper_pods.runs_as(ClusterSpec())
     pod = helper_pods.customize({"metadata": {}, "spec": {**helper_pods.pod(user, ()), "containers": []}}, user)
     disposable = pod["metadata"]["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"]

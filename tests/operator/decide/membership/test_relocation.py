@@ -71,7 +71,7 @@ def test_a_member_that_was_killed_waits_for_the_host_of_its_log_buffer() -> None
     assert world.host_of(f"{NAME}-2") == home and disks(world) == before
 
 
-def test_a_member_whose_log_buffer_is_lost_is_replaced_when_its_claim_is_deleted() -> None:
+def test_a_killed_member_waiting_for_its_cordoned_host_is_replaced_when_its_data_pvc_is_deleted() -> None:
     world = settled(3)
     loop, home = world.operator(), world.host_of(f"{NAME}-2")
     world.cordon(home)
@@ -176,7 +176,9 @@ def test_a_member_is_not_stopped_until_another_host_can_run_it() -> None:
     assert world.host_of(f"{NAME}-2") == "n11"
 
 
-def test_no_member_moves_without_permission_to_read_persistent_volumes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_member_is_moved_if_the_operator_lacks_permission_to_read_persistent_volumes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     right = FakeKube.get
 
     async def forbidding(self: FakeKube, resource: Resource, namespace: str, name: str) -> Object | None:

@@ -61,7 +61,7 @@ def start_slowly(world: World, loop: ClusterLoop) -> None:
 
 
 @pytest.mark.parametrize("medium", ["PersistentMemory", "Disk"])
-def test_j1_a_member_whose_host_is_cordoned_waits_for_it(medium: str) -> None:
+def test_j1_a_member_with_a_local_disk_on_a_drained_host_is_not_replaced(medium: str) -> None:
     world = World({**sample(3), "logBuffer": {**sample()["logBuffer"], "medium": medium}})
     if medium == "Disk":
         world.cluster["spec"]["logBuffer"].pop("source")
@@ -289,7 +289,7 @@ def test_j7_a_manually_started_voter_keeps_running_despite_being_marked_for_repl
     assert world.status["quorum"] == "Critical"
 
 
-def test_j5_replacing_a_member_without_its_log_buffer_keeps_three_voters() -> None:
+def test_j5_the_cluster_keeps_three_voters_when_a_member_with_a_missing_log_buffer_is_replaced() -> None:
     world = settled(3)
     loop = world.operator()
     claim = world.get(CLAIMS, f"data-{NAME}-2")
@@ -445,7 +445,7 @@ def blocked() -> World:
     return world
 
 
-def test_j10_a_blocked_restart_is_reported_and_runs_once_approved_by_annotation() -> None:
+def test_j10_a_restart_that_would_interrupt_the_quorum_is_reported_and_runs_once_approved_by_annotation() -> None:
     world = blocked()
     loop = world.operator()
     run_for(world, loop, timedelta(minutes=2))
@@ -468,7 +468,7 @@ def test_j10_a_blocked_restart_is_reported_and_runs_once_approved_by_annotation(
 
 
 @pytest.mark.parametrize("word", ["demo-2-0000000000000000", "demo-2", "2", ""])
-def test_j10_a_restart_annotation_with_the_wrong_value_restarts_no_member(word: str) -> None:
+def test_j10_no_member_is_restarted_if_the_restart_approval_annotation_has_the_wrong_value(word: str) -> None:
     world = blocked()
     world.cluster["metadata"]["annotations"] = {"raftkv.dev/restart": word}
     loop, pods = world.operator(), {world.get(PODS, f"{NAME}-{n}-0")["metadata"]["uid"] for n in (1, 2)}

@@ -56,7 +56,7 @@ def test_a_scale_out_that_lacks_hosts_completes_once_hosts_may_be_shared(spec, l
     assert sum(write.startswith("ticket") for write in world.writes) == 3
 
 
-def test_j10_a_restart_for_a_scale_out_is_blocked_while_a_voter_is_down():
+def test_j10_a_restart_to_relax_anti_affinity_is_blocked_while_a_voter_is_down():
     world = _on_hosts(sample(), 3)
     world.scale(5)
     world.dead_hosts.add(world.host_of("demo-3"))
@@ -69,7 +69,7 @@ def test_j10_a_restart_for_a_scale_out_is_blocked_while_a_voter_is_down():
     assert [world.pod_of(number)["metadata"]["uid"] for number in (1, 2)] == before
 
 
-def test_j10_a_restart_of_the_only_voter_for_a_scale_out_is_blocked():
+def test_j10_the_only_voter_is_not_restarted_to_relax_anti_affinity_during_a_scale_out():
     world = _on_hosts(sample(1), 1)
     world.apply({**sample(3), **PREFERRED})
     assert _run(world, 20) == {"RestartBlocked"}
@@ -114,7 +114,7 @@ def test_a_majority_of_voters_on_one_host_causes_one_warning_and_no_restart():
 
 
 @pytest.mark.parametrize("spec", [sample(), {"replicas": 3}], ids=["log buffer", "disk only"])
-def test_a_rolling_restart_spreads_the_voters(spec):
+def test_a_rolling_restart_spreads_colocated_voters_across_hosts(spec):
     world = _crowded(spec)
     _restart_all(world)
     world.check_settled()
@@ -124,7 +124,7 @@ def test_a_rolling_restart_spreads_the_voters(spec):
     assert _reasons(world, "Warning") == ["MajorityOnOneHost"]
 
 
-def test_a_rolling_restart_leaves_members_with_local_volumes_on_one_host_without_a_second_warning():
+def test_voters_with_local_volumes_stay_colocated_after_a_rolling_restart_and_cause_only_one_warning():
     world = _crowded(local_disks=True)
     _restart_all(world)
     assert _per_host(world) == [3]
@@ -141,7 +141,7 @@ def test_a_member_that_stopped_uncleanly_returns_to_its_log_buffer_on_the_shared
     assert [one["number"] for one in world.status["members"]] == [1, 2, 3]
 
 
-def test_a_member_returns_to_a_shared_host_even_if_the_operator_notices_late():
+def test_a_killed_member_returns_to_its_shared_host_even_if_the_next_reconcile_is_delayed():
     world = _crowded()
     world.end_pod(world.pod_of(2), clean=False)
     world.step(world.operator())

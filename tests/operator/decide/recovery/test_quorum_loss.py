@@ -313,7 +313,7 @@ def test_m2_an_operator_with_stale_state_starts_no_old_member_after_a_recovery()
         check(world, old)
 
 
-def test_m2_an_injected_bug_that_recovers_before_members_stop_is_detected(
+def test_m2_an_injected_bug_that_starts_recovery_before_the_old_members_stop_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world, _ = abandoned(switched_off=False)
@@ -344,7 +344,9 @@ def test_m2_recovery_can_be_retried_from_another_member_if_the_chosen_disk_is_un
 
 
 @pytest.mark.parametrize("created_again", [False, True])
-def test_m3_adoption_chooses_the_recovered_cluster_over_the_abandoned_one(created_again: bool) -> None:
+def test_m3_the_recovered_cluster_is_adopted_even_if_disks_of_the_pre_recovery_cluster_remain(
+    created_again: bool,
+) -> None:
     """The status is lost while the request is still in the spec and the disks of both clusters exist."""
     world, old = abandoned()
     world.cluster["spec"]["storage"]["retentionPolicy"]["whenDeleted"] = "Retain"
@@ -434,7 +436,7 @@ def test_m2_recovery_after_status_loss_first_lets_members_try_to_form_a_quorum()
     check(world, old)
 
 
-def test_m3_an_abandoned_cluster_is_adopted_only_on_explicit_request() -> None:
+def test_m3_disks_of_the_pre_recovery_cluster_are_adopted_only_on_explicit_request() -> None:
     """The recovered cluster was deleted with its disks. Two of the abandoned cluster's three disks remain."""
     world, old = abandoned()
     loop = world.settle()
@@ -448,7 +450,7 @@ def test_m3_an_abandoned_cluster_is_adopted_only_on_explicit_request() -> None:
     assert (world.status["clusterID"], world.condition("Ready")["status"]) == (hex_id(old), "True")
 
 
-def test_the_suggested_command_first_removes_a_declined_recovery_request() -> None:
+def test_the_status_suggests_removing_a_declined_recovery_request_before_it_suggests_a_new_request() -> None:
     world = settled(3)
     old = int(world.status["clusterID"], 16)
     request_recovery(world, switchedOff=["some-host"])
@@ -466,7 +468,7 @@ def test_the_suggested_command_first_removes_a_declined_recovery_request() -> No
     check(world, old)
 
 
-def test_m3_hibernation_during_recovery_still_records_the_new_id_on_the_claim() -> None:
+def test_m3_the_new_cluster_id_is_recorded_on_the_pvc_even_if_hibernation_interrupts_the_recovery() -> None:
     world, old = abandoned()
     loop = world.operator()
     while world.status["clusterID"] == hex_id(old):

@@ -72,7 +72,7 @@ def check_still_serving(world: World, old: int) -> None:
     assert all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS))
 
 
-def test_a_healthy_cluster_is_restored_only_after_a_final_backup() -> None:
+def test_a_healthy_cluster_is_restored_only_after_its_current_data_is_backed_up() -> None:
     world, old = healthy()
     request_restore(world)
     loop = world.settle()
@@ -116,7 +116,7 @@ def test_a_quorum_loss_recovery_request_is_declined_on_a_healthy_cluster(member:
     assert world.status["identity"]["declined"] == (member or "bootstrap.restore")
 
 
-def test_a_failed_final_backup_blocks_the_restore_and_reports_a_remedy() -> None:
+def test_a_failed_pre_restore_backup_blocks_the_restore_and_the_status_suggests_a_remedy() -> None:
     world, old = healthy()
     world.backups.failure_message = "s3://backups: access denied"
     request_restore(world)
@@ -204,7 +204,7 @@ def test_a_restore_completes_safely_if_writes_are_unblocked_at_any_step() -> Non
         assert "givenUp" in world.status["identity"]
 
 
-def test_the_number_of_final_backups_is_limited() -> None:
+def test_pre_restore_backups_stop_at_a_limit_if_writes_are_unblocked_after_each_backup() -> None:
     """Writes are unblocked after every backup, for example by a script that disarms all alarms."""
     world, old = healthy()
     request_restore(world)
@@ -217,7 +217,7 @@ def test_the_number_of_final_backups_is_limited() -> None:
     assert list(world.clusters) == [old]
 
 
-def test_an_injected_bug_that_skips_the_final_backup_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_injected_bug_that_skips_the_pre_restore_backup_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     world, _ = healthy()
     request_restore(world)
     monkeypatch.setattr(restore_in_place, "_next", lambda picture, *_: _rewind(picture))
@@ -231,7 +231,7 @@ def _rewind(picture: Any) -> Any:
     return WriteIdentity("Rewind", cluster_identity, "going back")
 
 
-def test_an_unusable_source_is_reported_before_writes_are_blocked() -> None:
+def test_a_wrong_backup_path_is_reported_before_writes_are_blocked() -> None:
     world, old = healthy()
     request_restore(world, to={"from": {"s3": {"bucket": "backups", "path": "prod/odl.db"}}})
     loop = run_until_stalled(world)
@@ -248,7 +248,7 @@ def test_an_unusable_source_is_reported_before_writes_are_blocked() -> None:
     )
 
 
-def test_the_final_backup_can_be_restored_if_the_source_disappears() -> None:
+def test_the_pre_restore_backup_can_be_restored_if_the_requested_backup_disappears() -> None:
     world, old = healthy()
     request_restore(world)
     loop = world.operator()
@@ -268,7 +268,7 @@ def test_the_final_backup_can_be_restored_if_the_source_disappears() -> None:
     world.check_settled()
 
 
-def test_the_cluster_serves_until_an_unreachable_host_is_listed_as_switched_off() -> None:
+def test_a_restore_waits_without_blocking_writes_until_an_unreachable_host_is_listed_as_switched_off() -> None:
     world, old = healthy()
     host = world.host_of(f"{NAME}-3")
     world.dead_hosts.add(host)
@@ -322,7 +322,7 @@ def test_members_restart_if_the_backup_is_deleted_while_they_are_being_stopped()
     assert "no completed RaftKVBackup named nightly" in world.status["message"]
 
 
-def test_writes_are_unblocked_if_the_final_backup_does_not_start() -> None:
+def test_writes_are_unblocked_if_the_pre_restore_backup_does_not_start() -> None:
     """This is the second backup, during which writes are blocked."""
     world, old = healthy()
     request_restore(world)
@@ -348,7 +348,7 @@ def test_writes_are_unblocked_if_the_final_backup_does_not_start() -> None:
     check(world, old)
 
 
-def test_writes_are_unblocked_if_the_final_backup_hangs() -> None:
+def test_writes_are_unblocked_if_the_pre_restore_backup_hangs() -> None:
     """The second backup blocks writes, and takes much longer than the first."""
     world, old = healthy()
     request_restore(world)
@@ -457,7 +457,9 @@ ENCRYPTED = {"s3": {"bucket": "backups", "path": "prod/old.db"}, "encryption": {
 
 
 @pytest.mark.parametrize("source_has_keys", [True, False])
-def test_the_final_backup_is_encrypted_if_the_source_or_a_schedule_is(source_has_keys: bool) -> None:
+def test_the_pre_restore_backup_is_encrypted_if_the_requested_backup_or_scheduled_backups_are_encrypted(
+    source_has_keys: bool,
+) -> None:
     world, old = healthy(1)
     if not source_has_keys:
         world.store(SCHEDULES, {"metadata": {"name": "nightly"}, "spec": {"cluster": NAME, "to": ENCRYPTED}})
@@ -469,7 +471,7 @@ def test_the_final_backup_is_encrypted_if_the_source_or_a_schedule_is(source_has
     assert bool(source.location.flags()) == source_has_keys, "the check uses only the keys that the restore has"
 
 
-def test_members_that_cannot_decrypt_the_source_are_not_stopped() -> None:
+def test_a_restore_stops_no_member_if_the_cluster_version_is_too_old_to_decrypt_the_backup() -> None:
     world = World({"replicas": 1, "version": "0.4.0"})
     world.settle()
     request_restore(world, to={"from": ENCRYPTED})

@@ -30,7 +30,7 @@ def lose_quorum_and_restore(world: World, revision: int = 1) -> None:
     assert world.clusters[int(world.status["clusterID"], 16)].revision > world.clusters[old].revision
 
 
-def test_m2_the_revision_bump_exceeds_a_day_of_writes_since_the_backup() -> None:
+def test_m2_a_cluster_restored_from_a_day_old_backup_reuses_no_revision() -> None:
     world = settled(3, local_disks=True)
     world.backups.places.add("s3://backups/demo.db")
     lose_quorum_and_restore(world)

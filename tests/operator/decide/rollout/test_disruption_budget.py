@@ -106,7 +106,7 @@ def test_a_manual_edit_of_the_budget_is_reverted() -> None:
     assert body["spec"].keys() == {"minAvailable", "selector"} and body["spec"]["minAvailable"] == 2
 
 
-def test_an_injected_bug_that_never_tightens_the_budget_is_detected(monkeypatch: Any) -> None:
+def test_an_injected_bug_that_allows_evictions_while_a_voter_is_stopped_is_detected(monkeypatch: Any) -> None:
     monkeypatch.setattr(disruption_budget, "voter_stopped", lambda picture: False)
     monkeypatch.setattr(disruption_budget, "_expected_pods", lambda view: set(view.observed.pods))
     monkeypatch.setattr(disruption_budget, "block_evictions_first", lambda picture, answer: iter([answer]))
@@ -141,7 +141,7 @@ def test_m19_no_pod_is_added_until_the_disruption_budget_is_updated() -> None:
 
 
 @pytest.mark.parametrize("change", [{"version": "0.5.1"}, {"replicas": 2}])
-def test_the_budget_falls_back_to_max_unavailable_if_a_policy_denies_stateful_set_changes(change: dict) -> None:
+def test_the_pdb_falls_back_to_max_unavailable_if_an_admission_policy_denies_stateful_set_changes(change: dict) -> None:
     world = running()
     world.gatekeeper = True
     world.apply({**world.cluster["spec"], **change, "disruptionBudget": {"singleVoter": "Allow"}})
@@ -155,7 +155,7 @@ def test_the_budget_falls_back_to_max_unavailable_if_a_policy_denies_stateful_se
     assert "minAvailable" in budget["spec"]
 
 
-def test_the_budget_falls_back_to_max_unavailable_if_a_policy_denies_min_available(
+def test_the_pdb_falls_back_to_max_unavailable_if_an_admission_policy_denies_min_available(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = settled(3)
@@ -197,7 +197,7 @@ def test_m19_no_voter_is_stopped_until_the_budget_blocks_evictions(limit: int | 
     assert len(world.of(PODS)) == 2 and allowed(world) == 0
 
 
-def test_hibernation_does_not_wait_for_the_budget() -> None:
+def test_hibernation_completes_even_if_the_pdb_cannot_be_updated() -> None:
     world = with_unchangeable_budget(1)
     world.scale(0)
     world.settle()
@@ -214,7 +214,7 @@ def test_a_lost_voter_is_replaced_although_the_budget_cannot_block_evictions() -
 
 
 @pytest.mark.parametrize("fault", ["lost buffer", "absent buffer", "deleted claim"])
-def test_m19_a_voter_is_replaced_even_if_a_policy_denies_budgets_that_block_evictions(fault: str) -> None:
+def test_m19_a_voter_is_replaced_even_if_an_admission_policy_denies_pdbs_that_block_evictions(fault: str) -> None:
     world = running()
     world.gatekeeper = True
     user = AdvisedUser(world)

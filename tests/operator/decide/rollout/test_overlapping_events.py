@@ -92,7 +92,7 @@ def test_a_voter_is_not_stopped_while_the_quorum_depends_on_a_terminating_voter(
     assert "deletionTimestamp" not in world.pod_of(2)["metadata"]
 
 
-def test_oom_killed_members_with_in_memory_log_buffers_get_advice_to_resize_in_place() -> None:
+def test_the_status_suggests_an_in_place_pod_resize_for_oom_killed_members_with_in_memory_log_buffers() -> None:
     world = settled_on("memory")
     world.out_of_memory = {claim_uid(world, 1), claim_uid(world, 2)}
     edit(world, resources={"limits": {"memory": "4Gi"}})
@@ -103,7 +103,9 @@ def test_oom_killed_members_with_in_memory_log_buffers_get_advice_to_resize_in_p
 
 @pytest.mark.parametrize("histories", [2, pytest.param(25, marks=pytest.mark.long)])
 @pytest.mark.parametrize("buffer", BUFFERS)
-def test_overlapping_graceful_disruptions_cause_no_replacement(buffer: str, histories: int) -> None:
+def test_no_member_is_replaced_during_random_overlapping_spec_edits_reboots_and_evictions(
+    buffer: str, histories: int
+) -> None:
     first_seed = choose_seed()
     for seed in range(first_seed, first_seed + histories):
         print(f"seed {seed}")

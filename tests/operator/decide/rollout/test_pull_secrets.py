@@ -46,7 +46,7 @@ def test_a_pod_that_cannot_pull_its_image_is_recreated_once_with_new_secrets() -
     assert pods(world)[:2] == before[:2]
 
 
-def test_pull_secrets_alone_do_not_restart_a_pod_of_release_0_1_0() -> None:
+def test_changing_only_pull_secrets_does_not_restart_a_pod_created_by_operator_0_1_0() -> None:
     def wished(**groups: Object) -> Template:
         return template(ClusterSpec.parse({"replicas": 3, **groups}))
 

@@ -51,7 +51,7 @@ def world_leader(world: World) -> int:
     return raft.members[raft.leader][0].number
 
 
-def test_m11_a_live_member_is_evicted_only_after_the_leader_grants_a_ticket() -> None:
+def test_m11_a_live_member_is_evicted_only_after_the_leader_approves_the_restart() -> None:
     world = settled(3)
     executor, action = decided(world)
     world.writes.clear()
@@ -60,7 +60,7 @@ def test_m11_a_live_member_is_evicted_only_after_the_leader_grants_a_ticket() ->
     assert world.get(PODS, f"{action.member}-0") is None
 
 
-def test_m11_the_leader_denies_a_restart_if_another_voter_has_since_failed() -> None:
+def test_m11_the_leader_denies_a_restart_if_another_voter_failed_after_the_restart_was_planned() -> None:
     world = settled(3)
     executor, action = decided(world)
     lose_another_voter(world, action)
@@ -69,7 +69,7 @@ def test_m11_the_leader_denies_a_restart_if_another_voter_has_since_failed() -> 
     assert world.get(PODS, f"{action.member}-0") is not None
 
 
-def test_m11_a_stale_decision_does_not_delete_a_pod_that_has_recovered() -> None:
+def test_m11_a_failed_pod_is_not_deleted_if_it_recovered_after_the_deletion_was_planned() -> None:
     """A failed pod is deleted without a ticket, so only the API server can detect that the decision is stale."""
     world = settled(3)
     uid = world.of(CLAIMS)[1]["metadata"]["uid"]
@@ -97,7 +97,9 @@ def test_m11_an_injected_bug_that_grants_every_restart_is_detected(monkeypatch: 
         asyncio.run(executor.run(action))
 
 
-def test_m11_an_expired_ticket_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m11_a_member_is_not_evicted_if_the_restart_approval_from_the_leader_has_expired(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def late(*_: object) -> RestartTicket:
         return RestartTicket(True, valid_seconds=0.0)
 

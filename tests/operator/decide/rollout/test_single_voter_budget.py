@@ -83,7 +83,7 @@ def test_a_spec_edit_restarts_the_only_voter_with_a_local_disk_unless_its_host_i
         {"nodeAffinity": {"required": {"nodeSelectorTerms": [BY_NAME]}}},
     ],
 )
-def test_the_only_voter_cannot_be_evicted_even_if_its_local_volume_has_no_hostname_label_affinity(
+def test_a_local_volume_without_hostname_affinity_still_prevents_eviction_of_the_only_voter(
     source: Object,
 ) -> None:
     world = settled(1, local_disks=True)
@@ -137,7 +137,9 @@ def namespaced(monkeypatch: pytest.MonkeyPatch) -> World:
 
 
 @pytest.mark.parametrize("crashed", [False, True])
-def test_a_namespaced_operator_restarts_the_voter_only_on_an_uncordoned_host(namespaced: World, crashed: bool) -> None:
+def test_a_namespace_scoped_operator_does_not_restart_the_only_voter_while_its_host_is_cordoned(
+    namespaced: World, crashed: bool
+) -> None:
     world, before = namespaced, pod_uids(namespaced)
     if crashed:
         world.refusals[claim_uid(world, 1)] = (1, "crashed")
@@ -152,7 +154,7 @@ def test_a_namespaced_operator_restarts_the_voter_only_on_an_uncordoned_host(nam
     assert pod_uids(world) != before and not world.of(NODE_REQUESTS)
 
 
-def test_an_outdated_cordon_check_does_not_allow_a_restart(namespaced: World) -> None:
+def test_the_only_voter_is_not_restarted_based_on_a_stale_check_that_its_host_is_schedulable(namespaced: World) -> None:
     world, before = namespaced, pod_uids(namespaced)
     edit(world, pod={"annotations": {"edit": "1"}})
     for _ in range(5):
@@ -166,7 +168,7 @@ def test_an_outdated_cordon_check_does_not_allow_a_restart(namespaced: World) ->
     assert pod_uids(world) == before
 
 
-def test_a_rejected_scheduling_probe_pod_blocks_the_restart_until_single_voter_disruption_is_allowed(
+def test_the_only_voter_restarts_only_by_opt_in_if_the_pod_that_checks_for_a_cordon_cannot_be_created(
     namespaced: World,
 ) -> None:
     world, before = namespaced, pod_uids(namespaced)
@@ -181,7 +183,7 @@ def test_a_rejected_scheduling_probe_pod_blocks_the_restart_until_single_voter_d
 
 @pytest.mark.parametrize("is_namespaced", [False, True])
 @pytest.mark.parametrize("passes", range(9))
-def test_a_drain_that_starts_during_a_restart_does_not_complete(
+def test_a_node_drain_is_blocked_even_if_it_starts_during_a_restart_of_the_only_voter(
     request: pytest.FixtureRequest, is_namespaced: bool, passes: int
 ) -> None:
     world = request.getfixturevalue("namespaced") if is_namespaced else settled(1, local_disks=True)

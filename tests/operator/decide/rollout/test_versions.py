@@ -112,7 +112,7 @@ def test_an_upgrade_from_0_2_0_can_be_rolled_back_until_the_feature_level_is_rai
 @pytest.mark.parametrize(
     ("period", "left"), [("24h", "about 23 hours"), ("90m", "about 1 hour"), ("30m", "less than an hour")]
 )
-def test_the_condition_reports_the_rest_of_the_rollback_period(period: str, left: str) -> None:
+def test_the_status_reports_the_time_left_to_roll_back_an_upgrade(period: str, left: str) -> None:
     world, loop = cluster_of_0_1_0()
     world.apply({**FIRST, "version": "0.2.0", "upgrade": {"finalizeAfter": period}})
     world.settle(loop)
@@ -161,7 +161,7 @@ def test_an_upgrade_is_not_finalized_if_finalize_after_is_set_to_never() -> None
     assert (level(world), world.condition("UpgradeFinal")["reason"]) == (0, "Held")
 
 
-def test_settings_that_a_0_1_0_leader_ignores_are_not_resent_on_every_pass() -> None:
+def test_settings_that_a_0_1_0_leader_ignores_are_not_resent_on_every_reconcile() -> None:
     world, loop = cluster_of_0_1_0()
     world.writes.clear()
     run_passes(world, loop)
@@ -172,7 +172,7 @@ def test_settings_that_a_0_1_0_leader_ignores_are_not_resent_on_every_pass() -> 
     ("upgrade", "seconds"),
     [({}, 86_400), ({"finalizeAfter": "Never"}, 0), ({"finalizeAfter": "0s"}, 1), ({"finalizeAfter": "1h30m"}, 5400)],
 )
-def test_finalize_after_is_parsed_into_seconds(upgrade: Object, seconds: int) -> None:
+def test_the_upgrade_finalization_delay_is_parsed_into_seconds(upgrade: Object, seconds: int) -> None:
     assert ClusterSpec.parse({"replicas": 3, "upgrade": upgrade}).finalize_after_seconds == seconds
 
 
@@ -244,7 +244,7 @@ def test_a_rejected_version_halts_the_rollout_in_progress() -> None:
     assert_refused(world)
 
 
-def test_a_pre_release_is_rejected_only_if_older_than_the_running_one() -> None:
+def test_a_pre_release_version_is_rejected_only_if_older_than_the_running_version() -> None:
     spec = {**sample(3), "version": "0.2.0-ours.1"}
     world = World(spec)
     loop = world.settle()

@@ -118,7 +118,7 @@ def test_retained_credentials_are_deleted_with_the_last_claim(world):
     assert not credentials(world)
 
 
-def test_credentials_of_deleted_disks_are_not_adopted_while_they_await_garbage_collection(world):
+def test_a_cluster_recreated_without_its_disks_does_not_adopt_old_secrets_that_await_garbage_collection(world):
     before = credentials(world)
     world.apply(secured("Delete"))
     delete(world)
@@ -132,7 +132,7 @@ def test_credentials_of_deleted_disks_are_not_adopted_while_they_await_garbage_c
 
 
 @pytest.mark.parametrize(("name", "effect"), [(CA_SECRET, "has a new CA"), ("demo-user-shop", "with a new password")])
-def test_an_idle_cluster_reports_a_deleted_secret_within_the_poll_interval(world, name, effect):
+def test_the_operator_reports_a_deleted_secret_of_an_idle_cluster_within_the_poll_interval(world, name, effect):
     watched = Cache(lambda _: None)
     loop = world.operator(cache=watched)
 
@@ -187,7 +187,7 @@ def test_client_certificates_stay_trusted_for_a_week_after_their_ca_is_deleted(w
         handshake(secrets(world)[MEMBERS], secrets(world)[role], tmp_path, SERVICE)
 
 
-def test_a_renewal_replaces_the_certificate_of_a_deleted_ca_early(world):
+def test_after_ca_deletion_the_renew_annotation_triggers_a_member_certificate_signed_by_the_new_ca(world):
     del world.objects[SECRETS.plural, CA_SECRET]
     world.settle()
     annotate(world, constants.ANNOTATION_RENEW, "now")
@@ -263,7 +263,7 @@ def test_auth_that_is_enabled_in_a_restored_backup_but_missing_from_the_spec_is_
     assert condition["reason"] == "AuthNotInSpec" and "restored from s3://backups/a.db" in condition["message"]
 
 
-def test_the_probe_detects_auth_on_a_real_member_without_a_password(tmp_path):
+def test_the_operator_needs_no_password_to_detect_that_auth_is_enabled_on_a_member_process(tmp_path):
     (tmp_path / "token").write_text("admin")
     enable = (
         ("UserAdd", rpc_pb2.AuthUserAddRequest(name="root", password="secret")),

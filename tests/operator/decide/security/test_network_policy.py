@@ -114,6 +114,6 @@ def test_missing_rbac_for_network_policies_affects_only_clusters_that_enable_the
 
 
 @pytest.mark.parametrize("text", ["system", "system/", "/a=b", "system/a", "app.kubernetes.io=x/a=b"])
-def test_a_malformed_operator_selector_is_rejected(text):
+def test_a_malformed_selector_for_the_operator_pods_is_rejected(text):
     with pytest.raises(ValueError, match="NAMESPACE/LABEL=VALUE"):
         operator_peer(text)

@@ -50,7 +50,7 @@ def test_authentication_is_enabled_as_soon_as_the_cluster_accepts_writes(field: 
     assert not _awaits_auth(world)
 
 
-def test_a_promoted_cluster_without_a_root_password_rejects_clients_after_adoption() -> None:
+def test_a_promoted_cluster_with_a_missing_root_password_secret_still_rejects_clients_after_status_loss() -> None:
     world = _following({"rootPasswordSecretName": "missing"})
     assert "Secret missing" in world.status["message"]
     edit(world, bootstrap=_follow(promote=True))

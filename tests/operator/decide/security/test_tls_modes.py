@@ -50,7 +50,7 @@ def restarts(world: World) -> int:
     return sum(1 for words in world.writes if words.startswith("evict"))
 
 
-def test_tls_is_enabled_and_disabled_through_a_mode_that_accepts_both() -> None:
+def test_enabling_or_disabling_tls_passes_through_a_mode_that_accepts_both_tls_and_plaintext() -> None:
     world = settled(3)
     before = restarts(world)
     world.apply(secure())
@@ -89,7 +89,7 @@ def test_no_member_restarts_if_spec_tls_is_unset() -> None:
     assert "tls" not in world.pod_of(1)["metadata"]["annotations"][constants.ANNOTATION_SETTINGS]
 
 
-def test_spec_tls_stalls_on_a_version_without_tls_support() -> None:
+def test_the_cluster_is_reported_as_stalled_if_tls_is_requested_on_a_version_without_tls_support() -> None:
     world = World({**sample(3), "version": "0.1.0"})
     world.settle()
     world.apply({**secure(), "version": "0.1.0"})

@@ -146,7 +146,7 @@ def test_the_credentials_in_restored_data_are_revoked_before_the_cluster_accepts
     world.check_settled()
 
 
-def test_a_running_cluster_reports_anonymous_access_and_undeclared_root_users() -> None:
+def test_the_status_warns_of_anonymous_access_and_of_users_with_the_root_role_that_are_not_in_the_spec() -> None:
     world = settled(1)
     world.accounts.users["stranger"] = ["root"]
     _edit(world, auth=NO_ROOT)
@@ -185,7 +185,7 @@ def test_removing_spec_auth_deletes_nothing() -> None:
     assert "shop" in world.accounts.users["shop"] and _secret(world)
 
 
-def test_a_revocation_waits_neither_for_scaling_nor_for_a_supplied_root_password() -> None:
+def test_a_user_removed_from_the_spec_is_deleted_even_during_scaling_with_a_missing_root_password_secret() -> None:
     world = _running(AUTH)
     _edit(world, replicas=5, auth={"rootPasswordSecretName": "missing"})
     _run(world, 5)
@@ -204,7 +204,7 @@ def test_user_secret_metadata_follows_the_spec_and_keeps_annotations_added_by_ot
     assert "copy" not in meta["labels"] and meta["annotations"] == {"copied": "today"}
 
 
-def test_a_user_certificate_is_for_clients_only_and_follows_renewals_and_rotations() -> None:
+def test_a_user_certificate_has_only_client_auth_usage_and_is_reissued_before_expiry_and_on_ca_rotation() -> None:
     world = _running({**AUTH, "users": [{**SHOP, "clientCertificate": True}]}, tls={"clientCertAuth": True})
 
     def serial() -> int:
@@ -258,7 +258,7 @@ def test_a_passwordless_user_keeps_a_restored_cluster_from_serving_clients_only_
     assert _is_open(world) == opens and "--no-password" in world.status["message"]
 
 
-def test_an_existing_user_gets_no_role_until_its_password_is_the_declared_one() -> None:
+def test_an_existing_user_gets_its_declared_roles_only_after_its_password_is_set_from_its_secret() -> None:
     world = settled(1)
     world.accounts.users["shop"], world.accounts.passwords["shop"] = ["root"], "old"
     _edit(world, auth=NO_SHOP)
@@ -327,7 +327,7 @@ def test_read_and_write_permissions_for_the_same_keys_are_combined() -> None:
 
 
 @pytest.mark.parametrize("roles", [[], ["shop"]])
-def test_existing_passwords_are_reset_before_roles_are_granted_or_enforced(roles: list[str]) -> None:
+def test_passwords_of_existing_users_are_reset_before_roles_are_granted_or_auth_is_enabled(roles: list[str]) -> None:
     world = settled(1)
     accounts, loop = world.accounts, world.operator()
     accounts.users, accounts.passwords = {"root": ["root"], "shop": list(roles)}, {"root": "old", "shop": "old"}

@@ -93,7 +93,9 @@ def _delete_with_undrained_buffers(world: World, **fields: object) -> None:
 
 
 @pytest.mark.parametrize(("old", "new"), _quick_and_long(DURABLE_CHANGES, every=2))
-def test_a_re_created_stateful_set_recovers_from_the_old_undrained_log_buffer(old: str, new: str) -> None:
+def test_a_crashed_member_recovers_from_its_old_log_buffer_after_its_stateful_set_is_deleted(
+    old: str, new: str
+) -> None:
     world = settled_on(old)
     edit(world, logBuffer=BUFFERS[new])
     _crash_and_delete_stateful_set(world, 2)
@@ -102,7 +104,9 @@ def test_a_re_created_stateful_set_recovers_from_the_old_undrained_log_buffer(ol
 
 
 @pytest.mark.parametrize(("old", "new"), _quick_and_long(DURABLE_CHANGES, every=4))
-def test_a_cluster_that_is_re_created_with_another_log_buffer_recovers_on_the_old_one(old: str, new: str) -> None:
+def test_a_cluster_recreated_with_new_log_buffer_settings_first_recovers_from_the_old_log_buffers(
+    old: str, new: str
+) -> None:
     world = settled_on(old)
     _delete_with_undrained_buffers(world, logBuffer=BUFFERS[new])
     world.settle()
@@ -110,7 +114,7 @@ def test_a_cluster_that_is_re_created_with_another_log_buffer_recovers_on_the_ol
 
 
 @pytest.mark.parametrize("new", ["pmem", "disk"])
-def test_a_re_created_stateful_set_returns_to_the_host_of_the_undrained_log_buffer(new: str) -> None:
+def test_a_crashed_member_returns_to_the_host_of_its_log_buffer_after_its_stateful_set_is_deleted(new: str) -> None:
     world = settled_on("pmem")
     host = world.host_of(f"{NAME}-2")
     edit(world, logBuffer=BUFFERS[new])
@@ -135,7 +139,7 @@ def test_a_recovery_of_a_re_created_cluster_reads_the_old_log_buffer_on_its_host
     world.check_settled()
 
 
-def test_a_mistyped_host_path_is_not_recorded_as_an_earlier_log_buffer() -> None:
+def test_a_crashed_member_does_not_wait_for_a_log_buffer_at_a_mistyped_host_path_after_the_spec_is_fixed() -> None:
     world = settled_on("disk")
     world.missing_paths.add("/mnt/nvme")
     edit(world, logBuffer=LOCAL_DISK)
@@ -240,7 +244,7 @@ def test_a_new_log_buffer_medium_is_rejected_until_the_upgrade_is_finalized(new:
     check_changed(world)
 
 
-def test_a_0_2_0_cluster_can_switch_to_disk_mode_without_an_upgrade() -> None:
+def test_a_0_2_0_cluster_can_switch_its_log_buffer_medium_to_disk_without_an_upgrade() -> None:
     world = World({**sample(3), "version": "0.2.0"})
     world.settle()
     edit(world, logBuffer=BUFFERS["disk"])
@@ -291,7 +295,7 @@ def _request_limits(world: World) -> set[tuple[str, int]]:
     return found
 
 
-def test_the_current_log_buffer_limits_the_request_size_while_a_change_is_rejected() -> None:
+def test_max_request_bytes_is_capped_to_fit_the_current_log_buffer_if_a_larger_buffer_is_rejected() -> None:
     world = settled_on("pmem")
     edit(world, **{**TOO_LITTLE_MEMORY, "logBuffer": {**MEMORY, "size": "100Mi"}}, options={"maxRequestBytes": "30Mi"})
     run(world, 40)

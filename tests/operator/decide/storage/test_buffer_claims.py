@@ -140,7 +140,7 @@ def test_no_member_restarts_while_its_log_buffer_pvc_cannot_be_created() -> None
     check_changed(world)
 
 
-def test_the_retain_policy_keeps_log_buffer_pvcs_after_a_switch_to_disk_mode() -> None:
+def test_the_retain_policy_keeps_log_buffer_pvcs_after_the_log_buffer_medium_changes_to_disk() -> None:
     world = settled_on("claim")
     edit(world, storage=RETAIN, logBuffer=BUFFERS["disk"])
     world.settle()

@@ -95,7 +95,7 @@ def test_the_status_advises_allowing_an_excluded_host_again_if_the_quorum_needs_
     assert numbers(world) == [1]
 
 
-def test_a_cluster_recovers_from_a_disk_after_the_hosts_of_all_log_buffer_pvcs_are_lost() -> None:
+def test_quorum_loss_recovery_from_a_data_volume_succeeds_after_all_log_buffer_hosts_are_lost() -> None:
     world = settled_on("claim")
     hosts = [world.host_of(f"{NAME}-{number}") for number in (1, 2, 3)]
     for host in hosts:
@@ -168,7 +168,7 @@ def test_a_move_to_another_host_completes_after_an_operator_crash_at_any_write(w
         _check_moved(world, host)
 
 
-def test_a_member_stops_moving_if_every_new_log_buffer_pvc_binds_on_the_unavailable_host() -> None:
+def test_the_number_of_new_log_buffer_pvcs_is_limited_if_they_all_bind_on_the_drained_host() -> None:
     """A StorageClass with `volumeBindingMode: Immediate` ignores where the pod can run."""
     world = settled_on("claim")
     host = world.host_of(MEMBER)

@@ -78,7 +78,7 @@ def run(world, passes=30):
 
 
 @pytest.mark.parametrize(("offered", "other"), [(ONCE, ONCE_POD), (ONCE_POD, ONCE)])
-def test_the_default_spec_binds_to_static_volumes_of_either_access_mode(offered, other):
+def test_pvcs_get_the_access_mode_of_matching_static_volumes_if_the_spec_sets_none(offered, other):
     world = StaticVolumes(sample())
     world.add_volumes(other, storage_class="unrelated")
     world.add_volumes(other, size="1Mi")
@@ -97,7 +97,7 @@ def test_volumes_may_be_created_after_the_cluster():
     world.check_settled()
 
 
-def test_an_explicit_access_mode_fixes_unbound_claims_if_volumes_cannot_be_listed():
+def test_setting_the_access_mode_lets_pending_pvcs_bind_if_the_operator_cannot_list_volumes():
     world = StaticVolumes(sample())
     world.kube = Namespaced(world)
     world.add_volumes(ONCE_POD)

@@ -150,7 +150,7 @@ def test_an_exceeded_resource_quota_is_reported_and_replaces_no_member() -> None
     assert {size for size, _ in disks(world).values()} == {"2Gi"}
 
 
-def test_a_size_below_the_defaulted_volume_size_is_rejected() -> None:
+def test_shrinking_volumes_that_were_created_with_the_default_size_is_rejected() -> None:
     spec = sample(3)
     world = World(spec)
     loop = world.settle()
@@ -293,7 +293,7 @@ def test_retained_claims_of_removed_members_do_not_affect_the_new_volume_size() 
 
 
 @pytest.mark.parametrize("said", [False, True], ids=["no size", "the first size"])
-def test_new_volumes_get_the_current_volume_size_if_the_status_records_no_default_size(said: bool) -> None:
+def test_new_volumes_match_the_size_of_existing_volumes_in_a_cluster_created_by_operator_0_1_0(said: bool) -> None:
     """This applies to clusters of release 0.1.0, whose claims could only be expanded manually."""
     world = grown()
     del world.cluster["status"]["identity"]["defaults"]

@@ -34,7 +34,7 @@ def retained(replicas: int = 3) -> World:
     return world
 
 
-def test_m10_a_new_cluster_never_deletes_older_claims_without_annotations() -> None:
+def test_m10_unannotated_pvcs_of_an_earlier_cluster_survive_the_creation_and_deletion_of_a_new_cluster() -> None:
     world = retained()
     world.settle()
     world.delete_cluster()
