@@ -17,7 +17,7 @@ class RecordsRequest(_message.Message):
     def __init__(self, ids: _Optional[_Iterable[bytes]] = ..., table: _Optional[bytes] = ..., start_key: _Optional[bytes] = ...) -> None: ...
 
 class RecordsResponse(_message.Message):
-    __slots__ = ("records", "damaged", "offline", "disputed", "has_checksums", "snapshot_index", "item_keys", "item_values", "dependable")
+    __slots__ = ("records", "damaged", "offline", "disputed", "has_checksums", "snapshot_index", "item_keys", "item_values", "dependable", "receives_snapshot")
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     DAMAGED_FIELD_NUMBER: _ClassVar[int]
     OFFLINE_FIELD_NUMBER: _ClassVar[int]
@@ -27,6 +27,7 @@ class RecordsResponse(_message.Message):
     ITEM_KEYS_FIELD_NUMBER: _ClassVar[int]
     ITEM_VALUES_FIELD_NUMBER: _ClassVar[int]
     DEPENDABLE_FIELD_NUMBER: _ClassVar[int]
+    RECEIVES_SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     records: _containers.RepeatedScalarFieldContainer[bytes]
     damaged: bool
     offline: bool
@@ -36,7 +37,8 @@ class RecordsResponse(_message.Message):
     item_keys: _containers.RepeatedScalarFieldContainer[bytes]
     item_values: _containers.RepeatedScalarFieldContainer[bytes]
     dependable: bool
-    def __init__(self, records: _Optional[_Iterable[bytes]] = ..., damaged: _Optional[bool] = ..., offline: _Optional[bool] = ..., disputed: _Optional[bool] = ..., has_checksums: _Optional[bool] = ..., snapshot_index: _Optional[int] = ..., item_keys: _Optional[_Iterable[bytes]] = ..., item_values: _Optional[_Iterable[bytes]] = ..., dependable: _Optional[bool] = ...) -> None: ...
+    receives_snapshot: bool
+    def __init__(self, records: _Optional[_Iterable[bytes]] = ..., damaged: _Optional[bool] = ..., offline: _Optional[bool] = ..., disputed: _Optional[bool] = ..., has_checksums: _Optional[bool] = ..., snapshot_index: _Optional[int] = ..., item_keys: _Optional[_Iterable[bytes]] = ..., item_values: _Optional[_Iterable[bytes]] = ..., dependable: _Optional[bool] = ..., receives_snapshot: _Optional[bool] = ...) -> None: ...
 
 class DigestRequest(_message.Message):
     __slots__ = ("applied_index", "disputed")

@@ -23,7 +23,7 @@ POLL_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 30.0
 """Pause after a transfer of the leadership, and after a restart that has not replaced the rejected data."""
 TURN_WAIT_SECONDS: Final = 300.0
-"""Maximum time for which a rejected member waits for other members to finish their replacements or repairs."""
+"""Maximum time for which a rejected member waits for other members to finish a replacement, repair or snapshot."""
 NOT_STORED: Final = EtcdError(UNAVAILABLE, "raftkv: the choice is in effect, but this member cannot store it yet")
 
 
@@ -151,7 +151,7 @@ class Disputes:
         if not snapshot_sources(states, self._member.log.first_index - 1):
             return f"the kept members lack committed entries that are no longer in this member's log ({DISPUTE_GUIDE})"
         for peer, state in sorted(states.items()) if waited_seconds < TURN_WAIT_SECONDS else ():
-            if state.offline or (peer < own_id and self._dispute.entry(peer).rejected):
+            if state.offline or state.receives_snapshot or (peer < own_id and self._dispute.entry(peer).rejected):
                 return f"the replacement waits for {self._name(peer)}"
         return ""
 

@@ -135,7 +135,11 @@ class OnlineRepair:
     def _restart_after_seconds(self, states: Mapping[int, RecordsResponse]) -> float:
         """Returns how long the repair continues online. Damaged members restart in the order of their IDs."""
         own_id = self._member.identity.member_id
-        staying = {peer for peer, state in states.items() if not (state.offline or (state.damaged and peer < own_id))}
+        staying = {
+            peer
+            for peer, state in states.items()
+            if not (state.offline or state.receives_snapshot or (state.damaged and peer < own_id))
+        }
         if self._member.is_voter and not has_majority(self._member.configuration.voters, staying):
             return QUORUM_WAIT_SECONDS
         return 0.0 if needs_snapshot(self._store.backend) else PURGE_WAIT_SECONDS

@@ -49,7 +49,7 @@ class Integrity:
 
     def _is_dependable(self) -> bool:
         member = self._member
-        is_impaired = self._restart_risk() or member.raft.storage_stalled
+        is_impaired = self._restart_risk() or member.raft.storage_stalled or member.snapshot_receiver.in_progress
         return member.opened and bool(member.leader_id) and not is_impaired
 
     def _restart_risk(self) -> str:
@@ -102,7 +102,9 @@ class Integrity:
             elif call.method == RECORDS:
                 request = peer_pb2.RecordsRequest.FromString(message)
                 state = peer_pb2.RecordsResponse(
-                    disputed=not self._digests.may_supply(sender), dependable=self._is_dependable()
+                    disputed=not self._digests.may_supply(sender),
+                    dependable=self._is_dependable(),
+                    receives_snapshot=self._member.snapshot_receiver.in_progress,
                 )
                 self._runner.start(self._exchange.serve(call, request, self._member.store.backend, state))
             elif call.method == DIGEST:

@@ -10,6 +10,7 @@ from raftkv_node import cli
 from raftkv_node.adr.errors import EXIT_CORRUPT
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.pb.peer_pb2 import RecordsResponse
+from raftkv_node.server.integrity.disputes import TURN_WAIT_SECONDS, Disputes
 from raftkv_node.server.integrity.online_repair import QUORUM_WAIT_SECONDS, OnlineRepair
 from raftkv_node.server.integrity.steps import Runner
 from raftkv_node.store.errors import StoreDamaged
@@ -76,3 +77,23 @@ def test_d32_a_member_postpones_the_restart_for_a_database_repair_while_its_data
     obstacle.return_value = ""
     with pytest.raises(StoreDamaged):
         runner.tick(3 * QUORUM_WAIT_SECONDS)
+
+
+@pytest.mark.parametrize("receives_snapshot", [True, False])
+def test_d23_a_restart_for_a_repair_waits_for_a_voter_that_is_receiving_a_snapshot(receives_snapshot: bool) -> None:
+    member = MagicMock()
+    member.identity.member_id, member.configuration.voters = 1, frozenset({1, 2, 3})
+    repair = OnlineRepair(member, MagicMock(), MagicMock(), MagicMock(), MagicMock(), str)
+    states = {2: RecordsResponse(receives_snapshot=receives_snapshot), 3: RecordsResponse()}
+    assert repair._restart_after_seconds(states) == (QUORUM_WAIT_SECONDS if receives_snapshot else 0)
+
+
+def test_d31_a_restart_to_replace_diverged_data_waits_for_a_peer_that_is_receiving_a_snapshot() -> None:
+    member = MagicMock()
+    member.dispute.member_id, member.log.first_index = 1, 1
+    member.replica.lacks_files, member.configuration.members = False, {}
+    disputes = Disputes(member, MagicMock(), MagicMock(), MagicMock(), MagicMock(), str)
+    states = {2: RecordsResponse(receives_snapshot=True), 3: RecordsResponse()}
+    assert disputes._find_obstacle(states, 0) == "the replacement waits for 2"
+    assert not disputes._find_obstacle(states, TURN_WAIT_SECONDS)
+    assert not disputes._find_obstacle(states | {2: RecordsResponse()}, 0)
