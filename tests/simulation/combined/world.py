@@ -30,7 +30,7 @@ from raftkv_node.server.integrity import scrubber
 from raftkv_node.server.runtime.gil import GilSwitching
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
-from raftkv_node.server.snapshots import receiver, sender
+from raftkv_node.server.snapshots import admin_reads, receiver, sender
 from raftkv_node.store import Store
 from raftkv_node.store.backend import snapshot
 from raftkv_node.store.backend.scrub import find_damage
@@ -67,6 +67,7 @@ PATCHES: Mapping[Any, Mapping[str, Any]] = {
     # The transfers of the other worlds are too slow for this much data.
     sender: {"CHUNK_BYTES": CHUNK_BYTES, "WINDOW_BYTES": 8 * CHUNK_BYTES, "BASE_TIMEOUT_SECONDS": 600.0},
     receiver: {"CHUNK_BYTES": CHUNK_BYTES, "QUEUE_BYTES": 12 * CHUNK_BYTES},
+    admin_reads: {"CHUNK_BYTES": 2 * CHUNK_BYTES},  # A repair reads one chunk per round trip.
     snapshot: {"SINK_BYTES": 2 * CHUNK_BYTES},
     GilSwitching: {"set_urgent": lambda *_: None},  # It would change the interpreter for later runs.
 }
