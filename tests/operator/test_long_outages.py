@@ -61,10 +61,12 @@ def test_a_cluster_is_reconciled_after_a_week_of_api_errors(requests, code):
     world = settled(1)
     loop = world.operator()
     world.scale(3)
+    # A conflict means that the object exists, so the creation counts as a success that has no effect.
+    cause = "has no effect" if (requests, code) == ("creations", 409) else "Injected"
 
     async def step():
         result = await loop.step()
-        assert not result.error or "Injected" in result.error
+        assert not result.error or cause in result.error
         return result.pause_seconds
 
     fail_for_a_week(world, world.kube, requests, code, step)
