@@ -104,7 +104,9 @@ def test_etcd_data_directory_is_refused_as_a_restore_source(
     assert not (tmp_path / "new").exists()
 
 
-def test_etcd_3_4_is_accepted_as_a_snapshot_source_but_rejected_as_a_replication_source(tmp_path: Path) -> None:
+def test_version_3_4_of_etcd_is_accepted_as_a_snapshot_source_but_rejected_as_a_replication_source(
+    tmp_path: Path,
+) -> None:
     programs = installed("etcd")  # conda-forge has 3.4
     file, password = tmp_path / "snapshot.db", tmp_path / "password"
     password.write_text("pw")
