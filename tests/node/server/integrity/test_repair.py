@@ -297,8 +297,8 @@ def test_diverged_member_data_with_valid_checksums_is_reported_and_not_overwritt
     member.stop()
     diverge(file_of(member).parent)
     member.start()
-    wait_until("report", lambda: "hold different" in integrity(running.leader()).divergence)
-    assert running.leader().metric("raftkv_digest_mismatch") == 1
+    wait_until("report", lambda: running.leader().metric("raftkv_digest_mismatch") == 1)
+    assert "hold different" in integrity(running.leader()).divergence
     put(leader, b"other", b"accepted")
     assert call(member, rpc_pb2_grpc.KVStub, "Range", rpc_pb2.RangeRequest(key=b"bug")).count == 1
     assert not any(integrity(other).damage or integrity(other).repairs for other in running.members)
