@@ -408,6 +408,6 @@ bench-operator: compiled
 bench-engine: venv
 	$(BIN)/python -m benchmarks.engine_throughput
 
-## Render the Grafana dashboards from ten minutes of real metrics into docs/images.
+## Render the Grafana dashboards from four minutes of real metrics into docs/images.
 dashboard-pictures: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.dashboard_images

@@ -1,6 +1,6 @@
 """Draws images of the Grafana dashboards from the results of their queries on running clusters.
 
-    make dashboard-pictures                              runs the clusters (about ten minutes) and draws docs/images
+    make dashboard-pictures                              runs the clusters (about five minutes) and draws docs/images
     python -m benchmarks.dashboard_images --draw FILE    redraws from the saved results of an earlier run
 
 Three clusters on a playground are under load. In one of them, the leader is killed, then all disk flushes stall for a
@@ -35,7 +35,7 @@ _VARIABLES = {
     # Four scrape intervals, as in Grafana.
     "__rate_interval": f"{4 * _SCRAPE_SECONDS}s",
 }
-_PAUSE_SECONDS = 90.0
+_PAUSE_SECONDS = 45.0
 """The pause before and after each event."""
 _STALL_SECONDS = 50.0
 _QUICK = {"heartbeatInterval": "100ms", "electionTimeout": "1s"}
@@ -53,7 +53,7 @@ def _load(kubectl: Kubectl, name: str, rate: int, ratio: str) -> Iterator[None]:
         yield
         assert process.poll() is None, f"the load generator for {name} exited early"
     finally:
-        process.send_signal(signal.SIGINT)
+        process.kill()  # A process of a background job ignores SIGINT.
         process.wait(30)
 
 
