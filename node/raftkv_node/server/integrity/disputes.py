@@ -9,7 +9,7 @@ from raftkv_node.pb import admin_pb2
 from raftkv_node.pb.peer_pb2 import RecordsResponse
 from raftkv_node.server.datadir.dispute import NO_GROUP, REPLACE_FILE
 from raftkv_node.server.integrity.dispute_exchange import DISPUTES_LEVEL, DisputeExchange
-from raftkv_node.server.integrity.records import RecordExchange, snapshot_sources
+from raftkv_node.server.integrity.records import RecordExchange, counts_toward_quorum, snapshot_sources
 from raftkv_node.server.integrity.report import DISPUTE_GUIDE, Report
 from raftkv_node.server.integrity.steps import Runner, Steps
 from raftkv_node.server.member.member import Member
@@ -151,7 +151,7 @@ class Disputes:
         if not snapshot_sources(states, self._member.log.first_index - 1):
             return f"the kept members lack committed entries that are no longer in this member's log ({DISPUTE_GUIDE})"
         for peer, state in sorted(states.items()) if waited_seconds < TURN_WAIT_SECONDS else ():
-            if state.offline or state.receives_snapshot or (peer < own_id and self._dispute.entry(peer).rejected):
+            if not counts_toward_quorum(state) or (peer < own_id and self._dispute.entry(peer).rejected):
                 return f"the replacement waits for {self._name(peer)}"
         return ""
 

@@ -19,6 +19,7 @@ from raftkv_node.server.integrity.records import (
     BLOCKED_SECONDS,
     FAILED_RETRY_SECONDS,
     RecordExchange,
+    counts_toward_quorum,
     needs_snapshot,
     retry_seconds,
     snapshot_sources,
@@ -138,7 +139,7 @@ class OnlineRepair:
         staying = {
             peer
             for peer, state in states.items()
-            if not (state.offline or state.receives_snapshot or (state.damaged and peer < own_id))
+            if counts_toward_quorum(state) and not (state.damaged and peer < own_id)
         }
         if self._member.is_voter and not has_majority(self._member.configuration.voters, staying):
             return QUORUM_WAIT_SECONDS

@@ -184,6 +184,11 @@ def snapshot_sources(states: Mapping[int, RecordsResponse], min_index: int = 0) 
     return [peer for peer in trusted if states[peer].snapshot_index >= min_index]
 
 
+def counts_toward_quorum(state: RecordsResponse) -> bool:
+    """Returns whether a peer can acknowledge entries. It cannot in repair mode, or while it receives a snapshot."""
+    return not (state.offline or state.receives_snapshot)
+
+
 def needs_snapshot(backend: Backend) -> bool:
     """Returns whether too many records are missing to fetch them. An open backend has all other state in memory."""
     return backend.database.damage.is_extensive and bool(backend.damaged_ids())
