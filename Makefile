@@ -174,7 +174,7 @@ protocol: venv
 compiled: $(COMPILED)/.built
 
 # The editable installation has only sources, so edits take effect at once. The operator and the playground are never compiled.
-$(COMPILED)/.built: $(VENV)/.built $(VENV)/.deps setup.py $(shell find node operator playground -name '*.py' -o -name '*.pyi')
+$(COMPILED)/.built: $(VENV)/.built $(VENV)/.deps setup.py $(shell find node -name '*.py' -o -name '*.pyi')
 	rm -rf $(COMPILED) $(COMPILED_CORE) build/lib* build/bdist*
 	@echo "Compiling the member with mypyc. This takes a few minutes."
 	@export MYPY_CACHE_DIR=$(CURDIR)/build/mypy; $(call WITH_PROGRESS,compiled,__native_[a-z_]+\.c,--target $(COMPILED) .)
