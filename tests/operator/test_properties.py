@@ -104,6 +104,10 @@ def test_a_cluster_recovers_with_the_same_cluster_id_after_accidental_object_del
     assert world.status["clusterID"] == settled(replicas).status["clusterID"]
 
 
+def test_recreated_claims_are_adopted_while_a_webhook_removes_an_annotation() -> None:
+    _live([("install_webhook", 2), ("delete_namespace", 3), ("pass", 10)], 3, created=True)
+
+
 BUFFER_CHANGES = st.one_of(
     st.tuples(st.just("change_buffer"), st.integers(0, len(LOG_BUFFERS) - 1)),
     st.tuples(st.sampled_from(["pass", "wait"]), st.integers(1, 30)),

@@ -325,7 +325,9 @@ def _merge(target: Object, patch: Object) -> None:
     for key, value in patch.items():
         if value is None:
             target.pop(key, None)
-        elif isinstance(value, dict) and isinstance(target.get(key), dict):
+        elif isinstance(value, dict):
+            if not isinstance(target.get(key), dict):
+                target[key] = {}  # Copying the patch would store its nulls (RFC 7386).
             _merge(target[key], value)
         else:
             target[key] = copy_of(value)
