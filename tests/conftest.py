@@ -6,10 +6,13 @@ Compiled classes cannot be patched, subclassed or replaced by fakes. A test that
 
 from __future__ import annotations
 
+import gc
 import os
+import signal
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 from raftkv_node import compiled
 
 from tests.support.run_policy import LONGEST
@@ -27,6 +30,15 @@ settings.register_profile(
     print_blob=True,
 )
 settings.load_profile("raftkv")
+if not os.environ.get("FRESH"):
+    # Hypothesis also draws from the literals of all imported sources, and has no setting for that. The examples would
+    # then depend on unrelated edits, and on the tests that ran earlier in the same worker.
+    assert hasattr(providers, "is_local_module_file")
+    providers.is_local_module_file = lambda _: False
+
+# A shell's background job ignores SIGINT. Its children would inherit that, and tests could not interrupt them.
+if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_configure() -> None:
@@ -47,6 +59,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         left_out = set(elsewhere)
         items[:] = [item for item in items if item not in left_out]
     items.sort(key=start_order)
+
+
+def pytest_collection_finish() -> None:
+    """Exempts the collected tests and their modules from garbage collection, which would scan them again and again."""
+    gc.freeze()
 
 
 def start_order(item: pytest.Item) -> int:
