@@ -41,8 +41,8 @@ QUICK_ON_SOURCES := $(if $(COMPILED_LATER),,$(if $(filter quick,$(PART)),tests/n
 LEFT_TO_COMPILED := $(filter-out $(QUICK_ON_SOURCES),$(ON_COMPILED)) tests/simulation/
 CLUSTER := $(BIN)/python -m tests.cluster.real_cluster
 ON_KUBERNETES := $(BIN)/python -m tests.kubernetes.whole_cluster
-# Debian packages that the tests require: etcdctl, h2load, QEMU and tools for its guest, valgrind, a browser and zsh.
-PACKAGES := busybox-static chromium debootstrap e2fsprogs etcd-client fuse3 libpython3-dev libssl-dev ndctl nghttp2-client pkg-config python3-dev python3-venv \
+# Debian packages that the tests require: etcdctl, h2load, QEMU and tools for its guest, valgrind, a browser and zsh. CI also uses ccache.
+PACKAGES := busybox-static ccache chromium debootstrap e2fsprogs etcd-client fuse3 libpython3-dev libssl-dev ndctl nghttp2-client pkg-config python3-dev python3-venv \
   qemu-system-x86 valgrind zsh
 # Builds the package with the pip arguments $(3). Prints the output that matches $(2), and writes all of it to build/$(1).log.
 WITH_PROGRESS = set -o pipefail; mkdir -p build; $(PIP_INSTALL) --verbose --no-deps --no-build-isolation $(3) 2>&1 | tee build/$(1).log \

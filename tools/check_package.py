@@ -21,7 +21,7 @@ import time
 import zipfile
 from pathlib import Path
 
-from tools import EXIT_UNAVAILABLE, ROOT
+from tools import EXIT_UNAVAILABLE, ROOT, UNOPTIMIZED_ENGINE
 from tools.isolation import isolate
 
 INSTALL_SECONDS = 1800
@@ -96,6 +96,15 @@ def main_job(environment: Path, directory: Path) -> float:
         playground.wait(60)
 
 
+def build_environment() -> dict[str, str]:
+    """Returns the variables for `pip install`. The short form omits work that `make venv` has already tested."""
+    target = ROOT / "node" / "native" / "target"  # Reuse cargo's earlier results.
+    common = {"RAFTKV_INTERPRETED": os.environ.get("RAFTKV_INTERPRETED", "1"), "PYO3_PYTHON": sys.executable}
+    if "SHORT" not in os.environ:
+        return common | {"CARGO_TARGET_DIR": str(target)}
+    return common | UNOPTIMIZED_ENGINE | {"CARGO_TARGET_DIR": str(target / "unoptimized"), "PIP_COMPILE": "false"}
+
+
 def main(wheel: str = "") -> int:
     """Installs the wheel, or builds from an archive and from git."""
     isolate()
@@ -106,9 +115,6 @@ def main(wheel: str = "") -> int:
         return EXIT_UNAVAILABLE
     with tempfile.TemporaryDirectory(prefix="raftkv-package-") as scratch:
         directory = Path(scratch)
-        interpreted = os.environ.get("RAFTKV_INTERPRETED", "1")
-        # Reuse cargo's build results from the checkout.
-        target = str(ROOT / "node" / "native" / "target")
         sources = {"wheel": str(Path(wheel).resolve())} if wheel else {"sdist": str(archive(directory))}
         if not wheel and "SHORT" in os.environ:
             check_complete(Path(sources["sdist"]), directory / "clone")
@@ -120,8 +126,7 @@ def main(wheel: str = "") -> int:
             run(sys.executable, "-m", "venv", environment, directory=directory)
             begin = time.monotonic()
             install = [environment / "bin" / "pip", "install", "--quiet", "--constraint", ROOT / "requirements.lock"]
-            build = {"RAFTKV_INTERPRETED": interpreted, "CARGO_TARGET_DIR": target, "PYO3_PYTHON": sys.executable}
-            run(*install, source, directory=elsewhere, **build)
+            run(*install, source, directory=elsewhere, **build_environment())
             took = time.monotonic() - begin
             version = run(environment / "bin" / "raftkv", "--version", directory=elsewhere)
             kept = main_job(environment, elsewhere)

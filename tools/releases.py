@@ -18,10 +18,9 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from tools import EXIT_UNAVAILABLE, ROOT, PackageUnavailable
+from tools import EXIT_UNAVAILABLE, ROOT, UNOPTIMIZED_ENGINE, PackageUnavailable
 
 BUILD_SECONDS = 1800
-_QUICK_PROFILE = {"OPT_LEVEL": "0", "LTO": "off", "DEBUG": "false"}
 RELEASES = {"0.1.0": "0aa3c5b", "0.2.0": "9df22c3", "0.3.0": "11a0865", "0.4.0": "67de943"}
 """Maps versions to commits, oldest first. Add a release here once it is published."""
 PREVIOUS = list(RELEASES)[-1]
@@ -80,7 +79,7 @@ def _run(*command: str | Path) -> None:
     environment = {**os.environ, "RAFTKV_INTERPRETED": "1"}
     environment.pop("CARGO_TARGET_DIR", None)
     if os.environ.get("CI"):  # Elsewhere the benchmarks reuse these builds, so the engine must be optimized.
-        environment |= {f"CARGO_PROFILE_RELEASE_{name}": value for name, value in _QUICK_PROFILE.items()}
+        environment |= UNOPTIMIZED_ENGINE
     subprocess.run(list(map(str, command)), cwd=ROOT, env=environment, timeout=BUILD_SECONDS, check=True)
 
 
