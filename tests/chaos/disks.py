@@ -35,7 +35,8 @@ class DiskFault:
     """Number of flushes that fail with EIO."""
     free_bytes: int | None = None
     """Bytes that can still be written before writes fail with ENOSPC."""
-    permits_exit: bool = True
+    permits_exit: bool = False
+    """Whether a member may exit with a storage error, or refuse to start."""
 
 
 def usable() -> str:

@@ -30,6 +30,7 @@ from raftkv_node.adr import EXIT_ABSENT, EXIT_UNUSABLE
 from raftkv_node.adr.manifest import State, read_manifest
 from raftkv_node.pb.rpc_pb2 import DefragmentRequest
 from raftkv_node.pb.rpc_pb2_grpc import MaintenanceStub
+from raftkv_node.server.lifecycle import EXIT_FAILED
 from raftkv_node.store.verify import CRASH_SIGNALS
 
 from tests.chaos import data_faults
@@ -243,8 +244,10 @@ class Injector:
     def _check_exit(self, member: ChaosMember) -> None:
         assert member.process is not None
         code = member.process.returncode
-        if member.disk is not None and member.disk.had_recent_fault():
+        if code in (EXIT_UNUSABLE, EXIT_FAILED) and member.disk is not None and member.disk.had_recent_fault():
             self.ended += 1
+            release = " of the previous release" * member.setup.previous_release
+            print(f"{member.name}{release} exited with {code} after a disk fault: {member.log_text()[-300:]!r}")
             return
         with self._lock:
             self.problems.append(f"{member.name} ended with {code}: {member.log_text()[-600:]}")
@@ -374,10 +377,10 @@ class Injector:
         if planned.kind is not Kind.DISKS_FILL:
             members = members[: rng.randint(1, most)]
         trouble = {
-            Kind.DISKS_FILL: DiskFault(free_bytes=FILLING_FREE_BYTES, permits_exit=False),
-            Kind.DISK_FULL: DiskFault(free_bytes=rng.choice((0, 4096, 100_000))),
+            Kind.DISKS_FILL: DiskFault(free_bytes=FILLING_FREE_BYTES),
+            Kind.DISK_FULL: DiskFault(free_bytes=rng.choice((0, 4096, 100_000)), permits_exit=True),
             Kind.DISK_SLOW: DiskFault(flush_ms=rng.choice((5, 50, 500))),
-            Kind.DISK_FAILING: DiskFault(fail_flushes=rng.choice((1, 2, 1000))),
+            Kind.DISK_FAILING: DiskFault(fail_flushes=rng.choice((1, 2, 1000)), permits_exit=True),
             Kind.DISK_STALLED: DiskFault(stalled=True),
         }[planned.kind]
         with ExitStack() as stack:

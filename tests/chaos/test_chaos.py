@@ -290,13 +290,15 @@ def test_a_one_way_partition_holds_back_data_in_that_direction_only() -> None:
 
 def test_a_link_reset_closes_connections_and_rejects_new_ones() -> None:
     with linked() as (links, one, two):
+        one.sendall(b"open")  # The proxy knows the connection once it has forwarded data.
+        assert two.recv(100) == b"open"
         links.set([(2, 1)], Rule(reset=True))
         for end in (one, two):
-            with pytest.raises(OSError):
+            with pytest.raises(ConnectionError):
                 if not end.recv(100):
                     raise ConnectionResetError
         address = (link_host(1, 2), int(two.getsockname()[1]))
-        with pytest.raises(OSError), socket.create_connection(address) as again:
+        with pytest.raises(ConnectionError), socket.create_connection(address) as again:
             again.settimeout(PATIENCE_SECONDS)
             if not again.recv(100):
                 raise ConnectionResetError
