@@ -12,6 +12,7 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.pb.peer_pb2 import RecordsResponse
 from raftkv_node.server.integrity.disputes import TURN_WAIT_SECONDS, Disputes
 from raftkv_node.server.integrity.online_repair import QUORUM_WAIT_SECONDS, OnlineRepair
+from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.integrity.steps import Runner
 from raftkv_node.store.errors import StoreDamaged
 
@@ -86,6 +87,14 @@ def test_d23_a_restart_for_a_repair_waits_for_a_voter_that_is_receiving_a_snapsh
     repair = OnlineRepair(member, MagicMock(), MagicMock(), MagicMock(), MagicMock(), str)
     states = {2: RecordsResponse(receives_snapshot=receives_snapshot), 3: RecordsResponse()}
     assert repair._restart_after_seconds(states) == (QUORUM_WAIT_SECONDS if receives_snapshot else 0)
+
+
+@pytest.mark.parametrize("receives_snapshot", [True, False])
+def test_d30_a_member_that_receives_a_snapshot_does_not_let_a_damaged_peer_exit(receives_snapshot: bool) -> None:
+    service = MagicMock(_restart_risk=str)
+    service._member.raft.storage_stalled = False
+    service._member.snapshot_receiver.in_progress = receives_snapshot
+    assert Integrity._is_dependable(service) is not receives_snapshot
 
 
 def test_d31_a_restart_to_replace_diverged_data_waits_for_a_peer_that_is_receiving_a_snapshot() -> None:
