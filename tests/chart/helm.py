@@ -53,7 +53,7 @@ class Release:
         return [one for one in self.objects if one["kind"] == kind]
 
 
-class _UniqueKeys(yaml.SafeLoader):
+class _UniqueKeys(yaml.CSafeLoader):
     """A loader that rejects duplicate keys, as the YAML specification requires."""
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
