@@ -43,12 +43,12 @@ from tests.chaos.faults import Injector
 from tests.chaos.injected_bugs import PLANTS, RELEASED_BUGS
 from tests.chaos.links import Links
 from tests.chaos.load import LONG_CALL_SECONDS, Client, Record, Session, Watcher
-from tests.chaos.members import ChaosCluster, NotHealed, free_peer_port
+from tests.chaos.members import ChaosCluster, NotHealed, free_peer_port, retry_until
 from tests.chaos.monitor import monitored
 from tests.chaos.observers import Observers
 from tests.chaos.report import MECHANISMS, Totals, table
 from tests.chaos.response_counters import check_response_counters
-from tests.chaos.schedule import Deck, Kind, plan_round, usable_kinds
+from tests.chaos.schedule import SPACE_KINDS, Deck, Kind, plan_round, usable_kinds
 from tests.support.combined import coverage
 from tests.support.histories.checker import Checked, Contradiction, Undecided, check
 from tools.releases import PREVIOUS, is_known
@@ -56,6 +56,8 @@ from tools.releases import PREVIOUS, is_known
 ROUND_SECONDS = 22.0
 FAULTS_PER_ROUND = 16
 CLIENTS = (*(Client, ApiClient) * 4, Administrator)
+DISARM_SECONDS = 10.0
+"""A former leader keeps its alarm for an election timeout, and a member changes its alarm at most every two seconds."""
 RECONNECT_SECONDS = 1.0
 """Time after which every client channel has left its reconnect backoff."""
 COVERAGE_SECONDS = 1800.0
@@ -138,9 +140,20 @@ class Round:
         if not self._settings.calm_seconds:
             return
         time.sleep(RECONNECT_SECONDS)
+        self._wait_for_space_alarms()
         self._record.min_call_seconds = LONG_CALL_SECONDS
         self._calm_since = time.monotonic()
         time.sleep(self._settings.calm_seconds)
+
+    def _wait_for_space_alarms(self) -> None:
+        """Waits for the NOSPACE alarms of full volumes, which outlast the fault. A quota's alarm may stay."""
+        had_full_volume = any(one.kind in SPACE_KINDS for one in self.injector.injected_faults)
+        if had_full_volume and not self._cluster.epoch.database_quota_mib:
+            retry_until(
+                "end of the NOSPACE alarms",
+                lambda: all(one.get("/health")[0] == 200 for one in self._cluster.members),
+                DISARM_SECONDS,
+            )
 
     def explain_failures(self) -> Counter[str]:
         """Counts the causes of the new failures. Raises `Contradiction` for a failure without a cause."""
