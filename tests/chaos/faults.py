@@ -45,7 +45,6 @@ from tests.chaos.schedule import InjectedFault, Kind, PlannedFault
 from tests.support.polling import wait_until
 from tests.support.store.page_faults import replace_bytes
 
-EXIT_FAILED = 72
 LEADER_WAIT_SECONDS = 3.0
 CLOCK_SHIFTS_SECONDS = (-10 * 365 * 86400, -86400, -3600, -30, 30, 3600, 86400, 10 * 365 * 86400)
 RING_SETTLE_SECONDS = 0.2
