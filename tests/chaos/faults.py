@@ -461,6 +461,7 @@ class Injector:
             return self._is_rewritten(member, [member])
 
         with self._active_fault(planned.kind, member.name, member):
+            member.is_damaged = True
             member.freeze()
             with suppress(OSError, IndexError):
                 flipped, original = flip_shared_record(file, file, rng)
@@ -470,6 +471,7 @@ class Injector:
                     self._is_rewritten(member, [])
                 self._hold_fault(planned)
                 retry_until(f"repair of {member.name}", is_healed, pause_seconds=0.5)
+            member.incarnation, member.is_damaged = member.incarnation + 1, False
 
     def _is_rewritten(self, member: ChaosMember, victims: list[ChaosMember]) -> bool:
         """Defragments a member, which succeeds only once all of its data is intact. Restarts crashed `victims`."""
