@@ -563,11 +563,11 @@ class Injector:
 
     def _hold_connections(self, planned: PlannedFault, rng: random.Random) -> None:
         member = next((one for one in self._shuffled(rng) if one.running), self._cluster.members[0])
-        with (stalled_senders if planned.kind is Kind.STALLED_SENDERS else idle_connections)(member) as made:
-            if not made:
-                self._skip()
-                return
-            with self._active_fault(planned.kind, f"{member.name}, {made} connections"):
+        connect = stalled_senders if planned.kind is Kind.STALLED_SENDERS else idle_connections
+        # Opening the connections takes seconds, and already affects other clients.
+        with self._active_fault(planned.kind, member.name) as struck, connect(member) as made:
+            struck.detail += f", {made} connections"
+            if made:
                 self._hold_fault(planned)
 
     def _write_large_values(self, planned: PlannedFault, _rng: random.Random) -> None:
