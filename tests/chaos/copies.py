@@ -15,6 +15,7 @@ from pathlib import Path
 
 import grpc
 from raftkv_node.backup.packing import AGE_MAGIC
+from raftkv_node.follow.replicator import Disputed
 from raftkv_node.follow.target import FOLLOWING
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.store.encoding import main_of
@@ -45,6 +46,9 @@ class Command(NodeProcess):
 
     def command(self) -> list[str]:
         return self.arguments
+
+    def has_stopped_for_dispute(self) -> bool:
+        return self.log_text().rstrip().endswith(str(Disputed()))
 
     def check_running(self) -> None:
         if not self.running:
@@ -77,6 +81,8 @@ class Copies(ExitStack):
         self._key_flags = [f"--encryption-key-file={self._key_file}"] if self._epoch.encrypted else []
         self._commands: list[Command] = []
         self.lock = threading.Lock()
+        self.expects_dispute = False
+        """Whether this round has made the source's data diverge, which stops `raftkv follow` (D22)."""
 
     # -- processes -----------------------------------------------------------------------------------------------------
 
@@ -90,10 +96,11 @@ class Copies(ExitStack):
             self._commands.append(self._start("follow", self._follow(self._replica, *self._source())))
 
     def kill(self) -> None:
-        """Kills both commands, which must have survived every fault until now."""
+        """Kills both commands, which must have survived every fault other than a dispute."""
         while self._commands:
             command = self._commands.pop()
-            command.check_running()
+            if not command.running and not (self.expects_dispute and command.has_stopped_for_dispute()):
+                command.check_running()
             command.kill()
 
     def _member(self, name: str, *flags: str) -> SingleMember:

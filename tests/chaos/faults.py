@@ -497,6 +497,7 @@ class Injector:
                 stack.enter_context(self._active_fault(planned.kind, diverged.name, *members))
                 for member in members:  # Any of them may restart to replace its data.
                     member.is_damaged = True
+                self._copies.expects_dispute = True
                 diverged.kill()
                 data_faults.diverge(diverged, planned.seed.encode())
                 diverged.start()

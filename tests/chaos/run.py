@@ -117,6 +117,7 @@ class Round:
         """Injects faults under load, heals them, and runs all checks."""
         planned = plan_round(self.name, deck, self._settings.round_seconds, self._settings.faults_per_round)
         self.began, self._record.min_call_seconds = time.monotonic(), 0.0
+        self._copies.expects_dispute = False
         self._copies.start()
         with self.injector.long_round_trips(), self._observers:
             self.injector.run(planned, self._settings.round_seconds)
