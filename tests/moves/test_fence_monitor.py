@@ -51,6 +51,24 @@ def test_every_cutover_retry_reports_writes_that_the_source_accepted_while_unfen
             follow.kill()
 
 
+def test_a_lease_that_the_source_granted_while_unfenced_is_reported_and_not_copied(tmp_path):
+    with move(tmp_path) as sides:
+        etcd = sides.etcd.members[0]
+        etcd.control("lease", "grant", "600")
+        follow = Follow(sides.etcd, sides.cluster, tmp_path / "first", "--cutover")
+        try:
+            follow.wait_for("now close the client ports")
+            follow.kill()
+            etcd.control("alarm", "disarm")
+            lease = int(etcd.control("lease", "grant", "600").split()[1], 16)
+            follow = Follow(sides.etcd, sides.cluster, tmp_path / "second", "--cutover", "--source-is-closed")
+            assert follow.process.wait(60) == 0
+            assert f"this cluster lacks 1 of the source's leases, such as {lease:x}" in follow.log_text()
+            assert lease not in sides.replicator().replica.leases()
+        finally:
+            follow.kill()
+
+
 def test_the_new_cluster_stays_writable_if_the_source_address_now_points_to_it(tmp_path):
     with move(tmp_path) as sides:
         final = sides.source.put(b"before")

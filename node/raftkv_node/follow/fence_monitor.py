@@ -52,6 +52,7 @@ class FenceMonitor:
                     "`etcdctl alarm disarm`"
                 )
                 self._read_revision(remote)
+                self._report_missing_leases(remote)
             self._failing.discard(url)
         except RemoteError as error:
             if url not in self._failing:
@@ -66,6 +67,18 @@ class FenceMonitor:
         self._target.step(OPENED)
         if (newest := max(self._newest, self._target.state.last_missed_revision)) > self._final:
             raise MissedWrites(self._final + 1, newest)
+
+    def _report_missing_leases(self, remote: Remote) -> None:
+        """Logs the leases that only the source has. Granting a lease does not change the revision.
+
+        They are not copied, because a client could then keep renewing a lock whose key is missing from this cluster.
+        """
+        if missing := _lease_ids(remote) - _lease_ids(self._target.remote):
+            self._progress.log(
+                f"WARNING: this cluster lacks {len(missing)} of the source's leases, such as {min(missing):x}. They "
+                "were granted there or revoked here after the takeover. Their clients see them as expired, and must "
+                "grant new leases"
+            )
 
     def _record(self) -> None:
         if self._newest > self._recorded:
@@ -105,6 +118,11 @@ def _describe(first: int, last: int) -> str:
         f"cluster. Keep the source's data, list them there with `etcdctl watch --prefix '' --rev={first}`, and repeat "
         "the writes that are still needed"
     )
+
+
+def _lease_ids(remote: Remote) -> set[int]:
+    response = remote.call(rpc_pb2_grpc.LeaseStub, "LeaseLeases", rpc_pb2.LeaseLeasesRequest())
+    return {lease.ID for lease in response.leases}
 
 
 def _is_fenced(remote: Remote) -> bool:

@@ -35,10 +35,10 @@ class EtcdProcess(NodeProcess):
         command = [self.programs / "etcdutl", "snapshot", "restore", snapshot, *where, *who]
         subprocess.run([*map(str, command)], capture_output=True, check=True, timeout=120)
 
-    def control(self, *arguments: str) -> None:
-        """Runs etcdctl."""
+    def control(self, *arguments: str) -> str:
+        """Runs etcdctl, and returns its output."""
         command = [str(self.programs / "etcdctl"), "--endpoints", self.endpoint, *arguments]
-        subprocess.run(command, capture_output=True, check=True, timeout=60)
+        return subprocess.run(command, capture_output=True, check=True, timeout=60).stdout.decode(errors="replace")
 
 
 @contextmanager
