@@ -99,7 +99,7 @@ class Copies(ExitStack):
         """Kills both commands, which must have survived every fault other than a dispute."""
         while self._commands:
             command = self._commands.pop()
-            if not command.running and not (self.expects_dispute and command.has_stopped_for_dispute()):
+            if not (self.expects_dispute and command.has_stopped_for_dispute()):
                 command.check_running()
             command.kill()
 

@@ -40,7 +40,16 @@ from tests.chaos.damage import damage_page, data_file, flip_shared_record
 from tests.chaos.disks import RECENT_FAULT_SECONDS, DiskFault
 from tests.chaos.links import NO_FAULT, Links, Rule, listen_host
 from tests.chaos.load import Record, Watcher
-from tests.chaos.members import CALL_SECONDS, HEAL_SECONDS, ChaosCluster, ChaosMember, host_name, log_in, retry_until
+from tests.chaos.members import (
+    CALL_SECONDS,
+    HEAL_SECONDS,
+    ChaosCluster,
+    ChaosMember,
+    host_name,
+    log_in,
+    may_restart_for_repair,
+    retry_until,
+)
 from tests.chaos.schedule import InjectedFault, Kind, PlannedFault
 from tests.support.polling import wait_until
 from tests.support.store.page_faults import replace_bytes
@@ -429,12 +438,13 @@ class Injector:
             if len(self._cluster.members) == 1:
                 self._damage_only_member(planned, rng, victims[0])
                 return
-            with self._active_fault(planned.kind, ", ".join(one.name for one in victims), *victims) as struck:
+            names = ", ".join(one.name for one in victims)
+            with self._active_fault(planned.kind, names, *victims) as struck, ExitStack() as damaged:
                 with suppress(OSError, IndexError):  # The disk has another fault, or no page has changed.
                     earlier = data_file(victims[0]).read_bytes()
                     self._hold_fault(planned)
+                    damaged.enter_context(may_restart_for_repair(*victims))
                     for member in victims:
-                        member.is_damaged = True
                         rng.choice((member.kill, member.freeze))()
                     for member in victims[1:]:
                         intact = next(one for one in protected if one not in victims)
@@ -446,8 +456,6 @@ class Injector:
                     retry_until(
                         f"repair of {member.name}", partial(self._is_rewritten, member, victims), pause_seconds=0.5
                     )
-                for member in victims:
-                    member.incarnation, member.is_damaged = member.incarnation + 1, False
 
     def _damage_only_member(self, planned: PlannedFault, rng: random.Random, member: ChaosMember) -> None:
         """Flips a bit under a running member. It is restored later, as the record may have no other copy (D24)."""
@@ -460,8 +468,7 @@ class Injector:
             member.thaw()
             return self._is_rewritten(member, [member])
 
-        with self._active_fault(planned.kind, member.name, member):
-            member.is_damaged = True
+        with self._active_fault(planned.kind, member.name, member), may_restart_for_repair(member):
             member.freeze()
             with suppress(OSError, IndexError):
                 flipped, original = flip_shared_record(file, file, rng)
@@ -471,7 +478,6 @@ class Injector:
                     self._is_rewritten(member, [])
                 self._hold_fault(planned)
                 retry_until(f"repair of {member.name}", is_healed, pause_seconds=0.5)
-            member.incarnation, member.is_damaged = member.incarnation + 1, False
 
     def _is_rewritten(self, member: ChaosMember, victims: list[ChaosMember]) -> bool:
         """Defragments a member, which succeeds only once all of its data is intact. Restarts crashed `victims`."""
@@ -495,8 +501,7 @@ class Injector:
             stack.callback(self._ring.release)
             for diverged in self._take(taken, members, 1):
                 stack.enter_context(self._active_fault(planned.kind, diverged.name, *members))
-                for member in members:  # Any of them may restart to replace its data.
-                    member.is_damaged = True
+                stack.enter_context(may_restart_for_repair(*members))
                 self._copies.expects_dispute = True
                 diverged.kill()
                 data_faults.diverge(diverged, planned.seed.encode())
@@ -504,8 +509,6 @@ class Injector:
                 taken.close()
                 self._hold_fault(planned)
                 retry_until("end of the dispute", partial(data_faults.settle_dispute, self._cluster), pause_seconds=0.5)
-                for member in members:
-                    member.incarnation, member.is_damaged = member.incarnation + 1, False
 
     def _delete_files(self, planned: PlannedFault, rng: random.Random) -> None:
         """Deletes files under one or all members, and kills the members once they have saved them."""
@@ -570,6 +573,10 @@ class Injector:
             struck.detail += f", {made} connections"
             if made:
                 self._hold_fault(planned)
+        if not made:  # A fault without an effect must not explain a failed request.
+            with self._lock:
+                self.injected_faults = [one for one in self.injected_faults if one is not struck]
+            self._skip()
 
     def _write_large_values(self, planned: PlannedFault, _rng: random.Random) -> None:
         if not self._large.lock.acquire(blocking=False):

@@ -17,7 +17,8 @@ import threading
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
@@ -218,6 +219,16 @@ class ChaosMember(NodeProcess):
         return self.running and not self.stopped and self.get("/health?serializable=true")[0] == 200
 
 
+@contextmanager
+def may_restart_for_repair(*members: ChaosMember) -> Iterator[None]:
+    """Suspends the members' read sessions during the block, because a restart for a repair is not observable."""
+    for member in members:
+        member.is_damaged = True
+    yield
+    for member in members:
+        member.incarnation, member.is_damaged = member.incarnation + 1, False
+
+
 def retry_until(
     what: str, attempt: Callable[[], bool], seconds: float = HEAL_SECONDS, pause_seconds: float = 0.1
 ) -> None:
@@ -294,10 +305,10 @@ class ChaosCluster:
             one.start()
         self.wait_healthy()
 
-    def wait_healthy(self) -> None:
+    def wait_healthy(self, seconds: float = HEAL_SECONDS) -> None:
         """Waits until a linearizable read succeeds on every member."""
         for one in list(self.members):
-            retry_until(f"healthy {one.name}", lambda one=one: one.running and one.get("/health")[0] == 200)  # type: ignore[misc]
+            retry_until(f"healthy {one.name}", lambda one=one: one.running and one.get("/health")[0] == 200, seconds)  # type: ignore[misc]
 
     def leader(self) -> ChaosMember | None:
         """Returns a member that currently reports itself as the leader, if any."""

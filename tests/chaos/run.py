@@ -43,7 +43,7 @@ from tests.chaos.faults import Injector
 from tests.chaos.injected_bugs import PLANTS, RELEASED_BUGS
 from tests.chaos.links import Links
 from tests.chaos.load import LONG_CALL_SECONDS, Client, Record, Session, Watcher
-from tests.chaos.members import ChaosCluster, NotHealed, free_peer_port, retry_until
+from tests.chaos.members import ChaosCluster, NotHealed, free_peer_port
 from tests.chaos.monitor import monitored
 from tests.chaos.observers import Observers
 from tests.chaos.report import MECHANISMS, Totals, table
@@ -150,11 +150,7 @@ class Round:
         """Waits for the NOSPACE alarms of full volumes, which outlast the fault. A quota's alarm may stay."""
         had_full_volume = any(one.kind in SPACE_KINDS for one in self.injector.injected_faults)
         if had_full_volume and not self._cluster.epoch.database_quota_mib:
-            retry_until(
-                "end of the NOSPACE alarms",
-                lambda: all(one.get("/health")[0] == 200 for one in self._cluster.members),
-                DISARM_SECONDS,
-            )
+            self._cluster.wait_healthy(DISARM_SECONDS)
 
     def explain_failures(self) -> Counter[str]:
         """Counts the causes of the new failures. Raises `Contradiction` for a failure without a cause."""
