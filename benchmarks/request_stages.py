@@ -74,6 +74,8 @@ class NativeLoad:
     keys: int = 20_000
     value_bytes: int = VALUE_BYTES
     rate: float | None = None
+    overwrites: int = 0
+    """The number of puts of existing keys after the revision that `plan` receives."""
     auth: bool = False
     """Whether a user with a token and a permission for the prefix sends the requests."""
 
@@ -81,7 +83,8 @@ class NativeLoad:
         session = Session(cluster, wanted)
         session.fill(self.keys, value_bytes=self.value_bytes)
         plan = self.plan(session.target.revision())
-        session.fill(1)  # makes that revision a past one
+        if self.overwrites:
+            session.load(workloads.put(), self.in_flight, self.overwrites, seed=78)
         if self.auth:
             enable_auth(session.target, {"client": Shape(PREFIX, KEY_BYTES, 0)})
             _wait_for_commits(cluster, wanted)
@@ -152,14 +155,16 @@ def auth_cost(load: NativeLoad) -> Callable[[Cluster, Wanted], Figures]:
 
 
 def new_watch(cluster: Cluster, wanted: Wanted) -> Figures:
-    """Measures the time to create a range watch and to put a key, beside 10,000 watches of overlapping ranges.
+    """Measures the time to replace a range watch and to put a key, beside 10,000 watches of overlapping ranges.
 
-    The put is included, because a store can defer the update of its watch index until the next write.
+    The put is included, because a store can defer the update of its watch index until the next write. Its key
+    lies between two groups of ranges, so the lookup has to search but produces no events.
     """
     requests: queue.SimpleQueue[rpc_pb2.WatchRequest | None] = queue.SimpleQueue()
 
     def create(number: int) -> None:
-        keys = rpc_pb2.WatchCreateRequest(key=b"w/%08d" % number, range_end=b"w/%08d" % (number + 100))
+        start, end = (b"w/%d/%08d" % (number % 2, at) for at in (number, number + 200))
+        keys = rpc_pb2.WatchCreateRequest(key=start, range_end=end, watch_id=number + 1)
         requests.put(rpc_pb2.WatchRequest(create_request=keys))
 
     existing, seconds = wanted.calls(_WATCHES), []
@@ -173,7 +178,10 @@ def new_watch(cluster: Cluster, wanted: Wanted) -> Figures:
                 if (response := next(responses)).canceled:
                     raise RuntimeError(f"a watch was refused: {response.cancel_reason}")
                 if number >= existing:
-                    kv.Put(rpc_pb2.PutRequest(key=b"other"), timeout=_TIMEOUT_SECONDS)
+                    oldest = rpc_pb2.WatchCancelRequest(watch_id=number + 1 - existing)
+                    requests.put(rpc_pb2.WatchRequest(cancel_request=oldest))
+                    next(responses)
+                    kv.Put(rpc_pb2.PutRequest(key=b"w/1"), timeout=_TIMEOUT_SECONDS)
                     seconds.append(time.monotonic() - began)
         finally:
             requests.put(None)
@@ -202,9 +210,16 @@ class GoLoad:
             with _cost(cluster, wanted, requests) as found:
                 done = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT_SECONDS, check=False)
             # The tool exits with 0 even if requests fail.
-            errors = set(re.findall(r"^  \[\d+\]\t(.*)", done.stdout, flags=re.MULTILINE))
-            if done.returncode or errors - {_LAGGING_MEMBER}:
+            errors = re.findall(r"^  \[(\d+)\]\t(.*)", done.stdout, flags=re.MULTILINE)
+            if done.returncode or any(text != _LAGGING_MEMBER for _, text in errors):
                 raise RuntimeError(f"benchmark {self.arguments} failed: {done.stderr[-300:]} {done.stdout[-300:]}")
-            return found
+            # A store that aborts more requests must not appear cheaper.
+            share = 1 - sum(int(count) for count, _ in errors) / requests
+            return {
+                "succeeded": share,
+                "cpu": found["cpu"] / share,
+                "rate": found["rate"] * share,
+                "ceiling": found["ceiling"] * share,
+            }
 
         return measure

@@ -33,7 +33,7 @@ REQUEST_STAGES: dict[str, Stage] = {
     "auth-cost": plain(request_stages.auth_cost(replace(_RENEWALS, requests=100_000))),
     "general-txn": plain(NativeLoad(request_stages.general_txn, 15_000, keys=10_000)),
     "read-txn": plain(NativeLoad(request_stages.read_txn, 50_000, keys=2_000)),
-    "past-range": plain(NativeLoad(request_stages.past_range, 30_000, keys=2_560)),
+    "past-range": plain(NativeLoad(request_stages.past_range, 30_000, keys=2_560, overwrites=2_000)),
     "keys-only": plain(NativeLoad(request_stages.keys_only, 600, 3, 3, keys=2_000, value_bytes=100_000)),
     "low-rate": plain(NativeLoad(lambda _: workloads.put(), 500, 12, keys=1_000, rate=100.0)),
     "new-watch": plain(request_stages.new_watch),
@@ -55,6 +55,7 @@ GO_STAGES: dict[str, Stage] = {
             f"txn-mixed --clients 100 --conns 10 {_VALUES} --limit 100 --key-space-size 2000 --total",
             10_000,
         ),
+        ("go-lock", "stm --clients 10 --conns 10 --stm-locker lock-client --isolation c --keys 100 --total", 500),
         ("go-watch-get", "watch-get --clients 10 --conns 10 --streams 10 --events 100 --watchers", 2_000),
     )
 }
@@ -96,10 +97,10 @@ REQUEST_ROWS: list[Row] = [
     ),
     *_rows("general-txn", "Txns of four comparisons, two puts and a read, 100 in flight", 0.45),
     *_rows("read-txn", "read-only Txns of one cached key, 100 in flight", 0.4),
-    *_rows("past-range", "ten cached keys at a past revision, 100 in flight", 0.5),
+    *_rows("past-range", "ten cached keys at a past revision, half since overwritten, 100 in flight", 0.5),
     *_rows("keys-only", "the keys of 2,000 values of 100 KB", 2.0, "cpu"),
     *_rows("low-rate", "100 puts/s", None, "cpu p50"),
-    *_rows("new-watch", "a new range watch and a put beside 10,000 overlapping watches", 2.0, "p50"),
+    *_rows("new-watch", "a replaced range watch and a put beside 10,000 overlapping watches", 2.0, "p50"),
 ]
 
 GO_ROWS: list[Row] = [
@@ -108,5 +109,6 @@ GO_ROWS: list[Row] = [
     *_rows("go-stm", "benchmark stm, four keys, serializable snapshot, 50 clients", 0.45),
     *_rows("go-txn-put", "benchmark txn-put, 32 puts, 100 clients", 0.4),
     *_rows("go-txn-mixed", "benchmark txn-mixed, puts and ranges of up to 100 keys, 100 clients", 0.4),
+    *_rows("go-lock", "benchmark stm under one lock, 10 clients", None, "cpu rate"),
     *_rows("go-watch-get", "benchmark watch-get, 2,000 watchers that catch up on 100 events", 0.6, "cpu"),
 ]
