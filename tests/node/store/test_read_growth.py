@@ -11,7 +11,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.mvcc.cached_reader import INLINE_KEYS
 from raftkv_node.store.watch import resync_job
 
-from tests.support.store.driver import Driver
+from tests.support.store.driver import Driver, batch_of
 from tests.support.store.watches import Watching, create
 
 Get, Put, Txn, Compare = rpc_pb2.RangeRequest, rpc_pb2.PutRequest, rpc_pb2.TxnRequest, rpc_pb2.Compare
@@ -55,6 +55,18 @@ def test_range_reads_only_the_values_that_it_returns(make_driver, keys) -> None:
             with backend_reads(driver) as ids:
                 response = driver.range(**ALL, **options, revision=revision)
             assert (response.count, sum(kv.value == b"v" for kv in response.kvs), len(ids)) == (keys, values, values)
+
+
+def test_keys_only_range_in_a_writing_transaction_prefetches_no_values(make_driver) -> None:
+    driver = make_driver(value_cache_bytes=0)
+    fill(driver, 30)
+    for target, values in (Get.KEY, 0), (Get.VALUE, 10):
+        read = Get(**TEN, keys_only=True, sort_target=target)
+        txn = Txn(success=[{"request_put": Put(key=b"other")}, {"request_range": read}])
+        assert len(driver.store.cold_records(driver.store.needs_of(batch_of(txn), True), {})) == values
+        with backend_reads(driver) as ids:
+            assert len(driver.txn(txn).responses[1].response_range.kvs) == 10
+        assert values or not ids
 
 
 @sizes
@@ -103,6 +115,19 @@ def test_watcher_of_one_key_skips_the_history_of_other_keys(make_driver, monkeyp
     with backend_reads(driver) as ids:
         assert replay(Watching(driver), b"k0050") == [52, keys + 53]
     assert len(ids) == 2 * 20 + 1, "one slice for each event, and one previous record"
+
+
+def test_watcher_that_skipped_ahead_is_cancelled_if_its_previous_value_is_compacted(make_driver) -> None:
+    driver = make_driver(value_cache_bytes=0)
+    start = fill(driver, 3)
+    changed = driver.put(b"k0000").header.revision
+    driver.commit()
+    watching = Watching(driver)
+    create(stream := watching.hub.open_stream(0.0), b"k0000", start_revision=start, prev_kv=True)
+    watching.hub.resync_from_memory()
+    driver.compact(changed)
+    watching.catch_up()
+    assert watching.take(stream)[-1].compact_revision == changed
 
 
 @pytest.mark.parametrize("watchers", [3, 30])

@@ -299,6 +299,8 @@ def _add_branch(ops: list[Operation], needs: ReadSet, cold: _UncachedIds, mvcc: 
 
 def _add_range(request: rpc_pb2.RangeRequest, cold: _UncachedIds, mvcc: Mvcc) -> None:
     key, revision = request.key, request.revision
+    if request.keys_only and not revision and request.sort_target != rpc_pb2.RangeRequest.VALUE:
+        return  # The index has every other field of the newest records.
     end = interval_end(request.range_end, key)
     if revision in (0, mvcc.revision):
         cold.span(key, end, scan_limit(request))

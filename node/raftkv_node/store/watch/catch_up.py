@@ -123,7 +123,9 @@ class CatchUp:
                 events = cached_events(mvcc, watcher.key, watcher.next_revision, watcher.variant.prev, limit_bytes)
                 budget -= MAX_CACHED_EVENTS if events is None else len(events)
                 if events is None:  # A job need not scan the revisions before the watcher's first event.
-                    watcher.next_revision = next_change(mvcc, watcher.key, watcher.next_revision)
+                    first = next_change(mvcc, watcher.key, watcher.next_revision)
+                    # A compaction at `first` removes the previous value, and must still cancel a watcher that needs it.
+                    watcher.next_revision = max(watcher.next_revision, first - 1) if watcher.variant.prev else first
                     continue
                 self._last_query, self._last_events, self._last_plans = query, select(events, watcher.variant, {}), {}
             self._deliver([watcher], {watcher: self._last_events}, mvcc.revision, self._last_plans)
