@@ -27,6 +27,9 @@ SMALL_RECORDS_CAPACITY_BYTES: Final = 48 << 20
 """The capacity up to which new records of at most `SMALL_RECORD_BYTES` grow a full cache."""
 MISS_WINDOW_KEYS: Final = 1 << 16
 """Maximum keys whose first miss is remembered. The window also ends once their records would fill half of the cache."""
+CARRIED_SHARE: Final = 4
+"""One in this many misses is carried into the next window. Keys that are read in a longer cycle would otherwise never
+be admitted."""
 MAX_OFFERED_RECORDS: Final = 256
 """A full cache ignores the further misses of one slice, which would slow down a long list."""
 MAX_EXCESS_BYTES: Final = 1 << 20
@@ -77,7 +80,7 @@ class ValueCache:
         self._first = 0
         self._new = 0
         """The number of entries queued since the last `evict`."""
-        self._missed: set[bytes] = set()
+        self._missed: dict[bytes, None] = {}
         """The keys that the full cache has declined in the current window."""
         self._missed_bytes = 0
         self._past: dict[bytes, bytes] = {}
@@ -138,8 +141,9 @@ class ValueCache:
         if key in self._missed:
             return self.used_bytes < self.limit_bytes + MAX_EXCESS_BYTES
         if self._missed_bytes + size_bytes > window_bytes or len(self._missed) >= MISS_WINDOW_KEYS:
-            self._missed, self._missed_bytes = set(), 0
-        self._missed.add(key)
+            self._missed = dict.fromkeys(list(self._missed)[1::CARRIED_SHARE])
+            self._missed_bytes //= CARRIED_SHARE
+        self._missed[key] = None
         self._missed_bytes += size_bytes
         return False
 

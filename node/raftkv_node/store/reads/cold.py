@@ -61,7 +61,8 @@ class PinnedView(View):
         except StoreError:
             self._check_drops()  # A dropped record is missing, but the store is not damaged.
             raise
-        is_scan = is_range and sum(map(len, records)) >= max(SCAN_BYTES, LARGE_RECORD_BYTES * len(records))
+        scan_bytes = max(SCAN_BYTES, LARGE_RECORD_BYTES * len(records))
+        is_scan = is_range and len(rids) > 1 and sum(map(len, records)) >= scan_bytes
         if not is_scan:
             with mvcc.lock:
                 mvcc.cache.offer(mvcc.index.entries, rids, records)

@@ -70,6 +70,25 @@ def test_full_cache_admits_keys_on_their_second_read(make_driver) -> None:
         assert driver.store.metrics()["cache_bytes"] <= INITIAL_CAPACITY_BYTES
 
 
+def test_full_cache_gradually_admits_keys_whose_reads_are_further_apart_than_the_miss_window() -> None:
+    cache, record = ValueCache(1 << 20), bytes(1000)
+    while cache.has_space(record):
+        cache.keep(Entry(b"old", 2, 0, 2, 1), record)
+    cycle = [Entry(b"%d" % number, 2, 0, 2, 1) for number in range(cache.records * 3 // 4)]
+    for entry in cycle * 8:
+        cache.refill(entry, record)
+        cache.evict()
+    assert all(entry.record for entry in cycle)
+
+
+def test_one_large_value_is_cached_when_a_transaction_reads_it(driver) -> None:
+    driver.put(b"large", bytes(300_000))
+    entry = write_all(driver).store.mvcc.index.entries[b"large"]
+    assert entry.record is None
+    driver.read_txn(rpc_pb2.TxnRequest(success=[Op(request_range=Get(key=b"large"))]))
+    assert entry.record is not None
+
+
 def test_reads_overfill_a_full_cache_by_a_bounded_amount_instead_of_evicting(make_driver) -> None:
     driver = write_all(make_driver(value_cache_bytes=INITIAL_CAPACITY_BYTES))
     before = set(cached(driver))
