@@ -9,7 +9,7 @@ from raftkv_node.util.scratch import delete_abandoned
 
 from .command import run_command
 from .storage import StorageError, is_remote, local_path, open_storage, split_file
-from .stored import mark_incomplete
+from .stored import INCOMPLETE
 
 PART = ".part"
 """Suffix of the file that an interrupted save by etcdctl, or by a release before 0.5.0, leaves behind."""
@@ -47,5 +47,5 @@ def _delete(args: argparse.Namespace) -> None:
         storage.delete(name + PART)
         if not is_remote(place):
             delete_abandoned(local_path(directory))
-        mark_incomplete(place, False)
+        storage.delete(name + INCOMPLETE)  # No lookup comes first, because the credentials may not allow one.
         print(f"{place}: {outcome}")

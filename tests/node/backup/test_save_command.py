@@ -7,16 +7,20 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from shutil import copyfile
+from unittest.mock import patch
 
 import grpc
 import pytest
 from raftkv_node.backup import save
+from raftkv_node.backup.delete import delete_main
 from raftkv_node.backup.errors import Kind
 from raftkv_node.backup.storage import StorageError
+from raftkv_node.backup.storage.directory import DirectoryStorage
 from raftkv_node.backup.storage.s3 import S3Storage
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import StoreCorrupt
 
+from tests.support.backup.keys import key_file, new_key
 from tests.support.polling import wait_until
 from tests.support.server.processes import RAFTKV, Cluster, cluster
 from tests.support.server.users import Client
@@ -170,3 +174,23 @@ def test_delete_removes_a_backup_and_its_partial_download_but_refuses_other_file
     refused = run("delete", key)
     assert refused.returncode == 64 and "name must end in .db" in refused.stderr
     assert list(tmp_path.iterdir()) == [key]
+
+
+def test_deleting_snapshots_requires_no_permission_to_read_or_list_them(tmp_path: Path) -> None:
+    for name in ("a.db", "a.db.incomplete", "b.db"):
+        (tmp_path / name).touch()
+    with patch.object(DirectoryStorage, "find", side_effect=StorageError("access was denied")):
+        assert delete_main([str(tmp_path / "a.db"), str(tmp_path / "b.db")]) == 0
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_save_does_not_overwrite_its_encryption_key_file(
+    one: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path, link = tmp_path / "key", tmp_path / "link"
+    key_file(path, new_key())
+    link.symlink_to(path)
+    before = path.read_bytes()
+    flags = [f"--encryption-key-file={link}", f"--endpoints={one.members[0].endpoint}", "--user=root:pw"]
+    assert save.save_main([str(path), *flags]) == 64
+    assert "is the key file" in capsys.readouterr().err and path.read_bytes() == before
