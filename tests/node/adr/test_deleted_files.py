@@ -118,3 +118,31 @@ def test_d32_restoring_deleted_files_does_not_overwrite_a_new_log_in_the_same_di
     with pytest.raises(OSError, match="another file has replaced"):
         save(log)
     assert indexes_after_a_crash(member, log) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("call", ["fsync", "rename", "sync_folder"])
+def test_d32_restoring_deleted_segments_can_be_retried_after_an_io_error(member: Member, call: str) -> None:
+    member.ring = False
+    log = held_log(member)
+    for path in member.segments():
+        path.unlink()
+    with (
+        patch.object(Files, call, side_effect=OSError(errno.EIO, "injected")),
+        pytest.raises(OSError, match="injected"),
+    ):
+        save(log, below_index=4)
+    assert not save(log)
+    log.is_paused = False
+    append(log)
+    assert indexes_after_a_crash(member, log) == list(range(1, 13))
+
+
+def test_d32_restoring_a_deleted_segment_does_not_overwrite_another_file_with_its_name(member: Member) -> None:
+    log = held_log(member)
+    path = member.segments()[-1]
+    path.unlink()
+    path.write_bytes(b"another file")
+    with pytest.raises(OSError, match="another file has replaced"):
+        save(log)
+    log.close(clean=False)
+    assert path.read_bytes() == b"another file"

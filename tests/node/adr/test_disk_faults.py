@@ -6,9 +6,11 @@ import contextlib
 import errno
 import os
 import shutil
+from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from raftkv_node.adr import (
@@ -25,12 +27,20 @@ from raftkv_node.adr import (
     RingFull,
     entry,
 )
-from raftkv_node.adr.files import SyncFailed
+from raftkv_node.adr.files import DirectorySyncFailed, SyncFailed
 from raftkv_node.adr.ring_log import DRAIN_TRIES, RingLog
-from raftkv_node.adr.segments import LARGE_WRITE_BYTES, REBUILT_SUFFIX, SEGMENT_HEADER_BYTES, Segments
+from raftkv_node.adr.segments import (
+    LARGE_WRITE_BYTES,
+    REBUILT_SUFFIX,
+    SEGMENT_HEADER_BYTES,
+    Segments,
+    decode_header,
+    encode_header,
+    segment_name,
+)
 
 from tests.support.adr.faults import FaultyDisk
-from tests.support.adr.harness import NEVER_BYTES, Machine, Member, append_durably, entries, until
+from tests.support.adr.harness import NEVER_BYTES, Machine, Member, append_durably, contents, entries, until
 
 SOON_SECONDS = 0.005
 
@@ -580,3 +590,51 @@ def test_a_record_that_waits_for_the_drain_interval_raises_no_alarm(member: Memb
     until(lambda: log.lag_seconds() > 0.01)
     assert not log.alarms()
     log.close()
+
+
+@pytest.mark.parametrize("call", ["fsync", "fdatasync"])
+def test_d15_enospc_from_a_file_sync_is_raised_as_a_sync_failure(call: str) -> None:
+    with patch.object(os, call, side_effect=OSError(errno.ENOSPC, "full")), pytest.raises(SyncFailed, match="full"):
+        getattr(Files(), call)(-1)
+
+
+def test_d15_directory_sync_failure_names_the_directory(folder: Path) -> None:
+    with (
+        patch.object(os, "fsync", side_effect=OSError(errno.EIO, "injected")),
+        pytest.raises(DirectorySyncFailed) as raised,
+    ):
+        Files().sync_folder(folder)
+    assert (raised.value.errno, raised.value.filename) == (errno.EIO, str(folder))
+
+
+@pytest.mark.parametrize(
+    "problem", ["records but no valid header", "not to this member", "does not match its file name"]
+)
+def test_d10_newest_segment_with_a_wrong_header_fails_recovery_and_is_not_deleted(member: Member, problem: str) -> None:
+    member.ring = False
+    log, _ = member.open()
+    append_durably(log, entries(1, 1, 3))
+    log.close(clean=False)
+    path = member.segments()[-1]
+    owner, generation, start_lsn = decode_header(path.read_bytes())
+    headers = {
+        "records but no valid header": bytes(SEGMENT_HEADER_BYTES),
+        "not to this member": encode_header(replace(owner, member_id=7), generation, start_lsn),
+        "does not match its file name": encode_header(owner, generation, start_lsn + 64),
+    }
+    with path.open("r+b") as file:
+        file.write(headers[problem])
+    before = contents(member.data)
+    with pytest.raises(Refused, match=problem):
+        member.open()
+    assert contents(member.data) == before
+
+
+def test_d10_recovery_fails_if_only_a_segment_after_the_drained_records_is_left(member: Member) -> None:
+    log, _ = member.open()
+    append_durably(log, entries(1, 1, 3))
+    log.close()
+    (path,), manifest = member.segments(), member.manifest()
+    path.rename(path.with_name(segment_name(manifest.drained_lsn, manifest.generation)))
+    with pytest.raises(Refused, match=f"segments below LSN {manifest.drained_lsn} are missing"):
+        member.open()

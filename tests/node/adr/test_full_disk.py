@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import errno
+import os
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 from raftkv_node.adr import ALARM_NO_SPACE, Files, Unusable, hard_state
 from raftkv_node.adr.ring_log import RingLog
+from raftkv_node.adr.volume import BALLAST_FILE, Usage, Volume
 
 from tests.support.adr.harness import Member, append_durably, entries, until
 
@@ -126,3 +129,26 @@ def test_d14_a_segment_is_kept_until_the_manifest_records_its_successor(member: 
     log, recovered = member.open()
     assert recovered.last_index == 142
     log.close()
+
+
+def test_ballast_file_shrinks_only_if_that_frees_enough_space(folder: Path) -> None:
+    (folder / BALLAST_FILE).write_bytes(os.urandom(8192))
+    volume = Volume(folder)
+    with patch.object(volume, "usage", return_value=Usage(1 << 20, 100)):
+        assert (volume.make_room(100 + 8193), volume.ballast_bytes()) == (False, 8192)
+        assert (volume.make_room(100 + 4096), volume.ballast_bytes()) == (True, 4096)
+
+
+def test_failed_growth_of_the_ballast_file_is_undone_and_not_retried_immediately(folder: Path) -> None:
+    def allocate_partly(fd: int, offset: int, _size_bytes: int) -> None:
+        os.pwrite(fd, b"partial", offset)
+        raise OSError(errno.ENOSPC, "full")
+
+    volume = Volume(folder)
+    with (
+        patch.object(volume, "usage", return_value=Usage(1 << 20, 1 << 20)),
+        patch("raftkv_node.adr.volume.allocate", side_effect=allocate_partly) as allocate,
+    ):
+        for _ in range(2):
+            volume.adjust_ballast(0, may_grow=True)
+    assert (allocate.call_count, (folder / BALLAST_FILE).stat().st_size) == (1, 0)

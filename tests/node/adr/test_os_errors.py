@@ -9,10 +9,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from raftkv_node.adr import EXIT_CORRUPT, Refused, Unusable, os_errors, segments
 from raftkv_node.adr.commands import verify
+from raftkv_node.adr.device_reads import read_device
 
 from tests.support.adr.harness import Machine, Member, append_durably, contents, entries
 
@@ -132,3 +134,20 @@ def test_log_verification_reports_file_descriptor_exhaustion(member: Member) -> 
     with descriptor_limit(1):
         assert verify(member.data, output=said.append, environment=member.machine) == 70
     assert "Too many open files" in said[0]
+
+
+@pytest.mark.parametrize("call", ["open", "preadv"])
+def test_device_read_uses_the_page_cache_if_direct_io_is_unsupported(tmp_path: Path, call: str) -> None:
+    (tmp_path / "file").write_bytes(b"abcdef")
+    with (tmp_path / "file").open("rb") as file, patch.object(os, call, side_effect=OSError(errno.EINVAL, "injected")):
+        assert read_device(file.fileno(), 3, 1) == b"bcd"
+
+
+def test_d24_device_read_error_is_not_hidden_by_the_page_cache(tmp_path: Path) -> None:
+    with (
+        (tmp_path / "file").open("w+b") as file,
+        patch.object(os, "O_DIRECT", 0),  # The test's file system may not support it.
+        patch.object(os, "preadv", side_effect=OSError(errno.EIO, "injected")),
+        pytest.raises(OSError, match="injected"),
+    ):
+        read_device(file.fileno(), 1, 0)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import os
+from unittest.mock import patch
 
 import pytest
 from raftkv_node.adr import Files
@@ -101,3 +103,11 @@ def test_deleting_log_buffers_also_deletes_the_marker_file_that_exempts_them_fro
     else:
         leave_rings(Files(), member.pmem, (CLUSTER, NUMBER))
     assert not member.ring_directory.parent.exists()
+
+
+def test_log_buffer_cleanup_can_be_retried_after_an_io_error(member: Member) -> None:
+    run_and_stop(member)
+    outlast_retention(member)
+    with patch.object(Files, "unlink", side_effect=OSError(errno.EIO, "injected")):
+        assert clean_up_removed_rings(Files(), member.pmem, NEXT, {MEMBER}) == []
+    assert clean_up_removed_rings(Files(), member.pmem, NEXT, {MEMBER}) == [member.ring_directory]

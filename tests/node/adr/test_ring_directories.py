@@ -18,7 +18,18 @@ from raftkv_node.adr.ring_directories import MAX_FORMER_DIRECTORIES
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, find_rings, ring_directory
 from raftkv_node.adr.ring_log import RingLog
 
-from tests.support.adr.harness import CLUSTER, DISK, KIB, MEMBER, NUMBER, Machine, Member, append_durably, entries
+from tests.support.adr.harness import (
+    CLUSTER,
+    DISK,
+    KIB,
+    MEMBER,
+    NUMBER,
+    Machine,
+    Member,
+    append_durably,
+    contents,
+    entries,
+)
 from tests.support.adr.sysfs import Sysfs
 
 ELSEWHERE = "pmem-2"
@@ -644,3 +655,36 @@ def test_d11_members_that_start_concurrently_never_share_a_log_buffer(
     with pytest.raises(Owned, match="give each member on a host its own --adr-path"):
         member.open()
     assert len(rings_in(member.pmem)) == 1
+
+
+def test_previous_log_buffer_directory_is_not_cleaned_up_while_another_file_system_is_mounted_there(
+    member: Member,
+) -> None:
+    write_and_close(member, clean=True)
+    old, before = member.pmem, contents(member.pmem)
+    member.place, member.machine.others = ELSEWHERE, {old.name: "uuid:other"}
+    write_and_close(member, clean=True)
+    assert member.manifest().old_places == ((str(old), "uuid:pmem0"),)
+    wipe(Files(), member.data, member.data / "wal", member.pmem, (CLUSTER, NUMBER), member.machine)
+    assert contents(old) == before and rings_in(member.pmem) == []
+
+
+def test_deleting_a_log_with_a_damaged_manifest_removes_only_the_log_files(member: Member) -> None:
+    write_and_close(member, clean=True)
+    (member.data / "manifest.json").write_text("damaged")
+    (member.data / "wal/copy.seg.bak").write_text("kept")
+    wipe(Files(), member.data, member.data / "wal", member.pmem, (CLUSTER, NUMBER), member.machine)
+    assert contents(member.folder) == {"data/wal/copy.seg.bak": b"kept"}
+
+
+def test_d10_accepting_data_loss_after_an_unsafe_shutdown_keeps_a_copy_of_the_log_buffer(member: Member) -> None:
+    member.machine.shutdowns = 0
+    drained = write_and_close(member, clean=True)
+    write_and_close(member, clean=False)
+    ring = member.rings()[0].path
+    before = ring.read_bytes()
+    member.machine.shutdowns, member.machine.boot = 1, "boot-2"
+    log, recovered = member.open(accept_loss=True)
+    log.close()
+    assert (recovered.row, recovered.last_index) == (10, drained)
+    assert ring.with_name(ring.name + ".damaged").read_bytes() == before

@@ -150,3 +150,22 @@ def test_opening_the_log_fails_if_a_restored_data_directory_has_lost_its_manifes
     owner = LogIdentity(identity.cluster_id, identity.member_id, 0, identity.disk_uuid)
     with pytest.raises(Refused, match="no manifest"):
         Log.open(LogOptions(tmp_path / "a", owner, begun=True, minimum_durability=Level.PROCESS))
+
+
+@pytest.mark.parametrize(("wal_dir", "problem"), [("used", "is not empty"), (".", "contains the data directory")])
+def test_restore_refuses_a_wal_dir_that_has_files_or_contains_the_data_directory(
+    wal_dir: str, problem: str, held: Content, tmp_path: Path
+) -> None:
+    segment = tmp_path / "used" / "0.seg"
+    segment.parent.mkdir()
+    segment.touch()
+    with pytest.raises(NotEmpty, match=problem):
+        restore(held, replace(member(tmp_path), wal_dir=tmp_path / wal_dir))
+    assert sorted(tmp_path.rglob("*")) == [segment.parent, segment]
+
+
+@pytest.mark.parametrize("wal_dir", ["separate/wal", "a/wal"])
+def test_restore_stores_the_log_segments_in_the_wal_dir(wal_dir: str, held: Content, tmp_path: Path) -> None:
+    restore(held, replace(member(tmp_path), wal_dir=tmp_path / wal_dir))
+    assert {path.resolve().parent for path in tmp_path.rglob("*.seg")} == {tmp_path / wal_dir}
+    assert (tmp_path / "a/wal").resolve() == tmp_path / wal_dir

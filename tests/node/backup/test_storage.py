@@ -9,7 +9,9 @@ import signal
 import subprocess
 import sys
 import time
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from unittest.mock import patch
 
 import boto3
 import pytest
@@ -173,3 +175,27 @@ def test_unusable_directory_or_file_name_is_reported(tmp_path: Path) -> None:
         open_storage(str(tmp_path / "file" / "x")).put_bytes("a", b"")
     with pytest.raises(StorageError, match="is not a valid file name"):
         open_storage(str(tmp_path)).put_bytes("../a", b"")
+
+
+def test_saving_a_snapshot_does_not_replace_a_special_file(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "pipe")
+    with (
+        pytest.raises(StorageError, match="a directory or a device"),
+        open_storage(str(tmp_path)).staged("pipe") as part,
+    ):
+        part.touch()
+    assert (tmp_path / "pipe").is_fifo()
+
+
+def test_s3_cleanup_aborts_only_old_multipart_uploads_under_its_prefix(s3: S3Server) -> None:
+    storage, now = open_storage(s3.place("bucket/archive")), datetime.now(UTC)
+    pages = [
+        {"Uploads": [{"Key": "archive/file", "UploadId": name, "Initiated": now - timedelta(hours=hours)}]}
+        for name, hours in (("running", 0), ("old", 2))
+    ]
+    with patch.object(type(storage), "_client") as client:
+        paginate = client.get_paginator.return_value.paginate
+        paginate.return_value = pages
+        storage.clear(3600)
+    paginate.assert_called_once_with(Bucket="bucket", Prefix="archive/")
+    client.abort_multipart_upload.assert_called_once_with(Bucket="bucket", Key="archive/file", UploadId="old")

@@ -200,3 +200,48 @@ def test_salvage_replays_all_entries_despite_a_damaged_log_manifest_and_segment_
     files.damage(b"RAFTKVSG", path=files.member.segments()[-1])
     files.damage(b"drained_lsn", path=files.member.data / "manifest.json")
     assert (files.salvage(), files.losses) == ({b"a": b"1", b"b": b"2"}, {LATER_WRITES})
+
+
+@pytest.mark.parametrize(
+    "revocation", [auth.delete_user("alice"), auth.revoke_role("alice", "root")], ids=["user", "role"]
+)
+def test_salvage_drops_a_user_whose_access_was_revoked_after_a_damaged_log_entry(
+    tmp_path: Path, revocation: Request
+) -> None:
+    files = MemberFiles(tmp_path)
+    for name in ("root", "alice"):
+        files.store(auth.add_user(name), auth.grant_role(name, "root"))
+    files.store(rpc_pb2.AuthEnableRequest())
+    files.append(AsUser("root"), put(b"a", b"damaged entry"))
+    files.append(AsUser("root"), revocation)
+    files.kill()
+    files.damage(b"damaged entry", path=files.member.segments()[-1])
+    files.salvage()
+    accounts = SnapshotFile(files.output).accounts()
+    assert b"e" in accounts and b"ualice" not in accounts and (Kind.AUTH, b"") in files.losses
+
+
+def test_salvage_replays_no_write_if_the_users_that_authorize_writes_are_damaged(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path)
+    files.store(
+        put(b"a", b"1"),
+        auth.add_user("root"),
+        auth.grant_role("root", "root"),
+        auth.add_user("alice", "her hash"),
+        rpc_pb2.AuthEnableRequest(),
+    )
+    files.append(AsUser("alice"), rpc_pb2.DeleteRangeRequest(key=b"a"))
+    files.kill()
+    files.damage(b"her hash")
+    assert files.salvage() == {b"a": b"1"} and (Kind.NOT_REPLAYED, b"a") in files.losses
+
+
+def test_salvage_reports_the_keys_of_a_lease_revocation_that_it_cannot_replay(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path)
+    files.store(
+        rpc_pb2.LeaseGrantRequest(ID=7, TTL=60), rpc_pb2.PutRequest(key=b"leased", lease=7), put(b"a", b"lost value")
+    )
+    files.append(rpc_pb2.LeaseRevokeRequest(ID=7))
+    files.kill()
+    files.damage(b"lost value")
+    assert b"leased" in files.salvage() and (Kind.NOT_REPLAYED, b"leased") in files.losses

@@ -435,3 +435,22 @@ def test_a_replicated_lease_ttl_is_not_treated_as_unknown_just_because_it_equals
     assert unconfirmed_leases(leases.ttls, leases.remaining) == unconfirmed
     step(driver, LOADING, leases=[{"id": 1, "granted_seconds": 3600}])
     assert (leases.ttls, leases.remaining) == ({1: 3600}, {}), "a stale checkpoint would expire the lease early"
+
+
+@pytest.mark.parametrize("phase", [OPENED, TAKING_OVER])
+def test_replica_with_a_partly_loaded_snapshot_cannot_be_promoted(driver: Driver, phase: int) -> None:
+    assert step(driver, LOADING).taken
+    assert "only part of a snapshot" in step(driver, phase).message
+    assert driver.store.following.phase == LOADING
+
+
+@pytest.mark.parametrize(("revision", "problem"), [(4, "should end at revision 4"), (0, "without marking it complete")])
+def test_replicated_records_that_do_not_end_at_the_declared_revision_are_rejected(
+    make_driver: Callable[..., Driver], revision: int, problem: str
+) -> None:
+    replica, source = make_driver("replica"), make_driver("source")
+    load(replica, source)
+    source.put(b"a")
+    source.put(b"b")
+    assert problem in step(replica, records=records_of(source), revision=revision).message
+    assert (replica.store.revision, records_of(replica)) == (1, [])

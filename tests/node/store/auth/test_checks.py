@@ -369,3 +369,14 @@ def test_cached_permissions_follow_every_change_of_users_and_roles(driver: Drive
                 assert permissions.is_root == ("root" in roles)
                 assert {item for item in keys if item in permissions.writes} == granted
     driver.close()
+
+
+def test_expiry_of_one_token_does_not_exempt_the_users_other_tokens_from_revocation(guarded: Driver) -> None:
+    sessions = guarded.store.accounts.sessions
+    for now, token in ((1000.0, b"expired"), (1200.0, b"valid")):
+        sessions.tick(now, 300)
+        sessions.begin(token, "reader")
+    sessions.tick(1300.0, 300)
+    assert (sessions.user_of(b"expired"), sessions.user_of(b"valid")) == ("", "reader")
+    apply_as(guarded, "root", delete_user("reader"))
+    assert sessions.user_of(b"valid") == ""

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import errno
+import signal
 import subprocess
 import sys
 from contextlib import closing
+from unittest.mock import patch
 
 import lmdb
 import pytest
@@ -18,8 +21,9 @@ from raftkv_node.store.backend.scrub import find_damage
 from raftkv_node.store.backend.snapshot import SnapshotSource
 from raftkv_node.store.backend.writer import commit_failure
 from raftkv_node.store.encoding import record_id
-from raftkv_node.store.errors import StoreDamaged
+from raftkv_node.store.errors import StoreDamaged, StoreUnusable
 from raftkv_node.store.recovery import read_last_commit
+from raftkv_node.store.verify import verify_backend
 
 from tests.support.store.driver import Driver
 
@@ -196,3 +200,26 @@ def test_d19_random_corruption_of_database_pages_causes_no_wrong_result():
     command = [sys.executable, "-m", "tests.support.store.fault_runs", "0", "40"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert result.returncode == 0 and "repaired" in result.stdout, result.stderr
+
+
+def killed_verification(number):
+    """Returns the result of a verification process that had found no problem before it received a signal."""
+    return subprocess.CompletedProcess([], -number, "[[], [], true, true, []]", "")
+
+
+@pytest.mark.parametrize(
+    "outcome",
+    [OSError(errno.ENOMEM, "injected"), subprocess.TimeoutExpired("verify", 1), killed_verification(signal.SIGKILL)],
+    ids=["not started", "timed out", "killed"],
+)
+def test_unfinished_verification_reports_the_backend_as_neither_intact_nor_damaged(driver, outcome):
+    with (
+        patch.object(subprocess, "run", side_effect=[outcome]),
+        pytest.raises(StoreUnusable, match="cannot be verified"),
+    ):
+        verify_backend(driver.path)
+
+
+def test_lmdb_crash_during_verification_is_reported_as_damage(driver):
+    with patch.object(subprocess, "run", return_value=killed_verification(signal.SIGBUS)):
+        assert verify_backend(driver.path).problems == ["LMDB crashes with SIGBUS when it reads the file"]

@@ -523,3 +523,23 @@ def test_d15_installing_a_snapshot_at_any_defragmentation_step_is_crash_safe(roo
             assert again.finished and again.error is None
         assert recovered(data_dir, marker) == expected
     assert steps > 10
+
+
+@pytest.mark.parametrize("deleted", [defragment.COPY_FILE, defragment.COPY_LOCK_FILE])
+def test_backend_stays_usable_if_the_defragmented_copy_is_deleted_just_before_its_rename(
+    sparse: Driver, deleted: str
+) -> None:
+    class DeletingDisk(Disk):
+        def rename(self, source: Path, target: Path) -> None:
+            if source.name == deleted:
+                source.unlink()
+            super().rename(source, target)
+
+    task = start(sparse, DeletingDisk())
+    run(sparse)
+    assert task.finished and isinstance(task.error, FileNotFoundError) and sparse.store.failed is None
+    assert names(sparse.path) == {DATA_FILE}, "the copy's lock file must not be used for the original"
+    change(sparse, random.Random(1))
+    before = contents(sparse.store)
+    with closing(sparse.reopen()) as again:
+        assert contents(again.store) == before
