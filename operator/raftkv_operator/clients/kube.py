@@ -200,9 +200,14 @@ class KubeClient:
         finally:
             metrics.kube_request(method, resource.plural, code, time.monotonic() - started)
         try:
-            found = json.loads(raw) if raw else {}
+            found = json.loads(raw) if raw or method == "GET" else {}
         except ValueError:
-            found = {"message": raw[:200].decode(errors="replace")}
+            found = None
+        if not isinstance(found, dict):
+            text = raw[:200].decode(errors="replace")
+            if 200 <= code < 300:  # A proxy's page must not be mistaken for an empty list.
+                raise KubeError(0, "Unreachable", f"{method} {path}: the response is not a JSON object: {text!r}")
+            found = {"message": text}
         if not 200 <= code < 300:
             raise KubeError(code, str(found.get("reason", "")), str(found.get("message", "")))
         return dict(found)

@@ -92,3 +92,56 @@ def test_stateful_sets_are_deleted_with_foreground_propagation(tmp_path: Path) -
 
     _with_server(tmp_path, answer, use)
     assert policies == ["Foreground", "Background"]
+
+
+@pytest.mark.parametrize("code", [200, 502])
+@pytest.mark.parametrize("body", ["<html>Sign in</html>", '{"items": [{"meta', '"no upstream"', ""])
+def test_a_response_that_is_not_a_json_object_is_an_error_and_not_an_empty_list(
+    tmp_path: Path, code: int, body: str
+) -> None:
+    async def answer(_: web.Request) -> web.Response:
+        return web.Response(text=body, status=code)
+
+    with pytest.raises(KubeError) as caught:
+        _with_server(tmp_path, answer, lambda kube: kube.select(PODS, "default", ""))
+    assert caught.value.code == (0 if code == 200 else code) and body in caught.value.message
+
+
+def test_a_list_includes_the_objects_of_every_page(tmp_path: Path) -> None:
+    pages = {"": {"items": [{"page": 1}], "metadata": {"continue": "next"}}, "next": {"items": [{"page": 2}]}}
+
+    async def answer(request: web.Request) -> web.Response:
+        assert request.query["labelSelector"] == "a=b"
+        return web.json_response(pages[request.query.get("continue", "")])
+
+    assert _with_server(tmp_path, answer, lambda kube: kube.select(PODS, "default", "a=b")) == [
+        {"page": 1},
+        {"page": 2},
+    ]
+
+
+def test_dry_run_delete_sends_the_dry_run_parameter_and_no_body(tmp_path: Path) -> None:
+    """The API server ignores the query of a DELETE request that has a body, and would delete the object."""
+    received: list[object] = []
+
+    async def answer(request: web.Request) -> web.Response:
+        received.append((request.method, request.query_string, await request.read()))
+        return web.json_response({})
+
+    _with_server(tmp_path, answer, lambda kube: kube.dry_run_delete(PODS, "default", "demo-1-0"))
+    assert received == [("DELETE", "dryRun=All", b"")]
+
+
+def test_eviction_ignores_a_missing_or_replaced_pod_but_raises_a_disruption_budget_error(tmp_path: Path) -> None:
+    codes = [404, 409, 429]
+
+    async def answer(request: web.Request) -> web.Response:
+        assert (await request.json())["deleteOptions"] == {"preconditions": {"uid": "uid"}}
+        return web.json_response({}, status=codes.pop(0))
+
+    async def use(kube: KubeClient) -> None:
+        while codes:
+            await kube.evict("default", "demo-1-0", "uid")
+
+    with pytest.raises(KubeError, match="429"):
+        _with_server(tmp_path, answer, use)
