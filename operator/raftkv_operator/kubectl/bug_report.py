@@ -8,6 +8,7 @@ import os
 import tarfile
 from collections import deque
 from collections.abc import AsyncIterator
+from contextlib import closing
 from datetime import datetime
 from pathlib import Path
 from typing import Final
@@ -54,8 +55,8 @@ class Bundle:
 
     def close(self) -> None:
         """Finishes the archive and closes its file."""
-        self._tar.close()
-        self._file.close()
+        with self._file:
+            self._tar.close()
 
 
 async def write(
@@ -68,18 +69,17 @@ async def write(
     try:
         bundle = Bundle(path, moment)
         try:
-            bundle.add("status.txt", status_text.show(document, Screen(), moment) + "\n")
-            bundle.add("status.json", json.dumps(document, indent=2))
-            bundle.add("cluster.yaml", yaml.safe_dump(clean(cluster)))
-            await _objects(bundle, client, cluster, selector, missing)
-            bundle.add("versions.json", json.dumps(await _versions(client, document, missing), indent=2))
-            missing = list(dict.fromkeys(missing))
-            bundle.add("missing.txt", "".join(f"{item}\n" for item in missing))
+            with closing(bundle):  # closing flushes the archive, which can also fail
+                bundle.add("status.txt", status_text.show(document, Screen(), moment) + "\n")
+                bundle.add("status.json", json.dumps(document, indent=2))
+                bundle.add("cluster.yaml", yaml.safe_dump(clean(cluster)))
+                await _objects(bundle, client, cluster, selector, missing)
+                bundle.add("versions.json", json.dumps(await _versions(client, document, missing), indent=2))
+                missing = list(dict.fromkeys(missing))
+                bundle.add("missing.txt", "".join(f"{item}\n" for item in missing))
         except BaseException:
             path.unlink()  # a partial bundle could be mistaken for a complete one
             raise
-        finally:
-            bundle.close()
     except OSError as error:
         raise FileError(f"{path}: {error.strerror or error}") from error
     return path, missing

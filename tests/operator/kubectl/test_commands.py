@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import gc
 import inspect
 import io
@@ -233,3 +234,32 @@ def test_color_is_enabled_on_a_terminal_unless_no_color_is_set(monkeypatch: pyte
     assert commands.screen() == Screen(72, colours=True)
     monkeypatch.setenv("NO_COLOR", "1")
     assert commands.screen() == Screen(72)
+
+
+@pytest.mark.parametrize("method", ["addfile", "close"])
+def test_a_partial_bug_report_is_deleted_if_the_disk_is_full(
+    server: Server, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], method: str
+) -> None:
+    """A small archive is buffered, so the error occurs only when the archive is closed."""
+    original = getattr(tarfile.TarFile, method)
+
+    def fail(*arguments: object) -> None:
+        original(*arguments)
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(tarfile.TarFile, method, fail)
+    assert cli.report(["demo", "bug.tar.gz"]) == cli.EXIT_FAILED
+    assert "bug.tar.gz: No space left on device" in capsys.readouterr().err
+    assert not Path("bug.tar.gz").exists()
+
+
+@pytest.mark.parametrize(
+    ("path", "item"), [("/statefulsets", "statefulsets"), ("/events", "Events"), ("/version", "the versions")]
+)
+def test_a_bug_report_lists_forbidden_resources_as_missing(server: Server, path: str, item: str) -> None:
+    server.forbidden = path
+    assert cli.report(["demo", "bug.tar.gz"]) == 0
+    with tarfile.open("bug.tar.gz") as archive:
+        missing = archive.extractfile("bug/missing.txt")
+        assert missing is not None and "bug/pods.yaml" in archive.getnames()
+        assert any(line.startswith(item.encode()) and b"Forbidden" in line for line in missing)
