@@ -155,3 +155,14 @@ async def test_calls_and_watches_fail_after_the_client_is_closed(three: Cluster)
         await waiting
     with pytest.raises(Error, match="the client is closed"):
         await client.get("a")
+
+
+@async_test
+async def test_delete_replace_and_remove_affect_only_the_given_key_and_revision(three: Cluster) -> None:
+    async with connected(three) as client:
+        stale, *_ = [(await client.put(key, "old")).revision for key in ("a", "ab", "abc")]
+        current = await client.replace("a", "new", stale)
+        assert await client.replace("a", "lost", stale) is None and await client.remove("a", stale) is None
+        assert current is not None and await client.remove("a", current) == current + 1
+        assert [kv.key for kv in (await client.delete("ab", previous=True)).previous] == [b"ab"]
+        assert [kv.key for kv in await client.get_prefix("a")] == [b"abc"]

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 
 import grpc
 import pytest
-from raftkv_client import Client, PermissionDenied, Tls, Unavailable
+from raftkv_client import Client, DeadlineExceeded, PermissionDenied, Tls, Unavailable, aio
 from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
 
 from tests.support.client.clusters import endpoints, make_member, members
@@ -108,3 +109,30 @@ def test_invalid_endpoints_or_tls_settings_are_rejected_by_the_constructor(
 ) -> None:
     with pytest.raises(ValueError, match=text):
         Client(addresses, tls=tls)
+
+
+def test_the_async_client_verifies_the_tls_server_name_and_presents_its_certificate(tmp_path: Path) -> None:
+    ca = CertificateAuthority(tmp_path)
+    served, own = ca.pair("server"), ca.pair("client")
+    pair = Path(served.key).read_bytes(), Path(served.cert).read_bytes()
+    credentials = grpc.ssl_server_credentials([pair], Path(ca.file).read_bytes(), require_client_auth=True)
+
+    class EmptyStore(rpc_pb2_grpc.KVServicer):
+        async def Range(self, *_: object) -> rpc_pb2.RangeResponse:
+            return rpc_pb2.RangeResponse()
+
+    async def main() -> None:
+        server = grpc.aio.server()
+        rpc_pb2_grpc.add_KVServicer_to_server(EmptyStore(), server)
+        address = f"127.0.0.1:{server.add_secure_port('127.0.0.1:0', credentials)}"
+        await server.start()
+        try:
+            async with aio.Client(address, tls=Tls(ca.file, own.cert, own.key, server_name="localhost")) as client:
+                assert await client.get("key") is None
+            async with aio.Client(address, tls=Tls(ca.file, own.cert, own.key, server_name="other.test")) as client:
+                with pytest.raises((Unavailable, DeadlineExceeded)):
+                    await client.get("key", timeout=0.5)
+        finally:
+            await server.stop(None)
+
+    asyncio.run(main())

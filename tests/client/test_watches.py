@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
+import grpc
 import pytest
-from raftkv_client import Client, Compacted, DeadlineExceeded
+from raftkv_client import Client, Compacted, DeadlineExceeded, aio
+from raftkv_client.protocol import message
 
 from tests.support.client.clusters import compact, endpoints
 from tests.support.polling import wait_until
@@ -117,3 +121,37 @@ def test_watch_timeout_raises_deadline_exceeded(client: Client) -> None:
     with pytest.raises(DeadlineExceeded), client.watch("never", timeout=0.3) as watch:
         next(watch)
     assert time.monotonic() - begin < 5
+
+
+@pytest.mark.parametrize("use_asyncio", [False, True])
+def test_watch_resumes_from_the_last_progress_notification_when_the_server_closes_the_stream(use_asyncio: bool) -> None:
+    start_revisions = []
+
+    def serve(request: bytes, _: object) -> Iterator[bytes]:
+        start_revisions.append(message("WatchRequest").FromString(request).create_request.start_revision)
+        response = message("WatchResponse")
+        yield response(created=True, header={"revision": 5}).SerializeToString()
+        if len(start_revisions) == 1:
+            for revision in (20, 10):  # The outdated notification must be ignored.
+                yield response(header={"revision": revision}).SerializeToString()
+        else:
+            yield response(events=[{"kv": {"key": b"key", "mod_revision": 21}}]).SerializeToString()
+
+    async def watch_with_asyncio() -> None:
+        async with aio.Client(address) as client, client.watch("key", timeout=30) as watch:
+            assert (await anext(watch)).kv.mod_revision == watch.revision == 21
+
+    methods = {"Watch": grpc.unary_stream_rpc_method_handler(serve)}
+    with ThreadPoolExecutor() as threads:
+        server = grpc.server(threads, [grpc.method_handlers_generic_handler("etcdserverpb.Watch", methods)])
+        address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+        server.start()
+        try:
+            if use_asyncio:
+                asyncio.run(watch_with_asyncio())
+            else:
+                with Client(address) as client, client.watch("key", timeout=30) as watch:
+                    assert next(watch).kv.mod_revision == watch.revision == 21
+        finally:
+            server.stop(None).wait()
+    assert start_revisions == [0, 21]

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from copy import deepcopy
 from functools import wraps
 from typing import Any, ParamSpec, cast
+from unittest.mock import AsyncMock
 
 import pytest
 from raftkv_operator import leader_election
@@ -203,3 +204,17 @@ async def test_an_operator_blocks_its_own_writes_after_its_leader_lease_expires(
         await kube.evict("default", "demo-1-0", "uid")
     with pytest.raises(MemberError, match="no longer holds"):
         await channels.for_cluster("token").remove_member("127.0.0.1:1", 1, 2)
+
+
+@run
+async def test_a_candidate_whose_lease_write_conflicts_or_fails_does_not_become_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    api = Api()
+    failures = [KubeError(409, "AlreadyExists", ""), KubeError(0, "Unreachable", "no answer")]
+    monkeypatch.setattr(api, "create", AsyncMock(side_effect=failures))
+    lease = _lease(api, "candidate")
+    assert not await lease.hold()
+    with pytest.raises(KubeError, match="no answer"):
+        await lease.hold()
+    assert not lease.leader

@@ -365,3 +365,15 @@ def test_a_malformed_restore_source_annotation_fails_the_backup(goal: str) -> No
     world = _with_final_backup(goal)
     assert _status(world)["phase"] == "Failed" and not world.of(PODS)
     assert f"the annotation {OPENS} cannot be read" in _status(world)["message"]
+
+
+def test_deleting_a_backup_does_not_delete_a_pod_with_another_owner() -> None:
+    world = BackupWorld()
+    world.backup(deletionPolicy="Delete")
+    world.run(60)
+    world.put(PODS, "one-backup", {"spec": {}, "status": {"phase": "Succeeded"}})
+    world.remove(BACKUPS, "one")
+    world.run(60)
+    assert "has another owner" in _status(world)["message"]
+    world.run(HOUR)
+    assert "one-backup" in world.of(PODS) and len(world.files) == 1 and not world.of(BACKUPS)

@@ -248,3 +248,14 @@ def test_backup_pods_use_the_default_image_before_the_cluster_is_bootstrapped() 
     world.put(CLUSTERS, "demo", {"spec": {"replicas": 3, "bootstrap": {"restore": {"backup": "one"}}}})
     world.run(60)
     assert {pod["spec"]["containers"][0]["image"].partition(":")[0] for pod in world.executed} == {"raftkv"}
+
+
+def test_deleting_a_reapplied_backup_keeps_a_file_that_failed_verification():
+    world, _ = _with_old_backup(deletionPolicy="Delete")
+    world.files = dict.fromkeys(world.files, world.result)
+    world.reapply(BACKUPS, "one")
+    world.run(60)
+    world.remove(BACKUPS, "one")
+    world.run(60)
+    assert len(world.files) == 1 and not world.of(BACKUPS)
+    assert any("was not verified" in event["message"] for event in world.of(EVENTS).values())

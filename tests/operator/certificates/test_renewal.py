@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import ssl
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -231,3 +231,15 @@ def test_the_operator_presents_the_client_certificate_to_members(tmp_path: Path)
         await server.stop(None)
 
     asyncio.run(run())
+
+
+def test_a_user_supplied_certificate_requires_a_matching_key_and_a_trusted_ca() -> None:
+    now = datetime(2026, 1, 1, tzinfo=UTC)
+    ca, ca_key, _ = pem.new_ca("ca", now)
+    same_name_ca, other_key, _ = pem.new_ca("ca", now)
+    certificate, key = pem.issue(ca, ca_key, "member", HOSTS, now)
+    assert pem.validation_error([certificate], key, [ca], now) == ""
+    assert "tls.crt contains no certificate" in pem.validation_error([], key, [ca], now)
+    assert "does not match" in pem.validation_error([certificate], other_key, [ca], now)
+    assert "ca.crt contains no certificate" in pem.validation_error([certificate], key, [], now)
+    assert "not signed by a CA" in pem.validation_error([certificate, ca], key, [same_name_ca], now)

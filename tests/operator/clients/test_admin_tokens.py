@@ -6,6 +6,7 @@ import asyncio
 import math
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from raftkv_operator import metrics
@@ -139,3 +140,12 @@ def test_keyword_arguments_reach_an_admin_rpc_whether_the_member_accepts_the_old
 
     members: Any = Tokens("new", "old").members(client)
     assert asyncio.run(members.stop_writes("pod", stopped=True)) == ("pod", True)
+
+
+def test_an_admin_rpc_that_timed_out_is_not_repeated_with_the_other_token() -> None:
+    retire = AsyncMock(side_effect=MemberError("DEADLINE_EXCEEDED", "timed out"))
+    client: Any = SimpleNamespace(retire=retire)
+    members: Any = Tokens("new", "old").members(lambda _: client)
+    with pytest.raises(MemberError, match="timed out"):
+        asyncio.run(members.retire("pod"))
+    assert retire.await_count == 1

@@ -1,9 +1,14 @@
 """Deletion with ``--cascade=orphan``, and deletion protection."""
 
+import asyncio
+
 import pytest
+from raftkv_operator.act import adoption
 from raftkv_operator.api.deletion_protection import ENABLED, LABEL, protection_label
 from raftkv_operator.decide import Rest
-from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, SECRETS, SERVICES
+from raftkv_operator.decide.bootstrap.orphans import AdoptObject
+from raftkv_operator.decide.deletion import WIPE_TIMEOUT
+from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, SECRETS, SERVICES, STATEFUL_SETS, KubeError
 from raftkv_operator.observe.object_views import controller_uid
 
 from tests.support.operator.log_buffers import edit, numbers, pod_uids, run, settled_on
@@ -101,3 +106,52 @@ def test_disks_are_kept_if_a_cluster_is_deleted_despite_deletion_protection(prot
     protected.delete_cluster()
     protected.settle()
     assert len(protected.of(CLAIMS)) == 6 and not any(disk.wiped for disk in protected.disks.values())
+
+
+def test_deleting_a_cluster_before_it_adopts_retained_claims_keeps_the_claims():
+    world = settled(3)
+    world.apply(sample(3, whenDeleted="Retain"))
+    world.delete_cluster()
+    world.settle()
+    del world.objects[CLUSTERS.plural, "demo"]
+    world.apply(sample(3, whenDeleted="Delete"))
+    world.delete_cluster()
+    world.settle()
+    assert len(world.of(CLAIMS)) == 3 and not any(disk.wiped for disk in world.disks.values())
+
+
+def test_cluster_deletion_waits_for_an_unreachable_member_to_wipe_its_disk_only_until_the_timeout():
+    world = settled(3)
+    world.dead_hosts.add(world.host_of("demo-3"))
+    world.delete_cluster()
+    run(world, 10)
+    assert "demo-3 to wipe its disk" in world.status["message"]
+    assert sum(disk.wiped for disk in world.disks.values()) == 2 and len(world.of(STATEFUL_SETS)) == 3
+    world.now += WIPE_TIMEOUT
+    run(world, 10)
+    assert "demo-3 to stop" in world.status["message"] and len(world.of(CLAIMS)) == 3
+
+
+@pytest.mark.parametrize("change", [{"deletionTimestamp": "2026-01-01T00:00:00Z"}, {"uid": "recreated"}])
+def test_a_cluster_that_was_deleted_after_it_was_observed_adopts_no_orphan(change):
+    """The garbage collector would delete the adopted object together with its new owner."""
+    world = settled(3)
+    world.deletions.delete_with_orphans()
+    world.deletions.orphan_dependents()
+    world.deletions.reapply()
+    stale = asyncio.run(world.observe())
+    world.cluster["metadata"].update(change)
+    with pytest.raises(KubeError, match="demo was deleted"):
+        asyncio.run(adoption.run(world.kube, stale.spec, stale.observed, AdoptObject(stale.observed.orphans[0])))
+    assert not any(controller_uid(body) == stale.observed.uid for body in world.objects.values())
+
+
+def test_a_service_with_another_owner_is_reported_as_a_conflict_and_survives_cluster_deletion():
+    world = settled(3)
+    service = world.get(SERVICES, "demo")
+    service["metadata"]["ownerReferences"] = [{"kind": "Other", "name": "other", "uid": "other", "controller": True}]
+    run(world, 3)
+    assert world.condition("Stalled")["reason"] == "NameConflict"
+    world.delete_cluster()
+    world.settle()
+    assert world.of(SERVICES) == [service] and controller_uid(service) == "other"

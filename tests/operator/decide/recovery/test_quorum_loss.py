@@ -482,3 +482,13 @@ def test_m3_the_new_cluster_id_is_recorded_on_the_pvc_even_if_hibernation_interr
     claim = world.get(CLAIMS, f"data-{NAME}-3")
     assert claim is not None
     assert claim["metadata"]["annotations"][constants.ANNOTATION_CLUSTER_ID] == world.status["clusterID"]
+
+
+def test_m2_recovery_stops_no_member_if_the_chosen_members_claim_is_being_deleted() -> None:
+    world = without_quorum()
+    world.objects[CLAIMS.plural, f"data-{NAME}-3"]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+    request_recovery(world, member=f"{NAME}-3")
+    loop = world.operator()
+    decisions = [world.step(loop).decision for _ in range(40)]
+    assert "stopping its pod would delete its disk" in str(decisions[-1])
+    assert [workload["spec"]["replicas"] for workload in world.of(STATEFUL_SETS)] == [1, 1, 1]

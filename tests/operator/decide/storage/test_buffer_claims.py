@@ -161,3 +161,16 @@ def test_a_stale_delete_request_fails_once_the_log_buffer_pvc_is_in_use_again() 
     check_changed(world)
     with pytest.raises(KubeError, match=stale["name"]):
         asyncio.run(world.kube.delete(CLAIMS, NAMESPACE, stale["name"], stale["uid"], stale["resourceVersion"]))
+
+
+def test_a_retained_log_buffer_pvc_is_deleted_only_if_its_data_pvc_is_gone_and_the_policy_is_delete() -> None:
+    world = settled_on("claim")
+    edit(world, storage=RETAIN, replicas=1)
+    world.settle()
+    removed = min({1, 2, 3} - set(numbers(world)))
+    world.end_claim(world.get(CLAIMS, f"data-{NAME}-{removed}"))
+    world.settle()
+    assert _owners(world) == [1, 2, 3]
+    edit(world, storage=sample()["storage"])
+    world.settle()
+    assert set(_owners(world)) == {1, 2, 3} - {removed}
