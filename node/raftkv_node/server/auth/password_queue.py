@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Container
 from dataclasses import dataclass, field
 from functools import partial
+from queue import Full
 from typing import Final
 
 from raftkv_node.server.runtime.calls import ClientCall
@@ -115,8 +116,12 @@ class PasswordQueue:
             job = prepare()
             if isinstance(job, EtcdError):
                 call.error(job)
-            else:
+                continue
+            try:
                 self._workers.submit_long(partial(self._run, call, job))
+            except Full:
+                self.reject(call)
+            else:
                 self._running = True
 
     def _run(self, call: ClientCall, job: Job) -> None:

@@ -92,16 +92,26 @@ class Workers:
         self._queue.put(job)
 
     def submit_long(self, job: Job) -> None:
-        """Queues a long CPU-bound job. Raises ``queue.Full`` at the limit. Must be called on the event loop thread."""
+        """Queues a long CPU-bound job. Must be called on the event loop thread.
+
+        Raises ``queue.Full`` at the limit, or if no thread can be started.
+        """
         if self._long_queue.qsize() >= MAX_QUEUED_LONG_JOBS:
             raise Full
         if self._long_thread is None:
-            self._long_thread = daemon("worker-long", self._run_long)
-            self._long_thread.start()
+            thread = daemon("worker-long", self._run_long)
+            try:
+                thread.start()
+            except RuntimeError as error:
+                raise Full from error
+            self._long_thread = thread
         self._long_queue.put(job)
 
     def run_dedicated(self, job: Job, nice: int = NICE) -> None:
-        """Runs a job that may take minutes on its own thread. The job must call `pause` often."""
+        """Runs a job that may take minutes on its own thread. The job must call `pause` often.
+
+        Raises `RuntimeError` if no thread can be started.
+        """
 
         def run() -> None:
             lower_priority(nice)
@@ -111,9 +121,9 @@ class Workers:
                 self.failures.append(error)
             self._wake()
 
-        self._dedicated = [thread for thread in self._dedicated if thread.is_alive()]
-        self._dedicated.append(daemon("worker-apart", run))
-        self._dedicated[-1].start()
+        thread = daemon("worker-apart", run)
+        thread.start()
+        self._dedicated = [other for other in self._dedicated if other.is_alive()] + [thread]
 
     def start_private(self) -> Callable[[Job | None], None]:
         """Starts a thread for jobs that wait for another process, and would otherwise occupy a shared worker.

@@ -315,4 +315,10 @@ class CorruptionChecks:
             with fault_guard(Method.HASH_KV, finish):
                 finish(cold.run())
 
-        self._workers.run_dedicated(run)
+        try:
+            self._workers.run_dedicated(run)
+        except RuntimeError:  # No thread can be started.
+            cold.close()
+            if is_own_check and not self.may_serve:
+                raise  # Without its own hash, this member would pass the check at startup.
+            done(TOO_MANY_REQUESTS)

@@ -172,7 +172,10 @@ class AdminReads:
 
         self._scanning = True
         # The scan can take minutes, so it gets its own thread. Lagging followers and cold reads depend on the workers.
-        self._workers.run_dedicated(run)
+        try:
+            self._workers.run_dedicated(run)
+        except RuntimeError:  # No thread can be started.
+            finish(partial(call.error, TOO_MANY_REQUESTS))
 
     # -- snapshots ----------------------------------------------------------------------------------------------------
 

@@ -6,7 +6,9 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from queue import Full
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -163,3 +165,13 @@ def test_logins_succeed_during_a_password_change_that_keeps_the_same_password(tm
                 changed = pool.submit(root.auth.UserChangePassword, change)
                 assert all(login.result().token for login in start_logins(root, 30, "ann", "pw"))
                 changed.result()
+
+
+def test_a_login_that_the_worker_rejects_does_not_block_later_logins(monkeypatch: pytest.MonkeyPatch) -> None:
+    logins = Logins()
+    with monkeypatch.context() as patched:
+        patched.setattr(logins, "submit_long", Mock(side_effect=Full))
+        rejected = logins.log_in("a", "ann")
+    logins.log_in("a", "bob")
+    logins.run()
+    assert (logins.errors, logins.checked) == ({rejected: TOO_MANY_REQUESTS.message}, ["bob@a"])

@@ -6,6 +6,7 @@ import os
 import sys
 import threading
 from queue import Full, SimpleQueue
+from unittest.mock import Mock
 
 import pytest
 from raftkv_node.server.runtime.workers import MAX_QUEUED_LONG_JOBS, ShuttingDown, Workers
@@ -93,3 +94,22 @@ def test_consecutive_jobs_reuse_one_thread_and_concurrent_jobs_use_all_threads()
         assert sorted(results.get(timeout=SECONDS) for _ in range(6)) == [0, 0, 1, 1, 2, 2]
     finally:
         workers.close()
+
+
+def test_workers_close_cleanly_after_a_dedicated_thread_failed_to_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    workers, job = Workers(1, lambda: None), Mock()
+    with monkeypatch.context() as patched, pytest.raises(RuntimeError, match="can't start"):
+        patched.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
+        workers.run_dedicated(job)
+    workers.close()
+    job.assert_not_called()
+
+
+def test_a_long_job_is_rejected_only_while_no_thread_can_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
+    workers, has_run = Workers(1, lambda: None), threading.Event()
+    with monkeypatch.context() as patched, pytest.raises(Full):
+        patched.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
+        workers.submit_long(Mock())
+    workers.submit_long(has_run.set)
+    assert has_run.wait(30)
+    workers.close()

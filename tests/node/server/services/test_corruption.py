@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from raftkv_node.pb import health_pb2, health_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL
-from raftkv_node.server.services.corruption import Comparison, Hash, compare
+from raftkv_node.server.services.corruption import Comparison, CorruptionChecks, Hash, compare
+from raftkv_node.store.errors import TOO_MANY_REQUESTS
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
@@ -131,3 +133,19 @@ def test_the_initial_corruption_check_stops_a_member_with_different_data(tmp_pat
         wait_until("healthy", bad.healthy)
         wait_until("the initial check", lambda: serves_clients(bad))
         assert alarms(bad) == []
+
+
+def test_a_hash_request_is_rejected_if_no_thread_can_be_started() -> None:
+    store, call = Mock(revision=1), Mock()
+    workers = Mock(run_dedicated=Mock(side_effect=RuntimeError("can't start new thread")))
+    checks = CorruptionChecks(Mock(request_timeout_seconds=1.0), Mock(store=store), workers, Mock())
+    checks.handle_hash_request(call, b"", 0.0)
+    call.error.assert_called_once_with(TOO_MANY_REQUESTS)
+    store.start_hash.return_value.close.assert_called_once()
+
+
+def test_the_corruption_check_at_startup_is_not_skipped_if_no_thread_can_be_started() -> None:
+    workers = Mock(run_dedicated=Mock(side_effect=RuntimeError("can't start new thread")))
+    checks = CorruptionChecks(Mock(checks_at_start=True), Mock(), workers, Mock())
+    with pytest.raises(RuntimeError, match="can't start"):
+        checks._hash(1, Mock(), is_own_check=True)

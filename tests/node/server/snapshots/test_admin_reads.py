@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import errno
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.snapshots.admin_reads import IDLE_SECONDS, MAX_READS, MAX_SNAPSHOTS, AdminReads
 from raftkv_node.store import Store, commands
 from raftkv_node.store.backend.snapshot import SnapshotSink
+from raftkv_node.store.errors import TOO_MANY_REQUESTS
 
 from tests.support.server.processes import cluster
+from tests.support.server.workers import Workers
 from tests.support.values import incompressible
 
 ReadLog, ReadSnapshot = admin_pb2.ReadLogRequest, admin_pb2.ReadSnapshotRequest
@@ -79,3 +84,37 @@ def _reads_a_snapshot(admin: admin_pb2_grpc.AdminStub, folder: Path) -> None:
     store.close(commit=False)
     with pytest.raises(grpc.RpcError, match="start a new one"):
         admin.ReadSnapshot(ReadSnapshot(number=piece.number, offset=7))
+
+
+@pytest.mark.parametrize("rpc", ["ReadLog", "ReadSnapshot"])
+def test_reads_that_fail_with_an_io_error_do_not_use_up_the_concurrency_limit(rpc: str) -> None:
+    workers, failing = Workers(), Mock(side_effect=OSError(errno.EIO, "Input/output error"))
+    reads = AdminReads(workers, Mock(read_entries=failing), failing, 1)
+    for _ in range(max(MAX_READS, MAX_SNAPSHOTS) + 1):
+        call = Mock()
+        if rpc == "ReadLog":
+            reads.entries(call, ReadLog(), Mock(applied_index=1, revision=1), 0)
+        else:
+            reads.snapshot(call, ReadSnapshot(), 0.0)
+        workers.work()
+        assert "Input/output error" in call.error.call_args.args[0].message
+
+
+def test_an_expired_snapshot_is_closed_only_after_its_running_read_finishes() -> None:
+    workers, source = Workers(), Mock(index=1, term=1, revision=1, done=False, read=lambda _: b"chunk")
+    reads = AdminReads(workers, Mock(), lambda: source, 1)
+    reads.snapshot(Mock(), ReadSnapshot(), 0.0)
+    workers.work()  # Opens the snapshot and queues the first read.
+    reads.tick(IDLE_SECONDS)
+    source.close.assert_not_called()
+    workers.work()
+    source.close.assert_called_once()
+
+
+def test_the_contents_rpc_is_rejected_only_while_no_thread_can_be_started() -> None:
+    workers, call = Mock(), Mock()
+    workers.run_dedicated.side_effect = [RuntimeError("can't start new thread"), None]
+    reads = AdminReads(workers, Mock(), Mock(), 1)
+    for _ in range(2):
+        reads.contents(call, admin_pb2.ContentsRequest(), Mock(revision=1), [], 0)
+        call.error.assert_called_once_with(TOO_MANY_REQUESTS)
