@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import random
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from raftkv_node import adr
@@ -18,6 +20,7 @@ from raftkv_node.raft import (
     Message,
     MessageType,
     Raft,
+    Snapshot,
     initial_configuration,
 )
 from raftkv_node.raft.messages import EntryBlock
@@ -237,5 +240,35 @@ def test_a_stalled_member_queues_only_its_latest_heartbeat_response(tmp_path: Pa
         replica.step([Message(MessageType.HEARTBEAT, 1, 2, 1, sequence=number) for number in range(100)])
         replica.advance()
         assert [(message.sequence, message.reason) for message in sent[1:]] == [(99, 1)]
+    finally:
+        log.close(clean=False)
+
+
+@pytest.mark.parametrize(("code", "raised"), [(errno.EMFILE, EntriesUnavailable), (errno.EIO, OSError)])
+def test_a_failed_log_read_is_retryable_only_if_file_descriptors_ran_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, raised: type[Exception]
+) -> None:
+    replica, log, _ = follower(tmp_path)
+    monkeypatch.setattr(log, "read_entries", Mock(side_effect=OSError(code, "injected")))
+    try:
+        with pytest.raises(raised, match="injected"):
+            replica._read(FetchRequest(3, 1, 1000))
+    finally:
+        log.close(clean=False)
+
+
+@pytest.mark.parametrize(("snapshot_index", "commit_index"), [(1, 2), (3, 3)])
+def test_a_follower_keeps_its_log_if_the_log_already_covers_a_received_snapshot(
+    tmp_path: Path, snapshot_index: int, commit_index: int
+) -> None:
+    replica, log, _ = follower(tmp_path)
+    try:
+        replica.step([Message(MessageType.APPEND, 1, 2, 1, 0, 0, commit=2, entries=append(1, 4).entries)])
+        replica.advance()
+        raft = replica.raft
+        assert not raft.restore(
+            Snapshot(index=snapshot_index, term=1, configuration=raft.configuration, configuration_index=0)
+        )
+        assert (raft.commit_index, raft.last_index) == (commit_index, 4)
     finally:
         log.close(clean=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,11 +12,11 @@ from raftkv_node.raft import Entry, Message
 from raftkv_node.raft.messages import APPEND, EntryBlock
 from raftkv_node.server.consensus.compression import Compressor
 from raftkv_node.server.space.budget import Space, budget_of
-from raftkv_node.server.space.gate import SpaceGate
+from raftkv_node.server.space.gate import MAX_COUNTED_RANGES, SpaceGate, tombstone_bytes
 from raftkv_node.store import commands
 from raftkv_node.store.apply.alarms import Alarms
 
-from tests.support.store.driver import batch_of
+from tests.support.store.driver import Driver, batch_of
 
 MIB = 1 << 20
 ELECTION_TICKS = 10
@@ -64,3 +65,21 @@ def test_d26_a_follower_with_a_full_volume_accepts_uncommitted_entries_only_if_c
         assert admitted(gate, 20, 1, commit) == commit
     assert gate.is_needed != others_commit
     assert admitted(gate, 20, 1, commit) == (commit if others_commit else 20)
+
+
+def test_d26_the_space_estimate_of_a_transaction_includes_its_nested_deletions(tmp_path: Path) -> None:
+    driver = Driver(tmp_path)
+
+    def estimate(request: Any) -> int:
+        batch = batch_of(request)
+        return tombstone_bytes(driver.store, batch.kinds[0], batch.payloads[0])
+
+    try:
+        driver.put(b"a")
+        driver.put(b"b")
+        one_key, all_keys = (rpc_pb2.DeleteRangeRequest(key=b"a", range_end=end) for end in (b"", b"z"))
+        for count, equivalent in ((1, one_key), (MAX_COUNTED_RANGES + 1, all_keys)):
+            nested = rpc_pb2.TxnRequest(failure=[{"request_delete_range": one_key}] * count)
+            assert estimate(rpc_pb2.TxnRequest(success=[{"request_txn": nested}])) == estimate(equivalent) > 0
+    finally:
+        driver.store.close(commit=False)

@@ -4,13 +4,15 @@ from pathlib import Path
 from unittest.mock import MagicMock
 
 import pytest
+from raftkv_node.pb.admin_pb2 import ResolveDisputeRequest
 from raftkv_node.pb.peer_pb2 import DigestResponse, RecordsResponse
 from raftkv_node.server.datadir.dispute import Dispute, StoredDispute
 from raftkv_node.server.integrity.digests import may_store_checksums
 from raftkv_node.server.integrity.dispute_groups import regroup
+from raftkv_node.server.integrity.disputes import DISPUTES_LEVEL, Disputes
 from raftkv_node.server.integrity.records import snapshot_sources
 from raftkv_node.server.integrity.service import Integrity
-from raftkv_node.server.integrity.steps import PEER_METHODS
+from raftkv_node.server.integrity.steps import PEER_METHODS, SNAPSHOT
 from raftkv_node.store.errors import PERMISSION
 
 SAME = DigestResponse(items=1, history=2, compacted=3)
@@ -121,3 +123,36 @@ def test_peer_rpcs_for_data_verification_and_repair_reject_non_members(tmp_path:
     member.dispute = StoredDispute(tmp_path, 1)
     Integrity(member, MagicMock(), MagicMock(), MagicMock()).handle(call, 4, b"", 0.0)
     call.error.assert_called_once_with(PERMISSION)
+
+
+@pytest.fixture
+def disputed(tmp_path: Path) -> MagicMock:
+    """Member 1 of four. Its data matches member 3 and differs from member 2. Member 4 was not compared."""
+    member = MagicMock(dispute=StoredDispute(tmp_path, 1))
+    member.config.data_dir, member.identity.member_id = tmp_path, 1
+    member.configuration.ids, member.configuration.members = {1, 2, 3, 4}, {}
+    compared(member.dispute, SAME, OTHER, SAME)
+    return member
+
+
+@pytest.mark.parametrize(("peer", "is_served"), [(2, False), (3, True), (4, False)])
+def test_d22_a_repair_snapshot_is_served_only_to_a_peer_with_matching_data(
+    disputed: MagicMock, peer: int, is_served: bool
+) -> None:
+    call = MagicMock(method=SNAPSHOT)
+    Integrity(disputed, MagicMock(), MagicMock(), MagicMock()).handle(call, peer, b"", 0.0)
+    assert (disputed.admin_reads.snapshot.called, call.error.called) == (is_served, not is_served)
+
+
+@pytest.mark.parametrize(
+    ("kept", "peer_level", "error"),
+    [(4, DISPUTES_LEVEL, "was not compared"), (1, DISPUTES_LEVEL - 1, "upgrade it first")],
+)
+def test_d31_a_dispute_cannot_be_resolved_for_an_uncompared_member_or_with_an_outdated_peer(
+    disputed: MagicMock, kept: int, peer_level: int, error: str
+) -> None:
+    disputed.admission.runs, call = {2: MagicMock(level=peer_level)}, MagicMock()
+    disputes = Disputes(disputed, MagicMock(), MagicMock(), MagicMock(), MagicMock(), lambda: "")
+    next(disputes.resolve(call, ResolveDisputeRequest(dispute_id=disputed.dispute.id, member_id=kept)), None)
+    assert not disputed.dispute.is_decided
+    assert error in call.error.call_args.args[0].message

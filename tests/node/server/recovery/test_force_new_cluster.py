@@ -416,3 +416,40 @@ def test_m6_force_new_cluster_keeps_the_cluster_settings_and_marks_past_and_curr
     assert made.removed == {*ids, 66, 77}
     assert Configuration.decode(made.encode()) == made
     assert made.settings == first.settings
+
+
+def test_m6_force_new_cluster_rejects_an_operator_managed_member(member: tuple[NodeConfig, Identity]) -> None:
+    config, identity = member
+    with pytest.raises(ForceError, match="only for standalone members"):
+        force(accepting(config, identity), replace(identity, operated=True), print)
+    assert load_or_format(config.data_dir, 0, "") == identity
+
+
+def commit_puts(config: NodeConfig, last_index: int, term: int) -> None:
+    """Commits one put per index to the backend, without writing to the log."""
+    store = Store.open(config.data_dir / install.BACKEND, start_thread=False)
+    for index in range(1, last_index + 1):
+        store.apply(
+            index, term, Batch(1, index, bytes([commands.PUT]), [rpc_pb2.PutRequest(key=b"k").SerializeToString()])
+        )
+    store.set_durable_index(last_index)
+    store.close()
+
+
+def test_m6_force_new_cluster_keeps_a_backend_that_is_ahead_of_the_log(member: tuple[NodeConfig, Identity]) -> None:
+    config, identity = member
+    commit_puts(config, last_index=8, term=4)
+    new = force(accepting(config, identity), identity, print)
+    core = started(config, new)
+    assert core.configuration.voters == {new.member_id}
+    assert (core.commit_index, core.last_index, core.term) == (9, 9, 5)
+
+
+def test_d15_force_new_cluster_rejects_a_backend_whose_term_differs_from_the_log(
+    member: tuple[NodeConfig, Identity],
+) -> None:
+    config, identity = member
+    commit_puts(config, last_index=4, term=2)
+    with pytest.raises(Refused, match="entry 4 of term 2, but the log has term 3"):
+        force(accepting(config, identity), identity, print)
+    assert load_or_format(config.data_dir, 0, "") == identity

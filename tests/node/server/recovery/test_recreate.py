@@ -15,6 +15,7 @@ from raftkv_node.config import NodeConfig, parse_arguments
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import Configuration, EntryType, Raft
 from raftkv_node.server.consensus.replica import initial_state, raft_config
+from raftkv_node.server.datadir import damage
 from raftkv_node.server.datadir.identity import Identity, load_or_format, save
 from raftkv_node.server.member.storage import log_options
 from raftkv_node.server.membership.members import bootstrap_configuration
@@ -272,3 +273,16 @@ def test_m6_recreation_rejects_an_empty_disk_or_that_of_another_cluster_or_membe
     assert RecreateError.exit_code == EXIT_MISMATCH
     assert load_or_format(config.data_dir, 0, "") == identity
     assert found_anew(replace(config, found_anew=None), identity, print) is identity
+
+
+@pytest.mark.parametrize("is_marker_intact", [True, False])
+def test_m6_recreation_rejects_a_database_that_is_marked_as_damaged(
+    member: tuple[NodeConfig, Identity], is_marker_intact: bool
+) -> None:
+    config, identity = member
+    damage.write_marker(config.data_dir, damage.DamageMarker("a page is damaged"))
+    if not is_marker_intact:
+        (config.data_dir / damage.DAMAGE_FILE).write_text("{")
+    with pytest.raises(RecreateError, match="is damaged; use another member"):
+        found_anew(config, identity, print)
+    assert load_or_format(config.data_dir, 0, "") == identity

@@ -104,3 +104,8 @@ def test_a_member_rejects_an_identity_issued_for_another_disk_uuid_or_member_ord
         empty.issue(replace(ISSUED, disk_uuid=bytes(16)))
     with pytest.raises(IdentityError, match="number 2, not 3"):
         empty.issue(replace(ISSUED, number=3))
+
+
+def test_a_retired_member_cannot_be_issued_its_identity_again() -> None:
+    with pytest.raises(IdentityError, match="retired"):
+        replace(ISSUED, retired=True).issue(ISSUED)

@@ -96,3 +96,19 @@ def test_a_wal_directory_on_storage_below_the_minimum_durability_level_is_reject
     identity = Identity(cluster_id=1, member_id=1, number=1, disk_uuid=bytes(16))
     with pytest.raises(DurabilityTooLow, match="volatile/wal"):
         Log.open(LogOptions(data, identity, drain_dir=volatile / "wal", environment=Host()))
+
+
+@pytest.mark.parametrize("has_files", [False, True])
+def test_the_default_wal_directory_is_replaced_by_a_link_only_if_it_is_empty(tmp_path, has_files):
+    (default := tmp_path / "wal").mkdir()
+    if has_files:
+        (default / "file").touch()
+    wal_dir.create_linked(tmp_path, tmp_path / "new")
+    assert (default.is_symlink(), (default / "file").exists()) == (not has_files, has_files)
+
+
+def test_relinking_the_wal_directory_keeps_the_files_in_the_previous_target(tmp_path):
+    wal_dir.create_linked(tmp_path, tmp_path / "old")
+    (tmp_path / "wal" / "file").touch()
+    wal_dir.create_linked(tmp_path, tmp_path / "new")
+    assert (tmp_path / "wal").readlink() == tmp_path / "new" and (tmp_path / "old" / "file").exists()

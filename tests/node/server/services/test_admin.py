@@ -9,12 +9,16 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
+from raftkv_node.api.methods import Method
+from raftkv_node.config import parse_arguments
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.services.admin import AdminService, TokenFile
 from raftkv_operator.clients.members import Channels
 from raftkv_operator.observe.admin_types import DefragmentationState, NodeView
 
@@ -340,3 +344,34 @@ def test_the_lag_of_a_member_that_never_caught_up_is_reported_in_entries_but_not
     assert not added.caught_up
     assert added.lag_entries > 0
     assert added.lag_milliseconds == 0
+
+
+@pytest.mark.parametrize(
+    ("operated", "fields", "error"),
+    [
+        (True, {}, ""),
+        (False, {}, "standalone"),
+        (True, {"cluster_id": 9}, "names another member"),
+        (True, {"member_id": 9}, "names another member"),
+        (True, {"configuration_index": 0}, "not known to be committed"),
+    ],
+)
+def test_m10_retire_requires_a_managed_member_with_matching_ids_and_a_committed_removal(
+    tmp_path: Path, operated: bool, fields: dict[str, int], error: str
+) -> None:
+    ids: dict[str, Any] = {"cluster_id": 1, "member_id": 2, "disk_uuid": bytes(16)}
+    config = replace(parse_arguments(["--data-dir", str(tmp_path)], {}), operated=operated)
+    node, call = Mock(config=config, identity=identities.Identity(**ids), member=None), Mock(method=Method.RETIRE)
+    request = admin_pb2.RetireRequest(**{**ids, "configuration_index": 5, **fields})
+    AdminService(node).dispatch(call, request.SerializeToString(), 0.0)
+    assert node.retire.called == call.ok.called == (not error)
+    if error:
+        assert error in call.error.call_args.args[0].message
+
+
+def test_the_cached_admin_token_is_rejected_after_its_file_is_deleted(tmp_path: Path) -> None:
+    (path := tmp_path / "token").write_text("secret")
+    token = TokenFile(path)
+    assert token.has(b"Bearer secret")
+    path.unlink()
+    assert token.is_set and not token.has(b"Bearer secret")

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from pathlib import Path
 from time import monotonic
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 from raftkv_node import _engine
@@ -14,9 +17,11 @@ from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.services.auth_gate import CAPTURED_METADATA, HAS_LEADER, AuthGate
 from raftkv_node.store.auth.sessions import hash_token
-from raftkv_node.store.errors import EtcdError
+from raftkv_node.store.errors import MALFORMED_REQUEST, PERMISSION, TOO_MANY_REQUESTS, EtcdError
 
 from tests.support.server.stepped_node import SteppedNode
+from tests.support.store.auth import add_role, add_user, grant_role
+from tests.support.store.driver import AsUser, Driver
 
 TOKEN = CAPTURED_METADATA.index("token")
 
@@ -75,3 +80,36 @@ def test_a_call_that_is_cancelled_while_the_member_catches_up_is_not_served(step
     stepped.member.store.accounts.enabled = False
     stepped.node.run(until=lambda: not stepped.member.reads.waiting)
     assert (stepped.served_ids, stepped.errors) == ([2], {})
+
+
+@pytest.fixture
+def driver(tmp_path: Path) -> Iterator[Driver]:
+    """A store with auth enabled, in which the user `ann` has no role."""
+    driver = Driver(tmp_path)
+    driver.apply(add_user("root"), add_role("root"), grant_role("root", "root"), add_user("ann"))
+    driver.apply(rpc_pb2.AuthEnableRequest())
+    yield driver
+    driver.store.close(commit=False)
+
+
+@pytest.mark.parametrize(
+    ("is_granted", "read_error", "expected"),
+    [(False, None, PERMISSION), (True, None, None), (False, TOO_MANY_REQUESTS, TOO_MANY_REQUESTS)],
+)
+def test_a_denied_forwarded_call_is_authorized_again_after_the_member_catches_up(
+    driver: Driver, is_granted: bool, read_error: EtcdError | None, expected: EtcdError | None
+) -> None:
+    member, done = Mock(store=driver.store), Mock()
+    AuthGate(member, Mock(), Mock()).admit(Method.MEMBER_REMOVE, b"", "ann", 0.0, done)
+    done.assert_not_called()
+    if is_granted:
+        driver.apply(AsUser("root"), grant_role("ann", "root"))
+    member.reads.add.call_args.args[0](read_error)
+    done.assert_called_once_with(expected)
+
+
+def test_a_malformed_alarm_request_is_rejected(driver: Driver) -> None:
+    member, done = Mock(store=driver.store), Mock()
+    member.reads.add = lambda caught_up, _now: caught_up(None)
+    AuthGate(member, Mock(), Mock()).admit(Method.ALARM, b"\xff", "ann", 0.0, done)
+    done.assert_called_once_with(MALFORMED_REQUEST)

@@ -10,6 +10,10 @@ import pytest
 from raftkv_node.raft import MemberStatus
 from raftkv_node.raft.progress import REPLICATE
 from raftkv_node.server.member.storage import MIN_FREE_BYTES, LogRetention
+from raftkv_node.server.snapshots import reclaim
+from raftkv_node.store.backend import install
+
+from tests.support.store.driver import Driver
 
 pytestmark = pytest.mark.interpreted("a stand-in for the member")
 
@@ -120,3 +124,18 @@ def test_no_extra_log_is_retained_after_a_failed_transfer_or_for_an_unresponsive
         leader.members = {}
     leader.write(1)
     assert leader.kept_entries == RETAINED_ENTRIES
+
+
+def test_d14_startup_reclaims_no_log_entries_without_a_backend_or_during_a_snapshot_installation(
+    tmp_path: Path,
+) -> None:
+    assert reclaim.committed_index(tmp_path) == 0
+    driver = Driver(tmp_path / install.BACKEND)
+    driver.put(b"k")
+    driver.store.set_durable_index(1)
+    driver.store.close()
+    assert reclaim.committed_index(tmp_path) == 1
+    for name in (install.PARTIAL, install.COMPLETE):
+        (tmp_path / name).mkdir()
+    assert reclaim.committed_index(tmp_path) == 0
+    assert {path.name for path in tmp_path.iterdir()} == {install.BACKEND, install.COMPLETE}

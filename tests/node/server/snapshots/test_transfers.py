@@ -5,12 +5,14 @@ The network is a list of messages, and worker jobs run synchronously. A fake Raf
 
 from __future__ import annotations
 
+import errno
 import io
 import random
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from raftkv_node.pb import rpc_pb2
@@ -471,3 +473,43 @@ def test_the_retry_delay_after_a_snapshot_read_error_starts_at_the_time_of_the_e
     assert scene.sending.running == 0
     scene.sending.start(RECEIVER, scene.now + sending_module.RETRY_SECONDS)
     assert scene.sending.running == 1
+
+
+def test_a_snapshot_that_cannot_be_synced_is_deleted_and_a_retry_succeeds(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patched:
+        patched.setattr(scene.places, "complete", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+        scene.run()
+    assert scene.core.failed == [RECEIVER] and not scene.receiver.restored
+    assert not scene.receiving.in_progress and not any(scene.places.folder.iterdir())
+    scene.tick(2.0)
+    scene.sending.start(RECEIVER, scene.now)
+    scene.run()
+    assert scene.arrived
+
+
+def test_a_truncated_snapshot_is_deleted_instead_of_installed(scene: Scene) -> None:
+    while not scene.network:
+        assert scene.workers.work()
+    first = scene.network[0]
+    scene.network.clear()
+    offset, checksum, _ = receiving_module.CHUNK_CONTEXT.unpack(first.context)
+    marked_as_last = receiving_module.CHUNK_CONTEXT.pack(offset, checksum, True)
+    scene.core.send_snapshot(RECEIVER, first.index, first.log_term, first.sequence, marked_as_last, first.data)
+    scene.run()
+    assert scene.core.failed == [RECEIVER] and not scene.metrics.snapshots.received
+    assert not scene.receiver.restored and not any(scene.places.folder.iterdir())
+
+
+@pytest.mark.parametrize(("side", "check"), [("sending", "_may_send_to"), ("receiving", "_may_receive_from")])
+def test_d22_a_data_dispute_cancels_a_running_transfer(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, side: str, check: str
+) -> None:
+    while not scene.receiving.in_progress:
+        assert scene.workers.work() or scene.deliver()
+    monkeypatch.setattr(getattr(scene, side), check, lambda _peer: False)
+    scene.tick(0.01)
+    scene.run()
+    assert scene.core.failed == [RECEIVER] and scene.sources[0].done
+    assert not scene.receiver.restored
