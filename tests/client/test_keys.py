@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 
 import pytest
-from raftkv_client import Client, Compacted, Delete, Deleted, Error, Get, Key, Put, Range, Txn, Written, requests
+from raftkv_client import Client, Compacted, Delete, Deleted, Error, Get, Key, Put, Range, Txn, Written, keys, requests
 
 from tests.support.client.clusters import compact
 from tests.support.server.processes import Cluster
@@ -141,3 +141,28 @@ def test_modify_writes_nothing_if_its_callback_returns_none(client: Client) -> N
     with pytest.raises(TypeError, match="returned None"):
         client.modify("kept", lambda _: None)
     assert client.get("kept") == before
+
+
+@pytest.mark.parametrize(("compactions", "pinned", "succeeds"), [(2, False, True), (3, False, False), (1, True, False)])
+def test_range_read_restarts_twice_after_a_compaction_unless_its_revision_is_pinned(
+    three, client, monkeypatch, compactions, pinned, succeeds
+):
+    writes, read, starts = [Put("page/a", ""), Put("page/b", "")], requests.read, []
+    revisions = [client.txn(then=writes).revision]
+
+    def compact_between_pages(key, *arguments, **options):
+        if key == b"page/":
+            starts.append(options["revision"])
+        elif len(revisions) <= compactions:
+            revisions.append(client.txn(then=writes).revision)
+            compact(three, revisions[-1])
+        return read(key, *arguments, **options)
+
+    monkeypatch.setattr(keys, "PAGE_KEYS", 1)
+    monkeypatch.setattr(requests, "read", compact_between_pages)
+    if succeeds:
+        assert [kv.mod_revision for kv in client.get_prefix("page/")] == [revisions[-1]] * 2
+    else:
+        with pytest.raises(Compacted):
+            client.get_prefix("page/", revision=revisions[0] if pinned else 0)
+    assert starts == (revisions[:1] if pinned else [0, 0, 0])

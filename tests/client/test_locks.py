@@ -9,9 +9,9 @@ import threading
 import time
 
 import pytest
-from raftkv_client import Client, DeadlineExceeded, LeaseLost, Put
+from raftkv_client import Client, DeadlineExceeded, LeaseLost, Put, locks
 
-from tests.support.client.clusters import endpoints
+from tests.support.client.clusters import compact, endpoints
 from tests.support.polling import wait_until
 from tests.support.server.processes import START_SECONDS, Cluster
 
@@ -178,3 +178,22 @@ def test_locks_and_elections_interoperate_with_etcdctl(
         theirs.wait(START_SECONDS)
     with client.lock(name, timeout=START_SECONDS) as again:
         assert again.fence > ours.fence
+
+
+def test_lock_waiter_keeps_waiting_for_the_holder_after_its_watch_is_compacted(three, client, monkeypatch):
+    client.put("queue/holder", "")
+    watch, watched = locks.ResumableWatch, []
+
+    def compact_then_release(members, key, **options):
+        watched.append(key)
+        if len(watched) == 1:
+            client.put("other", "1")
+            compact(three, client.put("other", "2").revision)
+            client.get("other")  # A linearizable read waits until the client's member has applied the compaction.
+        else:
+            client.delete(key)
+        return watch(members, key, **options)
+
+    monkeypatch.setattr(locks, "ResumableWatch", compact_then_release)
+    with client.lock("queue", timeout=START_SECONDS):
+        assert watched == [b"queue/holder"] * 2

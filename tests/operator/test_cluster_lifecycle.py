@@ -10,9 +10,11 @@ from typing import Any
 
 import pytest
 from raftkv_operator import loop as loop_module
+from raftkv_operator.act.executor import NameTakenError
 from raftkv_operator.api import constants
 from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.decide import Wait
+from raftkv_operator.decide.actions.objects import CreateClaim, CreateStatefulSet, UpdateStatefulSet
 from raftkv_operator.observe.cache import CHILDREN, Cache
 from raftkv_operator.observe.interfaces import (
     CLAIMS,
@@ -641,3 +643,30 @@ def test_a_pod_that_needs_no_restart_is_labelled_with_the_update_revision_of_its
         world.refused["merge Pod"] = KubeError(403, "Forbidden", "an older role")
     assert not world.step(world.operator()).error and world.pod_of(1) is pod
     assert (pod["metadata"]["labels"].get("controller-revision-hash") == "pinned") != forbidden
+
+
+@pytest.mark.parametrize(
+    ("kind", "resource", "ownership"),
+    [(CreateClaim, CLAIMS, "labels"), (CreateStatefulSet, STATEFUL_SETS, "ownerReferences")],
+)
+def test_creating_an_existing_claim_or_stateful_set_succeeds_only_if_the_cluster_owns_it(kind, resource, ownership):
+    world = settled(1)
+    executor, action = asyncio.run(world.observe()), kind(number=1, member="demo-1")
+    asyncio.run(executor.run(action))
+    (existing,) = world.of(resource)
+    del existing["metadata"][ownership]
+    with pytest.raises(NameTakenError, match="demo-1 belongs to another owner"):
+        asyncio.run(executor.run(action))
+
+
+def test_a_member_is_not_stopped_if_its_stateful_set_changed_after_the_decision() -> None:
+    world = settled(1)
+    executor, (workload,) = asyncio.run(world.observe()), world.of(STATEFUL_SETS)
+    version = workload["metadata"]["resourceVersion"]
+    stop = UpdateStatefulSet(
+        number=1, member="demo-1", resource_version=version, replicas=0, host="", halted="", message=""
+    )
+    world.touch(workload)
+    with pytest.raises(KubeError, match="StatefulSet demo-1 has changed"):
+        asyncio.run(executor.run(stop))
+    assert world.of(STATEFUL_SETS)[0]["spec"]["replicas"] == 1

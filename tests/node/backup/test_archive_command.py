@@ -8,13 +8,15 @@ import subprocess
 import urllib.request
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
+import grpc
 import pytest
-from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError
+from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError, Snapshot
 from raftkv_node.backup.restore_cli import restore_main, verify_main
 from raftkv_node.backup.save import save_main
-from raftkv_node.pb import rpc_pb2
-from raftkv_node.remote.client import Access
+from raftkv_node.pb import admin_pb2, rpc_pb2
+from raftkv_node.remote.client import Access, Remote, RemoteError
 
 from tests.support.engine.certificates import CertificateAuthority
 from tests.support.machine import free_ports
@@ -165,3 +167,61 @@ def test_changed_certificate_files_are_read_again(tmp_path):
         assert answers(members)
     finally:
         member.kill()
+
+
+def rpc_error(code):
+    error = grpc.RpcError(code.name)
+    error.code = lambda: code
+    return error
+
+
+def scripted_remote(responses):
+    """Returns a mock `Remote`, and the mock RPC that returns or raises each of `responses`."""
+    rpc = Mock(side_effect=responses)
+    channel = Mock(unary_unary=Mock(return_value=rpc))
+    return Mock(call_once=lambda call: call(channel, [])), rpc
+
+
+def test_interrupted_snapshot_download_resumes_at_the_same_offset():
+    piece, errors = admin_pb2.ReadSnapshotResponse, [rpc_error(grpc.StatusCode.UNAVAILABLE)] * 4
+    remote, rpc = scripted_remote([piece(number=7, data=b"ab"), *errors, piece(number=7, data=b"c", last=True)])
+    with Snapshot(remote, 3) as snapshot:
+        assert snapshot.read() == b"abc"
+    assert [(call.args[0].number, call.args[0].offset) for call in rpc.call_args_list] == [(0, 0), *[(7, 2)] * 5]
+
+
+@pytest.mark.parametrize(
+    ("error", "attempts", "message"),
+    [
+        (rpc_error(grpc.StatusCode.UNAVAILABLE), 5, "download was interrupted"),
+        (rpc_error(grpc.StatusCode.FAILED_PRECONDITION), 1, "download was interrupted"),
+        (FileNotFoundError("token"), 1, "credentials cannot be read"),
+    ],
+)
+def test_failing_snapshot_download_retries_only_transient_errors_and_closes_its_connection(error, attempts, message):
+    remote, rpc = scripted_remote(error)
+    with pytest.raises(ClusterError, match=message):
+        Snapshot(remote, 0)
+    assert rpc.call_count == attempts and remote.close.called
+
+
+@pytest.mark.parametrize(
+    ("field", "content"),
+    [
+        *((field, None) for field in ("cacert", "password", "admin_token_file")),
+        ("password", b"s3cr3t\xff"),
+        ("admin_token_file", b"s3cr3t\nsecond line"),
+    ],
+)
+def test_missing_or_malformed_credential_file_is_reported_by_path_without_its_content(
+    tmp_path, monkeypatch, field, content
+):
+    monkeypatch.setattr(grpc, "secure_channel", Mock())
+    path = tmp_path / "credential"
+    if content is not None:
+        path.write_bytes(content)
+    access = Access("the cluster", ("https://member.invalid:2379",), user="root", **{field: path})
+    for call, error in ((ClusterClient(access).describe, ClusterError), (Remote(access).read_header, RemoteError)):
+        with pytest.raises(error) as caught:
+            call()
+        assert str(path) in str(caught.value) and "s3cr3t" not in str(caught.value)

@@ -18,7 +18,7 @@ from raftkv_node.backup.archive.continuity import OtherHistory
 from raftkv_node.backup.archive.replay import MixedHistories
 from raftkv_node.backup.archive.segments import ENTRY, Damaged
 from raftkv_node.backup.restore_cli import verify_main
-from raftkv_node.backup.storage import open_storage
+from raftkv_node.backup.storage import StorageError, open_storage
 
 from tests.support.backup.archive_world import Endpoints, World, settle
 from tests.support.fixed_seeds import choose_seed
@@ -373,3 +373,30 @@ def test_revisions_reported_as_restorable_restore_correctly_after_random_rollbac
                     assert archiver.progress.restorable is not None
                 _check_restorable(world, rng, archiver, endpoints.cluster)
     assert outcomes == {"refused", "archived"}
+
+
+@pytest.mark.parametrize("can_delete", [True, False])
+def test_failed_snapshot_upload_is_cleaned_up_reported_and_retried_after_a_delay(world, monkeypatch, can_delete):
+    cluster, put, now = world.cluster(), world.storage.put, [1000.0]
+    monkeypatch.setattr(archiver_module, "monotonic", lambda: now[0])
+    archiver = world.archiver(cluster)
+    cluster.put("a")
+
+    def reject_snapshots(name, *arguments):
+        if name.endswith(".snapshot"):
+            raise StorageError("the bucket is full")
+        put(name, *arguments)
+
+    def reject_deletion(_name):
+        raise StorageError("access denied")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(world.storage, "put", reject_snapshots)
+        if not can_delete:
+            patch.setattr(world.storage, "delete", reject_deletion)
+        settle(archiver)
+    assert len(world.storage.names(".anchor")) == (0 if can_delete else 1)
+    assert archiver.progress.error.message == "the bucket is full" and archiver.progress.failures["storage"] == 1
+    assert settle(archiver).progress.restorable is None
+    now[0] += archiver_module.RETRY_SECONDS
+    assert settle(archiver).progress.error is None and world.restore()[1] == cluster.state

@@ -81,3 +81,14 @@ def test_pruning_deletes_expired_files_but_keeps_the_last_snapshot(tmp_path: Pat
     prune(storage, Plan(keep_seconds=0.001, keep_bases=1))
     left = catalogue.read(storage)
     assert (left.bases, left.segments) == (bases[2:], segments[3:])
+
+
+def test_pruning_deletes_a_disputed_marker_only_with_its_snapshot(tmp_path: Path) -> None:
+    storage = open_storage(str(tmp_path))
+    catalogue.claim(storage, 7)
+    bases = [Base(1, index, index, index) for index in (10, 20, 30, 40)]
+    for name in (*(base.name for base in bases), bases[1].disputed_name, bases[3].disputed_name):
+        storage.put_bytes(name, b"")
+    prune(storage, Plan(keep_bases=1))
+    left = catalogue.read(storage)
+    assert (left.bases, list(left.disputed)) == (bases[2:], bases[3:])

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import errno
 import tempfile
 import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from raftkv_node.backup.archive import drill as drill_module
+from raftkv_node.backup.archive.cluster_client import ClusterError
 from raftkv_node.backup.archive.drill import Drill
 from raftkv_node.backup.archive.progress import Progress
+from raftkv_node.backup.storage import StorageError
 from raftkv_node.util.scratch import MARKER
 
 from tests.support.backup.archive_world import Endpoints, World, settle
@@ -103,3 +107,40 @@ def test_the_scratch_directory_of_a_killed_drill_is_deleted(world):
     (stale / MARKER).write_bytes(Path("/proc/sys/kernel/random/boot_id").read_bytes())
     run(*new_drill(world))
     assert not stale.exists()
+
+
+@pytest.mark.parametrize(("errors", "message"), [(2, ""), (3, "no leader")])
+def test_drill_fails_only_after_three_cluster_errors(world, monkeypatch, errors, message):
+    responses = [*[ClusterError("no leader")] * errors, Endpoints(world.live).hash(6)]
+    monkeypatch.setattr(Endpoints, "hash", Mock(side_effect=responses))
+    monkeypatch.setattr(drill_module, "_CLUSTER_RETRY_SECONDS", 0)
+    drill, progress = new_drill(world)
+    run(drill, progress)
+    assert (progress.drill.failure_message, Endpoints.hash.call_count) == (message, 3)
+
+
+def test_shutdown_cancels_drill_retries_without_recording_a_failure(world, monkeypatch):
+    monkeypatch.setattr(Endpoints, "hash", Mock(side_effect=ClusterError("no leader")))
+    (drill, _), stop = new_drill(world), threading.Event()
+    stop.set()
+    drill.run_once(stop)
+    drill.close()
+    assert Endpoints.hash.call_count == 1 and new_drill(world)[1].drill.failure_time == 0
+
+
+def test_no_drill_runs_until_the_stored_results_can_be_read(world, monkeypatch):
+    drill, progress = new_drill(world)
+    progress.restorable = world.running.progress.restorable
+    earlier = run(*new_drill(world))
+    reads = [StorageError("timed out"), world.storage.files[drill_module.RESULTS]]
+    monkeypatch.setattr(world.storage, "get_bytes", Mock(side_effect=reads))
+    stop = threading.Event()
+    monkeypatch.setattr(stop, "wait", Mock(side_effect=[False] * 4 + [True]))
+    drill.run(stop)
+    assert progress.document()["drill"] == earlier and not any(progress.drills.values())
+
+
+def test_full_scratch_disk_fails_the_drill_without_triggering_a_new_snapshot(world, monkeypatch):
+    monkeypatch.setattr(drill_module, "verify", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+    assert "check the free space in TMPDIR" in run(*new_drill(world))["last_failure"]["message"]
+    assert settle(world.running).progress.repairs == 0 and not list(world.folder.glob("raftkv-drill-*"))

@@ -8,6 +8,7 @@ from raftkv_node.adr.errors import EXIT_CORRUPT, EXIT_NEWER, EXIT_OWNED, EXIT_UN
 from raftkv_node.adr.files import Files, write_document
 from raftkv_node.cli import main
 from raftkv_node.config import EXIT_USAGE
+from raftkv_node.salvage import procedure
 
 from tests.support.salvage.files import MemberFiles, put
 
@@ -51,3 +52,23 @@ def test_unusable_input_or_output_has_a_specific_exit_code(tmp_path: Path) -> No
     level = {"format": 1, "level": 999, "release": "9.0.0", "oldest_release": "9.0.0"}
     write_document(Files(), files.member.data / "feature-level", level)
     assert main(["salvage", data, f"{output}2"]) == EXIT_NEWER
+
+
+@pytest.mark.parametrize("value", [b"in the database", b"in the log"])
+def test_salvage_writes_no_snapshot_if_a_file_changes_after_it_was_scanned(tmp_path, monkeypatch, capsys, value):
+    files = MemberFiles(tmp_path)
+    files.store(put(b"a", b"in the database"))
+    files.append(put(b"b", b"in the log"))
+    files.kill()
+    choose_base, names = procedure._choose_base, set(tmp_path.iterdir())
+
+    def scan_then_damage(*arguments):
+        base = choose_base(*arguments)
+        for path in files.member.data.rglob("*"):
+            if path.is_file() and value in path.read_bytes():
+                files.damage(value, path=path)
+        return base
+
+    monkeypatch.setattr(procedure, "_choose_base", scan_then_damage)
+    assert main(["salvage", str(files.member.data), str(files.output), "--accept-data-loss"]) == EXIT_UNUSABLE
+    assert "changed while it was read" in capsys.readouterr().err and set(tmp_path.iterdir()) == names

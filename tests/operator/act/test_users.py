@@ -7,6 +7,7 @@ import base64
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import grpc
 import pytest
@@ -17,7 +18,7 @@ from raftkv_operator.api.types import Names, Object
 from raftkv_operator.clients.members import Channels
 from raftkv_operator.compare.users import MAX_PASSWORD_RECHECKS, PASSWORD_RECHECK_SECONDS, UserReader
 from raftkv_operator.decide.security.users import MARKER_ROLE, AuthState, steps
-from raftkv_operator.observe.interfaces import SECRETS, Members
+from raftkv_operator.observe.interfaces import SECRETS, KubeError, MemberError, Members
 from raftkv_operator.resources.common import Owner
 
 from tests.support.operator.auth import FakeAuth
@@ -221,3 +222,23 @@ def test_a_missing_root_password_secret_is_reported() -> None:
     members = Channels().for_cluster("")
     asyncio.run(keeper.observe(declared(group), OWNER, members, "127.0.0.1:1", by_tls=False))
     assert "Secret missing, whose key 'password' must hold the password of user root" in keeper.found.problem
+
+
+@pytest.mark.parametrize("error", [MemberError("UNAVAILABLE", "no leader"), KubeError(500, "", "timed out")])
+def test_an_unavailable_member_or_api_server_is_reported_and_resets_no_password(
+    monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    kube, members = World().kube, cast(Members, _Node())
+    reader = UserReader(kube)
+
+    def due() -> tuple[Step, ...]:
+        asyncio.run(reader.observe(declared(SHOP), OWNER, members, "", by_tls=False))
+        return reader.found.due
+
+    while found := due():
+        asyncio.run(run_step(kube, "default", members, "", reader.plan, found[0]))
+    target, method = (kube, "get") if isinstance(error, KubeError) else (members, "auth")
+    with monkeypatch.context() as patch:
+        patch.setattr(target, method, AsyncMock(side_effect=error))
+        assert not due() and str(error) in reader.found.problem and not reader.found.complete
+    assert not due() and not reader.found.problem and reader.found.complete

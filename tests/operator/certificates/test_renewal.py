@@ -9,10 +9,14 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from raftkv_operator.act.certificates import CertificateWriter
 from raftkv_operator.api import constants
+from raftkv_operator.api.types import Names
 from raftkv_operator.certificates import pem
-from raftkv_operator.observe.interfaces import CERTIFICATES, SECRETS
+from raftkv_operator.certificates.plan import Change
+from raftkv_operator.observe.interfaces import CERTIFICATES, SECRETS, KubeError
 from raftkv_operator.observe.timestamps import format_time
+from raftkv_operator.resources.common import Owner
 
 from tests.support.operator.certificates import (
     CA_SECRET,
@@ -243,3 +247,22 @@ def test_a_user_supplied_certificate_requires_a_matching_key_and_a_trusted_ca() 
     assert "does not match" in pem.validation_error([certificate], other_key, [ca], now)
     assert "ca.crt contains no certificate" in pem.validation_error([certificate], key, [], now)
     assert "not signed by a CA" in pem.validation_error([certificate, ca], key, [same_name_ca], now)
+
+
+@pytest.mark.parametrize(
+    ("name", "problem"), [(MEMBERS, "has changed"), (CA_SECRET, "has changed"), (CA_SECRET, "no longer exists")]
+)
+def test_a_certificate_is_not_written_if_its_secret_or_ca_changed_concurrently(name: str, problem: str) -> None:
+    world = created()
+    world.settle()
+    versions = {secret["metadata"]["name"]: secret["metadata"]["resourceVersion"] for secret in world.of(SECRETS)}
+    if problem == "has changed":
+        world.touch(world.objects[SECRETS.plural, name])
+    else:
+        del world.objects[SECRETS.plural, name], versions[name]
+    assert world.spec.tls is not None
+    writer = CertificateWriter(world.kube, Owner(Names("default", NAME), "uid", 1), world.spec.tls, world.now)
+    world.writes.clear()
+    with pytest.raises(KubeError, match=f"Secret {name} {problem}") as caught:
+        asyncio.run(writer.write(Change("members", MEMBERS, "renewal", versions[MEMBERS], versions.get(CA_SECRET, ""))))
+    assert caught.value.code == 409 and not world.writes

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 import kopf
 import pytest
 import yaml
-from aiohttp import web
+from aiohttp import test_utils, web
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -254,3 +254,22 @@ def test_a_failing_exec_credential_plugin_causes_an_error_instead_of_an_anonymou
     (server.directory / "plugin").write_text("#!/bin/sh\necho please log in >&2\nexit 1\n")
     with pytest.raises(KubeconfigError, match=r"plugin \./plugin failed: .*please log in"):
         server.run(get)
+
+
+def test_a_redirect_carries_the_token_only_to_the_api_servers_origin(server, monkeypatch):
+    tokens, redirects = [], []
+
+    async def answer(request):
+        tokens.append(request.headers.get("Authorization"))
+        if redirects:
+            raise web.HTTPTemporaryRedirect(redirects.pop(0))
+        return web.json_response({})
+
+    async def follow_redirects(kube):
+        async with test_utils.RawTestServer(answer) as other:
+            redirects.extend(["/moved", other.make_url("/")])
+            await get(kube)
+
+    monkeypatch.setattr(server, "_answer", answer)
+    server.run(follow_redirects)
+    assert tokens == ["Bearer first", "Bearer first", None]

@@ -10,6 +10,7 @@ from typing import TypeVar
 import pytest
 from aiohttp import web
 from raftkv_operator.clients.kube import KubeClient
+from raftkv_operator.kubectl.api_client import ApiClient
 from raftkv_operator.observe.interfaces import PODS, STATEFUL_SETS, KubeError
 
 from tests.support.operator.kubeconfig import CONFIG
@@ -144,4 +145,33 @@ def test_eviction_ignores_a_missing_or_replaced_pod_but_raises_a_disruption_budg
             await kube.evict("default", "demo-1-0", "uid")
 
     with pytest.raises(KubeError, match="429"):
+        _with_server(tmp_path, answer, use)
+
+
+@pytest.mark.parametrize("call", ["metrics", "log"])
+@pytest.mark.parametrize(
+    ("sent", "message"),
+    [
+        (b"", r"Unreachable \(0\): GET /api"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\npartial\n", r"Unreachable \(0\): .*payload"),
+        (b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 11\r\n\r\nno\nupstream", r"\(502\): no upstream"),
+    ],
+    ids=["no response", "truncated body", "proxy error"],
+)
+def test_kubectl_plugin_reports_a_broken_connection_as_an_api_error(
+    tmp_path: Path, call: str, sent: bytes, message: str
+) -> None:
+    async def answer(request: web.Request) -> web.Response:
+        assert request.transport is not None
+        request.transport.write(sent)
+        request.transport.close()
+        return web.Response()
+
+    async def use(_: KubeClient) -> object:
+        async with await ApiClient.connect(str(tmp_path / "config")) as client:
+            if call == "metrics":
+                return await client.metrics("default", "demo-1-0")
+            return [line async for line in client.log("default", "demo-1-0", {})]
+
+    with pytest.raises(KubeError, match=message):
         _with_server(tmp_path, answer, use)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from typing import Any
 
 import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import hex_id
+from raftkv_operator.decide import decide
+from raftkv_operator.decide.decisions import Stall
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 from raftkv_operator.observe.object_views import ClaimView, RecordedConfiguration
 
@@ -212,3 +215,11 @@ def test_m3_an_explicitly_adopted_cluster_keeps_its_id_after_status_loss_despite
     world.cluster.pop("status")
     world.settle()
     assert world.status["clusterID"] == hex_id(old)
+
+
+def test_a_claim_with_another_cluster_id_stalls_a_running_cluster() -> None:
+    found = asyncio.run(settled(3).observe())
+    foreign = replace(found.observed.claims[3], cluster_id=0xBAD)
+    stall = decide(found.spec, replace(found.observed, claims={**found.observed.claims, 3: foreign}))
+    assert isinstance(stall, Stall) and stall.reason == "IdentityConflict"
+    assert foreign.name in str(stall) and hex_id(0xBAD) in str(stall)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 from raftkv_operator.api import constants
@@ -13,6 +14,7 @@ from raftkv_operator.decide.membership.evidence import disk_being_deleted, repla
 from raftkv_operator.decide.membership.stop_safety import stop_objection
 from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS
 
+from tests.support.operator.log_buffers import settled_on
 from tests.support.operator.world import World, sample, settled
 
 
@@ -69,3 +71,23 @@ def test_a_rollout_completes_despite_a_leftover_pdb_that_blocks_evictions() -> N
     world.check_settled()
     (budget,) = world.of(DISRUPTION_BUDGETS)
     assert budget["spec"]["minAvailable"] == 2
+
+
+def test_a_deleted_log_buffer_volume_is_a_reason_to_replace_only_an_unresponsive_member() -> None:
+    found = observed_state(settled_on("claim"))
+    lost = replace(found.observed, buffer_claims=tuple(replace(c, lost=True) for c in found.observed.buffer_claims))
+    silent = replace(member(found, 3), node=None, state=None)
+    assert replacement_cause(found.observed, silent) is None and replacement_cause(lost, member(found, 3)) is None
+    assert "the PersistentVolume of its log buffer was deleted" in str(replacement_cause(lost, silent))
+
+
+@pytest.mark.parametrize("overdue_seconds", [0, 1])
+def test_a_terminating_pod_on_an_unknown_host_is_a_reason_for_replacement_only_after_its_grace_period(
+    overdue_seconds: int,
+) -> None:
+    found = observed_state(settled(3))
+    silent = replace(member(found, 3), node=None, state=None)
+    assert silent.pod is not None
+    pod = replace(silent.pod, host="unknown", deletion_deadline=found.observed.now - timedelta(seconds=overdue_seconds))
+    cause = replacement_cause(found.observed, replace(silent, pod=pod))
+    assert "stuck terminating on host unknown" in str(cause) if overdue_seconds else cause is None

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 from raftkv_operator.act.executor import ActionDeniedError, Executor
@@ -10,6 +12,7 @@ from raftkv_operator.decide import decide
 from raftkv_operator.decide.actions.objects import RestartMember
 from raftkv_operator.observe.admin_types import RestartTicket
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, KubeError
+from raftkv_operator.observe.node_requests import NodeRequestView
 
 from tests.support.operator.fakes import FakeKube, FakeMembers
 from tests.support.operator.world import NAME, ViolationError, World, sample, settled
@@ -136,3 +139,28 @@ def test_m11_the_restart_event_reports_that_the_member_is_the_only_voter() -> No
     world.settle()
     told = [event["message"] for event in world.events if event["reason"] == "MemberRestarted"]
     assert len(told) == 1 and "only voter" in told[0]
+
+
+def test_a_failed_eviction_is_not_reported_as_a_disruption_budget_denial(monkeypatch: pytest.MonkeyPatch) -> None:
+    executor, action = decided(settled(3))
+    monkeypatch.setattr(FakeKube, "evict", AsyncMock(side_effect=KubeError(500, "InternalError", "timed out")))
+    with pytest.raises(KubeError, match="timed out"):
+        asyncio.run(executor.run(action))
+
+
+def test_a_member_is_not_evicted_unless_its_host_check_pod_is_protected_and_still_exists() -> None:
+    executor, action = decided(settled(3))
+    check, kube = NodeRequestView("check", "uid", 1, None, "host", "Running", False, "", action.pod_uid), AsyncMock()
+    executor = replace(executor, kube=kube, observed=replace(executor.observed, node_requests={action.number: check}))
+    kube.create.side_effect = KubeError(500, "InternalError", "the budget was not created")
+    with pytest.raises(KubeError, match="the budget was not created"):
+        asyncio.run(executor.run(action))
+    kube.create.side_effect = KubeError(409, "AlreadyExists", "the budget exists")
+    for pod in (None, {"metadata": {"uid": "other"}}, {"metadata": {"uid": "uid", "deletionTimestamp": "now"}}):
+        kube.get.return_value = pod
+        with pytest.raises(ActionDeniedError, match="may be draining"):
+            asyncio.run(executor.run(action))
+    assert not kube.evict.called and not kube.delete.called
+    kube.get.return_value = {"metadata": {"uid": "uid"}}
+    asyncio.run(executor.run(action))
+    kube.evict.assert_awaited_once()
