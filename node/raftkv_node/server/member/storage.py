@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Final
 
@@ -24,7 +24,7 @@ from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.peers import generations as peer_generations
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
-from raftkv_node.server.snapshots.receiver import Prepared, SnapshotReceiver
+from raftkv_node.server.snapshots.receiver import FAULTS, Prepared, SnapshotReceiver
 from raftkv_node.server.snapshots.reclaim import committed_index
 from raftkv_node.server.snapshots.sender import STALL_SECONDS, SnapshotSender
 from raftkv_node.server.space.budget import Budget
@@ -115,9 +115,15 @@ class MemberStorage:
         """Makes a fully received snapshot durable and opens it as a store. Runs on a worker thread."""
         started = self._environment.clock()
         snapshot = sink.finish()
-        directory = install.complete(self._files, self._data_dir)
-        self._metrics.snapshots.sync_seconds.add(self._environment.clock() - started)
-        return Prepared(snapshot, self._open_store(directory, start_thread=False))
+        try:
+            directory = install.complete(self._files, self._data_dir)
+            self._metrics.snapshots.sync_seconds.add(self._environment.clock() - started)
+            return Prepared(snapshot, self._open_store(directory, start_thread=False))
+        except FAULTS:
+            # The log has no marker for this snapshot, and the next transfer needs its space.
+            with suppress(OSError):
+                install.discard(self._files, self._data_dir)
+            raise
 
     def discard(self, store: Store) -> None:
         """Closes and deletes a snapshot that was made durable but is not needed. Runs on a worker thread."""

@@ -8,15 +8,18 @@ from __future__ import annotations
 import errno
 import io
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from raftkv_node.adr import Files
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Flag, Message, MessageType, Snapshot
+from raftkv_node.server.member.storage import MemberStorage
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.snapshots import receiver as receiving_module
@@ -28,6 +31,8 @@ from raftkv_node.store.backend import install
 from raftkv_node.store.backend import snapshot as snapshot_module
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 
+from tests.support.adr.faults import FaultyDisk
+from tests.support.server.single_member import SingleMember
 from tests.support.server.workers import Workers
 
 SENDER, RECEIVER, TERM = 1, 2, 5
@@ -513,3 +518,50 @@ def test_d22_a_data_dispute_cancels_a_running_transfer(
     scene.run()
     assert scene.core.failed == [RECEIVER] and scene.sources[0].done
     assert not scene.receiver.restored
+
+
+@pytest.fixture
+def received(tmp_path: Path, scene: Scene) -> Iterator[tuple[MemberStorage, SnapshotSink]]:
+    """The storage of a real member, and a sink that has received a whole snapshot."""
+    with closing(SingleMember(tmp_path, FaultyDisk(), io.StringIO())) as node:
+        source = SnapshotSource(scene.store.backend, node.identity.cluster_id, Configuration().encode())
+        with closing(source), closing(node.member.storage.open_sink()) as sink:
+            sink.feed(source.read(1 << 20))
+            yield node.member.storage, sink
+
+
+def databases(data_dir: Path) -> set[str]:
+    return {path.parent.name for path in data_dir.glob("*/data.mdb")}
+
+
+def test_discarding_a_complete_snapshot_deletes_only_the_snapshot(received: tuple[MemberStorage, SnapshotSink]) -> None:
+    storage, sink = received
+    prepared = storage.complete(sink)
+    assert databases(sink.directory.parent) == {install.BACKEND, install.COMPLETE}
+    storage.discard(prepared.store)
+    assert databases(sink.directory.parent) == {install.BACKEND}
+
+
+@pytest.mark.parametrize("failing", ["sync", "open"])
+def test_a_received_snapshot_is_deleted_if_syncing_or_opening_fails_after_the_rename(
+    received: tuple[MemberStorage, SnapshotSink], monkeypatch: pytest.MonkeyPatch, failing: str
+) -> None:
+    def sync_folder(_files: Files, path: Path) -> None:
+        if (path / install.COMPLETE).exists():
+            raise error
+
+    (storage, sink), error = received, OSError(errno.EIO, "injected")
+    if failing == "sync":
+        monkeypatch.setattr(Files, "sync_folder", sync_folder)
+    else:
+        monkeypatch.setattr("raftkv_node.server.member.environment.Store", Mock(open=Mock(side_effect=error)))
+    with pytest.raises(OSError, match="injected"):
+        storage.complete(sink)
+    assert databases(sink.directory.parent) == {install.BACKEND}
+
+
+@pytest.mark.parametrize(("context_bytes", "data_bytes"), [(1, 0), (receiving_module.CHUNK_CONTEXT.size, CHUNK + 1)])
+def test_a_malformed_or_oversized_chunk_starts_no_transfer(scene: Scene, context_bytes: int, data_bytes: int) -> None:
+    scene.core.send_snapshot(RECEIVER, 100, 3, 1, bytes(context_bytes), bytes(data_bytes))
+    scene.deliver()
+    assert not scene.receiving.in_progress and not scene.network
