@@ -27,6 +27,7 @@ from raftkv_node.adr.files import DIRECTORY_MODE
 from raftkv_node.adr.manifest import MANIFEST_FILE, State, read_manifest
 from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.ring_log import RingLog
+from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, decode_header, encode_header, segment_name
 
 from tests.support.adr.harness import MEMBER, Member, append_durably, contents, entries
 from tests.support.adr.sysfs import Sysfs
@@ -506,3 +507,32 @@ def test_an_unmounted_segment_directory_is_reported_as_absent_and_not_as_data_lo
     write_and_close(either, clean=True)
     shutil.rmtree(either.data / "wal")
     assert_refused(either, 0, Refusal.CORRUPT, "segments are missing")
+
+
+def test_a_gap_before_the_newest_segment_is_reported_as_corrupt(member: Member) -> None:
+    member.ring = False
+    write_and_close(member, clean=False)
+    last, start = member.segments()[-1], 1 << 20
+    header = decode_header(last.read_bytes()[:SEGMENT_HEADER_BYTES], last)
+    assert header is not None
+    owner, generation, _ = header
+    last.with_name(segment_name(start, generation.number)).write_bytes(encode_header(owner, generation, start))
+    assert_refused(member, 0, Refusal.CORRUPT, f"the next segment begins at {start}")
+
+
+def test_a_truncated_log_buffer_of_an_interrupted_start_is_abandoned_only_if_data_loss_is_accepted(
+    member: Member,
+) -> None:
+    write_and_close(member, clean=True)
+    copy = member.folder / "copy"
+    member.open(files=CopyAtPrepared(member.data, copy))[0].close(clean=False)
+    shutil.rmtree(member.data)
+    copy.rename(member.data)
+    assert member.manifest().state == State.PREPARED
+    (ring,) = member.rings()
+    ring.path.write_bytes(ring.path.read_bytes()[:-4096])
+    assert_refused(member, 0, Refusal.CORRUPT, str(ring.path))
+    log, recovered = member.open(accept_loss=True)
+    log.close()
+    assert recovered.last_index == 3
+    assert not ring.path.exists()

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import errno
 import shutil
+from contextlib import closing
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from raftkv_node.adr import Files, Log, Owned, RingFull
-from raftkv_node.adr.held_files import MAX_HELD_SEGMENTS
+from raftkv_node.adr.held_files import MAX_HELD_SEGMENTS, HeldDirectory
 
 from tests.support.adr.harness import LOCAL_DISK, Member, append_durably, entries
 
@@ -146,3 +147,13 @@ def test_d32_restoring_a_deleted_segment_does_not_overwrite_another_file_with_it
         save(log)
     log.close(clean=False)
     assert path.read_bytes() == b"another file"
+
+
+def test_d32_a_deleted_directory_is_not_recreated_on_another_file_system(tmp_path: Path) -> None:
+    (path := tmp_path / "wal").mkdir()
+    with closing(HeldDirectory(path)) as held:
+        path.rmdir()
+        held._status = Mock(st_dev=tmp_path.stat().st_dev + 1)
+        with pytest.raises(OSError, match="no longer mounted"):
+            held.create_again(Files())
+    assert not path.exists()

@@ -9,8 +9,10 @@ import shutil
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from raftkv_node._engine import LogCorrupt
 from raftkv_node.adr import (
     ALARM_STALLED,
     DurabilityTooLow,
@@ -30,7 +32,7 @@ from raftkv_node.adr import (
 from raftkv_node.adr.commands import drain
 from raftkv_node.adr.files import check_format
 from raftkv_node.adr.local_disk_log import LocalDiskLog
-from raftkv_node.adr.local_disk_ring import BLOCK_BYTES
+from raftkv_node.adr.local_disk_ring import BLOCK_BYTES, LocalDiskRing
 from raftkv_node.adr.manifest import MANIFEST_FILE, State
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES
 
@@ -328,3 +330,30 @@ def test_a_small_append_dirties_only_a_few_pages_of_the_preallocated_log_buffer(
     dirtied = dirtied_bytes() - before
     log.close()
     assert dirtied <= 20 * 8 * mmap.PAGESIZE
+
+
+def empty_ring(files: Files, directory: Path) -> LocalDiskRing:
+    size_bytes = (path := directory / "ring").write_bytes(bytes(DATA_OFFSET_BYTES + BLOCK_BYTES))
+    return LocalDiskRing(files, path, size_bytes, Mock(number=1, seed=7), 0)
+
+
+def test_a_failure_to_open_the_log_buffer_leaks_no_descriptor(tmp_path: Path) -> None:
+    files = Mock(open=Mock(side_effect=[7, OSError("injected")]))
+    with pytest.raises(OSError, match="injected"):
+        empty_ring(files, tmp_path)
+    files.close.assert_called_once_with(7)
+
+
+def test_d15_the_log_buffer_rejects_further_writes_after_a_failed_sync(tmp_path: Path) -> None:
+    disk = FaultyDisk()
+    disk.failing_syncs = 1
+    with contextlib.closing(empty_ring(disk, tmp_path)) as ring:
+        for header in (b"first", b"second"):
+            with pytest.raises(LogFailed, match="Input/output error"):
+                ring.store_header(0, header)
+    assert b"second" not in contents(tmp_path)["ring"]
+
+
+def test_draining_a_zeroed_block_of_the_log_buffer_reports_corruption(tmp_path: Path) -> None:
+    with contextlib.closing(empty_ring(Files(), tmp_path)) as ring, pytest.raises(LogCorrupt, match="record at LSN 0"):
+        ring.copy_out(0, BLOCK_BYTES, 512)

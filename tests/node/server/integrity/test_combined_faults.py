@@ -10,7 +10,9 @@ from raftkv_node import cli
 from raftkv_node.adr.errors import EXIT_CORRUPT
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.pb.peer_pb2 import RecordsResponse
-from raftkv_node.server.integrity.disputes import TURN_WAIT_SECONDS, Disputes
+from raftkv_node.server.datadir.dispute import REPLACE_FILE, Entry, StoredDispute
+from raftkv_node.server.integrity.dispute_exchange import WRITE_RETRY_SECONDS, DisputeExchange
+from raftkv_node.server.integrity.disputes import TURN_WAIT_SECONDS, DataRejected, Disputes
 from raftkv_node.server.integrity.online_repair import QUORUM_WAIT_SECONDS, OnlineRepair
 from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.integrity.steps import Runner
@@ -106,3 +108,34 @@ def test_d31_a_restart_to_replace_diverged_data_waits_for_a_peer_that_is_receivi
     assert disputes._find_obstacle(states, 0) == "the replacement waits for 2"
     assert not disputes._find_obstacle(states, TURN_WAIT_SECONDS)
     assert not disputes._find_obstacle(states | {2: RecordsResponse()}, 0)
+
+
+def synchronous_runner() -> Runner:
+    return Runner(MagicMock(), MagicMock(), MagicMock(submit=lambda job: job()))
+
+
+def test_d22_a_failed_write_of_the_dispute_file_is_retried_after_a_delay(tmp_path: Path) -> None:
+    data_dir, runner, logger = tmp_path / "absent", synchronous_runner(), MagicMock()
+    dispute = StoredDispute(data_dir, 1)
+    dispute.merge({1: Entry(1, 7), 2: Entry(1, 8)})
+    DisputeExchange(dispute, runner, logger, list, list, list)
+    assert "cannot store" in logger.warn.call_args.args[0]
+    data_dir.mkdir()
+    runner.tick(WRITE_RETRY_SECONDS / 2)
+    assert not dispute.is_stored
+    runner.tick(WRITE_RETRY_SECONDS)
+    assert StoredDispute(data_dir, 1).entries == dispute.entries
+
+
+def test_d31_a_member_restarts_to_replace_diverged_data_only_after_creating_the_marker_file(tmp_path: Path) -> None:
+    data_dir, runner, member, report = tmp_path / "absent", synchronous_runner(), MagicMock(), MagicMock()
+    member.config.data_dir, member.configuration.members, member.dispute = data_dir, {}, StoredDispute(tmp_path, 1)
+    member.dispute.merge({1: Entry(1, 7, rejected=True), 2: Entry(1, 8)})
+    disputes = Disputes(member, runner, MagicMock(), report, MagicMock(), str)
+    runner.start(disputes._restart())
+    disputes.tick()
+    assert "the replacement cannot start" in report.diverged.call_args.args[0]
+    data_dir.mkdir()
+    with pytest.raises(DataRejected):
+        runner.start(disputes._restart())
+    assert (data_dir / REPLACE_FILE).exists()

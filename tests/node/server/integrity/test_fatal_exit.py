@@ -6,12 +6,14 @@ import shutil
 import signal
 import sys
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.integrity.last_copies import LastCopies
 from raftkv_node.server.lifecycle import EXIT_FAILED
+from raftkv_node.store.backend.defragment import SwitchFailed
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import NodeProcess, channel, cluster
@@ -185,3 +187,18 @@ def test_d32_a_deleted_database_file_is_written_back_at_shutdown_even_if_it_cann
         file.unlink()
         member.stop()
         assert b"newer value" in file.read_bytes()
+
+
+def test_d32_after_a_failed_defragmentation_the_database_is_saved_only_if_no_data_file_exists(tmp_path: Path) -> None:
+    (path := tmp_path / "backend" / "data.mdb").parent.mkdir()
+    path.write_bytes(b"original")
+    member = Mock(config=Mock(data_dir=tmp_path), snapshot_receiver=Mock(renaming=False, prepared=None))
+    with path.open("rb") as original:
+        database = Mock(file=Mock(fd=original.fileno()), file_status=path.stat())
+        member.store.backend = Mock(failure=SwitchFailed("injected"), database=database)
+        path.unlink()
+        path.write_bytes(b"defragmented")
+        for expected in (b"defragmented", b"original"):
+            LastCopies(member).save()
+            assert path.read_bytes() == expected
+            path.unlink()

@@ -6,10 +6,14 @@ import shutil
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import grpc
+import pytest
 from raftkv_node.adr import EXIT_MISMATCH, EXIT_PROVEN_LOST
+from raftkv_node.api.methods import Method
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.services.cluster import ClusterService
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
@@ -234,3 +238,11 @@ def change(leader: NodeProcess, name: str, **fields: object) -> None:
         return True
 
     wait_until(name, attempt)
+
+
+@pytest.mark.parametrize("method", [Method.MEMBER_ADD, Method.MEMBER_REMOVE, Method.MEMBER_UPDATE])
+def test_m7_an_operator_managed_cluster_rejects_membership_changes_through_the_etcd_api(method: Method) -> None:
+    member, call = Mock(), Mock(method=method)
+    ClusterService(Mock(operated=True), member).dispatch(call, b"", 0.0)
+    assert "the operator" in call.error.call_args.args[0].message
+    member.changes.propose.assert_not_called()

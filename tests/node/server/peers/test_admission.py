@@ -7,13 +7,17 @@ import io
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from raftkv_node import _engine
 from raftkv_node.adr import Refused
+from raftkv_node.raft import Configuration
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from raftkv_node.server.datadir import identity as identities
-from raftkv_node.server.peers.hello import BOOTSTRAPPED, OLDER_DISK, Hello, HelloKind
+from raftkv_node.server.peers.generations import GenerationReport
+from raftkv_node.server.peers.hello import BOOTSTRAPPED, OLDER_DISK, REMOVED, RUNS_TWICE, Hello, HelloKind
+from raftkv_node.server.peers.repair_handshake import RepairHandshake
 
 from tests.support.adr.faults import FaultyDisk
 from tests.support.adr.harness import until
@@ -125,4 +129,27 @@ def test_a_member_stays_marked_as_having_a_stale_disk_after_it_saves_the_disk_uu
     finally:
         busy.set()
     node.decision(FIRST)
+    assert node.stored().disowned
+
+
+@pytest.mark.parametrize(("newer_by", "problem"), [(1, OLDER_DISK), (0, RUNS_TWICE)])
+def test_m5_a_member_marks_its_disk_as_stale_if_a_peer_reports_a_newer_or_conflicting_log_generation(
+    node: Contacted, newer_by: int, problem: str
+) -> None:
+    report = GenerationReport(generations={node.identity.member_id: (node.member.log.generation + newer_by, 7)})
+    with pytest.raises(Refused, match=problem):
+        node.member.admission.handle_generations(PEER, report.encode())
+    assert node.stored().disowned
+
+
+@pytest.mark.parametrize("problem", [OLDER_DISK, RUNS_TWICE])
+def test_m5_a_member_in_repair_mode_marks_its_disk_as_stale_only_if_a_peer_rejects_the_disk(
+    node: Contacted, problem: str
+) -> None:
+    handshake = RepairHandshake(node.config.data_dir, node.identity, Mock(), Configuration(), {})
+    for reason in ("the worker queue is full", REMOVED):
+        handshake.rejected(PEER, reason)
+        assert (handshake.is_removed, node.stored().disowned) == (reason == REMOVED, False)
+    with pytest.raises(Refused, match=problem):
+        handshake.rejected(PEER, problem)
     assert node.stored().disowned

@@ -18,6 +18,7 @@ from raftkv_node.config import parse_arguments
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.membership.members import encode_attributes
 from raftkv_node.server.services.admin import AdminService, TokenFile
 from raftkv_operator.clients.members import Channels
 from raftkv_operator.observe.admin_types import DefragmentationState, NodeView
@@ -375,3 +376,25 @@ def test_the_cached_admin_token_is_rejected_after_its_file_is_deleted(tmp_path: 
     assert token.has(b"Bearer secret")
     path.unlink()
     assert token.is_set and not token.has(b"Bearer secret")
+
+
+@pytest.mark.parametrize(("operated", "opened", "error"), [(True, True, "cannot open"), (False, False, "standalone")])
+def test_bootstrap_is_rejected_on_a_standalone_member_or_with_client_access_enabled(
+    tmp_path: Path, operated: bool, opened: bool, error: str
+) -> None:
+    config = replace(parse_arguments(["--data-dir", str(tmp_path)], {}), operated=operated)
+    node, call = Mock(config=config), Mock(method=Method.BOOTSTRAP)
+    request = admin_pb2.BootstrapRequest(settings={"opened": opened})
+    AdminService(node).dispatch(call, request.SerializeToString(), 0.0)
+    assert error in call.error.call_args.args[0].message
+    node.identity.issue.assert_not_called()
+
+
+def test_add_member_rejects_the_disk_uuid_of_another_member(tmp_path: Path) -> None:
+    node, call = Mock(config=parse_arguments(["--data-dir", str(tmp_path)], {})), Mock(method=Method.ADD_MEMBER)
+    identity = admin_pb2.Identity(member_id=1, disk_uuid=b"d" * 16, peer_url="http://a:2380")
+    node.member.configuration.members = {1: encode_attributes(identity)}
+    identity.member_id = 2
+    AdminService(node).dispatch(call, admin_pb2.AddMemberRequest(identity=identity).SerializeToString(), 0.0)
+    assert "bound to another member" in call.error.call_args.args[0].message
+    node.member.changes.propose.assert_not_called()

@@ -16,7 +16,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.services.auth_gate import CAPTURED_METADATA, HAS_LEADER, AuthGate
-from raftkv_node.store.auth.sessions import hash_token
+from raftkv_node.store.auth.sessions import encode_proof, hash_token
 from raftkv_node.store.errors import MALFORMED_REQUEST, PERMISSION, TOO_MANY_REQUESTS, EtcdError
 
 from tests.support.server.stepped_node import SteppedNode
@@ -113,3 +113,19 @@ def test_a_malformed_alarm_request_is_rejected(driver: Driver) -> None:
     member.reads.add = lambda caught_up, _now: caught_up(None)
     AuthGate(member, Mock(), Mock()).admit(Method.ALARM, b"\xff", "ann", 0.0, done)
     done.assert_called_once_with(MALFORMED_REQUEST)
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_signed_token_with_a_newer_auth_revision_is_checked_only_after_the_member_catches_up(
+    driver: Driver, is_deleted: bool
+) -> None:
+    member, resume = Mock(store=driver.store), Mock()
+    gate = AuthGate(member, Mock(), Mock())
+    proof = encode_proof("ann", driver.store.accounts.revision + 1)
+    gate._signed_tokens = Mock(proof_of=lambda _token: proof)
+    assert not gate.identify(Calls(Method.RANGE, [7], [b""], 0.0, [metadata(b"signed")]), resume)
+    driver.apply(AsUser("root"), add_role("reader"))
+    if is_deleted:
+        driver.apply(AsUser("root"), rpc_pb2.AuthUserDeleteRequest(name="ann"))
+    member.reads.add.call_args.args[0](None)
+    assert [calls.user for calls in gate.identify(resume.call_args.args[0], resume)] == ([] if is_deleted else ["ann"])

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import random
 import struct
 import tracemalloc
 from contextlib import closing
+from unittest.mock import Mock
 
 import lmdb
 import pytest
@@ -22,7 +25,7 @@ from raftkv_node.store.errors import StoreDamaged
 from raftkv_node.store.mvcc.damaged_keys import supply_from_memory
 
 from tests.support.store import auth
-from tests.support.store.page_faults import page_of, replace_bytes, zero_page
+from tests.support.store.page_faults import PAGE_BYTES, page_of, replace_bytes, zero_page
 from tests.support.store.read_errors import ReadErrors
 
 
@@ -172,3 +175,42 @@ def test_d29_damaged_leases_are_repaired_from_a_peer_at_a_different_applied_inde
     assert find_corrections(table, own, {**peer, b"3": b"newer"}, expected_sum) is None
     checksums.update(table, find_corrections(table, own, peer, expected_sum).items())
     assert own == original
+
+
+@pytest.fixture
+def two_commits(tmp_path):
+    """A file whose first commit adds a small value, and whose second commit adds a value on overflow pages."""
+    with lmdb.open(str(tmp_path), max_dbs=1, sync=False, lib_version=0) as env:
+        for key, value in ((b"small", b"v"), (b"large", b"overflow".ljust(2 * PAGE_BYTES))):
+            with env.begin(write=True) as txn:
+                txn.put(key, value, db=env.open_db(b"table", txn=txn))
+    return tmp_path / "data.mdb"
+
+
+def test_the_page_reader_uses_the_previous_commit_if_the_newest_meta_page_is_zeroed(two_commits):
+    defects = set()
+    zero_page(two_commits, 0)
+    assert dict(PageReader(DataFile(two_commits), defects.add).items(b"table")) == {b"small": b"v"}
+    assert defects == {"meta page 0 is malformed"}
+
+
+def test_the_page_reader_skips_only_the_value_on_an_unreadable_overflow_page(two_commits):
+    defects, page = [], page_of(two_commits, b"overflow")
+    with ReadErrors().installed() as errors:
+        errors.add(two_commits, page)
+        assert dict(PageReader(DataFile(two_commits), defects.append).items(b"table")) == {b"small": b"v"}
+    assert defects == [f"page {page} cannot be read: {os.strerror(errno.EIO)}"]
+
+
+def test_the_page_reader_reports_a_file_that_is_truncated_while_open(two_commits):
+    defects = []
+    pages = PageReader(DataFile(two_commits), defects.append)
+    os.truncate(two_commits, 2 * PAGE_BYTES)
+    assert pages.get(b"table", b"small") is None
+    assert "cannot be read completely" in defects[0]
+
+
+def test_the_page_reader_raises_a_permission_error_instead_of_reporting_damage(two_commits, monkeypatch):
+    monkeypatch.setattr("raftkv_node.adr.device_reads.read_device", Mock(side_effect=OSError(errno.EACCES, "injected")))
+    with pytest.raises(PermissionError):
+        PageReader(DataFile(two_commits), pytest.fail, from_device=True)

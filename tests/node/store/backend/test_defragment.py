@@ -543,3 +543,17 @@ def test_backend_stays_usable_if_the_defragmented_copy_is_deleted_just_before_it
     before = contents(sparse.store)
     with closing(sparse.reopen()) as again:
         assert contents(again.store) == before
+
+
+@pytest.mark.parametrize(("stray_key", "problem"), [(b"\0", "keys instead of"), (b"\xff", "out of order")])
+def test_d19_a_copy_with_an_unexpected_record_is_deleted_and_the_original_is_kept(
+    sparse: Driver, stray_key: bytes, problem: str
+) -> None:
+    before, task = contents(sparse.store), start(sparse)
+    sparse.store.backend.step_task()
+    assert task._copy is not None
+    with task._copy.database.env.begin(write=True) as txn:
+        txn.put(stray_key, b"", db=task._copy.database.revisions)
+    run(sparse)
+    assert task.finished and problem in str(task.error)
+    assert (contents(sparse.store), names(sparse.path)) == (before, {DATA_FILE, LOCK_FILE})

@@ -12,6 +12,7 @@ import struct
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing
 from pathlib import Path
 from time import monotonic, sleep
 from types import SimpleNamespace
@@ -26,6 +27,7 @@ from raftkv_node.store import Batch, Store, StoreCorrupt, StoreError, StoreNewer
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend import snapshot as snapshot_module
 from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.backend.schema import CHECKSUMS_VERSION
 from raftkv_node.store.backend.snapshot import CHECK, HEADER, SnapshotInvalid, SnapshotSink, SnapshotSource
 from raftkv_node.store.mvcc import state as mvcc_module
 from raftkv_node.store.mvcc.state import Mvcc
@@ -650,3 +652,34 @@ def test_a_watch_is_cancelled_if_an_installed_snapshot_has_compacted_its_revisio
     hub.restored(before)
     (response,) = all_responses(hub)
     assert response.canceled and response.compact_revision == 40
+
+
+@pytest.mark.parametrize(
+    ("versions", "record_id", "extra", "problem"),
+    [
+        ((0, 1), bytes(12), [], "invalid format"),
+        ((1, 0), bytes(12), [], "invalid format"),
+        ((1, CHECKSUMS_VERSION), b"short", [], "invalid record id"),
+        ((1, 1), bytes(12), [b"x"], "data follows the end"),
+        ((1, 1), bytes(12), [], "different format versions"),
+    ],
+)
+def test_a_malformed_snapshot_with_valid_checksums_is_rejected(
+    tmp_path: Path, versions: tuple[int, int], record_id: bytes, extra: list[bytes], problem: str
+) -> None:
+    head = HEADER.pack(snapshot_module.MAGIC, *versions, CLUSTER, 1, 1, 0, len(REMOVED.encode())) + REMOVED.encode()
+    record = snapshot_module.RECORD.pack(3, len(record_id), 0) + record_id
+    stream = head + CHECK.pack(crc32c(head)) + record + snapshot_module.END.pack(0, 1)
+    with closing(sink(tmp_path)) as made, pytest.raises(SnapshotInvalid, match=problem):
+        for piece in (stream, hashlib.sha256(stream).digest(), *extra):
+            made.feed(piece)
+        made.finish()
+
+
+def test_the_snapshot_receiver_reports_the_thread_limit_as_an_io_error(
+    tmp_path: Path, store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(sink(tmp_path)) as made:
+        monkeypatch.setattr(made._writer, "submit", Mock(side_effect=RuntimeError("can't start new thread")))
+        with pytest.raises(OSError, match="cannot start the thread"):
+            made.feed(stream_of(store.backend))
