@@ -145,10 +145,13 @@ def _catch_up(name: str, medium: str, subject: str) -> Row:
 
 _FAST_DISK_MODE = "local disk relative to disk mode on the fast disk"
 _FAST_LOG = "local disk relative to etcd with --wal-dir on the fast disk"
+_SLOW_DISK_MODE = "disk mode relative to etcd, both on the slow volume"
 _TMPFS = "memory relative to a tmpfs log buffer"
 _EQUAL = "the target is equality, with 10% allowed for noise"
 
 MEDIA_ROWS: list[Row] = [
+    replace(_latency("volume-one", _SLOW_DISK_MODE, "disk-slow", "etcd-slow", 1.0), has_target=False),
+    replace(_rate("volume-100", _SLOW_DISK_MODE, "disk-slow", "etcd-slow", 1.0), has_target=False),
     _latency("local-one", _FAST_DISK_MODE, "local-slow", "disk", 1.25),
     _rate("local-100", _FAST_DISK_MODE, "local-slow", "disk", 1 / 1.25),
     _rate("local-etcd-100", "local disk relative to etcd on the slow volume", "local-slow", "etcd-slow", 5.0),

@@ -370,7 +370,7 @@ def _matching(*patterns: str) -> list[Row]:
 _FILE_SIZE = Row("file-size", "the same: size of its database", "restart", "database", "MiB", "adr-1", None, 1.0, False)
 BASELINE_ROWS = [
     _against_baseline(row)
-    for row in (*_matching("puts-1000", "cpu", "renewals-1000", "first-reads-1000", "restart"), _FILE_SIZE)
+    for row in (*_matching("puts-1000", "cpu", "renewals-1000", "reads-l", "first-reads-1000", "restart"), _FILE_SIZE)
 ]
 ROWS: list[Row] = [*map(_with_unsynced, _ROWS), *BASELINE_ROWS]
 GROUPS = {
@@ -379,6 +379,13 @@ GROUPS = {
         *("first-reads-*", "cached-reads-*", "local-wal-one", "memory-100000-disk", "idle-*"),
         *("pod-range", "encrypted-*", "keep-alives-100", "1gb-*"),
     ),
+    "published": [
+        *GO_ROWS,
+        *REQUEST_ROWS,
+        *_matching("volume-*", "local-wal-*", "*-stall", "memory-one", "memory-100"),
+        *_matching("disk-renewals-1000", "first-reads-*", "cached-reads-*", "keep-alives-*"),
+        *_matching("watch-p*", "encrypted-puts", "pod-range", "memory-100000", "memory-100000-*", "idle-*"),
+    ],
     "baseline": BASELINE_ROWS,
     "media": MEDIA_ROWS,
     "large": LARGE_ROWS,
