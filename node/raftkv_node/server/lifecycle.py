@@ -675,12 +675,15 @@ def _restart_if_damaged(node: Node, logger: Logger) -> None:
 
 
 def _notify_ready(node: Node, logger: Logger) -> None:
-    """Serve until the member knows a leader, so that a rolling restart with systemctl waits for each member."""
+    """Serves until the member has joined, so that a rolling restart with systemctl waits for each member.
+
+    As in etcd, the member list then has the member's client URLs, which scripts read right after the start.
+    """
     deadline = monotonic() + READY_WAIT_SECONDS
 
     def has_joined() -> bool:
         member = node.member
-        if member is None or not (member.opened and member.leader_id):
+        if member is None or not (member.opened and member.leader_id and member.is_published):
             return False
         # A member that was added as a voter rejects clients until the leader has promoted it.
         own = member.configuration.members.get(member.identity.member_id)

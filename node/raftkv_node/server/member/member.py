@@ -683,12 +683,17 @@ class Member:
 
     # -- published attributes ------------------------------------------------------------------------------------------
 
+    @property
+    def is_published(self) -> bool:
+        """Whether the store has this member's current name and client URLs."""
+        return self.store.members.get(self.identity.member_id) == self._own_attributes
+
     def _publish(self, now: float) -> None:
         """Proposes this member's name and client URLs, and retries until the store has them."""
         own = self.identity.member_id
         if now < self._publish_at or not self.leader_id or own not in self.configuration.ids:
             return
-        if self.store.members.get(own) != self._own_attributes:
+        if not self.is_published:
             self._publish_at = now + PUBLISH_RETRY_SECONDS
             self.writes.accept(commands.MEMBER_ATTRIBUTES, [NO_CALL], [self._own_attributes], now)
 
