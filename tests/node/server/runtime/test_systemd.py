@@ -6,12 +6,13 @@ import socket
 from types import SimpleNamespace
 
 import pytest
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server import lifecycle
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.systemd import notify
 
 from tests.support.server.added_member import add_member
-from tests.support.server.processes import START_SECONDS, NodeProcess, cluster, free_ports
+from tests.support.server.processes import START_SECONDS, NodeProcess, channel, cluster, free_ports
 
 
 @pytest.fixture
@@ -29,6 +30,9 @@ def test_a_member_reports_that_it_is_ready_and_that_it_is_stopping(manager, tmp_
     node.start()
     try:
         assert manager.recv(100) == b"READY=1"
+        with channel(node.endpoint) as connection:
+            listed = rpc_pb2_grpc.ClusterStub(connection).MemberList(rpc_pb2.MemberListRequest(), timeout=20)
+        assert listed.members[0].clientURLs == [f"http://{node.endpoint}"]
         assert node.leads()
         assert node.stop() == 0
         assert manager.recv(100) == b"STOPPING=1"
@@ -48,7 +52,10 @@ def test_a_new_member_reports_readiness_only_once_it_is_a_voter_unless_it_was_ad
         assert added.metric("etcd_server_is_learner") == is_learner
 
 
-def test_a_member_without_a_leader_reports_readiness_after_a_bounded_wait(manager, monkeypatch):
+@pytest.mark.parametrize(("leader_id", "is_published"), [(0, True), (1, False)])
+def test_a_member_without_a_leader_or_published_urls_reports_readiness_after_a_bounded_wait(
+    manager, monkeypatch, leader_id, is_published
+):
     turns = []
     monkeypatch.setattr(lifecycle, "monotonic", lambda: len(turns))
 
@@ -56,7 +63,8 @@ def test_a_member_without_a_leader_reports_readiness_after_a_bounded_wait(manage
         while not until():
             turns.append(None)
 
-    node = SimpleNamespace(stopping=False, member=SimpleNamespace(opened=True, leader_id=0), run=run)
+    member = SimpleNamespace(opened=True, leader_id=leader_id, is_published=is_published)
+    node = SimpleNamespace(stopping=False, member=member, run=run)
     lifecycle._notify_ready(node, Logger())
     assert len(turns) == lifecycle.READY_WAIT_SECONDS
     assert manager.recv(100) == b"READY=1"
