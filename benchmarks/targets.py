@@ -368,10 +368,8 @@ def _matching(*patterns: str) -> list[Row]:
 
 
 _FILE_SIZE = Row("file-size", "the same: size of its database", "restart", "database", "MiB", "adr-1", None, 1.0, False)
-BASELINE_ROWS = [
-    _against_baseline(row)
-    for row in (*_matching("puts-1000", "cpu", "renewals-1000", "reads-l", "first-reads-1000", "restart"), _FILE_SIZE)
-]
+_BASELINE_NAMES = ("puts-1000", "cpu", "renewals-1000", "reads-l", "first-reads-1000", "cached-reads-100", "restart")
+BASELINE_ROWS = [_against_baseline(row) for row in (*_matching(*_BASELINE_NAMES), _FILE_SIZE)]
 ROWS: list[Row] = [*map(_with_unsynced, _ROWS), *BASELINE_ROWS]
 GROUPS = {
     "all": [row for row in ROWS if row not in (*BASELINE_ROWS, *GO_ROWS)],
