@@ -4,8 +4,8 @@
 //! ([`Session::pull`]), and invokes callbacks in between. Only this module uses its C interface. The module guarantees
 //! the following:
 //!
-//! * A [`Handler`] is reachable from C only while `receive` or `pull` runs. Both set its address as the session's user
-//!   data on entry and clear it on exit, so no callback can see a dangling handler.
+//! * A [`Handler`] is reachable from C only while `receive` or `pull` runs. Both put it into the session's user
+//!   data on entry and clear that on exit, so no callback can see a dangling handler.
 //! * Callbacks get an [`Ops`], which can submit frames but cannot feed, drain or free the session. nghttp2 forbids
 //!   those operations inside a callback.
 //! * Each stream carries a `usize` key that the handler chooses. It is stored as the stream's user data, so no map is
@@ -17,9 +17,11 @@
 
 pub mod hpack;
 pub mod request;
+mod round;
 
 use super::wire::Put;
 use libnghttp2_sys as ng;
+use round::Round;
 use std::ffi::{c_int, CStr};
 use std::fmt;
 use std::os::raw::c_void;
@@ -328,9 +330,16 @@ impl Ops {
     }
 }
 
+/// The state that callbacks reach through the session's user data.
+struct Context<'a> {
+    handler: &'a mut dyn Handler,
+    round: &'a mut Round,
+}
+
 /// The server side of one HTTP/2 connection.
 pub struct Session {
     ops: Ops,
+    round: Round,
     _template: Arc<Template>,
 }
 
@@ -361,6 +370,7 @@ impl Session {
         }
         Session {
             ops: Ops { raw },
+            round: Round::default(),
             _template: template.clone(),
         }
     }
@@ -371,12 +381,13 @@ impl Session {
 
     /// Processes bytes from the client, and invokes `handler` for the resulting events.
     pub fn receive(&mut self, bytes: &[u8], handler: &mut dyn Handler) -> Result<(), SessionError> {
-        let mut handler: &mut dyn Handler = handler;
+        let round = &mut self.round;
+        let mut context = Context { handler, round };
         // SAFETY: the user data points to a live local for the duration of mem_recv2, and is cleared afterwards.
-        // Callbacks read it with its actual type, `*mut &mut dyn Handler`. mem_recv2 reads `bytes.len()` bytes and
+        // Callbacks read it with its actual type, `*mut Context`. mem_recv2 reads `bytes.len()` bytes and
         // keeps no pointer.
         let n = unsafe {
-            ng::nghttp2_session_set_user_data(self.ops.raw, (&raw mut handler).cast::<c_void>());
+            ng::nghttp2_session_set_user_data(self.ops.raw, (&raw mut context).cast::<c_void>());
             let n = ng::nghttp2_session_mem_recv2(self.ops.raw, bytes.as_ptr(), bytes.len());
             ng::nghttp2_session_set_user_data(self.ops.raw, ptr::null_mut());
             n
@@ -390,20 +401,39 @@ impl Session {
 
     /// Returns the next bytes to send, or `None` if there are none at the moment.
     pub fn pull(&mut self, handler: &mut dyn Handler) -> Result<Option<&[u8]>, SessionError> {
-        let mut handler: &mut dyn Handler = handler;
-        let mut data = ptr::null();
-        // SAFETY: the user data is handled as in `receive`. mem_send2 points `data` at n bytes that stay valid until
-        // the session is used again, which the borrow of `self` enforces.
-        unsafe {
-            ng::nghttp2_session_set_user_data(self.ops.raw, (&raw mut handler).cast::<c_void>());
-            let n = ng::nghttp2_session_mem_send2(self.ops.raw, &mut data);
-            ng::nghttp2_session_set_user_data(self.ops.raw, ptr::null_mut());
-            match n {
-                0 => Ok(None),
-                n if n > 0 => Ok(Some(std::slice::from_raw_parts(data, n as usize))),
-                n => Err(SessionError(n as c_int)),
+        let mut finishes_round = self.round.is_over();
+        loop {
+            if finishes_round {
+                for stream_id in self.round.finish() {
+                    self.ops.resume(stream_id);
+                }
+            }
+            let round = &mut self.round;
+            let mut context = Context { handler, round };
+            let (raw, mut data) = (self.ops.raw, ptr::null());
+            // SAFETY: the user data is handled as in `receive`. mem_send2 points `data` at n bytes that stay valid
+            // until the session is used again, which the borrow of `self` enforces.
+            unsafe {
+                ng::nghttp2_session_set_user_data(raw, (&raw mut context).cast::<c_void>());
+                let n = ng::nghttp2_session_mem_send2(raw, &mut data);
+                ng::nghttp2_session_set_user_data(raw, ptr::null_mut());
+                match n {
+                    0 => {}
+                    n if n > 0 => return Ok(Some(std::slice::from_raw_parts(data, n as usize))),
+                    n => return Err(SessionError(n as c_int)),
+                }
+            }
+            // Without a window, streams may still be waiting. A new round would give the next window to the oldest.
+            finishes_round = self.round.is_in_progress() && self.has_send_window();
+            if !finishes_round {
+                return Ok(None);
             }
         }
+    }
+
+    fn has_send_window(&self) -> bool {
+        // SAFETY: a plain getter.
+        unsafe { ng::nghttp2_session_get_remote_window_size(self.ops.raw) > 0 }
     }
 
     /// Returns the number of queued outbound frames, excluding DATA frames.
@@ -461,7 +491,7 @@ fn raw_headers(headers: &[Header<'_>]) -> ([ng::nghttp2_nv; MAX_SUBMITTED_HEADER
 /// # Safety
 /// `user` must be null or the pointer that `receive` or `pull` set. This holds inside a callback.
 unsafe fn handler<'a>(user: *mut c_void) -> Option<&'a mut dyn Handler> {
-    user.cast::<&mut dyn Handler>().as_mut().map(|h| &mut **h)
+    user.cast::<Context>().as_mut().map(|c| &mut *c.handler)
 }
 
 // The nghttp2 callbacks. nghttp2 calls each from within mem_recv2 or mem_send2. It passes the same session, a frame
@@ -602,16 +632,20 @@ unsafe extern "C" fn on_frame_send(
 
 unsafe extern "C" fn on_body(
     raw: *mut ng::nghttp2_session,
-    _stream_id: i32,
+    stream_id: i32,
     buf: *mut u8,
     len: usize,
     data_flags: *mut u32,
     source: *mut ng::nghttp2_data_source,
     user: *mut c_void,
 ) -> ng::nghttp2_ssize {
-    let (Some(handler), Some(key)) = (handler(user), untag((*source).ptr)) else {
+    let context = user.cast::<Context>().as_mut();
+    let (Some(Context { handler, round }), Some(key)) = (context, untag((*source).ptr)) else {
         return ng::NGHTTP2_ERR_CALLBACK_FAILURE as ng::nghttp2_ssize;
     };
+    if !round.admit(stream_id) {
+        return ng::NGHTTP2_ERR_DEFERRED as ng::nghttp2_ssize;
+    }
     let mut sink = Sink {
         at: buf,
         left: len,
@@ -619,6 +653,9 @@ unsafe extern "C" fn on_body(
     };
     let verdict = handler.body(&mut Ops { raw }, key, &mut sink);
     match verdict {
+        Body::More if sink.left == 0 => {
+            round.mark_served(stream_id, ng::nghttp2_session_get_last_proc_stream_id(raw))
+        }
         Body::More => {}
         Body::Later => return ng::NGHTTP2_ERR_DEFERRED as ng::nghttp2_ssize,
         Body::End => *data_flags |= ng::NGHTTP2_DATA_FLAG_EOF,

@@ -1,6 +1,7 @@
 //! Tests the nghttp2 wrapper with manually constructed frames.
 
 use super::*;
+use std::collections::HashMap;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -52,6 +53,8 @@ fn frames(mut bytes: &[u8]) -> Vec<(u8, u8, u32, Vec<u8>)> {
 struct Recorder {
     log: Vec<String>,
     body: Vec<u8>,
+    /// Response bodies by stream key. Other streams send `body`.
+    bodies: HashMap<usize, Vec<u8>>,
     refuse: bool,
     respond_early: bool,
     later: bool,
@@ -98,9 +101,10 @@ impl Handler for Recorder {
         if self.later {
             return Body::Later;
         }
-        let n = sink.put(&self.body);
-        self.body.drain(..n);
-        if !self.body.is_empty() {
+        let body = self.bodies.get_mut(&key).unwrap_or(&mut self.body);
+        let n = sink.put(body);
+        body.drain(..n);
+        if !body.is_empty() {
             return Body::More;
         }
         ops.trailers((key / 10) as i32, &[Header::copied(b"grpc-status", b"0")]);
@@ -268,4 +272,68 @@ fn every_truncation_is_survived() {
         assert!(!recorder.log.iter().any(|line| line == "10 end"));
         drop(session); // possibly with an open stream
     }
+}
+
+/// Opens a stream whose own flow-control window never limits its response of `bytes`.
+fn request_bytes(f: &mut Fixture, stream: u32, bytes: usize) {
+    f.recorder
+        .bodies
+        .insert(stream as usize * 10, vec![7; bytes]);
+    f.feed(&frame(1, 5, stream, &request())).unwrap();
+    f.feed(&frame(8, 0, stream, &(1u32 << 30).to_be_bytes()))
+        .unwrap();
+}
+
+/// Grows the connection's window by `bytes`, and returns the stream of each DATA frame that follows.
+fn read_bytes(f: &mut Fixture, bytes: u32) -> Vec<u32> {
+    f.feed(&frame(8, 0, 0, &bytes.to_be_bytes())).unwrap();
+    let data = f.drain().into_iter().filter(|f| f.0 == FRAME_DATA);
+    data.map(|f| f.2).collect()
+}
+
+#[test]
+fn responses_on_one_connection_alternate_frame_by_frame() {
+    let mut f = Fixture::new(Recorder::default());
+    for (stream, bytes) in [(1, 40_000), (3, 70_000), (5, 10)] {
+        request_bytes(&mut f, stream, bytes);
+    }
+    assert_eq!(read_bytes(&mut f, 1 << 20), [1, 3, 5, 1, 3, 1, 3, 3, 3]);
+}
+
+#[test]
+fn responses_also_alternate_if_each_frame_exhausts_the_connection_window() {
+    let mut f = Fixture::new(Recorder::default());
+    request_bytes(&mut f, 1, 1 << 20);
+    f.drain();
+    request_bytes(&mut f, 3, 1 << 20);
+    let order: Vec<_> = (0..6).flat_map(|_| read_bytes(&mut f, 100)).collect();
+    assert_eq!(order, [3, 1, 3, 1, 3, 1]);
+}
+
+#[test]
+fn a_constant_backlog_of_small_responses_does_not_starve_a_large_one() {
+    let mut f = Fixture::new(Recorder::default());
+    request_bytes(&mut f, 1, 1 << 20);
+    f.drain();
+    request_bytes(&mut f, 3, 100);
+    let mut large_frames = 0;
+    for stream in (5..105).step_by(2) {
+        request_bytes(&mut f, stream, 100);
+        while read_bytes(&mut f, 100) == [1] {
+            large_frames += 1;
+        }
+    }
+    assert!((10..=50).contains(&large_frames), "{large_frames}");
+}
+
+#[test]
+fn resetting_a_response_that_waits_for_its_next_frame_does_not_block_the_others() {
+    let mut f = Fixture::new(Recorder::default());
+    request_bytes(&mut f, 1, 1 << 20);
+    request_bytes(&mut f, 3, 100_000);
+    f.drain();
+    f.feed(&frame(3, 0, 1, &code::CANCEL.to_be_bytes()))
+        .unwrap();
+    assert!(!read_bytes(&mut f, 1 << 20).contains(&1));
+    assert_eq!(f.recorder.log.last().unwrap(), "30 closed 0");
 }
