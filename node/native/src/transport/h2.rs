@@ -653,10 +653,9 @@ unsafe extern "C" fn on_body(
     };
     let verdict = handler.body(&mut Ops { raw }, key, &mut sink);
     match verdict {
-        Body::More if sink.left == 0 => {
+        Body::More => {
             round.mark_served(stream_id, ng::nghttp2_session_get_last_proc_stream_id(raw))
         }
-        Body::More => {}
         Body::Later => return ng::NGHTTP2_ERR_DEFERRED as ng::nghttp2_ssize,
         Body::End => *data_flags |= ng::NGHTTP2_DATA_FLAG_EOF,
         Body::Trailers => {

@@ -1,7 +1,7 @@
 //! Round-robin order for the response bodies of one connection.
 //!
 //! nghttp2 always serves the oldest stream that has data. A put's response or a keep-alive would therefore wait for
-//! every earlier range, snapshot or watch replay on its connection. To prevent that, a stream that has filled a frame
+//! every earlier range, snapshot or watch replay on its connection. To prevent that, a stream that has sent a frame
 //! is deferred until the round is over. A round covers the streams that were open when it began.
 //!
 //! nghttp2's incremental priorities are no substitute. They put each new stream ahead of all streams that have
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 #[derive(Default)]
 pub struct Round {
-    /// Streams that have filled a frame in this round. Empty if no round is in progress.
+    /// Streams that have sent a frame in this round. Empty if no round is in progress.
     served: BTreeSet<i32>,
     /// The newest stream of the connection when the round began.
     last_stream_id: i32,
@@ -26,7 +26,7 @@ impl Round {
         !self.served.contains(&stream_id)
     }
 
-    /// Records that a stream has filled a frame, and begins a round if none is in progress.
+    /// Records that a stream has sent a frame, and begins a round if none is in progress.
     pub fn mark_served(&mut self, stream_id: i32, newest_stream_id: i32) {
         if !self.is_in_progress() {
             self.last_stream_id = newest_stream_id;

@@ -55,6 +55,8 @@ struct Recorder {
     body: Vec<u8>,
     /// Response bodies by stream key. Other streams send `body`.
     bodies: HashMap<usize, Vec<u8>>,
+    /// Maximum bytes that one call of `body` writes.
+    message_bytes: Option<usize>,
     refuse: bool,
     respond_early: bool,
     later: bool,
@@ -102,7 +104,7 @@ impl Handler for Recorder {
             return Body::Later;
         }
         let body = self.bodies.get_mut(&key).unwrap_or(&mut self.body);
-        let n = sink.put(body);
+        let n = sink.put(&body[..body.len().min(self.message_bytes.unwrap_or(usize::MAX))]);
         body.drain(..n);
         if !body.is_empty() {
             return Body::More;
@@ -336,4 +338,15 @@ fn resetting_a_response_that_waits_for_its_next_frame_does_not_block_the_others(
         .unwrap();
     assert!(!read_bytes(&mut f, 1 << 20).contains(&1));
     assert_eq!(f.recorder.log.last().unwrap(), "30 closed 0");
+}
+
+#[test]
+fn responses_that_write_one_short_message_per_frame_also_alternate() {
+    let mut f = Fixture::new(Recorder {
+        message_bytes: Some(10),
+        ..Recorder::default()
+    });
+    request_bytes(&mut f, 1, 30);
+    request_bytes(&mut f, 3, 20);
+    assert_eq!(read_bytes(&mut f, 100), [1, 3, 1, 3, 1]);
 }
