@@ -213,7 +213,9 @@ class WatchHub:
         for stream in self.streams:
             if now < stream.next_progress:
                 continue
-            stream.next_progress = now + stream.progress_seconds
+            # Counting from `now` would round each interval up to whole ticks, which doubles the shortest one.
+            due = stream.next_progress + stream.progress_seconds
+            stream.next_progress = due if due > now else now + stream.progress_seconds
             for watcher in stream.watchers.values():
                 if watcher.progress:
                     if watcher.quiet and self._current(watcher, revision):

@@ -162,6 +162,19 @@ def test_watch_from_a_future_revision_gets_no_earlier_events(watching: Watching,
     assert [(r.watch_id, r.header.revision) for r in watching.take(stream)] == [(-1, 4)]
 
 
+def test_late_ticks_neither_stretch_the_progress_interval_nor_cause_a_burst(
+    watching: Watching, stream: WatchStream
+) -> None:
+    create(stream, b"a", progress_notify=True)
+    watching.take(stream)
+    for tick in range(1, 13):
+        watching.hub.tick(tick * 0.9 * stream.progress_seconds)
+    assert len(watching.take(stream)) == 10
+    for tick in range(3):
+        watching.hub.tick(100 * stream.progress_seconds + tick)
+    assert len(watching.take(stream)) == 1
+
+
 def test_cancelled_watch_receives_no_events(watching: Watching, stream: WatchStream) -> None:
     create(stream, b"a")
     cancel(stream, 0)
