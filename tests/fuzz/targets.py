@@ -140,7 +140,10 @@ def client_request(data: bytes) -> None:
 def http_target(data: bytes) -> None:
     method, _, target = data.decode("latin-1").partition(" ")
     found = http.parse(method, target)
-    assert not isinstance(found, http.HttpReply) or found.status in (404, 405)
+    if method == "OPTIONS":
+        assert found == http.HttpReply(200, http.TEXT, b"")
+    else:
+        assert not isinstance(found, http.HttpReply) or found.status in (404, 405)
 
 
 def document(data: bytes) -> None:
@@ -308,7 +311,9 @@ def _targets() -> dict[str, Target]:
         "identity_file": Target(identity_file, (NodeIdentity(b"d" * 16).encode(),)),
         "command_batch": Target(command_batch, _batches(put)),
         "client_request": Target(client_request, (b"\x01" + put, b"\x03" + txn, b"\x00\x0a\x01k", b"\x02\x0a\x01k")),
-        "http_target": Target(http_target, (b"GET /livez/ping?verbose&exclude=a", b"GET http://a/health")),
+        "http_target": Target(
+            http_target, (b"GET /livez/ping?verbose&exclude=a", b"GET http://a/health", b"OPTIONS /")
+        ),
         "document": Target(document, (_document({"a": [1, "b"]}),)),
         "headers": Target(headers, (encode_header(_OWNER, _GENERATION, 0), bases()[1].ring[:1024], bytes(1024))),
         "ring_file": Target(ring_file, ring_file_seeds()),
