@@ -71,7 +71,7 @@ ALL_PUTS = MEMBERS * PUTS
 WRITTEN = ALL_PUTS * VALUE_BYTES
 READ = MEMBERS * RANGES * VALUE_BYTES
 CLUSTER = "{{namespace}}/{{cluster}}"
-THIS_ONE = _named(f"default/{NAME}")
+THIS_ONE = _named(f"$namespace/{NAME}")
 STAGES = _named("queue", "append", "replicate", "quorum", "apply", "reply")
 
 
@@ -187,7 +187,8 @@ def test_every_panel_shows_the_expected_values_for_a_known_workload(
     wished = SHOWN[panel, legend]
     values = scraped.shown(expression, legend, wished.peak)
     assert values, f"{panel} shows nothing"
-    assert not wished.names(scraped.work) or set(values) == wished.names(scraped.work)
+    legends = {name.replace("$namespace", scraped.namespace) for name in wished.names(scraped.work)}
+    assert not legends or set(values) == legends
     wrong = {name: value for name, value in values.items() if not wished.right(scraped.work, value)}
     assert not wrong, f"{panel}, after {scraped.work}"
 
@@ -210,5 +211,5 @@ def test_etcd_metrics_have_the_job_label_that_the_etcd_mixin_expects(scraped: Sc
     assert len(members) == MEMBERS
     for one in members:
         assert one["metric"].keys() == {"__name__", "job", "instance"}
-        assert one["metric"]["job"] == f"etcd-default/{NAME}"
+        assert one["metric"]["job"] == f"etcd-{scraped.namespace}/{NAME}"
     assert not scraped.prometheus.series('{__name__=~"(raftkv|adr|raft)_.+", job=~".*etcd.*"}')
