@@ -187,7 +187,7 @@ def test_every_panel_shows_the_expected_values_for_a_known_workload(
     wished = SHOWN[panel, legend]
     values = scraped.shown(expression, legend, wished.peak)
     assert values, f"{panel} shows nothing"
-    legends = {name.replace("$namespace", scraped.namespace) for name in wished.names(scraped.work)}
+    legends = {substitute_variables(name, {"namespace": scraped.namespace}) for name in wished.names(scraped.work)}
     assert not legends or set(values) == legends
     wrong = {name: value for name, value in values.items() if not wished.right(scraped.work, value)}
     assert not wrong, f"{panel}, after {scraped.work}"
