@@ -11,7 +11,7 @@ from pathlib import Path
 from raftkv_node import __version__
 from raftkv_operator.api.reasons import all_names
 
-from tests.compat import frozen_data, public_surface
+from tests.compat import frozen_backups, frozen_data, public_surface
 
 HERE = Path(__file__).parent
 
@@ -22,6 +22,7 @@ def main() -> None:
         sys.exit(f"{__version__} is frozen: that is done once for each release")
     if not data.exists():
         frozen_data.freeze(data)
+    frozen_backups.freeze(frozen_backups.BACKUPS / f"{__version__}.tar.xz")
     found = public_surface.surface()
     found["Python name"] = {
         name: what for name, what in found["Python name"].items() if public_surface.is_documented(name)

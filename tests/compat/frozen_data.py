@@ -102,7 +102,7 @@ class Freezer:
             archive.addfile(told, io.BytesIO(text))
             for part in ("data", "ring"):
                 if (member / part).exists():
-                    archive.add(member / part, part, filter=_anonymous)
+                    archive.add(member / part, part, filter=anonymous)
 
     def one_member(self, mode: str) -> None:
         """Saves a member after a clean shutdown, after a kill, and with a torn log tail.
@@ -154,11 +154,11 @@ class Freezer:
         self.keep("disk-of-three", follower.folder, expected)
 
 
-def _anonymous(item: tarfile.TarInfo) -> tarfile.TarInfo | None:
-    """Removes the owner and the timestamp. Omits LMDB's lock file, which LMDB re-creates."""
+def anonymous(item: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    """Removes the owner and the timestamp. Omits the ballast and LMDB's lock file, which are re-created."""
     item.mtime = item.uid = item.gid = 0
     item.uname = item.gname = ""
-    return None if item.name.endswith("/lock.mdb") else item
+    return None if item.name.endswith(("/lock.mdb", "/ballast")) else item
 
 
 def _run_and_write(node: NodeProcess, part: int) -> dict[str, object]:
