@@ -19,7 +19,7 @@ CRASH_STATES ?= 512
 COMPILED := $(CURDIR)/build/compiled
 COMPILED_CORE := $(CURDIR)/build/compiled-core
 WITH_COMPILED := PYTHONPATH=$(COMPILED)
-CRATES := node/native $(dir $(wildcard tests/*/*/Cargo.toml))
+CRATES := node/native $(dir $(wildcard tests/*/*/Cargo.toml tests/*/*/*/Cargo.toml))
 
 # Tests start thousands of Python processes. Many images set this variable, which makes each process recompile its imports.
 unexport PYTHONDONTWRITEBYTECODE
@@ -32,15 +32,15 @@ MARKS_slow := -m slow
 PYTEST := $(BIN)/python -m pytest --durations 25 $(MARKS_$(PART)) $(if $(REPORTS),--junitxml=$(REPORTS)/$$$$.xml)
 # A script exits with 77 when this machine lacks one of its prerequisites. That is a failure only in CI.
 OR_SKIP := $(if $(filter true 1,$(CI)),,|| { code=$$?; [ $$code -eq 77 ] || exit $$code; echo skipped >>"$${SKIP_NOTE:-/dev/null}"; })
-UNIT := tests/node/raft tests/node/store tests/operator tests/histories tests/docs tests/test_documentation.py
+UNIT := tests/node/raft tests/node/store tests/operator tests/faults/histories tests/docs tests/test_documentation.py
 # These tests run on the compiled modules, as wheels and images ship them. With ONCE=1, test-sources leaves them out.
 ON_COMPILED := $(addprefix tests/node/,raft/ store/ server/ bench/ config/ cli/test_completion.py cli/test_main.py \
-  util/test_secret_files.py) tests/histories/ tests/chaos/ tests/benchmarks/test_instructions.py
+  util/test_secret_files.py) tests/faults/histories/ tests/faults/chaos/ tests/benchmarks/test_instructions.py
 # `make test` omits the compilation, which takes minutes, so it tests Raft and the store on the sources.
 QUICK_ON_SOURCES := $(if $(COMPILED_LATER),,$(if $(filter quick,$(PART)),tests/node/raft/ tests/node/store/))
-LEFT_TO_COMPILED := $(filter-out $(QUICK_ON_SOURCES),$(ON_COMPILED)) tests/simulation/
-CLUSTER := $(BIN)/python -m tests.cluster.real_cluster
-ON_KUBERNETES := $(BIN)/python -m tests.kubernetes.whole_cluster
+LEFT_TO_COMPILED := $(filter-out $(QUICK_ON_SOURCES),$(ON_COMPILED)) tests/faults/simulation/
+CLUSTER := $(BIN)/python -m tests.deployment.cluster.real_cluster
+ON_KUBERNETES := $(BIN)/python -m tests.interop.control_plane.whole_cluster
 # Debian packages that the tests require: etcdctl, h2load, QEMU and tools for its guest, valgrind, a browser and zsh. CI also uses ccache.
 PACKAGES := busybox-static ccache chromium debootstrap e2fsprogs etcd-client fuse3 libpython3-dev libssl-dev ndctl nghttp2-client pkg-config python3-dev python3-venv \
   qemu-system-x86 valgrind zsh
@@ -160,7 +160,7 @@ packages:
 ## Run the end-to-end demo unattended.
 ## INTERPRETED=1 omits the compilation.
 demo: $(if $(INTERPRETED),venv,compiled)
-	$(if $(INTERPRETED),,$(WITH_COMPILED)) $(BIN)/python -m tests.e2e.demo
+	$(if $(INTERPRETED),,$(WITH_COMPILED)) $(BIN)/python -m tests.deployment.e2e.demo
 
 ##@ Build and release
 
@@ -205,7 +205,7 @@ releases: venv
 
 ## Record this release's data and public interface for later compatibility tests.
 freeze-release: venv
-	PYTHONPATH=client $(BIN)/python -m tests.compat.freeze
+	PYTHONPATH=client $(BIN)/python -m tests.releases.compat.freeze
 
 ##@ Test suites (docs/internals/testing.md)
 
@@ -239,7 +239,7 @@ test-compiled-node: compiled
 # The simulation replaces parts of the server, so only the consensus core is compiled for it. It has no deadlines, so it
 # uses the CPU time in which other suites wait (`BACKGROUND` in tools/suites.py).
 test-compiled-core: compiled
-	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) chrt --idle 0 $(PYTEST) -n 2 --dist worksteal tests/simulation
+	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) chrt --idle 0 $(PYTEST) -n 2 --dist worksteal tests/faults/simulation
 
 ## Run the Rust unit tests.
 test-rust: binaries
@@ -253,31 +253,31 @@ package-test: venv
 
 ## Follow the README as an ordinary user in a minimal Debian, from a tarball of HEAD.
 test-fresh-machine: venv
-	$(BIN)/python -m tests.image.fresh_machine $(OR_SKIP)
+	$(BIN)/python -m tests.deployment.image.fresh_machine $(OR_SKIP)
 
 ## Render and install the Helm chart, and test the alert rules.
 charts: venv
-	$(BIN)/python -m pytest -q tests/chart tests/e2e/test_chart.py
+	$(BIN)/python -m pytest -q tests/chart tests/deployment/e2e/test_chart.py
 
 ## Run all end-to-end scenarios on the playground, or on the cluster in E2E_KUBECONFIG.
 ## ONLY=EXPRESSION JOBS=N. REAL=1 uses a real Kubernetes control plane.
 e2e: venv
-	LONG=1 AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(if $(REAL),$(BIN)/python -m tests.kubernetes.whole_cluster --operator) $(BIN)/python -m pytest -q tests/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)
+	LONG=1 AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(if $(REAL),$(BIN)/python -m tests.interop.control_plane.whole_cluster --operator) $(BIN)/python -m pytest -q tests/deployment/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)
 
 ## Upgrade, roll back and finalize clusters of released versions under load.
 ## SEED=N. SHORT=1 tests only the previous release.
 test-upgrade: compiled releases
 	$(if $(SHORT),SHORT=1,LONG=1) $(if $(SEED),SEED=$(SEED)) TEST_COMPILED=all $(WITH_COMPILED) \
-	  $(PYTEST) $(if $(SHORT),-n 3,-s) tests/upgrade/standalone_scenarios.py tests/upgrade/operator_scenarios.py
+	  $(PYTEST) $(if $(SHORT),-n 3,-s) tests/releases/upgrade/standalone_scenarios.py tests/releases/upgrade/operator_scenarios.py
 
 ## Migrate live clusters between etcd and RaftKV under load and crashes.
 test-moves: venv
-	MOVES=full $(BIN)/python -m pytest -q -s --durations 0 tests/moves
+	MOVES=full $(BIN)/python -m pytest -q -s --durations 0 tests/interop/moves
 
 ## Trigger each alert under a real Prometheus, and check the dashboards' values under faults.
 ## ONLY=NAME,...
 alerts: venv
-	$(BIN)/python -m tests.alerts.run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
+	$(BIN)/python -m tests.deployment.alerts.run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
 ##@ Fault injection
 
@@ -286,18 +286,18 @@ alerts: venv
 ## INTO=FILE accumulates results. MIX=1 allows other commits and repeated seeds.
 ## GOAL=N requires N of each counted event. CORE=compiled uses the compiled consensus core.
 soak: $(if $(CORE),compiled,venv)
-	$(if $(CORE),PYTHONPATH=$(COMPILED_CORE)) $(BIN)/python -m tests.simulation.soak $(if $(SEEDS),--seeds $(SEEDS)) $(if $(SOAK_SECONDS),--seconds $(SOAK_SECONDS)) \
+	$(if $(CORE),PYTHONPATH=$(COMPILED_CORE)) $(BIN)/python -m tests.faults.simulation.soak $(if $(SEEDS),--seeds $(SEEDS)) $(if $(SOAK_SECONDS),--seconds $(SOAK_SECONDS)) \
 	  $(if $(WORLD),--world $(WORLD)) $(if $(INTO),--into $(INTO)) $(if $(MIX),--mix) $(if $(GOAL),--goal $(GOAL)) $(if $(REPLAY),--replay '$(REPLAY)')
 
 ## Inject overlapping faults into real members, and check the clients' histories.
 ## CHAOS_SECONDS=720 CHAOS_SEED=N. PLANT=NAME injects a bug that the run must find.
 chaos: compiled
-	$(WITH_COMPILED) $(BIN)/python -m tests.chaos.run --seconds $(CHAOS_SECONDS) $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) $(if $(PLANT),--plant $(PLANT))
+	$(WITH_COMPILED) $(BIN)/python -m tests.faults.chaos.run --seconds $(CHAOS_SECONDS) $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) $(if $(PLANT),--plant $(PLANT))
 
 ## Damage the databases of real members, and check their responses and repairs.
 ## FAULTS=2000 SEED=N
 damage: venv
-	$(BIN)/python -m tests.damage --faults $(FAULTS) $(if $(SEED),--seed $(SEED))
+	$(BIN)/python -m tests.faults.damage --faults $(FAULTS) $(if $(SEED),--seed $(SEED))
 
 ## Recover and check the log from the states that a power cut can leave.
 ## CRASH_SECONDS=240 CRASH_SEED=N CRASH_STATES=512 CRASH_ONLY=TEXT
@@ -308,45 +308,45 @@ crash-states: venv
 ## CUTS=20 SEED=N MEDIUM=pmem|local-disk. PLANT=NAME injects a fault that the run must find.
 test-dax: venv
 	$(BIN)/python -m compileall -q node/raftkv_node
-	$(BIN)/python -m tests.dax.power_cuts --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(if $(MEDIUM),--medium $(MEDIUM)) $(OR_SKIP)
+	$(BIN)/python -m tests.faults.dax.power_cuts --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(if $(MEDIUM),--medium $(MEDIUM)) $(OR_SKIP)
 
 ## Fuzz every parser, and a running engine.
 ## SECONDS_EACH=20 FUZZ_ONLY=TEXT
 fuzz: venv
-	SECONDS_EACH=$(SECONDS_EACH) FUZZ_ONLY="$(FUZZ_ONLY)" $(BIN)/python -m tests.fuzz.run
+	SECONDS_EACH=$(SECONDS_EACH) FUZZ_ONLY="$(FUZZ_ONLY)" $(BIN)/python -m tests.faults.fuzz.run
 
 ##@ Compatibility
 
 ## Send the same operations to etcd and RaftKV, and compare the responses.
 ## OPERATIONS=100000 SEED=N. ONLY=N,N,... repeats the reported operations.
 conformance: venv
-	$(BIN)/python -m tests.conformance.etcd.run $(if $(OPERATIONS),--operations $(OPERATIONS)) \
+	$(BIN)/python -m tests.interop.conformance.etcd.run $(if $(OPERATIONS),--operations $(OPERATIONS)) \
 	  $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
 ## Run etcd's own end-to-end tests against `raftkv node`.
 ## ONLY=PATTERN,... JOBS=2. STORE=etcd runs them against etcd.
 etcd-e2e: compiled
-	$(WITH_COMPILED) $(BIN)/python -m tests.conformance.etcd_e2e.run $(if $(ONLY),--only '$(ONLY)') \
+	$(WITH_COMPILED) $(BIN)/python -m tests.interop.conformance.etcd_e2e.run $(if $(ONLY),--only '$(ONLY)') \
 	  $(if $(JOBS),--jobs $(JOBS)) $(if $(STORE),--etcd) $(OR_SKIP)
 
 ## Run the test suites of third-party clients, and a Patroni failover.
 ## ONLY=NAME,...
 clients: venv
-	$(BIN)/python -m tests.clients.run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
+	$(BIN)/python -m tests.interop.applications.run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
 ## Run a real Kubernetes control plane that stores its data in RaftKV.
 ## STORE=etcd runs the API server tests on etcd, for comparison.
 kubernetes: venv
-	$(if $(STORE),STORE=$(STORE)) $(BIN)/python -m pytest tests/kubernetes
-	$(if $(STORE),,$(BIN)/python -m tests.kubernetes.isolated $(BIN)/python -m pytest tests/kubernetes/kubeadm_scenarios.py)
-	$(if $(STORE),,$(ON_KUBERNETES) $(BIN)/python -m pytest tests/e2e/test_chart.py)
-	$(if $(STORE),,$(ON_KUBERNETES) --operator $(BIN)/python -m pytest tests/e2e)
+	$(if $(STORE),STORE=$(STORE)) $(BIN)/python -m pytest tests/interop/control_plane
+	$(if $(STORE),,$(BIN)/python -m tests.interop.control_plane.isolated $(BIN)/python -m pytest tests/interop/control_plane/kubeadm_scenarios.py)
+	$(if $(STORE),,$(ON_KUBERNETES) $(BIN)/python -m pytest tests/deployment/e2e/test_chart.py)
+	$(if $(STORE),,$(ON_KUBERNETES) --operator $(BIN)/python -m pytest tests/deployment/e2e)
 
 ## Compare the playground's API server with a recording of a real one.
 ## RECORDING=DIR (required)
 conformance-k8s: venv
 	@if [ -z "$(RECORDING)" ]; then echo "conformance-k8s: skipped, because RECORDING=DIR is not set"; \
-	else $(BIN)/python -m tests.conformance.kubernetes.replay "$(RECORDING)"; fi
+	else $(BIN)/python -m tests.interop.conformance.kubernetes.replay "$(RECORDING)"; fi
 
 ##@ Kubernetes in containers (docs/internals/real-cluster.md)
 

@@ -23,9 +23,9 @@ from typing import Any
 
 from benchmarks.clusters import interrupt_on_sigterm
 from benchmarks.dashboard_svg import DashboardImage, Event, Series
-from tests.e2e.kube import CLIENT_PORT, NAME, ROOT, Kubectl, playground, wait_until
-from tests.e2e.scraping import DASHBOARDS, Prometheus, scraping, series_name, substitute_variables
-from tests.e2e.trials import DISK, PMEM_BUFFER, Trial
+from tests.deployment.e2e.kube import CLIENT_PORT, NAME, ROOT, Kubectl, playground, wait_until
+from tests.deployment.e2e.scraping import DASHBOARDS, Prometheus, scraping, series_name, substitute_variables
+from tests.deployment.e2e.trials import DISK, PMEM_BUFFER, Trial
 from tools import PackageUnavailable
 
 _SCRAPE_SECONDS = 5

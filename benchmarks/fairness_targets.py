@@ -29,7 +29,7 @@ from raftkv_node.pb import rpc_pb2
 from benchmarks.clusters import PASSWORD, Cluster, EtcdCluster, RaftKVCluster, enable_auth
 from benchmarks.stages import Figures, Wanted
 from benchmarks.target_types import Column, Row, Setup, Stage, StageRows, plain
-from tests.kubernetes import tenants
+from tests.interop.control_plane import tenants
 
 MAX_P99_RATIO = 3.0
 MIN_FLOOD_SHARE = 0.5
@@ -160,7 +160,7 @@ def _p99_seconds(phase: tenants.Phase) -> Figures:
 
 
 def twenty_tenants(setup: Setup, column: str, wanted: Wanted) -> Figures:
-    """Measures the tenants of `tests/kubernetes/tenants.py`. etcd has no quotas per prefix."""
+    """Measures the tenants of `tests/interop/control_plane/tenants.py`. etcd has no quotas per prefix."""
     seconds, found = max(10 * wanted.scale, MIN_PHASE_SECONDS), Figures()
     etcd = setup.etcd / "etcd" if column.startswith("etcd") else None
     with TemporaryDirectory(dir=setup.disk) as root, tenants.hosted_tenants(Path(root), "disk", etcd) as hosted:

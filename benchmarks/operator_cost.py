@@ -37,7 +37,7 @@ from raftkv_playground.objects import condition_true
 from benchmarks.fake_fleet import Fleet
 from benchmarks.time_to_available import CLUSTERS, starts
 from benchmarks.time_to_available import report as report_starts
-from tests.e2e.kube import playground
+from tests.deployment.e2e.kube import playground
 from tests.support.machine import cpu_seconds, memory_bytes
 
 ROOT: Final = Path(__file__).parents[1]

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.chaos.disks import Disk, DiskFault, usable
+from tests.faults.chaos.disks import Disk, DiskFault, usable
 
 _NOTICE_SECONDS = 0.05
 """The time within which the file system picks up a change of its settings."""

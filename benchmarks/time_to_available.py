@@ -14,7 +14,7 @@ import yaml
 from raftkv_playground.client import ApiClient, Resource
 from raftkv_playground.objects import condition_true
 
-from tests.e2e.kube import SAMPLE, Kubectl, playground, wait_until
+from tests.deployment.e2e.kube import SAMPLE, Kubectl, playground, wait_until
 
 CLUSTERS: Final = Resource("raftkv.dev", "v1alpha1", "raftkvclusters", "RaftKVCluster")
 NODES: Final = 5

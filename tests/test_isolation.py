@@ -10,12 +10,12 @@ import threading
 
 import pytest
 
-from tests.e2e.kube import playground
+from tests.deployment.e2e.kube import playground
 from tools import ROOT
 from tools.isolation import MARKER
 
 pytestmark = pytest.mark.skipif(shutil.which("kubectl") is None, reason="kubectl is not installed (make binaries)")
-E2E_TEST = "tests/e2e/test_invalid_resources.py::test_the_api_server_rejects_an_invalid_resource"
+E2E_TEST = "tests/deployment/e2e/test_invalid_resources.py::test_the_api_server_rejects_an_invalid_resource"
 
 
 class Decoy(socketserver.TCPServer):
@@ -97,11 +97,18 @@ def test_kubernetes_helm_etcdctl_s3_and_docker_tests_never_connect_to_the_users_
     run_as_user(
         *pytest_command,
         E2E_TEST,
-        "tests/conformance/etcd/test_etcdctl.py::test_get_returns_the_values_that_put_wrote",
+        "tests/interop/conformance/etcd/test_etcdctl.py::test_get_returns_the_values_that_put_wrote",
         "tests/node/backup/test_s3_compatibility.py::test_uploads_default_to_content_md5_as_the_only_checksum_and_to_the_system_ca_bundle",
     )
     # The chart test selects its cluster in a fixture, and the image tests call Docker when they are collected.
-    run_as_user(*pytest_command, "--setup-only", "tests/e2e/test_chart.py", "tests/image", "-k", "test_chart")
+    run_as_user(
+        *pytest_command,
+        "--setup-only",
+        "tests/deployment/e2e/test_chart.py",
+        "tests/deployment/image",
+        "-k",
+        "test_chart",
+    )
     assert decoy.connections == 0
 
 
@@ -110,7 +117,7 @@ def test_tests_on_an_existing_kubernetes_cluster_run_in_a_temporary_namespace(ru
     with playground(tmp_path) as kubectl:
         source = "def test_it(kubectl): print('uses', kubectl.kubeconfig, kubectl.namespace)"
         (tmp_path / "test_sample.py").write_text(source)
-        options = ("-s", "-p", "tests.e2e.conftest", tmp_path / "test_sample.py")
+        options = ("-s", "-p", "tests.deployment.e2e.conftest", tmp_path / "test_sample.py")
         output = run_as_user(sys.executable, "-m", "pytest", *options, E2E_KUBECONFIG=str(kubectl.kubeconfig))
         assert f"uses {kubectl.kubeconfig} e2e-" in output
         namespaces = [item["metadata"] for item in kubectl.get("namespaces")["items"]]

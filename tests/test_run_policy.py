@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import suite as cluster_suite
+from tests.deployment.cluster import suite as cluster_suite
 from tests.support import fixed_seeds, run_policy
 from tools import suites
 from tools.suite_record import SuiteRecord, make_settings, source_version
@@ -92,7 +92,7 @@ def test_each_pattern_for_retryable_tests_matches_an_existing_test(pattern):
 
 
 def test_all_files_listed_as_slow_or_disruptive_or_playground_only_exist():
-    playground_only = [f"tests/e2e/{name.partition('::')[0]}" for name in cluster_suite.PLAYGROUND_ONLY]
+    playground_only = [f"tests/deployment/e2e/{name.partition('::')[0]}" for name in cluster_suite.PLAYGROUND_ONLY]
     paths = [*run_policy.LONGEST, *cluster_suite.DISRUPTIVE, *playground_only]
     assert [path for path in paths if not (ROOT / path).exists()] == []
 

@@ -72,7 +72,11 @@ SUITES = (
     Suite("upgrade", test_ci="test-upgrade SHORT=1", test_all="test-upgrade"),
     Suite("package", test_ci="package-test SHORT=1", test_all="package-test"),
     Suite("dax", test_ci="test-dax CUTS=2 SEED=1", test_all="test-dax"),
-    Suite("dax-local-disk", test_all="test-dax MEDIUM=local-disk", note="simulated power cuts in `tests/simulation`"),
+    Suite(
+        "dax-local-disk",
+        test_all="test-dax MEDIUM=local-disk",
+        note="simulated power cuts in `tests/faults/simulation`",
+    ),
     Suite("cluster", test_ci="e2e-cluster SHORT=1", test_all="e2e-cluster"),
     Suite("overlap", test_all="test-overlap", note="the in-memory model in `sources`"),
     Suite("fresh-machine", test_all="test-fresh-machine"),

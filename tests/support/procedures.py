@@ -1,4 +1,4 @@
-"""The procedures of the manual that tests/cluster/test_tasks.py runs.
+"""The procedures of the manual that tests/deployment/cluster/test_tasks.py runs.
 
 They are declared here so that tests/docs can check without a cluster that the pages still contain every step.
 """

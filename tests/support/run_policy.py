@@ -44,10 +44,10 @@ ALLOWED_SKIPS = (
 """Patterns for the reasons that may skip a test in CI."""
 
 TIMING_TESTS = (
-    "tests/conformance/kubernetes/test_replay.py::*",
-    "tests/e2e/test_invalid_resources.py::*",
-    "tests/e2e/test_dashboard.py::*",
-    "tests/e2e/test_zones.py::*",
+    "tests/interop/conformance/kubernetes/test_replay.py::*",
+    "tests/deployment/e2e/test_invalid_resources.py::*",
+    "tests/deployment/e2e/test_dashboard.py::*",
+    "tests/deployment/e2e/test_zones.py::*",
     "tests/node/engine/test_deferred_frames.py::*",
     "tests/node/engine/test_keepalive.py::*",
     "tests/node/engine/test_socket_driver.py::test_socket_io_for_sequential_calls_runs_mostly_on_the_polling_thread",
@@ -77,21 +77,21 @@ TIMING_TESTS = (
 disturbs them. Never add a test whose subject is durability or consistency: a retry would hide a real violation."""
 
 LONGEST = (
-    "tests/image/",
-    "tests/chaos/",
+    "tests/deployment/image/",
+    "tests/faults/chaos/",
     "tests/benchmarks/test_instructions.py",
-    "tests/e2e/test_disk_retention.py",
+    "tests/deployment/e2e/test_disk_retention.py",
     "tests/node/server/membership/test_large_cluster.py",
-    "tests/simulation/test_combined.py",
-    "tests/simulation/test_member_simulation.py",
-    "tests/simulation/test_lease_simulation.py",
+    "tests/faults/simulation/test_combined.py",
+    "tests/faults/simulation/test_member_simulation.py",
+    "tests/faults/simulation/test_lease_simulation.py",
 )
 """Tests that take minutes. They start first, so that no worker is left running alone (`--no-loadscope-reorder`)."""
 
 SLOW = (
     "tests/benchmarks/",
-    "tests/damage/",
-    "tests/kubernetes/",
+    "tests/faults/damage/",
+    "tests/interop/control_plane/",
     "tests/node/adr/test_state_exploration.py",
     "tests/node/backup/test_archive.py",
     "tests/node/backup/test_operator_commands.py",
@@ -99,7 +99,7 @@ SLOW = (
     "tests/node/backup/test_snapshot_rpc.py",
     "tests/node/server/integrity/test_repair.py",
     "tests/playground/e2e/",
-    "tests/simulation/",
+    "tests/faults/simulation/",
 )
 """Paths whose tests are all marked `slow`, because they take long together or download large binaries."""
 

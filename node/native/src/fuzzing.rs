@@ -9,7 +9,7 @@ pub use crate::transport::fuzz::{grpc, h2, http1, json, peer_frame};
 pub fn replay(name: &str, target: fn(&[u8])) {
     const MUTATIONS: u64 = 300;
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../tests/fuzz/seeds")
+        .join("../../tests/faults/fuzz/seeds")
         .join(name);
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut random = move || {

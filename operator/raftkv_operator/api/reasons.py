@@ -1,8 +1,8 @@
 """The table of all conditions, reasons and Events that the operator reports.
 
 A released name never changes. The reference (``tools/reference.py``) and the frozen interface of a release
-(``tests/compat``) are generated from this table, and the tests reject any name that it lacks. Several names in one
-string are separated by spaces. Descriptions are Markdown, with links relative to ``docs/reference``.
+(``tests/releases/compat``) are generated from this table, and the tests reject any name that it lacks. Several names in
+one string are separated by spaces. Descriptions are Markdown, with links relative to ``docs/reference``.
 """
 
 from __future__ import annotations

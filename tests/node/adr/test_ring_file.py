@@ -1,6 +1,6 @@
 """Ring files and manifests with a valid checksum but invalid contents are rejected with a clear error.
 
-Each was found by the fuzz target `ring_file` (tests/fuzz/ring_file.py).
+Each was found by the fuzz target `ring_file` (tests/faults/fuzz/ring_file.py).
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.restore_cli import restore_main, verify_main
 from raftkv_node.backup.storage import open_storage
 
-from tests.moves.harness import Client
+from tests.interop.moves.harness import Client
 from tests.support.backup.keys import key_file, new_key
 from tests.support.polling import wait_until
 from tests.support.server.etcd_process import etcd

@@ -1,7 +1,7 @@
 //! Fuzz target for the Bolt reader.
 //!
 //! For arbitrary bytes, the reader must not panic, must terminate, and must return keys in order. `make fuzz` runs the
-//! target (see tests/fuzz). The crate's tests replay its seeds.
+//! target (see tests/faults/fuzz). The crate's tests replay its seeds.
 
 use std::io;
 

@@ -1,7 +1,7 @@
 //! Fuzz targets for the log parsers.
 //!
 //! Each target accepts arbitrary bytes, must not panic, and asserts the parser's invariants. `make fuzz` runs the
-//! targets (see tests/fuzz). The crate's tests replay their seeds.
+//! targets (see tests/faults/fuzz). The crate's tests replay their seeds.
 
 use super::image::{classify_tail, walk};
 use super::index::LogIndex;

@@ -1,7 +1,7 @@
 //! Fuzz targets for the transport's parsers.
 //!
 //! Each target accepts arbitrary bytes, must not panic, and asserts the parser's invariants. `make fuzz` runs the
-//! targets (see tests/fuzz). The crate's tests replay their seeds.
+//! targets (see tests/faults/fuzz). The crate's tests replay their seeds.
 
 use super::h2::{Body, Handler, Header, Ops, Session, Sink, Template};
 use super::json::print::{Printer, Shapes};

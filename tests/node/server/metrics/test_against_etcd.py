@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.moves.harness import Client
+from tests.interop.moves.harness import Client
 from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import NodeProcess, cluster

@@ -1,0 +1,372 @@
+"""The manual's common tasks, run with the pages' own commands while a client writes.
+
+The tests share the cluster `demo` in the namespace `default`, as a reader's tasks would. Each also runs alone.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import uuid
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from pathlib import Path
+
+import pytest
+import yaml
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from tests.chart.helm import helm
+from tests.deployment.cluster import hosts, setup
+from tests.deployment.cluster.helpers import crashed, member_hosts, run_pod
+from tests.deployment.cluster.setup import KUBECTL, NAMESPACE, REGISTRY, RELEASE, VERSION
+from tests.deployment.cluster.shell import shell
+from tests.deployment.cluster.workloads import S3_CREDENTIALS, load_previous_release, start_etcd, start_minio
+from tests.deployment.e2e.host_control import real_hosts
+from tests.deployment.e2e.kube import START_SECONDS, Kubectl, member_pods, settled, wait_until
+from tests.deployment.e2e.load import Load, under_load
+from tests.deployment.e2e.secure_clients import as_user, client_of, tls_client
+from tests.deployment.e2e.trials import Trial
+from tests.deployment.e2e.write_checks import check_writes
+from tests.support import procedures
+from tests.support.backup.s3_server import use_test_credentials
+from tests.support.writer import History, Writer
+from tools.releases import PREVIOUS
+
+_HOSTS = 5
+_CRDS = [f"crd/raftkv{name}.raftkv.dev" for name in ("clusters", "backups", "backupschedules")]
+
+
+def _uninstall() -> None:
+    """Removes whatever is left of the operator and of `demo`."""
+    if KUBECTL.run("get", _CRDS[0], "--ignore-not-found"):
+        KUBECTL.everywhere("delete", "rkv,rkvbs,rkvb", "--all", "--all-namespaces")
+    helm("uninstall", RELEASE, f"--namespace={NAMESPACE}", "--ignore-not-found", kubeconfig=KUBECTL.kubeconfig)
+    KUBECTL.run("delete", *_CRDS, "--ignore-not-found")
+    KUBECTL.run("delete", "pvc,secret", "--all")
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trial]:
+    """The result of the installation guide, on a cluster that had no RaftKV."""
+    with real_hosts(_HOSTS):
+        _uninstall()
+        try:
+            push, install, manifest, create, wait, show = procedures.INSTALL.steps()
+            assert push == f"make image PUSH={REGISTRY}", "the hosts have the images under these names"
+            saved_manifest = tmp_path_factory.mktemp("install") / "demo.yaml"
+            saved_manifest.write_text(manifest)
+            shell(install)
+            shell(create, {saved_manifest.name: str(saved_manifest)})
+            shell(wait)
+            shell(show)
+            yield Trial(KUBECTL, "demo")
+        finally:
+            setup.ensure_workers(_HOSTS)
+            _uninstall()
+            setup.install_chart()
+
+
+@pytest.fixture
+def demo(installed: Trial) -> Trial:
+    """The cluster `demo` with three ready members."""
+    installed.wait("three members", lambda: settled(KUBECTL, 3))
+    return installed
+
+
+def _writes(trial: Trial) -> AbstractContextManager[Load]:
+    return under_load(trial.kubectl, trial.name, prefix=f"/{uuid.uuid4().hex[:8]}/")
+
+
+def _wait_for(trial: Trial, members: int) -> None:
+    trial.wait(f"{members} members", lambda: settled(trial.kubectl, members, trial.name))
+
+
+def _create(kubectl: Kubectl, name: str, spec: dict[str, object]) -> Trial:
+    """Creates a cluster with exactly this spec."""
+    trial = Trial(kubectl, name)
+    trial.resource["spec"] = spec
+    trial.apply()
+    return trial
+
+
+def test_the_procedure_installs_three_members_on_three_hosts(demo: Trial) -> None:
+    with _writes(demo):
+        assert len(set(member_hosts(demo).values())) == 3
+
+
+def test_the_procedure_reports_that_an_ordinary_directory_is_not_persistent_memory() -> None:
+    (probe,) = procedures.PROBE.steps()
+    directory = str(hosts.log_buffers("node-1"))
+    output = shell(probe, {"/mnt/pmem0/raftkv": directory, f"{REGISTRY}/raftkv:{VERSION}": "raftkv-test"})
+    assert re.search(r"level\s+process", output), output
+
+
+def test_the_procedure_for_sizing_has_a_valid_manifest_and_a_working_benchmark(demo: Trial) -> None:
+    (manifest,) = procedures.SIZES.steps()
+    sizes = yaml.safe_load(manifest)["spec"]
+    # No host has two CPUs to spare, so the API server only validates the sizes.
+    KUBECTL.run("patch", "rkv/demo", "--type=merge", "--dry-run=server", "-p", json.dumps({"spec": sizes}))
+    host = {"HOST": KUBECTL.get("service", "demo")["spec"]["clusterIP"]}
+    benchmark, clean_up = procedures.BENCHMARK.steps()
+    with _writes(demo):
+        assert "Requests/sec" in shell(benchmark, {**host, "--rate 5000": "--rate 100", "60s": "3s"})
+        assert int(shell(clean_up, host)) > 0
+
+
+def test_the_procedure_lets_an_application_connect_with_tls(demo: Trial) -> None:
+    enable, wait, manifest, url = procedures.TLS.steps()
+    with _writes(demo):
+        shell(enable)
+        shell(wait)
+        assert demo.status()["tls"]["peers"] == "Required", "the wait ends after the last rolling restart"
+        _wait_for(demo, 3)
+        pod = yaml.safe_load(manifest)
+        endpoint = url.replace("NAMESPACE", KUBECTL.namespace)
+        application = {
+            "image": f"raftkv:{VERSION}",
+            "args": ["snapshot", "save", "/tmp/copy.db", f"--endpoints={endpoint}", "--cacert=/tls/ca.crt"],
+            "volumeMounts": pod["containers"][0]["volumeMounts"],
+        }
+        run_pod(KUBECTL, "application", application, volumes=pod["volumes"])
+
+
+def test_the_procedure_scales_from_three_to_five(demo: Trial) -> None:
+    scale, wait, show = procedures.SCALE.steps()
+    with _writes(demo):
+        shell(scale)
+        shell(wait)
+        assert re.search(r"demo\s+5\s+5\s", shell(show))
+        _wait_for(demo, 5)
+        shell(scale, {"5": "3"})
+        _wait_for(demo, 3)
+
+
+@pytest.mark.usefixtures("demo")
+def test_the_procedure_changes_the_version_in_both_directions() -> None:
+    """The cluster starts at the previous release, because one that this release creates cannot be rolled back."""
+    read_version, upgrade_operator, set_version, wait = procedures.UPGRADE.steps()
+    name = {"demo": "upgraded"}
+    load_previous_release()
+    retention = {"retentionPolicy": {"whenDeleted": "Delete"}}
+    trial = _create(KUBECTL, "upgraded", {"replicas": 3, "version": PREVIOUS, "storage": retention})
+    try:
+        _wait_for(trial, 3)
+        with _writes(trial):
+            pods = trial.pods()
+            shell(upgrade_operator)
+            setup.wait_for_operator()
+            assert shell(read_version, name) == PREVIOUS
+            assert trial.pods() == pods, "upgrading the operator restarts no member"
+            for version in (VERSION, PREVIOUS):
+                shell(set_version, {**name, "NEW": version})
+                shell(wait, name)
+                assert shell(read_version, name) == version
+                _wait_for(trial, 3)
+    finally:
+        trial.remove()
+
+
+def test_the_procedure_backs_up_to_s3_and_restores(demo: Trial, tmp_path: Path) -> None:
+    create_secret, back_up, list_backups = procedures.BACK_UP.steps()
+    manifest, restore, wait = procedures.RESTORE.steps()
+    endpoint = start_minio(KUBECTL, "backups")
+    key_id, secret_key = S3_CREDENTIALS.values()
+    shell(create_secret, {"=KEY_ID": f"={key_id}", "=SECRET_KEY": f"={secret_key}"})
+    try:
+        with _writes(demo) as load:
+            shell(back_up, {"https://s3.example.com": endpoint})
+        (backup,) = KUBECTL.get("rkvb")["items"]
+        assert "Completed" in shell(list_backups)
+        saved_manifest = tmp_path / "restored.yaml"
+        saved_manifest.write_text(manifest.replace("NAME", backup["metadata"]["name"]))
+        shell(restore, {saved_manifest.name: str(saved_manifest)})
+        shell(wait)
+        restored = Trial(KUBECTL, "restored")
+        _wait_for(restored, 3)
+        history = load.writer.history
+        saved = history.of_cluster(demo.status()["clusterID"], backup["status"]["revision"])
+        assert saved
+        check_writes(member_pods(KUBECTL, "restored"), History(saved, history.maybe, prefix=history.prefix))
+        restored.remove()
+    finally:
+        KUBECTL.run("delete", "statefulset,service", "minio")
+
+
+def _start_archive(trial: Trial) -> str:
+    """Archives the cluster to a new MinIO server. Returns that server's URL for clients outside Kubernetes."""
+    kubectl = trial.kubectl
+    s3 = {"bucket": "backups", "path": "prod", "endpoint": start_minio(kubectl, "backups"), "secretName": "backups"}
+    kubectl.apply(
+        {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "backups"}, "stringData": S3_CREDENTIALS},
+        {
+            "apiVersion": "raftkv.dev/v1alpha1",
+            "kind": "RaftKVBackupSchedule",
+            "metadata": {"name": "continuous"},
+            "spec": {"cluster": trial.name, "to": {"s3": s3}, "archive": {}},
+        },
+    )
+    ready = '--output=jsonpath={.status.conditions[?(@.type=="Archiving")].status}'
+    wait_until("the archive", lambda: "True" in kubectl.run("get", "rkvbs/continuous", ready), START_SECONDS)
+    return f"http://{kubectl.get('pod', 'minio-0')['status']['podIP']}:9000"
+
+
+@pytest.mark.usefixtures("installed")
+def test_the_procedure_restores_a_compacted_prefix_while_another_tenant_writes(
+    kubectl: Kubectl, tmp_path: Path
+) -> None:
+    get_ca, get_password, set_cluster, set_archive, history, plan, apply, compare = procedures.REVERT.steps()
+    role = {"name": "shop", "permissions": [{"prefix": "/tenants/shop/"}]}
+    auth = {"roles": [role], "users": [{"name": "shop", "roles": ["shop"]}]}
+    trial = _create(kubectl, "demo", {"replicas": 3, "tls": {}, "auth": auth})
+    _wait_for(trial, 3)
+    kubectl.run("wait", "rkv/demo", "--for=condition=AuthEnforced", "--timeout=120s")
+    location = {"https://s3.example.com": _start_archive(trial), "9d8d8e4d6b5a3c21": trial.status()["clusterID"]}
+    service = kubectl.get("service", "demo")["spec"]["clusterIP"]
+    (tmp_path / "hosts").write_text(f"{service} localhost\n")  # This replaces the reader's port forwarding.
+
+    def run(command: str, placeholders: dict[str, str] | None = None) -> str:
+        script = f"cd {tmp_path}; export RAFTKV_RESOLVER=hosts-file:hosts; {set_cluster}; {set_archive}; {command}"
+        with use_test_credentials(tmp_path):
+            return shell(script, location | (placeholders or {}))
+
+    run(f"{get_ca}; {get_password}", {"kubectl": f"kubectl --namespace={kubectl.namespace}"})
+    as_root, as_shop = client_of(kubectl, "demo"), as_user(kubectl, "demo", "shop", tls_client(kubectl, "demo"))
+    root, shop = (rpc_pb2_grpc.KVStub(connect(f"{service}:2379")) for connect in (as_root, as_shop))
+    keys = {"key": b"/tenants/shop/", "range_end": b"/tenants/shop0"}
+    values = {b"/tenants/shop/%d" % number: b"value %d" % number for number in range(200)}
+    with under_load(kubectl, "demo", prefix="/tenants/neighbour/", connect=as_root):
+        for key, value in values.items():
+            shop.Put(rpc_pb2.PutRequest(key=key, value=value), timeout=START_SECONDS)
+        deleted = shop.DeleteRange(rpc_pb2.DeleteRangeRequest(**keys), timeout=START_SECONDS).header.revision
+        root.Compact(rpc_pb2.CompactionRequest(revision=deleted, physical=True), timeout=START_SECONDS)
+        row = re.compile(rf" {deleted} +\S+Z +shop +delete ")
+        wait_until("the deletion in the archive", lambda: bool(row.search(run(history))), START_SECONDS)
+        revision = {"=51846": f"={deleted - 1}"}
+        assert "create: 200" in run(plan, revision)
+        assert "created: 200" in run(apply)
+        assert "No keys differ." in run(compare, revision)
+        found = shop.Range(rpc_pb2.RangeRequest(**keys), timeout=START_SECONDS).kvs
+        assert {item.key: item.value for item in found} == values
+
+
+def test_the_procedure_reports_the_slowest_stage_of_the_write_path(demo: Trial) -> None:
+    (top,) = procedures.FIND_SLOW_STAGE.steps()
+    with _writes(demo):
+        output = shell(top)
+    assert re.search(r"\b(append|replicate|quorum|queue|apply|reply)\b", output), output
+
+
+def _monitoring_crd(kind: str) -> dict[str, object]:
+    """A CRD of the Prometheus operator, without its schema."""
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    group, plural = "monitoring.coreos.com", f"{kind.lower()}s"
+    versions = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
+    return {
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": f"{plural}.{group}"},
+        "spec": {
+            "group": group,
+            "scope": "Namespaced",
+            "names": {"kind": kind, "plural": plural},
+            "versions": versions,
+        },
+    }
+
+
+def test_the_procedure_installs_the_alerts(demo: Trial) -> None:
+    (enable,) = procedures.ENABLE_ALERTS.steps()
+    inspect = "; ".join(procedures.RESPOND_TO_ALERT.steps())
+    KUBECTL.apply(_monitoring_crd("PodMonitor"), _monitoring_crd("PrometheusRule"))
+    KUBECTL.run("wait", "--for=condition=Established", "crd", "--all")
+    with _writes(demo):
+        shell(enable)
+        output = shell(inspect)
+    assert all(pod in output for pod in demo.pods())
+    system = Kubectl(KUBECTL.kubeconfig, NAMESPACE)
+    assert system.get("podmonitors", "-l", "release=prometheus")["items"]
+    (rules,) = system.get("prometheusrules", "-l", "release=prometheus")["items"]
+    alerts = {rule.get("alert") for group in rules["spec"]["groups"] for rule in group["rules"]}
+    critical = set(re.findall(r"\[(RaftKV\w+)\]", procedures.RESPOND_TO_ALERT.text()))
+    assert critical and critical <= alerts
+
+
+def test_the_procedure_moves_from_a_running_etcd(installed: Trial, kubectl: Kubectl, tmp_path: Path) -> None:
+    manifest, *commands = procedures.MOVE_FROM_ETCD.steps()
+    create, following, cut_over, taking_over, confirm, done = (
+        f"{command} --namespace={kubectl.namespace}" for command in commands
+    )
+    saved_manifest, moved = tmp_path / "follow.yaml", Trial(kubectl, "demo")
+    saved_manifest.write_text(manifest)
+    source = Writer(start_etcd(kubectl), "/etcd/", threads=2, pause_seconds=0.05)
+    source.start()
+    try:
+        wait_until("writes to etcd", lambda: source.count() > 50, START_SECONDS)
+        shell(create, {saved_manifest.name: str(saved_manifest)})
+        for command in (following, cut_over, taking_over):
+            shell(command)
+    finally:
+        history = source.stop()
+    with _writes(moved):
+        kubectl.run("delete", "statefulset", "etcd", "--cascade=foreground")
+        shell(confirm)
+        shell(done)
+        _wait_for(moved, 3)
+    check_writes(member_pods(kubectl), history)
+
+
+def test_the_procedure_evacuates_a_host_and_replaces_a_broken_one(demo: Trial) -> None:
+    (leave,) = procedures.LEAVE_HOST.steps()
+    replace, delete_node = procedures.REPLACE_HOST.steps()
+    with _writes(demo):
+        left = demo.host_of(demo.followers()[0])
+        shell(leave, {"node-2": left})
+        demo.wait("the move", lambda: left not in member_hosts(demo).values() and settled(KUBECTL, 3))
+        demo.patch({"scheduling": {"leaveHosts": None}})
+
+        broken = max(member_hosts(demo).values())  # never node-1, whose Node object the tests' kube-proxy watches
+        hosts.kill(broken)
+        demo.wait("the loss", lambda: demo.status_contains(f"host {broken} is not ready"))
+        shell(replace)
+        shell(delete_node, {"NAME": broken})
+        demo.wait("another host", lambda: broken not in member_hosts(demo).values() and settled(KUBECTL, 3))
+    setup.ensure_workers(_HOSTS)
+
+
+def test_the_procedure_continues_when_a_majority_of_hosts_returns(demo: Trial) -> None:
+    with _writes(demo):
+        with crashed(demo, *sorted(member_hosts(demo).values())[:2]):
+            demo.wait("the loss of the quorum", lambda: demo.status()["quorum"] == "Lost")
+        _wait_for(demo, 3)
+
+
+def test_the_procedure_recovers_from_the_last_member(demo: Trial) -> None:
+    show_status, _example, confirm, wait, delete_nodes, remove_request = procedures.RECOVER.steps()
+    with _writes(demo) as load:  # its check proves that every member has every write
+        old, lost = demo.status()["clusterID"], sorted(member_hosts(demo).values())[:2]
+    for host in lost:
+        hosts.kill(host)
+    demo.wait("the recovery command", lambda: "command" in demo.status()["recovery"])
+    status = shell(f"{show_status} || true")  # the exit code reports the lost quorum
+    shell(re.findall(r"kubectl patch .*'", status)[0])
+    demo.wait("the question about the hosts", lambda: demo.status_contains("spec.recovery.switchedOff"))
+    shell(confirm, {'["node-2","node-4"]': json.dumps(lost)})
+    shell(wait)
+    assert demo.status()["clusterID"] != old
+    # The tests' kube-proxy watches the Node object of node-1.
+    shell(delete_nodes, {"node-2 node-4": " ".join(host for host in lost if host != "node-1")})
+    shell(remove_request)
+    _wait_for(demo, 3)
+    check_writes(member_pods(KUBECTL), load.writer.history)
+    with _writes(demo):
+        setup.ensure_workers(_HOSTS)
+
+
+def test_the_procedure_uninstalls_everything(demo: Trial) -> None:
+    for command in procedures.UNINSTALL.steps():
+        shell(command)
+    assert not KUBECTL.run("get", *_CRDS, "--ignore-not-found")
+    assert not KUBECTL.run("get", "pods,pvc,services", "-l", "raftkv.dev/cluster=demo")
+    system = Kubectl(KUBECTL.kubeconfig, NAMESPACE)
+    wait_until("the operator to exit", lambda: not system.run("get", "pods"), START_SECONDS)

@@ -1,0 +1,216 @@
+"""An unattended demonstration of RaftKV in one scenario: ``make demo``.
+
+A playground starts, and a three-member cluster is applied with kubectl. A client continuously writes numbered keys
+through the Service. Meanwhile the cluster is scaled to five while its operator is killed, loses its leader's pod, is
+patched back to three, and has a member process killed. Afterwards, every member must have every acknowledged key, the
+members' hashes must agree, the commit-latency histogram must have grown, and deleting the cluster must leave nothing
+behind. The exit code reports the result.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import re
+import signal
+import sys
+import tempfile
+import time
+import urllib.request
+from pathlib import Path
+
+from tests.deployment.e2e.host_control import own_namespace
+from tests.deployment.e2e.kube import (
+    CLIENT_PORT,
+    METRICS_PORT,
+    NAME,
+    SAMPLE,
+    START_SECONDS,
+    Kubectl,
+    ScenarioError,
+    cluster,
+    member_pods,
+    playground,
+    processes,
+    settled,
+    wait_until,
+)
+from tests.deployment.e2e.write_checks import check_writes
+from tests.support.writer import Writer
+
+# The timeouts are generous enough for a small, busy machine. They detect hangs, not slowness.
+_STEP_SECONDS = 180.0
+_GAP_SECONDS = 15.0
+_COMMIT_COUNT = re.compile(r"^raftkv_commit_duration_seconds_count\{[^}]*\} ([0-9.e+]+)", re.MULTILINE)
+
+
+def print_progress(text: str) -> None:
+    """Prints one line of progress, with the time since the start."""
+    print(f"[{time.monotonic() - _BEGIN:6.1f}s] {text}", flush=True)
+
+
+_BEGIN = time.monotonic()
+
+
+def commits(kubectl: Kubectl) -> float:
+    """Observations in the commit-latency histograms of all members."""
+    total = 0.0
+    for address in member_pods(kubectl).values():
+        with urllib.request.urlopen(f"http://{address}:{METRICS_PORT}/metrics", timeout=5) as answer:
+            total += sum(float(n) for n in _COMMIT_COUNT.findall(answer.read().decode()))
+    return total
+
+
+def scale_out_while_the_operator_dies(kubectl: Kubectl) -> None:
+    """3 -> 5 by ``kubectl scale``, with a SIGKILL of the operator in the middle."""
+    kubectl.run("scale", f"rkv/{NAME}", "--replicas=5")
+    wait_until("a fourth member", lambda: len(member_pods(kubectl)) >= 4, _STEP_SECONDS)
+    victims = _operators(kubectl)
+    if not victims:
+        raise ScenarioError("no operator found")
+    for one in victims:
+        if one.isdigit():
+            os.kill(int(one), signal.SIGKILL)
+        else:
+            kubectl.everywhere("delete", "pod", *one.split(), "--force", "--grace-period=0")
+    print_progress(f"operator killed ({', '.join(victims)}) in the middle of scaling out")
+    wait_until("another operator", lambda: bool(_operators(kubectl) - victims), _STEP_SECONDS)
+    took = wait_until("five members", lambda: settled(kubectl, 5), _STEP_SECONDS)
+    print_progress(f"five members after another {took:.1f} s")
+
+
+def _operators(kubectl: Kubectl) -> set[str]:
+    """Returns the operator's process IDs on a playground, and otherwise its pod names in kubectl's format."""
+    found = kubectl.everywhere("get", "pods", "-A", "-l", "app.kubernetes.io/name=raftkv-operator", "-o", "json")
+    pods = {f"{one['metadata']['name']} -n {one['metadata']['namespace']}" for one in json.loads(found)["items"]}
+    return pods or {str(pid) for pid in processes(r"raftkv operator", kubectl.folder)}
+
+
+def lose_the_leaders_pod(kubectl: Kubectl) -> None:
+    """Deletes the leader's pod with kubectl. The pod is re-created, and any member may become the leader."""
+    leader = cluster(kubectl)["status"]["leader"]
+    pod = next(name for name in member_pods(kubectl) if name.startswith(f"{leader}-"))
+    uid = kubectl.get("pod", pod)["metadata"]["uid"]
+    kubectl.run("delete", "pod", pod)
+    wait_until(f"another pod {pod}", lambda: kubectl.get("pod", pod)["metadata"]["uid"] != uid, _STEP_SECONDS)
+    took = wait_until("five ready members", lambda: settled(kubectl, 5), _STEP_SECONDS)
+    print_progress(f"leader's pod {pod} deleted; all five ready again after {took:.1f} s")
+
+
+def scale_in(kubectl: Kubectl) -> None:
+    """5 -> 3 by ``kubectl patch``."""
+    kubectl.run("patch", "rkv", NAME, "--type=merge", "-p", '{"spec":{"replicas":3}}')
+    took = wait_until("three members", lambda: settled(kubectl, 3), _STEP_SECONDS)
+    wait_until("three pods", lambda: len(member_pods(kubectl)) == 3, _STEP_SECONDS)
+    print_progress(f"three members after {took:.1f} s")
+
+
+def kill_a_node_process(kubectl: Kubectl) -> None:
+    """Sends SIGKILL to one member's process. Its pod restarts it with its existing log."""
+    victim = next(iter(sorted(member_pods(kubectl))))
+    restarts = _restarts(kubectl, victim)
+    pids = processes(rf"raftkv node .*--name[= ]{victim.rsplit('-', 1)[0]}\b", kubectl.folder)
+    if not pids:
+        print_progress(f"left out: the process of {victim} is not on this machine")
+        return
+    for pid in pids:
+        os.kill(pid, signal.SIGKILL)
+    wait_until(f"a restart of {victim}", lambda: _restarts(kubectl, victim) > restarts, _STEP_SECONDS)
+    took = wait_until("three ready members", lambda: settled(kubectl, 3), _STEP_SECONDS)
+    print_progress(f"node process of {victim} killed; ready again after {took:.1f} s")
+
+
+def _restarts(kubectl: Kubectl, pod: str) -> int:
+    return int(kubectl.get("pod", pod)["status"]["containerStatuses"][0]["restartCount"])
+
+
+def delete_and_check_cleanup(kubectl: Kubectl, state: Path) -> None:
+    """Deleting the resource removes all pods and processes, and all files that the retention policy does not keep."""
+    policy = cluster(kubectl)["spec"]["storage"]["retentionPolicy"]["whenDeleted"]
+    kubectl.run("delete", "rkv", NAME, "--timeout=180s")
+    wait_until("no pods", lambda: not kubectl.pods(f"raftkv.dev/cluster={NAME}"), _STEP_SECONDS)
+    wait_until("no processes", lambda: not processes(rf"raftkv node .*--cluster-name[= ]{NAME}\b", state), 60)
+    if policy != "Delete":
+        print_progress(f"the retention policy is {policy}: claims and rings are kept")
+        return
+    wait_until("no claims", lambda: not kubectl.get("pvc")["items"], _STEP_SECONDS)
+
+    def remains() -> list[Path]:
+        rings = [p for root in (state / "state").glob("nodes/*/rootfs") for p in root.rglob("*.ring")]
+        return rings + list((state / "state").rglob("*.mdb")) + list((state / "state").rglob("*.seg"))
+
+    wait_until("no ring and no data file", lambda: not remains(), 60)
+    print_progress("deleted: no pod, no process, no claim, no ring, no data file is left")
+
+
+def scenario(kubectl: Kubectl, state: Path) -> None:
+    """Runs the steps in order."""
+    kubectl.run("apply", "-f", str(SAMPLE))
+    took = wait_until("the resource", lambda: bool(cluster(kubectl)), 30)
+    kubectl.run("wait", "--for=condition=Available", f"rkv/{NAME}", f"--timeout={int(START_SECONDS)}s")
+    took = wait_until("three ready members", lambda: settled(kubectl, 3), _STEP_SECONDS)
+    print_progress(f"three members (ready {took:.1f} s after Available)")
+    service = kubectl.get("service", NAME)["spec"]
+    address = f"{service['clusterIP']}:{CLIENT_PORT}"
+    before = commits(kubectl)
+    writer = Writer(address)
+    writer.start()
+    try:
+        wait_until("first acknowledged writes", lambda: writer.count() > 100, 60)
+        print_progress(f"writing through the Service at {address}")
+        scale_out_while_the_operator_dies(kubectl)
+        lose_the_leaders_pod(kubectl)
+        scale_in(kubectl)
+        kill_a_node_process(kubectl)
+        count = writer.count()
+        wait_until("writes after the last fault", lambda: writer.count() > count + 100, 60)
+    finally:
+        history = writer.stop()
+    gap = history.longest_gap_seconds()
+    print_progress(f"{len(history.acknowledged)} writes acknowledged, {len(history.maybe)} of unknown fate")
+    print_progress(f"longest gap between acknowledgements: {gap:.2f} s")
+    for text, count in sorted(history.errors.items()):
+        print_progress(f"    {count} x {text}")
+    members = check_writes(member_pods(kubectl), history)
+    print_progress(
+        f"all {len(history.acknowledged)} acknowledged keys are on each of {', '.join(members)}; HashKV agrees"
+    )
+    after = commits(kubectl)
+    if not after > before:
+        raise ScenarioError(f"the commit-latency histogram did not grow: {before} -> {after}")
+    print_progress(f"commit-latency histogram: {before:.0f} -> {after:.0f} observations")
+    if gap > _GAP_SECONDS:
+        raise ScenarioError(f"the longest gap was {gap:.1f} s, more than {_GAP_SECONDS} s")
+    delete_and_check_cleanup(kubectl, state)
+
+
+def main() -> int:
+    """Runs the scenario on the given cluster, or else on a new playground."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument(
+        "--kubeconfig", type=Path, help="a disposable cluster with the operator, whose pods the demo deletes"
+    )
+    given: Path | None = parser.parse_args().kubeconfig
+    with tempfile.TemporaryDirectory(prefix="raftkv-demo-") as folder:
+        state = Path(folder)
+        try:
+            if given is not None:
+                with own_namespace(given) as kubectl:
+                    scenario(kubectl, given.parent)
+                print_progress("demo passed")
+                return 0
+            with playground(state) as kubectl:
+                scenario(kubectl, state)
+            left = processes("", state)
+            if left:
+                raise ScenarioError(f"the playground has left processes behind: {left}")
+        except ScenarioError as error:
+            print_progress(f"FAILED: {error}")
+            return 1
+    print_progress("demo passed")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

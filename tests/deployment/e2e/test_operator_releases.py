@@ -1,0 +1,40 @@
+"""The operator is upgraded, rolled back and upgraded again, each time in the middle of an operation."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+import pytest
+from raftkv_node import __version__ as PRESENT
+
+from tests.deployment.e2e.host_control import EXISTING
+from tests.deployment.e2e.kube import playground
+from tests.deployment.e2e.released_operator import released_operator
+from tests.deployment.e2e.trials import DISK, Trial
+from tools.releases import RELEASES, is_known, program
+
+OLDEST = next(iter(RELEASES))
+_STEPS = ((PRESENT, 5), (OLDEST, 3), (PRESENT, 4))
+"""The operator version that takes over, and the size to which the cluster is scaling at that time."""
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
+
+@pytest.mark.skipif(EXISTING is not None, reason="changes operators, which only a playground of its own lets")
+@pytest.mark.skipif(not is_known(OLDEST), reason="this clone's history does not go back to the first release")
+def test_changing_the_operator_version_during_scaling_restarts_no_member(tmp_path: Path) -> None:
+    """Each operator finishes the operation that the previous one started."""
+    image = f"raftkv:{OLDEST}={shlex.join(program(OLDEST))}"
+    with playground(tmp_path, "--no-operator", "--image", image, ready=("get", "nodes")) as kubectl:
+        trial = Trial(kubectl, "handed", logBuffer=DISK, version=OLDEST)
+        with released_operator(kubectl, OLDEST) as operator, trial.under_writes():
+            for version, size in _STEPS:
+                before = trial.pods()
+                trial.scale(size)
+                trial.wait("the first step", lambda before=before: trial.pods() != before)
+                operator.switch_to(version)
+                trial.wait(f"{size} members by the operator of {version}", trial.matches_spec)
+                kept = before.keys() & trial.pods().keys()
+                assert len(kept) == min(size, len(before))
+                assert all(trial.pods()[pod] == before[pod] for pod in kept), f"{version} has restarted members"

@@ -1,0 +1,82 @@
+"""The playground's page in a real browser: its buttons kill members, and no acknowledged write is lost.
+
+With PICTURE=FILE, the test also writes the screenshot for the README.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from tests.deployment.e2e.host_control import EXISTING
+from tests.deployment.e2e.kube import Kubectl
+from tests.support.browser import PROGRAM, Tab, browser
+
+SECONDS = 60.0
+PICTURE = os.environ.get("PICTURE")
+_RECORD_LABELS = """
+    const labels = new Set(), pen = document.getElementById('chart').getContext('2d'), fillText = pen.fillText;
+    pen.fillText = (text, ...position) => { labels.add(text); fillText.call(pen, text, ...position); };
+"""
+_NUMBER = "Number(document.getElementById('{}').textContent.replaceAll(',', ''))"
+_MEMBERS = "document.querySelectorAll('.member{}').length"
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(EXISTING is not None, reason="a part of the playground"),
+    pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed (make packages)"),
+]
+
+
+def _number(name: str) -> str:
+    return _NUMBER.format(name)
+
+
+async def _wait_until_serving(tab: Tab) -> None:
+    """Waits until all members are running, and new writes are acknowledged and read back."""
+    await tab.until(f"{_MEMBERS.format('')} == 3 && {_MEMBERS.format('.gone')} == 0", SECONDS)
+    before, rounds = await tab.ask(_number("acknowledged")), await tab.ask("lastChecked")
+    await tab.until(f"{_number('acknowledged')} > {before + 100} && lastChecked > {rounds + 1}", SECONDS)
+    if PICTURE:
+        await asyncio.sleep(6)  # Separates the faults on the chart.
+
+
+async def _inject_faults_and_check(address: str, folder: Path) -> None:
+    async with browser(folder) as tab:
+        await tab.open(address)
+        await _wait_until_serving(tab)
+        await tab.ask(_RECORD_LABELS)
+        await tab.ask("document.querySelector('.member.leads button').click()")
+        await tab.until(_MEMBERS.format(".gone"), SECONDS)
+        await _wait_until_serving(tab)
+        await tab.ask("document.getElementById('stall').click()")
+        await tab.until("document.getElementById('stall').className == 'on'", SECONDS)
+        await _wait_until_serving(tab)  # the log buffers absorb the writes meanwhile
+        await tab.ask("document.getElementById('stall').click()")
+        if PICTURE:
+            await _wait_until_serving(tab)
+        await tab.ask("document.getElementById('kill-all').click()")
+        await tab.until(_MEMBERS.format(".gone"), SECONDS)
+        await _wait_until_serving(tab)
+        assert await tab.ask("document.getElementById('lost').textContent") == "0"
+        assert {"leader killed", "disks stalled", "all members killed"} <= set(await tab.ask("[...labels]"))
+        if PICTURE:
+            await tab.screenshot(Path(PICTURE))
+
+
+def test_members_killed_from_the_page_recover_without_losing_writes(live_cluster: Kubectl, tmp_path: Path) -> None:
+    address = (live_cluster.folder / "state" / "page").read_text().strip()
+    asyncio.run(_inject_faults_and_check(address, tmp_path))
+
+
+def test_cross_site_requests_are_rejected(live_cluster: Kubectl) -> None:
+    address = (live_cluster.folder / "state" / "page").read_text().strip()
+    for headers in ({}, {"X-Playground": "guessed"}, {"Host": "elsewhere.example"}):
+        request = urllib.request.Request(f"{address}do/kill-all", method="POST", headers=headers)
+        with pytest.raises(urllib.error.HTTPError, match="403"):
+            urllib.request.urlopen(request, timeout=10)

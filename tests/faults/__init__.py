@@ -1,0 +1,1 @@
+"""Do the guarantees hold under faults and malformed input?"""

@@ -1,0 +1,119 @@
+"""Classifies the errors that clients receive. A fault, a configured limit or the store's state must explain each."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from grpc import StatusCode
+from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
+from raftkv_node.server.metrics.counters import GRPC_CODES
+from raftkv_node.server.node.offline_responder import WRITE_NOT_ACCEPTED
+from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE
+from raftkv_node.server.services.locks import SESSION_EXPIRED
+from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
+from raftkv_node.server.space.gate import DELETION_TOO_LARGE
+from raftkv_node.store import errors
+
+from tests.faults.chaos.configuration import Epoch
+from tests.faults.chaos.members import ChaosMember
+from tests.faults.chaos.schedule import DISK_KINDS, LARGE_VALUE_KINDS, SPACE_KINDS, InjectedFault, Kind
+from tests.support.combined.requests import STATE_ERRORS
+
+NEVER_SENT = "failed to connect to all addresses"
+QUOTA_EXCEEDED = "raftkv: quota exceeded"
+PARTIAL_REQUEST_CANCELLED = "raftkv: too many partially sent requests"
+LOGIN_REQUIRED = (errors.INVALID_AUTH_TOKEN.message, errors.AUTH_OLD_REVISION.message)
+REFUSALS = (
+    *STATE_ERRORS,
+    *LOGIN_REQUIRED,
+    *(one.message for one in (errors.NO_SPACE, errors.TOO_MANY_REQUESTS, errors.PERMISSION, EXCEEDS_MEMORY)),
+    QUOTA_EXCEEDED,
+    NEVER_SENT,
+    PARTIAL_REQUEST_CANCELLED,
+    WRITE_NOT_ACCEPTED.message,
+    REQUIRES_DAMAGED_VALUE.message,
+    COPIES_EXCEED_MEMORY.message,
+    DELETION_TOO_LARGE.message,
+)
+"""Beginnings of the errors after which a write must never take effect."""
+MIN_WAIT_SECONDS = 1.0
+"""etcd's client does not retry a write after an error that only RaftKV has, so a member must hold the call first."""
+_NEED_NO_WAIT = ("RangeStream", "LeaseKeepAlive", "Watch")
+"""Streams, which clients reopen after any error."""
+_LOCAL_CAUSES = {
+    DAMAGED.message: {Kind.DAMAGE, Kind.DISPUTE},
+    WRITE_NOT_ACCEPTED.message: {Kind.DAMAGE, Kind.DISPUTE},
+    APPLIED_BUT_DAMAGED.message: {Kind.DAMAGE},
+    REQUIRES_DAMAGED_VALUE.message: {Kind.DAMAGE},
+    "raftkv: defragmentation needs": SPACE_KINDS,
+    "raftkv: cannot write the defragmented database": DISK_KINDS | {Kind.DAMAGE, Kind.FILES_DELETED},
+}
+"""Beginnings of the errors that require one of these faults on the member that returns them."""
+CLIENT_CODES = ("Canceled", "DeadlineExceeded")
+"""A client decides on these statuses itself, possibly while the response is on its way."""
+NO_RESPONSE = "no response"
+
+
+def received_status(code: StatusCode, message: str) -> str:
+    """Returns the name of a failed call's status, or `NO_RESPONSE` if the gRPC library may have created the error."""
+    name = GRPC_CODES[code.value[0]]
+    return name if message.startswith(("etcdserver:", "raftkv:")) and name not in CLIENT_CODES else NO_RESPONSE
+
+
+@dataclass(frozen=True)
+class Failure:
+    """A call that returned an error."""
+
+    member: ChaosMember
+    user: str
+    rpc: str
+    invoked: float
+    seconds: float
+    code: StatusCode
+    message: str
+
+    def __str__(self) -> str:
+        call = f"{self.rpc} on {self.member.name} at {self.invoked:.2f}"
+        return f"{call} failed after {self.seconds:.2f} s with {self.code.name}: {self.message}"
+
+
+def explanation(failure: Failure, epoch: Epoch, faults: Sequence[InjectedFault] | None) -> str | None:
+    """Returns the cause of a failure, or None if the cluster should have served the call.
+
+    `faults` holds the faults of the round. It is None for a call that began after the recovery.
+    """
+    message, setup = failure.message, failure.member.setup
+    if setup.previous_release:
+        return "previous release"
+    earlier = [one for one in faults or () if one.began < failure.invoked + failure.seconds]
+    local = {one.kind for one in earlier if failure.member.name in one.members}
+    for beginning, kinds in _LOCAL_CAUSES.items():
+        if message.startswith(beginning):
+            return "fault of the member's storage" if kinds & local else None
+    has_large_values = any(one.kind in LARGE_VALUE_KINDS for one in earlier)
+    has_full_volume = any(one.kind in SPACE_KINDS for one in earlier)
+    overloaded, no_space = message == errors.TOO_MANY_REQUESTS.message, message == errors.NO_SPACE.message
+    too_large = message in (EXCEEDS_MEMORY.message, COPIES_EXCEED_MEMORY.message, APPLIED_BUT_EXCEEDS_MEMORY.message)
+    timed_out = failure.code is StatusCode.DEADLINE_EXCEEDED
+    premature = (
+        message.startswith("raftkv:") and failure.seconds < MIN_WAIT_SECONDS and failure.rpc not in _NEED_NO_WAIT
+    )
+    disconnected = failure.code is StatusCode.UNKNOWN and message.startswith("Stream removed")  # from gRPC itself
+    unavailable = disconnected or (failure.code is StatusCode.UNAVAILABLE and not premature)
+    causes = {
+        "state of the store": message in STATE_ERRORS,
+        "expired lock session": failure.rpc == "Lock" and message == SESSION_EXPIRED.message,
+        "outdated token": epoch.auth and message in LOGIN_REQUIRED,
+        "permissions": failure.user != "root" and message == errors.PERMISSION.message,
+        "prefix quota": epoch.prefix_quota_keys and message.startswith(QUOTA_EXCEEDED),
+        "database quota": epoch.database_quota_mib and no_space,
+        "full volumes": has_full_volume and (no_space or message == DELETION_TOO_LARGE.message),
+        "memory limit": setup.memory_limit_mib and has_large_values and too_large,
+        "full queue": has_large_values and overloaded,
+        "stalled senders": message.startswith(PARTIAL_REQUEST_CANCELLED)
+        and any(one.kind is Kind.STALLED_SENDERS for one in earlier),
+        "fault": faults is not None and (unavailable or timed_out),
+        "removed member": failure.member.gone and message.startswith(NEVER_SENT),
+    }
+    return next((cause for cause, applies in causes.items() if applies), None)

@@ -1,0 +1,50 @@
+"""Bugs that only appear where features meet. Each patch reverts a fix. No shape or scenario is tailored to them."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+from raftkv_node.server.consensus.reads import Reads
+from raftkv_node.server.consensus.storage_stall import StorageStall
+from raftkv_node.server.consensus.writes import Writes
+from raftkv_node.server.node.node import Node
+from raftkv_node.server.streams import chunked_ranges
+from raftkv_node.store.reads import hash_kv
+
+from tests.faults.simulation.combined.configuration import combined
+from tests.faults.simulation.combined.world import CombinedWorld
+from tests.faults.simulation.injected_member_bugs import InjectedBug
+
+_confirmed = Reads.confirmed
+
+
+def confirms_only_the_latest_attempt(reads: Reads, context: bytes, index: int, now: float) -> float | None:
+    return _confirmed(reads, context, index, now) if context in reads._in_flight else None
+
+
+def bug(name: str, injected: Mapping[Any, Mapping[str, Any]], *found_by: str, first_seed: int = 0) -> InjectedBug:
+    return InjectedBug(name, frozenset(found_by), combined, {"injected": injected}, CombinedWorld, first_seed)
+
+
+BUGS = [
+    bug("copied values are not counted", {Writes: {"expect_copies": lambda *_: None}}, "MEMORY_LIMIT", first_seed=24),
+    bug("the hash counts only records", {hash_kv: {"SLICE_BYTES": sys.maxsize}}, "MEMORY_LIMIT", first_seed=24),
+    bug(
+        "a stalled leader stays", {StorageStall: {"tick": lambda *_: None}}, "AVAILABLE", "LEASES_EXPIRE", first_seed=18
+    ),
+    bug(
+        "a late read index is ignored",
+        {Reads: {"confirmed": confirms_only_the_latest_attempt}},
+        "AVAILABLE",
+        first_seed=14,
+    ),
+    bug(
+        "a response in parts is not pinned",
+        {chunked_ranges: {"MAX_PIN_SECONDS": 0.0}},
+        "UNEXPLAINED_ERROR",
+        first_seed=30,
+    ),
+    bug("a starting member rejects calls", {Node: {"is_about_to_serve": lambda _: False}}, "UNEXPLAINED_ERROR"),
+]

@@ -1,0 +1,1 @@
+"""Does RaftKV work with the software that was written for etcd and Kubernetes?"""

@@ -1,0 +1,1 @@
+"""Do the data, programs and clusters of earlier releases keep working?"""
