@@ -17,7 +17,7 @@ from raftkv_node.bench import workloads
 from raftkv_node.bench.runner import Size, grant
 from raftkv_node.bench.templates import Shape
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server.integrity import scrubber
+from raftkv_node.server.integrity.damage import scrubber
 
 from benchmarks.clusters import Cluster, RaftKVCluster
 from benchmarks.load_generator import KEY_BYTES, PREFIX, run_plan

@@ -4,7 +4,7 @@ A "turn" is one iteration of the event loop. Imports point downwards only, throu
 
 - `lifecycle` starts and stops the process, and `check_config` validates its settings without starting it.
 - `recovery/` creates a new cluster from the data of one member.
-- `node` runs the event loop.
+- `node` runs the event loop. `repair_mode/` runs instead if the backend cannot be loaded.
 - `services/` holds the services that clients and the operator call.
 - `member` is a node that has an identity. It is built from the packages below.
 - `streams/` holds watches, large responses and blocking calls. `leases/` expires leases. `peers/` holds the connections

@@ -7,7 +7,7 @@ Nothing is sent before the log is open.
 SIGTERM and SIGINT start a graceful shutdown. The member transfers leadership and finishes in-flight calls within a time
 limit. Then the backend commits, and the log is drained and marked clean (D9). A fatal error, such as a broken invariant
 or a failed log or store, exits immediately with code 72, like a crash. A damaged backend instead puts the
-member into repair mode (`node/repair_mode.py`).
+member into repair mode (`repair_mode/`).
 """
 
 from __future__ import annotations
@@ -77,20 +77,20 @@ from raftkv_node.server.datadir.identity import (
     load_or_format,
     save,
 )
-from raftkv_node.server.integrity.deleted_files import DeletedFiles
-from raftkv_node.server.integrity.disputes import DataRejected
-from raftkv_node.server.integrity.restart import hand_over, restart_process
-from raftkv_node.server.integrity.start_files import StartFiles
+from raftkv_node.server.integrity.deletions.deleted_files import DeletedFiles
+from raftkv_node.server.integrity.deletions.start_files import StartFiles
+from raftkv_node.server.integrity.divergence.disputes import DataRejected
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.membership.members import attributes, initial_cluster_of
 from raftkv_node.server.node.node import Node
-from raftkv_node.server.node.offline_responder import OfflineResponder, poll_during
-from raftkv_node.server.node.repair_mode import RepairMode
 from raftkv_node.server.peers.links import DEFERRABLE_FRAMES
 from raftkv_node.server.recovery.force_new_cluster import force, is_due
 from raftkv_node.server.recovery.recreate import found_anew
+from raftkv_node.server.repair_mode.loop import RepairMode
+from raftkv_node.server.repair_mode.offline_responder import OfflineResponder, poll_during
+from raftkv_node.server.repair_mode.restart import hand_over, restart_process
 from raftkv_node.server.request_logs.audit_log import open_audit_output
 from raftkv_node.server.runtime import systemd
 from raftkv_node.server.runtime.descriptors import raise_limit

@@ -11,7 +11,7 @@ from pathlib import Path
 import lmdb
 from raftkv_node.pb import admin_pb2
 from raftkv_node.pb.admin_pb2_grpc import AdminStub
-from raftkv_node.server.integrity.deleted_files import CHECK_SECONDS
+from raftkv_node.server.integrity.deletions.deleted_files import CHECK_SECONDS
 from raftkv_node.store import StoreError
 from raftkv_node.store.backend.database import Backend
 

@@ -19,7 +19,8 @@ from typing import Any
 from unittest.mock import patch
 
 from raftkv_node.server import lifecycle
-from raftkv_node.server.integrity import offline_repair, scrubber
+from raftkv_node.server.integrity.damage import scrubber
+from raftkv_node.server.repair_mode import offline_repair
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.environment import structure_problems

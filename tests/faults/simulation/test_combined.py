@@ -13,7 +13,7 @@ from unittest.mock import patch
 import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.server.consensus.writes import Writes
-from raftkv_node.server.integrity.online_repair import DefragmentCall
+from raftkv_node.server.integrity.damage.online_repair import DefragmentCall
 from raftkv_node.server.services.defragmentation import Defragmenter
 from raftkv_node.store.commands import COPY_LIMIT_PAYLOAD
 

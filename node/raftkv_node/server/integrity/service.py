@@ -7,13 +7,13 @@ from google.protobuf.message import DecodeError
 from raftkv_node.adr import Refused
 from raftkv_node.pb import admin_pb2, peer_pb2
 from raftkv_node.raft.quorum import has_majority
-from raftkv_node.server.integrity.deleted_files import DeletedFiles
-from raftkv_node.server.integrity.digests import DigestComparison
-from raftkv_node.server.integrity.disputes import Disputes
-from raftkv_node.server.integrity.online_repair import Defragment, OnlineRepair
-from raftkv_node.server.integrity.records import RecordExchange
+from raftkv_node.server.integrity.damage.online_repair import Defragment, OnlineRepair
+from raftkv_node.server.integrity.damage.records import RecordExchange
+from raftkv_node.server.integrity.damage.scrubber import Scrubber
+from raftkv_node.server.integrity.deletions.deleted_files import DeletedFiles
+from raftkv_node.server.integrity.divergence.digests import DigestComparison
+from raftkv_node.server.integrity.divergence.disputes import Disputes
 from raftkv_node.server.integrity.report import Report
-from raftkv_node.server.integrity.scrubber import Scrubber
 from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DIGEST, DISPUTE, RECORDS, SNAPSHOT, Runner, Steps
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Values

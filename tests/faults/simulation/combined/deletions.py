@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
-from raftkv_node.server.integrity import file_saver
+from raftkv_node.server.integrity.deletions import file_saver
 
 from tests.faults.simulation.combined.calls import SECOND
 

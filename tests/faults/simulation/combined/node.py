@@ -19,7 +19,7 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Message
 from raftkv_node.server.datadir.damage import DamageMarker, read_marker, write_marker
 from raftkv_node.server.datadir.dispute import REPLACE_FILE
-from raftkv_node.server.integrity.disputes import DataRejected
+from raftkv_node.server.integrity.divergence.disputes import DataRejected
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.node import node as node_module

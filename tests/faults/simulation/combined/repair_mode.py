@@ -20,14 +20,15 @@ from raftkv_node.pb.peer_pb2 import RecordsRequest, RecordsResponse
 from raftkv_node.server.datadir.damage import DamageMarker
 from raftkv_node.server.datadir.dispute import StoredDispute
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.integrity import offline_repair, report
-from raftkv_node.server.integrity.dispute_exchange import DisputeExchange
-from raftkv_node.server.integrity.records import RecordExchange
+from raftkv_node.server.integrity import report
+from raftkv_node.server.integrity.damage.records import RecordExchange
+from raftkv_node.server.integrity.divergence.dispute_exchange import DisputeExchange
 from raftkv_node.server.integrity.steps import DISPUTE, RECORDS, Runner, Steps
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.peers.links import ForwardedResponse
 from raftkv_node.server.peers.pending_requests import PendingRequests
+from raftkv_node.server.repair_mode import offline_repair
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store import Store
 from raftkv_node.store.backend.database import Backend

@@ -26,7 +26,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft.quorum import has_majority
 from raftkv_node.server.consensus.alarms import DISCONNECTED_SECONDS
-from raftkv_node.server.integrity import scrubber
+from raftkv_node.server.integrity.damage import scrubber
 from raftkv_node.server.runtime.gil import GilSwitching
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS

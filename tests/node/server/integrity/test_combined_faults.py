@@ -11,9 +11,9 @@ from raftkv_node.adr.errors import EXIT_CORRUPT
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.pb.peer_pb2 import RecordsResponse
 from raftkv_node.server.datadir.dispute import REPLACE_FILE, Entry, StoredDispute
-from raftkv_node.server.integrity.dispute_exchange import WRITE_RETRY_SECONDS, DisputeExchange
-from raftkv_node.server.integrity.disputes import TURN_WAIT_SECONDS, DataRejected, Disputes
-from raftkv_node.server.integrity.online_repair import QUORUM_WAIT_SECONDS, OnlineRepair
+from raftkv_node.server.integrity.damage.online_repair import QUORUM_WAIT_SECONDS, OnlineRepair
+from raftkv_node.server.integrity.divergence.dispute_exchange import WRITE_RETRY_SECONDS, DisputeExchange
+from raftkv_node.server.integrity.divergence.disputes import TURN_WAIT_SECONDS, DataRejected, Disputes
 from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.integrity.steps import Runner
 from raftkv_node.store.errors import StoreDamaged

@@ -7,10 +7,10 @@ import pytest
 from raftkv_node.pb.admin_pb2 import ResolveDisputeRequest
 from raftkv_node.pb.peer_pb2 import DigestResponse, RecordsResponse
 from raftkv_node.server.datadir.dispute import Dispute, StoredDispute
-from raftkv_node.server.integrity.digests import may_store_checksums
-from raftkv_node.server.integrity.dispute_groups import regroup
-from raftkv_node.server.integrity.disputes import DISPUTES_LEVEL, Disputes
-from raftkv_node.server.integrity.records import snapshot_sources
+from raftkv_node.server.integrity.damage.records import snapshot_sources
+from raftkv_node.server.integrity.divergence.digests import may_store_checksums
+from raftkv_node.server.integrity.divergence.dispute_groups import regroup
+from raftkv_node.server.integrity.divergence.disputes import DISPUTES_LEVEL, Disputes
 from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.integrity.steps import PEER_METHODS, SNAPSHOT
 from raftkv_node.store.errors import PERMISSION

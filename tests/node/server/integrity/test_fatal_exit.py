@@ -11,7 +11,7 @@ from unittest.mock import Mock, patch
 import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server.integrity.last_copies import LastCopies
+from raftkv_node.server.integrity.deletions.last_copies import LastCopies
 from raftkv_node.server.lifecycle import EXIT_FAILED
 from raftkv_node.store.backend.defragment import SwitchFailed
 

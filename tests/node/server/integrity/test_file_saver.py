@@ -9,8 +9,8 @@ from unittest.mock import Mock, call
 
 import pytest
 from raftkv_node.config import parse_arguments
-from raftkv_node.server.integrity import file_saver
-from raftkv_node.server.integrity.file_saver import COPY_BYTES, copy_open_file
+from raftkv_node.server.integrity.deletions import file_saver
+from raftkv_node.server.integrity.deletions.file_saver import COPY_BYTES, copy_open_file
 
 from tests.support.store.page_faults import PAGE_BYTES
 from tests.support.store.read_errors import ReadErrors

@@ -16,7 +16,7 @@ from raftkv_node.adr import Log
 from raftkv_node.adr.commands import _options
 from raftkv_node.adr.manifest import read_manifest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.integrity import scrubber
+from raftkv_node.server.integrity.damage import scrubber
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store import Store
 from raftkv_node.store.backend import scrub

@@ -17,7 +17,7 @@ from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.peers.generations import GenerationReport
 from raftkv_node.server.peers.hello import BOOTSTRAPPED, OLDER_DISK, REMOVED, RUNS_TWICE, Hello, HelloKind
-from raftkv_node.server.peers.repair_handshake import RepairHandshake
+from raftkv_node.server.repair_mode.handshake import RepairHandshake
 
 from tests.support.adr.faults import FaultyDisk
 from tests.support.adr.harness import until

@@ -1,7 +1,7 @@
 """The event loop of a member whose backend cannot be loaded.
 
 The member takes no part in consensus and serves no data to clients. It exchanges records with its peers, which needs no
-leader, and answers probes, /metrics and Describe. `integrity/offline_repair.py` does the repair.
+leader, and answers probes, /metrics and Describe. `offline_repair.py` does the repair.
 """
 
 from __future__ import annotations
@@ -22,22 +22,22 @@ from raftkv_node.raft import Configuration
 from raftkv_node.server.datadir import damage
 from raftkv_node.server.datadir.dispute import StoredDispute
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.integrity.dispute_exchange import DISPUTES_LEVEL, DisputeExchange
-from raftkv_node.server.integrity.offline_repair import OfflineRepair, confirm_crash, review_crash
-from raftkv_node.server.integrity.records import RecordExchange
+from raftkv_node.server.integrity.damage.records import RecordExchange
+from raftkv_node.server.integrity.deletions.start_files import StartFiles
+from raftkv_node.server.integrity.divergence.dispute_exchange import DISPUTES_LEVEL, DisputeExchange
 from raftkv_node.server.integrity.report import Report
-from raftkv_node.server.integrity.start_files import StartFiles
 from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DISPUTE, RECORDS, Runner, Steps
 from raftkv_node.server.member.configuration import urls_to_dial
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.metrics.counters import Metrics
-from raftkv_node.server.node.offline_responder import OfflineResponder, poll_during
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.peers.generations import PeerGenerations
 from raftkv_node.server.peers.links import Peers, PeerTls
 from raftkv_node.server.peers.pending_requests import PendingRequests
-from raftkv_node.server.peers.repair_handshake import RepairHandshake
 from raftkv_node.server.peers.resolver import make_resolver
+from raftkv_node.server.repair_mode.handshake import RepairHandshake
+from raftkv_node.server.repair_mode.offline_repair import OfflineRepair, confirm_crash, review_crash
+from raftkv_node.server.repair_mode.offline_responder import OfflineResponder, poll_during
 from raftkv_node.server.runtime import systemd
 from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.server.runtime.log import Logger

@@ -18,9 +18,9 @@ from raftkv_node.adr.feature_level import LEVEL_FILE, write_feature_level
 from raftkv_node.adr.files import make_directory
 from raftkv_node.adr.held_files import leads_to, name_taken
 from raftkv_node.server.datadir import identity
-from raftkv_node.server.integrity.file_saver import FileSaver
-from raftkv_node.server.integrity.last_copies import LastCopies
-from raftkv_node.server.integrity.online_repair import Defragment, DefragmentCall
+from raftkv_node.server.integrity.damage.online_repair import Defragment, DefragmentCall
+from raftkv_node.server.integrity.deletions.file_saver import FileSaver
+from raftkv_node.server.integrity.deletions.last_copies import LastCopies
 from raftkv_node.server.integrity.steps import Runner, Steps
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.peers import generations

@@ -1,7 +1,7 @@
 """Repairs damaged records while the member keeps voting and serving.
 
 The member takes the records from its memory or its peers, which makes them readable again. It then defragments its
-backend to make them durable. If only a peer's snapshot can help, the member restarts in repair mode (`repair_mode.py`).
+backend to make them durable. If only a peer's snapshot can help, the member restarts in repair mode (`repair_mode/`).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb.peer_pb2 import RecordsResponse
 from raftkv_node.raft.quorum import has_majority
 from raftkv_node.server.datadir.damage import DamageMarker, write_marker
-from raftkv_node.server.integrity.records import (
+from raftkv_node.server.integrity.damage.records import (
     BLOCKED_SECONDS,
     FAILED_RETRY_SECONDS,
     RecordExchange,

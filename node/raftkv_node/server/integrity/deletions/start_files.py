@@ -13,7 +13,7 @@ from raftkv_node.adr import Log
 from raftkv_node.adr.feature_level import LEVEL_FILE
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.datadir import dispute, identity
-from raftkv_node.server.integrity.file_saver import FileSaver, copy_open_file
+from raftkv_node.server.integrity.deletions.file_saver import FileSaver, copy_open_file
 from raftkv_node.server.peers import generations
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store.backend.install import BACKEND, COMPLETE

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from raftkv_node.adr.files import Files
 from raftkv_node.adr.held_files import leads_to, name_taken
-from raftkv_node.server.integrity.file_saver import copy_open_file
+from raftkv_node.server.integrity.deletions.file_saver import copy_open_file
 from raftkv_node.server.member.member import Member
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.database import Backend

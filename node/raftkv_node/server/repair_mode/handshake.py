@@ -1,7 +1,7 @@
 """The handshake of a member in repair mode, which has a log but no Raft core.
 
-Peers are checked as in `admission.py` (M4, M5). The member confirms no log generations, so it counts as down for every
-decision of its peers.
+Peers are checked as in `peers/admission.py` (M4, M5). The member confirms no log generations, so it counts as down for
+every decision of its peers.
 """
 
 from __future__ import annotations

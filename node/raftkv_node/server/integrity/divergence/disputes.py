@@ -8,8 +8,8 @@ from typing import Final
 from raftkv_node.pb import admin_pb2
 from raftkv_node.pb.peer_pb2 import RecordsResponse
 from raftkv_node.server.datadir.dispute import NO_GROUP, REPLACE_FILE
-from raftkv_node.server.integrity.dispute_exchange import DISPUTES_LEVEL, DisputeExchange
-from raftkv_node.server.integrity.records import RecordExchange, counts_toward_quorum, snapshot_sources
+from raftkv_node.server.integrity.damage.records import RecordExchange, counts_toward_quorum, snapshot_sources
+from raftkv_node.server.integrity.divergence.dispute_exchange import DISPUTES_LEVEL, DisputeExchange
 from raftkv_node.server.integrity.report import DISPUTE_GUIDE, Report
 from raftkv_node.server.integrity.steps import Runner, Steps
 from raftkv_node.server.member.member import Member

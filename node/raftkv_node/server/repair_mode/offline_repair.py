@@ -21,7 +21,7 @@ from raftkv_node.server.consensus.log_replay import open_for_replay, replay_log
 from raftkv_node.server.datadir import damage
 from raftkv_node.server.datadir.damage import DamageMarker
 from raftkv_node.server.datadir.dispute import REPLACE_FILE, StoredDispute
-from raftkv_node.server.integrity.records import (
+from raftkv_node.server.integrity.damage.records import (
     BLOCKED_SECONDS,
     FAILED_RETRY_SECONDS,
     RecordExchange,

@@ -1,0 +1,1 @@
+"""Finds damaged records, and repairs them from peers while the member runs (D23)."""

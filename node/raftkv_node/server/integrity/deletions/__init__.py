@@ -1,0 +1,1 @@
+"""Notices files that are deleted under a running member, and saves them again (D32)."""

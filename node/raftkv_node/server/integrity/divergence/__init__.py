@@ -1,0 +1,1 @@
+"""Compares the members' data, and settles the dispute if it differs (D22, D31)."""
