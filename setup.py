@@ -115,6 +115,7 @@ COMPILED = (
     "store/watch/interval_map",
     "store/watch/large_revision_sender",
     "store/watch/watchers",
+    "util/histogram",
 )
 BUILDS = {"bdist_wheel", "build", "build_ext"}
 BUILDS_THE_ENGINE = BUILDS | {"develop", "dist_info", "editable_wheel", "install"}

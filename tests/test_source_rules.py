@@ -72,7 +72,7 @@ def _compiled() -> dict[str, str]:
 def test_mypyc_compiles_neither_threaded_modules_nor_the_write_ahead_log() -> None:
     """Compiled code does not yield the GIL. A module that must not be compiled states that in its docstring."""
     compiled = _compiled()
-    assert {name.partition("/")[0] for name in compiled} == {"raft", "store", "server", "api"}
+    assert {name.partition("/")[0] for name in compiled} == {"raft", "store", "util", "server", "api"}
     for name, text in compiled.items():
         assert "ever compiled" not in text, name
         assert "Thread(" not in text, name

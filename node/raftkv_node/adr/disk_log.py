@@ -145,7 +145,7 @@ class DiskLog(Log):
             self._lag_since = None if self._durable == self._lsn else started_at
             self._drained_to_disk()
             self._track_pressure()
-            self._durations.append(now() - started_at)
+            self.drain_durations.add(now() - started_at)
             self._counts["drains"] += 1
 
     def _flush_taken(self, taken: list[_Queued]) -> None:

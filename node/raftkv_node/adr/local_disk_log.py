@@ -6,18 +6,16 @@ through `on_durable` (D4). That thread never accesses the data volume, so a stal
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Sequence
 from pathlib import Path
 
 from raftkv_node._engine import RingFull
 from raftkv_node.adr.local_disk_ring import LocalDiskRing
-from raftkv_node.adr.log import ALARM_STALLED, now, take_all
+from raftkv_node.adr.log import ALARM_STALLED, now
 from raftkv_node.adr.open_state import OpenState
 from raftkv_node.adr.records import Record
 from raftkv_node.adr.ring_file import RingHeader
 from raftkv_node.adr.ring_log import DrainedLog
-from raftkv_node.adr.segments import DURATIONS_KEPT
 from raftkv_node.util.threads import Wakeup
 
 
@@ -29,7 +27,6 @@ class LocalDiskLog(DrainedLog[LocalDiskRing]):
         self._wake_sync = Wakeup()
         #: Start of the sync that is in progress, or None.
         self._syncing_since: float | None = None
-        self._sync_seconds: deque[float] = deque(maxlen=DURATIONS_KEPT)
 
     def begin(self) -> None:
         """Writes and syncs the generation's first records, which puts the generation into use."""
@@ -97,7 +94,7 @@ class LocalDiskLog(DrainedLog[LocalDiskRing]):
         finally:
             self._syncing_since = None
         durable = self._ring.durable_lsn
-        self._sync_seconds.append(now() - started_at)
+        self.buffer_sync_durations.add(now() - started_at)
         if durable - self._drained >= self._drain_at_bytes:
             self._wake.set()
         # This comes last, because the event loop that it wakes has to wait until this thread releases the GIL.
@@ -125,6 +122,3 @@ class LocalDiskLog(DrainedLog[LocalDiskRing]):
                 "acknowledges no writes until its local disk responds"
             )
         return found
-
-    def take_buffer_sync_durations_seconds(self) -> list[float]:
-        return take_all(self._sync_seconds)

@@ -13,13 +13,13 @@ import os
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections import deque
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import ClassVar, Final
 
 from raftkv_node._engine import LogCorrupt, LogIndex, RingFull
 from raftkv_node.adr import records
+from raftkv_node.adr.durations import Durations
 from raftkv_node.adr.environment import Medium
 from raftkv_node.adr.errors import LogFailed
 from raftkv_node.adr.files import SyncFailed, may_retry
@@ -31,7 +31,7 @@ from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.records import Record, StoredEntry
 from raftkv_node.adr.ring_directories import RingDirectory, lock, wipe
 from raftkv_node.adr.ring_file import LSN_LIMIT
-from raftkv_node.adr.segments import DURATIONS_KEPT, Generation, Segments
+from raftkv_node.adr.segments import Generation, Segments
 from raftkv_node.util.threads import Wakeup, daemon
 
 #: Fill ratio of the log buffer at which the member starts to propose smaller entries (D6).
@@ -102,7 +102,9 @@ class Log(ABC):
         self.on_durable: Callable[[int], None] | None = None
         #: Called once when the log fails permanently, from the thread that encountered the error.
         self.on_failed: Callable[[Exception], None] | None = None
-        self._durations: deque[float] = deque(maxlen=DURATIONS_KEPT)
+        self.drain_durations = Durations()
+        self.sync_durations = opened.segments.sync_durations
+        self.buffer_sync_durations = Durations()
         #: Time at which the oldest record that is not yet on disk was appended, or None if all records are on disk.
         self._lag_since: float | None = None
         #: Start of the current period in which proposals wait for buffer space, or None. `_backpressure_seconds` is the
@@ -565,15 +567,15 @@ class Log(ABC):
 
     def take_durations_seconds(self) -> list[float]:
         """Returns the durations of the drains (ring mode) or flushes (disk mode) since the last call."""
-        return take_all(self._durations)
+        return self.drain_durations.take_recent()
 
     def take_sync_durations_seconds(self) -> list[float]:
         """Returns the durations of the segment syncs since the last call."""
-        return take_all(self._segments.sync_seconds)
+        return self.sync_durations.take_recent()
 
     def take_buffer_sync_durations_seconds(self) -> list[float]:
         """Returns the durations of the log buffer's syncs since the last call. Only a local disk is synced."""
-        return []
+        return self.buffer_sync_durations.take_recent()
 
     @property
     def nonce(self) -> bytes:
@@ -583,15 +585,6 @@ class Log(ABC):
     @property
     def generation(self) -> int:
         return self._generation.number
-
-
-def take_all(durations: deque[float]) -> list[float]:
-    """Removes and returns all durations. Another thread may be adding more."""
-    taken = []
-    with contextlib.suppress(IndexError):
-        while True:
-            taken.append(durations.popleft())
-    return taken
 
 
 def now() -> float:

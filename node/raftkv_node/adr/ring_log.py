@@ -168,7 +168,7 @@ class DrainedLog(Log, Generic[_RingT]):
             if self._lag_since == waiting_since:
                 self._lag_since = started_at if self._behind else None
             self._drained_to_disk()
-            self._durations.append(now() - started_at)
+            self.drain_durations.add(now() - started_at)
             self._counts["drains"] += 1
             self._counts["drained_bytes"] += end - start
 

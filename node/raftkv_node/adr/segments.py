@@ -24,7 +24,6 @@ import struct
 import threading
 import time
 from bisect import bisect_right
-from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,6 +32,7 @@ from typing import BinaryIO
 from raftkv_node._engine import LogCorrupt, LogIndex, crc32c, log_extract, log_scan
 from raftkv_node.adr.decision_table import Owner
 from raftkv_node.adr.device_reads import DeviceFile
+from raftkv_node.adr.durations import Durations
 from raftkv_node.adr.errors import REPLACE, LogFailed, Newer, Refusal, Refused, Unusable, check_record_format
 from raftkv_node.adr.files import Files, is_directory, may_retry
 from raftkv_node.adr.held_files import HeldSegments, name_taken
@@ -58,8 +58,6 @@ CACHED_BYTES = 4 << 20
 UNCACHE_STEP_BYTES = 2 << 20
 #: Amount of a segment or of the log buffer that recovery holds in memory, unless a single record is larger.
 READ_CHUNK_BYTES = 1 << 20
-#: Maximum number of sync durations kept between two metrics scrapes. Older ones are dropped.
-DURATIONS_KEPT = 4096
 
 _MAGIC = b"RAFTKVSG"
 #: magic, version, crc32c, cluster, member, number, generation, start LSN, ring uuid, disk uuid, secret.
@@ -233,7 +231,7 @@ class Segments:
         self.held = HeldSegments()
         self._written_lsn = 0
         self.rebuilds = 0
-        self.sync_seconds: deque[float] = deque(maxlen=DURATIONS_KEPT)
+        self.sync_durations = Durations()
 
     # --- opening ---
 
@@ -465,7 +463,7 @@ class Segments:
             self._replacement = None
             self._files.sync_folder(self._directory)
             self.rebuilds += 1
-        self.sync_seconds.append(time.monotonic() - started_at)
+        self.sync_durations.add(time.monotonic() - started_at)
         self._unsynced = False
         steps_before = segment.offset(segment.end_lsn) // UNCACHE_STEP_BYTES
         with self._lock:

@@ -145,6 +145,7 @@ class Store(StateMachine):
         mvcc.leases.deleted_total += before.leases.deleted_total
         mvcc.accounts.keep_sessions(before.accounts)
         other.backend.on_commit = old.on_commit
+        other.backend.commit_seconds = old.commit_seconds
         self.backend, self.mvcc = other.backend, mvcc
         self.applied_index, self.applied_term = other.applied_index, other.applied_term
         self.configuration, self.configuration_index = other.configuration, other.configuration_index

@@ -24,10 +24,10 @@ from raftkv_node.api.http import (
     render_probe,
     render_version,
 )
-from raftkv_node.server.metrics.counters import Histogram
 from raftkv_node.server.peers.resolver import make_resolver, parse_hosts
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.services.probes import METRICS_ATTEMPTS, render_metrics
+from raftkv_node.util.histogram import Histogram
 
 
 def test_the_hosts_file_is_parsed_like_etc_hosts() -> None:

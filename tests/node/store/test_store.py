@@ -452,7 +452,7 @@ def test_large_commit_is_throttled_unless_the_store_is_closing(make_resting: Cal
     driver.apply(*puts(3))
     took = seconds_to_commit(driver)
     assert took > 2.0
-    assert sum(driver.store.backend.commit_seconds) <= took - 1.9, "the reported duration excludes pauses"
+    assert driver.store.backend.commit_seconds.total <= took - 1.9, "the reported duration excludes pauses"
     driver.close()
     driver = make_resting("closed")
     driver.apply(*puts(3))

@@ -8,8 +8,8 @@ from prometheus_client import ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector as PrometheusCollector
 
-from raftkv_node.server.metrics.counters import Histogram
 from raftkv_node.server.metrics.table import DEFINITIONS, Definition
+from raftkv_node.util.histogram import Histogram
 
 Series = Mapping[tuple[str, ...], float | Histogram]
 """The values of a metric with labels, keyed by label values."""

@@ -11,6 +11,8 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
+from raftkv_node.util.histogram import ETCD_BUCKETS, Histogram
+
 STAGES = ("queue", "append", "replicate", "quorum", "apply", "reply")
 """The stages of a write. docs/reference/metrics.md defines where each stage begins and ends."""
 
@@ -19,49 +21,9 @@ COMMIT_BUCKETS = (
     1e-3, 2e-3, 5e-3, 10e-3, 20e-3, 50e-3, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0,
 )  # fmt: skip
 APPEND_BUCKETS = tuple(0.5e-6 * 2**power for power in range(24))
-ETCD_BUCKETS = tuple(0.001 * 2**power for power in range(14))
 ROUND_TRIP_BUCKETS = tuple(0.0001 * 2**power for power in range(16))
 TURN_BUCKETS = (50e-6, 100e-6, 200e-6, 500e-6, 1e-3, 2e-3, 5e-3, 10e-3, 20e-3, 50e-3, 0.1, 0.5, 1.0)
 BATCH_BUCKETS = tuple(float(2**power) for power in range(13))
-
-
-class Histogram:
-    """A histogram with fixed buckets. The cost of an observation does not depend on its weight.
-
-    Consecutive values are usually similar, so the search for a bucket starts at the previous one.
-    """
-
-    __slots__ = ("_bucket", "bounds", "counts", "total")
-
-    def __init__(self, bounds: Sequence[float]) -> None:
-        self.bounds = list(bounds)
-        self.counts = [0] * (len(self.bounds) + 1)
-        self.total = 0.0
-        self._bucket = 0
-
-    def add(self, value: float, weight: int = 1) -> None:
-        """Counts ``weight`` observations of the same value."""
-        bounds, bucket = self.bounds, self._bucket
-        while bucket and value <= bounds[bucket - 1]:
-            bucket -= 1
-        while bucket < len(bounds) and bounds[bucket] < value:
-            bucket += 1
-        self._bucket = bucket
-        self.counts[bucket] += weight
-        self.total += value * weight
-
-    @property
-    def count(self) -> int:
-        return sum(self.counts)
-
-    def buckets(self) -> list[tuple[str, float]]:
-        """Returns (upper bound, cumulative count) pairs, as the Prometheus exposition format requires."""
-        cumulative = 0
-        result: list[tuple[str, float]] = []
-        for bound, count in zip((*(repr(float(bound)) for bound in self.bounds), "+Inf"), self.counts, strict=True):
-            cumulative += count
-            result.append((bound, float(cumulative)))
-        return result
 
 
 class MethodCounters:

@@ -31,12 +31,13 @@ from raftkv_node import _engine
 from raftkv_node.config import Address, parse_url
 from raftkv_node.raft import Message, MessageError
 from raftkv_node.raft.messages import APPEND_RESPONSE, REJECT, frame_message, messages_of_frame
-from raftkv_node.server.metrics.counters import ROUND_TRIP_BUCKETS, Histogram, Metrics
+from raftkv_node.server.metrics.counters import ROUND_TRIP_BUCKETS, Metrics
 from raftkv_node.server.peers.hello import Hello, HelloDeferred, HelloError, HelloKind
 from raftkv_node.server.peers.resolver import Resolver
 from raftkv_node.server.runtime.log import Logger, member
 from raftkv_node.server.transport.certificates import PortCertificates
 from raftkv_node.server.transport.listeners import tls_for
+from raftkv_node.util.histogram import Histogram
 
 _REQUEST: Final = struct.Struct("<QH")
 _NAME: Final = struct.Struct("<H")

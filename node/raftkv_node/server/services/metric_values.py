@@ -18,7 +18,7 @@ from raftkv_node.server.membership.members import role_settings
 from raftkv_node.server.membership.preference import TransferCause
 from raftkv_node.server.membership.roles import Cause, desired_voter_count
 from raftkv_node.server.metrics.collector import Series, Values
-from raftkv_node.server.metrics.counters import ETCD_BUCKETS, GRPC_CODES, Histogram, Metrics, SnapshotMetrics
+from raftkv_node.server.metrics.counters import GRPC_CODES, Metrics, SnapshotMetrics
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.memory_limit import resident_bytes
 from raftkv_node.server.services.admin import log_buffer_bytes, own_role
@@ -27,6 +27,7 @@ from raftkv_node.store.backend.prefix_metrics import PrefixStats
 from raftkv_node.store.mvcc.quotas import Quota
 from raftkv_node.store.reads.prefix_stats import prefix_stats
 from raftkv_node.store.watch.hub import WatchHub
+from raftkv_node.util.histogram import Histogram
 from raftkv_node.util.key_text import key_text
 
 _ROLES = {"voter": admin_pb2.ROLE_VOTER, "learner": admin_pb2.ROLE_LEARNER, "standby": admin_pb2.ROLE_STANDBY}
@@ -42,31 +43,6 @@ _START_AT_ZERO = (
     "etcd_server_read_indexes_failed_total",
 )
 """Counters that are reported as 0 while the node waits for its identity, because rates need a starting value."""
-
-
-class Durations:
-    """Histograms of the durations that the log and the backend record between scrapes."""
-
-    def __init__(self) -> None:
-        self.commits = Histogram(ETCD_BUCKETS)
-        self.drains = Histogram(ETCD_BUCKETS)
-        self.syncs = Histogram(ETCD_BUCKETS)
-        self.buffer_syncs = Histogram(ETCD_BUCKETS)
-
-    def drain(self, member: Member) -> None:
-        """Moves the durations recorded since the last scrape into the histograms."""
-        recorded = member.store.backend.commit_seconds
-        for _ in range(len(recorded)):
-            self.commits.add(recorded.pop())
-        for duration in member.log.take_durations_seconds():
-            self.drains.add(duration)
-        for duration in member.log.take_sync_durations_seconds():
-            self.syncs.add(duration)
-        for duration in member.log.take_buffer_sync_durations_seconds():
-            self.buffer_syncs.add(duration)
-
-
-_DURATIONS = Durations()
 
 
 def metric_values(node: NodeContext) -> Values:
@@ -240,7 +216,6 @@ def _log(values: Values, member: Member) -> None:
     log = member.log
     stats, alarms = log.stats(), log.alarms()
     size, used = log_buffer_bytes(log, member.config)
-    _DURATIONS.drain(member)
     values["adr_durability_level"] = {(level,): float(level == str(log.level)) for level in _LEVELS}
     values.update(
         {
@@ -276,11 +251,12 @@ def _log(values: Values, member: Member) -> None:
         }
     )
     values["adr_drain_errors_total"] = {(op,): float(stats[f"drain_errors_{op}"]) for op in ("space", "io", "sync")}
-    values["adr_drain_duration_seconds"] = _DURATIONS.drains
-    values["adr_drain_fsync_duration_seconds"] = _DURATIONS.syncs
+    values["adr_drain_duration_seconds"] = log.drain_durations.histogram
+    values["adr_drain_fsync_duration_seconds"] = log.sync_durations.histogram
     on_local_disk = log.medium == Medium.LOCAL_DISK
-    values["etcd_disk_wal_fsync_duration_seconds"] = _DURATIONS.buffer_syncs if on_local_disk else _DURATIONS.syncs
-    values["etcd_disk_backend_commit_duration_seconds"] = _DURATIONS.commits
+    syncs = log.buffer_sync_durations if on_local_disk else log.sync_durations
+    values["etcd_disk_wal_fsync_duration_seconds"] = syncs.histogram
+    values["etcd_disk_backend_commit_duration_seconds"] = member.store.backend.commit_seconds
 
 
 def _store(values: Values, member: Member, hub: WatchHub) -> None:

@@ -55,6 +55,7 @@ from raftkv_node.store.backend.schema import (
 )
 from raftkv_node.store.backend.writer import TRANSACTION_BYTES, CommitBlocked, Writer, commit_failure
 from raftkv_node.store.errors import StoreDamaged
+from raftkv_node.util.histogram import ETCD_BUCKETS, Histogram
 from raftkv_node.util.threads import daemon, lower_priority
 
 DEFAULT_QUOTA_BYTES = 2 << 30
@@ -128,8 +129,8 @@ class Backend:
         self.quota_bytes = UNLIMITED_QUOTA_BYTES if quota_bytes < 0 else quota_bytes or DEFAULT_QUOTA_BYTES
         self.on_commit = on_commit
         self.failure: BaseException | None = None
-        self.commit_seconds: list[float] = []
-        """Commit durations, excluding pauses. The metrics exporter drains this list."""
+        self.commit_seconds = Histogram(ETCD_BUCKETS)
+        """Commit durations, excluding pauses."""
         self.commits_total = 0
         self.committed_index = 0
         self.chunks_committed = 0
@@ -392,7 +393,7 @@ class Backend:
             return False
         if not taken:
             return True
-        self.commit_seconds.append(time.monotonic() - started - paused_seconds)
+        self.commit_seconds.add(time.monotonic() - started - paused_seconds)
         return self._dequeue(taken, size)
 
     def _dequeue(self, taken: Chunks, size: int) -> bool:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 from raftkv_node.server.consensus.latency import WriteLatency
 from raftkv_node.server.consensus.writes import NO_CALL, WriteLimits, Writes
-from raftkv_node.server.metrics.counters import Histogram, Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.store import commands
+from raftkv_node.util.histogram import Histogram
 
 RECEIVED, PROPOSED, BEGAN, COMMITTED, APPLIED = 100.0, 101.0, 103.0, 130.0, 135.0
 

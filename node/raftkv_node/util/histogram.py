@@ -1,0 +1,46 @@
+"""A histogram of constant size. One thread adds to it, and any thread may read it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+ETCD_BUCKETS = tuple(0.001 * 2**power for power in range(14))
+
+
+class Histogram:
+    """A histogram with fixed buckets. The cost of an observation does not depend on its weight.
+
+    Consecutive values are usually similar, so the search for a bucket starts at the previous one.
+    """
+
+    __slots__ = ("_bucket", "bounds", "counts", "total")
+
+    def __init__(self, bounds: Sequence[float]) -> None:
+        self.bounds = list(bounds)
+        self.counts = [0] * (len(self.bounds) + 1)
+        self.total = 0.0
+        self._bucket = 0
+
+    def add(self, value: float, weight: int = 1) -> None:
+        """Counts ``weight`` observations of the same value."""
+        bounds, bucket = self.bounds, self._bucket
+        while bucket and value <= bounds[bucket - 1]:
+            bucket -= 1
+        while bucket < len(bounds) and bounds[bucket] < value:
+            bucket += 1
+        self._bucket = bucket
+        self.counts[bucket] += weight
+        self.total += value * weight
+
+    @property
+    def count(self) -> int:
+        return sum(self.counts)
+
+    def buckets(self) -> list[tuple[str, float]]:
+        """Returns (upper bound, cumulative count) pairs, as the Prometheus exposition format requires."""
+        cumulative = 0
+        result: list[tuple[str, float]] = []
+        for bound, count in zip((*(repr(float(bound)) for bound in self.bounds), "+Inf"), self.counts, strict=True):
+            cumulative += count
+            result.append((bound, float(cumulative)))
+        return result
