@@ -81,7 +81,7 @@ def test_patterns_for_retryable_tests_match_existing_files_and_no_data_safety_su
     for pattern in run_policy.TIMING_TESTS:
         matched = [file for file in files if fnmatchcase(file, pattern.partition("::")[0])]
         assert matched, pattern
-        assert not [file for file in matched if file.replace("/node/", "/").split("/")[1] in safety], pattern
+        assert not [file for file in matched if file.split("/")[2] in safety], pattern
 
 
 @pytest.mark.parametrize("pattern", run_policy.TIMING_TESTS)
