@@ -13,10 +13,10 @@ from raftkv_operator.decide import Action, Rest
 from raftkv_operator.observe.interfaces import CLAIMS, NODES, PERSISTENT_VOLUMES, PODS, STATEFUL_SETS
 
 from tests.support.operator.deletions import INSPECTIONS
-from tests.support.operator.fakes import _merge
 from tests.support.operator.hosts import Disk
 from tests.support.operator.incidents import IncidentWorld
 from tests.support.operator.ledger import DAMAGED_WRITE, DISPUTED_WRITE
+from tests.support.operator.object_api import merge_patch
 from tests.support.operator.world import NAME, NAMESPACE, copy_of, highest_level, quorum, raft_voters
 
 MAX_MESSAGE_CHARACTERS = 600
@@ -125,7 +125,7 @@ class AdvisedUser:
                 self.patch(json.loads(patch)["spec"])
             case ["kubectl", "patch", "pv", *names, "-p", patch]:
                 for name in names:
-                    _merge(world.get(PERSISTENT_VOLUMES, name), json.loads(patch))
+                    merge_patch(world.get(PERSISTENT_VOLUMES, name), json.loads(patch))
             case ["kubectl", "raftkv", "restart", name] if name == NAME:
                 world.edit_annotation()
             case ["kubectl", "delete", "pod", name, "--force"]:
@@ -142,7 +142,7 @@ class AdvisedUser:
 
     def patch(self, change: Object) -> None:
         spec = copy_of(self.world.cluster["spec"])
-        _merge(spec, change)
+        merge_patch(spec, change)
         self.world.apply(spec)
 
     def _add_node(self, _: Object) -> None:

@@ -16,10 +16,10 @@ from raftkv_operator.backups.objects import LABEL_TASK
 from raftkv_operator.backups.reconciler import BackupReconciler
 from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, PODS, SCHEDULES, KubeError, Resource
 from raftkv_operator.observe.timestamps import format_time
-from raftkv_operator.resources.common import covers, selector
+from raftkv_operator.resources.common import selector
 
 from tests.support.operator.backup_archivers import Archivers
-from tests.support.operator.fakes import _merge as merge_into
+from tests.support.operator.object_api import ObjectApi
 
 START = datetime(2026, 12, 1, 12, 0, 30, tzinfo=UTC)
 TO = {"volume": {"claimName": "backups"}}
@@ -30,10 +30,11 @@ class CrashError(BaseException):
     """The operator is killed."""
 
 
-class BackupWorld:
+class BackupWorld(ObjectApi):
     """A fake of the operator's ``Kube`` interface, with the objects, pods and storage behind it."""
 
     def __init__(self) -> None:
+        super().__init__(self)
         self.now = START
         self.objects: dict[tuple[str, str], Object] = {}
         self.files: dict[str, Object] = {}
@@ -98,7 +99,7 @@ class BackupWorld:
         """``kubectl delete``."""
         body = self.objects[resource.plural, name]
         body["metadata"]["deletionTimestamp"] = format_time(self.now)
-        self._touch(body)
+        self.touch(body)
 
     def reapply(self, resource: Resource, name: str, *, annotations: bool = True) -> Object:
         """Re-creates an object with a new uid and no status: as Velero does, or without ``annotations`` from Git."""
@@ -202,7 +203,7 @@ class BackupWorld:
                 phase, statuses = "Running", [{"name": "a-proxy", "state": {"running": {}}}, *statuses]
             if body["status"] != (status := {"phase": phase, "containerStatuses": statuses}):
                 body["status"], moved = status, True
-                self._touch(body)
+                self.touch(body)
         return moved
 
     def _execute(self, pod: Object, args: list[str]) -> tuple[int, str]:
@@ -245,12 +246,11 @@ class BackupWorld:
             self.webhooks[resource](body)
         return body
 
-    def _touch(self, body: Object) -> Object:
+    def touch(self, body: Object) -> None:
         self._count += 1
         body["metadata"]["resourceVersion"] = str(self._count)
-        return deepcopy(body)
 
-    def _write(self, run: Callable[[], Any]) -> Any:
+    def side_effect(self, _words: str, run: Callable[[], Any]) -> Any:
         self.writes += 1
         if self.writes == self.crash_at and not self.crash_after:
             raise CrashError
@@ -259,74 +259,23 @@ class BackupWorld:
             raise CrashError
         return answer
 
-    def _current(self, resource: Resource, name: str, meta: Object) -> Object:
-        body = self.objects.get((resource.plural, name))
-        if body is None:
-            raise KubeError(404, "NotFound", name)
-        if any(body["metadata"][key] != meta[key] for key in ("uid", "resourceVersion") if key in meta):
-            raise KubeError(409, "Conflict", name)
-        return body
+    def store(self, resource: Resource, body: Object) -> Object:
+        if resource.plural in self.rejected:
+            raise KubeError(403, "Forbidden", self.rejected[resource.plural])
+        status = {"status": {"phase": "Pending"}} if resource is PODS else {}
+        return self.put(resource, body["metadata"]["name"], self.admit(resource, deepcopy({**body, **status})))
 
-    async def get(self, resource: Resource, _namespace: str, name: str) -> Object | None:
-        return deepcopy(self.objects.get((resource.plural, name)))
+    def _replace(self, resource: Resource, current: Object, body: Object) -> None:
+        super()._replace(resource, current, body)
+        self.admit(resource, current)
 
-    async def select(self, resource: Resource, _namespace: str, labels: str) -> list[Object]:
-        wanted = dict(one.split("=") for one in labels.split(",") if one)
-        return [
-            deepcopy(one) for one in self.of(resource).values() if covers(one["metadata"].get("labels", {}), wanted)
-        ]
+    def _patch(self, resource: Resource, current: Object, patch: Object, subresource: str) -> None:
+        super()._patch(resource, current, patch, subresource)
+        self.admit(resource, current)
 
-    async def create(self, resource: Resource, _namespace: str, body: Object) -> Object:
-        def run() -> Object:
-            name = body["metadata"]["name"]
-            if resource.plural in self.rejected:
-                raise KubeError(403, "Forbidden", self.rejected[resource.plural])
-            if (resource.plural, name) in self.objects:
-                raise KubeError(409, "AlreadyExists", f"{name} already exists")
-            status = {"status": {"phase": "Pending"}} if resource is PODS else {}
-            return deepcopy(self.put(resource, name, self.admit(resource, deepcopy({**body, **status}))))
-
-        return self._write(run)
-
-    async def replace(self, resource: Resource, _namespace: str, name: str, body: Object) -> Object:
-        def run() -> Object:
-            current = self._current(resource, name, body["metadata"])
-            current["spec"] = deepcopy(body["spec"])
-            current["metadata"]["ownerReferences"] = body["metadata"]["ownerReferences"]
-            return self._touch(self.admit(resource, current))
-
-        return self._write(run)
-
-    async def merge(
-        self, resource: Resource, _namespace: str, name: str, patch: Object, _subresource: str = ""
-    ) -> Object:
-        def run() -> Object:
-            current = self._current(resource, name, patch["metadata"])
-            meta = {key: value for key, value in patch["metadata"].items() if key in ("finalizers", "annotations")}
-            merge_into(current, {**patch, "metadata": meta})
-            return self._touch(self.admit(resource, current))
-
-        return self._write(run)
-
-    async def delete(self, resource: Resource, _namespace: str, name: str, uid: str, version: str = "") -> None:
-        def run() -> None:
-            body = self.objects.get((resource.plural, name))
-            if body is None or body["metadata"]["uid"] != uid:
-                return
-            self._current(resource, name, {"resourceVersion": version} if version else {})
-            if body["metadata"].get("finalizers"):
-                body["metadata"]["deletionTimestamp"] = format_time(self.now)
-                self._touch(body)
-            else:
-                self._end(resource.plural, name)
-
-        self._write(run)
-
-    async def json_patch(self, *_: Any) -> Object:
-        raise AssertionError("backups are not patched so")
-
-    async def warnings(self, *_: Any) -> list[Object]:
-        raise AssertionError("backups ask for no events")
-
-    async def evict(self, *_: Any) -> None:
-        raise AssertionError("backups evict nobody")
+    def _delete(self, resource: Resource, current: Object) -> None:
+        """Also notifies the watchers, and collects the dependents."""
+        if current["metadata"].get("finalizers"):
+            self.remove(resource, current["metadata"]["name"])
+        else:
+            self._end(resource.plural, current["metadata"]["name"])

@@ -41,6 +41,7 @@ from raftkv_operator.observe.timestamps import format_time
 from tests.support.operator.auth import READS
 from tests.support.operator.deletions import INSPECTIONS
 from tests.support.operator.hosts import HOST_BUDGETS, NODE_REQUESTS
+from tests.support.operator.object_api import ObjectApi
 from tests.support.operator.recoveries import check_abandoned
 from tests.support.operator.world import (
     FIRST_OF_LEVEL,
@@ -58,107 +59,68 @@ from tests.support.operator.world import (
 )
 
 
-class FakeKube:
-    """A fake of the operator's ``Kube`` interface."""
-
-    def __init__(self, world: World) -> None:
-        self.world = world
+class FakeKube(ObjectApi):
+    """A fake of the operator's ``Kube`` interface that also checks the membership rules."""
 
     def _check_namespace(self, resource: Resource, namespace: str) -> None:
         """Rejects access to another namespace, which would let the author of a custom resource read its Secrets."""
         if resource not in (NODES, PERSISTENT_VOLUMES) and namespace != NAMESPACE:
             raise ViolationError(f"{resource.plural} of namespace {namespace!r} are none of this cluster's business")
 
-    async def get(self, resource: Resource, namespace: str, name: str) -> Object | None:
+    def _resolve(self, resource: Resource, namespace: str, name_or_selector: str) -> Resource:
         self._check_namespace(resource, namespace)
+        return _stored_as(resource, name_or_selector)
+
+    async def get(self, resource: Resource, namespace: str, name: str) -> Object | None:
         self.world.requests += 1
-        return copy_of(self.world.get(_stored_as(resource, name), name))
+        return await super().get(resource, namespace, name)
 
     async def select(self, resource: Resource, namespace: str, selector: str) -> list[Object]:
-        self._check_namespace(resource, namespace)
         self.world.requests += 1
-        terms = [term for term in selector.split(",") if term]
-        if f"{constants.LABEL_NAME}=raftkv-follow" in terms:
-            return self.world.move.pods()
-        found = self.world.of(_stored_as(resource, selector))
-        return [copy_of(o) for o in found if all(_matches(term, o["metadata"].get("labels") or {}) for term in terms)]
+        found = await super().select(resource, namespace, selector)
+        return self.world.move.pods() if f"{constants.LABEL_NAME}=raftkv-follow" in selector.split(",") else found
 
     async def warnings(self, namespace: str, uid: str) -> list[Object]:
         self.world.requests += 1
         return copy_of(self.world.warnings.get(uid, []))
 
-    async def create(self, resource: Resource, namespace: str, body: Object) -> Object:
-        self._check_namespace(resource, namespace)
-        world, resource = self.world, _stored_as(resource, body["metadata"]["name"])
+    def _create(self, resource: Resource, body: Object) -> Object:
+        if resource is EVENTS:
+            self.world.events.append(body)
+            return body
+        if resource is DEPLOYMENTS:
+            self.world.move.check(self.world, body)
+        return super()._create(resource, body)
 
-        def run() -> Object:
-            if resource is EVENTS:
-                world.events.append(body)
-                return body
-            if world.get(resource, body["metadata"]["name"]) is not None:
-                raise KubeError(409, "AlreadyExists", body["metadata"]["name"])
-            if resource is DEPLOYMENTS:
-                world.move.check(world, body)
-            return copy_of(world.store(resource, body))
+    def _replace(self, resource: Resource, current: Object, body: Object) -> None:
+        if resource is STATEFUL_SETS:
+            for fixed in ("selector", "serviceName", "podManagementPolicy"):
+                if current["spec"][fixed] != body["spec"][fixed]:
+                    raise KubeError(422, "Invalid", f"{fixed} is immutable")
+            number = int(current["metadata"]["labels"][constants.LABEL_NUMBER])
+            if current["spec"]["replicas"] > body["spec"]["replicas"]:
+                self.world.rules.stopped(number)
+            elif current["spec"]["replicas"] < body["spec"]["replicas"]:
+                self.world.rules.started(number)
+        if resource is DEPLOYMENTS:
+            self.world.move.check(self.world, body)
+        super()._replace(resource, current, body)
 
-        return world.side_effect(f"create {resource.kind} {body['metadata']['name']}", run)
-
-    async def replace(self, resource: Resource, namespace: str, name: str, body: Object) -> Object:
-        self._check_namespace(resource, namespace)
-
-        def run() -> Object:
-            current = self._current(resource, name)
-            if current["metadata"]["resourceVersion"] != body["metadata"]["resourceVersion"]:
-                raise KubeError(409, "Conflict", name)
-            if resource is STATEFUL_SETS:
-                for fixed in ("selector", "serviceName", "podManagementPolicy"):
-                    if current["spec"][fixed] != body["spec"][fixed]:
-                        raise KubeError(422, "Invalid", f"{fixed} is immutable")
-                number = int(current["metadata"]["labels"][constants.LABEL_NUMBER])
-                if current["spec"]["replicas"] > body["spec"]["replicas"]:
-                    self.world.rules.stopped(number)
-                elif current["spec"]["replicas"] < body["spec"]["replicas"]:
-                    self.world.rules.started(number)
-            if resource is DEPLOYMENTS:
-                self.world.move.check(self.world, body)
-            current.update(copy_of(body))
-            current["metadata"]["generation"] = current["metadata"].get("generation", 1) + 1
-            self.world.touch(current)
-            return copy_of(current)
-
-        return self.world.side_effect(f"replace {resource.kind} {name}", run)
-
-    async def merge(
-        self, resource: Resource, namespace: str, name: str, patch: Object, subresource: str = ""
-    ) -> Object:
-        self._check_namespace(resource, namespace)
-
-        def run() -> Object:
-            if "identity" in patch.get("status", {}):
-                raise ViolationError("the latch was written by a merge patch")
-            for condition in patch.get("status", {}).get("conditions", ()):
-                if condition["reason"] not in reasons.reasons_of(condition["type"]):
-                    raise ViolationError(f"api/reasons.py lacks {condition['type']}: {condition['reason']}")
-            current = self._current(resource, name)
-            uid = patch.get("metadata", {}).get("uid")
-            if uid is not None and uid != current["metadata"]["uid"]:
-                raise KubeError(409, "Conflict", "uid")
-            version = patch.get("metadata", {}).get("resourceVersion")
-            if version is not None and version != current["metadata"]["resourceVersion"]:
-                raise KubeError(409, "Conflict", name)
-            self.world.validate(patch)
-            if resource is CLAIMS and "spec" in patch:
-                self._check_growth(current, patch)
-                asked, largest = patch["spec"]["resources"]["requests"], self.world.largest_disk
-                if not largest or quantity(asked["storage"]) <= quantity(largest):
-                    current["status"]["capacity"] = asked
-            _merge(current, patch)
-            if subresource == "status" and self.world.expects_remedies:
-                _check_remedy(current["status"])
-            self.world.touch(current)
-            return copy_of(current)
-
-        return self.world.side_effect(f"merge {resource.kind} {name} {subresource}", run)
+    def _patch(self, resource: Resource, current: Object, patch: Object, subresource: str) -> None:
+        if "identity" in patch.get("status", {}):
+            raise ViolationError("the latch was written by a merge patch")
+        for condition in patch.get("status", {}).get("conditions", ()):
+            if condition["reason"] not in reasons.reasons_of(condition["type"]):
+                raise ViolationError(f"api/reasons.py lacks {condition['type']}: {condition['reason']}")
+        self.world.validate(patch)
+        if resource is CLAIMS and "spec" in patch:
+            self._check_growth(current, patch)
+            asked, largest = patch["spec"]["resources"]["requests"], self.world.largest_disk
+            if not largest or quantity(asked["storage"]) <= quantity(largest):
+                current["status"]["capacity"] = asked
+        super()._patch(resource, current, patch, subresource)
+        if subresource == "status" and self.world.expects_remedies:
+            _check_remedy(current["status"])
 
     def _check_growth(self, claim: Object, patch: Object) -> None:
         """Validates a change of a claim's size, as an API server does."""
@@ -196,33 +158,20 @@ class FakeKube:
 
         return self.world.side_effect(f"latch {name}", run)
 
-    async def delete(self, resource: Resource, namespace: str, name: str, uid: str, version: str = "") -> None:
-        self._check_namespace(resource, namespace)
-        resource = _stored_as(resource, name)
-
-        def run() -> None:
-            current = self.world.get(resource, name)
-            if current is None or current["metadata"]["uid"] != uid:
-                return
-            if version not in ("", current["metadata"]["resourceVersion"]):
-                raise KubeError(409, "Conflict", name)
-            self.world.deletions.admit(current)
-            if resource in (STATEFUL_SETS, CLAIMS, PODS):
-                self.world.check_deletion(resource, current)
-            if resource is DEPLOYMENTS:
-                self.world.move.check(self.world, None)
-            if resource is PODS:
-                self.world.end_pod(current)
-            elif resource is CLAIMS:
-                self.world.end_claim(current)
-            elif current["metadata"].get("finalizers") or (
-                resource is STATEFUL_SETS and self.world.get(PODS, f"{name}-0")
-            ):
-                current["metadata"].setdefault("deletionTimestamp", format_time(self.world.now))
-            else:
-                self.world.objects.pop((resource.plural, name))
-
-        self.world.side_effect(f"delete {resource.kind} {name}", run)
+    def _delete(self, resource: Resource, current: Object) -> None:
+        self.world.deletions.admit(current)
+        if resource in (STATEFUL_SETS, CLAIMS, PODS):
+            self.world.check_deletion(resource, current)
+        if resource is DEPLOYMENTS:
+            self.world.move.check(self.world, None)
+        if resource is PODS:
+            self.world.end_pod(current)
+        elif resource is CLAIMS:
+            self.world.end_claim(current)
+        elif resource is STATEFUL_SETS and self.world.get(PODS, f"{current['metadata']['name']}-0"):
+            current["metadata"].setdefault("deletionTimestamp", format_time(self.world.now))
+        else:
+            super()._delete(resource, current)
 
     async def dry_run_delete(self, resource: Resource, namespace: str, name: str) -> None:
         self.world.deletions.admit(self._current(resource, name))
@@ -237,12 +186,6 @@ class FakeKube:
                 self.world.end_pod(current)
 
         self.world.side_effect(f"evict {name}", run)
-
-    def _current(self, resource: Resource, name: str) -> Object:
-        current = self.world.get(resource, name)
-        if current is None:
-            raise KubeError(404, "NotFound", name)
-        return current
 
     def _is_member(self, entry: Object) -> bool:
         """Returns whether the Raft configuration or a claim has this exact member, which a lost status may omit."""
@@ -313,24 +256,6 @@ def _stored_as(resource: Resource, name_or_selector: str) -> Resource:
         return INSPECTIONS
     separate = {PODS: NODE_REQUESTS, DISRUPTION_BUDGETS: HOST_BUDGETS}
     return separate.get(resource, resource) if "-node-request" in name_or_selector else resource
-
-
-def _matches(term: str, labels: Object) -> bool:
-    """Evaluates one term of a label selector: ``KEY``, ``KEY=VALUE`` or ``KEY!=VALUE``."""
-    key, compares, value = term.partition("=")
-    return (labels.get(key.rstrip("!")) == value) != key.endswith("!") if compares else key in labels
-
-
-def _merge(target: Object, patch: Object) -> None:
-    for key, value in patch.items():
-        if value is None:
-            target.pop(key, None)
-        elif isinstance(value, dict):
-            if not isinstance(target.get(key), dict):
-                target[key] = {}  # Copying the patch would store its nulls (RFC 7386).
-            _merge(target[key], value)
-        else:
-            target[key] = copy_of(value)
 
 
 class FakeMembers:

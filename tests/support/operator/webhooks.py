@@ -8,12 +8,12 @@ from copy import deepcopy
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.interfaces import CLAIMS, DISRUPTION_BUDGETS, SERVICES
 
-from tests.support.operator.fakes import _merge
+from tests.support.operator.object_api import merge_patch
 
 
 def enforcing(**patch: object) -> Callable[[Object], None]:
     """Returns a webhook that applies a merge patch to every object."""
-    return lambda body: _merge(body, deepcopy(patch))
+    return lambda body: merge_patch(body, deepcopy(patch))
 
 
 def add_defaults(body: Object) -> None:
