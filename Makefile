@@ -16,9 +16,9 @@ CUTS ?= 20
 CHAOS_SECONDS ?= 720
 FAULTS ?= 2000
 CRASH_STATES ?= 512
-COMPILED := $(CURDIR)/build/compiled
-COMPILED_CORE := $(CURDIR)/build/compiled-core
-WITH_COMPILED := PYTHONPATH=$(COMPILED)
+COMPILED := build/compiled
+COMPILED_CORE := build/compiled-core
+WITH_COMPILED := PYTHONPATH="$(CURDIR)/$(COMPILED)"
 CRATES := node/native $(dir $(wildcard tests/*/*/Cargo.toml tests/*/*/*/Cargo.toml))
 
 # Tests start thousands of Python processes. Many images set this variable, which makes each process recompile its imports.
@@ -177,7 +177,7 @@ compiled: $(COMPILED)/.built
 $(COMPILED)/.built: $(VENV)/.built $(VENV)/.deps setup.py $(shell find node -name '*.py' -o -name '*.pyi')
 	rm -rf $(COMPILED) $(COMPILED_CORE) build/lib* build/bdist*
 	@echo "Compiling the member with mypyc. This takes a few minutes."
-	@export MYPY_CACHE_DIR=$(CURDIR)/build/mypy; $(call WITH_PROGRESS,compiled,__native_[a-z_]+\.c,--target $(COMPILED) .)
+	@export MYPY_CACHE_DIR="$(CURDIR)/build/mypy"; $(call WITH_PROGRESS,compiled,__native_[a-z_]+\.c,--target $(COMPILED) .)
 	rm -rf $(COMPILED)/raftkv_operator $(COMPILED)/raftkv_playground
 	cp -r $(COMPILED) $(COMPILED_CORE)
 	find $(COMPILED_CORE)/raftkv_node/{api,server,store} -name '*.so' -delete
@@ -239,7 +239,7 @@ test-compiled-node: compiled
 # The simulation replaces parts of the server, so only the consensus core is compiled for it. It has no deadlines, so it
 # uses the CPU time in which other suites wait (`BACKGROUND` in tools/suites.py).
 test-compiled-core: compiled
-	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) chrt --idle 0 $(PYTEST) -n 2 --dist worksteal tests/faults/simulation
+	TEST_COMPILED=core PYTHONPATH="$(CURDIR)/$(COMPILED_CORE)" chrt --idle 0 $(PYTEST) -n 2 --dist worksteal tests/faults/simulation
 
 ## Run the Rust unit tests.
 test-rust: binaries
@@ -286,7 +286,7 @@ alerts: venv
 ## INTO=FILE accumulates results. MIX=1 allows other commits and repeated seeds.
 ## GOAL=N requires N of each counted event. CORE=compiled uses the compiled consensus core.
 soak: $(if $(CORE),compiled,venv)
-	$(if $(CORE),PYTHONPATH=$(COMPILED_CORE)) $(BIN)/python -m tests.faults.simulation.soak $(if $(SEEDS),--seeds $(SEEDS)) $(if $(SOAK_SECONDS),--seconds $(SOAK_SECONDS)) \
+	$(if $(CORE),PYTHONPATH="$(CURDIR)/$(COMPILED_CORE)") $(BIN)/python -m tests.faults.simulation.soak $(if $(SEEDS),--seeds $(SEEDS)) $(if $(SOAK_SECONDS),--seconds $(SOAK_SECONDS)) \
 	  $(if $(WORLD),--world $(WORLD)) $(if $(INTO),--into $(INTO)) $(if $(MIX),--mix) $(if $(GOAL),--goal $(GOAL)) $(if $(REPLAY),--replay '$(REPLAY)')
 
 ## Inject overlapping faults into real members, and check the clients' histories.
