@@ -30,6 +30,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tests.support.storage import fast_directory
+
 if __name__ == "__main__":
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC logs each refused connection
 
@@ -175,7 +177,7 @@ class Round:
 def running_cluster(epoch: Epoch, settings: Settings) -> Iterator[ChaosCluster]:
     """Yields a running cluster, and removes its processes, mounts and files afterwards."""
     root = Path(tempfile.mkdtemp(prefix="raftkv-chaos-"))
-    rings = Path(tempfile.mkdtemp(prefix="raftkv-chaos-", dir=_memory()))
+    rings = Path(tempfile.mkdtemp(prefix="raftkv-chaos-", dir=fast_directory()))
     port = free_peer_port()
     links = Links(port, settings.seed)
     certificates = Certificates(root) if epoch.tls else None
@@ -188,10 +190,6 @@ def running_cluster(epoch: Epoch, settings: Settings) -> Iterator[ChaosCluster]:
         links.close()
         for folder in (root, rings):
             shutil.rmtree(folder, ignore_errors=True)
-
-
-def _memory() -> str | None:
-    return "/dev/shm" if Path("/dev/shm").is_dir() else None
 
 
 def run(settings: Settings) -> Totals:

@@ -31,6 +31,7 @@ from raftkv_node.adr.manifest import MANIFEST_FILE
 from raftkv_node.adr.ring_file import RING_SUFFIX
 
 from tests.support.adr.harness import Machine, Member
+from tests.support.storage import fast_directory
 
 SECTOR_BYTES = 512
 PAGE_BYTES = 4096
@@ -454,8 +455,7 @@ class Lab:
 
 def laboratory() -> Path:
     """Creates a temporary directory for many small files, on tmpfs if available."""
-    where = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
-    return Path(tempfile.mkdtemp(prefix="raftkv-adr-", dir=where))
+    return Path(tempfile.mkdtemp(prefix="raftkv-adr-", dir=fast_directory()))
 
 
 # --- expected state after a crash ---

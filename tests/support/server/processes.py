@@ -21,6 +21,7 @@ import grpc
 
 from tests.support.machine import cpu_seconds, free_ports, memory_bytes, thread_seconds
 from tests.support.polling import wait_until
+from tests.support.storage import durability_variables, fast_directory
 
 _SAVE_COVERAGE_SECONDS = 15.0
 RAFTKV = str(Path(sys.executable).with_name("raftkv"))
@@ -82,7 +83,7 @@ class NodeProcess:
                 stdout=log,
                 stderr=log,
                 stdin=subprocess.DEVNULL,
-                env=environment,
+                env=environment | durability_variables(self.folder),
             )
 
     def command_prefix(self) -> list[str]:
@@ -279,11 +280,7 @@ def cluster(
 
     ``mode`` is adr (log buffer on tmpfs, if available) or disk.
     """
-    memory = Path("/dev/shm")
-    rings = None
-    if mode == "adr":
-        base = memory if os.access(memory, os.W_OK) else root
-        rings = base / f"raftkv-test-{os.getpid()}-{root.name}"
+    rings = fast_directory() / f"raftkv-test-{os.getpid()}-{root.name}" if mode == "adr" else None
     made = Cluster(root, size, rings, extra, make)
     try:
         made.start()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -15,6 +14,8 @@ from raftkv_node.store.auth.apply import encode_login
 from raftkv_node.store.auth.sessions import hash_token
 from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP, SIGNED_LEASE_ID
 from raftkv_node.store.mvcc.entry import Entry
+
+from tests.support.storage import fast_directory
 
 CLUSTER, MEMBER, TERM = 0xC1C2C3C4C5C6C7C8, 0xA1, 3
 
@@ -102,8 +103,7 @@ M = TypeVar("M", bound=Message)
 
 def fast_folder() -> tempfile.TemporaryDirectory[str]:
     """Returns a directory for one Hypothesis example. It is on tmpfs if available, because each store syncs."""
-    memory = Path("/dev/shm")
-    return tempfile.TemporaryDirectory(dir=memory if memory.is_dir() and os.access(memory, os.W_OK) else None)
+    return tempfile.TemporaryDirectory(dir=fast_directory())
 
 
 def batch_of(*requests: Request) -> Batch:

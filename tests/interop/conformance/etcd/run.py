@@ -7,7 +7,6 @@ subset of it can be replayed by operation number.
 from __future__ import annotations
 
 import argparse
-import os
 import signal
 import sys
 import tempfile
@@ -28,6 +27,7 @@ from tests.interop.conformance.etcd.shrinking import minimal_subset
 from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess, etcd_programs
 from tests.support.server.processes import cluster
+from tests.support.storage import fast_directory
 from tools import EXIT_UNAVAILABLE, PackageUnavailable
 
 SERIES = 250
@@ -170,7 +170,7 @@ def _main() -> int:
     begun = monotonic()
     try:
         with (
-            tempfile.TemporaryDirectory(prefix="conformance-", dir=memory_folder()) as folder,
+            tempfile.TemporaryDirectory(prefix="conformance-", dir=fast_directory()) as folder,
             pair(Path(folder)) as both,
         ):
             if options.only:
@@ -189,11 +189,6 @@ def _main() -> int:
         f"{both.operations} operations in {monotonic() - begun:.0f} s, {len(found)} differences without an explanation"
     )
     return 1 if found else 0
-
-
-def memory_folder() -> str | None:
-    """Returns a tmpfs directory if one is available, because disk performance is not being compared."""
-    return "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 
 if __name__ == "__main__":
