@@ -16,6 +16,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config import flags_markdown
 from raftkv_node.pb import election_pb2, lock_pb2, rpc_pb2
 from raftkv_node.server.metrics.table import SECTIONS
+from raftkv_node.server.runtime.conditions import Ability, Condition
 from raftkv_operator.api import reasons
 from raftkv_operator.metrics import REGISTRY
 
@@ -166,6 +167,24 @@ def explained_reasons() -> str:
     return _table(("Condition", "Reason", "Meaning"), rows)
 
 
+def _words(name: str) -> str:
+    return name.lower().replace("_", " ")
+
+
+def member_conditions() -> str:
+    """Returns the table of a member's conditions."""
+    rows = (
+        (
+            _words(condition.name),
+            condition.value.meaning.capitalize(),
+            ", ".join(_words(ability.name) for ability in condition.value.withdraws),
+            f"`{condition.value.health}`" if condition.value.health else "",
+        )
+        for condition in Condition
+    )
+    return _table(("Condition", "Meaning", "Withdraws", "Reason in `/health`"), rows)
+
+
 TABLES: dict[str, Callable[[], str]] = {
     "backup": partial(spec, "RaftKVBackup"),
     "backup-conditions": partial(conditions, reasons.BACKUP_CONDITIONS),
@@ -188,6 +207,10 @@ TABLES: dict[str, Callable[[], str]] = {
     ),
     "flags": flags_markdown,
     **{f"metrics-{section}": partial(member_metrics, section) for section in SECTIONS},
+    "member-abilities": lambda: _table(
+        ("Ability", "A member without it"), ((_words(ability.name), ability.value) for ability in Ability)
+    ),
+    "member-conditions": member_conditions,
     "metrics-operator": operator_metrics,
     "schedule": partial(spec, "RaftKVBackupSchedule"),
     "spec": spec,

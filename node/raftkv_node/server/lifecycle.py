@@ -93,6 +93,7 @@ from raftkv_node.server.repair_mode.offline_responder import OfflineResponder, p
 from raftkv_node.server.repair_mode.restart import hand_over, restart_process
 from raftkv_node.server.request_logs.audit_log import open_audit_output
 from raftkv_node.server.runtime import systemd
+from raftkv_node.server.runtime.conditions import Condition
 from raftkv_node.server.runtime.descriptors import raise_limit
 from raftkv_node.server.runtime.garbage_collection import GarbageCollection
 from raftkv_node.server.runtime.heap import HeapTrimmer, keep_free_blocks
@@ -721,6 +722,7 @@ def _save_deleted_files(node: Node, logger: Logger) -> None:
 def _shut_down(node: Node, logger: Logger) -> int:
     """Shuts down gracefully: transfers leadership, finishes calls, and closes the store and the log cleanly."""
     member, frontend = node.member, node.frontend
+    node.conditions.report_if(Condition.STOPPING, True)
     node.resume_waiting(monotonic())  # rejects the calls that wait for the member's start
     node.answers.flush()
     if member is not None and frontend is not None and node.retiring is None:

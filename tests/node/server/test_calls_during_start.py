@@ -9,7 +9,7 @@ from raftkv_node import _engine
 from raftkv_node.api.errors import STOPPED
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server.node.state import INITIAL_CHECK_PENDING, NodeState
+from raftkv_node.server.runtime.conditions import INITIAL_CHECK_PENDING, Condition, Conditions
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT
 from raftkv_node.store.errors import TOO_MANY_REQUESTS
 
@@ -23,7 +23,8 @@ fake_engine = pytest.mark.interpreted("a fake engine")
 @pytest.fixture
 def starting(stepped: SteppedNode, monkeypatch: pytest.MonkeyPatch) -> SteppedNode:
     """A node whose initial corruption check is running."""
-    monkeypatch.setattr(NodeState, "checks_for_corruption", True)
+    monkeypatch.setattr(stepped.node.services.corruption, "tick", lambda _now: None)
+    stepped.node.conditions.report_if(Condition.INITIAL_CHECK, True)
     return stepped
 
 
@@ -54,7 +55,7 @@ def test_the_wait_for_startup_is_bounded_and_does_not_count_toward_the_request_t
     starting.call(Method.PUT, 3)
     assert not starting.errors
     starting.tick(37.0)
-    starting.node.checks_for_corruption = False
+    starting.node.conditions.report_if(Condition.INITIAL_CHECK, False)
     starting.tick(40.0)
     assert starting.errors == dict.fromkeys((1, 2), INITIAL_CHECK_PENDING.message)
     assert [(calls.call_ids, calls.received_at) for calls in starting.served] == [([3], 40.0)]
@@ -68,7 +69,7 @@ def test_waiting_calls_and_streams_are_limited_in_bytes_and_fail_at_a_shutdown(s
         starting.event(_engine.EV_STREAM_MESSAGE, 10 + call_id, bytes(5 << 20))
     starting.tick(1.0)
     assert starting.errors == {2: INITIAL_CHECK_PENDING.message, 12: TOO_MANY_REQUESTS.message}
-    starting.node.stopping = True
+    starting.node.conditions.report_if(Condition.STOPPING, True)
     starting.tick(2.0)
     assert starting.errors[1] == starting.errors[11] == STOPPED.message
 
@@ -80,17 +81,17 @@ def test_an_exception_while_opening_a_stream_queued_during_startup_fails_only_th
     starting.event(_engine.EV_STREAM_OPEN, 1, Method.WATCH, None)
     starting.event(_engine.EV_STREAM_OPEN, 2, Method.LEASE_KEEP_ALIVE, None)
     starting.node.frontend.watches.open = lambda *_: 1 / 0
-    starting.node.checks_for_corruption = False
+    starting.node.conditions.report_if(Condition.INITIAL_CHECK, False)
     starting.tick(1.0)
     assert (starting.errors, starting.node.frontend.keep_alives.count) == ({1: INTERNAL_FAULT.message}, 1)
 
 
 @fake_engine
 def test_a_joining_member_serves_the_queued_calls_that_were_not_cancelled(stepped: SteppedNode) -> None:
-    stepped.node.member = None
+    stepped.node.member, stepped.node.conditions = None, Conditions(Condition.NO_IDENTITY)
     stepped.call(Method.PUT, 1)
     stepped.call(Method.PUT, 2)
     stepped.event(_engine.EV_CANCELLED, 1)
-    stepped.node.member = stepped.member
+    stepped.node.member, stepped.node.conditions = stepped.member, stepped.member.conditions
     stepped.tick(1.0)
     assert stepped.served_ids == [2] and 2 not in stepped.errors

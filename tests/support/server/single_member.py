@@ -75,8 +75,6 @@ class SingleMember:
 
     integrity = None
 
-    checks_for_corruption = False
-
     def __init__(self, folder: Path, disk: FaultyDisk, lines: io.StringIO, *flags: str) -> None:
         for name in ("data", "pmem"):
             (folder / name).mkdir()
@@ -100,6 +98,7 @@ class SingleMember:
             metrics=self.metrics,
             logger=self.logger,
         )
+        self.conditions = self.member.conditions
         queues = Queues(Clients(self.engine, self.metrics, {}, ()))
         self.frontend = Frontend(self.member, self.engine, queues, self.answers, self.workers)
         self.keys = self.frontend.kv

@@ -3,7 +3,6 @@
 A member whose volume stalls still exchanges heartbeats, so no election replaces it. Followers therefore report a stall
 to the leader, and a leader that a stall blocks transfers leadership to a voter that reports none. A report comes
 earlier and lasts longer than the reason for a transfer, so leadership stays in place if all volumes are equally slow.
-A damaged backend or a deleted file counts as a stall until it is repaired.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ from typing import Final
 
 from raftkv_node.adr import PRESSURE_SHRINK
 from raftkv_node.server.consensus.replica import Replica
+from raftkv_node.server.runtime.conditions import Ability, Condition, Conditions
 from raftkv_node.store.store import Store
 
 MIN_TIMEOUT_SECONDS: Final = 1.0
@@ -25,27 +25,25 @@ RECOVERY_TIMEOUTS: Final = 3
 class StorageStall:
     """Measures for how long a write to the log, the drain or the backend has been pending without progress."""
 
-    def __init__(self, replica: Replica, store: Store, election_seconds: float) -> None:
+    def __init__(self, replica: Replica, store: Store, conditions: Conditions, election_seconds: float) -> None:
         self._replica = replica
         self._store = store
+        self._conditions = conditions
         self._timeout_seconds = max(election_seconds, MIN_TIMEOUT_SECONDS)
         self._pending_since: dict[tuple[str, int], float] = {}
         self._reported_until = 0.0
-        self.blocks_writes = False
-        """Whether a lasting stall or damage may keep this member from accepting or applying entries."""
 
-    def tick(self, now: float, is_paused: bool = False) -> None:
-        """Updates `blocks_writes`, and the stall that the Raft core reports to the leader."""
-        replica = self._replica
+    def tick(self, now: float) -> None:
+        """Reports the conditions of a stall, and the recovery from any condition that prevented leading."""
+        conditions = self._conditions
         self._pending_since = {work: self._pending_since.get(work, now) for work in self._pending()}
         timeouts = (now - min(self._pending_since.values(), default=now)) / self._timeout_seconds
-        is_damaged = self._store.backend.damage is not None
-        is_paused = is_paused or replica.lacks_files
-        if is_paused or timeouts >= 1 or is_damaged:
+        is_blocked = timeouts >= TRANSFER_TIMEOUTS and (self._replica.full or self._store.backpressure)
+        conditions.report_if(Condition.STORAGE_STALLED, timeouts >= 1)
+        conditions.report_if(Condition.STORAGE_BLOCKED, is_blocked)
+        if timeouts >= 1 or not conditions.can(Ability.LEAD):
             self._reported_until = now + RECOVERY_TIMEOUTS * self._timeout_seconds
-        replica.raft.storage_stalled = now < self._reported_until
-        is_blocked = timeouts >= TRANSFER_TIMEOUTS and (replica.full or self._store.backpressure)
-        self.blocks_writes = is_paused or is_blocked or is_damaged
+        conditions.report_if(Condition.RECOVERING, now < self._reported_until)
 
     def _pending(self) -> list[tuple[str, int]]:
         """Returns each writer that has work to do, with the position that it has reached."""

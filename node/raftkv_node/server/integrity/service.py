@@ -18,6 +18,7 @@ from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DIGEST, DISPUTE,
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Values
 from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.conditions import Ability
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.errors import MALFORMED_REQUEST, PERMISSION
@@ -48,21 +49,12 @@ class Integrity:
         return sorted(capable.intersection(member.configuration.ids) - {member.identity.member_id})
 
     def _is_dependable(self) -> bool:
-        member = self._member
-        is_impaired = self._restart_risk() or member.raft.storage_stalled or member.snapshot_receiver.in_progress
-        return member.opened and bool(member.leader_id) and not is_impaired
-
-    def _restart_risk(self) -> str:
-        """Returns the reason why this member may be unable to start again, or an empty string."""
-        if self._scrubber.log_damage:
-            return f"its log is damaged: {self._scrubber.log_damage}"
-        return "" if self._member.store.backend.damage is None else "its database is damaged and not repaired yet"
+        member, conditions = self._member, self._member.current_conditions()
+        is_intact = conditions.can(Ability.RESTART) and conditions.can(Ability.TAKE_OVER)
+        return is_intact and member.opened and bool(member.leader_id) and not member.snapshot_receiver.in_progress
 
     def _restart_obstacle(self) -> str:
-        """Returns the reason why this member could not enter repair mode, which opens the log, or an empty string."""
-        if self._member.log.is_paused:
-            return "its deleted log is not saved yet"
-        return "its log is damaged" if self._scrubber.log_damage else ""
+        return self._member.current_conditions().obstacle(Ability.ENTER_REPAIR_MODE)
 
     def _leave(self, log_damage: Refused) -> Steps[None]:
         """Raises `log_damage`, which stops the member for good, if the others have a quorum without it (D30)."""
@@ -127,7 +119,7 @@ class Integrity:
         if (dispute := self._disputes.describe()) is not None:
             state.dispute.CopyFrom(dispute)
         state.divergence = state.divergence or self._member.dispute.describe()
-        state.cannot_restart = self._restart_risk()
+        state.cannot_restart = self._member.current_conditions().obstacle(Ability.RESTART)
         return state
 
     def metric_values(self) -> Values:

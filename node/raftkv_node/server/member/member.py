@@ -65,6 +65,7 @@ from raftkv_node.server.peers.generations import PeerGenerations
 from raftkv_node.server.peers.links import PeerTls, Transport
 from raftkv_node.server.peers.pending_requests import Done, PendingRequests
 from raftkv_node.server.peers.resolver import make_resolver
+from raftkv_node.server.runtime.conditions import WAS_REMOVED, Ability, Condition, Conditions
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as format_id
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
@@ -79,7 +80,7 @@ from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import encode_caller
 from raftkv_node.store.auth.state import ROOT
 from raftkv_node.store.backend.snapshot import SnapshotSource
-from raftkv_node.store.errors import REPLICA_LOADING, UNAVAILABLE, EtcdError
+from raftkv_node.store.errors import REPLICA_LOADING, EtcdError
 
 MAX_APPLY_GAP: Final = 5000
 """Maximum number of committed but unapplied entries. Above it, new writes fail with etcd's "too many requests"."""
@@ -88,7 +89,6 @@ PUBLISH_RETRY_SECONDS: Final = 2.0
 COMMIT_NOTICE_SECONDS: Final = 0.002
 """Delay before a commit index that no append has carried is sent in a message of its own. A client that writes
 sequentially usually writes again within this time, which saves the followers one turn per write."""
-WAS_REMOVED: Final = EtcdError(UNAVAILABLE, "raftkv: this member was removed from the cluster")
 
 
 class Engine(Transport, Protocol):
@@ -130,6 +130,9 @@ class Member:
             ID=identity.member_id, name=config.name, clientURLs=config.client_urls
         ).SerializeToString(deterministic=True)
         self._opened = False
+        self.conditions = Conditions()
+        self._is_store_open = False
+        """Whether `_check_store_access` has found no condition."""
         self.last_leader_id = 0
         """The current leader or, if none is known, the previous one. 0 until the first leader since the start."""
         self._commit_sent = 0
@@ -167,6 +170,7 @@ class Member:
         if not identity.begun:
             self.update_identity(lambda stored: replace(stored, begun=True, began_level=FEATURE_LEVEL))
         self.admission.check_gate(self.clock())
+        self._check_store_access(Listener())
 
     def _build_consensus(
         self,
@@ -232,7 +236,7 @@ class Member:
         self.changes = ConfigurationChanges(self.raft, tick, self.config.request_timeout_seconds)
         self.tickets = Tickets(self.raft, self.changes, lambda: self.admission.generations)
         self.transfers = LeaderTransfers(self.raft, tick)
-        self._stall = StorageStall(self.replica, self.store, self.config.election_timeout / 1000)
+        self._stall = StorageStall(self.replica, self.store, self.conditions, self.config.election_timeout / 1000)
         self.levels = FeatureLevels(
             self.raft,
             self.changes,
@@ -428,8 +432,50 @@ class Member:
         Its data can only become staler, so it stops serving and watchers must resume on another member.
         """
         if not self.removed_from_cluster:
-            self.removed_from_cluster = True
+            self.removed_from_cluster, self._is_store_open = True, False
+            self.conditions.report_if(Condition.REMOVED, True)
             self._logger.warn("this member was removed from the cluster")
+
+    # -- conditions ----------------------------------------------------------------------------------------------------
+
+    def current_conditions(self) -> Conditions:
+        """Returns `conditions`, after reporting for the detectors that run in lower layers or on other threads."""
+        conditions = self.conditions
+        conditions.report_if(Condition.FILES_MISSING, self.replica.lacks_files)
+        conditions.report_if(Condition.LOG_MISSING, self.log.is_paused)
+        conditions.report_if(Condition.DATABASE_DAMAGED, self.store.backend.damage is not None)
+        conditions.report_if(Condition.DISPUTED, self.dispute.doubts_own_data())
+        conditions.report_if(Condition.PAUSED, self.space.is_paused)
+        conditions.report_if(Condition.VOLUME_FULL, self.space.is_full)
+        return conditions
+
+    def _check_store_access(self, listener: Listener) -> None:
+        """Reports the conditions that an entry can change. They must take effect before the next call."""
+        is_loading = self.store.follows and self.store.following.loading
+        if self._is_store_open and not is_loading:
+            return
+        self.conditions.report(Condition.LOADING_REPLICA, REPLICA_LOADING.message if is_loading else "")
+        self.conditions.report_if(Condition.NOT_OPENED, not self.opened)
+        self._is_store_open = self.opened and not (is_loading or self.removed_from_cluster)
+        if is_loading or self.removed_from_cluster:
+            listener.close_streams(REPLICA_LOADING if is_loading else WAS_REMOVED)
+
+    def _act_on_conditions(self, now: float) -> None:
+        """Updates the state that heartbeats report, and transfers leadership if that is due."""
+        conditions = self.current_conditions()
+        self._stall.tick(now)
+        self.raft.storage_stalled = not conditions.can(Ability.TAKE_OVER)
+        self.raft.volume_full = not conditions.can(Ability.GROW)
+        move = self.transfers.tick(
+            self.peers.connected,
+            lambda: not self.changes.changing and not self.tickets.held(now),
+            not conditions.can(Ability.LEAD),
+            self.space.should_hand_over,
+        )
+        if move is not None:
+            cause = "damage" if Condition.DATABASE_DAMAGED in conditions else str(move.cause)
+            cause = cause if conditions.can(Ability.GROW) else "space"
+            self._logger.info("transferring leadership", to=format_id(move.target), cause=cause)
 
     # -- event loop ----------------------------------------------------------------------------------------------------
 
@@ -487,17 +533,7 @@ class Member:
             self.levels.tick(now)
             if self._proposer.accepting:
                 self._timestamps.tick(now, self.feature_level)
-        self._stall.tick(now, self.space.is_paused)
-        move = self.transfers.tick(
-            self.peers.connected,
-            lambda: not self.changes.changing and not self.tickets.held(now),
-            self._stall.blocks_writes,
-            self.space.should_hand_over,
-        )
-        if move is not None:
-            cause = str(move.cause) if self.store.backend.damage is None else "damage"
-            cause = "space" if self.space.is_full else cause
-            self._logger.info("transferring leadership", to=format_id(move.target), cause=cause)
+        self._act_on_conditions(now)
 
     def has_lost_leader(self, now: float) -> bool:
         """Whether no leader has been known for so long that streams which require one are closed, as in etcd."""
@@ -532,10 +568,8 @@ class Member:
             self._report_dropped()
         self.store.set_durable_index(self.raft.durable_index)
         more = bool(self.replica.committed) and self.applier.run(self.clock() + APPLY_BUDGET_SECONDS, listener)
-        if self.store.follows and self.store.following.loading:
-            listener.close_streams(REPLICA_LOADING)
-        if self.removed_from_cluster:
-            listener.close_streams(WAS_REMOVED)
+        if self.store.follows or not self._is_store_open:
+            self._check_store_access(listener)
         if self.raft.has_ready() and not self.replica.blocked:  # A blocked write is retried on a timer.
             for ready in self.replica.advance():
                 self._handle_ready(ready, now)

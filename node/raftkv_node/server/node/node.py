@@ -158,6 +158,7 @@ class Node(NodeState):
             member, frontend, self.answers, self.workers, self.logger, self.admin_token, self._token_signer
         )
         self.member, self.frontend, self._member_since = member, frontend, monotonic()
+        self.conditions = member.conditions
         self._update_common_names()
         recovered = member.storage.recovered
         self.logger.info(

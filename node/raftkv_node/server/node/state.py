@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import traceback
 from pathlib import Path
-from typing import Final
 
 from raftkv_node import _engine
-from raftkv_node.api.errors import NOT_OPEN, STOPPED
+from raftkv_node.api.errors import NOT_OPEN
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.fairness.clients import Clients
 from raftkv_node.server.fairness.queues import Queues
 from raftkv_node.server.integrity.service import Integrity
-from raftkv_node.server.member.member import WAS_REMOVED, Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.node.health import HealthService
 from raftkv_node.server.node.services import Services
 from raftkv_node.server.peers.discovery import Discovery
+from raftkv_node.server.runtime.conditions import INITIAL_CHECK_PENDING, NOT_STARTED, Condition, Conditions
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.admin import TokenFile
@@ -25,16 +25,9 @@ from raftkv_node.server.services.auth_gate import (
 )
 from raftkv_node.server.services.frontend import Frontend
 from raftkv_node.store.errors import (
-    REPLICA_LOADING,
-    UNAVAILABLE,
     EtcdError,
     StoreDamaged,
 )
-
-INITIAL_CHECK_PENDING: Final = EtcdError(
-    UNAVAILABLE, "raftkv: this member is still running its initial corruption check"
-)
-NOT_STARTED: Final = EtcdError(UNAVAILABLE, "raftkv: this node has no identity yet")
 
 
 class NodeState:
@@ -51,6 +44,9 @@ class NodeState:
         self.health = HealthService(engine, lambda: self.refusal() is None)
         self.admin_token = TokenFile(config.admin_token_file)
         self.stopping = False
+        """Whether the event loop must return for the shutdown. A signal handler may set it."""
+        self.conditions = Conditions(Condition.NO_IDENTITY)
+        """The member's conditions, once the node has an identity."""
         self.discovery: Discovery | None = None
         self.member: Member | None = None
         self.frontend: Frontend | None = None
@@ -60,17 +56,7 @@ class NodeState:
 
     def refusal(self) -> EtcdError | None:
         """Returns the error with which client requests are currently rejected, or None if clients are served."""
-        if self.stopping:
-            return STOPPED
-        if self.member is None:
-            return NOT_STARTED
-        if self.member.removed_from_cluster:
-            return WAS_REMOVED
-        if self.member.store.follows and self.member.store.following.loading:
-            return REPLICA_LOADING
-        if self.checks_for_corruption:
-            return INITIAL_CHECK_PENDING
-        return None if self.member.opened else NOT_OPEN
+        return self.conditions.refusal
 
     def has_admin_token(self, metadata: _engine.Metadata) -> bool:
         """Returns whether a call carries the admin token."""
@@ -91,11 +77,6 @@ class NodeState:
     def integrity(self) -> Integrity | None:
         """The member's checks and repairs."""
         return self.services.integrity if self.services is not None else None
-
-    @property
-    def checks_for_corruption(self) -> bool:
-        """Whether clients are not served because the member's initial corruption check is running."""
-        return self.services is not None and not self.services.corruption.may_serve
 
     def is_starting(self, now: float) -> bool:
         """Whether calls that require a leader wait for the first one. etcd does not serve at all before it has one."""

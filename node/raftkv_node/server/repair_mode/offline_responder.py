@@ -18,15 +18,14 @@ from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import to_proto
 from raftkv_node.server.metrics.collector import Collector, Values
 from raftkv_node.server.runtime import versions
+from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED, Condition
 from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.server.services.admin import TokenFile
 from raftkv_node.server.services.auth_gate import AUTHORIZATION
 from raftkv_node.server.services.probes import render_metrics
-from raftkv_node.store.errors import MALFORMED_REQUEST, UNAVAILABLE, EtcdError
+from raftkv_node.store.errors import MALFORMED_REQUEST
 
 POLL_SECONDS: Final = 0.05
-WRITE_NOT_ACCEPTED: Final = EtcdError(UNAVAILABLE, "there is no connection available")
-"""etcd's client retries a write on another member only after an error with this text."""
 
 
 def poll_during(job: Callable[[], None], poll: Callable[[], Any]) -> None:
@@ -97,7 +96,7 @@ class OfflineResponder:
             case http.MetricsQuery():
                 return render_metrics(self._registry)
             case http.HealthQuery():
-                return http.render_health("" if query.serializable else "REPAIRING")
+                return http.render_health("" if query.serializable else Condition.REPAIR_MODE.value.health)
             case http.ProbeQuery():
                 failures = {check: DAMAGED.message for check in query.checks if check != "serializable_read"}
                 return http.render_probe(query, failures)

@@ -26,6 +26,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import NO_CALL
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call, respond_with
+from raftkv_node.server.runtime.conditions import Condition
 from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as shown
@@ -116,11 +117,14 @@ class CorruptionChecks:
         self._compared_at_compaction = 0
         self._waiting: list[tuple[Call, int, float]] = []
         """Hash requests for revisions that this member has not applied yet, as (call, revision, deadline)."""
-        self.may_serve = not config.checks_at_start
-        """Whether clients may be served. False until the check at startup, if enabled, has found no fault in this
-        member or has waited `STARTUP_WAIT_SECONDS` for the other members."""
+        member.conditions.report_if(Condition.INITIAL_CHECK, config.checks_at_start)
         self._connect_deadline = 0.0
         self._serve_at = 0.0
+
+    @property
+    def may_serve(self) -> bool:
+        """False until the check at startup, if enabled, has found no fault or has waited `STARTUP_WAIT_SECONDS`."""
+        return Condition.INITIAL_CHECK not in self._member.conditions
 
     def tick(self, now: float) -> None:
         """Starts a comparison if one is due, and retries the waiting hash requests."""
@@ -245,7 +249,7 @@ class CorruptionChecks:
         member = self._member
         others = set(member.configuration.ids) - {self._own_id}
         if not others and self._own_id in member.configuration.ids:
-            self.may_serve = True
+            self._member.conditions.report_if(Condition.INITIAL_CHECK, False)
         elif now >= self._connect_deadline or others <= set(member.peers.connected):
             self._serve_at = now + STARTUP_WAIT_SECONDS
             self._compare(self._serve_at, self._evaluate_at_start)
@@ -272,7 +276,7 @@ class CorruptionChecks:
                 f"this member's data differs from the majority's at revision {round_.revision}",
                 remedy="replace this member",
             )
-        self.may_serve = True
+        self._member.conditions.report_if(Condition.INITIAL_CHECK, False)
         return comparison
 
     # -- serving hash requests -----------------------------------------------------------------------------------------

@@ -12,6 +12,7 @@ from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.runtime.conditions import Conditions
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.frontend import Frontend
@@ -25,6 +26,7 @@ class NodeContext(Protocol):
     member: Member | None
     """The member, or None while the node waits for its identity."""
     frontend: Frontend | None
+    conditions: Conditions
     started: float
     engine: _engine.Engine
     logger: Logger
@@ -35,10 +37,6 @@ class NodeContext(Protocol):
     @property
     def integrity(self) -> Integrity | None:
         """The member's checks and repairs."""
-
-    @property
-    def checks_for_corruption(self) -> bool:
-        """Whether clients are rejected because the member's initial corruption check is running."""
 
     def adopt_identity(self, identity: Identity) -> None:
         """Saves a newly issued identity and starts running as that member. Raises the log's and the store's errors."""

@@ -13,7 +13,6 @@ from google.protobuf.message import Message
 
 from raftkv_node.api.errors import (
     BAD_LEADER_TRANSFEREE,
-    DATA_DISPUTED,
     INVALID_DOWNGRADE_TARGET,
     NO_DOWNGRADE,
     NO_LEADER,
@@ -102,7 +101,7 @@ class MaintenanceService(MemberService):
     def _errors(self) -> list[str]:
         """Returns the errors for a Status response. Those that etcd defines have its exact format."""
         errors = [] if self._member.leader_id else [NO_LEADER.message]
-        errors += [DATA_DISPUTED] if self._member.dispute.doubts_own_data() else []
+        errors += self._member.current_conditions().status_errors
         alarms = sorted(self._member.alarms.active)
         return errors + [f"memberID:{member} alarm:{alarm_name(alarm)} " for alarm, member in alarms]
 

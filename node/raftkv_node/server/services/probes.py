@@ -22,8 +22,9 @@ from raftkv_node.api.http import (
 from raftkv_node.server.consensus import quota
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime import versions
+from raftkv_node.server.runtime.conditions import Ability, Condition
 from raftkv_node.server.services.host import NodeContext
-from raftkv_node.store.errors import REPLICA_LOADING, EtcdError
+from raftkv_node.store.errors import EtcdError
 
 BUSY = HttpReply(503, "text/plain; charset=utf-8", b"too many requests\n")
 
@@ -54,7 +55,7 @@ def _write_alarms(member: Member) -> set[str]:
     # A log buffer accepts writes on a full volume until it is full itself. The name is etcd's, so that a liveness probe
     # with `exclude=NOSPACE` does not restart the member, which would not help.
     is_log_blocked = ALARM_NO_SPACE in log_alarms and (member.config.adr_path is None or member.replica.blocked)
-    if is_log_blocked or member.space.is_paused:
+    if is_log_blocked or Condition.PAUSED in member.conditions:
         alarms.add(quota.ALARM_NO_SPACE)
     return alarms
 
@@ -106,16 +107,15 @@ class Probes:
                 node.metrics.health_success += 1
             self._reply(call_id, render_health(reason))
 
-        if member is None or not member.opened:
-            respond("NOT OPEN")
+        conditions = node.conditions if member is None else member.current_conditions()
+        if member is None or Condition.NOT_OPENED in conditions:
+            respond(Condition.NOT_OPENED.value.health)
             return
         reason = alarm_reason(_write_alarms(member), query.exclude)
         if reason or query.serializable:
             respond(reason)
-        elif member.replica.lacks_files:  # A liveness probe must not fail, because a kill would lose the files.
-            respond("FILES MISSING")
-        elif node.checks_for_corruption:
-            respond("INITIAL CORRUPTION CHECK")
+        elif conditions.health_failure:  # A liveness probe must not fail, because a kill could lose deleted files.
+            respond(conditions.health_failure)
         elif not member.leader_id:
             respond("RAFT NO LEADER")
         else:
@@ -145,16 +145,11 @@ class Probes:
         # another way.
         if check == "data_corruption":
             return "alarm activated: CORRUPT" if member is not None and member.alarms.corrupt else ""
+        obstacle = self._node.conditions.obstacle(Ability.SERVE)
         if member is None:
-            return "the member is waiting for its identity"
+            return obstacle
         if check == "linearizable_read":
-            if not member.opened:
-                return "the cluster is not open to clients yet"
-            if member.store.follows and member.store.following.loading:
-                return REPLICA_LOADING.message
-            if self._node.checks_for_corruption:
-                return "the initial corruption check is running"
-            return "" if member.leader_id else "etcdserver: no leader"
+            return obstacle or ("" if member.leader_id else "etcdserver: no leader")
         if check == "non_learner" and member.is_learner:
             return "the member is a learner"
         return ""

@@ -27,6 +27,7 @@ from raftkv_node.adr.errors import EXIT_CORRUPT
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.member.member import Member
+from raftkv_node.server.runtime.conditions import Ability
 from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Job, Workers
@@ -128,7 +129,7 @@ class SnapshotService:
                 raise denied
             index = self._member.store.applied_index
             yield partial(self._poll_until, lambda: b"" if self._is_on_disk(index) else None)
-            store, is_disputed = self._member.store, self._member.dispute.doubts_own_data()
+            store, is_disputed = self._member.store, not self._member.current_conditions().can(Ability.SUPPLY_DATA)
             yield partial(self._run_job, submit, partial(builder.start, store.backend, is_disputed))
             yield partial(self._run_job, submit, builder.read_size)
             size = builder.size

@@ -71,7 +71,7 @@ class SpaceMonitor:
         budget, reading, gate = self.budget, self.reading, self._gate
         if budget is None or reading is None:
             self.gate = self._replica.admit = self._quota.max_copy_bytes = None
-            self.is_full = self.is_paused = self._raft.volume_full = self._quota.volumes_full = False
+            self.is_full = self.is_paused = self._quota.volumes_full = False
             self._full_ticks = 0
             return
         gate.awaits_commits = self.is_full and leader_level < ALARM_LEVEL
@@ -126,7 +126,7 @@ class SpaceMonitor:
             logger.info("this member is no longer paused", free_bytes=free_bytes)
         if self.is_full and not is_full:
             logger.info("the volume has room again", path=str(path), free_bytes=free_bytes)
-        self.is_full = self._raft.volume_full = is_full
+        self.is_full = is_full
         self.is_paused = is_paused
         self._full_ticks = self._full_ticks + 1 if is_full else 0
 

@@ -11,8 +11,7 @@ from raftkv_node.api.methods import UNARY, Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
 from raftkv_node.server.fairness.rate_limits import RATE_LIMITED, WRITE_LIMITED
-from raftkv_node.server.member.member import WAS_REMOVED
-from raftkv_node.server.node.state import INITIAL_CHECK_PENDING
+from raftkv_node.server.runtime.conditions import INITIAL_CHECK_PENDING, WAS_REMOVED
 from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.services.locks import SESSION_EXPIRED

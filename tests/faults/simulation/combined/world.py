@@ -27,6 +27,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft.quorum import has_majority
 from raftkv_node.server.consensus.alarms import DISCONNECTED_SECONDS
 from raftkv_node.server.integrity.damage import scrubber
+from raftkv_node.server.runtime.conditions import Condition
 from raftkv_node.server.runtime.gil import GilSwitching
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
@@ -322,7 +323,7 @@ class CombinedWorld(LeaseWorld):
         if call.sent_at < self._settled_at or not self._is_healthy(call.member):
             return False
         # An initial corruption check whose hash request was lost ends only at its time limit.
-        is_checking = self.nodes[call.member].node.checks_for_corruption
+        is_checking = Condition.INITIAL_CHECK in self.nodes[call.member].member.conditions
         return not is_checking or self.now >= self._settled_at + STARTUP_WAIT_SECONDS * SECOND
 
     # -- progress ------------------------------------------------------------------------------------------------------

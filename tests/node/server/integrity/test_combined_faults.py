@@ -16,6 +16,7 @@ from raftkv_node.server.integrity.divergence.dispute_exchange import WRITE_RETRY
 from raftkv_node.server.integrity.divergence.disputes import TURN_WAIT_SECONDS, DataRejected, Disputes
 from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.integrity.steps import Runner
+from raftkv_node.server.runtime.conditions import Conditions
 from raftkv_node.store.errors import StoreDamaged
 
 from tests.support.polling import wait_until
@@ -93,8 +94,8 @@ def test_d23_a_restart_for_a_repair_waits_for_a_voter_that_is_receiving_a_snapsh
 
 @pytest.mark.parametrize("receives_snapshot", [True, False])
 def test_d30_a_member_that_receives_a_snapshot_does_not_let_a_damaged_peer_exit(receives_snapshot: bool) -> None:
-    service = MagicMock(_restart_risk=str)
-    service._member.raft.storage_stalled = False
+    service = MagicMock()
+    service._member.current_conditions = Conditions
     service._member.snapshot_receiver.in_progress = receives_snapshot
     assert Integrity._is_dependable(service) is not receives_snapshot
 

@@ -13,7 +13,7 @@ import grpc
 import pytest
 from raftkv_node.adr import EXIT_CORRUPT
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server.repair_mode.offline_responder import WRITE_NOT_ACCEPTED
+from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED
 from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE
 from raftkv_node.store.backend.defragment import stable_files
 

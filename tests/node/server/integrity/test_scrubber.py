@@ -17,6 +17,7 @@ from raftkv_node.adr.commands import _options
 from raftkv_node.adr.manifest import read_manifest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.integrity.damage import scrubber
+from raftkv_node.server.runtime.conditions import Ability, Conditions
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store import Store
 from raftkv_node.store.backend import scrub
@@ -66,7 +67,7 @@ class Harness:
     def __init__(self, data_dir, store, log):
         self.now, self.done, self.log_damage = 1e9, [], []
         self.config = SimpleNamespace(data_dir=data_dir, scrub_interval=DAY)
-        self.member = SimpleNamespace(store=store, log=log)
+        self.member = SimpleNamespace(store=store, log=log, conditions=Conditions())
 
     def restart(self):
         workers = SimpleNamespace(run_dedicated=lambda job, nice: job(), pause=lambda _: None, done=self.done)
@@ -127,9 +128,9 @@ def test_d24_a_scrub_bypasses_the_page_cache_and_clears_a_log_read_error_after_a
         errors.add(min(data_dir.rglob("*.seg")), 0, is_cached=True)
         harness.run(DAY)
     assert record_id(7) in harness.member.store.backend.damaged_ids()
-    assert "Input/output error" in harness.scrubber.log_damage
+    assert "Input/output error" in harness.member.conditions.obstacle(Ability.RESTART)
     harness.run(scrubber.RETRY_SECONDS)
-    assert not harness.scrubber.log_damage
+    assert not harness.member.conditions.obstacle(Ability.RESTART)
 
 
 def test_an_idle_member_detects_and_repairs_a_damaged_lmdb_free_list(tmp_path):

@@ -11,6 +11,7 @@ import pytest
 from raftkv_node.adr import Refused
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.peers.pending_requests import PendingRequests
+from raftkv_node.server.runtime.conditions import Conditions
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.services.corruption import PAUSE_RATIO, STARTUP_WAIT_SECONDS, CorruptionChecks
 
@@ -38,6 +39,7 @@ class StartingMember:
             raft=SimpleNamespace(is_leader=False),
             store=SimpleNamespace(revision=2, db_size_in_use_bytes=DATABASE_BYTES, start_hash=self._start_hash),
             peers=self._peers,
+            conditions=Conditions(),
             pending_requests=self._requests,
         )
         self._jobs: list[Callable[[], None]] = []

@@ -4,6 +4,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.runtime.conditions import Condition, Conditions
 from raftkv_node.server.services.probes import Probes
 
 
@@ -16,7 +17,7 @@ def probe(node: Any, target: str) -> tuple[int, str]:
 
 
 def test_a_member_that_has_not_joined_a_cluster_is_unready_but_not_reported_as_corrupt() -> None:
-    waiting = SimpleNamespace(member=None)
+    waiting = SimpleNamespace(member=None, conditions=Conditions(Condition.NO_IDENTITY))
     assert probe(waiting, "/readyz") == (
         503,
         "[+]data_corruption ok\n"
@@ -30,12 +31,12 @@ def test_a_member_that_has_not_joined_a_cluster_is_unready_but_not_reported_as_c
 
 
 def test_a_member_is_alive_but_not_ready_during_its_initial_corruption_check() -> None:
-    member = SimpleNamespace(opened=True, is_learner=False, leader_id=1, log=SimpleNamespace(alarms=dict))
-    member.alarms, member.store = SimpleNamespace(corrupt=False, names=set()), SimpleNamespace(follows=False)
-    member.space, member.replica = SimpleNamespace(is_paused=False), SimpleNamespace(lacks_files=False)
+    member = SimpleNamespace(is_learner=False, leader_id=1, log=SimpleNamespace(alarms=dict))
+    member.alarms = SimpleNamespace(corrupt=False, names=set())
+    member.conditions, member.current_conditions = Conditions(Condition.INITIAL_CHECK), lambda: member.conditions
     member.reads = SimpleNamespace(add=lambda respond, _now: respond(None))
-    node = SimpleNamespace(member=member, metrics=Metrics(), checks_for_corruption=True)
+    node = SimpleNamespace(member=member, metrics=Metrics(), conditions=member.conditions)
     targets = ("/readyz", "/health", "/livez", "/health?serializable=true")
     assert [probe(node, target)[0] for target in targets] == [503, 503, 200, 200]
-    node.checks_for_corruption = False
+    node.conditions.report_if(Condition.INITIAL_CHECK, False)
     assert [probe(node, target)[0] for target in targets] == [200] * 4

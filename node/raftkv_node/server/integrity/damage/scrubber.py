@@ -17,6 +17,7 @@ from raftkv_node.adr import Files, Refused
 from raftkv_node.adr.files import read_document, write_document
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.member.member import Member
+from raftkv_node.server.runtime.conditions import Condition
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.backend.environment import Access
@@ -74,8 +75,6 @@ class Scrubber:
         self._is_working = False
         self._retry_at = 0.0
         self._step_started_at = 0.0
-        self.log_damage = ""
-        """The finding in the log. It is cleared when the segment verifies again or is released."""
         self.bytes_total = 0
         """Bytes verified since the process started."""
         try:
@@ -123,8 +122,8 @@ class Scrubber:
 
     def _advanced(self, progress: Progress) -> None:
         self._progress, self._is_working = progress, False
-        if self.log_damage:
-            self.log_damage = ""
+        if Condition.LOG_DAMAGED in self._member.conditions:
+            self._member.conditions.report(Condition.LOG_DAMAGED, "")
             self._logger.info("the damaged part of the log was released or verifies again")
         if progress.lsn is None:
             self._logger.info("finished a scrub", seconds=round(progress.completed_at - progress.started_at, 3))
@@ -133,7 +132,7 @@ class Scrubber:
         """Retries the job later. A damaged segment may have been released by then."""
         self._is_working, self._retry_at = False, time.monotonic() + min(RETRY_SECONDS, self._interval_seconds)
         if isinstance(error, Refused):
-            self.log_damage = error.finding
+            self._member.conditions.report(Condition.LOG_DAMAGED, f"its log is damaged: {error.finding}")
             self._on_damaged_log(error)
         else:
             self._logger.warn("cannot continue the scrub, retrying", reason=str(error))

@@ -1,0 +1,126 @@
+"""The abnormal states of a member, and the abilities that each of them withdraws.
+
+A detector reports its condition with a reason, and clears it with an empty reason. Other code asks only whether an
+ability is withdrawn, so it cannot overlook a combination. docs/reference/member-conditions.md is generated from this
+module.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
+
+from raftkv_node.api.errors import DATA_DISPUTED, NOT_OPEN, STOPPED
+from raftkv_node.server.runtime.faults import DAMAGED
+from raftkv_node.store.errors import REPLICA_LOADING, UNAVAILABLE, EtcdError
+
+NOT_STARTED: Final = EtcdError(UNAVAILABLE, "raftkv: this node has no identity yet")
+WAS_REMOVED: Final = EtcdError(UNAVAILABLE, "raftkv: this member was removed from the cluster")
+INITIAL_CHECK_PENDING: Final = EtcdError(
+    UNAVAILABLE, "raftkv: this member is still running its initial corruption check"
+)
+WRITE_NOT_ACCEPTED: Final = EtcdError(UNAVAILABLE, "there is no connection available")
+"""etcd's client retries a write on another member only after an error with this text."""
+
+
+class Ability(Enum):
+    """Something that a healthy member does. The value describes a member that lacks it."""
+
+    SERVE = "Rejects writes, linearizable reads and watches. Fails `/readyz` and the gRPC health check"
+    SERVE_LOCALLY = "Also rejects logins, serializable reads, backups and maintenance calls"
+    APPEND = "Drops or delays new log entries"
+    GROW = "Reports a full volume to the leader, which raises NOSPACE if no quorum has room"
+    LEAD = "Transfers leadership if another voter can take over"
+    TAKE_OVER = "Reports stalled storage to the leader, which then prefers other successors"
+    SUPPLY_DATA = "Marks its backups as disputed, and sends snapshots only to members that have the same data"
+    RESTART = "Reports to the operator and to its peers that it may be unable to start again"
+    ENTER_REPAIR_MODE = "Postpones a restart that would repair or replace its database"
+
+
+@dataclass(frozen=True)
+class Row:
+    """The definition of a condition."""
+
+    meaning: str
+    withdraws: tuple[Ability, ...]
+    error: EtcdError | None = None
+    """The error for rejected calls. It is set if and only if `SERVE` is withdrawn."""
+    health: str = ""
+    """The reason with which /health fails, if any."""
+    status: str = ""
+    """The entry in the errors of a Status response, if any."""
+
+
+_ALL_CALLS: Final = (Ability.SERVE, Ability.SERVE_LOCALLY)
+_LEADERSHIP: Final = (Ability.LEAD, Ability.TAKE_OVER)
+
+
+class Condition(Enum):
+    """An abnormal state. If several apply, the first one provides the error or the reason."""
+
+    STOPPING = Row("the member is shutting down", _ALL_CALLS, STOPPED)
+    REPAIR_MODE = Row(
+        "the member repairs or saves its files without loading its database",
+        (*_ALL_CALLS, Ability.APPEND, *_LEADERSHIP),
+        DAMAGED,
+        health="REPAIRING",
+    )
+    NO_IDENTITY = Row("the member is waiting for its identity", _ALL_CALLS, NOT_STARTED, health="NOT OPEN")
+    REMOVED = Row("the member was removed from the cluster", _ALL_CALLS, WAS_REMOVED)
+    LOADING_REPLICA = Row("the replica cluster is loading its source's data", _ALL_CALLS, REPLICA_LOADING)
+    INITIAL_CHECK = Row(
+        "the initial corruption check is running", _ALL_CALLS, INITIAL_CHECK_PENDING, health="INITIAL CORRUPTION CHECK"
+    )
+    NOT_OPENED = Row("the cluster is not open to clients yet", _ALL_CALLS, NOT_OPEN, health="NOT OPEN")
+    FILES_MISSING = Row("its files were deleted or moved", (Ability.APPEND, *_LEADERSHIP), health="FILES MISSING")
+    LOG_MISSING = Row("its deleted log is not saved yet", (Ability.APPEND, *_LEADERSHIP, Ability.ENTER_REPAIR_MODE))
+    LOG_DAMAGED = Row("its log is damaged", (Ability.RESTART, Ability.ENTER_REPAIR_MODE))
+    DATABASE_DAMAGED = Row("its database is damaged and not repaired yet", (*_LEADERSHIP, Ability.RESTART))
+    DISPUTED = Row("its data may differ from the correct data", (Ability.SUPPLY_DATA,), status=DATA_DISPUTED)
+    PAUSED = Row("it is paused until its volume has space", (Ability.APPEND, Ability.GROW, *_LEADERSHIP))
+    VOLUME_FULL = Row("its volume has space only for a cleanup", (Ability.GROW,))
+    STORAGE_BLOCKED = Row("its storage is stalled and its buffers are full", (Ability.APPEND, *_LEADERSHIP))
+    STORAGE_STALLED = Row("a write to its storage has made no progress for an election timeout", (Ability.TAKE_OVER,))
+    RECOVERING = Row("it was stalled or unable to lead in the last three election timeouts", (Ability.TAKE_OVER,))
+
+
+class Conditions:
+    """The current conditions of a member, and their combined effect. Only the event loop thread may change them."""
+
+    def __init__(self, *initial: Condition) -> None:
+        self._reasons = {condition: condition.value.meaning for condition in initial}
+        self._combine()
+
+    def __contains__(self, condition: Condition) -> bool:
+        return condition in self._reasons
+
+    def report(self, condition: Condition, reason: str) -> None:
+        """Sets a condition, or clears it if `reason` is empty."""
+        if reason == self._reasons.get(condition, ""):
+            return
+        if reason:
+            self._reasons[condition] = reason
+        else:
+            del self._reasons[condition]
+        self._combine()
+
+    def report_if(self, condition: Condition, applies: bool) -> None:
+        """Sets or clears a condition whose meaning is its only reason."""
+        self.report(condition, condition.value.meaning if applies else "")
+
+    def can(self, ability: Ability) -> bool:
+        return ability not in self._obstacles
+
+    def obstacle(self, ability: Ability) -> str:
+        """Returns the reason why `ability` is withdrawn, or an empty string."""
+        return self._obstacles.get(ability, "")
+
+    def _combine(self) -> None:
+        active = [condition for condition in Condition if condition in self._reasons]
+        self._obstacles = {ability: self._reasons[one] for one in reversed(active) for ability in one.value.withdraws}
+        rows: list[Row] = [condition.value for condition in active]
+        self.refusal = next((row.error for row in rows if row.error is not None), None)
+        """The error with which client calls are rejected, or None if the member can serve."""
+        self.health_failure = next((row.health for row in rows if row.health), "")
+        self.status_errors = [row.status for row in rows if row.status]
