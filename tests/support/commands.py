@@ -18,7 +18,10 @@ from tests.support.polling import wait_until
 
 OWN_PARSERS = {name: factory for name, factory in PARSERS.items() if factory.startswith("raftkv_node.")}
 _CONTEXT = multiprocessing.get_context("forkserver")
-_SLOW_IMPORTS = ("pytest", "raftkv_operator.main", "raftkv_operator.kubectl.commands")
+_SLOW_IMPORTS = (
+    *("pytest", "raftkv_operator.main", "raftkv_operator.kubectl.commands", "raftkv_node.bench.cli"),
+    *("raftkv_node.backup.archive.cli", "raftkv_node.follow.cli", "raftkv_node.history.revert_cli"),
+)
 _CONTEXT.set_forkserver_preload(
     [*_SLOW_IMPORTS, __name__, *(factory.partition(":")[0] for factory in OWN_PARSERS.values())]
 )

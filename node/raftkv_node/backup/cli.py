@@ -2,31 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from pkgutil import resolve_name
 
-from raftkv_node.backup.delete import delete_main
-from raftkv_node.backup.listing import list_main
-from raftkv_node.backup.restore_cli import restore_main, verify_main
-from raftkv_node.backup.save import save_main, status_main
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.util.suggestions import did_you_mean
 from raftkv_node.util.usage import print_error, table
 
-COMMANDS: Mapping[str, tuple[Callable[[Sequence[str]], int], str]] = {
-    "save": (save_main, "save a snapshot of a running cluster"),
-    "status": (status_main, "check a snapshot's digest and summarize its contents"),
-    "restore": (restore_main, "create a new cluster member's data directory from a snapshot"),
-    "verify": (verify_main, "verify that a snapshot or archive can be restored"),
-    "list": (list_main, "list stored snapshots"),
-    "delete": (delete_main, "delete stored snapshots"),
+COMMANDS: Mapping[str, tuple[str, str]] = {
+    "save": ("save:save_main", "save a snapshot of a running cluster"),
+    "status": ("save:status_main", "check a snapshot's digest and summarize its contents"),
+    "restore": ("restore_cli:restore_main", "create a new cluster member's data directory from a snapshot"),
+    "verify": ("restore_cli:verify_main", "verify that a snapshot or archive can be restored"),
+    "list": ("listing:list_main", "list stored snapshots"),
+    "delete": ("delete:delete_main", "delete stored snapshots"),
 }
+"""The function and the summary of each subcommand. Only the function that runs is imported."""
 
 
 def main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot ARGUMENTS`` and returns the exit code."""
     name, *rest = arguments or ["--help"]
     if name in COMMANDS:
-        return COMMANDS[name][0](rest)
+        return int(resolve_name(f"raftkv_node.backup.{COMMANDS[name][0]}")(rest))
     asked = name in ("-h", "--help", "help")
     if asked:
         rows = [(command, what) for command, (_, what) in COMMANDS.items()]

@@ -42,6 +42,8 @@ def run_command(
         args = parser.parse_args(list(_normalize_switches(parser, arguments)))
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
+    if "key_file" in args:
+        args.keys = None if args.key_file is None else KeyFile(args.key_file)
     try:
         if isinstance(getattr(args, "keys", None), KeyFile) and falls_back_to_working_directory():
             raise StorageError(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Sequence
 
+from raftkv_node.backup.parsers import delete_parser
 from raftkv_node.util.scratch import delete_abandoned
 
 from .command import run_command
@@ -18,17 +19,6 @@ PART = ".part"
 def delete_main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot delete ARGUMENTS`` and returns the exit code."""
     return run_command(delete_parser(), arguments, _delete)
-
-
-def delete_parser() -> argparse.ArgumentParser:
-    """Returns the argument parser of ``raftkv snapshot delete``."""
-    parser = argparse.ArgumentParser(
-        prog="raftkv snapshot delete",
-        description="Deletes snapshots and any partial files left by an interrupted save. A missing snapshot is "
-        "not an error.",
-    )
-    parser.add_argument("files", metavar="PLACE", nargs="+", help="a file NAME.db, or s3://BUCKET/PATH/NAME.db")
-    return parser
 
 
 def _delete(args: argparse.Namespace) -> None:

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import argparse
 import threading
 from pathlib import Path
 from typing import Any, Final
 
 import pyrage
 
+from raftkv_node.backup.parsers import FLAG
 from raftkv_node.backup.storage import StorageError
 
-FLAG: Final = "--encryption-key-file"
 MAX_FILE_BYTES: Final = 64 << 10
 
 
@@ -75,11 +74,3 @@ class KeyFile:
             )
         self._in_use = str(recipients[0])
         return recipients[0]
-
-
-def add_key_file(parser: argparse.ArgumentParser, *, writes: bool = False) -> None:
-    """Adds the flag that sets `keys`, and `--compress` for a command that writes backups."""
-    text = "encrypt with the first age key in this file" if writes else "age keys that decrypt an encrypted backup"
-    parser.add_argument(FLAG, dest="keys", type=KeyFile, metavar="FILE", help=text)
-    if writes:
-        parser.add_argument("--compress", action="store_true", help="compress snapshots with zstd")

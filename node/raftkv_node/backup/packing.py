@@ -22,7 +22,8 @@ from typing import Any, BinaryIO, Final
 import pyrage
 
 from raftkv_node.backup.errors import Kind
-from raftkv_node.backup.keys import FLAG, KeyFile, WrongKey
+from raftkv_node.backup.keys import KeyFile, WrongKey
+from raftkv_node.backup.parsers import FLAG
 from raftkv_node.backup.storage import StorageError
 from raftkv_node.util.scratch import scratch_directory
 

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 import grpc
 
 from raftkv_node.backup.command import run_command
+from raftkv_node.backup.parsers import MAX_RESULT_FILES, save_parser, status_parser
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.remote import flags
 from raftkv_node.remote.client import CALL_SECONDS, Access, Metadata, Remote, RemoteError, stub
 from raftkv_node.remote.connection import access_from
 from raftkv_node.remote.failures import explain
@@ -24,10 +24,9 @@ from raftkv_node.remote.fence import FENCE_MEMBER_ID, fences, lift_fence, raise_
 from raftkv_node.remote.streams import SNAPSHOT_STALL_SECONDS, responses
 from raftkv_node.util.scans import scan_timeout_seconds
 from raftkv_node.util.scratch import scratch_directory
-from raftkv_node.util.usage import add_json, print_error
+from raftkv_node.util.usage import print_error
 
 from .etcd_file import SnapshotFile
-from .keys import add_key_file
 from .packing import packing_meanwhile, unpacked
 from .storage import (
     Storage,
@@ -42,7 +41,6 @@ from .stored import (
     DISPUTED,
     DISPUTED_WARNING,
     INCOMPLETE_WARNING,
-    MAX_RESULT_FILES,
     is_incomplete,
     mark_incomplete,
     matching,
@@ -67,55 +65,9 @@ def save_main(arguments: Sequence[str]) -> int:
     return run_command(save_parser(), arguments, _save)
 
 
-def save_parser() -> argparse.ArgumentParser:
-    """Returns the argument parser of ``raftkv snapshot save``."""
-    parser = argparse.ArgumentParser(
-        prog="raftkv snapshot save",
-        description="Saves a snapshot of a RaftKV or etcd cluster, from the first endpoint that can provide one. "
-        "The file gets its final name only when it is complete.",
-    )
-    parser.add_argument("file", metavar="PLACE", help="a file, or s3://BUCKET/PATH")
-    flags.add_endpoints(parser)
-    parser.add_argument(
-        "--stop-writes",
-        action="store_true",
-        help="make the cluster reject writes before the snapshot is taken, until you run etcdctl alarm disarm",
-    )
-    parser.add_argument(
-        "--verify",
-        action="store_true",
-        help="verify the snapshot, as raftkv snapshot verify does, before the file gets its final name",
-    )
-    parser.add_argument(
-        "--unless-exists",
-        default="",
-        metavar="GLOB",
-        help="save nothing and exit 1 if a file in PLACE's directory matches this pattern",
-    )
-    parser.add_argument("--result-file", type=Path, metavar="FILE", help="also write the result here, as JSON")
-    add_key_file(parser, writes=True)
-    flags.add_credentials(parser)
-    flags.add_admin_token(parser, "--token-file")
-    add_json(parser)
-    return parser
-
-
 def status_main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot status ARGUMENTS`` and returns the exit code."""
     return run_command(status_parser(), arguments, _status)
-
-
-def status_parser() -> argparse.ArgumentParser:
-    """Returns the argument parser of ``raftkv snapshot status``."""
-    parser = argparse.ArgumentParser(
-        prog="raftkv snapshot status",
-        description="Checks a snapshot's digest and reads every record in it. For exit codes, see "
-        "docs/reference/exit-codes.md.",
-    )
-    parser.add_argument("file", metavar="PLACE", help="a file, or s3://BUCKET/PATH")
-    add_key_file(parser)
-    add_json(parser)
-    return parser
 
 
 def _save(args: argparse.Namespace) -> None:

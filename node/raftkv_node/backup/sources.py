@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,7 +10,7 @@ from pathlib import Path
 from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.archiver import is_archive
 from raftkv_node.backup.archive.packed_storage import PackedStorage
-from raftkv_node.backup.archive.replay import PastState, Point, parse_time, restored
+from raftkv_node.backup.archive.replay import PastState, Point, restored
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.backup.keys import KeyFile
 from raftkv_node.backup.packing import unpacked
@@ -23,14 +22,6 @@ _ETCD_DATA_DIR = (
     "{} is part of an etcd data directory, whose newest writes may be only in the WAL. Start etcd on "
     "that directory and run `etcdctl snapshot save`"
 )
-
-
-def time_argument(text: str) -> int:
-    """Parses a flag's time into Unix milliseconds. 0 is never returned, because it means the newest state."""
-    try:
-        return max(1, parse_time(text))
-    except ValueError:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a time such as 2026-12-22T10:00:00Z") from None
 
 
 def _open_snapshot(path: Path, skip_hash_check: bool) -> SnapshotFile:

@@ -17,8 +17,6 @@ INCOMPLETE_WARNING: Final = "this snapshot was taken from a member without a quo
 DISPUTED: Final = ".disputed"
 """Suffix of a disputed snapshot whose requested name was taken."""
 DISPUTED_WARNING: Final = "this snapshot is disputed: the members held different data, and its member's may be wrong"
-MAX_RESULT_FILES: Final = 20
-"""Kubernetes truncates a termination message at 4 KiB."""
 
 
 def mark_incomplete(place: str, incomplete: bool) -> None:

@@ -7,7 +7,6 @@ point is a function that takes the arguments after the subcommand's name and ret
 
 from __future__ import annotations
 
-import argparse
 import select
 import signal
 import sys
@@ -18,10 +17,11 @@ from pathlib import Path
 from typing import TextIO
 
 from raftkv_node import version_line
+from raftkv_node.cli.parsers import adr_parser, salvage_parser, verify_parser
 from raftkv_node.cli.summaries import ON_KUBERNETES, SUMMARIES
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.util.suggestions import did_you_mean
-from raftkv_node.util.usage import add_json, print_error, redirect_to_devnull, short_usage_errors, table
+from raftkv_node.util.usage import print_error, redirect_to_devnull, short_usage_errors, table
 
 Command = Callable[[Sequence[str]], int]
 GROUP = "raftkv.commands"
@@ -35,65 +35,6 @@ def _node(arguments: Sequence[str]) -> int:
     from raftkv_node.server.lifecycle import main as run_node
 
     return run_node(arguments)
-
-
-def add_log_arguments(command: argparse.ArgumentParser) -> None:
-    """Adds the arguments of a command that reads a member's files."""
-    command.add_argument("data_dir", type=Path, help="the member's --data-dir")
-    command.add_argument(
-        "--adr-path", type=Path, help="directory of the log buffer (default: the one recorded in the manifest)"
-    )
-    command.add_argument("--adr-drain-dir", type=Path, help="directory of the log segments, if it is not the default")
-    add_json(command)
-
-
-def verify_parser() -> argparse.ArgumentParser:
-    """Returns the argument parser of ``raftkv verify``."""
-    command = argparse.ArgumentParser(
-        prog="raftkv verify",
-        description="Verifies the log and the database of a stopped member, and changes nothing. "
-        "Exits with 67 if either is damaged.",
-    )
-    add_log_arguments(command)
-    return command
-
-
-def salvage_parser() -> argparse.ArgumentParser:
-    """Returns the argument parser of ``raftkv salvage``."""
-    command = argparse.ArgumentParser(
-        prog="raftkv salvage",
-        description="Writes a snapshot of the intact data in a stopped member's damaged files, and reports the "
-        "losses. It changes none of these files. See docs/salvage.md.",
-    )
-    add_log_arguments(command)
-    command.add_argument("output", type=Path, metavar="OUTPUT", help="the snapshot file to create")
-    command.add_argument(
-        "--accept-data-loss", action="store_true", help="write the snapshot even if current data may be affected"
-    )
-    return command
-
-
-def adr_parser() -> argparse.ArgumentParser:
-    """Builds the argument parser of ``raftkv adr``."""
-    parser = argparse.ArgumentParser(
-        prog="raftkv adr",
-        description="Checks a directory's durability level, or inspects a member's log. For exit codes, see "
-        "docs/internals/durability-rules.md.",
-    )
-    commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
-    probing = commands.add_parser("probe", help="report the durability level of a directory, and the reason for it")
-    probing.add_argument("folder", type=Path, metavar="DIR", help="directory to check")
-    add_json(probing)
-    for name, text in (
-        ("inspect", "show the manifest, log buffers and segments without changing them"),
-        ("verify", "read a stopped member's log, and report the recoverable entries or the first damaged record"),
-        (
-            "drain",
-            "copy a stopped member's log buffer to disk and mark it clean, so that the disk can move to another host",
-        ),
-    ):
-        add_log_arguments(commands.add_parser(name, help=text))
-    return parser
 
 
 def _adr(arguments: Sequence[str]) -> int:

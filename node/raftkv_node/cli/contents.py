@@ -12,15 +12,15 @@ from typing import Any, Final
 from google.protobuf import json_format
 
 from raftkv_node.backup.command import EXIT_FAILED, run_command
+from raftkv_node.cli.parsers import contents_parser
 from raftkv_node.cli.tables import format_table
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
-from raftkv_node.remote import flags
 from raftkv_node.remote.client import Access, Remote, Unreachable, stub
 from raftkv_node.remote.connection import access_from
 from raftkv_node.util.key_text import key_text
 from raftkv_node.util.scans import scan_timeout_seconds
 from raftkv_node.util.units import format_bytes
-from raftkv_node.util.usage import add_json, print_error
+from raftkv_node.util.usage import print_error
 
 CONTENTS_TIMEOUT_SECONDS: Final = 600.0
 """Timeout of the Contents RPC, in addition to the time for the database's size."""
@@ -32,44 +32,9 @@ _ORDERS: Final = {
 }
 
 
-def _positive_integer(text: str) -> int:
-    value = int(text.replace(",", "").replace("_", ""))
-    if not 1 <= value < 1 << 31:
-        raise ValueError
-    return value
-
-
-def parser() -> argparse.ArgumentParser:
-    """Returns the argument parser of ``raftkv contents``."""
-    command = argparse.ArgumentParser(
-        prog="raftkv contents",
-        description="Reports the space used by each key prefix, the writes of each user, and the watched prefixes. "
-        "It reads the whole store. Watches are counted only on the members in --endpoints.",
-    )
-    flags.add_endpoints(command)
-    command.add_argument(
-        "--depth", type=_positive_integer, default=2, metavar="N", help="path segments in a prefix (default 2)"
-    )
-    command.add_argument(
-        "--top", type=_positive_integer, default=15, metavar="N", help="rows in each table (default 15)"
-    )
-    command.add_argument("--by", choices=_ORDERS, default="size", help="sort order of prefixes (default size)")
-    command.add_argument(
-        "--latest",
-        type=_positive_integer,
-        default=100_000,
-        metavar="N",
-        help="count writes in the last N revisions (default 100,000)",
-    )
-    flags.add_credentials(command)
-    flags.add_admin_token(command)
-    add_json(command)
-    return command
-
-
 def main(arguments: Sequence[str]) -> int:
     """Queries the members, prints the report, and returns the exit code."""
-    return run_command(parser(), arguments, _contents, EXIT_FAILED)
+    return run_command(contents_parser(), arguments, _contents, EXIT_FAILED)
 
 
 def _contents(args: argparse.Namespace) -> int:

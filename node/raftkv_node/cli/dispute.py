@@ -8,37 +8,17 @@ from collections.abc import Sequence
 from contextlib import closing
 
 from raftkv_node.backup.command import EXIT_FAILED, run_command
+from raftkv_node.cli.parsers import dispute_parser
 from raftkv_node.cli.tables import format_table
 from raftkv_node.pb import admin_pb2
 from raftkv_node.pb.admin_pb2_grpc import AdminStub
-from raftkv_node.remote import flags
 from raftkv_node.remote.client import Remote, RemoteError
 from raftkv_node.remote.connection import access_from
-from raftkv_node.util.usage import add_json
-
-
-def parser() -> argparse.ArgumentParser:
-    """Returns the argument parser of ``raftkv dispute``."""
-    command = argparse.ArgumentParser(
-        prog="raftkv dispute",
-        description="Shows which members hold different data, and chooses the data to keep. Requires no quorum.",
-    )
-    commands = command.add_subparsers(dest="command", required=True, metavar="COMMAND")
-    status = commands.add_parser("status", help="show the groups of members that hold the same data")
-    resolve = commands.add_parser("resolve", help="keep one member's data, and discard all data that differs from it")
-    resolve.add_argument("dispute", metavar="ID", help="the dispute's ID, which raftkv dispute status shows")
-    resolve.add_argument("--keep", required=True, metavar="MEMBER", help="name or ID of the member whose data is kept")
-    for subcommand in (status, resolve):
-        flags.add_endpoints(subcommand)
-        flags.add_credentials(subcommand)
-        flags.add_admin_token(subcommand)
-        add_json(subcommand)
-    return command
 
 
 def main(arguments: Sequence[str]) -> int:
     """Runs one subcommand and returns the exit code."""
-    return run_command(parser(), arguments, _run, EXIT_FAILED)
+    return run_command(dispute_parser(), arguments, _run, EXIT_FAILED)
 
 
 def _run(args: argparse.Namespace) -> None:

@@ -5,7 +5,6 @@ The operator runs this command on claims that record no identity (M3), and parse
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import json
 from collections.abc import Sequence
@@ -14,33 +13,21 @@ from pathlib import Path
 from raftkv_node.adr.errors import Newer, Refused
 from raftkv_node.adr.feature_level import read_feature_level
 from raftkv_node.adr.manifest import ManifestInvalid, Mode, State, read_manifest
+from raftkv_node.cli.parsers import identity_parser
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.releases import FIRST_RELEASE
 from raftkv_node.server.datadir.identity import FILE_NAME, Identity, IdentityError
-from raftkv_node.util.usage import add_json, print_error
+from raftkv_node.util.usage import print_error
 
 EXIT_FAILED = 1
 _NO_DATA = frozenset({"lost+found", FILE_NAME, f"{FILE_NAME}.tmp"})
 """The entries of a data directory whose node has never had an identity."""
 
 
-def parser() -> argparse.ArgumentParser:
-    """Returns the argument parser of ``raftkv identity``."""
-    command = argparse.ArgumentParser(
-        prog="raftkv identity",
-        description="Shows the cluster and member that a data directory belongs to, and changes nothing. "
-        "Exits with 1 if the directory is neither a member's nor empty, or cannot be read.",
-    )
-    command.add_argument("data_dir", type=Path, help="the member's --data-dir")
-    command.add_argument("--result-file", type=Path, metavar="FILE", help="also write the result here, as JSON")
-    add_json(command)
-    return command
-
-
 def main(arguments: Sequence[str]) -> int:
     """Runs the command and returns its exit code."""
     try:
-        args = parser().parse_args(arguments)
+        args = identity_parser().parse_args(arguments)
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
     try:

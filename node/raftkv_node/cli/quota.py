@@ -6,81 +6,20 @@ import argparse
 import json
 from collections.abc import Sequence
 from contextlib import closing
-from typing import Final
 
 from raftkv_node.backup.command import EXIT_FAILED, run_command
+from raftkv_node.cli.parsers import quota_parser
 from raftkv_node.cli.tables import format_table
-from raftkv_node.config import values
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc
-from raftkv_node.remote import flags
 from raftkv_node.remote.client import Remote
 from raftkv_node.remote.connection import access_from
 from raftkv_node.util.key_text import key_text
 from raftkv_node.util.units import format_bytes
-from raftkv_node.util.usage import add_json, key_argument
-
-MAX_LIMIT: Final = (1 << 63) - 1
-
-
-def _limit(text: str, number: int) -> int:
-    if not 0 < number <= MAX_LIMIT:
-        raise argparse.ArgumentTypeError(f"{text!r} is not from 1 to {MAX_LIMIT}; omit the flag for no limit")
-    return number
-
-
-def _bytes_limit(text: str) -> int:
-    try:
-        return _limit(text, values.size(text))
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
-
-
-def _keys_limit(text: str) -> int:
-    try:
-        return _limit(text, values.integer(text))
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
-
-
-def parser() -> argparse.ArgumentParser:
-    """Returns the argument parser of ``raftkv quota``."""
-    command = argparse.ArgumentParser(
-        prog="raftkv quota",
-        description="Limits the number and the size of the live keys under a prefix. History does not count.",
-    )
-    commands = command.add_subparsers(dest="command", required=True, metavar="COMMAND")
-    setting = commands.add_parser("set", help="create a prefix's quota, or replace both of its limits")
-    deleting = commands.add_parser("delete", help="delete a prefix's quota and keep its keys")
-    listing = commands.add_parser("list", help="show all quotas with their usage")
-    for subcommand in (setting, deleting):
-        subcommand.add_argument(
-            "prefix",
-            type=key_argument,
-            metavar="PREFIX",
-            help=r"key prefix; write any byte as \xNN and a backslash as \\",
-        )
-    setting.add_argument(
-        "--max-bytes",
-        type=_bytes_limit,
-        default=0,
-        metavar="SIZE",
-        help="maximum total size of the keys and their current values, for example 100Mi (default: no limit)",
-    )
-    setting.add_argument(
-        "--max-keys", type=_keys_limit, default=0, metavar="N", help="maximum number of keys (default: no limit)"
-    )
-    for subcommand in (setting, deleting, listing):
-        flags.add_endpoints(subcommand)
-        flags.add_credentials(subcommand)
-        flags.add_admin_token(subcommand)
-    for subcommand in (setting, listing):
-        add_json(subcommand)
-    return command
 
 
 def main(arguments: Sequence[str]) -> int:
     """Runs one subcommand and returns the exit code."""
-    return run_command(parser(), arguments, _quota, EXIT_FAILED)
+    return run_command(quota_parser(), arguments, _quota, EXIT_FAILED)
 
 
 def _quota(args: argparse.Namespace) -> None:

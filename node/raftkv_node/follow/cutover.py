@@ -21,10 +21,11 @@ from typing import Final
 from raftkv_node.follow.comparison import READ_SECONDS, compare_changes, compare_keys
 from raftkv_node.follow.fence_monitor import FenceMonitor, MissedWrites
 from raftkv_node.follow.leases import report_unknown_ttls
+from raftkv_node.follow.parsers import CLOSED_SECONDS
 from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.replicator import Replicator
 from raftkv_node.follow.snapshot_loader import SNAPSHOT, finish_loading
-from raftkv_node.follow.source_shutdown import CLOSED_SECONDS, ShutdownMonitor
+from raftkv_node.follow.source_shutdown import ShutdownMonitor
 from raftkv_node.follow.target import FOLLOWING, LOADING, OPENED, TAKING_OVER, Target
 from raftkv_node.remote.client import Interrupted, RemoteError, Unfinished, Unreachable
 from raftkv_node.remote.fence import fences, lift_fence, raise_fence

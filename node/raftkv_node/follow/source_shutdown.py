@@ -19,8 +19,6 @@ import grpc
 
 from raftkv_node.remote.client import Access, connect
 
-CLOSED_SECONDS: Final = 360.0
-"""Default for how long every endpoint must be closed: longer than a kubelet's longest restart delay of five minutes."""
 _PROBE_TIMEOUT_SECONDS: Final = 1.0
 _PROBE_INTERVAL_SECONDS: Final = 0.5
 _REPORT_INTERVAL_SECONDS: Final = 10.0

@@ -7,30 +7,15 @@ from collections import Counter
 from collections.abc import Sequence
 
 from raftkv_node.backup.archive.replay import Point
-from raftkv_node.history.arguments import PLACE_HELP, Inputs, add_point, add_source_cluster, new_parser, run
+from raftkv_node.history.arguments import Inputs, run
 from raftkv_node.history.output import JsonList, Summary, key_fields, print_value_diff, value_fields
+from raftkv_node.history.parsers import diff_parser
 from raftkv_node.history.states import differ, pairs, value_of
-from raftkv_node.remote import flags
-
-
-def parser() -> argparse.ArgumentParser:
-    """Returns the argument parser of ``raftkv diff``."""
-    command = new_parser(
-        "diff",
-        "Compares the keys under a prefix between two states. Each is a cluster, a snapshot or an archive. The second "
-        "state defaults to the cluster's current keys.",
-    )
-    flags.add_endpoints(command)
-    add_point(command, "from", "the first state")
-    command.add_argument("--to", metavar="PLACE", help=f"the second state: {PLACE_HELP}")
-    add_point(command, "to", "the second state")
-    add_source_cluster(command)
-    return command
 
 
 def main(arguments: Sequence[str]) -> int:
     """Runs the command and returns the exit code."""
-    return run(parser(), arguments, _diff)
+    return run(diff_parser(), arguments, _diff)
 
 
 def _diff(args: argparse.Namespace, inputs: Inputs) -> None:

@@ -8,29 +8,18 @@ from collections.abc import Iterator, Sequence
 from raftkv_node.backup.archive.catalogue import format_time
 from raftkv_node.backup.archive.replay import Point
 from raftkv_node.backup.sources import holds_archive, open_archive, open_source
-from raftkv_node.history.arguments import Inputs, new_parser, revision_argument, run
+from raftkv_node.history.arguments import Inputs, run
 from raftkv_node.history.changes import Change, History
 from raftkv_node.history.output import JsonList, encoded, key_fields
-from raftkv_node.remote import flags
+from raftkv_node.history.parsers import history_parser
 from raftkv_node.util.key_text import key_text
 
 _ROW = "{:>10}  {:20}  {:12}  {:6}  {}"
 
 
-def parser() -> argparse.ArgumentParser:
-    """Returns the argument parser of ``raftkv history``."""
-    command = new_parser(
-        "history", "Lists the changes of a key, oldest first. An archive adds the time and the user.", "KEY"
-    )
-    flags.add_endpoints(command)
-    command.add_argument("--prefix", action="store_true", help="list all keys that start with KEY")
-    command.add_argument("--from-revision", type=revision_argument, default=1, metavar="N", help="first revision")
-    return command
-
-
 def main(arguments: Sequence[str]) -> int:
     """Runs the command and returns the exit code."""
-    return run(parser(), arguments, _history)
+    return run(history_parser(), arguments, _history)
 
 
 def _history(args: argparse.Namespace, inputs: Inputs) -> None:

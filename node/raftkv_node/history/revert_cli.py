@@ -15,8 +15,9 @@ from raftkv_node.adr import Files
 from raftkv_node.backup.archive.replay import Point
 from raftkv_node.backup.command import EXIT_FAILED
 from raftkv_node.backup.storage import local_path
-from raftkv_node.history.arguments import Inputs, add_point, add_source_cluster, new_parser, run
+from raftkv_node.history.arguments import Inputs, run
 from raftkv_node.history.output import JsonList, Summary, encoded, key_fields, print_value_diff
+from raftkv_node.history.parsers import LIMITS, revert_parser
 from raftkv_node.history.plan import CONFLICT, KEPT, LEASED, PENDING, REJECTED, UNFINISHED, WRITTEN, Header, Plan, Write
 from raftkv_node.history.states import State, cluster_state, differ, pairs, value_of
 from raftkv_node.history.writer import apply_plan, resolve_sent
@@ -25,9 +26,6 @@ from raftkv_node.util.key_text import key_text
 from raftkv_node.util.scratch import scratch_directory
 from raftkv_node.util.usage import print_error
 
-LIMITS: Final = (
-    "A revert is not atomic. It restores values, but not revisions, versions, leases, users, roles or quotas."
-)
 _REMARKS: Final = {
     LEASED: "Leased keys are skipped, so that no lock returns or vanishes.",
     KEPT: "Kept keys are not in the source. To delete them, make a new plan with --delete.",
@@ -36,37 +34,9 @@ _REMARKS: Final = {
 }
 
 
-def parser() -> argparse.ArgumentParser:
-    """Returns the argument parser of ``raftkv revert``."""
-    command = new_parser(
-        "revert",
-        f"Returns the keys under a prefix to an earlier state. Without --apply, it only prints its plan. {LIMITS}",
-    )
-    command.add_argument(
-        "--endpoints", required=True, help="comma-separated HOST:PORT or URLs of the cluster to change"
-    )
-    add_point(command, "to", "the state to return to")
-    command.add_argument(
-        "--plan",
-        metavar="FILE",
-        help="local file for the plan and the replaced values; an existing plan is continued with its original guards",
-    )
-    for flag, text in (
-        ("--apply", "write the changes; requires --plan"),
-        ("--undo", "restore the values that the plan has replaced"),
-        ("--delete", "also delete the keys that the source does not have"),
-        ("--allow-empty-source", "accept a source that has no key under PREFIX"),
-        ("--allow-empty-prefix", "accept an empty PREFIX, which selects all keys"),
-        ("--allow-other-cluster", "accept a source that may come from another cluster"),
-    ):
-        command.add_argument(flag, action="store_true", help=text)
-    add_source_cluster(command)
-    return command
-
-
 def main(arguments: Sequence[str]) -> int:
     """Runs the command and returns the exit code."""
-    return run(parser(), arguments, _revert)
+    return run(revert_parser(), arguments, _revert)
 
 
 def _revert(args: argparse.Namespace, inputs: Inputs) -> int:

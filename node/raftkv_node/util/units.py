@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from datetime import UTC, datetime
 from typing import Final
 
 _NANOSECONDS: Final = {"ns": 1, "us": 1e3, "\u00b5s": 1e3, "ms": 1e6, "s": 1e9, "m": 60e9, "h": 3600e9, "d": 86400e9}
@@ -39,3 +40,10 @@ def format_bytes(count: float) -> str:
             break
         count /= 1024
     return f"{count:.0f} {unit}" if count >= 10 or unit == "B" else f"{count:.1f} {unit}"
+
+
+def parse_time(text: str) -> int:
+    """Parses an ISO 8601 time into Unix milliseconds. The zone defaults to UTC. Raises `ValueError` if it is
+    invalid."""
+    found = datetime.fromisoformat(text)
+    return round((found if found.tzinfo is not None else found.replace(tzinfo=UTC)).timestamp() * 1000)

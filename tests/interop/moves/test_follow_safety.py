@@ -6,6 +6,7 @@ import socket
 
 import pytest
 from raftkv_node.follow import continuity, source_shutdown
+from raftkv_node.follow.parsers import CLOSED_SECONDS
 from raftkv_node.follow.target import FOLLOWING, LOADING, Overtaken
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import Access, Remote
@@ -174,10 +175,10 @@ def test_a_cutover_restarts_its_wait_for_source_shutdown_if_the_source_responds_
         sleep = staticmethod(lambda seconds: now.__setitem__(0, now[0] + seconds))
 
     monkeypatch.setattr(source_shutdown, "time", Clock)
-    waiting = source_shutdown.ShutdownMonitor(Access("source", ()), source_shutdown.CLOSED_SECONDS, lines.append)
+    waiting = source_shutdown.ShutdownMonitor(Access("source", ()), CLOSED_SECONDS, lines.append)
     monkeypatch.setattr(waiting, "open_reasons", lambda: ["etcd (it answers)"] if 300 <= now[0] <= 310 else [])
     waiting.wait()
-    assert now[0] == 310 + source_shutdown.CLOSED_SECONDS
+    assert now[0] == 310 + CLOSED_SECONDS
     assert all("--source-is-closed" in line for line in lines)
 
 

@@ -17,10 +17,11 @@ from typing import Any
 import grpc
 import pytest
 from raftkv_node.backup.archive import catalogue
-from raftkv_node.backup.archive.replay import PastState, Point, PointNotCovered, parse_time, restored
+from raftkv_node.backup.archive.replay import PastState, Point, PointNotCovered, restored
 from raftkv_node.backup.archive.segments import Damaged
 from raftkv_node.backup.storage import open_storage
 from raftkv_node.pb import kv_pb2, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.util.units import parse_time
 
 from tests.support.backup.s3_server import S3Server
 from tests.support.machine import free_ports

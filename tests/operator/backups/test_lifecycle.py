@@ -7,7 +7,7 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
-from raftkv_node.backup.restore_cli import verify_parser
+from raftkv_node.backup.parsers import verify_parser
 from raftkv_operator.api.last_backup import OPENS, goal
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import Restore

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from google.protobuf import json_format
-from raftkv_node.backup.restore_cli import restore_parser
+from raftkv_node.backup.parsers import restore_parser
 from raftkv_node.pb import admin_pb2
 from raftkv_operator.api import constants
 from raftkv_operator.api.last_backup import LABEL, opens

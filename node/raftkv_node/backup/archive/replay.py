@@ -17,7 +17,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from io import RawIOBase
 from pathlib import Path
 from time import sleep
@@ -61,13 +60,6 @@ class Point:
 
     revision: int = 0
     time: int = 0
-
-
-def parse_time(text: str) -> int:
-    """Parses an ISO 8601 time into Unix milliseconds. The zone defaults to UTC. Raises `ValueError` if it is
-    invalid."""
-    found = datetime.fromisoformat(text)
-    return round((found if found.tzinfo is not None else found.replace(tzinfo=UTC)).timestamp() * 1000)
 
 
 class PointNotCovered(StorageError):

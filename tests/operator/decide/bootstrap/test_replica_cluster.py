@@ -264,7 +264,7 @@ def test_the_replication_pod_has_source_and_replica_credentials_but_no_service_a
     assert {"--cutover", "--source-is-closed", "--rate=50", "--source=https://a:2379,https://b:2379"} <= set(words)
     hosts = [f"https://demo-{number}-0.demo-peers.shop.svc:2379" for number in (1, 3)]
     assert f"--endpoints={','.join(hosts)}" in words
-    from raftkv_node.follow.cli import parser
+    from raftkv_node.follow.parsers import parser
 
     known = parser().parse_args(words[1:])
     mounted = {one["mountPath"] for one in container["volumeMounts"]}

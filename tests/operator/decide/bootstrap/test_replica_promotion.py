@@ -7,7 +7,7 @@ from copy import deepcopy
 from functools import cache
 
 import pytest
-from raftkv_node.follow.cli import parser
+from raftkv_node.follow.parsers import parser
 from raftkv_operator.api.constants import ANNOTATION_POD
 from raftkv_operator.observe.interfaces import DEPLOYMENTS, SECRETS
 from raftkv_operator.observe.replication import FollowPhase

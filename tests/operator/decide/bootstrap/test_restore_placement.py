@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from raftkv_node.backup.restore_cli import restore_parser
+from raftkv_node.backup.parsers import restore_parser
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, PERSISTENT_VOLUMES, PODS
 
 from tests.support.operator.hosts import HOSTNAME
