@@ -135,8 +135,18 @@ class ResponseBuilder:
     records would hold the GIL for milliseconds, and every write would wait for that several times.
     """
 
-    def __init__(self, request: RangeRequest, in_key_order: bool = False) -> None:
-        """With `in_key_order`, the request's sort options and filters are ignored."""
+    def __init__(
+        self,
+        request: RangeRequest,
+        in_key_order: bool = False,
+        charge: Callable[[int, int], None] = lambda _records, _bytes: None,
+    ) -> None:
+        """With `in_key_order`, the request's sort options and filters are ignored.
+
+        `charge` is the `View.charge` that has counted the added records. The builder refunds those that it drops.
+        """
+        self._charge = charge
+        self._unsorted_bytes = 0
         self._request = request
         self._unsorted: list[bytes] | None = None if in_key_order or not needs_all(request) else []
         self.scan_limit = max(request.limit, 0) if self._unsorted is None else 0
@@ -154,7 +164,11 @@ class ResponseBuilder:
         if self._unsorted is None:
             self._encode(records)
         else:
-            self._unsorted += _filter(records, self._request) if has_filters(self._request) else records
+            kept = _filter(records, self._request) if has_filters(self._request) else records
+            kept_bytes = sum(map(len, kept))
+            self._charge(len(kept) - len(records), kept_bytes - sum(map(len, records)))
+            self._unsorted += kept
+            self._unsorted_bytes += kept_bytes
 
     def _encode(self, records: list[bytes]) -> None:
         if self.scans_values and self._request.keys_only:
@@ -171,14 +185,20 @@ class ResponseBuilder:
     ) -> list[bytes]:
         """Returns the parts of the response. `header` is the encoded field 1, and `total` the range's key count.
 
-        `with_values` completes the records that a filter, or a sort with a limit, has selected.
+        `with_values` completes and charges the records that a filter, or a sort with a limit, has selected.
         """
         request, matching = self._request, total
         if self._unsorted is not None:
             matching, records = len(self._unsorted), _sort(self._unsorted, request, max(request.limit, 0))
-            if not (self.scans_values or request.keys_only):
-                records = with_values(records)
+            self._charge(-matching, -self._unsorted_bytes)
+            self._unsorted.clear()
             for start in range(0, len(records), SLICE_RECORDS):
-                self._encode(records[start : start + SLICE_RECORDS])
+                selected = records[start : start + SLICE_RECORDS]
+                records[start : start + SLICE_RECORDS] = [b""] * len(selected)  # Frees them once they are encoded.
+                if self.scans_values or request.keys_only:
+                    self._charge(len(selected), sum(map(len, selected)))
+                else:
+                    selected = with_values(selected)
+                self._encode(selected)
         more = 0 < request.limit < matching and not request.count_only
         return [header, *self.parts, b"\x18\x01" if more else b"", b"\x20" + varint(total) if total else b""]

@@ -6,7 +6,7 @@ import tracemalloc
 from contextlib import contextmanager
 
 import pytest
-from raftkv_node.pb.rpc_pb2 import Compare, PutRequest, RequestOp, TxnRequest
+from raftkv_node.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
 from raftkv_node.store.apply.prefetch import MAX_PREFETCH_BYTES
 from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes
 from raftkv_node.store.encoding import record_id
@@ -110,3 +110,34 @@ def test_a_lease_comparison_does_not_parse_the_value(driver):
         assert (
             len(list(slices(driver.store, *[TxnRequest(compare=[Compare(key=b"k", target=Compare.LEASE)])] * 8))) == 1
         )
+
+
+ALL_KEYS = {"key": b"k", "range_end": b"l"}
+
+
+def ranges(count, **options):
+    return [RequestOp(request_range=RangeRequest(**ALL_KEYS, **options))] * count
+
+
+@pytest.mark.parametrize(
+    ("request_", "fits"),
+    [
+        (TxnRequest(success=ranges(1, min_mod_revision=1)), True),
+        (TxnRequest(success=ranges(1, sort_target=RangeRequest.MOD, limit=500)), True),
+        (TxnRequest(success=ranges(3, min_mod_revision=9999)), True),
+        (TxnRequest(success=ranges(3, sort_target=RangeRequest.VALUE, limit=1)), True),
+        (TxnRequest(compare=[Compare(**ALL_KEYS, version=1)] * 2, success=ranges(1)), True),
+        (TxnRequest(success=ranges(2, min_mod_revision=1)), False),
+        (TxnRequest(success=ranges(2, sort_target=RangeRequest.VALUE)), False),
+    ],
+)
+def test_a_read_is_charged_only_for_the_records_that_it_holds(driver, request_, fits):
+    driver.apply(*(PutRequest(key=b"k%03d" % number, value=b"v") for number in range(500)))
+    assert (driver.store.start_txn(request_).run_within(500 * 80) is not None) == fits
+
+
+def test_a_keys_only_read_of_history_is_not_charged_for_the_values(driver):
+    for _ in range(2):
+        driver.apply(*(PutRequest(key=b"k%d" % number, value=bytes(10_000)) for number in range(10)))
+    driver.commit()
+    assert driver.store.start_txn(TxnRequest(success=ranges(1, keys_only=True, revision=11))).run_within(30_000)

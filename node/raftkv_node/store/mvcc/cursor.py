@@ -71,7 +71,7 @@ class View:
         return records
 
     def charge(self, records: int, size_bytes: int) -> None:
-        """Accounts for a slice that was read. May raise `AllowanceExceeded`."""
+        """Accounts for a slice that was read, or refunds dropped records if negative. May raise `AllowanceExceeded`."""
 
     def pause(self) -> AbstractContextManager[object]:
         """Runs between two slices. Returns the lock to hold during the next one."""
@@ -138,14 +138,18 @@ class Cursor:
             del records[bisect_left(list(accumulate(map(len, records))), max_bytes) + 1 :]
             size_bytes = sum(map(len, records))
         count = len(records)
-        view.charge(count, size_bytes)
+        if missing and not self._values:
+            records = list(map(without_value, records))
+            view.charge(count, sum(map(len, records)))
+        else:
+            view.charge(count, size_bytes)
         if count < len(keys) or (count == max_keys and following is not None):
             following = keys[count - 1] + b"\0"  # A client's next page starts here.
         self._next = following
         self._bytes_per_key = size_bytes // (count if count < len(keys) else lookups) or 1
         self.keys_read += count
         self.finished = following is None or self.keys_read == self._limit
-        add(list(map(without_value, records)) if missing and not self._values else records)
+        add(records)
         return size_bytes
 
     def _candidates(self, mvcc: Mvcc, start: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
@@ -187,9 +191,13 @@ def _filled(cached: list[bytes | None], fetched: list[bytes]) -> list[bytes]:
 
 
 def read_records(view: View, start: bytes, end: bytes | None, values: bool = True) -> list[bytes]:
-    """Returns all records of [start, end) at the view's revision, with or without their values."""
+    """Returns all records of [start, end) at the view's revision, with or without their values.
+
+    Their charge is refunded, so the caller must drop them before it reads more.
+    """
     records: list[bytes] = []
     Cursor(start, end, view.read_revision, values=values).read(view, records.extend)
+    view.charge(-len(records), -sum(map(len, records)))
     return records
 
 
@@ -197,7 +205,7 @@ def read_range(
     view: View, request: rpc_pb2.RangeRequest, header: bytes, revision: int, total: int | None = None, changes: int = 0
 ) -> list[bytes]:
     """Reads a range, and returns the parts of its RangeResponse. `Cursor` describes the last three arguments."""
-    key, response = request.key, ResponseBuilder(request)
+    key, response = request.key, ResponseBuilder(request, charge=view.charge)
     end = interval_end(request.range_end, key)
     cursor = Cursor(key, end, revision, response.scan_limit, total, changes, values=response.scans_values)
     if not request.count_only:
