@@ -19,6 +19,7 @@ from typing import Any
 
 from raftkv_node._engine import crc32c
 from raftkv_node.adr.errors import Newer
+from raftkv_node.adr.free_space import usage_of
 
 FILE_MODE = 0o600
 DIRECTORY_MODE = 0o700
@@ -97,9 +98,8 @@ class Files:
         path.mkdir(mode=DIRECTORY_MODE)
 
     def free_bytes(self, path: Path) -> int:
-        """Returns the available space that the file system holding `path` reports."""
-        found = os.statvfs(path)
-        return found.f_bavail * found.f_frsize
+        """Returns the space that this process may use on the file system that holds `path`."""
+        return usage_of(path).free_bytes
 
     def sync_folder(self, path: Path) -> None:
         """Makes a directory's entries durable. Raises `DirectorySyncFailed` if the sync fails."""

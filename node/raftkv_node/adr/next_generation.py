@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import os
 import secrets
 from dataclasses import replace
 from functools import partial
@@ -20,6 +19,7 @@ from raftkv_node.adr.errors import (
     Unusable,
 )
 from raftkv_node.adr.files import create_zeroed, make_directory, may_retry
+from raftkv_node.adr.free_space import usage_of
 from raftkv_node.adr.level import Level
 from raftkv_node.adr.local_disk_log import LocalDiskLog
 from raftkv_node.adr.local_disk_ring import LocalDiskRing
@@ -231,13 +231,12 @@ def _is_free_of_bad_blocks(state: OpenState, scan: ScanResult, path: Path) -> bo
 
 
 def _no_space_message(directory: Path, size_bytes: int) -> str:
-    status = os.statvfs(directory)
     others = len(list(directory.parent.parent.glob(f"*/*/*{RING_SUFFIX}")))
     damaged_count = len(list(directory.parent.parent.glob(f"*/*/*{DAMAGED_SUFFIX}")))
     first = f"move the {damaged_count} damaged log buffers (*{DAMAGED_SUFFIX}) elsewhere, " if damaged_count else ""
     return (
         f"a log buffer of {size_bytes} bytes does not fit into {directory.parent.parent} "
-        f"({status.f_bavail * status.f_frsize} bytes are free, {others} log buffers are there): {first}free some "
+        f"({usage_of(directory).free_bytes} bytes are free, {others} log buffers are there): {first}free some "
         "space, lower --adr-size, or choose another --adr-path"
     )
 

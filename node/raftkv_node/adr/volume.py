@@ -9,9 +9,10 @@ import os
 import threading
 import time
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftkv_node.adr.files import FILE_MODE
+from raftkv_node.adr.free_space import Usage, usage_of
 
 BALLAST_FILE: Final = "ballast"
 MAX_UNIT_BYTES: Final = 32 << 20
@@ -19,8 +20,8 @@ BALLAST_UNITS: Final = 5
 """The ballast exceeds the reserve of a full volume, and the copy of a segment or log buffer that a start makes."""
 REGROW_SECONDS: Final = 10.0
 """Time for which the ballast does not grow after a writer has needed its space."""
-EXT4_INTERNAL_BYTES: Final = 16 << 20
-"""ext4 counts up to this much, or 2% of its size, as free although not even root can use it."""
+RESERVE_UNITS: Final = 4
+"""Space for the writes in flight, and then for deletions and their compaction. With less, a volume is full."""
 
 _KEEP_SIZE: Final = 1
 # `os.posix_fallocate` cannot keep a file's size, and writes to every block where allocation is not supported.
@@ -36,13 +37,13 @@ def allocate(fd: int, offset: int, size_bytes: int, *, keep_size: bool = False) 
             raise OSError(number, os.strerror(number))
 
 
-class Usage(NamedTuple):
-    """The space of a file system. `total_bytes` is 0 if the file system does not report its size."""
-
-    total_bytes: int
-    free_bytes: int
-    root_bytes: int = 0
-    """Further space that this process may use because it runs as root."""
+def _max_ballast_bytes(usage: Usage, held_bytes: int, unit: int) -> int:
+    """Returns the size to which a ballast may grow without making the volume full for another member."""
+    free_bytes = usage.free_bytes - usage.reserved_bytes
+    quarter_bytes = (free_bytes + held_bytes) // 4
+    if free_bytes <= RESERVE_UNITS * unit:
+        return quarter_bytes
+    return min(quarter_bytes, held_bytes + free_bytes - (RESERVE_UNITS + 1) * unit)
 
 
 class Volume:
@@ -58,10 +59,7 @@ class Volume:
 
     def usage(self) -> Usage:
         """Measures the file system. Raises OSError."""
-        found = os.statvfs(self.directory)
-        total_bytes = found.f_blocks * found.f_frsize
-        root_bytes = (found.f_bfree - found.f_bavail) * found.f_frsize - min(total_bytes // 40, EXT4_INTERNAL_BYTES)
-        return Usage(total_bytes, found.f_bavail * found.f_frsize, 0 if os.geteuid() else max(root_bytes, 0))
+        return usage_of(self.directory)
 
     def unit_bytes(self, usage: Usage) -> int:
         """Returns the size of which all margins on this volume are multiples."""
@@ -83,7 +81,7 @@ class Volume:
         """
         with self._lock, contextlib.suppress(OSError):
             usage = self.usage()
-            missing_bytes = size_bytes - usage.free_bytes - usage.root_bytes
+            missing_bytes = size_bytes - usage.free_bytes
             if missing_bytes > 0 and usage.total_bytes:
                 if missing_bytes > self.ballast_bytes():
                     return False
@@ -104,15 +102,22 @@ class Volume:
         """Resizes the ballast so that `pending_bytes` and one unit are free. Raises OSError.
 
         Half of a smaller remainder stays in the ballast, because another process may take the free space again.
+        The ballast grows in steps, because other members may be creating theirs on the same file system.
         """
         with self._lock:
             usage, held_bytes = self.usage(), self.ballast_bytes()
             unit = self.unit_bytes(usage)
             spare_bytes = usage.free_bytes + held_bytes - pending_bytes
             wanted_bytes = min(max(spare_bytes - unit, spare_bytes // 2, 0), BALLAST_UNITS * unit)
-            grows = may_grow and wanted_bytes > held_bytes + unit // 8 and time.monotonic() >= self._regrow_at
-            if grows or wanted_bytes < held_bytes - held_bytes // 16:
+            if wanted_bytes < held_bytes - held_bytes // 16:
                 self._resize(wanted_bytes)
+            while may_grow and time.monotonic() >= self._regrow_at:
+                size_bytes = min(wanted_bytes, held_bytes + unit // 4, _max_ballast_bytes(usage, held_bytes, unit))
+                if size_bytes <= held_bytes + unit // 8:
+                    break
+                self._resize(size_bytes)
+                usage, held_bytes = self.measure()
+                may_grow = held_bytes >= size_bytes
 
     def measure(self) -> tuple[Usage, int]:
         """Returns the usage and the ballast's size at the same moment. Raises OSError."""

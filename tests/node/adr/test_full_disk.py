@@ -9,8 +9,9 @@ from unittest.mock import patch
 
 import pytest
 from raftkv_node.adr import ALARM_NO_SPACE, Files, Unusable, hard_state
+from raftkv_node.adr.free_space import Usage
 from raftkv_node.adr.ring_log import RingLog
-from raftkv_node.adr.volume import BALLAST_FILE, Usage, Volume
+from raftkv_node.adr.volume import BALLAST_FILE, Volume
 
 from tests.support.adr.harness import Member, append_durably, entries, until
 

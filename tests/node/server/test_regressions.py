@@ -227,7 +227,7 @@ def test_a_backend_io_error_reports_the_free_disk_space(tmp_path: Path, monkeypa
 
     store = Store.open(tmp_path, start_thread=False)
     monkeypatch.setattr(Backend, "_write", fail)
-    monkeypatch.setattr(os, "statvfs", lambda _path: SimpleNamespace(f_bavail=2, f_frsize=4096))
+    monkeypatch.setattr(os, "statvfs", lambda _path: SimpleNamespace(f_blocks=9, f_bfree=2, f_bavail=2, f_frsize=4096))
     store.apply_empty(1, 1)
     store.set_durable_index(1)
     assert not store.backend.commit_now()

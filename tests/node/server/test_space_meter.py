@@ -4,7 +4,8 @@ from pathlib import Path
 from unittest.mock import MagicMock
 
 import pytest
-from raftkv_node.adr.volume import Usage, Volume
+from raftkv_node.adr.free_space import Usage
+from raftkv_node.adr.volume import Volume
 from raftkv_node.server.space.meter import Meter
 
 

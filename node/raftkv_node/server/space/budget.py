@@ -15,8 +15,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-RESERVE_UNITS: Final = 4
-"""Space for the writes in flight, and then for deletions and their compaction."""
+from raftkv_node.adr.volume import RESERVE_UNITS
+
 LOG_MARGIN_UNITS: Final = 8
 """Space that old log leaves for the ballast, one unit of free space and one segment."""
 
@@ -27,8 +27,6 @@ class Space(NamedTuple):
     unit_bytes: int
     available_bytes: int
     """The free space and the ballast."""
-    root_bytes: int = 0
-    """Space that only root may use. It serves the log and deletions, but the database does not grow into it."""
     log_bytes: int = 0
     unwritten_log_bytes: int = 0
     free_page_bytes: int = 0
@@ -61,9 +59,8 @@ def budget_of(space: Space) -> Budget:
     unit, uncommitted = space.unit_bytes, space.uncommitted_bytes
     capacity = space.available_bytes + space.log_bytes - max(uncommitted - space.free_page_bytes, 0)
     free_pages = max(space.free_page_bytes - uncommitted, 0)
-    extension = capacity + space.root_bytes - unit
+    extension = capacity - unit
     growth = capacity + free_pages - RESERVE_UNITS * unit if extension > 0 else extension
-    capacity += space.root_bytes
     unused = capacity - space.log_bytes - space.unwritten_log_bytes
     # Uncommitted data may take twice its size, and new data is stored both in the log and in the backend.
     tick = min(max(min(growth, extension), 0) + unit // 4, unused - min(unit, capacity // 2)) - uncommitted

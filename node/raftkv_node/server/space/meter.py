@@ -7,8 +7,9 @@ from queue import Full
 from typing import Final, NamedTuple
 
 from raftkv_node.adr import Log
+from raftkv_node.adr.free_space import Usage
 from raftkv_node.adr.options import SEGMENT_DIRECTORY
-from raftkv_node.adr.volume import BALLAST_UNITS, Usage, Volume
+from raftkv_node.adr.volume import BALLAST_UNITS, Volume
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.space.budget import Space
@@ -93,7 +94,7 @@ class Meter:
         if has_log and self._log.lacks_space and usage.free_bytes > BALLAST_UNITS * unit:
             volume.release(unit // 4)  # A disk quota is not part of the reported free space.
         may_grow = (
-            usage.free_bytes <= LOW_SPACE_BYTES
+            usage.free_bytes - usage.reserved_bytes <= LOW_SPACE_BYTES
             or self._store.db_size_bytes >= BALLAST_UNITS * unit
             or self._measured_at - self._started_at >= BALLAST_DELAY_SECONDS
         )
@@ -111,7 +112,7 @@ class Meter:
         """Returns the current use of a volume. `unapplied_bytes` is the data in the entries that wait to be applied."""
         volume, usage, backend = reading.volume, reading.usage, self._store.backend
         available_bytes = usage.free_bytes + reading.ballast_bytes + reading.own_bytes - self._own_bytes(volume)
-        space = Space(volume.unit_bytes(usage), available_bytes, usage.root_bytes)
+        space = Space(volume.unit_bytes(usage), available_bytes)
         if volume is self._volumes[-1]:
             space = space._replace(log_bytes=self._log.stored_bytes, unwritten_log_bytes=self._log.unwritten_bytes)
         if volume is self._volumes[0]:

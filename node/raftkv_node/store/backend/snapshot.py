@@ -27,6 +27,7 @@ from typing import NamedTuple
 import lmdb
 
 from raftkv_node._engine import KeyOrderError, crc32c
+from raftkv_node.adr.free_space import usage_of
 from raftkv_node.adr.volume import Volume
 from raftkv_node.raft import Configuration, ConfigurationError, ConfigurationTooNew, Snapshot
 from raftkv_node.store.backend.checksums import Checksums
@@ -82,7 +83,7 @@ def max_backend_bytes(backend: Backend) -> int:
     A full disk or map would stop the member. The free space is that of the parent directory, because a backend that
     came from a snapshot may be renamed at any moment.
     """
-    spare_bytes = min(backend.map_bytes - backend.size_bytes, shutil.disk_usage(backend.path.parent).free)
+    spare_bytes = min(backend.map_bytes - backend.size_bytes, usage_of(backend.path.parent).free_bytes)
     return backend.size_bytes + int(max(0, spare_bytes) * MAX_GROWTH_SHARE)
 
 

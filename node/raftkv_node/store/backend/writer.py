@@ -10,13 +10,13 @@ Never compiled (`docs/internals/map.md`): background threads run this code, and 
 from __future__ import annotations
 
 import contextlib
-import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import lmdb
 
+from raftkv_node.adr.free_space import usage_of
 from raftkv_node.store.backend.checksums import write_blocks
 from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.backend.commit_queue import Chunks
@@ -214,9 +214,8 @@ def commit_failure(error: Exception, database: Database, path: Path, quota_bytes
 def _low_disk_note(path: Path) -> str:
     """Returns a note on low disk space for an error message, or "". LMDB reports a full disk as an I/O error."""
     with contextlib.suppress(OSError):
-        found = os.statvfs(path)
-        if found.f_bavail * found.f_frsize < LOW_DISK_BYTES:
-            return f" (its disk has {found.f_bavail * found.f_frsize} bytes free)"
+        if (free_bytes := usage_of(path).free_bytes) < LOW_DISK_BYTES:
+            return f" (its disk has {free_bytes} bytes free)"
     return ""
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from raftkv_node.adr.volume import Usage, Volume
+from raftkv_node.adr.free_space import Usage
+from raftkv_node.adr.volume import Volume
 
 UNIT_BYTES = 2 << 20
 TOTAL_BYTES = 32 * UNIT_BYTES

@@ -321,7 +321,9 @@ def test_snapshot_sender_aborts_before_the_growing_backend_fills_the_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     free_bytes = 4 << 20
-    monkeypatch.setattr(shutil, "disk_usage", lambda _path: SimpleNamespace(free=free_bytes))
+    monkeypatch.setattr(
+        "raftkv_node.store.backend.snapshot.usage_of", lambda _path: SimpleNamespace(free_bytes=free_bytes)
+    )
     growing = Store.open(tmp_path / "backend", start_thread=False)
     for number in range(20):
         apply(growing, put(b"%d" % number, bytes(50_000)))
