@@ -27,6 +27,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -55,6 +56,10 @@ from raftkv_node.server.membership.members import (
     initial_cluster_of,
 )
 from raftkv_node.store.backend import install
+from raftkv_node.store.lease.missing import (
+    MissingLeases,
+    regrant_warnings,
+)
 
 INDEX, TERM = 1, 1
 """The log entry that the backup's state is assigned to, in every restored cluster."""
@@ -293,16 +298,22 @@ def _awaits_ids(directory: Path, disk_uuid: bytes) -> bool:
 def build(source: Source, directory: Path, bump_revision: int = 0) -> bytes:
     """Builds a backend from `source` in `directory`, and returns its digest.
 
-    Leases are reset to their full TTL, because no client could renew them since the backup.
+    Leases are reset to their full TTL, because no client could renew them since the backup. A missing lease is granted
+    again, and its keys are named on standard error (E8).
     """
     revision = source.revision + bump_revision
     builder = BackendBuilder(directory)
     try:
-        builder.add(source.records())
+        ttls = {lease: granted for lease, granted, _ in source.leases()}
+        missing = MissingLeases(ttls)
+        builder.add(missing.scan(source.records()))
+        ttls |= missing.ttls
+        for warning in regrant_warnings(missing.lease_of):
+            print(warning, file=sys.stderr)
         builder.finish(
             revision=revision,
             compact_revision=revision if bump_revision else source.compact_revision,
-            leases=((lease, granted, 0) for lease, granted, _ in source.leases()),
+            leases=((lease, granted, 0) for lease, granted in ttls.items()),
             accounts=source.accounts(),
             quotas=source.quotas(),
             index=INDEX,

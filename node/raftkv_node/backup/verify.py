@@ -1,7 +1,7 @@
 """Verifies that a backup can be restored, by building one member's backend from it in a temporary directory.
 
 The store is then opened on that backend. Opening it always checks that every record is readable and in the right
-position, that the index can be built, and that each key's lease exists.
+position, and that the index can be built.
 """
 
 from __future__ import annotations

@@ -191,7 +191,7 @@ class Cutover:
         last = self._replicator.catch_up(deadline)
         left_seconds = max(deadline - time.monotonic(), 1.0)
         keys = compare_changes(self._source, self._replicator.replica, compared, last, left_seconds)
-        leases, ttls = self._replicator.leases.compare()
+        leases, ttls = self._replicator.leases.compare(self._log)
         if self._source.cluster_id_and_revision()[1] != last or time.monotonic() >= deadline:
             raise RemoteError("the source accepted a write during the cutover, or the cutover exceeded --fence-seconds")
         self._replicator.check_watch()

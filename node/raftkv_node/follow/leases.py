@@ -11,6 +11,10 @@ from raftkv_node.follow.target import FOLLOWING, Target
 from raftkv_node.pb import admin_pb2
 from raftkv_node.remote.client import Unsupported, in_pages
 from raftkv_node.store.apply.replica_cluster import UNKNOWN_LEASE_SECONDS
+from raftkv_node.store.lease.missing import (
+    MISSING_LEASE_SECONDS,
+    regrant_warnings,
+)
 
 LEASES_PER_STEP: Final = 2000
 LEASES_PER_LINE: Final = 50
@@ -75,7 +79,7 @@ class LeaseCopier:
             self._ttls.update(ttls)
             self._read_at.update(dict.fromkeys(ttls, revision))
 
-    def compare(self) -> tuple[int, int]:
+    def compare(self, log: Callable[[str], None]) -> tuple[int, int]:
         """Compares the leases of both clusters, and returns the numbers of compared IDs and TTLs.
 
         A TTL that is not read again is only checked against the remembered TTL, and does not count as compared.
@@ -87,7 +91,7 @@ class LeaseCopier:
         except Unsupported:
             in_replica = dict(self._replica.granted_seconds(self._replica.leases()))
         in_source = set(self._source.leases())
-        if in_source != in_replica.keys():
+        if in_source != in_replica.keys() - self._regrant(in_replica.keys() - in_source, log):
             raise ClustersDiffer(
                 f"the lease IDs differ: the source has {len(in_source)} leases and the replica cluster has "
                 f"{len(in_replica)}"
@@ -101,6 +105,18 @@ class LeaseCopier:
                     f"{in_replica[lease]} s in the replica cluster"
                 )
         return len(in_source), len(current)
+
+    def _regrant(self, absent: set[int], log: Callable[[str], None]) -> set[int]:
+        """Applies E8 to the leases that the source lacks although keys name them. Returns their IDs.
+
+        Both clusters must have the same keys, because the deletions of an expired lease may otherwise be in flight.
+        """
+        lease_of = {key: lease for lease in absent for key in self._replica.attached_keys(lease)}
+        missing = set(lease_of.values())
+        send_leases(self._target, FOLLOWING, [(lease, MISSING_LEASE_SECONDS) for lease in missing])
+        for warning in regrant_warnings(lease_of):
+            log(warning)
+        return missing
 
 
 def report_unknown_ttls(target: Target, log: Callable[[str], None]) -> None:

@@ -15,6 +15,10 @@ from raftkv_node.follow.target import FOLLOWING, LOADING, Record, Target, in_ste
 from raftkv_node.pb import admin_pb2
 from raftkv_node.remote.client import in_pages
 from raftkv_node.store.encoding import main_of
+from raftkv_node.store.lease.missing import (
+    MissingLeases,
+    regrant_warnings,
+)
 
 SNAPSHOT: Final = "raftkv-follow-snapshot.db"
 """Name of the snapshot in the buffer directory. The file is always complete, and is kept until it is fully loaded."""
@@ -30,11 +34,14 @@ def load_snapshot(snapshot: SnapshotFile, target: Target, progress: Progress, bu
     _delete_stale_keys(snapshot, target, buffer)
     leases = {lease: granted for lease, granted, _ in snapshot.leases()}
     send_leases(target, LOADING, list(leases.items()))
-    position = target.state.position
-    left = (item for item in snapshot.records(max(0, main_of(position) - 1)) if item[0] > position)
+    position, missing = target.state.position, MissingLeases(leases)
+    left = (item for item in missing.scan(snapshot.records()) if item[0] > position)
     for records in in_steps(left):
         target.step(LOADING, records)
         progress.loaded(len(records), main_of(records[-1][0]), snapshot.revision)
+    send_leases(target, LOADING, list(missing.ttls.items()))
+    for warning in regrant_warnings(missing.lease_of):
+        progress.log(warning)
     target.step(
         FOLLOWING,
         revision=snapshot.revision,

@@ -182,6 +182,10 @@ class Source:
         response = self._unary("Lease", "LeaseLeases", rpc_pb2.LeaseLeasesRequest(), 60.0)
         return [lease.ID for lease in response.leases]
 
+    def attached_keys(self, lease: int) -> list[bytes]:
+        """Returns the keys of a lease."""
+        return list(self._unary("Lease", "LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True)).keys)
+
     def granted_seconds(self, leases: Iterable[int]) -> Iterator[tuple[int, int]]:
         """Yields (lease ID, granted TTL in seconds) for each lease. Expired and revoked leases are omitted."""
         call = stub("Lease", self.remote.channel()).LeaseTimeToLive

@@ -15,9 +15,11 @@ from raftkv_node.salvage.requests import operations_of, puts_of
 from raftkv_node.store import Store, commands
 from raftkv_node.store.backend import schema
 from raftkv_node.store.encoding import LEASE, LEASE_ID, MASK64, is_tombstone, main_of, record_key, record_lease
+from raftkv_node.store.lease.missing import (
+    MISSING_LEASE_SECONDS,
+    regrant_message,
+)
 
-LOST_LEASE_SECONDS = 3600
-"""The TTL of a lease whose own TTL is lost. It gives an administrator time to save the keys."""
 _INDEPENDENT_KINDS = frozenset(
     (commands.CALLER, commands.TIME, commands.COPY_LIMIT, commands.MEMBER_ATTRIBUTES, commands.AUTOMATIC_ALARM)
 ) | {commands.LOG_IN, commands.LEASE_CHECKPOINT}
@@ -57,10 +59,10 @@ class Base:
         for rid, data in self.records.current(self.revision):
             yield schema.REVISIONS_TABLE, rid, data
             lease = 0 if is_tombstone(rid) or main_of(rid) > self.revision else record_lease(data) & MASK64
-            if lease and LEASE_ID.pack(lease) not in leases:
-                replaced[LEASE_ID.pack(lease)], self._has_leases = LEASE.pack(LOST_LEASE_SECONDS, 0, 0), False
-                message = f"its lease {lease:x} is lost, and is granted again with a TTL of {LOST_LEASE_SECONDS} s"
-                report.findings.append(Finding(Kind.LEASE, message, record_key(data)))
+            # An exact state is replayed as the member had it, even with a missing lease.
+            if lease and LEASE_ID.pack(lease) not in leases and not self.is_exact:
+                replaced[LEASE_ID.pack(lease)], self._has_leases = LEASE.pack(MISSING_LEASE_SECONDS, 0, 0), False
+                report.findings.append(Finding(Kind.LEASE, regrant_message(lease), record_key(data)))
         meta = commit.meta | {
             schema.VERSION_KEY: schema.VERSION.pack(schema.QUOTAS_VERSION),  # It has no stored checksums.
             schema.REVISION_KEY: schema.REVISIONS.pack(self.revision, commit.compact_revision),

@@ -32,6 +32,12 @@ from raftkv_node.store.backend import install, schema
 from raftkv_node.store.backend.environment import Database
 from raftkv_node.store.backend.pages import PageFile
 from raftkv_node.store.backend.writer import TRANSACTION_BYTES
+from raftkv_node.store.encoding import LEASE, LEASE_ID, MASK64
+from raftkv_node.store.lease.missing import (
+    MISSING_LEASE_SECONDS,
+    orphaned_keys,
+    regrant_message,
+)
 from raftkv_node.util.scratch import scratch_directory
 
 
@@ -156,6 +162,10 @@ def _build(scratch: Path, commits: list[Commit], log: SalvagedLog, report: Repor
     report.snapshot_revision = bumped = store.revision + REVISION_STEP
     changes = [(b"accounts", key, kept.get(key)) for key in stored | kept]
     changes += [(schema.REVISIONS_TABLE, rid, None) for rid, _ in store.following.staged]
+    for lease in store.leases.orphans:
+        for key in orphaned_keys(store.mvcc, lease):
+            report.findings.append(Finding(Kind.LEASE, regrant_message(lease), key))
+            changes.append((b"leases", LEASE_ID.pack(lease & MASK64), LEASE.pack(MISSING_LEASE_SECONDS, 0, 0)))
     _write(scratch, [*changes, (schema.META_TABLE, schema.REVISION_KEY, schema.REVISIONS.pack(bumped, bumped))])
     return password
 

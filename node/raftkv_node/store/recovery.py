@@ -134,7 +134,6 @@ def _load_records(backend: Backend, mvcc: Mvcc, following: ReplicaState) -> int:
     first_staged = record_id(mvcc.revision + 1) if following.phase == FOLLOWING else b"\xff"
     index, restore, leases = mvcc.index, mvcc.restore, mvcc.leases
     lease_of: dict[bytes, int] = {}
-    has_leases = bool(leases)
     rid = b""
     try:
         with backend.contents.all_records() as records:
@@ -143,8 +142,6 @@ def _load_records(backend: Backend, mvcc: Mvcc, following: ReplicaState) -> int:
                     following.staged.append((rid, data))
                     continue
                 entry = restore(rid, data)
-                if not has_leases:
-                    continue
                 if lease := record_lease(data) if entry.version else 0:
                     lease_of[entry.key] = lease
                 elif lease_of:
@@ -159,7 +156,8 @@ def _load_records(backend: Backend, mvcc: Mvcc, following: ReplicaState) -> int:
             if entry.version:
                 mvcc.quotas.count_existing(entry)
     for key, lease in lease_of.items():
-        if lease not in leases:
-            raise StoreCorrupt(f"key {key.hex()} (hex) is attached to lease {lease:x}, which is not in the backend")
-        leases.attach(key, lease)
+        if lease in leases:
+            leases.attach(key, lease)
+        else:
+            leases.orphans.setdefault(lease, {})[key] = index.entries[key].main
     return main_of(rid) if rid else 0

@@ -6,8 +6,10 @@ from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.target import FOLLOWING
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import RemoteError, in_pages
+from raftkv_node.store.encoding import varint
 
 from tests.interop.moves.harness import Follow, move
+from tests.support.store.page_faults import replace_bytes
 
 DAY_SECONDS = 86_400
 
@@ -101,3 +103,18 @@ def test_a_cutover_with_too_many_leases_reports_that_it_compared_their_ids_but_n
         Cutover(sides.catch_up(), 60).run(True)
         output = capsys.readouterr().out
         assert "3 lease IDs match" in output and "the TTLs of 3 leases were not read again" in output
+
+
+def test_e8_a_cutover_grants_a_lease_that_the_source_lacks_and_names_its_key(tmp_path, capsys):
+    with move(tmp_path) as sides:
+        sides.source.grant(0xAAA, DAY_SECONDS)
+        sides.source.put(b"orphan", b"value", lease=0xAAA)
+        (etcd,) = sides.etcd.members
+        etcd.stop()
+        assert replace_bytes(etcd.data_dir / "member/snap/db", b"value0" + varint(0xAAA), b"value0" + varint(0xBBB))
+        sides.etcd.start()
+        replicator = sides.catch_up()
+        assert sides.replica.leases() == {0xAAA: DAY_SECONDS, 0xBBB: 3600}
+        Cutover(replicator, 60).run(True)
+        assert capsys.readouterr().out.count("key orphan: its lease bbb is missing") == 2
+        assert sides.replica.leases() == {0xAAA: DAY_SECONDS, 0xBBB: 3600}

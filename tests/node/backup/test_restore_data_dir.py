@@ -169,3 +169,17 @@ def test_restore_stores_the_log_segments_in_the_wal_dir(wal_dir: str, held: Cont
     restore(held, replace(member(tmp_path), wal_dir=tmp_path / wal_dir))
     assert {path.resolve().parent for path in tmp_path.rglob("*.seg")} == {tmp_path / wal_dir}
     assert (tmp_path / "a/wal").resolve() == tmp_path / wal_dir
+
+
+def test_e8_restore_and_verify_grant_a_missing_lease_again_and_name_its_key(
+    held: Content, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    backup = replace(held, granted=[(5, 60, 0)])
+    restore(backup, member(tmp_path))
+    assert verify(backup) == replace(verify(held), leases=2)
+    assert capsys.readouterr().err.count("key leased: its lease 4d is missing") == 2
+    store = Store.open(tmp_path / "a" / install.BACKEND, start_thread=False)
+    try:
+        assert (store.leases.ttls, store.leases.keys(77)) == ({5: 60, 77: 3600}, [b"leased"])
+    finally:
+        store.close(commit=False)

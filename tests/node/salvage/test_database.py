@@ -10,13 +10,15 @@ from typing import Any
 import pytest
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.pb import admin_pb2, auth_pb2, rpc_pb2
-from raftkv_node.salvage.base import LOST_LEASE_SECONDS
 from raftkv_node.salvage.procedure import password_path
 from raftkv_node.salvage.report import Kind
 from raftkv_node.server.auth.passwords import password_matches
 from raftkv_node.server.datadir import dispute
 from raftkv_node.store.apply.replica_cluster import FOLLOWING, LOADING
 from raftkv_node.store.encoding import LEASE, record, record_id, tombstone_record
+from raftkv_node.store.lease.missing import (
+    MISSING_LEASE_SECONDS,
+)
 
 from tests.support.adr.harness import MEMBER
 from tests.support.salvage.files import MemberFiles, put
@@ -134,7 +136,7 @@ def test_keys_of_a_damaged_lease_still_expire(tmp_path: Path) -> None:
     files.kill()
     files.damage(LEASE.pack(77, 0, 1), LEASE.pack(77 | 1 << 32, 0, 1))
     assert (files.salvage(), files.losses) == ({b"a": b"1", b"b": b"2"}, {(Kind.LEASE, b""), (Kind.LEASE, b"a")})
-    assert set(SnapshotFile(files.output).leases()) == {(-1, LOST_LEASE_SECONDS, 0), (2, 88, 0)}
+    assert set(SnapshotFile(files.output).leases()) == {(-1, MISSING_LEASE_SECONDS, 0), (2, 88, 0)}
 
 
 @pytest.mark.parametrize(
@@ -220,3 +222,13 @@ def test_each_key_is_recovered_or_reported_after_random_page_corruption(seeds: r
                 page_faults.inject(files.database, rng.choice(page_faults.KINDS), rng, earlier)
                 files.salvage()
                 check_salvage(files.output, files.report, history)
+
+
+def test_e8_a_lease_that_an_intact_database_lacks_is_granted_only_after_the_replay(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path)
+    files.driver.store.leases.restore(8, 60, 0, 0)  # The lease exists only in memory.
+    files.store(put(b"a", b"1", 8))
+    files.append(rpc_pb2.LeaseRevokeRequest(ID=8), rpc_pb2.LeaseGrantRequest(ID=2, TTL=88), put(b"b", b"2", 2))
+    files.kill()
+    assert (files.salvage(), files.losses) == ({b"a": b"1", b"b": b"2"}, {(Kind.LEASE, b"a")})
+    assert set(SnapshotFile(files.output).leases()) == {(8, MISSING_LEASE_SECONDS, 0), (2, 88, 0)}

@@ -32,7 +32,9 @@ from raftkv_node.server.transport.tls_settings import AUTO_TLS_DIRECTORY
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes
 from raftkv_node.store.backend.snapshot import SnapshotSink
+from raftkv_node.store.lease.missing import MAX_NAMED_KEYS
 from raftkv_node.store.store import Store
+from raftkv_node.util.key_text import key_text
 
 SEGMENT_BYTES: Final = 64 << 20
 """Size of a log segment. It is capped at a quarter of the log retention, because only whole segments are released."""
@@ -72,6 +74,13 @@ class MemberStorage:
         with environment.loading_store(log) if identity.begun else nullcontext():
             store = self._open_store(config.data_dir / install.BACKEND)
         self.store = store
+        if orphans := [key for keys in store.leases.orphans.values() for key in keys]:
+            logger.warn(
+                "keys never expire, because their leases are missing",
+                count=len(orphans),
+                keys=",".join(map(key_text, orphans[:MAX_NAMED_KEYS])),
+                remedy="delete each key, or put it again",
+            )
 
     def _open_store(self, directory: Path, start_thread: bool = True) -> Store:
         store = self._environment.open_store(

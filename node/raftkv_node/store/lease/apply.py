@@ -25,6 +25,9 @@ from raftkv_node.store.errors import (
     CommandError,
     EtcdError,
 )
+from raftkv_node.store.lease.missing import (
+    orphaned_keys,
+)
 from raftkv_node.store.mvcc.state import Mvcc
 
 MAX_TTL_SECONDS: Final = 9_000_000_000
@@ -96,6 +99,10 @@ def _grant(
     if lease in mvcc.leases.ttls:
         return LEASE_EXISTS
     mvcc.leases.grant(lease, ttl, client_chose_id, mvcc.chunk)
+    if lease in mvcc.leases.orphans:  # A restart would attach these keys, so every member must do so now (E8).
+        for key in orphaned_keys(mvcc, lease):
+            mvcc.leases.attach(key, lease)
+        del mvcc.leases.orphans[lease]
     return b"".join((header.field(mvcc.revision), b"\x10", varint(lease), b"\x18", varint(ttl)))
 
 

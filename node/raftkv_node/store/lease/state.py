@@ -35,6 +35,7 @@ class Leases:
         "grant_index",
         "granted_total",
         "lease_of",
+        "orphans",
         "remaining",
         "ttls",
     )
@@ -49,6 +50,8 @@ class Leases:
         earlier ones with the same id (E3)."""
         self.lease_of: Final[dict[bytes, int]] = {}
         """The lease id of each key that is attached to a lease."""
+        self.orphans: Final[dict[int, dict[bytes, int]]] = {}
+        """For each missing lease, the keys that named it when the store was opened, with their mod revisions (E8)."""
         self._keys: Final[dict[int, bytes | set[bytes] | SortedKeys]] = {}
         self._within: Final[dict[int, IntervalSet]] = {}
         """For a lease with several keys, the last permission that contained all of them. Without it, every keep-alive

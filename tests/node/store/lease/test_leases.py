@@ -10,11 +10,9 @@ from typing import Any
 import pytest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import initial_configuration
-from raftkv_node.store import StoreCorrupt
 from raftkv_node.store import errors as e
 from raftkv_node.store.backend.schema import VERSION, VERSION_KEY
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
-from raftkv_node.store.encoding import record
 from raftkv_node.store.lease.apply import MAX_TTL_SECONDS
 
 from tests.support.store.driver import CLUSTER, TERM, Driver, Expiry, TtlCheckpoint, batch_of
@@ -133,17 +131,30 @@ def test_leases_and_their_keys_survive_a_restart(make_driver: Callable[..., Driv
     assert (leases.keys(7), leases.keys(8), leases.keys(-9)) == ([b"b"], [b"a"], [])
 
 
-def test_key_attached_to_a_missing_lease_is_reported_as_corruption(make_driver: Callable[..., Driver]) -> None:
+@pytest.mark.parametrize("restarts", [False, True])
+def test_e8_stored_keys_with_a_missing_lease_stay_until_its_id_is_granted_and_revoked(
+    make_driver: Callable[..., Driver], restarts: bool
+) -> None:
     driver = make_driver()
-    driver.grant(7)
-    driver.put(b"k", lease=7)
+    driver.grant(8)
+    for key in (b"kept", b"rewritten", b"deleted"):
+        driver.put(key, lease=8)
     driver.commit()
-    backend = driver.store.backend
-    with backend.env.begin(write=True, db=backend.database.revisions) as txn:
-        ((rid, _),) = txn.cursor()
-        txn.put(rid, record(b"k", 2, 2, 1, value=b"", lease=8))
-    with pytest.raises(StoreCorrupt, match="attached to lease 8, which is not in the backend"):
-        driver.reopen()
+    backend, digest = driver.store.backend, driver.hash().hash
+    with backend.env.begin(write=True) as txn:
+        txn.drop(backend.database.tables[b"leases"], delete=False)
+    driver = driver.reopen()
+    driver.grant(7)
+    driver.commit()
+    driver = driver.reopen() if restarts else driver
+    assert (driver.hash().hash, driver.store.leases.ttls, driver.range(b"kept").kvs[0].lease) == (digest, {7: 60}, 8)
+    driver.put(b"rewritten")
+    driver.delete(b"deleted")
+    driver.grant(8)
+    driver.commit()
+    driver = driver.reopen() if restarts else driver
+    driver.revoke(8)
+    assert [kv.key for kv in driver.range(b"\0", b"\0").kvs] == [b"rewritten"]
 
 
 def _stream(driver: Driver) -> bytes:
