@@ -11,11 +11,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
+from raftkv_node.adr.disk_durability import VOLATILE_FILE_SYSTEMS
 from raftkv_node.adr.environment import same_file_system
 from raftkv_node.adr.errors import REPLACE, Refusal
 from raftkv_node.adr.level import Level
 from raftkv_node.adr.manifest import Manifest, Mode, State
 from raftkv_node.adr.ring_file import RingFile
+from raftkv_node.util.boot import is_same_boot
 
 
 class Action(StrEnum):
@@ -255,12 +257,13 @@ def _decide_in_use(observed: Observed, manifest: Manifest) -> Verdict:
     matching = next((ring for place in here for ring in place.rings if _same(ring, manifest)), None)
     # A host that has the matching log buffer is the recorded host, even if it was renamed.
     on_recorded_host = observed.host == manifest.host or matching is not None
-    if manifest.level == Level.PROCESS and observed.boot_id != manifest.boot_id and on_recorded_host:
+    reboot = _reboot(observed, manifest, here)
+    if manifest.level == Level.PROCESS and reboot and on_recorded_host:
         named = manifest.host if observed.host == manifest.host else f"{manifest.host} (now {observed.host})"
         return _refuse(
             9,
             Refusal.PROVEN_LOST,
-            f"host {named} was rebooted while this member ran at durability level process: the contents of its log "
+            f"host {named} {reboot} while this member ran at durability level process: the contents of its log "
             "buffer may be lost",
             REPLACE,
             matching,
@@ -277,11 +280,11 @@ def _decide_in_use(observed: Observed, manifest: Manifest) -> Verdict:
             matching,
         )
     flags = next((place.failure_flags for place in here if place.failure_flags), "")
-    if on_recorded_host and flags and observed.boot_id != manifest.boot_id:
+    if on_recorded_host and flags and reboot:
         return _refuse(
             10,
             Refusal.PROVEN_LOST,
-            f"the host was rebooted while this member's log buffer was in use, and the persistent memory reports a "
+            f"the host {reboot} while this member's log buffer was in use, and the persistent memory reports a "
             f"failure ({flags}): the log buffer may have lost data",
             REPLACE,
             matching,
@@ -296,6 +299,18 @@ def _decide_in_use(observed: Observed, manifest: Manifest) -> Verdict:
             "this member's volume",
         )
     return Verdict(13, Action.RECOVER, ring=matching)
+
+
+def _reboot(observed: Observed, manifest: Manifest, places: Sequence[RingDirectoryState]) -> str:
+    """Returns the words that report a reboot since the manifest was written, or "" if there was none."""
+    if is_same_boot(manifest.boot_id, observed.boot_id):
+        return ""
+    if observed.boot_id and manifest.boot_id:
+        return "was rebooted"
+    # A reboot empties a tmpfs, so the matching log buffer on one proves that there was no reboot.
+    if any(place.kind in VOLATILE_FILE_SYSTEMS and _same(ring, manifest) for place in places for ring in place.rings):
+        return ""
+    return "may have been rebooted (its boot ID is unknown)"
 
 
 def _directories_on_recorded_file_system(observed: Observed, manifest: Manifest) -> list[RingDirectoryState]:

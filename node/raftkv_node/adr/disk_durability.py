@@ -56,6 +56,18 @@ class Mount:
         """Returns the value of the mount option `name=value`, or None if the option is not set."""
         return next((word[len(name) + 1 :] for word in self.options if word.startswith(name + "=")), None)
 
+    @property
+    def is_gvisor_host_directory(self) -> bool:
+        """Whether gVisor passes this mount through from its host. gVisor reports 9p, but maps the host's own files.
+
+        Linux's 9p client lists the option as `rfd`.
+        """
+        return self.kind == "9p" and self.option("rfdno") is not None
+
+    @property
+    def on_network(self) -> bool:
+        return is_network(self.kind) and not self.is_gvisor_host_directory
+
 
 def is_network(kind: str) -> bool:
     """Returns whether `kind` is a known network file system type."""
@@ -130,6 +142,10 @@ class Disks:
         if kind == "unknown":
             return DiskDurability(
                 Level.POWER, "fdatasync, assuming that the storage honors it; mountinfo does not list the mount"
+            )
+        if mount.is_gvisor_host_directory:
+            return DiskDurability(
+                Level.POWER, "fdatasync through gVisor, assuming that the host's storage is durable; it is not visible"
             )
         if kind in REMOTE_FILE_SYSTEMS or kind.startswith("fuse."):
             because = f"fdatasync on {kind}, assuming that its server makes acknowledged writes durable"

@@ -29,6 +29,7 @@ from raftkv_node.adr.disk_durability import MOUNTINFO, VOLATILE_FILE_SYSTEMS, Di
 from raftkv_node.adr.level import Level
 from raftkv_node.adr.os_errors import with_path
 from raftkv_node.adr.pmem_devices import POWER_DOMAINS, BadBlocks, Extent, Media, file_extents
+from raftkv_node.util import boot
 
 PROBE_BYTES = 4096
 
@@ -70,6 +71,7 @@ class Probe:
     unsafe_shutdowns: int | None = None
     bad_sectors: int = 0
     because: str = ""
+    on_network: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +104,8 @@ class Environment:
         return os.environ.get("RAFTKV_NODE_NAME") or os.environ.get("NODE_NAME") or socket.gethostname()
 
     def boot_id(self) -> str:
-        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        """Returns the ID of the current boot, or "" if it is unknown."""
+        return boot.boot_id()
 
     def probe_ring(self, folder: Path) -> Probe:
         """Returns the durability properties of a log buffer in `folder`. Creates a small unnamed file there."""
@@ -167,7 +170,8 @@ class Environment:
         """Returns the durability that fdatasync provides in `folder`, based on the storage beneath it."""
         identity, kind = file_system_identity(folder, self.boot_id(), self.disks)
         durability = self.disks.durability(folder)
-        return Probe(durability.level, Medium.DISK, kind, identity, because=durability.because)
+        on_network = self.disks.mount_of(folder).on_network
+        return Probe(durability.level, Medium.DISK, kind, identity, because=durability.because, on_network=on_network)
 
     def probe_local_disk(self, folder: Path, survives_power_loss: bool) -> Probe:
         """Returns the durability properties of a log buffer in `folder` that is synced with fdatasync.
@@ -214,8 +218,10 @@ def same_file_system(recorded: str, found: str, kind: str) -> bool:
 
     Depending on the kernel, the same file system is identified either by its UUID or by its type alone. Newer kernels
     report UUIDs that older kernels do not, and a reboot can switch to either. Two different UUIDs always mean two
-    different file systems.
+    different file systems. If either boot of a tmpfs is unknown, only the device numbers are compared.
     """
+    if kind in VOLATILE_FILE_SYSTEMS and any(one.startswith(f"{kind}::") for one in (recorded, found)):
+        return recorded.startswith(f"{kind}:") and recorded.split(":")[2:] == found.split(":")[2:]
     if found.startswith("uuid:") and recorded.startswith("type:"):
         return recorded == f"type:{kind}"
     return found == recorded or (found.startswith("type:") and recorded.startswith("uuid:"))

@@ -59,7 +59,7 @@ def probe(
     _line(output, "directory", str(directory))
     for finding in found:
         _line(output, finding.check, f"{finding.value} ({finding.means})")
-    _line(output, "host, boot", f"{environment.host()}, {boot}")
+    _line(output, "host, boot", f"{environment.host()}, {boot or 'unknown'}")
     _line(output, "as a log buffer", f"level {ring.level}, medium {ring.medium}: {ring_explanation}")
     _line(output, "as a disk", f"level {disk.level}: {disk_explanation}")
     return 0

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from raftkv_node._engine import LogCorrupt, LogIndex, RingImage
 from raftkv_node.adr.decision_table import Action, Observed, Verdict, decide
-from raftkv_node.adr.disk_durability import NETWORK_BOOTSTRAP_REASON, is_network
+from raftkv_node.adr.disk_durability import NETWORK_BOOTSTRAP_REASON
 from raftkv_node.adr.environment import Medium, Probe
 from raftkv_node.adr.errors import (
     LOST_RING_ROWS,
@@ -216,7 +216,7 @@ def _check_durability(state: OpenState, ring_probe: Probe | None) -> Probe:
     """
     options = state.options
     disk = options.environment.probe_disk(options.data_dir)
-    if options.begins_cluster and is_network(disk.file_system):
+    if options.begins_cluster and disk.on_network:
         raise DurabilityTooLow(
             f"{options.data_dir} is on a network file system ({disk.file_system}): {NETWORK_BOOTSTRAP_REASON}; "
             "give the new cluster a local disk, or a volume that is a block device"
@@ -230,9 +230,14 @@ def _check_durability(state: OpenState, ring_probe: Probe | None) -> Probe:
     state.level, state.medium, state.bad_sectors = weaker.level, probe.medium, probe.bad_sectors
     if weaker.level.rank < options.minimum_durability.rank:
         reason = f", {weaker.because}" if weaker.because else ""
+        role = "log buffer" if weaker is ring_probe else "data" if weaker is disk else "segment"
+        setting = f"--minimum-durability={weaker.level}"
+        if options.identity.cluster_name:
+            medium = "" if ring_probe else ", with spec.logBuffer.medium Disk"  # The CRD requires both fields.
+            setting = f"spec.logBuffer.minimumDurability to {weaker.level}{medium} ({setting})"
         raise DurabilityTooLow(
-            f"{where} ({weaker.file_system}{reason}) provides durability level {weaker.level}, weaker than the minimum "
-            f"{options.minimum_durability}: use more durable storage, or lower --minimum-durability"
+            f"the {role} directory {where} ({weaker.file_system}{reason}) provides durability level {weaker.level}, "
+            f"weaker than the minimum {options.minimum_durability}: use more durable storage, or set {setting}"
         )
     return probe
 

@@ -47,7 +47,6 @@ from raftkv_node.adr import (
     os_errors,
 )
 from raftkv_node.adr import wipe as wipe_log
-from raftkv_node.adr.disk_durability import is_network
 from raftkv_node.adr.feature_level import read_feature_level
 from raftkv_node.adr.options import SEGMENT_DIRECTORY, is_unrelated
 from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
@@ -432,11 +431,11 @@ def _run_repair(
 
 def _warn_about_file_systems(config: NodeConfig, logger: Logger) -> None:
     """Logs the risks that do not stop a member, because existing members must keep running."""
-    kind = Environment().disks.mount_of(config.data_dir).kind
-    if is_network(kind):
+    mount = Environment().disks.mount_of(config.data_dir)
+    if mount.on_network:
         logger.warn(
             "the data directory is on a network file system",
-            file_system=kind,
+            file_system=mount.kind,
             reason="LMDB, the member's database, does not support this: replace the member with one on a local disk",
         )
     if reason := log_buffer_risk(config):

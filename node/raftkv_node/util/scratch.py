@@ -12,6 +12,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from raftkv_node.util.boot import boot_id, is_same_boot
+
 MARKER: Final = ".raftkv-scratch"
 """The file that identifies a scratch directory. It holds the host's boot ID, and is locked while in use."""
 FOREIGN_AGE_SECONDS: Final = 86_400
@@ -31,7 +33,7 @@ def scratch_directory(purpose: str, parent: Path | None = None) -> Iterator[Path
     ):
         with suppress(OSError):  # On a file system without locks, the directory never counts as abandoned.
             fcntl.flock(marker, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            marker.write(_boot_id())
+            marker.write(f"{boot_id()}\n".encode())
         yield Path(name)
 
 
@@ -53,10 +55,6 @@ def delete_abandoned(parent: Path) -> None:
             if directory.lstat().st_uid == os.geteuid():
                 with (directory / MARKER).open("r+b") as marker:
                     fcntl.flock(marker, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    is_local = marker.read() == _boot_id()
+                    is_local = is_same_boot(marker.read().decode(errors="replace").strip(), boot_id())
                 if is_local or time.time() - directory.stat().st_mtime > FOREIGN_AGE_SECONDS:
                     shutil.rmtree(directory)
-
-
-def _boot_id() -> bytes:
-    return Path("/proc/sys/kernel/random/boot_id").read_bytes()

@@ -221,3 +221,19 @@ def test_d12_probe_detects_the_durability_of_real_overlay_mounts(tmp_path: Path,
     disk = json.loads(done.stdout)["disk"]
     assert disk["level"] == level and "overlay" in disk["because"], disk
     assert UNSEEN not in disk["because"]
+
+
+@pytest.mark.parametrize(
+    "options, on_network",
+    [
+        pytest.param("trans=fd,rfdno=3,wfdno=3,aname=/,dcache=1000,cache=fscache,directfs", False, id="gVisor"),
+        pytest.param("aname=drvfs,access=client,msize=65536,trans=fd,rfd=5,wfd=5", True, id="WSL"),
+        pytest.param("access=client,trans=virtio", True, id="QEMU"),
+    ],
+)
+def test_9p_is_a_network_file_system_except_under_gvisor(tmp_path: Path, options: str, on_network: bool) -> None:
+    environment = Environment()
+    environment.mountinfo = tmp_path / "mountinfo"
+    environment.mountinfo.write_text(f"16 15 {Disks().device_of(tmp_path)} / / rw - 9p none rw,{options}\n")
+    probe = environment.probe_disk(tmp_path)
+    assert probe.on_network == on_network == ("cannot be bootstrapped" in probe.because)

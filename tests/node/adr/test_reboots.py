@@ -147,6 +147,52 @@ def test_killed_member_recovers_after_a_host_change_only_with_its_log_buffer(
     log.close(clean=False)
 
 
+@pytest.mark.parametrize("before, after", [("", ""), ("", "boot-1"), ("boot-1", "")])
+@pytest.mark.parametrize(
+    "kind, level, has_ring, change, row",
+    [
+        pytest.param("ext4", PROCESS, False, all_of(), 13, id="disk mode"),
+        pytest.param("ext4", POWER, True, all_of(), 13, id="persistent memory"),
+        pytest.param("ext4", PROCESS, True, all_of(), 9, id="ordinary file"),
+        pytest.param("tmpfs", PROCESS, True, all_of(), 13, id="tmpfs"),
+        pytest.param("tmpfs", PROCESS, True, delete_ring, 9, id="empty tmpfs"),
+        pytest.param("tmpfs", PROCESS, True, with_header(uuid=b"\x09" * 16), 9, id="another uuid"),
+        pytest.param("tmpfs", PROCESS, True, with_header(generation=0), 9, id="older generation"),
+        pytest.param("tmpfs", PROCESS, True, changed(file_system="tmpfs::0:31"), 9, id="copy on another tmpfs"),
+    ],
+)
+def test_an_unknown_boot_counts_as_a_reboot_unless_a_tmpfs_still_has_the_log_buffer(
+    member: Member, before: str, after: str, kind: str, level: Level, has_ring: bool, change: Change, row: int
+) -> None:
+    def machine(boot: str) -> Machine:
+        identity = f"tmpfs:{boot}:0:30" if kind == "tmpfs" else UUID
+        return Machine(boot=boot, level=level, disk_level=level, kind=kind, file_system=identity)
+
+    member.machine, member.ring = machine(before), has_ring
+    member.changes["minimum_durability"] = Level.PROCESS
+    log, _ = member.open()
+    append_durably(log, entries(1, 1, 3))
+    log.close(clean=False)
+    member.machine = machine(after)
+    change(member)
+    if row == 13:
+        log, recovered = member.open()
+        log.close()
+        assert (recovered.row, recovered.last_index) == (13, 3)
+    else:
+        with pytest.raises(Refused, match="boot ID is unknown") as caught:
+            member.open()
+        assert caught.value.row == row
+
+
+def test_only_a_missing_boot_id_is_unknown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv_node.util.boot.BOOT_ID_FILE", tmp_path / "boot_id")
+    assert Environment().boot_id() == ""
+    (tmp_path / "boot_id").mkdir()
+    with pytest.raises(IsADirectoryError):
+        Environment().boot_id()
+
+
 @pytest.mark.parametrize("first, then", [("type:ext4", UUID), (UUID, "type:ext4")])
 def test_outdated_copy_of_the_data_directory_is_rejected_even_if_the_file_system_id_format_changes(
     member: Member, first: str, then: str

@@ -96,7 +96,7 @@ def test_a_read_only_disk_prevents_the_start_and_loses_no_data(node: NodeProcess
 
 def test_a_member_refuses_to_start_on_storage_below_the_minimum_durability_level(node: NodeProcess) -> None:
     node.arguments[node.arguments.index("--minimum-durability") + 1] = "power"
-    refused(node, EXIT_DURABILITY, "power")
+    refused(node, EXIT_DURABILITY, "the log buffer directory", "power", "set --minimum-durability=process")
 
 
 def test_a_failed_first_start_does_not_persist_its_bootstrap_flags(node: NodeProcess) -> None:
