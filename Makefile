@@ -60,7 +60,7 @@ venv: $(VENV)/.built $(VENV)/.deps
 up: $(VENV)/.built
 	@printf 'export KUBECONFIG=%q PATH=%q:"$$PATH"\n' "$(CURDIR)/build/kubeconfig" "$(CURDIR)/$(BIN):$(CURDIR)/build/bin" >build/env
 	@echo "To use kubectl and etcdctl in another terminal, first run: source build/env"
-	@$(BIN)/raftkv playground up --sample deploy/samples/three-nodes.yaml --kubeconfig build/kubeconfig
+	@$(BIN)/raftkv playground up --sample deploy/samples/three-nodes.yaml --kubeconfig build/kubeconfig --timeout 180
 
 ## Format the Python and Rust sources.
 format: venv
@@ -95,7 +95,7 @@ test: venv
 test-ci: venv
 	@$(RUN_LEVEL)
 
-## Regenerate the chart's CRDs and the operator's defaults from deploy/crd*.yaml.
+## Regenerate the chart's CRDs and the operator's defaults from deploy/crd*.yaml, and copy the chart's files to deploy/.
 generate: venv
 	$(BIN)/python -m tools.generate
 

@@ -9,8 +9,9 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-DEPLOY = Path(__file__).parent / "deploy"
-"""Directory of RaftKV's manifests and samples: a symlink to ``deploy`` in the repository, and a copy in a wheel."""
+_PACKAGE = Path(__file__).parent
+DEPLOY = _PACKAGE / "deploy" if (_PACKAGE / "deploy").is_dir() else _PACKAGE.parents[1] / "deploy"
+"""Directory of RaftKV's manifests and samples. A wheel has a copy of the repository's directory."""
 SAMPLES = DEPLOY / "samples"
 COMPONENTS = {
     "controllers": "raftkv_playground.controllers.manager",
@@ -104,6 +105,11 @@ def parser() -> argparse.ArgumentParser:
         "--page", type=int, default=0, metavar="PORT",
         help="web page port on 127.0.0.1. 0 selects a free port, and -1 disables the page",
     )  # fmt: skip
+    up.add_argument(
+        "--page-address", default="127.0.0.1", choices=("127.0.0.1", "0.0.0.0"),
+        help="address on which the web page listens. The page has no login, so use 0.0.0.0 only in a container whose "
+        "port is published on the host's 127.0.0.1",
+    )  # fmt: skip
     up.add_argument("--log-level", default="INFO", help="log level of the controllers and kubelets")
     for name in COMPONENTS:
         commands.add_parser(name, help=f"run only the {name}", add_help=False)
@@ -151,6 +157,7 @@ async def _up(options: argparse.Namespace) -> int:
         node_grace_seconds=options.node_grace,
         log_level=options.log_level,
         page_port=options.page if options.page >= 0 else None,
+        page_address=options.page_address,
     )
     try:
         supervisor = Supervisor(settings)

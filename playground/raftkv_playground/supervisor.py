@@ -21,6 +21,7 @@ import datetime
 import fcntl
 import logging
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -36,6 +37,7 @@ from typing import Any, TextIO
 import yaml
 
 from raftkv_playground import client as api
+from raftkv_playground import host_storage
 from raftkv_playground.address_blocks import Block, reserve_block
 from raftkv_playground.addresses import host_port
 from raftkv_playground.apply import apply, documents, find_resource
@@ -58,6 +60,7 @@ POLL_SECONDS = 0.1
 LOG_TAIL_LINES = 15
 CLUSTER_KIND = "RaftKVCluster"
 CLIENT_PORT = 2379
+RAFTKV = Path(sys.executable).with_name("raftkv")
 
 
 class StartError(Exception):
@@ -87,6 +90,7 @@ class Options:
     log_level: str = "INFO"
     page_port: int | None = None
     """Port of the dashboard. 0 selects a free port, and None disables the dashboard."""
+    page_address: str = "127.0.0.1"
 
 
 class Progress:
@@ -149,19 +153,18 @@ class Supervisor:
             path = self.options.state_dir.absolute()
             path.mkdir(parents=True, exist_ok=True)
             return path
-        path = Path(tempfile.mkdtemp(prefix="raftkv-playground-"))
+        path = Path(tempfile.mkdtemp(prefix="raftkv-playground-", dir=host_storage.state_parent()))
         self._temporary.append(path)
         return path
 
     def _memory_dir(self) -> Path:
-        """Returns the directory that backs simulated persistent memory. It is on tmpfs if a writable one exists.
+        """Returns the directory that backs simulated persistent memory. It is on tmpfs if that has enough space.
 
         The data must outlive pods but not the playground. With an explicit state directory, the data is stored there
         instead, so that both are retained together.
         """
-        shared = Path("/dev/shm")
-        if self.options.state_dir is None and os.access(shared, os.W_OK):
-            path = Path(tempfile.mkdtemp(prefix="raftkv-playground-", dir=shared))
+        if self.options.state_dir is None and host_storage.has_shared_memory():
+            path = Path(tempfile.mkdtemp(prefix="raftkv-playground-", dir=host_storage.SHARED_MEMORY))
             self._temporary.append(path)
             return path
         path = self.state / "memory"
@@ -288,8 +291,8 @@ class Supervisor:
                 self._show_logs()
             return 1 if reason else 0
         except (StartError, ApiError, OSError, yaml.YAMLError) as error:
-            self.progress.print_line(f"cannot start: {error}")
             self._show_logs()
+            self.progress.print_line(f"cannot start: {error}")
             return 1
         finally:
             starting.cancel()
@@ -410,16 +413,28 @@ class Supervisor:
 
     async def _apply_all(self, client: ApiClient, paths: Sequence[Path]) -> None:
         for item in documents(paths):
+            if item["metadata"]["name"] == host_storage.CLUSTER_CRD:
+                await self._adapt_to_disk(item)
             await apply(client, item)
             self.progress.print_line(f"applied {item['kind']} {item['metadata']['name']}")
 
+    async def _adapt_to_disk(self, crd: dict[str, Any]) -> None:
+        """Lets a cluster with the default minimum durability start on a host that has no durable disk."""
+        disk = await host_storage.probe_disk(RAFTKV, self.state)
+        if disk.level != "power":
+            host_storage.set_default_durability(crd, disk.level)
+            self.progress.print_line(
+                f"{self.state} provides only durability level {disk.level} ({disk.because}). "
+                f"In this playground, spec.logBuffer.minimumDurability therefore defaults to {disk.level}"
+            )
+
     async def _wait_for_cluster(self, client: ApiClient, item: Mapping[str, Any]) -> None:
-        """Prints the cluster's status messages until it is ready. A timeout does not fail the startup."""
+        """Prints the cluster's status messages until it is ready. On timeout, raises StartError with the cause."""
         resource = await find_resource(client, item)
         name, namespace = item["metadata"]["name"], item["metadata"].get("namespace", "default")
         self.progress.print_line(f"waiting for cluster {name} ...")
         deadline, last_message = time.monotonic() + self.options.timeout_seconds, ""
-        while time.monotonic() < deadline:
+        while True:
             live = await client.get(resource, name, namespace)
             message = str(status_of(live).get("message") or "")
             if message and message != last_message:
@@ -427,8 +442,12 @@ class Supervisor:
                 last_message = message
             if condition_true(live, "Ready") and status_of(live).get("observedGeneration"):
                 return
+            if time.monotonic() >= deadline:
+                raise StartError(
+                    f"cluster {name} is not ready after {self.options.timeout_seconds:g} s (--timeout): "
+                    f"{_unready_reasons(status_of(live))}"
+                )
             await asyncio.sleep(POLL_SECONDS)
-        self.progress.print_line(f"cluster {name} is not ready yet. For details, run `kubectl describe rkv {name}`")
 
     async def _start_operator(self, client: ApiClient) -> None:
         """Starts the operator with its ServiceAccount's token, so it has exactly the permissions in the manifests."""
@@ -446,8 +465,7 @@ class Supervisor:
         secret = await self._poll(f"the operator's service account {namespace}/{name}", token)
         path = self.state / "operator.kubeconfig"
         write_kubeconfig(path, read_kubeconfig(self.kubeconfig), "operator", secret, namespace)
-        raftkv = Path(sys.executable).with_name("raftkv")
-        argv = [str(raftkv), "operator", f"--kubeconfig={path}", *self.options.operator_args]
+        argv = [str(RAFTKV), "operator", f"--kubeconfig={path}", *self.options.operator_args]
         names = f"hosts-file:{self.state / 'names' / 'default.hosts'}"
         self.start("operator", argv, env={"KUBECONFIG": str(path), "RAFTKV_RESOLVER": names})
         self.progress.print_line(f"the operator runs as ServiceAccount {namespace}/{name}")
@@ -468,7 +486,7 @@ class Supervisor:
             return ""
         self._page = Page(self.kubeconfig, self._disks)
         try:
-            address = await self._page.start(self.options.page_port)
+            address = await self._page.start(self.options.page_port, self.options.page_address)
         except OSError as error:
             return f"    cannot serve the web page: {error}\n"
         (self.state / "page").write_text(f"{address}\n")
@@ -481,7 +499,7 @@ class Supervisor:
         etcdctl = "".join(f"    etcdctl --endpoints={address} put hello world\n" for address in addresses)
         text = f"""
 {await self._serve_page()}
-    export KUBECONFIG={self.kubeconfig}
+    export KUBECONFIG={shlex.quote(str(self.kubeconfig))}
     kubectl get nodes
     kubectl get rkv,pods
     kubectl get events --watch
@@ -490,6 +508,13 @@ class Supervisor:
   node file systems (hostPath):  {self.state / "nodes"}
 """
         print(text, file=self._out, flush=True)
+
+
+def _unready_reasons(status: Mapping[str, Any]) -> str:
+    """Returns a cluster's status message, and one line for each member's problem that the message omits."""
+    summary = status.get("message") or "the operator has reported no status"
+    members = [member for member in status.get("members") or () if member.get("message", "") not in summary]
+    return "\n".join([summary, *(f"  {member['name']}: {member['message']}" for member in members)])
 
 
 def _is_own_kubeconfig(path: Path) -> bool:

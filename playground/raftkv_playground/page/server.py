@@ -1,4 +1,4 @@
-"""The dashboard's web server, which listens only on the loopback interface.
+"""The dashboard's web server, which listens on the loopback interface by default.
 
 The page embeds a secret that the buttons send with each request, which prevents cross-site request forgery. The server
 also checks the Host header, because other DNS names could be pointed at this address (DNS rebinding).
@@ -43,7 +43,7 @@ class Page:
         self._stack = contextlib.AsyncExitStack()
         self._port = 0
 
-    async def start(self, port: int) -> str:
+    async def start(self, port: int, address: str = HOST) -> str:
         """Starts the server and returns its URL. Raises OSError if the port is in use."""
         app = web.Application(middlewares=[self._guard])
         app.add_routes(
@@ -52,7 +52,7 @@ class Page:
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
         await runner.setup()
         self._stack.push_async_callback(runner.cleanup)
-        site = web.TCPSite(runner, HOST, port)
+        site = web.TCPSite(runner, address, port)
         await site.start()
         self._port = runner.addresses[0][1]
         return f"http://{HOST}:{self._port}/"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -46,8 +47,9 @@ class Playground:
         self.kubeconfig = directory / "kubeconfig"
         ready = directory / "ready"
         self.state: Path | None = None
+        app = shlex.join([sys.executable, str(APP)])
         argv = [sys.executable, "-m", "raftkv_playground.cli", "up", "--no-operator"]
-        argv += [f"--kubeconfig={self.kubeconfig}", f"--ready-file={ready}", f"--image=app={sys.executable} {APP}"]
+        argv += [f"--kubeconfig={self.kubeconfig}", f"--ready-file={ready}", f"--image=app={app}"]
         argv += ["--restart-backoff=0.2", "--restart-backoff-limit=1", *options]
         with self.output.open("w") as output:
             self.process = subprocess.Popen(argv, stdout=output, stderr=output, start_new_session=True)
