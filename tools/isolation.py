@@ -6,6 +6,7 @@ The packages `tests` and `benchmarks` call `isolate` when they are imported, so 
 from __future__ import annotations
 
 import os
+import tempfile
 
 from tools import BINARIES
 
@@ -27,6 +28,8 @@ _OVERRIDES = {
     "AWS_EC2_METADATA_DISABLED": "true",
 }
 _LOCAL_DOCKER = "unix:///var/run/docker.sock"
+_OTHER_TMPDIR = "/var/tmp"
+"""Replaces a temporary directory with the mount option noexec, because tests run programs that they create."""
 
 
 def isolate() -> None:
@@ -41,4 +44,6 @@ def isolate() -> None:
     # DOCKER_HOST also overrides the current context in ~/.docker, which may be remote.
     os.environ["DOCKER_HOST"] = docker if docker.startswith("unix://") else _LOCAL_DOCKER
     os.environ["PATH"] = os.pathsep.join([str(BINARIES), *os.get_exec_path()])
+    if os.statvfs(tempfile.gettempdir()).f_flag & os.ST_NOEXEC and os.access(_OTHER_TMPDIR, os.W_OK):
+        os.environ["TMPDIR"] = tempfile.tempdir = _OTHER_TMPDIR
     os.environ[MARKER] = "1"
