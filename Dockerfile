@@ -67,6 +67,8 @@ RUN sh packaging/application.sh
 
 # --- Shared by all images.
 FROM python AS run
+# A new Docker volume takes the owner of the directory on which it is mounted.
+RUN install --directory --owner=65532 --group=65532 /var/lib/raftkv
 COPY LICENSE /usr/share/doc/raftkv/LICENSE
 COPY --from=dependencies /layers/node /
 ENV PATH=/opt/raftkv/bin:$PATH PYTHONUNBUFFERED=1

@@ -1,4 +1,4 @@
-"""Build settings that pyproject.toml cannot express: the modules that mypyc compiles.
+"""Build settings that pyproject.toml cannot express: the modules that mypyc compiles, and generated package data.
 
 See "Compiled modules" in docs/internals/map.md. A wheel contains these modules in compiled form. `pip install
 --editable` compiles none of them, so that edits take effect directly. Set RAFTKV_INTERPRETED=1 to skip mypyc. The
@@ -9,8 +9,10 @@ import os
 import re
 import subprocess
 import sys
+from pathlib import Path
 
 from setuptools import setup
+from setuptools.command.build_py import build_py
 
 NODE = "node/raftkv_node"
 # The modules that run on a member's event loop thread. Code that other threads run is deliberately excluded, because
@@ -155,5 +157,16 @@ def extensions() -> list:
     )
 
 
+class BuildWithData(build_py):
+    """Adds the playground's manifests and the engine's third-party license notices to a wheel."""
+
+    def run(self) -> None:
+        super().run()
+        if not self.editable_mode:
+            self.copy_tree("deploy", f"{self.build_lib}/raftkv_playground/deploy")
+            notices = subprocess.check_output([sys.executable, "packaging/notices.py"])
+            Path(self.build_lib, "raftkv_node", "THIRD_PARTY_NOTICES.txt").write_bytes(notices)
+
+
 need_cargo()
-setup(ext_modules=extensions())
+setup(ext_modules=extensions(), cmdclass={"build_py": BuildWithData})

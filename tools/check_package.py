@@ -26,7 +26,7 @@ from tools.isolation import isolate
 
 INSTALL_SECONDS = 1800
 START_SECONDS = 180
-PACKAGED = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "node", "operator", "playground")
+PACKAGED = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "deploy", "node", "operator", "playground")
 _STORE_A_KEY = """
 import sys, grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
@@ -75,6 +75,13 @@ def check_no_bundled_libraries(wheel: str) -> None:
         bundled = [name for name in file.namelist() if Path(name).name.startswith(("libssl", "libcrypto"))]
     if bundled:
         raise SystemExit(f"{wheel} bundles {', '.join(bundled)}. Exclude OpenSSL when auditwheel repairs it.")
+
+
+def check_notices(environment: Path) -> None:
+    """Checks that the installed package has the license notices of nghttp2 and of the crates."""
+    text = "".join(file.read_text() for file in environment.glob("lib/*/*/raftkv_node/THIRD_PARTY_NOTICES.txt"))
+    if missing := [name for name in ("nghttp2 contributors", "===== pyo3 ") if name not in text]:
+        raise SystemExit(f"the package's third-party notices lack {missing}")
 
 
 def main_job(environment: Path, directory: Path) -> float:
@@ -129,6 +136,7 @@ def main(wheel: str = "") -> int:
             run(*install, source, directory=elsewhere, **build_environment())
             took = time.monotonic() - begin
             version = run(environment / "bin" / "raftkv", "--version", directory=elsewhere)
+            check_notices(environment)
             kept = main_job(environment, elsewhere)
             print(f"{name}: {version}, installed in {took:.0f} s, first key written {kept:.0f} s after startup")
     return 0

@@ -1,8 +1,7 @@
 """Generates the files that are derived from the CRDs in ``deploy/``. Run it with ``make generate``.
 
 These are the chart's CRD templates and the operator's modules ``api/crd_defaults.py`` and ``api/crd_status.py``.
-``tests/chart/test_generated.py`` fails if one of them is out of date. Alerts and dashboards need no copy, because
-``deploy/`` links to the chart's.
+``tests/chart/test_generated.py`` fails if one of them is out of date. It also writes `COPIES`.
 """
 
 from __future__ import annotations
@@ -21,6 +20,15 @@ CHART = ROOT / "charts" / "raftkv-operator"
 DEFAULTS_MODULE = ROOT / "operator" / "raftkv_operator" / "api" / "crd_defaults.py"
 STATUS_MODULE = DEFAULTS_MODULE.with_name("crd_status.py")
 CRDS = (DEPLOY / "crd.yaml", DEPLOY / "crd-backups.yaml")
+COPIES = {
+    DEPLOY / "deletion-protection.yaml": CHART / "files/deletion-protection.yaml",
+    DEPLOY / "grafana/raftkv-cluster.json": CHART / "files/dashboards/raftkv-cluster.json",
+    DEPLOY / "grafana/raftkv-fleet.json": CHART / "files/dashboards/raftkv-fleet.json",
+    DEPLOY / "prometheus/alerts.yaml": CHART / "files/alerts.yaml",
+    ROOT / "client/LICENSE": ROOT / "LICENSE",
+    ROOT / "operator/LICENSE": ROOT / "LICENSE",
+}
+"""Each copy with its source. Git for Windows would check out a symbolic link as a text file."""
 
 _CONSTANT_PREFIXES = {"RaftKVCluster": "", "RaftKVBackup": "BACKUP_", "RaftKVBackupSchedule": "SCHEDULE_"}
 _DEFAULTS_HEADER = '''"""The defaults of the custom resources' ``spec`` fields.
@@ -118,6 +126,7 @@ def generated() -> dict[Path, str]:
     """Returns the expected content of each generated file."""
     return {
         **{CHART / "templates" / file.name: chart_template(file) for file in CRDS},
+        **{copy: source.read_text() for copy, source in COPIES.items()},
         DEFAULTS_MODULE: defaults_module(),
         STATUS_MODULE: status_module(),
     }

@@ -8,4 +8,4 @@ from tools import generate
 def test_generated_files_match_their_sources() -> None:
     files = generate.generated()
     stale = [str(path.relative_to(generate.ROOT)) for path, content in files.items() if path.read_text() != content]
-    assert not stale, "edit the source in deploy/, and run `make generate`"
+    assert not stale, "edit the source that tools/generate.py names, and run `make generate`"
