@@ -1,4 +1,4 @@
-"""The procedures of the manual that tests/deployment/cluster/test_tasks.py runs.
+"""The procedures of the manual that the tests on real clusters run.
 
 They are declared here so that tests/docs can check without a cluster that the pages still contain every step.
 """
@@ -79,6 +79,11 @@ REVERT = Procedure(
     "## Bring back a deleted prefix",
     *("kubectl get secret", "(umask", "cluster=", "archive="),
     *("raftkv history", "raftkv revert", "raftkv revert", "raftkv diff"),
+)
+REVERT_NAMESPACE = Procedure(
+    "undo.md",
+    "## Bring back a Kubernetes namespace",
+    *("raftkv snapshot save", "raftkv history", _WAIT, "keys=", "raftkv revert", "raftkv revert"),
 )
 LEAVE_HOST = Procedure("node-pools.md", "## Host maintenance", "kubectl raftkv leave-hosts")
 REPLACE_HOST = Procedure("scale.md", "## When a member is replaced", "kubectl raftkv replace", "kubectl delete node")

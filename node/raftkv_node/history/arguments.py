@@ -11,17 +11,18 @@ from functools import cached_property
 from raftkv_node.backup.archive.replay import Point
 from raftkv_node.backup.command import run_command
 from raftkv_node.backup.storage import StorageError
-from raftkv_node.history.cluster import Cluster, Keys
-from raftkv_node.history.output import Progress, shown_progress
+from raftkv_node.history.cluster import Cluster
+from raftkv_node.history.selection import EXACT, Selection
 from raftkv_node.history.states import State, backup_state, cluster_state
 from raftkv_node.remote.client import Remote
 from raftkv_node.remote.connection import access_from
+from raftkv_node.util.progress import Progress, shown_progress
 
 
 class Inputs(ExitStack):
     """Opens the clusters and backups that a command needs, and closes them on exit."""
 
-    def __init__(self, args: argparse.Namespace, keys: Keys) -> None:
+    def __init__(self, args: argparse.Namespace, keys: Selection) -> None:
         super().__init__()
         self._args, self.keys = args, keys
 
@@ -49,6 +50,14 @@ class Inputs(ExitStack):
         return cluster_state(Cluster(self.enter_context(closing(Remote(access))), self.keys), point.revision)
 
 
+def _selection(args: argparse.Namespace) -> Selection:
+    if "mode" in args:
+        return Selection(args.names, args.mode)
+    if not (args.prefix or args.names[0]):
+        raise ValueError("KEY is empty; add --prefix to list all keys")
+    return Selection(args.names, "" if args.prefix else EXACT)
+
+
 def run(
     parser: argparse.ArgumentParser,
     arguments: Sequence[str],
@@ -58,7 +67,7 @@ def run(
 
     def with_inputs(args: argparse.Namespace) -> int | None:
         try:
-            with Inputs(args, Keys.under(args.name) if getattr(args, "prefix", True) else Keys(args.name)) as inputs:
+            with Inputs(args, _selection(args)) as inputs:
                 return command(args, inputs)
         except sqlite3.Error as error:
             if "locked" in str(error):

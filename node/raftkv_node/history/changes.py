@@ -10,11 +10,12 @@ from raftkv_node.backup.archive.replay import PointNotCovered, opened_chain, tim
 from raftkv_node.backup.archive.segments import Entry
 from raftkv_node.backup.restore import Source
 from raftkv_node.backup.storage import NotStored, Storage
-from raftkv_node.history.cluster import Cluster, Keys
-from raftkv_node.history.output import Progress
+from raftkv_node.history.cluster import Cluster
+from raftkv_node.history.selection import Selection
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.remote.client import RemoteError
 from raftkv_node.store.encoding import is_tombstone, main_of, record_key
+from raftkv_node.util.progress import Progress
 from raftkv_node.util.usage import print_error
 
 MAX_LISTINGS: Final = 5
@@ -35,7 +36,9 @@ class Change(NamedTuple):
 class History:
     """Reads changes in revision order, and tracks the revisions that it has seen completely."""
 
-    def __init__(self, keys: Keys, first_revision: int, progress: Progress) -> None:
+    def __init__(self, keys: Selection, first_revision: int, progress: Progress, first_time: int = 0) -> None:
+        """`first_time` is in Unix milliseconds, and applies only to an archive."""
+        self.first_revision, self._first_time = first_revision, first_time
         self.covered: list[tuple[int, int]] = []
         """The first and last revision of each range whose changes were all listed."""
         self._keys, self._progress = keys, progress
@@ -47,6 +50,11 @@ class History:
                 first = self.covered.pop()[0]
             self.covered.append((first, last))
             self._next = last + 1
+
+    def _skip_if_early(self, revision: int, time: int) -> None:
+        """Starts the list after `revision` if that revision precedes the first requested time."""
+        if time < self._first_time and not self.covered:
+            self.first_revision = self._next = max(self._next, revision + 1)
 
     def of_cluster(self, cluster: Cluster) -> Iterator[Change]:
         """Yields the changes up to the cluster's current revision."""
@@ -96,6 +104,8 @@ class History:
         found = catalogue.read(storage)
         if not found.bases:
             raise PointNotCovered(f"{storage.place} has no complete snapshot yet; check the archiver")
+        for base in found.bases:
+            self._skip_if_early(base.revision, base.time)
         start = max((base for base in found.bases if base.revision < self._next), default=found.bases[0])
         reached_index = -1
         for chain in (found.chain(base) for base in found.bases if base >= start):
@@ -105,8 +115,10 @@ class History:
             self._progress.begin(f"loading the snapshot of revision {chain.base.revision}")
             with opened_chain(storage, found, chain) as replay:
                 yield from self.of_snapshot(replay.base)
-                for entry, time in self._progress.counted("replaying log entries", _dated(replay.entries)):
+                total = chain.index - chain.base.index
+                for entry, time in self._progress.counted("replaying log entries", _dated(replay.entries), total):
                     for user, (revision, events) in replay.apply(entry):
+                        self._skip_if_early(revision, time or chain.time)
                         if revision >= self._next:
                             self._cover(revision, revision)
                             yield from (

@@ -1,4 +1,4 @@
-"""Reads a range of keys, and its history, from a running cluster. Permission to read that range suffices."""
+"""Reads selected keys, and their history, from a running cluster. Permission to read their ranges suffices."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ import re
 import threading
 from collections.abc import Iterator
 from contextlib import closing, suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import grpc
 
+from raftkv_node.history.selection import Keys, Selection
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.remote.client import Remote, RemoteError, stream_error, stub
 from raftkv_node.remote.failures import RESPONSE_TOO_LARGE
 from raftkv_node.remote.streams import responses
-from raftkv_node.store.backend.prefix_metrics import prefix_end
 from raftkv_node.store.errors import COMPACTED
 
 RETRY_SECONDS: Final = 30.0
@@ -29,26 +29,10 @@ _WATCH_STALL_SECONDS: Final = 600.0
 _PROGRESS_REQUEST_SECONDS: Final = 0.1
 
 
-class Keys(NamedTuple):
-    """A range of keys, with the meaning of the fields in etcd's requests."""
-
-    key: bytes
-    range_end: bytes = b""
-
-    @staticmethod
-    def under(prefix: bytes) -> Keys:
-        """Returns the keys that start with `prefix`."""
-        return Keys(prefix or b"\0", prefix_end(prefix) or b"\0")
-
-    def include(self, key: bytes) -> bool:
-        """Returns whether the key is in the range."""
-        return key == self.key or (key > self.key and (self.range_end == b"\0" or key < self.range_end))
-
-
 class Cluster:
-    """The keys of a range in one cluster."""
+    """The selected keys of one cluster."""
 
-    def __init__(self, remote: Remote, keys: Keys) -> None:
+    def __init__(self, remote: Remote, keys: Selection) -> None:
         self.remote, self.keys = remote, keys
         self.cluster_id = 0
         self.revision()
@@ -67,7 +51,9 @@ class Cluster:
 
     def revision(self) -> int:
         """Returns the current revision."""
-        return int(self.call("Range", rpc_pb2.RangeRequest(key=self.keys.key, count_only=True)).header.revision)
+        return int(
+            self.call("Range", rpc_pb2.RangeRequest(key=self.keys.ranges[0].key, count_only=True)).header.revision
+        )
 
     def member_ids(self) -> set[int]:
         """Returns the IDs of the current members."""
@@ -76,7 +62,11 @@ class Cluster:
 
     def read(self, revision: int) -> Iterator[KeyValue]:
         """Yields the keys at a revision in order. The API limits only their number, so pages adapt to `PAGE_BYTES`."""
-        request = rpc_pb2.RangeRequest(**self.keys._asdict(), revision=revision, limit=_FIRST_PAGE_KEYS)
+        for keys in self.keys.ranges:
+            yield from (found for found in self._read(keys, revision) if self.keys.include(found.key))
+
+    def _read(self, keys: Keys, revision: int) -> Iterator[KeyValue]:
+        request = rpc_pb2.RangeRequest(**keys._asdict(), revision=revision, limit=_FIRST_PAGE_KEYS)
         with closing(self.remote.limited(MAX_PAGE_BYTES)) as limited:
             while True:
                 page = self._page(request, limited)
@@ -104,10 +94,10 @@ class Cluster:
 
     def watch(self, start_revision: int) -> Iterator[rpc_pb2.WatchResponse]:
         """Yields the responses of a watch. Once it has caught up, these include progress notifications."""
-        closed = threading.Event()
+        closed, (keys,) = threading.Event(), self.keys.ranges
 
         def requests() -> Iterator[rpc_pb2.WatchRequest]:
-            create = rpc_pb2.WatchCreateRequest(**self.keys._asdict(), start_revision=start_revision, fragment=True)
+            create = rpc_pb2.WatchCreateRequest(**keys._asdict(), start_revision=start_revision, fragment=True)
             yield rpc_pb2.WatchRequest(create_request=create)
             while not closed.wait(_PROGRESS_REQUEST_SECONDS):
                 yield rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())

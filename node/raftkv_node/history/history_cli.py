@@ -10,6 +10,7 @@ from raftkv_node.backup.archive.replay import Point
 from raftkv_node.backup.sources import holds_archive, open_archive, open_source
 from raftkv_node.history.arguments import Inputs, run
 from raftkv_node.history.changes import Change, History
+from raftkv_node.history.kubernetes import is_terminating
 from raftkv_node.history.output import JsonList, encoded, key_fields
 from raftkv_node.history.parsers import history_parser
 from raftkv_node.util.key_text import key_text
@@ -23,10 +24,10 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _history(args: argparse.Namespace, inputs: Inputs) -> None:
-    if not args.name and not args.prefix:
-        raise ValueError("KEY is empty; add --prefix to list all keys")
+    if args.from_time and (args.place is None or not holds_archive(args.place)):
+        raise ValueError("--from-time requires an archive in --from, because only an archive records times")
     name = str(inputs.cluster) if args.place is None else args.place
-    history = History(inputs.keys, args.from_revision, inputs.progress)
+    history = History(inputs.keys, args.from_revision, inputs.progress, args.from_time)
     changes = _changes(args, inputs, history)
     if args.json:
         document = JsonList("changes")
@@ -35,7 +36,7 @@ def _history(args: argparse.Namespace, inputs: Inputs) -> None:
         covered = [{"first_revision": first, "last_revision": last} for first, last in history.covered]
         document.finish({"source": name, "covered": covered})
         return
-    count = 0
+    count, deletion_revision, was_terminating = 0, 0, False
     for count, change in enumerate(changes, 1):
         if count == 1:
             print(_ROW.format("REVISION", "TIME", "USER", "CHANGE", "KEY"))
@@ -43,11 +44,19 @@ def _history(args: argparse.Namespace, inputs: Inputs) -> None:
         print(_ROW.format(change.record.mod_revision, time, user, _action(change), key_text(change.record.key)))
         if args.values and not change.deleted:
             print(f"{'':12}{key_text(change.record.value)}")
+        terminating = not args.prefix and is_terminating(change.record.key, change.record.value)
+        if terminating and not was_terminating:
+            deletion_revision = change.record.mod_revision
+        was_terminating = terminating
+    if deletion_revision:
+        print(
+            f"The object has a deletionTimestamp from revision {deletion_revision}. Revert to {deletion_revision - 1}."
+        )
     if not count:
         print("No changes were found." + ("" if args.prefix else " To list the keys under a prefix, add --prefix."))
     ranges = " and ".join(f"revisions {first} to {last}" for first, last in history.covered)
     print(f"This list covers {ranges or 'no revisions'} of {name}.")
-    if [first for first, _ in history.covered] != [args.from_revision]:
+    if [first for first, _ in history.covered] != [history.first_revision]:
         print("To list compacted or missing revisions, use --from with an archive or a snapshot that has them.")
 
 

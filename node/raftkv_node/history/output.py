@@ -1,64 +1,22 @@
-"""Formats keys, values and progress. No stored byte reaches the terminal as a control sequence."""
+"""Formats keys and values. No stored byte reaches the terminal as a control sequence."""
 
 from __future__ import annotations
 
 import base64
 import difflib
 import json
-import threading
-import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Iterable, Mapping
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.util.key_text import key_text
-from raftkv_node.util.threads import daemon
-from raftkv_node.util.usage import print_error
 
-PROGRESS_SECONDS: Final = 5.0
 MAX_LISTED_KEYS: Final = 20
 """Maximum number of keys of each kind in a summary."""
 MAX_DIFF_LINES: Final = 5000
 """Longer values are shown as replaced entirely, because finding the common lines takes quadratic time."""
-_Item = TypeVar("_Item")
-
-
-class Progress:
-    """The current stage of a command, and the number of items that the stage has handled."""
-
-    def __init__(self) -> None:
-        self.begin("connecting")
-
-    def begin(self, stage: str) -> None:
-        """Starts the next stage."""
-        self.stage, self.count = stage, 0
-
-    def counted(self, stage: str, items: Iterable[_Item]) -> Iterator[_Item]:
-        """Yields and counts the items as one stage."""
-        self.begin(stage)
-        for item in items:
-            self.count += 1
-            yield item
-
-
-@contextmanager
-def shown_progress() -> Iterator[Progress]:
-    """Prints the progress on standard error every `PROGRESS_SECONDS`."""
-    progress, finished, began = Progress(), threading.Event(), time.monotonic()
-
-    def show() -> None:
-        while not finished.wait(PROGRESS_SECONDS):
-            count = f": {progress.count:,}" if progress.count else ""
-            print_error(f"[{time.monotonic() - began:.0f} s] {progress.stage}{count}")
-
-    daemon("progress", show).start()
-    try:
-        yield progress
-    finally:
-        finished.set()
 
 
 class JsonList:

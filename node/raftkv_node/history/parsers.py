@@ -25,13 +25,26 @@ def revision_argument(text: str) -> int:
 def new_parser(name: str, description: str, key_name: str = "PREFIX") -> argparse.ArgumentParser:
     """Returns a parser with the arguments of all three commands, except for ``--endpoints``."""
     parser = argparse.ArgumentParser(prog=f"raftkv {name}", description=description)
-    parser.add_argument("name", type=key_argument, metavar=key_name, help=r"write any byte as \xNN, a backslash as \\")
+    count: int | str = 1 if key_name == "KEY" else "+"
+    parser.add_argument(
+        "names", nargs=count, type=key_argument, metavar=key_name, help=r"write any byte as \xNN, a backslash as \\"
+    )
     parser.add_argument("--from", dest="place", metavar="PLACE", help=PLACE_HELP)
     parser.add_argument("--values", action="store_true", help="list every key, and show the values")
     add_json(parser)
     add_key_file(parser)
     flags.add_credentials(parser.add_argument_group("credentials"))
     return parser
+
+
+def add_modes(parser: argparse.ArgumentParser) -> None:
+    """Adds the flags that change the meaning of PREFIX."""
+    modes = parser.add_mutually_exclusive_group()
+    for flag, text in (
+        ("--exact", "select only the key with exactly this name"),
+        ("--glob", "treat PREFIX as a shell pattern for whole keys, in which * also matches /"),
+    ):
+        modes.add_argument(flag, dest="mode", action="store_const", const=flag, default="", help=text)
 
 
 def add_point(parser: argparse.ArgumentParser, side: str, state: str) -> None:
@@ -67,7 +80,15 @@ def history_parser() -> argparse.ArgumentParser:
     )
     flags.add_endpoints(command)
     command.add_argument("--prefix", action="store_true", help="list all keys that start with KEY")
-    command.add_argument("--from-revision", type=revision_argument, default=1, metavar="N", help="first revision")
+    start = command.add_mutually_exclusive_group()
+    start.add_argument("--from-revision", type=revision_argument, default=1, metavar="N", help="first revision")
+    start.add_argument(
+        "--from-time",
+        type=time_argument,
+        default=0,
+        metavar="TIME",
+        help="earliest time in an archive, for example 2026-12-22T10:00:00Z",
+    )
     return command
 
 
@@ -79,6 +100,7 @@ def diff_parser() -> argparse.ArgumentParser:
         "state defaults to the cluster's current keys.",
     )
     flags.add_endpoints(command)
+    add_modes(command)
     add_point(command, "from", "the first state")
     command.add_argument("--to", metavar="PLACE", help=f"the second state: {PLACE_HELP}")
     add_point(command, "to", "the second state")
@@ -90,11 +112,12 @@ def revert_parser() -> argparse.ArgumentParser:
     """Returns the argument parser of ``raftkv revert``."""
     command = new_parser(
         "revert",
-        f"Returns the keys under a prefix to an earlier state. Without --apply, it only prints its plan. {LIMITS}",
+        f"Returns keys or prefixes to an earlier state. Without --apply, it only prints its plan. {LIMITS}",
     )
     command.add_argument(
         "--endpoints", required=True, help="comma-separated HOST:PORT or URLs of the cluster to change"
     )
+    add_modes(command)
     add_point(command, "to", "the state to return to")
     command.add_argument(
         "--plan",
@@ -105,6 +128,8 @@ def revert_parser() -> argparse.ArgumentParser:
         ("--apply", "write the changes; requires --plan"),
         ("--undo", "restore the values that the plan has replaced"),
         ("--delete", "also delete the keys that the source does not have"),
+        ("--create-only", "only create the missing keys, and change no existing key"),
+        ("--allow-recreated", "replace re-created Kubernetes objects; Kubernetes then deletes their volumes"),
         ("--allow-empty-source", "accept a source that has no key under PREFIX"),
         ("--allow-empty-prefix", "accept an empty PREFIX, which selects all keys"),
         ("--allow-other-cluster", "accept a source that may come from another cluster"),

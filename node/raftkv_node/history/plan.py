@@ -7,15 +7,18 @@ See docs/formats/revert-plan.md.
 
 from __future__ import annotations
 
+import heapq
 import json
 import sqlite3
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass
+from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
 APPLICATION_ID: Final = int.from_bytes(b"RKVP")
 FORMAT: Final = 1
+STAGES: Final = 3
 BATCH_KEYS: Final = 2000
 BATCH_BYTES: Final = 4 << 20
 
@@ -25,6 +28,10 @@ MATCHED: Final = "matched"
 LEASED: Final = "leased"
 KEPT: Final = "kept"
 """The key is not in the source, and deletions were not requested."""
+EXISTS: Final = "exists"
+"""The key differs, and only creations were requested."""
+RECREATED, TERMINATING = "recreated", "terminating"
+"""The key holds a Kubernetes object that is unsafe to revert."""
 UNFINISHED: Final = (PENDING, SENT, REJECTED)
 
 
@@ -52,6 +59,8 @@ class Write(NamedTuple):
 
 
 _COLUMNS: Final = ", ".join(Write._fields)
+_STATUS: Final = "coalesce((SELECT reason FROM skipped WHERE skipped_key = key), status)"
+_CURRENT_COLUMNS: Final = _COLUMNS.replace("status", _STATUS)
 
 
 @dataclass(frozen=True)
@@ -62,9 +71,20 @@ class Header:
     revision: int
     """The cluster's revision at which the guards were read."""
     prefix: str
+    """The selected names as `key_text`, one per line."""
     source: str
     request: str
-    """The flags that selected the source and the writes."""
+    """The flags that selected the source and the writes, as a JSON list of five values and then the `switches`."""
+
+    @property
+    def source_revision(self) -> int:
+        """The revision in `source`, which has the form "revision N of NAME"."""
+        return int(self.source.split()[1])
+
+    @property
+    def switches(self) -> list[str]:
+        """The names of further flags that were set, such as ``--exact``."""
+        return list(json.loads(self.request)[5:])
 
 
 class Plan:
@@ -86,6 +106,7 @@ class Plan:
             self._create_table()
         elif database.execute("SELECT 1 FROM sqlite_master WHERE name = 'undo'").fetchone():
             self._table = "undo"
+        database.execute("CREATE TEMP TABLE skipped (skipped_key PRIMARY KEY, reason)")
         self.header = Header(**json.loads(database.execute("SELECT json FROM header").fetchone()[0]))
 
     def _create_table(self) -> None:
@@ -115,18 +136,30 @@ class Plan:
             ((write.status, write.written, write.error, write.stage, write.key) for write in writes),
         )
 
+    def skip(self, key: bytes, status: str) -> None:
+        """Overrides a write's status until the plan is closed. The file keeps the status that an undo depends on."""
+        self._database.execute("INSERT INTO skipped VALUES (?, ?)", (key, status))
+
     def writes(self) -> Iterator[Write]:
         """Yields all writes in the order of their execution."""
-        return map(Write._make, self._database.execute(f"SELECT {_COLUMNS} FROM {self._table} ORDER BY stage, key"))
+        return chain.from_iterable(map(self._stage, range(STAGES)))
+
+    def writes_by_key(self) -> Iterator[Write]:
+        """Yields all writes in the order of their keys."""
+        return heapq.merge(*map(self._stage, range(STAGES)))
+
+    def _stage(self, stage: int, after: bytes = b"") -> Iterator[Write]:
+        query = f"SELECT {_CURRENT_COLUMNS} FROM {self._table} WHERE stage = ? AND key > ? ORDER BY key"
+        return map(Write._make, self._database.execute(query, (stage, after)))
 
     def count(self, *statuses: str) -> int:
         """Returns the number of writes that have one of the statuses."""
-        query = f"SELECT count(*) FROM {self._table} WHERE status IN ({', '.join('?' * len(statuses))})"
+        query = f"SELECT count(*) FROM {self._table} WHERE {_STATUS} IN ({', '.join('?' * len(statuses))})"
         return int(self._database.execute(query, statuses).fetchone()[0])
 
     def batches(self, *statuses: str) -> Iterator[list[Write]]:
         """Yields the writes that have one of the statuses. All writes of a batch have the same stage."""
-        for stage in range(3):
+        for stage in range(STAGES):
             after = b""
             while batch := self._batch(stage, after, statuses):
                 yield batch
@@ -134,8 +167,7 @@ class Plan:
 
     def _batch(self, stage: int, after: bytes, statuses: tuple[str, ...]) -> list[Write]:
         batch, size_bytes = [], 0
-        query = f"SELECT {_COLUMNS} FROM {self._table} WHERE stage = ? AND key > ? ORDER BY key"
-        for write in map(Write._make, self._database.execute(query, (stage, after))):
+        for write in self._stage(stage, after):
             if write.status in statuses:
                 batch.append(write)
                 size_bytes += len(write.key) + len(write.old or b"") + len(write.new or b"")

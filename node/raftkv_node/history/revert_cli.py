@@ -16,10 +16,27 @@ from raftkv_node.backup.archive.replay import Point
 from raftkv_node.backup.command import EXIT_FAILED
 from raftkv_node.backup.storage import local_path
 from raftkv_node.history.arguments import Inputs, run
+from raftkv_node.history.checks import ALLOW_RECREATED, CREATE_ONLY, plan_warnings, planned_write, recheck
+from raftkv_node.history.cluster import Cluster
 from raftkv_node.history.output import JsonList, Summary, encoded, key_fields, print_value_diff
 from raftkv_node.history.parsers import LIMITS, revert_parser
-from raftkv_node.history.plan import CONFLICT, KEPT, LEASED, PENDING, REJECTED, UNFINISHED, WRITTEN, Header, Plan, Write
-from raftkv_node.history.states import State, cluster_state, differ, pairs, value_of
+from raftkv_node.history.plan import (
+    CONFLICT,
+    EXISTS,
+    KEPT,
+    LEASED,
+    PENDING,
+    RECREATED,
+    REJECTED,
+    TERMINATING,
+    UNFINISHED,
+    WRITTEN,
+    Header,
+    Plan,
+    Write,
+)
+from raftkv_node.history.selection import EXACT, GLOB, Selection
+from raftkv_node.history.states import State, cluster_state, differ, pairs
 from raftkv_node.history.writer import apply_plan, resolve_sent
 from raftkv_node.remote.client import Access, RemoteError
 from raftkv_node.util.key_text import key_text
@@ -29,7 +46,13 @@ from raftkv_node.util.usage import print_error
 _REMARKS: Final = {
     LEASED: "Leased keys are skipped, so that no lock returns or vanishes.",
     KEPT: "Kept keys are not in the source. To delete them, make a new plan with --delete.",
-    CONFLICT: "Keys with a conflict were changed by another client, and keep that change.",
+    CONFLICT: "Keys with a conflict were changed by another client, and keep that change. To overwrite them, "
+    "make a new plan.",
+    EXISTS: "Existing keys are skipped because of --create-only.",
+    RECREATED: "Re-created Kubernetes objects are skipped. With the old UID, Kubernetes would delete their volumes and "
+    "dependents. To replace them anyway, make a new plan with --allow-recreated and without --create-only.",
+    TERMINATING: "Kubernetes objects with a deletionTimestamp are skipped, because they would be deleted again. Wait "
+    "until the deletion has finished, and choose a revision before it began, which raftkv history KEY shows.",
     REJECTED: "The cluster rejected some writes. Remove the cause, and run the same command again.",
 }
 
@@ -49,12 +72,18 @@ def _revert(args: argparse.Namespace, inputs: Inputs) -> int:
     if is_new:
         _create_plan(args, inputs, path)
     with closing(Plan(path)) as plan:
-        _check_plan(args, inputs, plan)
+        _check_arguments(args, inputs.keys, plan)
+        inputs.keys = Selection(args.names, next((mode for mode in (EXACT, GLOB) if mode in plan.header.switches), ""))
+        _check_cluster(path, plan.header, inputs.cluster)
         if args.undo and not plan.is_undo:
             resolve_sent(plan, inputs.cluster)
             plan.begin_undo()
         elif not is_new and not plan.count(*UNFINISHED):
             print_error(f"warning: {path} has no writes left. To revert again, set --plan to a new file")
+        if not is_new:
+            recheck(plan, inputs.cluster, inputs.progress)
+        for warning in () if args.undo else plan_warnings(plan, inputs.keys):
+            print_error(f"warning: {warning}")
         written_before = plan.count(WRITTEN)
         if args.apply:
             if not args.undo:
@@ -65,21 +94,32 @@ def _revert(args: argparse.Namespace, inputs: Inputs) -> int:
                 print_error("The plan may be partly applied. To complete it, run the same command again.")
                 raise
         _report(args, inputs, plan, plan.count(WRITTEN) - written_before)
-        return EXIT_FAILED if args.apply and plan.count(CONFLICT, *UNFINISHED) else 0
+        return EXIT_FAILED if args.apply and plan.count(CONFLICT, RECREATED, TERMINATING, *UNFINISHED) else 0
+
+
+def _switches(args: argparse.Namespace) -> list[str]:
+    given = {args.mode: args.mode, CREATE_ONLY: args.create_only, ALLOW_RECREATED: args.allow_recreated}
+    return [flag for flag, is_set in given.items() if is_set]
 
 
 def _request(args: argparse.Namespace) -> str:
-    """Returns the flags that determine a plan's writes, or an empty string if none is set."""
+    """Returns the flags that determine a plan's writes, or an empty string if at most `_switches` are set."""
     given = (args.place, args.source, args.to_revision, args.to_time, args.delete)
-    return json.dumps(given) if any(given) else ""
+    return json.dumps([*given, *_switches(args)]) if any(given) else ""
+
+
+def _names(keys: Selection) -> str:
+    return "\n".join(map(key_text, keys.names))
 
 
 def _create_plan(args: argparse.Namespace, inputs: Inputs, path: Path) -> None:
     """Compares the source with the cluster. The plan gets its name only when it is complete and accepted."""
     if not (args.place or args.source or args.to_revision or args.to_time):
         raise ValueError("the state to return to is missing; set --to-revision, --from, --source or an existing --plan")
-    if not args.name and not args.allow_empty_prefix:
-        raise ValueError("PREFIX is empty, which selects all keys; if that is intended, add --allow-empty-prefix")
+    if args.delete and args.create_only:
+        raise ValueError("--delete and --create-only must not be set together")
+    if not args.allow_empty_prefix and not all(name.strip(b"*") if args.mode == GLOB else name for name in args.names):
+        raise ValueError("PREFIX selects all keys; if that is intended, add --allow-empty-prefix")
     if not path.parent.is_dir():
         raise ValueError(f"--plan: the directory {path.parent} does not exist")
     cluster = inputs.cluster
@@ -92,7 +132,7 @@ def _create_plan(args: argparse.Namespace, inputs: Inputs, path: Path) -> None:
             _refuse_other_cluster(args, source, f"it names no current member of {cluster}")
         elif source.revision > current.revision:
             _refuse_other_cluster(args, source, f"{cluster} is only at revision {current.revision}")
-        header = Header(cluster.cluster_id, current.revision, key_text(args.name), str(source), _request(args))
+        header = Header(cluster.cluster_id, current.revision, _names(inputs.keys), str(source), _request(args))
         with closing(Plan(directory / "plan", header)) as plan:
             plan.add(_writes(args, inputs, current, source))
             plan.commit()
@@ -110,37 +150,41 @@ def _refuse_other_cluster(args: argparse.Namespace, source: State, evidence: str
 
 
 def _writes(args: argparse.Namespace, inputs: Inputs, current: State, source: State) -> Iterator[Write]:
-    is_empty = True
+    unmatched, switches = inputs.keys.names, _switches(args)
     for key, old, new in inputs.progress.counted("comparing keys", pairs(current, source)):
-        is_empty &= new is None
+        if unmatched and new is not None:
+            unmatched = [name for name in unmatched if not inputs.keys.matches(name, key)]
         if not differ(old, new):
             continue
         if old is not None and new is not None and old.mod_revision == new.mod_revision:
             _refuse_other_cluster(args, source, f"the cluster wrote other data at revision {old.mod_revision}")
-        is_leased = any(side.lease for side in (old, new) if side is not None)
-        status = LEASED if is_leased else KEPT if new is None and not args.delete else PENDING
-        yield Write(key, 0 if old is None else old.mod_revision, value_of(old), value_of(new), status)
-    if is_empty and not args.allow_empty_source:
+        yield planned_write(key, old, new, args.delete, switches)
+    if unmatched and not args.allow_empty_source:
         raise RemoteError(
-            f'{source} has no key under "{key_text(args.name)}". Check the prefix and the revision, or add '
+            f'{source} has no key for "{key_text(unmatched[0])}". Check that name and the revision, or add '
             "--allow-empty-source"
         )
 
 
-def _check_plan(args: argparse.Namespace, inputs: Inputs, plan: Plan) -> None:
-    header, cluster = plan.header, inputs.cluster
-    if header.prefix != key_text(args.name) or _request(args) not in ("", header.request):
+def _check_arguments(args: argparse.Namespace, keys: Selection, plan: Plan) -> None:
+    header = plan.header
+    has_other_flags = _request(args) not in ("", header.request) or not set(_switches(args)) <= set(header.switches)
+    if header.prefix != _names(keys) or has_other_flags:
+        made_for = " ".join([*(f'"{name}"' for name in header.prefix.split("\n")), *header.switches])
         raise ValueError(
-            f'{args.plan} was made with other arguments, to revert "{header.prefix}" to {header.source}; set --plan '
+            f"{args.plan} was made with other arguments, to revert {made_for} to {header.source}; set --plan "
             "to a new file"
-        )
-    if header.cluster_id != cluster.cluster_id or header.revision > cluster.revision():
-        raise RemoteError(
-            f"{args.plan} belongs to cluster {header.cluster_id:x} at revision {header.revision} or later, not to "
-            f"{cluster}; correct --endpoints"
         )
     if plan.is_undo and not args.undo:
         raise ValueError(f"an undo of {args.plan} has begun; complete it with --undo, or set --plan to a new file")
+
+
+def _check_cluster(path: Path, header: Header, cluster: Cluster) -> None:
+    if header.cluster_id != cluster.cluster_id or header.revision > cluster.revision():
+        raise RemoteError(
+            f"{path} belongs to cluster {header.cluster_id:x} at revision {header.revision} or later, not to "
+            f"{cluster}; correct --endpoints"
+        )
 
 
 def _undo_command(plan: Plan, path: Path, access: Access) -> str:
@@ -152,10 +196,10 @@ def _undo_command(plan: Plan, path: Path, access: Access) -> str:
         "key": access.key,
         "password-file": access.password,
     }
-    prefix = plan.header.prefix
+    names = (rf"\x2d{name[1:]}" if name.startswith("-") else name for name in plan.header.prefix.split("\n"))
     return shlex.join(
         [
-            *("raftkv", "revert", rf"\x2d{prefix[1:]}" if prefix.startswith("-") else prefix, "--undo", "--apply"),
+            *("raftkv", "revert", *names, "--undo", "--apply"),
             f"--endpoints={','.join(access.endpoints)}",
             *([f"--user={access.user}"] if access.user else []),
             *(f"--{flag}={file.absolute()}" for flag, file in files.items() if isinstance(file, Path)),
@@ -176,12 +220,12 @@ def _report(args: argparse.Namespace, inputs: Inputs, plan: Plan, written: int) 
         document.finish({"source": plan.header.source, "counts": counts, "written_now": written})
         return
     title = "Undo of the revert" if plan.is_undo else "Revert"
-    print(f'{title} of "{plan.header.prefix}" in {inputs.cluster} to {plan.header.source}:')
+    print(f"{title} of {inputs.keys} in {inputs.cluster} to {plan.header.source}:")
     summary = Summary(args.values)
     for write in writes:
         kind = {PENDING: write.action, WRITTEN: f"{write.action}d"}.get(write.status, write.status)
         summary.add(REJECTED if write.error else kind, write.key, write.error)
-        if args.values and write.status not in (LEASED, KEPT):
+        if args.values and write.status not in (LEASED, KEPT, EXISTS):
             print_value_diff(write.key, write.old, write.new)
     summary.finish()
     print(*(remark for status, remark in _REMARKS.items() if status in summary.counts), LIMITS, sep="\n")

@@ -11,10 +11,11 @@ from itertools import takewhile
 from raftkv_node.backup.archive.replay import PastState, Point
 from raftkv_node.backup.keys import KeyFile
 from raftkv_node.backup.sources import holds_archive, open_source
-from raftkv_node.history.cluster import Cluster, Keys
-from raftkv_node.history.output import Progress
+from raftkv_node.history.cluster import Cluster
+from raftkv_node.history.selection import Selection
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.store.encoding import is_tombstone, main_of, record_key
+from raftkv_node.util.progress import Progress
 from raftkv_node.util.scratch import scratch_directory
 
 
@@ -43,7 +44,9 @@ def cluster_state(cluster: Cluster, revision: int = 0) -> State:
 
 
 @contextmanager
-def backup_state(place: str, point: Point, keys: Keys, key_file: KeyFile | None, progress: Progress) -> Iterator[State]:
+def backup_state(
+    place: str, point: Point, keys: Selection, key_file: KeyFile | None, progress: Progress
+) -> Iterator[State]:
     """Yields the state of a snapshot or an archive. Its records are sorted by key in a temporary file."""
     progress.begin(f"opening {place}")
     is_archive = holds_archive(place)

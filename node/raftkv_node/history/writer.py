@@ -8,19 +8,19 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from raftkv_node.history.cluster import RETRY_SECONDS, Cluster
-from raftkv_node.history.output import Progress
 from raftkv_node.history.plan import CONFLICT, MATCHED, REJECTED, SENT, UNFINISHED, WRITTEN, Plan, Write
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.remote.client import CALL_SECONDS, PAUSE_SECONDS, Unreachable, stub
 from raftkv_node.remote.failures import NO_SPACE, explain, is_permanent, needs_login
+from raftkv_node.util.progress import Progress
 
 MAX_CALLS_IN_FLIGHT: Final = 250
 
 
 def apply_plan(plan: Plan, cluster: Cluster, progress: Progress) -> None:
     """Sends the unfinished writes and records their outcomes. Raises `RemoteError` if the cluster is unusable."""
-    progress.begin(f"writing {plan.count(*UNFINISHED):,} keys")
+    progress.begin("writing keys", plan.count(*UNFINISHED))
     for batch in plan.batches(*UNFINISHED):
         plan.update(write._replace(status=SENT) for write in batch)
         plan.commit()  # This also stores the outcomes of the previous batch.

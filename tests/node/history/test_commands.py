@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import base64
-import json
 import shlex
 import signal
-import uuid
 from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -17,76 +15,19 @@ import pytest
 from pyrage import x25519
 from raftkv_node import cli
 from raftkv_node.backup.keys import FLAG, WrongKey
-from raftkv_node.history import output, plan, revert_cli, writer
+from raftkv_node.history import plan, revert_cli, writer
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import Remote
 from raftkv_node.store.errors import NO_SPACE
+from raftkv_node.util import progress
 
+from tests.support.backup.tenant import Tenant
 from tests.support.commands import Command
 from tests.support.polling import wait_until
-from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import NodeProcess, cluster
-from tests.support.server.users import READWRITE, Client, add_user, enable
+from tests.support.server.users import Client
 
 only_raftkv = pytest.mark.parametrize("root", [NodeProcess], indirect=True)
-
-
-@pytest.fixture(scope="module", params=[NodeProcess, pytest.param(EtcdProcess, marks=pytest.mark.slow)])
-def root(request, tmp_path_factory):
-    with cluster(tmp_path_factory.mktemp("history"), 1, "disk", ("--bcrypt-cost=4",), request.param) as made:
-        client = enable(made.members[0])
-        add_user(client, "shop", (READWRITE, b"/shop/", b"/shop0"))
-        yield client
-
-
-class Tenant:
-    """A new prefix, and a user who may access no keys outside `/shop/`."""
-
-    def __init__(self, client, directory, capsys):
-        self.client, self._capsys = client, capsys
-        self.prefix = f"/shop/{uuid.uuid4().hex[:8]}/"
-        self.range = {"key": self.prefix.encode(), "range_end": self.prefix[:-1].encode() + b"0"}
-        (directory / "password").write_text("pw")
-        self.flags = [f"--endpoints={client.member.endpoint}", "--user=shop", f"--password-file={directory}/password"]
-        self.plan = directory / "my plan"
-        self.apply = ("--apply", f"--plan={self.plan}")
-
-    def put(self, name, value=b"old", lease=0):
-        request = rpc_pb2.PutRequest(key=self.prefix.encode() + name, value=value, lease=lease)
-        return self.client.kv.Put(request).header.revision
-
-    def fill(self, count):
-        for start in range(0, count, 100):
-            keys = (self.prefix.encode() + b"%04d" % number for number in range(start, min(count, start + 100)))
-            puts = [{"request_put": {"key": key, "value": b"old"}} for key in keys]
-            revision = self.client.kv.Txn(rpc_pb2.TxnRequest(success=puts)).header.revision
-        return revision
-
-    def delete(self, name=None):
-        keys = self.range if name is None else {"key": self.prefix.encode() + name}
-        return self.client.kv.DeleteRange(rpc_pb2.DeleteRangeRequest(**keys)).header.revision
-
-    def records(self):
-        return self.client.kv.Range(rpc_pb2.RangeRequest(**self.range)).kvs
-
-    def state(self):
-        return {found.key[len(self.prefix) :]: found.value for found in self.records()}
-
-    def run(self, command, *arguments, code=0, name=None):
-        self._capsys.readouterr()
-        result = cli.main([*command.split(), self.prefix if name is None else str(name), *self.flags, *arguments])
-        out, err = self._capsys.readouterr()
-        assert result == code, out + err
-        return json.loads(out) if "--json" in arguments else out + err
-
-    def save(self, path, *more):
-        self.run("snapshot save", "--user=root", *more, name=path)
-        return f"--from={path}"
-
-
-@pytest.fixture
-def shop(root, tmp_path, capsys):
-    return Tenant(root.log_in("shop"), tmp_path, capsys)
 
 
 def test_the_history_command_lists_key_changes_and_the_revision_range_it_covers(shop, root, tmp_path):
@@ -310,6 +251,9 @@ def test_a_prefix_deletion_can_be_traced_to_its_user_and_reverted_from_an_encryp
         (deleted, "root"),
     ]
     assert "deleted: 2" in shop.run("diff", *source, f"--from-time={good_time}")
+    late = shop.run("history", "--prefix", *source, f"--from-time={good_time}", "--json")["changes"]
+    assert [change["revision"] for change in late] == [deleted] * 2
+    assert "requires an archive" in shop.run("history", f"--from-time={good_time}", code=64)
     assert "is encrypted" in shop.run("history", source[0], code=WrongKey.exit_code)
     shop.run("revert", *source, f"--to-revision={deleted - 1}", *shop.apply)
     assert shop.state() == good
@@ -317,11 +261,11 @@ def test_a_prefix_deletion_can_be_traced_to_its_user_and_reverted_from_an_encryp
 
 def test_a_long_running_command_prints_its_progress(monkeypatch):
     lines = []
-    monkeypatch.setattr(output, "PROGRESS_SECONDS", 0.01)
-    monkeypatch.setattr(output, "print_error", lines.append)
-    with output.shown_progress() as progress:
-        list(progress.counted("comparing keys", range(1000)))
-        wait_until("progress", lambda: any(line.endswith("comparing keys: 1,000") for line in lines))
+    monkeypatch.setattr(progress, "PROGRESS_SECONDS", 0.01)
+    monkeypatch.setattr(progress, "print_error", lines.append)
+    with progress.shown_progress() as shown:
+        list(shown.counted("comparing keys", range(1000), 2000))
+        wait_until("progress", lambda: any(line.endswith("comparing keys: 1,000 of 2,000") for line in lines))
 
 
 def test_undoing_a_revert_includes_writes_that_were_applied_despite_a_nospace_error(shop, monkeypatch):
