@@ -41,8 +41,12 @@ crds:
 
 deletionProtection:
   # Install the admission policy that enforces `spec.deletionProtection` and protects the CRDs from deletion. Requires
-  # Kubernetes 1.30 or later.
+  # Kubernetes 1.30 or later. Uninstalling the chart keeps the policy. Changing this value to false removes it.
   enabled: false
+
+# Host directories that `spec.logBuffer.source.hostPath.path` may name, without their subdirectories. If empty, every
+# directory is allowed. Existing clusters keep their paths. Requires Kubernetes 1.30 or later.
+allowedHostPaths: []
 
 rbac:
   # Create two ClusterRoles that aggregate into the built-in view, edit and admin roles, so that users with those roles
