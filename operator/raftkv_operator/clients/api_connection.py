@@ -22,6 +22,7 @@ from kubernetes.aio import client
 from kubernetes.aio import config as untyped_config
 from yarl import URL
 
+from raftkv_operator.clients.credential_plugin import run_plugin
 from raftkv_operator.clients.proxy import bypasses_proxy, proxy_without_scheme
 
 log = logging.getLogger(__name__)
@@ -182,8 +183,8 @@ class _Loader(config.kube_config.KubeConfigLoader):  # type: ignore[misc]  # the
             plugin.args[0] = str(Path(self._user.path).parent.absolute() / command)
         try:
             async with asyncio.timeout(EXEC_TIMEOUT_SECONDS):
-                status = await plugin.run()
-        except (config.ConfigException, OSError) as error:
+                status = await run_plugin(plugin.args, plugin.env, plugin.api_version)
+        except (ValueError, OSError) as error:
             raise ValueError(f"the credential plugin {command} failed: {str(error) or 'timed out'}") from error
         certificate, key = status.get("clientCertificateData"), status.get("clientKeyData")
         if not status.get("token") and not (certificate and key):

@@ -1,4 +1,4 @@
-"""Builds a ``RaftKVBackup`` from the arguments of ``kubectl raftkv backup``. This module does no I/O."""
+"""Builds a ``RaftKVBackup`` from command-line arguments, and describes backups. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from raftkv_operator.api.objects import backup_status
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.interfaces import BACKUPS
+from raftkv_operator.observe.interfaces import BACKUPS, SCHEDULES
 
 _OPTIONS: Final = ("endpoint", "region", "style")
 
@@ -77,3 +77,24 @@ def sentence(raw: Object) -> str:
     if phase != "Completed":
         return f"{phase}: {message}"
     return f"{status['place']}: {status['size']}, at revision {status['revision']}, {message}"
+
+
+def failures(cluster: str, namespace: str, schedules: Sequence[Object], backups: Sequence[Object]) -> list[str]:
+    """Describes each of a cluster's schedules that is not ready, and its newest finished backup if that has failed."""
+
+    def is_own(raw: Object) -> bool:
+        return (raw["metadata"]["namespace"], raw["spec"]["cluster"]) == (namespace, cluster)
+
+    found = [
+        f"{SCHEDULES.kind} {schedule['metadata']['name']} is not ready: {condition.get('message', '')}"
+        for schedule in filter(is_own, schedules)
+        for condition in (schedule.get("status") or {}).get("conditions", ())
+        if (condition["type"], condition["status"]) == ("Ready", "False")
+    ]
+    finished = (raw for raw in filter(is_own, backups) if backup_status(raw).get("phase") in ("Completed", "Failed"))
+    newest = max(finished, key=lambda raw: str(raw["metadata"]["creationTimestamp"]), default=None)
+    if newest is not None and backup_status(newest)["phase"] == "Failed":
+        name, message = newest["metadata"]["name"], backup_status(newest).get("message", "")
+        if not any(name in text and message in text for text in found):
+            found.append(f"{BACKUPS.kind} {name} has failed: {message}")
+    return found

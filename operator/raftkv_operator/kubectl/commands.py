@@ -32,7 +32,7 @@ from raftkv_operator.kubectl import (
 from raftkv_operator.kubectl.api_client import ApiClient, connect
 from raftkv_operator.kubectl.status_document import build_document, pod_of
 from raftkv_operator.kubectl.table import Screen
-from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, CLUSTERS, NODES, PODS, SCHEDULES, KubeError
+from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, CLUSTERS, NODES, PODS, SCHEDULES, KubeError, Resource
 
 T = TypeVar("T")
 ZONE: Final = "topology.kubernetes.io/zone"
@@ -71,10 +71,17 @@ async def _status(client: ApiClient, options: argparse.Namespace) -> None:
     full = options.output == "json" or len(found) == 1
     unknown: list[str] = []
     operators = await _operators(client, unknown) if found else []
+    scope = "" if options.all_namespaces and not options.name else options.namespace
+    schedules, taken = [
+        await _or_record(_if_installed(client, kind, scope), kind.plural, unknown) or []
+        for kind in (SCHEDULES, BACKUPS)
+    ]
     if full:
         documents = [await read_document(client, item, limit, operators, unknown) for item in found]
     else:
         documents = await _summaries(client, options, found, operators, unknown)
+    for item in documents:
+        item["backupProblems"] = backups.failures(item["name"], item["namespace"], schedules, taken)
     if options.output == "json":
         print(json.dumps(documents[0] if options.name else {"clusters": documents}, indent=2))
     elif not documents:
@@ -88,6 +95,16 @@ async def _status(client: ApiClient, options: argparse.Namespace) -> None:
         )
         for problem in () if full else unknown:
             print(f"Could not read {problem}", file=sys.stderr)
+
+
+async def _if_installed(client: ApiClient, resource: Resource, namespace: str) -> list[Object]:
+    """Lists the objects of an optional CRD."""
+    try:
+        return await client.select(resource, namespace, "")
+    except KubeError as error:
+        if error.code == 404:
+            return []
+        raise
 
 
 async def _operators(client: ApiClient, unknown: list[str]) -> list[staleness.Operator]:

@@ -34,6 +34,7 @@ def show(document: Object, screen: Screen, now: datetime) -> str:
     lines = [*_head(document, screen, now), "", *_members(document, screen)]
     for title, part in (
         ("Problems", [*_member_problems(document, now), *_conditions(document, now)]),
+        ("Backups", document.get("backupProblems", ())),
         ("Events", _events(document, now)),
         ("Could not read", document["unknown"]),
     ):
@@ -62,7 +63,14 @@ def overview(documents: Sequence[Object], screen: Screen) -> str:
             "MESSAGE", 0, [Cell(plain(_staleness(item) or item.get("message", ""))) for item in documents], min_width=20
         ),
     ]
-    return "\n".join(table(columns, screen))
+    problems = [
+        line
+        for item in documents
+        for problem in item.get("backupProblems", ())
+        for line in screen.wrap(f"{item['name']} in {item['namespace']}: {problem}", indent=2)
+    ]
+    backups = ["", screen.paint("Backups", "title"), *problems] if problems else []
+    return "\n".join([*table(columns, screen), *backups])
 
 
 def age(since: str, now: datetime) -> str:

@@ -256,6 +256,19 @@ def test_a_failing_exec_credential_plugin_causes_an_error_instead_of_an_anonymou
         server.run(get)
 
 
+def test_a_credential_plugins_prompt_is_shown_while_it_waits_for_the_login(server):
+    terminal = server.directory / "terminal"
+    (server.directory / "plugin").write_text(
+        f"""#!/bin/sh
+        printf 'enter the code ABCD' >&2
+        for _ in $(seq 300); do grep -q ABCD '{terminal}' && exec cat '{server.directory}/credential'; sleep 0.1; done
+        """
+    )
+    with terminal.open("w") as shown, contextlib.redirect_stderr(shown):
+        server.run(get)
+    assert terminal.read_text() == "enter the code ABCD" and server.served
+
+
 def test_a_redirect_carries_the_token_only_to_the_api_servers_origin(server, monkeypatch):
     tokens, redirects = [], []
 

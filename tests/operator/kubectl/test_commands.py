@@ -34,7 +34,34 @@ def test_status_shows_a_named_cluster_or_lists_all_clusters(server: Server, caps
     assert "RaftKVCluster other not found in namespace shop" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("forbidden", ["/proxy/", "/pods", "/events", "/persistentvolumeclaims"])
+@pytest.mark.parametrize("arguments", [["demo"], [], ["-o", "json"]])
+def test_status_shows_failing_backups_until_they_succeed(
+    server: Server, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, arguments: list[str]
+) -> None:
+    def resource(day: int, cluster: str = "demo", **status: object) -> Object:
+        metadata = {"name": f"day-{day}", "namespace": "shop", "creationTimestamp": f"2026-01-0{day}T00:00:00Z"}
+        return {"metadata": metadata, "spec": {"cluster": cluster}, "status": status}
+
+    def shown() -> set[str]:
+        assert cli.status(arguments) == 0
+        text = capsys.readouterr().out
+        return {word for word in ("AccessDenied", "NoSuchBucket") if word in text}
+
+    ready = {"type": "Ready", "status": "False", "message": "AccessDenied"}
+    taken = [resource(1, phase="Failed", message="NoSuchBucket"), resource(2, "other", phase="Completed"), resource(3)]
+    lists = {
+        "raftkvclusters": {"items": [server.record["cluster"]] * 2},
+        "raftkvbackupschedules": {"items": [resource(9, conditions=[ready])]},
+        "raftkvbackups": {"items": taken},
+    }
+    answer = server.answer
+    monkeypatch.setattr(server, "answer", lambda path: lists.get(path.rpartition("/")[2]) or answer(path))
+    assert shown() == {"AccessDenied", "NoSuchBucket"}
+    ready["status"], taken[-1]["status"]["phase"] = "True", "Completed"
+    assert shown() == set()
+
+
+@pytest.mark.parametrize("forbidden", ["/raftkvbackups", "/proxy/", "/pods", "/events", "/persistentvolumeclaims"])
 def test_the_status_command_reports_rbac_errors_and_still_shows_the_readable_resources(
     server: Server, capsys: pytest.CaptureFixture[str], forbidden: str
 ) -> None:
