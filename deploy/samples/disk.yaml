@@ -6,3 +6,4 @@ metadata:
   name: plain
 spec:
   replicas: 3
+  version: 0.6.0

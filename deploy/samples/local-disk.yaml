@@ -6,6 +6,7 @@ metadata:
   name: local
 spec:
   replicas: 3
+  version: 0.6.0
   logBuffer:
     medium: LocalDisk
     size: 256Mi

@@ -6,6 +6,7 @@ metadata:
   name: memory
 spec:
   replicas: 3
+  version: 0.6.0
   logBuffer:
     medium: Memory
     minimumDurability: process
