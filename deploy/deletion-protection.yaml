@@ -25,13 +25,17 @@ spec:
   validations:
     - expression: request.resource.resource != 'raftkvclusters' || !oldObject.?spec.?deletionProtection.orValue(false)
       reason: Forbidden
-      message: this cluster is protected from deletion. To delete it, first set spec.deletionProtection to false
+      message: >-
+        this cluster is protected from deletion. If its namespace is being deleted, first set the reclaim policy of its
+        PersistentVolumes to Retain, or its data is lost (docs/accidental-deletion.md). To delete it, set
+        spec.deletionProtection to false
     # The operator recognizes this denial by the name of the label.
     - expression: "variables.ownCRD ? variables.label == 'disabled' : variables.label != 'enabled'"
       reason: Forbidden
       message: >-
-        this object is protected, because deleting it can destroy a RaftKV cluster's data or credentials. To delete it,
-        first set the label raftkv.dev/deletion-protection=disabled
+        this object is protected, because deleting it can destroy a RaftKV cluster's data or credentials. To keep the
+        data, first set the reclaim policy of the PersistentVolumes to Retain (docs/accidental-deletion.md). To delete it
+        anyway, set the label raftkv.dev/deletion-protection=disabled
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
