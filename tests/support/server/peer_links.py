@@ -65,6 +65,12 @@ class Transport:
 class Host:
     """The handshake of the member under test."""
 
+    def __init__(self) -> None:
+        self.newcomers: list[Hello] = []
+
+    def is_newcomer(self, given: Hello) -> bool:
+        return given in self.newcomers
+
     def hello(self, to_id: int) -> Hello:
         return hello(OWN, to_id)
 

@@ -77,9 +77,18 @@ class MemberEnvironment:
         tls: PeerTls,
         metrics: Metrics,
         logger: Logger,
+        challenge_seconds: float,
     ) -> Peers:
         """Creates the connections to the other members."""
-        return Peers(transport, admission, resolver=resolver, tls=tls, metrics=metrics, logger=logger)
+        return Peers(
+            transport,
+            admission,
+            resolver=resolver,
+            tls=tls,
+            metrics=metrics,
+            logger=logger,
+            challenge_seconds=challenge_seconds,
+        )
 
     def create_replica(
         self, raft: Raft, log: Log, peers: Peers, workers: Workers, metrics: Metrics, flush: Callable[[], None]

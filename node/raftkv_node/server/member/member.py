@@ -205,7 +205,13 @@ class Member:
         self.resolver = make_resolver(config.resolver)
         tls = tls or PeerTls(config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
         self.peers = environment.create_peers(
-            self._transport, self.admission, self.resolver, tls, self.metrics, self._logger
+            self._transport,
+            self.admission,
+            self.resolver,
+            tls,
+            self.metrics,
+            self._logger,
+            config.election_timeout / 1000,
         )
         self.pending_requests = PendingRequests(self.peers)
         self.replica = environment.create_replica(

@@ -207,6 +207,9 @@ class Admission:
             *self._opened_at,
         )
 
+    def is_newcomer(self, hello: Hello) -> bool:
+        return hello.is_newcomer(self._identity.cluster_id, self._generations.known)
+
     def refusal(self, hello: Hello) -> str | None:
         """Returns the reason for rejecting a peer's hello, or None. An accepted hello is recorded.
 

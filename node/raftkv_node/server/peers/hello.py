@@ -7,7 +7,7 @@ Each connection begins with a hello, and the response is a hello too. The format
 
 ``kind`` is MEMBER or ASKING. ASKING comes from a standalone node that was started with ``--initial-cluster-state
 existing`` and needs to discover its own ID. It carries no cluster ID and no member IDs, and is answered with the
-configuration.
+configuration. An ASKING hello with a sender's ID is a challenge (challenge.py), which only needs the hello in response.
 
 The URL's fragment states the sender's release and highest feature level (L1, docs/internals/releases.md), for example
 ``#release=0.2.0&level=1``. It is followed by ``&new`` if the log was empty when the current process opened it, or was
@@ -51,7 +51,7 @@ class HelloError(ValueError):
 
 
 class HelloDeferred(Exception):
-    """Raised if a valid hello can be accepted only after a write to disk that is still in progress."""
+    """Raised if a valid hello can be decided only after a challenge or a write to disk that is still in progress."""
 
 
 class HelloKind(IntEnum):
@@ -91,6 +91,10 @@ class Hello:
         """
         found = _RUNS.fullmatch(self.url.partition("#")[2])
         return ReleaseInfo() if found is None else ReleaseInfo(found[1], int(found[2]), found[3] is not None)
+
+    def is_newcomer(self, cluster_id: int, generations: Mapping[int, tuple[int, int]]) -> bool:
+        """Returns whether the sender belongs to the cluster, and is not the process that `generations` lists."""
+        return self.cluster_id == cluster_id and generations.get(self.from_id) != (self.generation, self.nonce)
 
     def encode(self) -> bytes:
         url = self.url.encode()

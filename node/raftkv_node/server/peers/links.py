@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol
@@ -32,6 +32,7 @@ from raftkv_node.config import Address, parse_url
 from raftkv_node.raft import Message, MessageError
 from raftkv_node.raft.messages import APPEND_RESPONSE, REJECT, frame_message, messages_of_frame
 from raftkv_node.server.metrics.counters import ROUND_TRIP_BUCKETS, Metrics
+from raftkv_node.server.peers.challenge import MAX_CHALLENGES, Challenge
 from raftkv_node.server.peers.hello import Hello, HelloDeferred, HelloError, HelloKind
 from raftkv_node.server.peers.resolver import Resolver
 from raftkv_node.server.runtime.log import Logger, member
@@ -163,6 +164,9 @@ class Handshake(Protocol):
     def hello(self, to_id: int) -> Hello:
         """Returns this member's hello for the member `to_id`."""
 
+    def is_newcomer(self, hello: Hello) -> bool:
+        """Returns whether the hello is from this cluster, and its log generation is not the last known one."""
+
     def refusal(self, hello: Hello) -> str | None:
         """Returns the reason for rejecting a peer's hello, or None. An accepted hello is recorded.
 
@@ -194,7 +198,11 @@ class Peers:
         tls: PeerTls,
         metrics: Metrics,
         logger: Logger,
+        challenge_seconds: float = 1.0,
     ) -> None:
+        self._challenge_seconds = challenge_seconds
+        self._challenges: dict[int, Challenge] = {}
+        """The challenges of the undecided inbound connections."""
         self._transport = transport
         self._handshake = handshake
         self._resolver = resolver
@@ -281,14 +289,17 @@ class Peers:
             self._drop_link(member_id)
         if target is None:
             return
-        tls = self._tls.to(address)
-        hello = self._handshake.hello(member_id).encode()
-        link_id = self._next_link_id
-        self._next_link_id += 1
-        self._transport.peer_connect(link_id, target, address.port, hello, tls)
+        link_id = self._dial(address, target, self._handshake.hello(member_id))
         self._links[link_id] = Link(member_id, url, target)
         self._link_of[member_id] = link_id
         self._unreachable.pop(member_id, None)
+
+    def _dial(self, address: Address, target: str, hello: Hello) -> int:
+        """Returns the ID of a new outbound connection. Raises ValueError."""
+        link_id = self._next_link_id
+        self._next_link_id += 1
+        self._transport.peer_connect(link_id, target, address.port, hello.encode(), self._tls.to(address))
+        return link_id
 
     def _cannot_connect(self, member_id: int, url: str, reason: str) -> None:
         """Logs once that no link can be created. It is retried on every tick, because missing files may appear."""
@@ -362,6 +373,10 @@ class Peers:
             self._handle_event(event)
         except HelloDeferred:
             self._deferred[connection] = DeferredHello(event)
+            return
+        challenge = self._challenges.pop(connection, None)
+        if challenge is not None:
+            self._transport.peer_disconnect(challenge.link_id)
 
     def resume_handshakes(self) -> list[tuple[int, list[bytes]]]:
         """Presents the deferred hellos again, in the order in which they arrived.
@@ -400,6 +415,32 @@ class Peers:
                     link.last_refusal = reason
                     self._log.warn("peer rejected this member", peer=member(link.member_id), reason=reason)
                     self._handshake.rejected(link.member_id, reason)
+        elif kind != _engine.EV_PEER_DOWN:
+            for inbound, challenge in list(self._challenges.items()):
+                if challenge.link_id == connection and challenge.is_open:
+                    challenge.answer(event[2])
+                    self.handle(self._deferred[inbound].event)
+
+    def _challenge(self, connection: int, hello: Hello) -> str | None:
+        """Returns a reason for rejection if another process answers at the sender's URL. Raises `HelloDeferred`."""
+        url = self._urls.get(hello.from_id)
+        if url is None or not self._handshake.is_newcomer(hello):
+            return None
+        if connection not in self._challenges:
+            if len(self._challenges) >= MAX_CHALLENGES:
+                return f"{MAX_CHALLENGES} other peers are waiting for their handshakes: try again"
+            try:
+                address = parse_url(url)
+                target = self._resolver.address(address.host)
+                if target is None:
+                    return None
+                link_id = self._dial(address, target, replace(self._handshake.hello(0), kind=HelloKind.ASKING))
+            except ValueError:  # No process can answer. `_connect_missing` logs the reason.
+                return None
+            self._challenges[connection] = Challenge(hello, url, link_id, self._challenge_seconds)
+        if self._challenges[connection].is_open:
+            raise HelloDeferred
+        return self._challenges[connection].refusal
 
     def _handle_inbound_hello(self, connection: int, data: bytes, address: str) -> None:
         try:
@@ -409,6 +450,9 @@ class Peers:
             return
         # Any release may ask. One that is too old is rejected when it connects as a member.
         if hello.kind == HelloKind.ASKING:
+            if hello.from_id:  # A challenge requires no configuration, so repair mode answers it too.
+                self._transport.peer_accept(connection, self._handshake.hello(0).encode())
+                return
             frame = self._handshake.members_frame()
             if frame is None:
                 self._refuse(connection, "this member has no configuration yet", address)
@@ -416,7 +460,7 @@ class Peers:
             self._transport.peer_accept(connection, self._handshake.hello(0).encode())
             self._transport.peer_send([(connection, bytes((FrameKind.MEMBERS,)) + frame)])
             return
-        refusal = self._handshake.refusal(hello)
+        refusal = self._challenge(connection, hello) or self._handshake.refusal(hello)
         if refusal is not None:
             self._refuse(connection, refusal, address)
             return
@@ -474,6 +518,9 @@ class Peers:
 
     def tick(self, now: float) -> None:
         """Resolves names again and reconnects where links are down, and periodically measures round-trip times."""
+        for connection, challenge in list(self._challenges.items()):
+            challenge.elapse(now - self._last_tick)
+            self.handle(self._deferred[connection].event)
         self._last_tick = now
         if len(self._link_of) < len(self._urls) or not all(link.up for link in self._links.values()):
             self._connect_missing()

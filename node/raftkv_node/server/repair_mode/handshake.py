@@ -64,6 +64,9 @@ class RepairHandshake:
             recovered.last_index,
         )
 
+    def is_newcomer(self, hello: Hello) -> bool:
+        return hello.is_newcomer(self._identity.cluster_id, self._validator.generations)
+
     def refusal(self, hello: Hello) -> str | None:
         reason = self._validator.refusal(hello)
         if reason is None and hello.from_id in self._leaving:  # The usual text would stop the peer permanently.

@@ -86,7 +86,15 @@ class RepairMode:
         self._resolver, metrics = make_resolver(config.resolver), Metrics()
         tls_files = (config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
         tls = PeerTls(*tls_files, certificates.peer, config.peer_tls)
-        self._peers = Peers(engine, self._handshake, resolver=self._resolver, tls=tls, metrics=metrics, logger=logger)
+        self._peers = Peers(
+            engine,
+            self._handshake,
+            resolver=self._resolver,
+            tls=tls,
+            metrics=metrics,
+            logger=logger,
+            challenge_seconds=config.election_timeout / 1000,
+        )
         self._peers.set_members(urls_to_dial(configuration, identity))
         self._requests = PendingRequests(self._peers)
         self._runner = Runner(self._peers, self._requests, workers)
