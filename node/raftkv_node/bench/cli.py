@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from raftkv_node.bench import nodes, report, workloads
+from raftkv_node.bench.log_buffer import options as log_buffer
 from raftkv_node.bench.max_nodes import find
 from raftkv_node.bench.runner import Progress, Size, fill, grant, run
 from raftkv_node.bench.target import Target
@@ -124,6 +125,7 @@ def make_parser() -> argparse.ArgumentParser:
     keep.add_argument(
         "--leases", type=bounded_integer(1), default=10_000, help="number of leases to grant in advance (default 10000)"
     )
+    log_buffer.add_flags(commands.add_parser("log-buffer", help=log_buffer.SUMMARY, description=log_buffer.SUMMARY))
     return parser
 
 
@@ -229,6 +231,10 @@ def main(arguments: Sequence[str]) -> int:
     parser = make_parser()
     try:
         args = parser.parse_args(arguments)
+        if args.load == "log-buffer":
+            from raftkv_node.bench.log_buffer.command import compare
+
+            return compare(args)
         shape = Shape(args.key_prefix.encode(), args.key_size, args.val_size)
         _check(parser, args, shape)
         access = _access(parser, args)
