@@ -20,7 +20,7 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftkv_playground.controllers.scheduling import SELECTED_NODE
 from raftkv_playground.controllers.storage import PROVISIONER, build_volume, requested, storage_classes
@@ -30,7 +30,7 @@ from tests.chart.helm import CHART, helm
 from tests.deployment.e2e.kube import Kubectl, wait_until
 from tests.interop.control_plane.control_plane import ApiServer, Process, running
 from tests.interop.control_plane.isolated import POD_NETWORK, isolate, isolated
-from tests.support.server.processes import cluster
+from tests.support.server.processes import Cluster, cluster
 
 SERVICE_NETWORK = "127.96.0.0/16"
 """Kubernetes accepts loopback addresses for Services, and the kubelet's proxy can listen on them."""
@@ -109,9 +109,17 @@ class Kubelets(Process):
         ]
 
 
+class WholeCluster(NamedTuple):
+    """The parts of a running cluster that tests use."""
+
+    kubectl: Kubectl
+    store: Cluster
+    controller_manager: Process
+
+
 @contextmanager
-def whole_cluster(folder: Path, nodes: int = 3) -> Iterator[Kubectl]:
-    """Runs the cluster and yields its administrator's kubectl. The file layout is the same as a playground's."""
+def whole_cluster(folder: Path, nodes: int = 3) -> Iterator[WholeCluster]:
+    """Runs the cluster. The file layout is the same as a playground's."""
     assert isolated(), "pods need a network namespace: make kubernetes"
     memory = Path(tempfile.mkdtemp(prefix="raftkv-kubernetes-", dir="/dev/shm"))
     try:
@@ -143,7 +151,7 @@ def whole_cluster(folder: Path, nodes: int = 3) -> Iterator[Kubectl]:
                         kubectl = Kubectl(kubeconfig)
                         wait_until("nodes", lambda: len(kubectl.get("nodes")["items"]) == nodes, _SECONDS)
                         kubectl.run("wait", "--for=condition=Ready", "nodes", "--all", f"--timeout={_SECONDS:.0f}s")
-                        yield kubectl
+                        yield WholeCluster(kubectl, store, manager)
                 finally:
                     disks.end()
     finally:
@@ -161,7 +169,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         isolate([sys.executable, "-m", "tests.interop.control_plane.whole_cluster", *sys.argv[1:]])
     folder = Path(tempfile.mkdtemp(prefix="raftkv-kubernetes-"))
     try:
-        with whole_cluster(folder, options.nodes) as kubectl:
+        with whole_cluster(folder, options.nodes) as (kubectl, _, _):
             if options.operator:
                 place = ("--namespace", "raftkv-system", "--create-namespace", "--wait")
                 helm("install", "raftkv", str(CHART), *place, kubeconfig=kubectl.kubeconfig)
