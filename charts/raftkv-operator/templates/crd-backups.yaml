@@ -77,6 +77,13 @@ spec:
                           type: string
                           minLength: 1
                           maxLength: 253
+                        encryptTo:
+                          description: >-
+                            Key uses the Secret's keys.txt, and applies if unset. Recipients uses only the age public
+                            keys in its recipients.txt. KeyAndRecipients uses both. Recipients require members of
+                            0.6.0 or later. A restore ignores this field.
+                          type: string
+                          enum: [Key, Recipients, KeyAndRecipients]
                     compress:
                       description: >-
                         If true, new snapshots are compressed with zstd. A restore detects compression
@@ -321,6 +328,10 @@ spec:
               x-kubernetes-validations:
                 - rule: has(self.schedule) || has(self.archive)
                   message: "at least one of schedule and archive must be set"
+                - rule: >-
+                    !has(self.archive) || !has(self.to.encryption) || !has(self.to.encryption.encryptTo)
+                    || self.to.encryption.encryptTo != 'Recipients'
+                  message: "an archive reads its own files, which requires a private key: set encryptTo to KeyAndRecipients"
               properties:
                 cluster:
                   description: Name of the RaftKVCluster to back up, in the same namespace. Cannot be changed.
@@ -349,6 +360,13 @@ spec:
                           type: string
                           minLength: 1
                           maxLength: 253
+                        encryptTo:
+                          description: >-
+                            Key uses the Secret's keys.txt, and applies if unset. Recipients uses only the age public
+                            keys in its recipients.txt. KeyAndRecipients uses both. Recipients require members of
+                            0.6.0 or later. A restore ignores this field.
+                          type: string
+                          enum: [Key, Recipients, KeyAndRecipients]
                     compress:
                       description: >-
                         If true, new snapshots are compressed with zstd. A restore detects compression

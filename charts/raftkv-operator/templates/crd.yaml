@@ -193,6 +193,13 @@ spec:
                                   type: string
                                   minLength: 1
                                   maxLength: 253
+                                encryptTo:
+                                  description: >-
+                                    Key uses the Secret's keys.txt, and applies if unset. Recipients uses only the age public
+                                    keys in its recipients.txt. KeyAndRecipients uses both. Recipients require members of
+                                    0.6.0 or later. A restore ignores this field.
+                                  type: string
+                                  enum: [Key, Recipients, KeyAndRecipients]
                             compress:
                               description: >-
                                 If true, new snapshots are compressed with zstd. A restore detects compression
@@ -409,6 +416,13 @@ spec:
                                   type: string
                                   minLength: 1
                                   maxLength: 253
+                                encryptTo:
+                                  description: >-
+                                    Key uses the Secret's keys.txt, and applies if unset. Recipients uses only the age public
+                                    keys in its recipients.txt. KeyAndRecipients uses both. Recipients require members of
+                                    0.6.0 or later. A restore ignores this field.
+                                  type: string
+                                  enum: [Key, Recipients, KeyAndRecipients]
                             compress:
                               description: >-
                                 If true, new snapshots are compressed with zstd. A restore detects compression

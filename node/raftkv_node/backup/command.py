@@ -43,7 +43,8 @@ def run_command(
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
     if "key_file" in args:
-        args.keys = None if args.key_file is None else KeyFile(args.key_file)
+        files = args.key_file, getattr(args, "recipients_file", None)
+        args.keys = None if files == (None, None) else KeyFile(*files)
     try:
         if isinstance(getattr(args, "keys", None), KeyFile) and falls_back_to_working_directory():
             raise StorageError(

@@ -10,7 +10,7 @@ from raftkv_node.util.scratch import delete_abandoned
 
 from .command import run_command
 from .storage import StorageError, is_remote, local_path, open_storage, split_file
-from .stored import INCOMPLETE
+from .stored import INCOMPLETE, SUFFIXES
 
 PART = ".part"
 """Suffix of the file that an interrupted save by etcdctl, or by a release before 0.5.0, leaves behind."""
@@ -24,8 +24,8 @@ def delete_main(arguments: Sequence[str]) -> int:
 def _delete(args: argparse.Namespace) -> None:
     for place in args.files:
         # Require the suffix, so that a mistyped command cannot delete a directory, a key file or a binary.
-        if not split_file(place)[1].endswith(".db"):
-            raise ValueError(f"{place} was not deleted, because a snapshot's name must end in .db")
+        if not split_file(place)[1].endswith(SUFFIXES):
+            raise ValueError(f"{place} was not deleted, because a snapshot's name must end in {' or '.join(SUFFIXES)}")
     for place in args.files:
         directory, name = split_file(place)
         storage = open_storage(directory)

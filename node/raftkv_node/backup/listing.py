@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import argparse
+import json
 from collections.abc import Sequence
 
 from raftkv_node.backup.parsers import MAX_RESULT_FILES, list_parser
+from raftkv_node.remote.flags import Default
 
 from .command import run_command
-from .stored import matching, write_result
+from .stored import SUFFIXES, matching, write_result
 
 
 def list_main(arguments: Sequence[str]) -> int:
@@ -17,7 +19,13 @@ def list_main(arguments: Sequence[str]) -> int:
 
 
 def _list(args: argparse.Namespace) -> None:
-    names = matching(args.folder, args.match)
+    if isinstance(args.match, Default):
+        names = [name for name in matching(args.folder, "*") if name.endswith(SUFFIXES)]
+    else:
+        names = matching(args.folder, args.match)
     write_result(args.result_file, {"files": names[:MAX_RESULT_FILES]})
+    if args.json:
+        print(json.dumps({"files": names}))
+        return
     for name in names:
         print(name)

@@ -63,7 +63,7 @@ def pack(blocks: Iterable[bytes], write: Write, keys: KeyFile | None, compress: 
         blocks = _compressed(blocks)
     if keys is not None:
         # A damaged stanza looks like another key's. With a second stanza, the header's MAC reveals the damage.
-        recipients = [keys.recipient()] * 2
+        recipients = keys.recipients() * 2
         _run_age(pyrage.encrypt_io, blocks, write, recipients, lambda error: StorageError(f"cannot encrypt: {error}"))
         return
     for block in blocks:
@@ -124,6 +124,12 @@ def decrypt(name: str, blocks: Iterable[bytes], write: Write, keys: KeyFile | No
         raise missing_key(name)
     else:
         _run_age(pyrage.decrypt_io, chain([first], rest), write, keys.identities(), explained)
+
+
+def is_encrypted(path: Path) -> bool:
+    """Returns whether a file has age's format."""
+    with path.open("rb") as file:
+        return file.read(len(AGE_MAGIC)) == AGE_MAGIC
 
 
 def missing_key(name: str) -> WrongKey:

@@ -12,6 +12,7 @@ from raftkv_node.util.units import parse_time
 from raftkv_node.util.usage import add_json
 
 FLAG: Final = "--encryption-key-file"
+RECIPIENTS_FLAG: Final = "--recipients-file"
 MAX_RESULT_FILES: Final = 20
 """Kubernetes truncates a termination message at 4 KiB."""
 NODE_FLAGS = {flag.name: flag for flag in FLAGS}
@@ -24,6 +25,7 @@ def add_key_file(parser: argparse.ArgumentParser, *, writes: bool = False) -> No
     text = "encrypt with the first age key in this file" if writes else "age keys that decrypt an encrypted backup"
     parser.add_argument(FLAG, dest="key_file", metavar="FILE", help=text)
     if writes:
+        parser.add_argument(RECIPIENTS_FLAG, metavar="FILE", help="encrypt to all age public keys in this file")
         parser.add_argument("--compress", action="store_true", help="compress snapshots with zstd")
 
 
@@ -52,7 +54,7 @@ def save_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--verify",
         action="store_true",
-        help="verify the snapshot, as raftkv snapshot verify does, before the file gets its final name",
+        help="restore the snapshot in TMPDIR before it is compressed, encrypted and given its final name",
     )
     parser.add_argument(
         "--unless-exists",
@@ -180,7 +182,13 @@ def list_parser() -> argparse.ArgumentParser:
         prog="raftkv snapshot list", description="Lists the snapshots in a directory. A missing directory is empty."
     )
     parser.add_argument("folder", metavar="PLACE", help="a directory, or s3://BUCKET/PREFIX")
-    parser.add_argument("--match", default="*.db", metavar="GLOB", help="pattern for the names (default *.db)")
+    parser.add_argument(
+        "--match",
+        default=flags.Default("*.db"),
+        metavar="GLOB",
+        help="pattern for the names (default *.db, also with .zst and .age)",
+    )
+    add_json(parser)
     parser.add_argument(
         "--result-file", type=Path, metavar="FILE", help=f"also write the first {MAX_RESULT_FILES} names here, as JSON"
     )

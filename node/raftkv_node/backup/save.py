@@ -27,7 +27,7 @@ from raftkv_node.util.scratch import scratch_directory
 from raftkv_node.util.usage import print_error
 
 from .etcd_file import SnapshotFile
-from .packing import packing_meanwhile, unpacked
+from .packing import is_encrypted, packing_meanwhile, unpacked
 from .storage import (
     Storage,
     StorageError,
@@ -75,8 +75,9 @@ def _save(args: argparse.Namespace) -> None:
     storage = open_storage(directory)
     access = access_from(args)
     if args.keys is not None:
-        args.keys.recipient()  # An unusable key must fail before writes are stopped.
-        if not is_remote(args.file) and local_path(args.file).resolve() == Path(args.keys.path).resolve():
+        args.keys.recipients()  # An unusable key must fail before writes are stopped.
+        key_files = {Path(path).resolve() for path in (args.key_file, args.recipients_file) if path}
+        if not is_remote(args.file) and local_path(args.file).resolve() in key_files:
             raise ValueError(f"{args.file} is the key file, which the snapshot would replace; choose another name")
     if args.unless_exists:
         _fail_if_existing(args)
@@ -84,6 +85,9 @@ def _save(args: argparse.Namespace) -> None:
         origin, found = _save_to(storage, name, access, args, last)
     write_result(args.result_file, found)
     cluster_id = f"{origin.cluster_id:x}"
+    if args.verify:
+        stage = " before encryption. Decryption was not tested" if args.keys else ""
+        print_error(f"verified the digest and restored {found['keys']:,} keys{stage}")
     if args.json:
         print(json.dumps({"file": args.file, "endpoint": origin.endpoint, "cluster_id": cluster_id, **found}))
         return
@@ -248,7 +252,7 @@ def _lost_quorum(remote: Remote) -> bool:
 
 def _status(args: argparse.Namespace) -> None:
     with downloaded(args.file) as stored, unpacked(stored, args.keys) as path:
-        summary = {"bytes": stored.stat().st_size, **_contents(path)}
+        summary = {"bytes": stored.stat().st_size, **_contents(path), "encrypted": is_encrypted(stored)}
     warn_if_incomplete(args.file)
     if args.json:
         print(json.dumps(summary))

@@ -11,6 +11,8 @@ from typing import Any, Final
 
 from .storage import NotStored, open_storage, split_file
 
+SUFFIXES: Final = (".db", ".db.zst", ".db.age", ".db.zst.age")
+"""The endings of the names that count as snapshots."""
 INCOMPLETE: Final = ".incomplete"
 """Suffix of the marker. The snapshot itself has etcd's format, which has no room for a mark."""
 INCOMPLETE_WARNING: Final = "this snapshot was taken from a member without a quorum, and newer writes may be missing"

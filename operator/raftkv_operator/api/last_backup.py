@@ -16,7 +16,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.crd_status import (
     BackupStatus,
 )
-from raftkv_operator.api.location import BackupLocation, scheduled_key_secret
+from raftkv_operator.api.location import TO_BOTH, TO_KEY, TO_RECIPIENTS, BackupLocation, scheduled_encryption
 from raftkv_operator.api.objects import Object
 from raftkv_operator.api.restore import Restore
 
@@ -122,9 +122,13 @@ def opens(backup: Object) -> Restore | None:
 def encrypted_like_schedules(to: BackupLocation, cluster: str, schedules: Iterable[Object]) -> BackupLocation:
     """Returns ``to`` with the keys of one of the cluster's schedules, unless it has its own.
 
-    The restore source may predate the encryption, and the final backup must not be plaintext for that reason.
+    The restore source may predate the encryption, and the final backup must not be plaintext for that reason. If the
+    restore has a private key, the final backup's pod needs it to open the source, and also encrypts to it.
     """
-    return replace(to, key_secret_name=to.key_secret_name or scheduled_key_secret(cluster, schedules))
+    encryption = scheduled_encryption(cluster, schedules, to.key_secret_name)
+    mode = encryption.get("encryptTo", TO_KEY)
+    mode = TO_BOTH if to.key_secret_name and mode == TO_RECIPIENTS else mode
+    return replace(to, key_secret_name=encryption.get("secretName", ""), encrypt_to=mode)
 
 
 def manifest(

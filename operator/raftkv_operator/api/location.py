@@ -22,16 +22,25 @@ KEYS_DIR: Final = "/etc/raftkv/backup-keys"
 KEYS_FILE: Final = "keys.txt"
 PACKING_RELEASE: Final = "0.5.0"
 """The first release that can encrypt and compress backups."""
+RECIPIENTS_FILE: Final = "recipients.txt"
+RECIPIENTS_RELEASE: Final = "0.6.0"
+"""The first release that can encrypt to public keys."""
+TO_KEY, TO_RECIPIENTS, TO_BOTH = "Key", "Recipients", "KeyAndRecipients"
+"""The values of ``encryption.encryptTo``."""
 
 MESSAGE_ONE_PLACE: Final = "exactly one of s3 and volume must be set"
 MESSAGE_PATH: Final = "path must not contain '..'"
 
 
-def scheduled_key_secret(cluster: str, schedules: Iterable[Object]) -> str:
-    """Returns the name of a Secret with which one of the cluster's schedules encrypts. Empty if none does."""
+def scheduled_encryption(cluster: str, schedules: Iterable[Object], secret: str = "") -> Object:
+    """Returns ``to.encryption`` of one of the cluster's schedules. Empty if none encrypts.
+
+    If ``secret`` is set, the result always names that Secret, and only the schedules that use it count.
+    """
     destinations = (item["spec"]["to"] for item in schedules if item["spec"]["cluster"] == cluster)
-    names = (item["encryption"]["secretName"] for item in destinations if "encryption" in item)
-    return min(names, default="")
+    found: list[Object] = [item["encryption"] for item in destinations if "encryption" in item]
+    matching = (item for item in found if secret in ("", item["secretName"]))
+    return min(matching, key=lambda item: item["secretName"], default={"secretName": secret} if secret else {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +58,7 @@ class BackupLocation:
     key_secret_name: str = ""
     """Name of the Secret with the age keys. If empty, files are not encrypted."""
     compress: bool = False
+    encrypt_to: str = TO_KEY
 
     @classmethod
     def parse(cls, group: Mapping[str, Any]) -> Self:
@@ -62,6 +72,7 @@ class BackupLocation:
         common = cls(
             path=path,
             key_secret_name=group["encryption"]["secretName"] if "encryption" in group else "",
+            encrypt_to=group.get("encryption", {}).get("encryptTo", TO_KEY),
             compress=bool(group.get("compress")),
         )
         if "volume" in group:
@@ -78,9 +89,10 @@ class BackupLocation:
 
     def to_spec(self) -> Object:
         """Returns the location as it appears in a spec. This is the inverse of ``parse``."""
+        mode = {} if self.encrypt_to == TO_KEY else {"encryptTo": self.encrypt_to}
         return {
             **self._storage_spec(),
-            **({"encryption": {"secretName": self.key_secret_name}} if self.key_secret_name else {}),
+            **({"encryption": {"secretName": self.key_secret_name, **mode}} if self.key_secret_name else {}),
             **({"compress": True} if self.compress else {}),
         }
 
@@ -162,6 +174,11 @@ class BackupLocation:
 
     def unsupported_by(self, version: str) -> str:
         """Returns why an image of this version cannot use the location. Empty if it can."""
+        if self.encrypt_to != TO_KEY and older(version, f"{RECIPIENTS_RELEASE}-0"):
+            return (
+                f"encryption to recipients requires members of {RECIPIENTS_RELEASE} or later, not {version}: "
+                "raise spec.version of the cluster"
+            )
         if not (self.key_secret_name or self.compress) or not older(version, f"{PACKING_RELEASE}-0"):
             return ""
         return (
@@ -171,14 +188,25 @@ class BackupLocation:
 
     def flags(self, *, writes: bool = False) -> list[str]:
         """Returns the flags for encryption and compression. An older image rejects them, so it writes no plaintext."""
+        names = {KEYS_FILE: "--encryption-key-file", RECIPIENTS_FILE: "--recipients-file"}
         return [
-            *([f"--encryption-key-file={KEYS_DIR}/{KEYS_FILE}"] if self.key_secret_name else []),
+            *(f"{names[file]}={KEYS_DIR}/{file}" for file in self._key_files(writes)),
             *(["--compress"] if self.compress and writes else []),
         ]
 
-    def key_volumes(self) -> list[Object]:
-        """Returns the pod volumes that ``flags`` requires. Pods that only list or delete files do not get the keys."""
-        secret = {"secretName": self.key_secret_name, "items": [{"key": KEYS_FILE, "path": KEYS_FILE}]}
+    def _key_files(self, writes: bool) -> list[str]:
+        if not self.key_secret_name:
+            return []
+        files = {TO_KEY: [KEYS_FILE], TO_RECIPIENTS: [RECIPIENTS_FILE], TO_BOTH: [KEYS_FILE, RECIPIENTS_FILE]}
+        return files[self.encrypt_to if writes else TO_KEY]
+
+    def key_volumes(self, *, writes: bool = False, optional: bool = False) -> list[Object]:
+        """Returns the pod volumes that ``flags`` requires. Pods that only list or delete files do not get the keys.
+
+        With ``optional``, a pod starts without the keys, and its command reports that they are missing.
+        """
+        items = [{"key": file, "path": file} for file in self._key_files(writes)]
+        secret = {"secretName": self.key_secret_name, "items": items, **({"optional": True} if optional else {})}
         return [{"name": "backup-keys", "secret": secret}] if self.key_secret_name else []
 
     def key_mounts(self) -> list[Object]:

@@ -478,9 +478,11 @@ EVENTS: Final[Mapping[str, tuple[str, str]]] = {
 
 NORMAL_EVENTS: Final = frozenset(name for normal, _ in EVENTS.values() for name in normal.split())
 
-_BACKUP_REASONS: Final = "Pending Running Completed Failed FileMissing FileChanged NameInUse"
+_BACKUP_REASONS: Final = "Pending Running Completed Unverified Failed FileMissing FileChanged NameInUse"
 BACKUP_CONDITIONS: Final[Mapping[str, ConditionType]] = {
-    "Complete": ConditionType("The file is saved and verified.", _BACKUP_REASONS),
+    "Complete": ConditionType(
+        "The file is saved. It is also verified, unless no key could decrypt it.", _BACKUP_REASONS
+    ),
     "Failed": ConditionType("The operator has stopped retrying.", _BACKUP_REASONS),
     "Reconciling": ConditionType("The backup is pending or running. Otherwise it is absent.", _BACKUP_REASONS),
     "Stalled": ConditionType("The backup has failed. Otherwise it is absent.", _BACKUP_REASONS),

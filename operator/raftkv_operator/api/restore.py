@@ -9,7 +9,7 @@ from typing import Any, Self
 from raftkv_operator.api.crd_status import (
     BackupStatus,
 )
-from raftkv_operator.api.location import BackupLocation
+from raftkv_operator.api.location import TO_KEY, BackupLocation
 from raftkv_operator.api.objects import Object
 
 
@@ -40,7 +40,7 @@ class Restore:
     def read(cls, group: Mapping[str, Any]) -> Self:
         """Parses the value of ``bootstrap.restore`` or ``recovery.backTo``."""
         return cls(
-            location=BackupLocation.parse(group["from"]) if "from" in group else None,
+            location=_source(group["from"]) if "from" in group else None,
             backup=group.get("backup", ""),
             at=group.get("at", ""),
             revision=int(group.get("revision", 0)),
@@ -71,7 +71,7 @@ class Restore:
             return replace(self, problem=f"RaftKVBackup {self.backup} has failed ({status.get('message', '')})")
         if backup is None or status.get("phase") != "Completed":
             return self
-        to = BackupLocation.parse(backup["spec"]["to"])
+        to = _source(backup["spec"]["to"])
         return replace(self, location=replace(to, path=status["place"].removeprefix(replace(to, path="").shown())))
 
     def arguments(self, place: str) -> tuple[str, ...]:
@@ -84,3 +84,8 @@ class Restore:
         if self.bump_revision:
             found += [f"--bump-revision={self.bump_revision}", "--mark-compacted"]
         return tuple(found)
+
+
+def _source(group: Mapping[str, Any]) -> BackupLocation:
+    """Parses a location without its recipients. A reader needs only private keys, which older members support too."""
+    return replace(BackupLocation.parse(group), encrypt_to=TO_KEY)

@@ -24,12 +24,14 @@ from raftkv_operator.observe.object_views import blocked_reason, controller_uid
 from raftkv_operator.observe.timestamps import parse_time
 from raftkv_operator.resources import helper_pods
 from raftkv_operator.resources.writes import Delete, Patch
-from raftkv_operator.status.condition import Condition
+from raftkv_operator.status.condition import Condition, find_condition
 
 TERMINAL_PHASES: Final = ("Completed", "Failed")
 """Terminal phases, after which no further attempt is made."""
 FILE_MISSING: Final = "FileMissing"
 """Reason of the ``Failed`` condition when the storage answered and the file is not there."""
+UNVERIFIED: Final = "Unverified"
+"""Reason of the ``Complete`` condition when the file exists and no available key decrypts it."""
 _PULL_FAILURES: Final = ("ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName")
 
 
@@ -99,6 +101,11 @@ class ObservedBackup:
     def since(self, moment: str | None) -> timedelta:
         """Returns the time since a timestamp, or zero if it is unset."""
         return self.now - (parse_time(moment) or self.now)
+
+
+def is_unverified(status: BackupStatus) -> bool:
+    """Returns whether the backup's file could not be decrypted."""
+    return find_condition(status, "Complete").get("reason") == UNVERIFIED
 
 
 def report(

@@ -57,6 +57,7 @@ A restored namespace re-applies all of its backups at once, and each pod needs a
 """
 CHECK_TIME_LIMIT: Final = timedelta(minutes=10)
 _DAMAGED_EXIT_CODES: Final = (74, 75, 76)
+_WRONG_KEY_EXIT_CODE: Final = 77
 _ACTIVITY: Final = {
     "save": "saving and verifying the snapshot",
     "verify": "verifying the existing file",
@@ -248,7 +249,16 @@ def _outcome(observed: ObservedBackup, spec: BackupSpec, task: Task, pod: Object
         return _file_missing(observed, f"this backup was applied again, and its file {place} does not exist")
     if task == "verify" and attempt.termination(pod).get("exitCode") in _DAMAGED_EXIT_CODES:
         return _fail(observed, f"the file {place} cannot be restored: {attempt.failure(pod)}", "FileChanged")
+    if task == "verify" and attempt.termination(pod).get("exitCode") == _WRONG_KEY_EXIT_CODE:
+        return _unverified(observed, place, pod)
     return _count_failure(observed, task, pod)
+
+
+def _unverified(observed: ObservedBackup, place: str, pod: Object) -> Decision:
+    """Completes a backup from its record, so that it can be restored once its private key is provided."""
+    message = f"the file exists, but is not verified, because it cannot be decrypted: {attempt.failure(pod)}"
+    status = report(observed, "Completed", message, attempt.UNVERIFIED, place=place, **(observed.record.result or {}))
+    return Decision(status, None, AFTER_ACTION_SECONDS)
 
 
 def _files(observed: ObservedBackup, pod: Object) -> list[str] | None:
@@ -302,6 +312,8 @@ def _complete(observed: ObservedBackup, spec: BackupSpec, pod: Object, result: M
     message = f"{result['keys']} keys, verified"
     if existed:
         message += f"; this is the existing file from {format_time(saved_at)}"
+    elif spec.to.key_secret_name:
+        message += " before encryption"
     if incomplete:
         message += "; possibly incomplete: the member had no quorum, so newer writes may be missing"
     if disputed := result.get("disputed") or recorded.get("disputed"):

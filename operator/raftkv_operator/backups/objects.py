@@ -16,6 +16,7 @@ from raftkv_operator.api.cluster_defaults import IMAGE, complete, initial_defaul
 from raftkv_operator.api.crd_status import (
     ClusterStatus,
 )
+from raftkv_operator.api.last_backup import OPENS
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.objects import backup_status
 from raftkv_operator.api.restore import Restore
@@ -270,7 +271,7 @@ def archive_pod_spec(to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) ->
         *connection.arguments,
     ]
     env = [{"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}, *to.env(), *connection.env]
-    volumes = [*to.volumes(), *to.key_volumes(), *connection.volumes]
+    volumes = [*to.volumes(), *to.key_volumes(writes=True), *connection.volumes]
     mounts = [*to.mounts(), *to.key_mounts(), *connection.mounts]
     if images.supports(user, FILE_CHECKS_VERSION):
         arguments += [f"--drill-every={spec.drill_every}"] if spec.drill_every else []
@@ -297,7 +298,9 @@ def _pod(
     mounts = [*to.mounts(read_only=task in ("verify", "search")), *connection.mounts]
     volumes = [*to.volumes(), *connection.volumes]
     if task in ("save", "verify"):
-        volumes += to.key_volumes()
+        volumes += to.key_volumes(
+            writes=task == "save", optional=task == "verify" or OPENS in (meta.get("annotations") or {})
+        )
         mounts += to.key_mounts()
     return {
         "apiVersion": "v1",

@@ -15,7 +15,14 @@ from raftkv_operator.api.crd_status import (
 )
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import attempt, objects
-from raftkv_operator.backups.attempt import FILE_MISSING, ObservedBackup, remove_pod, report, set_finalizer
+from raftkv_operator.backups.attempt import (
+    FILE_MISSING,
+    ObservedBackup,
+    is_unverified,
+    remove_pod,
+    report,
+    set_finalizer,
+)
 from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, POLL_SECONDS, Decision
 from raftkv_operator.backups.spec import BackupSpec
 from raftkv_operator.observe.interfaces import PODS
@@ -55,7 +62,7 @@ def decide(observed: ObservedBackup, spec: BackupSpec) -> Decision:
 def _ownership_doubt(observed: ObservedBackup, spec: BackupSpec) -> str:
     """Returns why the file may belong to another backup, or an empty string."""
     record = observed.record
-    if not record.own and "place" not in observed.status:
+    if not record.own and ("place" not in observed.status or is_unverified(observed.status)):
         return "it was not verified to be this backup's file"
     if spec.to.bucket and record.namespace not in ("", observed.raw["metadata"]["namespace"]):
         return f"it belongs to the backup in namespace {record.namespace}"

@@ -11,7 +11,7 @@ from raftkv_operator.api.crd_status import (
     BackupStatus,
 )
 from raftkv_operator.api.types import Object
-from raftkv_operator.backups.attempt import FILE_MISSING
+from raftkv_operator.backups.attempt import FILE_MISSING, is_unverified
 from raftkv_operator.backups.objects import ANNOTATION_DUE, FINALIZER, Cluster
 from raftkv_operator.backups.record import Record, restored_without_record
 from raftkv_operator.backups.spec import ScheduleSpec
@@ -61,9 +61,11 @@ class ScheduledBackup:
 
 
 def completed(backups: Sequence[ScheduledBackup], now: datetime) -> list[ScheduledBackup]:
-    """Returns the completed backups, newest first."""
+    """Returns the verified backups, newest first. An unverified backup neither expires nor displaces another."""
     return sorted(
-        (backup for backup in backups if backup.phase == "Completed"), key=lambda o: o.completed(now), reverse=True
+        (backup for backup in backups if backup.phase == "Completed" and not is_unverified(backup.status)),
+        key=lambda o: o.completed(now),
+        reverse=True,
     )
 
 

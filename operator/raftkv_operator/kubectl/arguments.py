@@ -50,6 +50,11 @@ def backup() -> argparse.ArgumentParser:
     )
     encryption.add_argument("--no-encryption", action="store_true", help="write plaintext even if a schedule encrypts")
     parser.add_argument(
+        "--encrypt-to",
+        choices=["Key", "Recipients", "KeyAndRecipients"],
+        help="use the Secret's keys.txt, its recipients.txt, or both (default: as the schedule does, or else Key)",
+    )
+    parser.add_argument(
         "--wait", action="store_true", help="wait for the backup to finish, and exit with 1 if it fails"
     )
     parser.add_argument(

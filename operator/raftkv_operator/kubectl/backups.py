@@ -51,10 +51,10 @@ def of_schedules(cluster: str, schedules: Sequence[Object]) -> Object:
     return to
 
 
-def with_keys(to: Object, secret: str) -> Object:
-    """Returns the destination encrypted with the keys in this Secret, or unencrypted if ``secret`` is empty."""
+def with_encryption(to: Object, encryption: Object) -> Object:
+    """Returns the destination with these encryption settings, or unencrypted if they are empty."""
     plain = {field: value for field, value in to.items() if field != "encryption"}
-    return {**plain, "encryption": {"secretName": secret}} if secret else plain
+    return {**plain, "encryption": encryption} if encryption else plain
 
 
 def backup(cluster: str, to: Object, now: datetime, *, allow_incomplete: bool = False) -> Object:
@@ -74,7 +74,7 @@ def sentence(raw: Object) -> str:
         status.get("phase", "Pending"),
         status.get("message", "the operator has not processed the backup yet"),
     )
-    if phase != "Completed":
+    if phase != "Completed" or "size" not in status:
         return f"{phase}: {message}"
     return f"{status['place']}: {status['size']}, at revision {status['revision']}, {message}"
 

@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from typing import Final, TypeVar
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.location import scheduled_key_secret
+from raftkv_operator.api.location import scheduled_encryption
 from raftkv_operator.api.objects import backup_status, cluster_status
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.api.wording import count
@@ -368,6 +368,10 @@ def screen() -> Screen:
 async def _backup(client: ApiClient, options: argparse.Namespace) -> None:
     cluster = await _cluster(client, options)
     to = await _backup_destination(client, options)
+    if options.encrypt_to:
+        if "encryption" not in to:
+            raise backups.DestinationError("--encrypt-to requires keys. Specify --encryption-secret")
+        to = backups.with_encryption(to, {**to["encryption"], "encryptTo": options.encrypt_to})
     if "encryption" in to:
         print(f"The backup is encrypted with the keys in Secret {to['encryption']['secretName']}.", file=sys.stderr)
     body = backups.backup(cluster["metadata"]["name"], to, datetime.now(UTC), allow_incomplete=options.allow_incomplete)
@@ -393,19 +397,19 @@ async def _backup_destination(client: ApiClient, options: argparse.Namespace) ->
         raise backups.DestinationError("--encryption-secret is empty. Specify the name of a Secret")
     keys = "" if options.no_encryption else options.encryption_secret
     to = backups.place(options.to, options.secret) if options.to else None
-    if to is not None and keys is not None:
-        return backups.with_keys(to, keys)
     try:
         schedules = await client.select(SCHEDULES, options.namespace, "")
     except KubeError as error:
         if to is None:
             raise
+        if keys is not None:
+            return backups.with_encryption(to, {"secretName": keys} if keys else {})
         problem = f"cannot check whether a backup schedule of {options.name} encrypts: {error}"
         raise backups.DestinationError(f"{problem}. Specify --encryption-secret or --no-encryption") from error
     to = to or backups.of_schedules(options.name, schedules)
-    if keys is None:
-        keys = to.get("encryption", {}).get("secretName") or scheduled_key_secret(options.name, schedules)
-    return backups.with_keys(to, keys)
+    if keys is None and "encryption" in to:
+        return to
+    return backups.with_encryption(to, {} if keys == "" else scheduled_encryption(options.name, schedules, keys or ""))
 
 
 async def _wait_for_backup(client: ApiClient, options: argparse.Namespace, name: str) -> Object:

@@ -5,8 +5,11 @@ import os
 import subprocess
 
 import pytest
+from pyrage import x25519
+from raftkv_node import cli
 from raftkv_node.backup import save
 from raftkv_node.backup.archive import catalogue
+from raftkv_node.backup.keys import MAX_RECIPIENTS
 from raftkv_node.backup.restore_cli import restore_main, verify_main
 from raftkv_node.backup.storage import open_storage
 
@@ -110,3 +113,47 @@ def test_earlier_releases_refuse_an_encrypted_archive_as_a_newer_format(member, 
         )
         assert done.returncode == 73, done.stderr
     assert list(open_storage(place).list()) == before
+
+
+@pytest.fixture
+def offline(tmp_path):
+    """The flags for the maximum number of public keys, and for the private key of the last one."""
+    keys = [x25519.Identity.generate() for _ in range(MAX_RECIPIENTS)]
+    (tmp_path / "public").write_text("\ufeff# recovery\r\n" + "".join(f"{key.to_public()}\r\n" for key in keys))
+    key_file(tmp_path / "offline", str(keys[-1]))
+    return f"--recipients-file={tmp_path}/public", f"--encryption-key-file={tmp_path}/offline"
+
+
+def test_a_snapshot_is_saved_with_only_public_keys(member, offline, tmp_path, capsys):
+    (public, private), file = offline, f"{tmp_path}/a.db.zst.age"
+    assert save.save_main([file, f"--endpoints={member.endpoint}", public, "--compress", "--verify"]) == 0
+    assert "before encryption. Decryption was not tested" in capsys.readouterr().err
+    assert cli.main(["snapshot", "status", file]) == 77 and "is encrypted" in capsys.readouterr().err
+    assert cli.main(["snapshot", "status", file, private]) == 0 and "encrypted: True" in capsys.readouterr().out
+    for flags, files in (((), ["a.db.zst.age"]), (("--match=*.db",), [])):
+        assert cli.main(["snapshot", "list", str(tmp_path), "--json", *flags]) == 0
+        assert json.loads(capsys.readouterr().out) == {"files": files}
+    assert cli.main(["snapshot", "delete", file]) == 0 and not list(tmp_path.glob("a.db*"))
+
+
+def test_an_archive_requires_a_private_key_and_restores_with_either_key(member, offline, tmp_path):
+    (public, private), own, place = offline, key_flag(tmp_path / "own"), tmp_path / "archive"
+    assert cli.main(["archive", str(place), f"--endpoints={member.endpoint}", public]) == 77 and not place.exists()
+    revision = archive(member, str(place), own, public)
+    for key in (own, private):
+        assert verify_main([str(place), key, f"--to-revision={revision}"]) == 0
+
+
+def test_unusable_recipients_save_nothing(member, offline, tmp_path, capsys):
+    (tmp_path / "empty").touch()
+    (tmp_path / "many").write_text(f"{x25519.Identity.generate().to_public()}\n" * (MAX_RECIPIENTS + 1))
+    for flag, message in (
+        ("--recipients-file=", "requires the path"),
+        (f"--recipients-file={tmp_path}/empty", "holds no key"),
+        (f"--recipients-file={tmp_path}/many", "more than"),
+        (f"--recipients-file={tmp_path}/offline", "age-keygen -y"),
+        (f"--encryption-key-file={tmp_path}/public", "belong in --recipients-file"),
+    ):
+        assert save.save_main([f"{tmp_path}/a.db", f"--endpoints={member.endpoint}", flag]) == 77
+        error = capsys.readouterr().err
+        assert message in error and "AGE-SECRET" not in error and not (tmp_path / "a.db").exists()

@@ -111,7 +111,7 @@ def test_key_file_with_bom_and_crlf_is_read_from_a_pipe_and_errors_never_contain
     os.close(read_end)
     for bad in (KeyFile(key), KeyFile(""), key_file(tmp_path / "cut", key[:-1]), key_file(tmp_path / "empty")):
         with pytest.raises(WrongKey, match="age-keygen") as raised:
-            bad.recipient()
+            bad.recipients()
         assert key[20:40] not in str(raised.value)
 
 

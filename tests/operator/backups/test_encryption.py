@@ -1,7 +1,11 @@
 """Backups and schedules with `to.encryption` and `to.compress`."""
 
+import pytest
 from raftkv_node.backup.keys import WrongKey
+from raftkv_node.backup.parsers import save_parser
+from raftkv_operator.api.last_backup import encrypted_like_schedules
 from raftkv_operator.api.location import BackupLocation
+from raftkv_operator.api.restore import Restore
 from raftkv_operator.backups.objects import LABEL_TASK
 from raftkv_operator.observe.containers import exit_message
 from raftkv_operator.observe.interfaces import BACKUPS, DEPLOYMENTS, SCHEDULES
@@ -61,3 +65,53 @@ def test_an_encrypted_backup_waits_until_all_members_support_encryption():
 def test_a_pod_that_exits_on_a_wrong_encryption_key_has_its_error_message_reported():
     terminated = {"exitCode": WrongKey.exit_code, "message": "a.db is encrypted"}
     assert exit_message({}, "open", terminated) == "a.db is encrypted"
+
+
+def encrypted_to(mode):
+    return {**TO, "encryption": {"secretName": "age-keys", "encryptTo": mode}}
+
+
+def key_secret(pod):
+    return next(volume["secret"] for volume in pod["spec"]["volumes"] if volume["name"] == "backup-keys")
+
+
+@pytest.mark.parametrize(
+    ("mode", "files"), [("Recipients", ["recipients.txt"]), ("KeyAndRecipients", ["keys.txt", "recipients.txt"])]
+)
+def test_a_backup_to_recipients_waits_for_capable_members_and_gets_only_the_keys_that_it_uses(mode, files):
+    world = BackupWorld()
+    world.run_members("raftkv:0.5.0")
+    world.backup(to=encrypted_to(mode))
+    world.run(60)
+    assert not world.executed and "0.6.0 or later" in world.condition(BACKUPS, "one", "Complete")[2]
+    world.run_members("raftkv:0.6.0")
+    world.run(60)
+    (pod,) = world.executed
+    flags = save_parser().parse_args(pod["spec"]["containers"][0]["args"][2:])
+    assert [path.rpartition("/")[2] for path in (flags.key_file, flags.recipients_file) if path] == files
+    assert [item["key"] for item in key_secret(pod)["items"]] == files
+    assert "verified before encryption" in world.condition(BACKUPS, "one", "Complete")[2]
+
+
+def test_a_reapplied_backup_that_cannot_be_decrypted_stays_restorable_and_keeps_its_file():
+    world = BackupWorld()
+    world.has_private_key = False
+    world.schedule(to=encrypted_to("Recipients"), immediate=True, retention={"maxCount": 1})
+    world.run(60)
+    (name,), (file,) = world.of(BACKUPS), world.files
+    world.reapply(BACKUPS, name)["spec"]["deletionPolicy"] = "Delete"
+    world.run(3 * 86400)
+    assert key_secret(world.executed[1])["optional"]
+    assert world.condition(BACKUPS, name, "Complete")[:2] == ("True", "Unverified") and len(world.files) == 2
+    location = Restore(backup=name).located(world.of(BACKUPS)[name]).location
+    assert location.place() == file and not location.unsupported_by("0.5.0")
+    world.remove(BACKUPS, name)
+    world.run(60)
+    assert name not in world.of(BACKUPS) and file in world.files
+
+
+@pytest.mark.parametrize(("source", "mode"), [(TO, "Recipients"), (ENCRYPTED, "KeyAndRecipients")])
+def test_a_final_backup_is_encrypted_to_the_schedules_recipients_and_to_the_restores_key(source, mode):
+    schedule = {"spec": {"cluster": "demo", "to": encrypted_to("Recipients")}}
+    to = encrypted_like_schedules(BackupLocation.parse(source), "demo", [schedule])
+    assert to.to_spec()["encryption"] == encrypted_to(mode)["encryption"]

@@ -79,6 +79,9 @@ def test_invalid_backup_and_schedule_specs_are_rejected_with_a_message() -> None
         == _validation_errors(SCHEDULES, {**spec, "schedule": "*/5 0-4 * * MON"})
     )
     assert "at least one of schedule and archive" in _validation_errors(SCHEDULES, spec)
+    public = {**spec, "to": {**TO, "encryption": {"secretName": "keys", "encryptTo": "Recipients"}}}
+    assert not _validation_errors(SCHEDULES, {**public, "schedule": "0 2 * * *"})
+    assert "requires a private key" in _validation_errors(SCHEDULES, {**public, "archive": {}})
     assert "exactly one of s3 and volume" in _validation_errors(BACKUPS, {**spec, "to": {}})
     assert "to cannot be changed" in _validation_errors(
         BACKUPS, {**spec, "to": {"volume": {"claimName": "other"}}}, spec

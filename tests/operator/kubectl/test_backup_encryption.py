@@ -74,3 +74,16 @@ def test_a_backup_requires_an_explicit_encryption_choice_if_listing_schedules_is
 def test_an_empty_encryption_secret_flag_is_rejected(client: Client) -> None:
     assert cli.backup(["demo", "--to=backups", "--encryption-secret="]) == 1
     assert not client.of(BACKUPS)
+
+
+@pytest.mark.parametrize(
+    ("flags", "mode"),
+    [([], "Recipients"), (["--to=backups", "--encryption-secret=keys"], "Recipients"), (["--encrypt-to=Key"], "Key")],
+)
+def test_a_manual_backup_defaults_to_the_schedules_recipients(client: Client, flags: list[str], mode: str) -> None:
+    client.add_schedule("nightly", "demo", "keys")
+    client.of(SCHEDULES)["nightly"]["spec"]["to"]["encryption"]["encryptTo"] = "Recipients"
+    assert cli.backup(["demo", "--no-encryption", "--encrypt-to=Recipients"]) == 1
+    assert cli.backup(["demo", *flags]) == 0
+    (backup,) = client.of(BACKUPS).values()
+    assert backup["spec"]["to"]["encryption"] == {"secretName": "keys", "encryptTo": mode}

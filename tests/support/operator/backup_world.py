@@ -40,6 +40,7 @@ class BackupWorld(ObjectApi):
         self.files: dict[str, Object] = {}
         """The stored files, each with the result that verifying it gives."""
         self.result = RESULT
+        self.has_private_key = True
         self.executed: list[Object] = []
         """The pods whose command ran."""
         self.unpullable: set[str] = set()
@@ -220,6 +221,8 @@ class BackupWorld(ObjectApi):
         if verb == "delete":
             self.files.pop(place, None)
             return 0, ""
+        if verb == "verify" and place in self.files and "--encryption-key-file" in flags and not self.has_private_key:
+            return 77, "the key file cannot be read"
         if verb == "verify":
             return (0, json.dumps(self.files[place])) if place in self.files else (70, json.dumps({"missing": True}))
         if existing := self._matching(place.rpartition("/")[0], flags.get("--unless-exists", "")):

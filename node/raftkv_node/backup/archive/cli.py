@@ -44,7 +44,8 @@ def _archive(args: argparse.Namespace) -> None:
         signal.signal(number, lambda *_: stop.set())
     log = partial(print, "raftkv archive:", file=sys.stderr, flush=True)
     if args.keys is not None:
-        args.keys.recipient()  # An unusable key must fail before the archive is marked as encrypted.
+        args.keys.identities()  # Merges, drills and restarts read the archive.
+        args.keys.recipients()  # An unusable key must fail before the archive is marked as encrypted.
     storage = PackedStorage(open_storage(args.place), args.keys, args.compress)
     archiver = Archiver(ClusterClient(access), storage, plan, log)
     archiver.progress.drill_every_seconds = args.drill_every

@@ -124,7 +124,11 @@ def _final_backup_step(view: ClusterView, leader: MemberView, back_to: Restore) 
     assert node is not None and back_to.location is not None
     to = back_to.location.beside(view.observed.name)
     # The final backup may have a schedule's keys. The goal includes those of the restore source.
-    if last is None or replace(last.to, key_secret_name=to.key_secret_name) != to or last.goal != goal(back_to):
+    if (
+        last is None
+        or replace(last.to, key_secret_name=to.key_secret_name, encrypt_to=to.encrypt_to) != to
+        or last.goal != goal(back_to)
+    ):
         return _resume_writes(leader) or _next(view, leader, last, to, goal(back_to))
     advice = DAMAGE_ADVICE if any(report.repair_error for report in view.observed.integrity.values()) else ""
     if last.failed:
