@@ -39,6 +39,8 @@ ON_COMPILED := $(addprefix tests/node/,raft/ store/ server/ bench/ config/ cli/t
 # `make test` omits the compilation, which takes minutes, so it tests Raft and the store on the sources.
 QUICK_ON_SOURCES := $(if $(COMPILED_LATER),,$(if $(filter quick,$(PART)),tests/node/raft/ tests/node/store/))
 LEFT_TO_COMPILED := $(filter-out $(QUICK_ON_SOURCES),$(ON_COMPILED)) tests/faults/simulation/
+HOST_SAMPLE := tests/node/adr/test_log_library.py tests/node/server/test_network_disks.py tests/playground/test_default_directories.py
+ON_TMPFS := tests/deployment/hosts/on_tmpfs.sh
 CLUSTER := $(BIN)/python -m tests.deployment.cluster.real_cluster
 ON_KUBERNETES := $(BIN)/python -m tests.interop.control_plane.whole_cluster
 # Debian packages that the tests require: etcdctl, h2load, QEMU and tools for its guest, valgrind, a browser and zsh. CI also uses ccache.
@@ -251,9 +253,19 @@ test-rust: binaries
 package-test: venv
 	$(BIN)/python -m tools.check_package $(OR_SKIP)
 
-## Follow the README as an ordinary user in a minimal Debian, from a tarball of HEAD.
+## Follow the README on several kinds of hosts, from a tarball of HEAD.
+## ONLY=docker,small,nobarrier,gvisor,windows,arm64,python. SHORT=1 runs test-host-sample instead of test.
 test-fresh-machine: venv
-	$(BIN)/python -m tests.deployment.image.fresh_machine $(OR_SKIP)
+	$(BIN)/python -m tests.deployment.hosts.fresh_machine $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
+
+## Run a few tests that depend on the host's storage.
+test-host-sample: venv
+	$(PYTEST) -q -m 'not slow' $(HOST_SAMPLE)
+
+## Run those tests and the demo with 64 MiB of /dev/shm and a tmpfs as the temporary directory.
+test-tmpfs: compiled
+	$(ON_TMPFS) $(PYTEST) -q -m 'not slow' $(HOST_SAMPLE) $(OR_SKIP)
+	$(WITH_COMPILED) $(ON_TMPFS) $(BIN)/python -m tests.deployment.e2e.demo $(OR_SKIP)
 
 ## Render and install the Helm chart, and test the alert rules.
 charts: venv

@@ -68,7 +68,7 @@ SUITES = (
         test_all="test-sources ONCE=1 LONG=1",
     ),
     Suite("compiled", test_ci="test-compiled-node", test_all="test-compiled-node LONG=1"),
-    Suite("demo", test="demo INTERPRETED=1", test_ci="demo", test_all="demo"),
+    Suite("demo", test="demo INTERPRETED=1", test_ci="test-tmpfs", test_all="demo"),
     Suite("upgrade", test_ci="test-upgrade SHORT=1", test_all="test-upgrade"),
     Suite("package", test_ci="package-test SHORT=1", test_all="package-test"),
     Suite("dax", test_ci="test-dax CUTS=2 SEED=1", test_all="test-dax"),

@@ -1,0 +1,1 @@
+"""Runs the README's commands on the kinds of hosts that users have."""
