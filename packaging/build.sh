@@ -3,6 +3,7 @@
 #   PUSH=registry.example/team   names them so, and pushes them
 #   PLATFORMS=linux/amd64,linux/arm64   with PUSH, by docker's buildx and an emulator or a builder for each
 #   BASE=...    another base image; BUILD_OPTIONS=...   more options for docker build
+#   TAG_SUFFIX=-arm64   is appended to the version in each tag
 #   COSIGN_KEY=FILE   signs what was pushed
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -22,7 +23,7 @@ fi
 build=(docker build)
 [ -z "${PLATFORMS:-}" ] || build=(docker buildx build --platform "$PLATFORMS" --push)
 for target in "" node operator; do
-  name="${PUSH:+${PUSH%/}/}raftkv${target:+-$target}:$version"
+  name="${PUSH:+${PUSH%/}/}raftkv${target:+-$target}:$version${TAG_SUFFIX:-}"
   [ -n "$target" ] || echo "building $name: the engine and the node are compiled once for all images, which takes some minutes"
   # shellcheck disable=SC2086  # several options are several words
   "${build[@]}" ${BUILD_OPTIONS:-} ${BASE:+--build-arg "BASE=$BASE"} ${target:+--target "$target"} \

@@ -4,6 +4,7 @@ import re
 import subprocess
 from pathlib import Path
 
+from tests.deployment.hosts import fresh_machine
 from tools.conda import installed
 
 ROOT = Path(__file__).parents[1]
@@ -44,3 +45,7 @@ def test_actionlint_accepts_the_workflows() -> None:
     actionlint = installed("actionlint") / "actionlint"
     result = subprocess.run([actionlint, *WORKFLOWS], cwd=ROOT, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
+
+
+def test_a_clone_by_git_for_windows_has_the_same_files() -> None:
+    fresh_machine.windows()

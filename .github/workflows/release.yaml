@@ -20,8 +20,27 @@ jobs:
     needs: version
     uses: ./.github/workflows/ci.yaml
 
-  images-and-chart:
+  images:
     needs: ci
+    strategy:
+      matrix:
+        include: # Each architecture is built natively, because compiling under emulation is very slow.
+          - {architecture: amd64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
+    permissions:
+      contents: read
+      packages: write
+    steps:
+      - uses: actions/checkout@v4
+      - name: Log in to GHCR
+        env:
+          TOKEN: ${{ github.token }}
+        run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+      - run: make image PUSH="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" TAG_SUFFIX=-${{ matrix.architecture }}
+
+  tags-and-chart:
+    needs: [images, wheels]
     runs-on: ubuntu-24.04
     permissions:
       contents: read
@@ -35,7 +54,12 @@ jobs:
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           echo "REGISTRY=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" >>"$GITHUB_ENV"
-      - run: make image PUSH="$REGISTRY"
+      - name: Give both architectures one tag
+        run: |
+          for name in raftkv raftkv-node raftkv-operator; do
+            image=$REGISTRY/$name:${GITHUB_REF_NAME#v}
+            docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
+          done
       - name: Push the chart, with the pushed image as its default
         run: |
           sed -i "s|^  repository: raftkv\$|  repository: $REGISTRY/raftkv|" charts/raftkv-operator/values.yaml
@@ -58,7 +82,7 @@ jobs:
           path: dist/*.whl
 
   release:
-    needs: [images-and-chart, wheels]
+    needs: tags-and-chart
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -68,7 +92,7 @@ jobs:
         with:
           path: dist
           merge-multiple: true
-      - run: python3 -m pip wheel --no-deps --wheel-dir dist ./client
+      - run: python3 -m pip wheel --no-deps --wheel-dir dist ./client ./operator
       - name: Create the release
         env:
           GH_TOKEN: ${{ github.token }}

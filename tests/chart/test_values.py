@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -50,7 +52,14 @@ def test_the_default_chart_matches_the_plain_manifests() -> None:
     container, plain_container = _pod(release)["spec"]["containers"][0], operator["containers"][0]
     for field in ("image", "livenessProbe", "readinessProbe", "resources", "securityContext"):
         assert container[field] == plain_container[field], field
-    assert "kubectl" in release.notes
+
+
+def test_the_example_in_the_notes_can_be_pasted_into_a_shell() -> None:
+    (example,) = re.findall(r"^ *kubectl apply.*?\n\n", _render().notes, re.MULTILINE | re.DOTALL)
+    script = f'kubectl() {{ if [ "$1" = apply ]; then cat; else echo "$1" >&2; fi; }}\n{example}'
+    done = subprocess.run(["bash", "-c", script], capture_output=True, text=True, timeout=60, check=True)
+    assert yaml.safe_load(done.stdout)["spec"]["scheduling"] == {"antiAffinity": "Preferred"}
+    assert done.stderr == "wait\n"
 
 
 def test_custom_values_appear_in_the_rendered_objects() -> None:

@@ -43,6 +43,8 @@ _MANIFEST, _APPLY, _PATCH, _WAIT = "apiVersion:", "kubectl apply", "kubectl patc
 INSTALL = Procedure(
     "install.md", "## On Kubernetes", "make image", "helm install", _MANIFEST, _APPLY, _WAIT, "kubectl get"
 )
+ONE_NODE = Procedure("install.md", "## On one node", "make image", "kind load", "helm install", _APPLY, _WAIT)
+DOCKER_RUN = Procedure("install.md", "## On macOS or Windows", "docker build", "docker run", "docker run")
 PROBE = Procedure("log-buffer-media.md", "### Persistent memory", "docker run")
 SIZES = Procedure("planning.md", "# Plan hardware and sizes", "spec:")
 BENCHMARK = Procedure("planning.md", "## Test your cluster", "raftkv bench", "etcdctl")

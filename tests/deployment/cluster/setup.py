@@ -30,6 +30,7 @@ RELEASE, NAMESPACE = "raftkv", "raftkv-system"
 PAUSE_IMAGE = "raftkv-test-pause:latest"
 """Holds only /bin/busybox."""
 KUBECTL = Kubectl(KUBECONFIG)
+CRDS = [f"crd/raftkv{name}.raftkv.dev" for name in ("clusters", "backups", "backupschedules")]
 READY_SECONDS = 600
 """Limit of each wait. It is generous, because the machine may be busy."""
 
@@ -179,6 +180,15 @@ def install_chart(*, restart: bool = False) -> None:
     if restart:
         Kubectl(KUBECONFIG, NAMESPACE).run("rollout", "restart", f"deployment/{RELEASE}")
     wait_for_operator()
+
+
+def uninstall() -> None:
+    """Removes whatever is left of the operator and of `demo`."""
+    if KUBECTL.run("get", CRDS[0], "--ignore-not-found"):
+        KUBECTL.everywhere("delete", "rkv,rkvbs,rkvb", "--all", "--all-namespaces")
+    helm("uninstall", RELEASE, f"--namespace={NAMESPACE}", "--ignore-not-found", kubeconfig=KUBECTL.kubeconfig)
+    KUBECTL.run("delete", *CRDS, "--ignore-not-found")
+    KUBECTL.run("delete", "pvc,secret", "--all")
 
 
 def wait_for_operator() -> None:

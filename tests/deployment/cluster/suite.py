@@ -23,6 +23,7 @@ DISRUPTIVE = (
     "tests/deployment/e2e/test_lost_quorum.py",
     "tests/deployment/e2e/test_disk_retention.py",
     "tests/deployment/cluster/test_tasks.py",
+    "tests/deployment/cluster/test_one_node.py",
 )
 """These files crash hosts or reinstall the operator, so they run one at a time. All other files run in parallel."""
 PLAYGROUND_ONLY = {

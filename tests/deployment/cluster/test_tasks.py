@@ -16,10 +16,9 @@ import pytest
 import yaml
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.chart.helm import helm
 from tests.deployment.cluster import hosts, setup
 from tests.deployment.cluster.helpers import crashed, member_hosts, run_pod
-from tests.deployment.cluster.setup import KUBECTL, NAMESPACE, REGISTRY, RELEASE, VERSION
+from tests.deployment.cluster.setup import KUBECTL, NAMESPACE, REGISTRY, VERSION
 from tests.deployment.cluster.shell import shell
 from tests.deployment.cluster.workloads import S3_CREDENTIALS, load_previous_release, start_etcd, start_minio
 from tests.deployment.e2e.host_control import real_hosts
@@ -34,23 +33,13 @@ from tests.support.writer import History, Writer
 from tools.releases import PREVIOUS
 
 _HOSTS = 5
-_CRDS = [f"crd/raftkv{name}.raftkv.dev" for name in ("clusters", "backups", "backupschedules")]
-
-
-def _uninstall() -> None:
-    """Removes whatever is left of the operator and of `demo`."""
-    if KUBECTL.run("get", _CRDS[0], "--ignore-not-found"):
-        KUBECTL.everywhere("delete", "rkv,rkvbs,rkvb", "--all", "--all-namespaces")
-    helm("uninstall", RELEASE, f"--namespace={NAMESPACE}", "--ignore-not-found", kubeconfig=KUBECTL.kubeconfig)
-    KUBECTL.run("delete", *_CRDS, "--ignore-not-found")
-    KUBECTL.run("delete", "pvc,secret", "--all")
 
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trial]:
     """The result of the installation guide, on a cluster that had no RaftKV."""
     with real_hosts(_HOSTS):
-        _uninstall()
+        setup.uninstall()
         try:
             push, install, manifest, create, wait, show = procedures.INSTALL.steps()
             assert push == f"make image PUSH={REGISTRY}", "the hosts have the images under these names"
@@ -63,7 +52,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trial]:
             yield Trial(KUBECTL, "demo")
         finally:
             setup.ensure_workers(_HOSTS)
-            _uninstall()
+            setup.uninstall()
             setup.install_chart()
 
 
@@ -366,7 +355,7 @@ def test_the_procedure_recovers_from_the_last_member(demo: Trial) -> None:
 def test_the_procedure_uninstalls_everything(demo: Trial) -> None:
     for command in procedures.UNINSTALL.steps():
         shell(command)
-    assert not KUBECTL.run("get", *_CRDS, "--ignore-not-found")
+    assert not KUBECTL.run("get", *setup.CRDS, "--ignore-not-found")
     assert not KUBECTL.run("get", "pods,pvc,services", "-l", "raftkv.dev/cluster=demo")
     system = Kubectl(KUBECTL.kubeconfig, NAMESPACE)
     wait_until("the operator to exit", lambda: not system.run("get", "pods"), START_SECONDS)

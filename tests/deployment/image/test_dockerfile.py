@@ -6,11 +6,19 @@ The images are kept afterwards, because the real cluster uses the same ones.
 from __future__ import annotations
 
 import json
+import re
 import subprocess
+import urllib.request
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 
 from tests.deployment.image.build import missing_prerequisite, product_image
+from tests.support.machine import free_ports
+from tests.support.polling import wait_until
+from tests.support.procedures import DOCKER_RUN
 
 
 def _docker(*arguments: str, seconds: float = 120) -> subprocess.CompletedProcess[str]:
@@ -62,16 +70,48 @@ def test_the_image_runs_without_privileges(image: str) -> None:
     assert done.stdout.strip() == "65532"
 
 
-def test_a_member_serves_from_the_image(image: str) -> None:
-    script = (
-        "raftkv node --name n1 --data-dir /tmp/data --log-level error & "
-        "for i in $(seq 100); do "
-        "python3 -c 'import urllib.request as u; print(u.urlopen(\"http://127.0.0.1:2379/health\").read().decode())' "
-        "2>/dev/null && exit 0; sleep 0.3; done; exit 1"
-    )
-    done = _docker("run", "--rm", "--entrypoint", "sh", image, "-c", script)
-    assert done.returncode == 0, done.stderr
-    assert '"health":"true"' in done.stdout
+@contextmanager
+def _running(command: str, image: str, volume: str = "") -> Iterator[str]:
+    """Runs a `docker run` of the manual on a free port. Yields its URL, and then checks that it stops cleanly."""
+    (printed,) = re.findall(r" -p 127\.0\.0\.1:(\d+):", command)
+    port, name = str(free_ports(1)[0]), f"raftkv-test-{uuid.uuid4().hex}"
+    command = command.replace(printed, port).replace(" raftkv ", f" --name={name} {image} ")
+    with subprocess.Popen(command.replace("raftkv-data", volume).split()) as process:
+        try:
+            yield f"http://127.0.0.1:{port}"
+        finally:
+            _docker("stop", "-t", "60", name)
+    assert process.returncode == 0
+
+
+def _fetch(url: str, body: bytes | None = None) -> str:
+    def attempt() -> str:
+        with urllib.request.urlopen(url, body, timeout=10) as response:
+            return response.read().decode()
+
+    return wait_until(url, attempt, 180, retry_on=(OSError,))
+
+
+def test_the_documented_member_keeps_its_data_in_a_volume(image: str) -> None:
+    command, volume = DOCKER_RUN.steps()[1], f"raftkv-test-{uuid.uuid4().hex}"
+    try:
+        with _running(command, image, volume) as url:
+            _fetch(f"{url}/v3/kv/put", b'{"key": "aw==", "value": "dg=="}')
+        with _running(command, image, volume) as url:
+            assert json.loads(_fetch(f"{url}/v3/kv/range", b'{"key": "aw=="}'))["kvs"][0]["value"] == "dg=="
+    finally:
+        _docker("volume", "rm", volume)
+
+
+@pytest.mark.long
+def test_the_documented_playground_serves_its_page_once_the_sample_is_ready(image: str) -> None:
+    with _running(DOCKER_RUN.steps()[2], image) as url:
+        assert "RaftKV" in _fetch(url)
+
+
+def test_the_image_contains_the_third_party_notices(node_image: str) -> None:
+    done = _docker("run", "--rm", "--entrypoint=cat", node_image, "/usr/share/doc/raftkv/THIRD_PARTY_NOTICES.txt")
+    assert "nghttp2 contributors" in done.stdout and "===== mio " in done.stdout
 
 
 def test_an_unknown_flag_is_reported_with_exit_code_64(image: str) -> None:
