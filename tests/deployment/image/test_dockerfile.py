@@ -16,9 +16,9 @@ from contextlib import contextmanager
 import pytest
 
 from tests.deployment.image.build import missing_prerequisite, product_image
+from tests.support import procedures
 from tests.support.machine import free_ports
 from tests.support.polling import wait_until
-from tests.support.procedures import DOCKER_RUN
 
 
 def _docker(*arguments: str, seconds: float = 120) -> subprocess.CompletedProcess[str]:
@@ -93,7 +93,7 @@ def _fetch(url: str, body: bytes | None = None) -> str:
 
 
 def test_the_documented_member_keeps_its_data_in_a_volume(image: str) -> None:
-    command, volume = DOCKER_RUN.steps()[1], f"raftkv-test-{uuid.uuid4().hex}"
+    command, volume = procedures.DOCKER_RUN.steps()[1], f"raftkv-test-{uuid.uuid4().hex}"
     try:
         with _running(command, image, volume) as url:
             _fetch(f"{url}/v3/kv/put", b'{"key": "aw==", "value": "dg=="}')
@@ -105,7 +105,7 @@ def test_the_documented_member_keeps_its_data_in_a_volume(image: str) -> None:
 
 @pytest.mark.long
 def test_the_documented_playground_serves_its_page_once_the_sample_is_ready(image: str) -> None:
-    with _running(DOCKER_RUN.steps()[2], image) as url:
+    with _running(procedures.DOCKER_RUN.steps()[2], image) as url:
         assert "RaftKV" in _fetch(url)
 
 

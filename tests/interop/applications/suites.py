@@ -90,7 +90,7 @@ class Crate(Suite):
     def _cargo(self) -> tuple[str, ...]:
         """Returns the `cargo test` command. The build requires protoc, for which Python's grpc_tools is used."""
         protoc = CACHE / "protoc"
-        protoc.write_text(f'#!/bin/sh\nexec {sys.executable} -m grpc_tools.protoc "$@"\n')
+        protoc.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m grpc_tools.protoc "$@"\n')
         protoc.chmod(0o755)
         tests = [word for test in self.tests for word in ("--test", test)]
         places = (f"PROTOC={protoc}", f"CARGO_TARGET_DIR={CACHE / 'target'}")

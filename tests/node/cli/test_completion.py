@@ -18,6 +18,8 @@ from raftkv_node.cli import OWN_COMMANDS, completion
 from raftkv_node.config import flags_help
 from raftkv_node.util.usage import subcommands
 
+from tests.support.scripts import shebang
+
 BASH = """
 read -ra COMP_WORDS <<< "$1"; [[ $1 == *" " ]] && COMP_WORDS+=("")
 COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _raftkv; echo ${COMPREPLY[@]}
@@ -92,7 +94,7 @@ def test_real_kubectl_invokes_the_plugin_completion(tmp_path: Path) -> None:
     for name, call in (("kubectl-raftkv", "cli:main"), ("kubectl_complete-raftkv", "completion:for_kubectl")):
         module, _, function = call.partition(":")
         program = tmp_path / name
-        program.write_text(f"#!{sys.executable}\nfrom raftkv_node.{module} import {function}\nexit({function}())\n")
+        program.write_text(f"{shebang()}\nfrom raftkv_node.{module} import {function}\nexit({function}())\n")
         program.chmod(0o755)
     environment = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}", "KUBECONFIG": os.devnull}
     asked = [kubectl, "__complete", "raftkv", "status", "--output", ""]

@@ -5,7 +5,6 @@ import contextlib
 import ipaddress
 import json
 import ssl
-import sys
 from datetime import UTC, datetime, timedelta
 
 import kopf
@@ -21,10 +20,12 @@ from raftkv_operator.clients.api_connection import KubeconfigError
 from raftkv_operator.clients.kube import KubeClient
 from raftkv_operator.observe.interfaces import PODS, KubeError
 
+from tests.support.scripts import shebang
+
 pytestmark = pytest.mark.slow
 
 SERVER_NAME = "kubernetes.test"
-PLUGIN = f"""#!{sys.executable} -S
+PLUGIN = f"""{shebang("-S")}
 import pathlib
 here = pathlib.Path(__file__).parent
 with (here / "runs").open("a") as runs:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -10,11 +9,12 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.polling import wait_until
+from tests.support.scripts import shebang
 from tests.support.server import processes
 from tests.support.server.processes import NodeProcess, channel, cluster
 
 KEYS = 100
-WITHOUT_CACHE = f"""#!{sys.executable}
+WITHOUT_CACHE = f"""{shebang()}
 import sys
 from raftkv_node.store.store import Store
 open_store = Store.open
