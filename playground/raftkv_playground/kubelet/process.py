@@ -1,22 +1,20 @@
-"""Starts and stops container processes, using Linux sessions, pidfds and parent-death signals."""
+"""Starts and stops container processes, using Linux sessions and parent-death signals."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import datetime
 import os
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 _LAUNCH = Path(__file__).with_name("launch.py")
-_SYS_PIDFD_OPEN = 434
-"""The number of the system call on both amd64 and arm64."""
 KILL_WAIT_SECONDS = 5.0
 """Maximum time to wait for a process to exit after its group was sent SIGKILL."""
 
@@ -35,14 +33,6 @@ def launch_argv(argv: Sequence[str]) -> list[str]:
     return [sys.executable, "-I", "-S", str(_LAUNCH), str(os.getpid()), "--", *argv]
 
 
-def _open_pidfd(pid: int) -> int:
-    """Calls pidfd_open(2). A Python that was built with old kernel headers, such as conda's, lacks `os.pidfd_open`."""
-    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, (_SYS_PIDFD_OPEN, pid, 0)))
-    if descriptor < 0:
-        raise OSError(ctypes.get_errno(), f"pidfd_open: {os.strerror(ctypes.get_errno())}")
-    return descriptor
-
-
 class Process:
     """A running process. It has its own session and process group, so signals can also reach its descendants."""
 
@@ -51,8 +41,7 @@ class Process:
         self.pid = popen.pid
         self.started = datetime.datetime.now(datetime.UTC)
         self._exit: asyncio.Future[Exit] = asyncio.get_running_loop().create_future()
-        self._pidfd = _open_pidfd(popen.pid)
-        asyncio.get_running_loop().add_reader(self._pidfd, self._ended)
+        threading.Thread(target=self._wait_without_reaping, name=f"wait {self.pid}", daemon=True).start()
 
     @classmethod
     def start(
@@ -71,9 +60,14 @@ class Process:
             )
         return cls(popen)
 
+    def _wait_without_reaping(self) -> None:
+        """Runs on a thread, because gVisor and kernels before Linux 5.3 have no pidfd that the loop could poll."""
+        with contextlib.suppress(ChildProcessError):  # With SIGCHLD ignored, the kernel reaps the process.
+            os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOWAIT)
+        with contextlib.suppress(RuntimeError):  # The loop is closed.
+            self._exit.get_loop().call_soon_threadsafe(self._ended)
+
     def _ended(self) -> None:
-        asyncio.get_running_loop().remove_reader(self._pidfd)
-        os.close(self._pidfd)
         # As in a container, kill the remaining processes when the main process exits. Do so before reaping it, so that
         # its PID cannot yet have been reused for another process group.
         self.signal_group(signal.SIGKILL)
