@@ -14,6 +14,9 @@ from raftkv_operator.decide.storage.buffer_change import runnable
 from raftkv_operator.decide.storage.resize import effective_size
 from raftkv_operator.observe.destinations import closed_hosts
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.subjects import (
+    RejectedSettings,
+)
 from raftkv_operator.resources.member import template
 
 
@@ -30,11 +33,10 @@ def derive(requested: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, Obs
         closed_hosts=closed_hosts(requested, observed),
     )
     spec, rejected_log_buffer = runnable(spec, observed)  # last, because it depends on the version and the options
-    return spec, replace(
-        observed,
-        template=template(spec),
-        rejected_version=requested.version if observed.too_old(requested.version) else "",
-        rejected_size=rejected_size,
-        rejected_options=requested.options.validation_error,
-        rejected_log_buffer=rejected_log_buffer,
+    rejected = RejectedSettings(
+        version=requested.version if observed.too_old(requested.version) else "",
+        size=rejected_size,
+        options=requested.options.validation_error,
+        log_buffer=rejected_log_buffer,
     )
+    return spec, replace(observed, template=template(spec), rejected=rejected)

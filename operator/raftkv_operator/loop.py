@@ -51,6 +51,9 @@ from raftkv_operator.observe.interfaces import (
 )
 from raftkv_operator.observe.reader import Objects
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.subjects import (
+    FailedActions,
+)
 from raftkv_operator.observer import MembersFactory, Observer
 from raftkv_operator.status.builder import build_report, changes
 from raftkv_operator.status.events import Event
@@ -146,13 +149,13 @@ class ClusterLoop:
         # Decide.
         if fresh:
             self._settled = None
-            self._backoff.reset_on_new_generation(observed.generation)
+            self._backoff.reset_on_new_generation(observed.resource.generation)
         deferred, rejected = self._backoff.deferred(observed.now), self._backoff.rejected()
-        decision = decide(spec, replace(observed, deferred_actions=deferred, rejected_actions=rejected))
+        decision = decide(spec, replace(observed, actions=FailedActions(deferred, rejected)))
         if fresh and not isinstance(decision, Action):
             self._backoff.drop_obsolete(observed.now)
         if errors := self._backoff.errors_by_task():
-            observed = replace(observed, action_errors=errors)
+            observed = replace(observed, actions=FailedActions(errors=errors))
         if not fresh:
             return self._if_unchanged(spec, observed, objects.status, decision)
 

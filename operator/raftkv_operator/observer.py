@@ -45,10 +45,15 @@ from raftkv_operator.observe.interfaces import (
 from raftkv_operator.observe.object_views import ClaimView, controller_uid
 from raftkv_operator.observe.orphans import Orphan, is_orphan, read_orphans
 from raftkv_operator.observe.probes import Prober
-from raftkv_operator.observe.reader import ExtraState, Objects, observe, read_cluster_identity
+from raftkv_operator.observe.reader import Objects, observe, read_cluster_identity
 from raftkv_operator.observe.restore_sources import last_backup, located
 from raftkv_operator.observe.secret_reader import SecretReader
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.subjects import (
+    OwnedObjects,
+    Placement,
+    Security,
+)
 from raftkv_operator.observe.warning_events import WarningEvents
 from raftkv_operator.observe.zones import Zones
 from raftkv_operator.resources.client_settings import accepts_tls
@@ -116,7 +121,7 @@ class Observer:
 
     async def read(self, objects: Objects, *, fresh: bool) -> tuple[ClusterSpec | None, Observed]:
         """Returns the requested spec, or None if it is invalid, and the state of the members and their hosts."""
-        cluster, extras = objects.cluster, ExtraState()
+        cluster, owned = objects.cluster, OwnedObjects()
         identity = read_cluster_identity(objects.status, filter(None, map(ClaimView.read, objects.claims)))
         try:
             spec = ClusterSpec.completed(cluster["spec"], identity.defaults if identity is not None else {})
@@ -125,34 +130,36 @@ class Observer:
         if fresh and spec is not None:
             # The calls to the members need the admin token and the certificates.
             if identity is not None:
-                extras = await self._read_shared(spec, cluster["metadata"], identity.cluster_id)
+                owned = await self._read_shared(spec, cluster["metadata"], identity.cluster_id)
             await self._secrets.read(spec, cluster, objects.claims, self.clock())
             await self._certificates.read(spec, cluster, objects.pods, self._secrets.inherited)
         elif self.cache is not None:
             budget = self.cache.child(self.key, DISRUPTION_BUDGETS, self._names.disruption_budget)
-            extras["evictions"] = evictions(budget)
+            owned = OwnedObjects(evictions=evictions(budget))
         hosts = ((pod.get("spec") or {}).get("nodeName") for pod in objects.pods)
-        extras["zones"] = await self._zones.of(filter(None, hosts))
-        extras["consolidated_hosts"] = frozenset(self._zones.consolidated)
+        zones = await self._zones.of(filter(None, hosts))
+        placement = Placement(zones, frozenset(self._zones.consolidated))
         members = self._members() if self._tokens.present else None
-        observed = await observe(objects, members, self.clock(), extras, self._prober)
+        observed = replace(await observe(objects, members, self.clock(), owned, self._prober), placement=placement)
         observed = await self._hosts.observe(observed, spec.leave_hosts if spec is not None else ())
-        warning_events = await self._warning_events.of(observed)
+        health = replace(observed.health, warning_events=await self._warning_events.of(observed))
         if spec is None:
-            return None, replace(observed, warning_events=warning_events)
+            return None, replace(observed, health=health)
+        has_leader = observed.configuration is not None and not observed.history.leaderless_since
         return await located(self.kube, spec, cluster), replace(
             observed,
-            **await self._destinations.observe(spec, observed),
-            warning_events=warning_events,
-            offered_access_mode=await self._access_modes.observe(spec, observed),
+            placement=replace(
+                await self._destinations.observe(spec, observed),
+                offered_access_mode=await self._access_modes.observe(spec, observed),
+            ),
+            health=health,
             last_backup=await last_backup(self.kube, spec, cluster),
-            certificates=self._certificates.observe(spec, cluster, observed.now),
-            secrets=self._secrets.views,
+            security=Security(
+                certificates=self._certificates.observe(spec, cluster, observed.now), secrets=self._secrets.views
+            ),
             defaults=initial_defaults(cluster["spec"], self.node_image),
-            taken_numbers=self.taken_numbers,
-            leader_seen_at=observed.now
-            if observed.configuration and not observed.leaderless_since
-            else self._leader_seen_at,
+            objects=replace(owned, taken_numbers=self.taken_numbers),
+            history=replace(observed.history, leader_seen_at=observed.now if has_leader else self._leader_seen_at),
         )
 
     async def compare(self, spec: ClusterSpec, observed: Observed, objects: Objects, *, fresh: bool) -> Observed:
@@ -161,20 +168,23 @@ class Observer:
         if fresh:
             await self.disks.read(spec, observed)
             await self._protection.read(
-                spec.deletion_protection, objects.claims, observed.secrets.values(), observed.now
+                spec.deletion_protection, objects.claims, observed.security.secrets.values(), observed.now
             )
             orphans = await self._orphans(spec, objects)
             await self._compare_features(spec, observed, objects.status)
-        self._leader_seen_at = observed.leader_seen_at
+        self._leader_seen_at = observed.history.leader_seen_at
         return replace(
             observed,
-            orphans=(*observed.orphans, *orphans),
+            objects=replace(
+                observed.objects,
+                orphans=(*observed.objects.orphans, *orphans),
+                protection=self._protection.found,
+                policy_differs=self._policy is not None,
+            ),
             disks=self.disks.found,
-            protection=self._protection.found,
-            policy_differs=self._policy is not None,
             following=self._follower.found,
-            auth=self._users.found,
-            missing_since=track_missing_since(spec, observed),
+            security=replace(observed.security, auth=self._users.found),
+            history=replace(observed.history, missing_since=track_missing_since(spec, observed)),
         )
 
     def executor(self, spec: ClusterSpec, observed: Observed) -> Executor:
@@ -206,7 +216,7 @@ class Observer:
             return
         owner = Owner(self._names, observed.uid, identity.cluster_id)
         self._policy = await policy_correction(self.kube, spec, owner)
-        active = not spec.paused and observed.deleting_since is None
+        active = not spec.paused and observed.resource.deleting_since is None
         if active and identity.phase == "Opened":
             await self._follower.observe(spec, owner, status, self._members(), _leader(spec, observed))
         else:
@@ -215,7 +225,7 @@ class Observer:
             view, by_tls = ClusterView(spec, observed, identity), accepts_tls(spec, status.get("members") or ())
             await self._users.read(view, owner, self._members(), self._follower.found, by_tls=by_tls)
 
-    async def _read_shared(self, spec: ClusterSpec, meta: Object, cluster_id: int) -> ExtraState:
+    async def _read_shared(self, spec: ClusterSpec, meta: Object, cluster_id: int) -> OwnedObjects:
         """Returns the shared objects' drift, ownership conflicts and allowed evictions, and loads the admin token."""
         drift, ours, orphans, conflict, allowed = [], {}, [], "", None
         for desired in shared_objects(Owner(self._names, meta["uid"], cluster_id), "", spec.service):
@@ -235,8 +245,8 @@ class Observer:
                 drift.append(desired.key)
         if meta.get("deletionTimestamp"):
             terminating = tuple(key for key in ours if "deletionTimestamp" in ours[key])
-            return ExtraState(orphans=tuple(orphans), evictions=allowed, shared=tuple(ours), terminating=terminating)
-        return ExtraState(orphans=tuple(orphans), evictions=allowed, drift=tuple(drift), name_conflict=conflict)
+            return OwnedObjects(orphans=tuple(orphans), evictions=allowed, shared=tuple(ours), terminating=terminating)
+        return OwnedObjects(orphans=tuple(orphans), evictions=allowed, drift=tuple(drift), name_conflict=conflict)
 
     async def _orphans(self, spec: ClusterSpec, objects: Objects) -> list[Orphan]:
         names = self._names

@@ -26,7 +26,7 @@ async def run(kube: Kube, spec: ClusterSpec, observed: Observed, action: Adoptio
             if spec.image_repository == UNREGISTERED_IMAGE:
                 spec = replace(spec, image_repository=observed.defaults["image"])
             host = observed.pods[claim.number].host if claim.number in observed.pods else ""
-            await kube.create(PODS, namespace, inspection(spec, owner, claim, observed.generation, host))
+            await kube.create(PODS, namespace, inspection(spec, owner, claim, observed.resource.generation, host))
         case DeleteInspection(name=name, uid=uid):
             await kube.delete(PODS, namespace, name, uid)
         case AdoptClaim(claim=claim):

@@ -29,7 +29,7 @@ async def write_budget(kube: Kube, observed: Observed, budget: EvictionBudget) -
 
 async def fall_back_if_denied(kube: Kube, observed: Observed, error: KubeError) -> bool:
     """Stops using ``minAvailable`` if a write was denied because of that field. Returns whether it did."""
-    budget = observed.evictions
+    budget = observed.objects.evictions
     if budget is None or not budget.min_available or not is_rejected(error) or "minAvailable" not in error.message:
         return False
     await _patch(kube, observed, replace(budget, min_available=0), error)
@@ -41,7 +41,7 @@ async def prepare_deletion(kube: Kube, observed: Observed, name: str) -> None:
 
     Otherwise only the garbage collector would be denied, when it removes its finalizer.
     """
-    if observed.evictions is None or not observed.evictions.min_available:
+    if observed.objects.evictions is None or not observed.objects.evictions.min_available:
         return
     if (actual := await kube.get(STATEFUL_SETS, observed.namespace, name)) is not None:
         try:

@@ -220,9 +220,9 @@ class Executor:
         """Writes ``status.identity`` by compare-and-swap on the resourceVersion that the decision was based on (M2)."""
         observed = self.observed
         patch = [
-            {"op": "test", "path": "/metadata/resourceVersion", "value": observed.resource_version},
+            {"op": "test", "path": "/metadata/resourceVersion", "value": observed.resource.version},
             {"op": "test", "path": "/metadata/uid", "value": observed.uid},
-            *([] if observed.has_status else [{"op": "add", "path": "/status", "value": {}}]),
+            *([] if observed.resource.has_status else [{"op": "add", "path": "/status", "value": {}}]),
             {"op": "add", "path": "/status/identity", "value": cluster_identity.to_status()},
         ]
         try:
@@ -232,7 +232,7 @@ class Executor:
                 raise
             # 422 means either a failed patch test, which is a write conflict, or a value that the CRD rejects.
             actual = await self.kube.get(CLUSTERS, observed.namespace, observed.name)
-            if actual is None or actual["metadata"]["resourceVersion"] != observed.resource_version:
+            if actual is None or actual["metadata"]["resourceVersion"] != observed.resource.version:
                 raise KubeError(409, "Conflict", f"{observed.name} has changed") from error
             raise
 
@@ -271,7 +271,7 @@ class Executor:
         await self.kube.create(BACKUPS, self.observed.namespace, body)
 
     async def _certificate(self, action: WriteCertificate | AskForCertificate) -> None:
-        tls, found = self.spec.tls, self.observed.certificates
+        tls, found = self.spec.tls, self.observed.security.certificates
         if tls is None or found is None:
             raise AssertionError("a certificate action requires spec.tls")
         writer = CertificateWriter(self.kube, self._owner(), tls, self.observed.now)
@@ -341,7 +341,7 @@ class Executor:
             await self.kube.merge(CLAIMS, *place, {"metadata": {"uid": action.claim_uid, "annotations": values}})
 
     async def _node_request(self, action: RequestNode | CheckHost | DeleteNodeRequest) -> None:
-        namespace, generation = self.observed.namespace, self.observed.generation
+        namespace, generation = self.observed.namespace, self.observed.resource.generation
         if isinstance(action, DeleteNodeRequest):
             await self.kube.delete(PODS, namespace, action.name, action.uid)
             return
@@ -354,7 +354,7 @@ class Executor:
 
     async def _hold_host(self, number: int) -> None:
         """Protects a member's host check, if it has one, and confirms that no drain has evicted that pod before."""
-        namespace, check = self.observed.namespace, self.observed.node_requests.get(number)
+        namespace, check = self.observed.namespace, self.observed.placement.node_requests.get(number)
         if check is None or not check.host_of or check.deleting:
             return
         try:

@@ -15,8 +15,11 @@ from raftkv_operator.api.crd_status import (
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.cache import Key
 from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, Kube, KubeError
-from raftkv_operator.observe.reader import ExtraState, Objects, observe, read_cluster_identity
+from raftkv_operator.observe.reader import Objects, observe, read_cluster_identity
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.subjects import (
+    OwnedObjects,
+)
 from raftkv_operator.status.builder import build_report, changes, unobserved_status
 from raftkv_operator.status.events import Event, event_object, transitions
 from raftkv_operator.status.pruned_fields import PrunedFields
@@ -73,11 +76,12 @@ class Reporter:
         meta = answer["metadata"]
         same = (
             meta["uid"] == observed.uid
-            and int(meta.get("generation", 1)) == observed.generation
-            and ("deletionTimestamp" in meta) == (observed.deleting_since is not None)
+            and int(meta.get("generation", 1)) == observed.resource.generation
+            and ("deletionTimestamp" in meta) == (observed.resource.deleting_since is not None)
             and read_cluster_identity(answer.get("status") or {}, observed.claims.values()) == observed.cluster_identity
         )
-        return replace(observed, resource_version=meta["resourceVersion"], has_status=True) if same else None
+        resource = replace(observed.resource, version=meta["resourceVersion"], has_status=True)
+        return replace(observed, resource=resource) if same else None
 
     async def report_failure(self, message: str, now: datetime) -> None:
         """Tries to report in the status that the cluster cannot be observed. ``message`` is the reason."""
@@ -86,7 +90,7 @@ class Reporter:
             if raw is None:
                 return
             old: ClusterStatus = raw.get("status") or {}
-            observed = await observe(Objects(raw, [], [], []), None, now, ExtraState())
+            observed = await observe(Objects(raw, [], [], []), None, now, OwnedObjects())
             status = unobserved_status(observed, message, old)
             patch = changes(status, old)
             if patch:
@@ -112,7 +116,7 @@ class Reporter:
             *self._key,
             status,
             spec_replicas=spec.replicas,
-            generation=observed.generation,
+            generation=observed.resource.generation,
             margin=margin,
             deleted_claims=len(observed.deleted_claims),
             quorum_expected=not spec.hibernates and _quorum_expected(observed),
@@ -122,7 +126,7 @@ class Reporter:
 def _quorum_expected(observed: Observed) -> bool:
     """Returns whether the absence of a quorum is an unplanned outage, which it remains during a forced recovery."""
     identity = observed.cluster_identity
-    if identity is None or observed.deleting_since is not None:
+    if identity is None or observed.resource.deleting_since is not None:
         return False
     if identity.restoring_in_place or identity.awaiting_first_start:
         return False

@@ -19,7 +19,7 @@ class Tokens:
     """The current admin token and the previous one.
 
     An operator that has just started knows only the current token. Some members reject it until their kubelets have
-    delivered the updated Secret (``Observed.rejecting_token``).
+    delivered the updated Secret (``Observed.health.rejecting_token``).
     """
 
     present: str = ""

@@ -103,7 +103,7 @@ class ClusterView:
         """Returns whether a failing disk must be kept, because it may hold the only good copy of a record (J15)."""
         if not has_failing_disk(self.observed, member) or named(self.spec, member):
             return False
-        leader, reports = self.leader, self.observed.integrity
+        leader, reports = self.leader, self.observed.health.integrity
         if leader is None or leader.number not in reports or reports[leader.number].divergence:
             return True
         verified = reports[leader.number].verified_ids | {leader.entry.member_id}
@@ -166,7 +166,7 @@ class ClusterView:
     @cached_property
     def leaderless(self) -> bool:
         """Whether the cluster is open to clients and has had no leader for longer than an election takes."""
-        since = self.observed.leaderless_since
+        since = self.observed.history.leaderless_since
         opened = self.cluster_identity.phase == "Opened" and self.configuration is None
         return opened and since is not None and self.observed.now - since > ELECTION_GRACE_PERIOD
 
@@ -250,7 +250,7 @@ class ClusterView:
             replicas = max(replicas, conf.settings.replicas)
         # An adopted identity is Opened even if its members have never served a client (M3).
         stays_closed = self.auth_requires_upgrade or (
-            self.sets_up_auth_while_closed and not self.observed.auth.enforced
+            self.sets_up_auth_while_closed and not self.observed.security.auth.enforced
         )
         opened = self.cluster_identity.phase == "Opened" and not stays_closed
         return Settings(
@@ -296,7 +296,7 @@ class ClusterView:
             return self.spec.follow is not None and self._supports_closed_setup
         # The setting also makes spec.auth apply during the takeover, which lasts until the source is stopped.
         takes_over = following is not None and following.is_in(FollowPhase.TAKING_OVER)
-        return conf.settings.awaits_auth and (takes_over or not self.observed.auth.enabled)
+        return conf.settings.awaits_auth and (takes_over or not self.observed.security.auth.enabled)
 
     @property
     def _supports_closed_setup(self) -> bool:
@@ -312,7 +312,7 @@ class ClusterView:
             if member.state is None:
                 continue
             host = member.pod.host if member.pod is not None else ""
-            zone = self.observed.zones.get(host) or conf.settings.zone(member.entry.member_id)
+            zone = self.observed.placement.zones.get(host) or conf.settings.zone(member.entry.member_id)
             if zone:
                 found[member.entry.member_id] = zone
         return tuple(sorted(found.items()))

@@ -49,7 +49,7 @@ def decide_deletion(spec: ClusterSpec, observed: Observed) -> Decision:
 
     Returns ``Rest`` when only the objects that the retention policy keeps are left.
     """
-    if observed.orphaning or observed.orphans:
+    if observed.resource.orphaning or observed.objects.orphans:
         return Rest()
     return select_decision(observed, _steps(spec, observed))
 
@@ -65,8 +65,8 @@ def _steps(spec: ClusterSpec, observed: Observed) -> Iterator[RuleResult]:
         _stop(names, observed, ours, set() if destroy else _awaiting_restart(spec, observed)),
         _delete_claims(names, observed, destroy=destroy),
         secret_owners.release(observed) if observed.cluster_identity is not None else (),
-        (DeleteShared(key) for key in observed.shared if key not in observed.terminating),
-        (Wait("DeleteShared", f"waiting for the finalizers of {key}") for key in observed.terminating),
+        (DeleteShared(key) for key in observed.objects.shared if key not in observed.objects.terminating),
+        (Wait("DeleteShared", f"waiting for the finalizers of {key}") for key in observed.objects.terminating),
     )
     for stage in stages:
         steps = list(stage)
@@ -77,7 +77,7 @@ def _steps(spec: ClusterSpec, observed: Observed) -> Iterator[RuleResult]:
 
 def _wipe(names: Names, observed: Observed, numbers: set[int]) -> Iterator[RuleResult]:
     """Yields ``Retire`` for each reachable member, and a wait for each other member that has not wiped itself yet."""
-    cluster_identity, since = observed.cluster_identity, observed.deleting_since
+    cluster_identity, since = observed.cluster_identity, observed.resource.deleting_since
     if cluster_identity is None or since is None:
         return
     for entry in sorted(cluster_identity.members, key=lambda e: e.number):
@@ -105,7 +105,7 @@ def _wipe(names: Names, observed: Observed, numbers: set[int]) -> Iterator[RuleR
 
 def _awaiting_restart(spec: ClusterSpec, observed: Observed) -> set[int]:
     """Returns the numbers of crashed members that may still restart and drain their log buffers in memory (J13)."""
-    cluster_identity, since = observed.cluster_identity, observed.deleting_since
+    cluster_identity, since = observed.cluster_identity, observed.resource.deleting_since
     if cluster_identity is None or since is None or observed.now - since > RESTART_TIMEOUT:
         return set()
     view = ClusterView(spec, observed, cluster_identity)
@@ -123,7 +123,9 @@ def _stop(
             yield Wait("Stop", f"waiting for {name} to restart and drain its log buffer in memory", name)
         else:
             yield DeleteStatefulSet(number, name, workload.name, workload.uid)
-    late = observed.deleting_since is not None and observed.now - observed.deleting_since > STOP_TIMEOUT
+    late = (
+        observed.resource.deleting_since is not None and observed.now - observed.resource.deleting_since > STOP_TIMEOUT
+    )
     for number in sorted({*ours, *observed.pods}):
         message = f"waiting for {names.member(number)} to stop"
         if late and number in observed.pods:

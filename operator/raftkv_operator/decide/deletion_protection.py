@@ -32,7 +32,7 @@ class SetDeletionProtection(Action):
 
 def label_changes(spec: ClusterSpec, observed: Observed) -> list[Action]:
     """Returns the pending changes. Claims lose the label last, because it is the reason to examine the Secrets."""
-    objects = observed.protection.objects
+    objects = observed.objects.protection.objects
     if spec.deletion_protection:
         return [SetDeletionProtection(item, enabled=True) for item in objects if not item.label]
     labelled = [item for item in objects if item.label == ENABLED]

@@ -25,7 +25,7 @@ class RecordDispute(MemberAction):
 
 def record(view: ClusterView) -> Iterator[RecordDispute]:
     """Keeps the dispute on the claims, so that it survives the loss of the status (J19)."""
-    value = encode_dispute(view.observed.dispute)
+    value = encode_dispute(view.observed.health.dispute)
     for claim in view.observed.member_claims:
         if claim.dispute != value and not claim.deleting:
             yield RecordDispute(claim.number, view.names.member(claim.number), claim.uid, value)
@@ -33,7 +33,7 @@ def record(view: ClusterView) -> Iterator[RecordDispute]:
 
 def resolve(view: ClusterView) -> Iterator[ResolveDispute]:
     """Sends the choice to the chosen member, which needs no leader. A choice for another dispute has no effect."""
-    dispute_id, _, name = view.observed.dispute_choice.partition("/")
+    dispute_id, _, name = view.observed.resource.dispute_choice.partition("/")
     for member in view.present:
         if member.name != name or member.node is None:
             continue

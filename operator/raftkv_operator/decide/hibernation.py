@@ -31,7 +31,7 @@ from raftkv_operator.decide.workloads import misplaced, workloads
 
 def mark(view: ClusterView) -> Action | None:
     """Sets the ``hibernated`` flag in the cluster identity before the first member is stopped."""
-    if view.cluster_identity.hibernated or view.observed.restart_risks:
+    if view.cluster_identity.hibernated or view.observed.health.restart_risks:
         return None
     return WriteIdentity(
         "Hibernate", replace(view.cluster_identity, hibernated=True), "hibernating: stopping all members"
@@ -49,7 +49,7 @@ def stop(view: ClusterView) -> Iterator[Action | Wait | Stall]:
     cancel = Remedy("CancelHibernation", "Set spec.replicas above 0", command)
     if view.observed.irreplaceable_pods and (block := disruption_budget.hold(view)):
         yield block
-    if risks := view.observed.restart_risks:
+    if risks := view.observed.health.restart_risks:
         names = ", ".join(map(view.names.member, sorted(risks)))
         yield Stall("CannotRestart", f"the cluster keeps running, because {names} could not start again", cancel)
         return

@@ -17,7 +17,7 @@ from raftkv_operator.observe.object_views import RecordedConfiguration
 
 def shared_objects(view: ClusterView) -> Iterator[Action]:
     """Creates or corrects the shared Secret, Services and PodDisruptionBudget."""
-    return (ApplyShared(key) for key in view.observed.drift)
+    return (ApplyShared(key) for key in view.observed.objects.drift)
 
 
 def token(view: ClusterView) -> Wait | None:
@@ -25,9 +25,9 @@ def token(view: ClusterView) -> Wait | None:
 
     This rule runs early, so that the cause is reported instead of its symptoms.
     """
-    if not view.observed.rejecting_token:
+    if not view.observed.health.rejecting_token:
         return None
-    names = ", ".join(map(view.names.member, sorted(view.observed.rejecting_token)))
+    names = ", ".join(map(view.names.member, sorted(view.observed.health.rejecting_token)))
     text = (
         f"waiting for members to load the current admin token from Secret {view.names.admin_secret}, which the "
         f"kubelet delivers within a minute or two: {names}"

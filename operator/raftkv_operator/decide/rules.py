@@ -8,7 +8,7 @@ order and then observes the cluster again, so no rule acts on state that an earl
 has an action, the first stall is the decision, and otherwise the first wait. If there is neither, the cluster matches
 its spec. A member that cannot start therefore never blocks the reconciliation of the others.
 
-A failing action does not block the others either. While it is backing off (``Observed.deferred_actions``), it is
+A failing action does not block the others either. While it is backing off (``Observed.actions.deferred``), it is
 skipped and the next action runs. The exception is an action marked ``founding``, which writes the cluster identity or
 records it on a claim. Its failure ends the search, because all later steps depend on that write.
 
@@ -171,19 +171,19 @@ IDLE_RULES: Final[Rules] = (defragmentation.defragment,)
 
 def decide(spec: ClusterSpec, seen: Observed) -> Decision:
     """Returns the next step for a cluster, given its spec and its observed state ``seen``. This function is pure."""
-    if seen.deleting_since is not None:
+    if seen.resource.deleting_since is not None:
         return deletion.decide_deletion(spec, seen)
     if spec.paused:
         return Wait("Paused", "reconciliation is paused by spec.paused")
     stalled = identity.conflict(seen)
     if stalled is not None:
         return stalled
-    if seen.rejected_log_buffer and not seen.sets:
-        return Stall(constants.REASON_LOG_BUFFER, seen.rejected_log_buffer)  # there is no earlier buffer to keep
+    if seen.rejected.log_buffer and not seen.sets:
+        return Stall(constants.REASON_LOG_BUFFER, seen.rejected.log_buffer)  # there is no earlier buffer to keep
     if seen.cluster_identity is None:
         return Rest() if spec.hibernates else select_decision(seen, surviving_disks.establish(spec, seen))
-    if seen.orphans:
-        return select_decision(seen, map(AdoptObject, seen.orphans))
+    if seen.objects.orphans:
+        return select_decision(seen, map(AdoptObject, seen.objects.orphans))
     view = ClusterView(spec, seen, seen.cluster_identity)
     if spec.hibernates:
         return select_decision(

@@ -13,7 +13,7 @@ def select_decision(observed: Observed, found: Iterable[RuleResult]) -> Decision
 
     A wait that has a remedy precedes other waits, because they may last until a person applies it.
 
-    An action that is backing off after a failure (``observed.deferred_actions``) is still pending and counts as a wait.
+    An action that is backing off after a failure (``observed.actions.deferred``) is still pending and counts as a wait.
     The cluster is therefore not reported as reconciled, and its deletion does not complete. If later steps depend on
     that action (``founding``), the search ends there.
     """
@@ -24,7 +24,7 @@ def select_decision(observed: Observed, found: Iterable[RuleResult]) -> Decision
             stall = stall or result
         elif isinstance(result, Wait):
             wait = result if wait is None or (result.remedy and not wait.remedy) else wait
-        elif result.task not in observed.deferred_actions:
+        elif result.task not in observed.actions.deferred:
             return result
         elif result.founding:
             return _backoff_wait(result, observed)
@@ -34,4 +34,4 @@ def select_decision(observed: Observed, found: Iterable[RuleResult]) -> Decision
 
 
 def _backoff_wait(action: Action, observed: Observed) -> Wait:
-    return Wait(action.kind, observed.deferred_actions[action.task], action.subject)
+    return Wait(action.kind, observed.actions.deferred[action.task], action.subject)

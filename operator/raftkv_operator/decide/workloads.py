@@ -177,10 +177,10 @@ def _placement(
 
 def _waits_for_host(view: ClusterView, member: MemberView, workload: StatefulSetView, name: str) -> bool:
     """Returns whether a member that is down must return to the host of its log buffer, instead of trying another."""
-    observed, host = view.observed, view.observed.hosts.get(name)
+    observed, host = view.observed, view.observed.placement.hosts.get(name)
     # A recovery uses whatever data it finds. On another host it would silently lose the entries in the log buffer.
     recovers = recovery_preparation(view, member) is not None and (host is None or host.usable)
-    if recovers or observed.disk_hosts.get(member.number) == name:
+    if recovers or observed.placement.disk_hosts.get(member.number) == name:
         return bool(name)
     if must_be_vacated(view, name):
         return stays_pinned(view, member, name, pinned=bool(workload.pinned_to))

@@ -18,7 +18,7 @@ LIST_INTERVAL: Final = timedelta(seconds=10)
 
 
 class AccessModes:
-    """Observes ``Observed.offered_access_mode`` for one cluster.
+    """Observes ``Observed.placement.offered_access_mode`` for one cluster.
 
     Only a claim reveals the default storage class, so the result is kept while claims are re-created. If an operator
     restart loses it, the claims are re-created once more.

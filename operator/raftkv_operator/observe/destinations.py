@@ -10,19 +10,23 @@ other member. A host that cannot be checked is not a destination, so a running m
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Final, TypedDict
+from typing import Final
 
 from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.affinity import reaches
 from raftkv_operator.observe.hosts import FORBIDDEN, host_view
 from raftkv_operator.observe.interfaces import NODES, PERSISTENT_VOLUMES, Kube, KubeError
-from raftkv_operator.observe.node_requests import NodeRequestView, read_node_requests
+from raftkv_operator.observe.node_requests import read_node_requests
 from raftkv_operator.observe.spread import critical_host, critical_zone, voter_hosts
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.subjects import (
+    Placement,
+)
 
 CACHE_TTL: Final = timedelta(seconds=30)
 """How long the list of Nodes is cached. There may be thousands of them."""
@@ -33,16 +37,6 @@ RECLAIM_POLICY_TTL: Final = timedelta(seconds=5)
 """How long the volume of a claim that is being deleted is cached."""
 ZONE_CACHE_TTL: Final = timedelta(minutes=10)
 """How long the zones that can run members are cached. A cluster with one or two zones needs them permanently."""
-
-
-class Placement(TypedDict, total=False):
-    """The fields of ``Observed`` that decide where members can run."""
-
-    destinations: Mapping[int, frozenset[str]]
-    can_spread: frozenset[int]
-    node_requests: Mapping[int, NodeRequestView]
-    persistent_volumes: Mapping[str, Object]
-    other_zones: frozenset[str]
 
 
 class Destinations:
@@ -79,14 +73,14 @@ class Destinations:
             or observed.on_consolidated_hosts
         ):
             await self._read_volumes(observed)
-        may_check_host = observed.evictions is not None and not observed.evictions.max_unavailable
-        if found.get("destinations") or may_check_host or self._may_have_requests:
+        may_check_host = observed.objects.evictions is not None and not observed.objects.evictions.max_unavailable
+        if found.destinations or may_check_host or self._may_have_requests:
             requests = await read_node_requests(self._kube, observed.namespace, observed.name, observed.uid)
-            self._may_have_requests = bool(found.get("destinations") or may_check_host or requests)
-            found["node_requests"] = requests
+            self._may_have_requests = bool(found.destinations or may_check_host or requests)
+            found = replace(found, node_requests=requests)
         zone = critical_zone(observed)
         other_zones = await self._zones_besides(spec, observed, zone) if zone else frozenset()
-        return found | Placement(persistent_volumes=dict(self._volumes), other_zones=other_zones)
+        return replace(found, persistent_volumes=dict(self._volumes), other_zones=other_zones)
 
     async def _read_volumes(self, observed: Observed) -> None:
         """Caches the volumes of an opened cluster's members. A volume that cannot be read stays unknown."""
@@ -102,7 +96,7 @@ class Destinations:
 
     async def _zones_besides(self, spec: ClusterSpec, observed: Observed, zone: str) -> frozenset[str]:
         """Returns the zones other than ``zone`` that have a member, or a host that accepts the cluster's pods."""
-        key = zone, observed.generation
+        key = zone, observed.resource.generation
         zones, expires = self._other_zones.get(key, (frozenset[str](), observed.now))
         if observed.now >= expires:
             selector = [LABEL_ZONE, f"{LABEL_ZONE}!={zone}", *map("=".join, sorted(spec.node_selector.items()))]
@@ -110,7 +104,7 @@ class Destinations:
                 nodes = await self._kube.select(NODES, "", ",".join(selector))
                 zones = frozenset(node["metadata"]["labels"][LABEL_ZONE] for node in nodes if _is_open(spec, node))
             self._other_zones = {key: (zones, observed.now + ZONE_CACHE_TTL)}
-        return zones.union(observed.zones.values()) - {zone}
+        return zones.union(observed.placement.zones.values()) - {zone}
 
     async def _observe_moves(self, spec: ClusterSpec, observed: Observed) -> Placement:
         """Returns the destinations of members that must move, and the voters that could leave a crowded host."""
@@ -122,7 +116,7 @@ class Destinations:
         ]
         if not leaving and not crowded:
             self._hosts, self._read_for = [], None
-            return Placement()
+            return observed.placement
         found: dict[int, frozenset[str]] = {}
         for number in leaving:
             try:
@@ -133,7 +127,7 @@ class Destinations:
             can_spread = await self._can_spread(spec, observed, crowded) if crowded else frozenset()
         except KubeError:
             can_spread = frozenset()
-        return Placement(destinations=found, can_spread=can_spread)
+        return replace(observed.placement, destinations=found, can_spread=can_spread)
 
     async def _can_spread(self, spec: ClusterSpec, observed: Observed, crowded: str) -> frozenset[int]:
         """Returns the voters on the host ``crowded`` that could move to a host with at least two fewer members.
@@ -181,7 +175,7 @@ class Destinations:
         now, read = self._clock(), self._read_for
         if self._forbidden is not None and timedelta(0) <= now - self._forbidden[1] < ttl:
             raise self._forbidden[0].with_traceback(None)
-        if read is None or read[1] != observed.generation or not timedelta(0) <= now - read[0] < ttl:
+        if read is None or read[1] != observed.resource.generation or not timedelta(0) <= now - read[0] < ttl:
             desired = ",".join(f"{key}={value}" for key, value in sorted(spec.node_selector.items()))
             try:
                 self._hosts = await self._kube.select(NODES, "", desired)
@@ -189,7 +183,7 @@ class Destinations:
                 if error.code in FORBIDDEN:
                     self._forbidden = error, now
                 raise
-            self._read_for = now, observed.generation
+            self._read_for = now, observed.resource.generation
         return self._hosts
 
 
@@ -200,22 +194,26 @@ def _leaves(spec: ClusterSpec, observed: Observed, number: int) -> bool:
         return True
     if workload is None or number in observed.nodes:
         return False
-    if number in observed.buffer_hosts:
-        return is_unavailable(spec, observed, observed.buffer_hosts[number])
-    view = observed.hosts.get(workload.host)
+    if number in observed.placement.buffer_hosts:
+        return is_unavailable(spec, observed, observed.placement.buffer_hosts[number])
+    view = observed.placement.hosts.get(workload.host)
     return view is not None and bool(view.closed(spec))
 
 
 def closed_hosts(spec: ClusterSpec, observed: Observed) -> frozenset[str]:
     """Returns the hosts in ``leaveHosts`` that the scheduler is known to avoid without a node affinity."""
-    return frozenset(host for host in spec.leave_hosts if host in observed.hosts and observed.hosts[host].repels(spec))
+    return frozenset(
+        host
+        for host in spec.leave_hosts
+        if host in observed.placement.hosts and observed.placement.hosts[host].repels(spec)
+    )
 
 
 def is_unavailable(spec: ClusterSpec, observed: Observed, host: str) -> bool:
     """Returns whether a host is listed in ``leaveHosts``, taken by a member, or known to be lost or closed."""
     if host in spec.leave_hosts or observed.is_occupied(host):
         return True
-    view = observed.hosts.get(host)
+    view = observed.placement.hosts.get(host)
     return view is not None and (not view.usable or bool(view.closed(spec)))
 
 

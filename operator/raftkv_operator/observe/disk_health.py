@@ -28,11 +28,13 @@ def with_disk_health(observed: Observed, status: ClusterStatus) -> Observed:
             risks[entry.number] = risk
         if problem := _disk_problem(observed, entry, before.get("diskProblem", {})):
             problems[entry.number] = problem
-    return replace(observed, restart_risks=risks, disk_problems=problems, dispute=find_dispute(observed, status))
+    dispute = find_dispute(observed, status)
+    health = replace(observed.health, restart_risks=risks, disk_problems=problems, dispute=dispute)
+    return replace(observed, health=health)
 
 
 def _restart_risk(observed: Observed, number: int, before: MemberStatus) -> str:
-    pod, report = observed.pods.get(number), observed.integrity.get(number)
+    pod, report = observed.pods.get(number), observed.health.integrity.get(number)
     if report is None:
         # An exit code proves nothing here, because a loading member still shows that of its previous container.
         still_runs = pod is not None and pod.running and not pod.deleting
@@ -66,7 +68,7 @@ def _reported_problem(observed: Observed, entry: MemberIdentity) -> str | None:
         return DISK_EMPTY  # only a leader could still fill this disk
     if node is not None and (node.volume_full or ("ADR_DRAIN_NO_SPACE", entry.member_id) in node.alarms):
         return DISK_FULL
-    if (report := observed.integrity.get(entry.number)) is not None:
+    if (report := observed.health.integrity.get(entry.number)) is not None:
         return DISK_DAMAGED if report.damage or report.cannot_restart or report.missing_files else ""
     if pod is None or not (observed.last_exit(pod) or pod.preparation_error):
         return None

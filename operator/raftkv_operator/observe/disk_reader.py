@@ -50,7 +50,7 @@ class DiskReader:
 
 def _lacks_disks(spec: ClusterSpec, observed: Observed) -> bool:
     identity = observed.cluster_identity
-    if spec.paused or spec.hibernates or observed.deleting_since is not None:
+    if spec.paused or spec.hibernates or observed.resource.deleting_since is not None:
         return False
     if identity is None or (spec.adopt == identity.cluster_id and observed.configuration is None):
         return True

@@ -51,7 +51,7 @@ def _recorded(observed: Observed) -> DisputeStatus:
 
 
 def _reported(observed: Observed, stored: DisputeStatus) -> DisputeStatus:
-    reports = [report for _, report in sorted(observed.integrity.items()) if report.divergence or report.dispute]
+    reports = [report for _, report in sorted(observed.health.integrity.items()) if report.divergence or report.dispute]
     if not reports:
         return {}
     # The longest report includes the reason why a rejected member waits.

@@ -78,7 +78,8 @@ class Hosts:
         if not late:
             self._cache.clear()
             return observed
-        return replace(observed, hosts=hosts, disk_hosts=disk_hosts, buffer_hosts=buffer_hosts)
+        placement = replace(observed.placement, hosts=hosts, disk_hosts=disk_hosts, buffer_hosts=buffer_hosts)
+        return replace(observed, placement=placement)
 
     async def _buffer_host(self, observed: Observed, number: int) -> tuple[str, HostView] | None:
         """Returns the host to which a member's buffer claim is local. None if there is none, or the disk is local."""
@@ -158,7 +159,7 @@ class Hosts:
 
 
 def _awaits_restart_despite_budget(observed: Observed, number: int) -> bool:
-    pod, workload, budget = observed.pods.get(number), observed.sets.get(number), observed.evictions
+    pod, workload, budget = observed.pods.get(number), observed.sets.get(number), observed.objects.evictions
     blocked = budget is not None and not budget.max_unavailable
     return blocked and pod is not None and workload is not None and workload.template.outdates(pod.template)
 

@@ -6,13 +6,12 @@ import secrets
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Final, Literal, TypedDict
+from typing import Final, Literal
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.crd_status import (
     ClusterStatus,
 )
-from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.references import invalid_references
 from raftkv_operator.api.types import ClusterIdentity, Names, Object, hex_id
 from raftkv_operator.api.versions import latest
@@ -22,9 +21,14 @@ from raftkv_operator.observe.disk_health import with_disk_health
 from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.interfaces import TOKEN_REJECTED, MemberError, Members
 from raftkv_operator.observe.object_views import RAISE_MEMORY, ClaimView, PodView, StatefulSetView, by_number
-from raftkv_operator.observe.orphans import Orphan
 from raftkv_operator.observe.probes import Prober
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.subjects import (
+    CustomResource,
+    Health,
+    History,
+    OwnedObjects,
+)
 from raftkv_operator.observe.timestamps import parse_time
 
 FRESH_IDS: Final = 8
@@ -46,21 +50,8 @@ class Objects:
         return self.cluster.get("status") or {}
 
 
-class ExtraState(TypedDict, total=False):
-    """Fields of ``Observed`` that the caller supplies."""
-
-    drift: tuple[str, ...]
-    shared: tuple[str, ...]
-    terminating: tuple[str, ...]
-    orphans: tuple[Orphan, ...]
-    evictions: EvictionBudget | None
-    name_conflict: str
-    zones: Mapping[str, str]
-    consolidated_hosts: frozenset[str]
-
-
 async def observe(
-    objects: Objects, members: Members | None, now: datetime, extras: ExtraState, prober: Prober | None = None
+    objects: Objects, members: Members | None, now: datetime, owned: OwnedObjects, prober: Prober | None = None
 ) -> Observed:
     """Returns the observed state of one cluster.
 
@@ -86,31 +77,34 @@ async def observe(
         name=meta["name"],
         namespace=meta["namespace"],
         uid=meta["uid"],
-        generation=int(meta.get("generation", 1)),
-        resource_version=meta["resourceVersion"],
+        resource=CustomResource(
+            generation=int(meta.get("generation", 1)),
+            version=meta["resourceVersion"],
+            has_status="status" in raw,
+            invalid_references=tuple(invalid_references(raw.get("spec"))),
+            deleting_since=parse_time(meta.get("deletionTimestamp")),
+            orphaning="orphan" in (meta.get("finalizers") or ()),
+            dispute_choice=(meta.get("annotations") or {}).get(constants.ANNOTATION_RESOLVE_DISPUTE, ""),
+            restart_approval=(meta.get("annotations") or {}).get(constants.ANNOTATION_RESTART, ""),
+        ),
         cluster_identity=read_cluster_identity(status, claims.values()),
-        has_status="status" in raw,
-        invalid_references=tuple(invalid_references(raw.get("spec"))),
-        deleting_since=parse_time(meta.get("deletionTimestamp")),
-        orphaning="orphan" in (meta.get("finalizers") or ()),
         claims=claims,
         buffer_claims=tuple(sorted(filter(None, map(BufferClaimView.read, objects.claims)), key=lambda c: c.name)),
         sets=by_number(StatefulSetView.read(o) for o in objects.sets),
         pods=pods,
         nodes=nodes,
-        integrity=integrity,
-        rejecting_token=rejecting_token,
         configuration=conf,
         oldest_version=_oldest_version(status, claims, nodes, conf),
-        unready_since=_unready_since(status),
-        missing_since=_since(status, "missingSince"),
-        leaderless_since=_leaderless_since(status),
-        recorded_term=int(status.get("term", 0)),
-        removed_since=_since(status, "removedSince"),
-        dispute_choice=(meta.get("annotations") or {}).get(constants.ANNOTATION_RESOLVE_DISPUTE, ""),
-        restart_approval=(meta.get("annotations") or {}).get(constants.ANNOTATION_RESTART, ""),
         fresh_ids=tuple(secrets.randbits(64) or 1 for _ in range(FRESH_IDS)),
-        **extras,
+        objects=owned,
+        health=Health(integrity=integrity, rejecting_token=rejecting_token),
+        history=History(
+            unready_since=_unready_since(status),
+            missing_since=_since(status, "missingSince"),
+            removed_since=_since(status, "removedSince"),
+            leaderless_since=_leaderless_since(status),
+            recorded_term=int(status.get("term", 0)),
+        ),
     )
     return with_disk_health(_with_corrected_advice(observed), status)
 

@@ -23,7 +23,7 @@ def critical_host(observed: Observed) -> str:
 
 def voter_zones(observed: Observed) -> dict[int, str]:
     """Returns each voter's zone by member number. The zone is empty if it is unknown."""
-    return {number: observed.zones.get(host, "") for number, host in voter_hosts(observed).items()}
+    return {number: observed.placement.zones.get(host, "") for number, host in voter_hosts(observed).items()}
 
 
 def critical_zone(observed: Observed) -> str:

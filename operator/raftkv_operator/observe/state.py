@@ -12,27 +12,28 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.auth import AuthProgress
 from raftkv_operator.api.cluster_defaults import Defaults
-from raftkv_operator.api.crd_status import DisputeStatus, MemberDiskProblemStatus
 from raftkv_operator.api.last_backup import LastBackup
 from raftkv_operator.api.log_buffer import LogBuffer, split_suffix
-from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.template import Template
-from raftkv_operator.api.types import ClusterIdentity, MemberIdentity, Object
+from raftkv_operator.api.types import ClusterIdentity, MemberIdentity
 from raftkv_operator.api.versions import leads_to, older
-from raftkv_operator.certificates.plan import Certificates
-from raftkv_operator.observe.admin_types import Configuration, Integrity, NodeView
+from raftkv_operator.observe.admin_types import Configuration, NodeView
 from raftkv_operator.observe.buffer_claims import BufferClaimView
-from raftkv_operator.observe.deletion_protection import Protection
 from raftkv_operator.observe.disks import SurvivingDisks
 from raftkv_operator.observe.exit_reports import ExitReport
-from raftkv_operator.observe.host_view import HostView
-from raftkv_operator.observe.node_requests import NodeRequestView
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView
-from raftkv_operator.observe.orphans import Orphan
 from raftkv_operator.observe.replication import Following
-from raftkv_operator.observe.secrets import SecretView
+from raftkv_operator.observe.subjects import (
+    CustomResource,
+    FailedActions,
+    Health,
+    History,
+    OwnedObjects,
+    Placement,
+    RejectedSettings,
+    Security,
+)
 
 DISK_FULL: Final = "Full"
 DISK_EMPTY: Final = "Empty"
@@ -49,18 +50,8 @@ class Observed:
     name: str
     namespace: str
     uid: str
-    generation: int
-    resource_version: str
+    resource: CustomResource
     cluster_identity: ClusterIdentity | None
-    has_status: bool = True
-    invalid_references: tuple[str, ...] = ()
-    """One message for each name in the spec that no object can have."""
-    deleting_since: datetime | None = None
-    orphaning: bool = False
-    """Whether the custom resource has the finalizer of ``kubectl delete --cascade=orphan``."""
-    orphans: tuple[Orphan, ...] = ()
-    """The cluster's objects that have no controller, in the order in which to adopt them."""
-    protection: Protection = field(default_factory=Protection)
     disks: SurvivingDisks = field(default_factory=SurvivingDisks)
     claims: Mapping[int, ClaimView] = field(default_factory=dict)
     buffer_claims: tuple[BufferClaimView, ...] = ()
@@ -68,110 +59,31 @@ class Observed:
     sets: Mapping[int, StatefulSetView] = field(default_factory=dict)
     pods: Mapping[int, PodView] = field(default_factory=dict)
     nodes: Mapping[int, NodeView] = field(default_factory=dict)
-    integrity: Mapping[int, Integrity] = field(default_factory=dict)
-    """The members' reports on their data. Unlike ``nodes``, this includes members that repair it before they start."""
-    restart_risks: Mapping[int, str] = field(default_factory=dict)
-    """Why each of these running members could not start again, by member number (J16)."""
-    disk_problems: Mapping[int, MemberDiskProblemStatus] = field(default_factory=dict)
-    """The disks that are known to be full, damaged or empty, by member number (J17)."""
-    rejecting_token: frozenset[int] = frozenset()
-    """Numbers of running members that reject the operator's calls until they have read the Secret's current token."""
     configuration: Configuration | None = None
-    drift: tuple[str, ...] = ()
-    """Keys of the shared objects that are missing or differ from the desired state, in the order in which to fix
-    them."""
-    policy_differs: bool = False
-    """Whether the NetworkPolicy must be created, corrected or deleted."""
-    offered_access_mode: str = ""
-    """Access mode of the available volumes that suit a new cluster's unbound claims. Empty if there are none."""
-    shared: tuple[str, ...] = ()
-    """Keys of the cluster's shared objects that exist. They are looked up only while the cluster is being deleted."""
-    terminating: tuple[str, ...] = ()
-    """The keys in ``shared`` whose deletion waits for a finalizer, such as that of a load balancer."""
-    zones: Mapping[str, str] = field(default_factory=dict)
-    """The zone of each host whose zone is known, by host name."""
-    consolidated_hosts: frozenset[str] = frozenset()
-    """The hosts that Karpenter may delete."""
-    hosts: Mapping[str, HostView] = field(default_factory=dict)
-    """Hosts of members that are not running, by name. A host that is not listed is unknown, which is no evidence
-    (J2)."""
-    disk_hosts: Mapping[int, str] = field(default_factory=dict)
-    """The host of each disk or buffer claim that only one host can use, by member number."""
-    buffer_hosts: Mapping[int, str] = field(default_factory=dict)
-    """The only host that can use each member's ``newest_buffer_claim``. Members with a local disk are not listed."""
-    destinations: Mapping[int, frozenset[str]] = field(default_factory=dict)
-    """Possible destinations of each member that must leave its host, by member number. Each destination can use the
-    member's disk. A member that is not listed has no known destination."""
-    can_spread: frozenset[int] = frozenset()
-    """Voters on a host that runs a majority of them, for which a less crowded host is available."""
-    other_zones: frozenset[str] = frozenset()
-    """The other zones that can run members, while one zone has a majority of the voters."""
-    persistent_volumes: Mapping[str, Object] = field(default_factory=dict)
-    """The readable PersistentVolumes of a single voter and of members that must leave their hosts, by name."""
-    node_requests: Mapping[int, NodeRequestView] = field(default_factory=dict)
-    """The pods that request a Kubernetes node for a member, by member number."""
-    evictions: EvictionBudget | None = None
-    """The evictions that the disruption budget allows. None if they are unknown."""
-    name_conflict: str = ""
-    """A message about an object that has a name that the cluster requires but another owner. Empty if there is none."""
-    taken_numbers: frozenset[int] = frozenset()
-    """Member numbers for which creating an object failed because the name belongs to another owner."""
     template: Template = field(default_factory=Template)
     """The desired template of the members' pods."""
     oldest_version: str = ""
     """The oldest version that can still start in this cluster. Empty if it is unknown."""
     defaults: Defaults = field(default_factory=dict)
     """Defaults for unset spec fields, to be written into the identity of a new cluster."""
-    auth: AuthProgress = field(default_factory=AuthProgress)
-    secrets: Mapping[str, SecretView] = field(default_factory=dict)
-    """The existing Secrets with the cluster's certificates and passwords, by name."""
     following: Following | None = None
     """Replication state of a replica cluster. None for other clusters."""
-    rejected_version: str = ""
-    """``spec.version``, if it was rejected as too old. The members keep their current version."""
-    rejected_size: str = ""
-    """``spec.storage.size``, if it was rejected as smaller than the existing disks. New disks get the existing size."""
-    rejected_options: str = ""
-    """Why members would not start with ``spec.options``, in one sentence. The members keep their current options."""
-    rejected_log_buffer: str = ""
-    """Why members cannot use ``spec.logBuffer``, with the remedy. The members keep their current log buffers."""
-    unready_since: Mapping[int, datetime] = field(default_factory=dict)
-    """The time since which each member has been unready, by member number, as recorded in the status."""
-    missing_since: Mapping[int, datetime] = field(default_factory=dict)
-    """The time since which there has been a reason to replace each member, as recorded in the status (J6)."""
-    leaderless_since: datetime | None = None
-    """The time since which no leader has responded, as recorded in the status."""
-    leader_seen_at: datetime | None = None
-    """When this operator process last saw a leader. None if it has not seen one."""
-    recorded_term: int = 0
-    """The leader's term as recorded in the status."""
-    removed_since: Mapping[int, datetime] = field(default_factory=dict)
-    """The time since which each member has been known to be removed, by member number, as recorded in the status."""
-    certificates: Certificates | None = None
-    """The certificates' state and the changes that are due. None if ``spec.tls`` is unset."""
     last_backup: LastBackup | None = None
     """The newest final backup of this cluster, while a restore in place is requested."""
-    warning_events: Mapping[int, str] = field(default_factory=dict)
-    """Warning Event messages that explain why a member cannot start, by member number."""
-    deferred_actions: Mapping[str, str] = field(default_factory=dict)
-    """Status messages for failed actions that are backing off, keyed by ``Action.task``."""
-    rejected_actions: frozenset[str] = frozenset()
-    """The ``Action.task`` of each action whose last attempt the API server rejected."""
-    dispute: DisputeStatus = field(default_factory=DisputeStatus)
-    """The open dispute, even if no member reports it now (J19). Empty if there is none."""
-    action_errors: Mapping[str, str] = field(default_factory=dict)
-    """The reported errors of failing actions, keyed by ``Action.task``."""
-    dispute_choice: str = ""
-    """The value of ``ANNOTATION_RESOLVE_DISPUTE``."""
-    restart_approval: str = ""
-    """The user's approval to restart a member even if the quorum is lost, as ``MEMBER-TEMPLATE`` (J10)."""
+    objects: OwnedObjects = field(default_factory=OwnedObjects)
+    placement: Placement = field(default_factory=Placement)
+    health: Health = field(default_factory=Health)
+    security: Security = field(default_factory=Security)
+    rejected: RejectedSettings = field(default_factory=RejectedSettings)
+    history: History = field(default_factory=History)
+    actions: FailedActions = field(default_factory=FailedActions)
     fresh_ids: tuple[int, ...] = ()
     """Random nonzero 64-bit IDs that a decision may assign."""
 
     @property
     def on_consolidated_hosts(self) -> frozenset[int]:
         """Numbers of the members whose hosts Karpenter may delete."""
-        return frozenset(number for number, pod in self.pods.items() if pod.host in self.consolidated_hosts)
+        return frozenset(number for number, pod in self.pods.items() if pod.host in self.placement.consolidated_hosts)
 
     @property
     def member_claims(self) -> list[ClaimView]:
@@ -190,28 +102,32 @@ class Observed:
         """The members that have an identity and are not known to be removed."""
         removed = self.configuration.removed if self.configuration is not None else ()
         entries = self.cluster_identity.members if self.cluster_identity is not None else ()
-        return [e for e in entries if e.bound and e.member_id not in removed and e.number not in self.removed_since]
+        return [
+            e for e in entries if e.bound and e.member_id not in removed and e.number not in self.history.removed_since
+        ]
 
     @property
     def deleted_claims(self) -> list[ClaimView]:
         """The claims of current members that last only as long as their pods (J8). Empty if the cluster is deleted."""
-        claims = (self.claims.get(entry.number) for entry in self.current_members if self.deleting_since is None)
+        claims = (
+            self.claims.get(entry.number) for entry in self.current_members if self.resource.deleting_since is None
+        )
         return [claim for claim in claims if claim is not None and claim.deleting and claim.annotated]
 
     @property
     def irreplaceable_pods(self) -> frozenset[int]:
         """The numbers of the members that would not survive the end of their pods (J8, J16)."""
-        return frozenset(self.restart_risks).union(claim.number for claim in self.deleted_claims)
+        return frozenset(self.health.restart_risks).union(claim.number for claim in self.deleted_claims)
 
     @property
     def is_disputed(self) -> bool:
         """Whether the members hold different data (D22)."""
-        return bool(self.dispute)
+        return bool(self.health.dispute)
 
     @property
     def chosen_members(self) -> frozenset[str]:
         """The names of the members whose data a person has chosen (D31). Empty until all reports agree on them."""
-        return frozenset(self.dispute.get("kept", ()))
+        return frozenset(self.health.dispute.get("kept", ()))
 
     def is_out_of_space(self, number: int) -> bool:
         """Returns whether a member has paused or exited for lack of space. A full volume alone does not stop it."""
@@ -222,11 +138,11 @@ class Observed:
 
     def may_return(self, number: int) -> bool:
         """Returns whether a member does not respond, and its disk is not known to be the cause."""
-        return not (number in self.integrity or self.is_out_of_space(number) or self.permanent_loss(number))
+        return not (number in self.health.integrity or self.is_out_of_space(number) or self.permanent_loss(number))
 
     def disks_that_are(self, reason: str) -> list[int]:
         """Returns the numbers of the members whose disks have this problem, such as ``DISK_FULL``."""
-        return [number for number, problem in self.disk_problems.items() if problem.get("reason") == reason]
+        return [number for number, problem in self.health.disk_problems.items() if problem.get("reason") == reason]
 
     @property
     def token_rejected(self) -> bool:
@@ -234,7 +150,7 @@ class Observed:
 
         A member that rejects the token but is ready proves that a leader exists.
         """
-        return self.configuration is None and any(self.pods[number].ready for number in self.rejecting_token)
+        return self.configuration is None and any(self.pods[number].ready for number in self.health.rejecting_token)
 
     @property
     def lasting_voters(self) -> frozenset[int]:
@@ -274,8 +190,8 @@ class Observed:
 
     def lost_buffer_host(self, number: int) -> str:
         """Returns the host of a member's ``next_buffer_claim`` if that host is lost and the disk is not local to it."""
-        host = self.disk_hosts.get(number, "") if number in self.buffer_hosts else ""
-        return host if host in self.hosts and not self.hosts[host].usable else ""
+        host = self.placement.disk_hosts.get(number, "") if number in self.placement.buffer_hosts else ""
+        return host if host in self.placement.hosts and not self.placement.hosts[host].usable else ""
 
     def volumes(self, number: int) -> list[str]:
         """Returns the names of the PersistentVolumes that are bound to a member's disk and log buffer claims."""
@@ -284,7 +200,7 @@ class Observed:
 
     def moving_volumes(self, number: int) -> list[str]:
         """Returns the ``volumes`` that a member takes to another host, where it gets a new local buffer claim."""
-        return [self.claims[number].volume] if number in self.buffer_hosts else self.volumes(number)
+        return [self.claims[number].volume] if number in self.placement.buffer_hosts else self.volumes(number)
 
     def too_old(self, version: str) -> bool:
         """Returns whether ``version`` can no longer start in this cluster.
@@ -326,20 +242,22 @@ class Observed:
         if code == constants.EXIT_PROVEN_LOST or marked == "ProvenLost" or self.lost_memory_buffer(number):
             return "log buffer lost"
         # Only the member's exit code shows that it needs the log buffer on another host.
-        host = "" if number in self.buffer_hosts else self.disk_hosts.get(number, "")
+        host = "" if number in self.placement.buffer_hosts else self.placement.disk_hosts.get(number, "")
         if not host and code == constants.EXIT_ABSENT and workload is not None:
-            host = self.buffer_hosts.get(number, workload.host)
-        return f"host {host} was deleted" if host in self.hosts and not self.hosts[host].exists else ""
+            host = self.placement.buffer_hosts.get(number, workload.host)
+        return (
+            f"host {host} was deleted" if host in self.placement.hosts and not self.placement.hosts[host].exists else ""
+        )
 
     def obstacle(self, number: int) -> str:
         """Returns in a few words why a member cannot work again on its disk. Empty if it may."""
-        report, claim = self.integrity.get(number), self.claims.get(number)
+        report, claim = self.health.integrity.get(number), self.claims.get(number)
         if loss := self.permanent_loss(number):
             return loss
         if claim is not None and claim.denied_size and self.is_out_of_space(number):
             return "disk full"
         others = (entry.number for entry in self.current_members)
-        all_asked = all(other in self.integrity or self.permanent_loss(other) for other in others)
+        all_asked = all(other in self.health.integrity or self.permanent_loss(other) for other in others)
         return "data damaged" if report is not None and report.repair_error and all_asked else ""
 
     def is_occupied(self, host: str) -> bool:
@@ -350,7 +268,7 @@ class Observed:
 
     def unready_for(self, number: int) -> timedelta:
         """Returns how long a member has been unready. Returns 0 if it is ready, or if the time is not recorded yet."""
-        since = self.unready_since.get(number)
+        since = self.history.unready_since.get(number)
         return self.now - since if since is not None else timedelta(0)
 
     def load_allowance(self, number: int) -> timedelta:
@@ -366,9 +284,9 @@ class Observed:
 
     def removed_for(self, number: int) -> timedelta:
         """Returns how long a member has been known to be removed, or 0 if no removal is recorded."""
-        return self.now - self.removed_since.get(number, self.now)
+        return self.now - self.history.removed_since.get(number, self.now)
 
     def blocked_reason(self, number: int) -> str:
         """Returns why a member's pod cannot run, from Events or its status. Empty if no cause is reported."""
         pod = self.pods.get(number)
-        return self.warning_events.get(number) or (pod.blocked_reason if pod is not None else "")
+        return self.health.warning_events.get(number) or (pod.blocked_reason if pod is not None else "")

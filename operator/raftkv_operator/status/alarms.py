@@ -63,7 +63,7 @@ class Alarm:
 def active_alarm(observed: Observed) -> Alarm | None:
     """Returns the most serious alarm that a member reports, or None if there is none."""
     cluster_identity = observed.cluster_identity
-    if cluster_identity is None or observed.deleting_since is not None:
+    if cluster_identity is None or observed.resource.deleting_since is not None:
         return None
     members = {entry.member_id: f"{observed.name}-{entry.number}" for entry in cluster_identity.members}
     raised = {
@@ -88,7 +88,7 @@ def _describe(observed: Observed, alarm: str, ids: set[int], members: dict[int, 
         remedy = replace(remedy, instruction=f"{remedy.instruction}. Then run etcdctl alarm disarm")
     if alarm == "NOSPACE" and any(node.volume_full for node in observed.nodes.values()):
         reason, cause, remedy = REASON_VOLUME_FULL, "The volumes have no space for more data", None
-    if alarm == "NOSPACE" and observed.restart_risks:
+    if alarm == "NOSPACE" and observed.health.restart_risks:
         remedy = None  # compacting a damaged database can stop a member
     if observed.is_disputed:
         remedy = None  # the choice of the correct data comes first

@@ -86,11 +86,11 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
         *confirmations(spec, observed, current_notices, old, reconciled=summary.rest and not summary.errors),
     ]
     status: ClusterStatus = {
-        "observedGeneration": observed.generation,
+        "observedGeneration": observed.resource.generation,
         "phase": current_phase,
         "message": message.text,
         "remedy": message.remedy.to_status() if message.remedy is not None else None,
-        "dispute": observed.dispute or None,
+        "dispute": observed.health.dispute or None,
         "secrets": secrets,
         "replicas": len(members),
         "readyReplicas": ready_count,
@@ -104,7 +104,7 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
     status["tls"] = tls.report(spec, observed)
     status["recovery"] = outage.report if outage is not None else None
     status["currentOperation"] = _operation(observed, summary, old)
-    has_remarks = summary.rest and not (summary.errors or hibernated) and observed.deleting_since is None
+    has_remarks = summary.rest and not (summary.errors or hibernated) and observed.resource.deleting_since is None
     restore_ignored = has_remarks and bool(ignored_restore(spec, observed))
     return Report(status, tuple(current_notices), upgrade.progress(updated), restore_ignored)
 
@@ -198,7 +198,7 @@ def quorum_state(observed: Observed, old: ClusterStatus) -> str:
         return "Unknown"
     voters = [m for m in old.get("members", ()) if m.get("role") in ("Leader", "Voter")]
     reachable = {hex_id(n.member_id) for n in observed.nodes.values() if n.phase is NodePhase.OPENED}
-    alive = sum(1 for m in voters if m.get("id") in reachable or m.get("number") in observed.rejecting_token)
+    alive = sum(1 for m in voters if m.get("id") in reachable or m.get("number") in observed.health.rejecting_token)
     return "Lost" if voters and alive < len(voters) // 2 + 1 else "Unknown"
 
 
@@ -220,7 +220,7 @@ def _conditions(
     hibernated = spec is not None and spec.hibernates and not observed.irreplaceable_pods
     yield (
         Condition("Ready", "True", "AsWished", text)
-        if summary.rest and not summary.errors and observed.deleting_since is None
+        if summary.rest and not summary.errors and observed.resource.deleting_since is None
         else Condition("Ready", "False", RECONCILE_ERROR if summary.errors else summary.kind or "Unknown", text)
     )
     yield (
@@ -326,4 +326,4 @@ def _with_transition_time(condition: Condition, observed: Observed, old: Cluster
     before = find_condition(old, condition.type)
     if condition.type == "Available" and before.get("reason") == REASON_CORRUPT != condition.reason:
         old = {}  # the time without a leader is counted from this transition
-    return condition.entry(old, observed.generation, observed.now)
+    return condition.entry(old, observed.resource.generation, observed.now)

@@ -25,13 +25,17 @@ def confirmations(
 ) -> Iterator[Condition]:
     """Yields the conditions that are True."""
     identity = observed.cluster_identity
-    if spec is None or identity is None or observed.deleting_since is not None:
+    if spec is None or identity is None or observed.resource.deleting_since is not None:
         return
-    same_spec = old.get("observedGeneration") == observed.generation
+    same_spec = old.get("observedGeneration") == observed.resource.generation
     # None keeps the stored value.
     evidence = (
         (SPEC_APPLIED, "Applied", reconciled or (None if same_spec else False)),
-        (AUTH_ENFORCED, "Enforced", spec.requires_auth and identity.phase == "Opened" and observed.auth.enabled),
+        (
+            AUTH_ENFORCED,
+            "Enforced",
+            spec.requires_auth and identity.phase == "Opened" and observed.security.auth.enabled,
+        ),
         (DATA_INTACT, "NoDamage", not observed.disks_that_are(DISK_DAMAGED) and (_all_verify(observed) or None)),
         (DATA_CONSISTENT, "NoDispute", (observed.configuration is not None and _all_verify(observed)) or None),
     )

@@ -28,12 +28,12 @@ USER_SECRET_REPORTED_FOR: Final = timedelta(days=1)
 
 def secret_list(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> list[SecretStatus] | None:
     """Returns ``status.secrets``. A Secret is listed once it exists, so a listed Secret that is missing was deleted."""
-    if spec is None or observed.deleting_since is not None:
+    if spec is None or observed.resource.deleting_since is not None:
         return old.get("secrets")
     listed = {entry["name"]: entry for entry in old.get("secrets") or ()}
     found: list[SecretStatus] = []
     for name in generated(spec, Names(observed.namespace, observed.name)):
-        if name in observed.secrets:
+        if name in observed.security.secrets:
             found.append(listed.get(name, {"name": name}))
         elif name in listed:
             # While the Secret stays missing, for example in a paused cluster, the time must not change on every pass.
@@ -51,7 +51,7 @@ def deleted_secrets(spec: ClusterSpec, observed: Observed, secrets: list[SecretS
         name, deleted_at = entry["name"], parse_time(entry.get("deletedAt"))
         if deleted_at is None:
             continue
-        if name not in observed.secrets:
+        if name not in observed.security.secrets:
             yield Finding(_missing_text(name))
         elif name == names.ca_secret:
             if observed.now < deleted_at + OLD_CA_TRUSTED_FOR:
@@ -71,7 +71,7 @@ def deleted_secrets(spec: ClusterSpec, observed: Observed, secrets: list[SecretS
 def unenforced_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
     """Returns the condition for a cluster that has opened without the authentication that ``spec.auth`` requires."""
     is_open = any(node.phase is NodePhase.OPENED for node in observed.nodes.values())
-    if spec.auth is None or not spec.auth.enabled or observed.auth.enabled is not False or not is_open:
+    if spec.auth is None or not spec.auth.enabled or observed.security.auth.enabled is not False or not is_open:
         return None
     conf = observed.configuration
     if conf is None and observed.following is not None:
@@ -93,8 +93,8 @@ def _undeclared_roots(users: tuple[str, ...]) -> Condition:
 
 
 def _undeclared_access(spec: ClusterSpec, auth: Auth, observed: Observed) -> Iterator[Condition]:
-    if observed.auth.undeclared_roots:
-        yield _undeclared_roots(observed.auth.undeclared_roots)
+    if observed.security.auth.undeclared_roots:
+        yield _undeclared_roots(observed.security.auth.undeclared_roots)
     shared = shared_names(spec.tls, Names(observed.namespace, observed.name))
     for user in auth.users:
         if user.name in shared and user.roles and not user.client_certificate:
@@ -111,9 +111,9 @@ def unmanaged_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
         found = list(_undeclared_access(spec, spec.auth, observed))
         parts = [part for item in found for part in item.parts]
         return Condition.listing(AUTH_MANAGED, found[0].reason, parts) if found else None
-    if not observed.auth.enabled or observed.cluster_identity is None:
+    if not observed.security.auth.enabled or observed.cluster_identity is None:
         return None
-    root = observed.secrets.get(Names(observed.namespace, observed.name).user_secret(ROOT))
+    root = observed.security.secrets.get(Names(observed.namespace, observed.name).user_secret(ROOT))
     if root is not None and root.controlled:
         reason, problem = "AuthRemovedFromSpec", "spec.auth was removed, but authentication stays enabled"
     elif observed.cluster_identity.origin:

@@ -14,11 +14,11 @@ from raftkv_operator.status.remedies import absent_members, member_names, replac
 
 def describe_dispute(spec: ClusterSpec, observed: Observed) -> tuple[str, Remedy | None]:
     """Returns the state of the open dispute, and its remedy. There is none while the members make progress."""
-    text = observed.dispute.get("message", "")
-    if not any(report.divergence or report.dispute for report in observed.integrity.values()):
+    text = observed.health.dispute.get("message", "")
+    if not any(report.divergence or report.dispute for report in observed.health.integrity.values()):
         text = f"the members have not all been compared since this report: {text}"
         remedy = _discard_lost(spec, observed)
-    elif "id" in observed.dispute:
+    elif "id" in observed.health.dispute:
         text, remedy = _choose_by_annotation(observed)
     else:
         text = f"members hold different data, and none is overwritten automatically: {text}"
@@ -26,7 +26,9 @@ def describe_dispute(spec: ClusterSpec, observed: Observed) -> tuple[str, Remedy
     if absent := absent_members(observed):
         return text, start_members(observed, absent)
     # A member that is about to return may have the correct data.
-    settled = all(e.number in observed.integrity or observed.obstacle(e.number) for e in observed.current_members)
+    settled = all(
+        e.number in observed.health.integrity or observed.obstacle(e.number) for e in observed.current_members
+    )
     return text, remedy if settled else None
 
 
@@ -41,7 +43,7 @@ def _choose_by_replacement(spec: ClusterSpec, observed: Observed) -> Remedy | No
 
 
 def _choose_by_annotation(observed: Observed) -> tuple[str, Remedy | None]:
-    dispute, choice = observed.dispute, observed.dispute_choice
+    dispute, choice = observed.health.dispute, observed.resource.dispute_choice
     text = dispute["message"]
     lasting = {f"{observed.name}-{e.number}" for e in observed.current_members if not observed.permanent_loss(e.number)}
     if observed.chosen_members & lasting:

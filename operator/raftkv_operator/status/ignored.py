@@ -51,10 +51,10 @@ def ignored_requests(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]
 def _protection(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
     if not spec.deletion_protection:
         return
-    unlabelled = any(not item.label for item in observed.protection.objects)
-    inactive = spec.paused or observed.cluster_identity is None or observed.name_conflict
-    if observed.protection.problem:
-        yield Ignored("deletionProtection", observed.protection.problem, state="not in force")
+    unlabelled = any(not item.label for item in observed.objects.protection.objects)
+    inactive = spec.paused or observed.cluster_identity is None or observed.objects.name_conflict
+    if observed.objects.protection.problem:
+        yield Ignored("deletionProtection", observed.objects.protection.problem, state="not in force")
     elif unlabelled and inactive:
         why = "the operator cannot label the claims and Secrets while the cluster is paused or has a conflict"
         yield Ignored("deletionProtection", why, state="not in force")
@@ -158,6 +158,6 @@ def _settings(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
             yield Ignored(f"logBuffer.{name}", "medium Disk has no log buffer")
     for flag in spec.options.ignored:
         yield Ignored(f"options.extraArgs --{flag}", "members accept this etcd flag, but it has no effect")
-    if observed.certificates is not None and observed.certificates.missing_names:
-        names = ", ".join(observed.certificates.missing_names)
+    if observed.security.certificates is not None and observed.security.certificates.missing_names:
+        names = ", ".join(observed.security.certificates.missing_names)
         yield Ignored("tls.names", f"the certificate in tls.secretName does not include {names}", fix="Reissue it")

@@ -49,7 +49,7 @@ class Incident:
 def diagnose(spec: ClusterSpec | None, observed: Observed) -> list[Incident]:
     """Returns the current incidents, the most urgent first. ``status.quorum_loss`` reports a lost quorum."""
     identity = observed.cluster_identity
-    if spec is None or identity is None or identity.phase != "Opened" or observed.deleting_since is not None:
+    if spec is None or identity is None or identity.phase != "Opened" or observed.resource.deleting_since is not None:
         return []
     found = (
         _deleted_claims(observed),
@@ -75,7 +75,7 @@ def retained_volume(observed: Observed, number: int, before: MemberStatus) -> st
 
 
 def _is_retained(observed: Observed, volume: str) -> bool:
-    raw = observed.persistent_volumes.get(volume) or {"spec": {}}
+    raw = observed.placement.persistent_volumes.get(volume) or {"spec": {}}
     return bool(raw["spec"].get("persistentVolumeReclaimPolicy") == "Retain")
 
 
@@ -87,7 +87,9 @@ def _deleted_claims(observed: Observed) -> Incident | None:
         f"claims are being deleted: {', '.join(claim.name for claim in claims)}. "
         "Each is removed as soon as its pod stops, so do not delete pods or drain nodes"
     )
-    volumes = {claim.volume: observed.persistent_volumes.get(claim.volume) for claim in claims if claim.volume}
+    volumes = {
+        claim.volume: observed.placement.persistent_volumes.get(claim.volume) for claim in claims if claim.volume
+    }
     unprotected = [name for name in volumes if not _is_retained(observed, name)]
     remedy = add_node(observed) if observed.configuration is not None else None
     if unprotected and (observed.is_disputed or quorum_needs(observed, [claim.number for claim in claims])):
@@ -118,7 +120,7 @@ def _full_volumes(spec: ClusterSpec, observed: Observed) -> Incident | None:
         return None
     incident = Incident("VolumeFull", f"the data volume of {member_names(observed, full)} is full")
     # A volume can be larger than its claim requests, so its capacity is the size that has proved too small.
-    too_small = max(whole_bytes(observed.disk_problems[n].get("capacity") or full[n].size) for n in full)
+    too_small = max(whole_bytes(observed.health.disk_problems[n].get("capacity") or full[n].size) for n in full)
     if quantity(spec.storage_size) <= too_small:
         doubled = f"{-(-2 * too_small // _GIBIBYTE)}Gi"
         size = max(doubled, recommended_size(spec.quota_bytes or DEFAULT_QUOTA_BYTES), key=quantity)
@@ -141,7 +143,7 @@ def _full_volumes(spec: ClusterSpec, observed: Observed) -> Incident | None:
 
 
 def _cannot_restart(spec: ClusterSpec, observed: Observed) -> Incident | None:
-    risks = observed.restart_risks
+    risks = observed.health.restart_risks
     if not risks:
         return None
     cause = f"{member_names(observed, risks)} could not start again and must keep running: {risks[min(risks)]}"
@@ -151,7 +153,7 @@ def _cannot_restart(spec: ClusterSpec, observed: Observed) -> Incident | None:
         return incident
     if absent := absent_members(observed):
         return replace(incident, remedy=start_members(observed, absent))
-    voters = [observed.integrity.get(member.number) for member in conf.voters]
+    voters = [observed.health.integrity.get(member.number) for member in conf.voters]
     if any(report is not None and not report.damage for report in voters):
         return replace(incident, remedy=_replace_stuck(spec, observed, stuck))
     if stuck != risks.keys() or any(observed.may_return(member.number) for member in conf.voters):
@@ -171,7 +173,11 @@ def _cannot_restart(spec: ClusterSpec, observed: Observed) -> Incident | None:
 
 def _stuck_members(observed: Observed) -> set[int]:
     """Returns the members that could not start again, and for which a person can do something now."""
-    reports = {number: report for number, report in observed.integrity.items() if number in observed.restart_risks}
+    reports = {
+        number: report
+        for number, report in observed.health.integrity.items()
+        if number in observed.health.restart_risks
+    }
     intact = len(reports) < len(observed.nodes) or not all(report.damage for report in reports.values())
     # A replacement could decide a dispute. Members that are all damaged cannot be compared, or supply each other.
     if observed.is_disputed and not observed.chosen_members and intact:

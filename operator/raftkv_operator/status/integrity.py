@@ -23,7 +23,7 @@ _BY_SEVERITY: Final = ("RepairFailed", "DataDamaged", "RepeatedDamage")
 
 def conditions(spec: ClusterSpec, observed: Observed) -> Iterator[Condition]:
     """Yields the conditions that are False."""
-    reports = {f"{observed.name}-{number}": report for number, report in sorted(observed.integrity.items())}
+    reports = {f"{observed.name}-{number}": report for number, report in sorted(observed.health.integrity.items())}
     if found := list(_damage(reports)):
         reason = min((reason for reason, _ in found), key=_BY_SEVERITY.index)
         yield Condition(DATA_INTACT, "False", reason, ". ".join(text for _, text in found))

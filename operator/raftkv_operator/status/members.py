@@ -51,8 +51,8 @@ def _member(observed: Observed, entry: MemberIdentity, before: MemberStatus, hib
         state |= _unreadiness(observed, entry, before, hibernated)
     if role == "Removed":
         state["removedSince"] = before.get("removedSince") or format_time(observed.now)
-    if entry.number in observed.missing_since:
-        state["missingSince"] = format_time(observed.missing_since[entry.number])
+    if entry.number in observed.history.missing_since:
+        state["missingSince"] = format_time(observed.history.missing_since[entry.number])
     return state | _disk(observed, entry.number, before)
 
 
@@ -77,13 +77,13 @@ def _disk(observed: Observed, number: int, before: MemberStatus) -> MemberStatus
     state: MemberStatus = {}
     if report := defragmentation.report(observed.nodes.get(number), before.get("defragmentation", {})):
         state["defragmentation"] = report
-    integrity = observed.integrity.get(number)
+    integrity = observed.health.integrity.get(number)
     if repairs := integrity.repairs if integrity is not None else before.get("repairs"):
         state["repairs"] = repairs
-    if number in observed.restart_risks:
-        state["cannotRestart"] = observed.restart_risks[number]
-    if number in observed.disk_problems:
-        state["diskProblem"] = observed.disk_problems[number]
+    if number in observed.health.restart_risks:
+        state["cannotRestart"] = observed.health.restart_risks[number]
+    if number in observed.health.disk_problems:
+        state["diskProblem"] = observed.health.disk_problems[number]
     if volume := retained_volume(observed, number, before):
         state["retainedVolume"] = volume
     return state

@@ -33,7 +33,7 @@ def describe_state(
     if errors or not summary.rest:
         detail = errors or _with_member_cause(summary, members)
         return f"{progress}; {detail}" if progress and summary.kind != "Paused" else sentence(detail)
-    if observed.deleting_since is not None:
+    if observed.resource.deleting_since is not None:
         return "Deleted: only claims retained by storage.retentionPolicy.whenDeleted remain"
     if spec is not None and spec.hibernates:
         return f"Hibernated: all members are stopped, and their disks are retained ({len(members)} in total)"

@@ -52,7 +52,12 @@ def next_step(
     outage: Outage | None,
 ) -> NextStep:
     """Returns the safest step that makes progress."""
-    if summary.remedy is None and summary.reconciling and not summary.errors and observed.deleting_since is None:
+    if (
+        summary.remedy is None
+        and summary.reconciling
+        and not summary.errors
+        and observed.resource.deleting_since is None
+    ):
         summary = replace(summary, remedy=_unblock(observed, summary))
     step = _choose(summary, incidents, outage, recovering=_is_recovering(spec, observed))
     if step.remedy is None and summary.stalled:

@@ -32,14 +32,18 @@ _NOT_APPLICABLE: Final = "RequestNotApplicable"
 
 def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[SecretStatus] | None) -> list[Condition]:
     """Returns the current notices. ``secrets`` is the new ``status.secrets``."""
-    if spec is None or observed.deleting_since is not None:
+    if spec is None or observed.resource.deleting_since is not None:
         return []
     found = list(integrity.conditions(spec, observed))
     ignored = list(ignored_requests(spec, observed))
     risky = dict(risky_settings(spec, observed))
-    if messages := [*map(Finding, observed.invalid_references), *(item.finding for item in ignored), *risky.values()]:
+    if messages := [
+        *map(Finding, observed.resource.invalid_references),
+        *(item.finding for item in ignored),
+        *risky.values(),
+    ]:
         reason = next(iter(risky), _NOT_APPLICABLE) if all(item.expected for item in ignored) else "RequestIgnored"
-        reason = "InvalidName" if observed.invalid_references else reason
+        reason = "InvalidName" if observed.resource.invalid_references else reason
         found.append(Condition.listing(SPEC_APPLIED, reason, messages))
     found += filter(None, (unenforced_auth(spec, observed), unmanaged_auth(spec, observed)))
     if deleted := list(deleted_secrets(spec, observed, secrets or [])):

@@ -24,7 +24,7 @@ def phase(
 ) -> str:
     """Returns the value of ``status.phase``. ``old`` is the previous status."""
     hibernated = spec is not None and spec.hibernates
-    if observed.deleting_since is not None:
+    if observed.resource.deleting_since is not None:
         return "Deleting"
     if summary.kind == "Paused":
         return "Paused"
@@ -78,7 +78,7 @@ def _has_outage(observed: Observed, quorum: str, old: ClusterStatus) -> bool:
         return False
     if quorum == "Lost" and old.get("votingMembers", 1) > 1:
         return True
-    since, starting = observed.leaderless_since, old.get("phase") in ("Bootstrapping", "Waking")
+    since, starting = observed.history.leaderless_since, old.get("phase") in ("Bootstrapping", "Waking")
     return not starting and since is not None and observed.now - since >= REPORT_AFTER
 
 

@@ -70,8 +70,8 @@ def find_outage(
 
 def _is_leaderless(observed: Observed, identity: ClusterIdentity) -> bool:
     """Returns whether a cluster that should have a leader has had none for ``REPORT_AFTER``."""
-    since = observed.leaderless_since
-    if identity.phase != "Opened" or identity.restoring_in_place or observed.deleting_since is not None:
+    since = observed.history.leaderless_since
+    if identity.phase != "Opened" or identity.restoring_in_place or observed.resource.deleting_since is not None:
         return False
     return observed.configuration is None and since is not None and observed.now - since >= REPORT_AFTER
 
@@ -124,7 +124,9 @@ def _best_disk(observed: Observed, remaining: Sequence[RecoveryMemberStatus]) ->
     """Returns the most advanced member from whose disk a recovery can succeed (J17)."""
     if any(pod.preparation_error for pod in observed.pods.values()):
         return None  # a recovery is failing on the only disk of the new cluster
-    usable = [item for item in remaining if item["disk"] == "there" and _number(item) not in observed.disk_problems]
+    usable = [
+        item for item in remaining if item["disk"] == "there" and _number(item) not in observed.health.disk_problems
+    ]
     usable = [item for item in usable if item["name"] in observed.chosen_members] or usable
     # The last reported position of a member includes the entries in its log buffer, which may now be out of reach.
     return max(
@@ -169,7 +171,7 @@ def _last_resort(
     if best is None:
         if any(pod.preparation_error for pod in observed.pods.values()):
             return None
-        with_data = observed.disk_problems.keys() - observed.disks_that_are(DISK_EMPTY)
+        with_data = observed.health.disk_problems.keys() - observed.disks_that_are(DISK_EMPTY)
         return salvage(observed) if with_data or observed.deleted_claims else RESTORE_BACKUP
     command = _command(spec, observed, identity, best["name"])
     if identity.declined:
@@ -215,9 +217,9 @@ def _is_held_up(spec: ClusterSpec | None, observed: Observed, number: int, membe
         return False
     if pod.host:
         return "Image" in pod.blocked_reason.partition(":")[0]
-    home = observed.disk_hosts.get(number) or workload.host
-    if home in observed.hosts:
-        return observed.hosts[home].usable and home not in spec.leave_hosts
+    home = observed.placement.disk_hosts.get(number) or workload.host
+    if home in observed.placement.hosts:
+        return observed.placement.hosts[home].usable and home not in spec.leave_hosts
     # The volume may be out of reach. That is a reason to recover only if another member has a disk.
     return member_count == 1
 
@@ -229,10 +231,16 @@ def _may_be_starting(observed: Observed, number: int) -> bool:
     the time for which a restarted member has been unready is checked too.
     """
     pod = observed.pods.get(number)
-    if pod is None or pod.deleting or (pod.host in observed.hosts and not observed.hosts[pod.host].usable):
+    if (
+        pod is None
+        or pod.deleting
+        or (pod.host in observed.placement.hosts and not observed.placement.hosts[pod.host].usable)
+    ):
         return False
     if pod.started is None:
-        return pod.host in observed.hosts and not (pod.has_exited or pod.preparing or observed.blocked_reason(number))
+        return pod.host in observed.placement.hosts and not (
+            pod.has_exited or pod.preparing or observed.blocked_reason(number)
+        )
     age = max(observed.now - pod.started, observed.unready_for(number) if pod.has_exited else timedelta(0))
     return age < max(REPORT_AFTER, timedelta(0) if number in observed.nodes else observed.load_allowance(number))
 
@@ -282,17 +290,17 @@ def _disk(observed: Observed, number: int) -> str:
     if claim.deleting:
         return "being deleted"
     pod = observed.pods.get(number)
-    local_host = "" if number in observed.buffer_hosts else observed.disk_hosts.get(number)
+    local_host = "" if number in observed.placement.buffer_hosts else observed.placement.disk_hosts.get(number)
     host = local_host or (pod.host if pod is not None else "")
-    view = observed.hosts.get(host)
+    view = observed.placement.hosts.get(host)
     return "there" if view is None or view.usable else f"on host {host}, which does not answer"
 
 
 def _excluded_hosts(spec: ClusterSpec | None, observed: Observed) -> list[str]:
     """Returns the usable hosts in ``leaveHosts`` that hold a local volume of a member whose pod is not scheduled."""
-    needed = {observed.disk_hosts.get(number, "") for number, pod in observed.pods.items() if not pod.host}
+    needed = {observed.placement.disk_hosts.get(number, "") for number, pod in observed.pods.items() if not pod.host}
     listed = needed.intersection(spec.leave_hosts if spec is not None else ())
-    return sorted(host for host in listed if host in observed.hosts and observed.hosts[host].usable)
+    return sorted(host for host in listed if host in observed.placement.hosts and observed.placement.hosts[host].usable)
 
 
 def _command(

@@ -22,7 +22,7 @@ def quota_conditions(spec: ClusterSpec | None, observed: Observed, old: ClusterS
     conf = observed.configuration
     if spec is not None and conf is not None:
         return _compared(spec, conf)
-    if old.get("observedGeneration") == observed.generation:
+    if old.get("observedGeneration") == observed.resource.generation:
         return [
             Condition(QUOTAS_APPLIED, entry["status"], entry["reason"], entry.get("message", ""))
             for entry in old.get("conditions", ())

@@ -19,7 +19,7 @@ def remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
         return
     if timedelta(milliseconds=spec.replace_after_milliseconds) < MIN_REPLACE_AFTER:
         yield "nodeLossPolicy.replaceAfter is below the minimum, so one minute is used"
-    if observed.rejected_size:
+    if observed.rejected.size:
         yield (
             f"storage.size is not applied because disks cannot shrink, so the current size {spec.storage_size} is used"
         )

@@ -93,14 +93,14 @@ def add_node(observed: Observed, *, quote_scheduler: bool = True) -> Remedy | No
 
 def admit_pods(observed: Observed) -> Remedy | None:
     """Returns the remedy for pods that Kubernetes refuses to create, or None if it refuses none."""
-    refused = [number for number in observed.warning_events if number not in observed.pods]
+    refused = [number for number in observed.health.warning_events if number not in observed.pods]
     instruction = "Correct the webhook, quota or policy that rejects the pod"
     return Remedy("AdmitPods", instruction) if refused else None
 
 
 def delete_stuck_pod(observed: Observed) -> Remedy | None:
     """Returns the remedy for a removed member whose pod is stuck on a lost host. Its peers reject it for good (M4)."""
-    for number in sorted(observed.removed_since):
+    for number in sorted(observed.history.removed_since):
         pod = observed.pods.get(number)
         if pod is not None and pod.deletion_deadline is not None and observed.now > pod.deletion_deadline:
             command = ("kubectl", "delete", "pod", pod.name, "-n", observed.namespace, "--force")

@@ -40,14 +40,14 @@ def risky_settings(spec: ClusterSpec, observed: Observed) -> Iterator[tuple[str,
         size = recommended_size(quota)
         command = patch_spec(observed.namespace, observed.name, {"storage": {"size": size}})
         yield "QuotaExceedsVolume", Finding(text, Remedy("GrowVolumes", f"Raise spec.storage.size to {size}", command))
-    if observed.evictions is not None and observed.evictions.min_available_denied:
+    if observed.objects.evictions is not None and observed.objects.evictions.min_available_denied:
         text = (
             "an admission policy denies minAvailable in the PodDisruptionBudget, so two quick evictions can lose the "
             "quorum while pods cannot be created (docs/node-pools.md#the-disruption-budget)"
         )
         yield "BudgetDenied", Finding(text)
     volumes = (claim.volume for claim in observed.member_claims if claim.number in observed.on_consolidated_hosts)
-    is_local = any(is_node_local(observed.persistent_volumes.get(name, {})) for name in volumes)
+    is_local = any(is_node_local(observed.placement.persistent_volumes.get(name, {})) for name in volumes)
     if is_local and spec.pod.annotations.get(DO_NOT_DISRUPT) != "true":
         text = "Karpenter may delete a node together with a member's local volume"
         remedy = Remedy("CorrectSpec", f'Add {DO_NOT_DISRUPT}: "true" to spec.pod.annotations')

@@ -30,11 +30,12 @@ def voters_spread(observed: Observed, old: ClusterStatus) -> Condition:
         return Condition(VOTERS_SPREAD, "False", REASON_MAJORITY, message)
     zone = critical_zone(observed)
     # The number of voters is odd, so one of only two zones always has a majority.
-    if zone and len(observed.other_zones) >= 2:
+    if zone and len(observed.placement.other_zones) >= 2:
         names = [f"{observed.name}-{n}" for n, found in sorted(voter_zones(observed).items()) if found == zone]
+        others = ", ".join(sorted(observed.placement.other_zones))
         message = (
             f"Zone {zone} has {len(names)} of {len(hosts)} voters ({', '.join(names)}), so its failure would lose the "
-            f"quorum. Members can also run in {', '.join(sorted(observed.other_zones))}. kubectl raftkv replace adds "
+            f"quorum. Members can also run in {others}. kubectl raftkv replace adds "
             "a member, preferably in the zone with the fewest members, and then removes the member that you name"
         )
         return Condition(VOTERS_SPREAD, "False", REASON_ZONE_MAJORITY, message)

@@ -24,7 +24,7 @@ def accepts_tls(pod: PodView | None) -> bool:
 def report(spec: ClusterSpec | None, observed: Observed) -> TlsStatus | None:
     """Returns ``status.tls``, or None if no member uses TLS and the spec does not request it."""
     stages = [Stage.read(pod.template.settings) for pod in observed.pods.values()]
-    found = observed.certificates
+    found = observed.security.certificates
     if spec is None or (found is None and not any(stages)):
         return None
     result: TlsStatus = {
@@ -46,10 +46,10 @@ def condition(observed: Observed) -> list[Condition]:
 
     The list is empty if the spec does not request TLS.
     """
-    found = observed.certificates
+    found = observed.security.certificates
     if found is None:
         return []
-    failed = [error for task, error in observed.action_errors.items() if task.startswith(("WriteCert", "AskForCert"))]
+    failed = [error for task, error in observed.actions.errors.items() if task.startswith(("WriteCert", "AskForCert"))]
     expired = next((entry for entry in found.listed if entry.until <= observed.now), None)
     if expired is not None:
         text = f"The certificate in Secret {expired.secret} has expired, so members and clients reject it"

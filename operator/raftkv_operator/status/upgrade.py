@@ -27,9 +27,9 @@ MOVING: Final[Mapping[str, str]] = {"Upgrading": "Upgrading", "GoingBack": "Roll
 
 def updated(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> Condition:
     """Returns the ``MembersUpdated`` condition: whether all members run with the current configuration."""
-    if observed.rejected_version:
+    if observed.rejected.version:
         text = (
-            f"Version {observed.rejected_version} is too old for this cluster, which requires at least version "
+            f"Version {observed.rejected.version} is too old for this cluster, which requires at least version "
             f"{observed.oldest_version}"
         )
         return Condition(UPDATED, "False", constants.REASON_TOO_OLD, text)

@@ -24,6 +24,9 @@ from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.observe.admin_types import NodePhase, NodeView
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.subjects import (
+    CustomResource,
+)
 
 from tests.support.backup.crashes import killed_at
 from tests.support.backup.records import example
@@ -149,7 +152,7 @@ def test_init_container_command_generated_by_the_operator_restores_the_member(tm
             CLUSTER_ID, "Latched", 2, first_member=1, members=(MemberIdentity(1, 0xA1, disk),), last_revision=5000
         )
         seen = Observed(
-            datetime.now(UTC), "demo", "default", "uid", 1, "1", cluster_identity,
+            datetime.now(UTC), "demo", "default", "uid", CustomResource(1, "1"), cluster_identity,
             claims={1: ClaimView("data-demo-1", "uid", 1, CLUSTER_ID, 0xA1, disk)},
             nodes={1: NodeView(NodePhase.WAITING, 1, disk)},
         )  # fmt: skip

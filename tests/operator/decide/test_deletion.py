@@ -142,7 +142,9 @@ def test_a_cluster_that_was_deleted_after_it_was_observed_adopts_no_orphan(chang
     stale = asyncio.run(world.observe())
     world.cluster["metadata"].update(change)
     with pytest.raises(KubeError, match="demo was deleted"):
-        asyncio.run(adoption.run(world.kube, stale.spec, stale.observed, AdoptObject(stale.observed.orphans[0])))
+        asyncio.run(
+            adoption.run(world.kube, stale.spec, stale.observed, AdoptObject(stale.observed.objects.orphans[0]))
+        )
     assert not any(controller_uid(body) == stale.observed.uid for body in world.objects.values())
 
 

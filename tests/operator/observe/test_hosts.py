@@ -21,7 +21,7 @@ def observe_hosts(world: World, hosts: Hosts) -> dict[str, HostView]:
     async def observe() -> Observed:
         return await hosts.observe((await world.observe()).observed)
 
-    return dict(asyncio.run(observe()).hosts)
+    return dict(asyncio.run(observe()).placement.hosts)
 
 
 def test_cached_node_state_is_kept_if_the_api_server_returns_500_and_cleared_if_it_returns_403(

@@ -13,6 +13,10 @@ from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import CLAIMS, PODS
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.subjects import (
+    CustomResource,
+    History,
+)
 from raftkv_operator.observe.warning_events import WarningEvents
 
 from tests.support.operator.hosts import HOSTS
@@ -136,13 +140,12 @@ def test_the_latest_warning_event_is_reported_as_the_reason_why_a_member_cannot_
         name=NAME,
         namespace="default",
         uid="u",
-        generation=1,
-        resource_version="1",
+        resource=CustomResource(1, "1"),
         cluster_identity=None,
         sets={1: StatefulSetView("demo-1", "set", 1, "u", 1, 7, "")},
         claims={1: ClaimView("data-demo-1", "claim", 1)},
         pods={1: pod} if pod is not None else {},
-        unready_since={1: now - timedelta(minutes=1)},
+        history=History(unready_since={1: now - timedelta(minutes=1)}),
     )
     kube: Any = Kube()
     found = asyncio.run(WarningEvents(kube).of(seen))

@@ -49,9 +49,11 @@ _CREATE_CLAIMS = Remedy("CreateClaims", "Create the claims for its volumes, as d
 
 def conflict(observed: Observed) -> Stall | None:
     """Returns a stall if an object has this cluster's name but another owner or a conflicting cluster ID."""
-    if observed.name_conflict:
+    if observed.objects.name_conflict:
         return Stall(
-            "NameConflict", observed.name_conflict, Remedy("RemoveConflict", "Delete that object if it is unused")
+            "NameConflict",
+            observed.objects.name_conflict,
+            Remedy("RemoveConflict", "Delete that object if it is unused"),
         )
     cluster_identity = observed.cluster_identity
     if cluster_identity is None:

@@ -116,7 +116,7 @@ def _only_obstacle(view: ClusterView, pod: PodView) -> bool:
     The scheduler also reports the conflict, for all other hosts, while a host that has both volumes is down or full.
     """
     observed = view.observed
-    host = observed.hosts.get(observed.disk_hosts.get(pod.number, pod.pinned_to))
+    host = observed.placement.hosts.get(observed.placement.disk_hosts.get(pod.number, pod.pinned_to))
     if host is None or not host.usable or host.closed(view.spec):
         return False
     settled = host.since is None or observed.now - host.since >= _SCHEDULER_DELAY

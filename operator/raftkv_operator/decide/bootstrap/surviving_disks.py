@@ -195,7 +195,11 @@ def _inspection(observed: Observed, number: int) -> InspectionView | None:
     claim, found = observed.disks.claims[number], observed.disks.inspections.get(number)
     if found is None or claim.deleting or (found.claim_uid, found.owner_uid) != (claim.uid, observed.uid):
         return None
-    return found if found.report is not None or found.unformatted or found.generation == observed.generation else None
+    return (
+        found
+        if found.report is not None or found.unformatted or found.generation == observed.resource.generation
+        else None
+    )
 
 
 def _inspect(observed: Observed, numbers: Collection[int]) -> Iterator[Action]:

@@ -100,7 +100,7 @@ def named(spec: ClusterSpec, member: MemberView) -> bool:
 
 def has_failing_disk(observed: Observed, member: MemberView) -> bool:
     """Returns whether a member reports that its data was damaged repeatedly (J15)."""
-    report = observed.integrity.get(member.number)
+    report = observed.health.integrity.get(member.number)
     return member.entry.bound and report is not None and report.repeated_damage
 
 
@@ -117,7 +117,7 @@ def needs_new_disk(spec: ClusterSpec, observed: Observed, member: MemberView) ->
     claim = member.claim
     if claim is None or not claim.volume or not claim.size or not member.entry.bound:
         return None
-    host = observed.disk_hosts.get(member.number, "")
+    host = observed.placement.disk_hosts.get(member.number, "")
     if host in spec.leave_hosts and not can_leave_claim(spec, observed, member):
         return ReplacementCause("OtherDisk", f"its disk is on host {host}, which is listed in scheduling.leaveHosts")
     if spec.storage_class is not None and not claim.has_class(spec.storage_class):
@@ -156,8 +156,8 @@ def _away_from_buffer(observed: Observed, member: MemberView) -> bool:
     away = member.pod is not None and buffer_host not in ("", member.pod.host)
     return (
         away
-        and buffer_host in observed.hosts
-        and observed.hosts[buffer_host].usable
+        and buffer_host in observed.placement.hosts
+        and observed.placement.hosts[buffer_host].usable
         and not observed.is_occupied(buffer_host)
     )
 
@@ -178,14 +178,14 @@ def host_lost(observed: Observed, member: MemberView) -> ReplacementCause | None
     counts.
     """
     pod, workload = member.pod, member.set
-    local_volume = "log buffer" if member.number in observed.buffer_hosts else "disk"
+    local_volume = "log buffer" if member.number in observed.placement.buffer_hosts else "disk"
     needs = (
-        (observed.disk_hosts.get(member.number, ""), f"the member's {local_volume} is on that host"),
+        (observed.placement.disk_hosts.get(member.number, ""), f"the member's {local_volume} is on that host"),
         (pod.host if pod is not None else "", "the member's pod is stuck on that host"),
         (workload.host if workload is not None else "", "the member's log buffer may be on that host"),
     )
     for host, why in needs:
-        host_view = observed.hosts.get(host) if host else None
+        host_view = observed.placement.hosts.get(host) if host else None
         if host_view is not None and not host_view.usable:
             state = "is not ready" if host_view.exists else "no longer exists"
             return ReplacementCause(
@@ -194,7 +194,7 @@ def host_lost(observed: Observed, member: MemberView) -> ReplacementCause | None
     if (
         pod is None
         or pod.deletion_deadline is None
-        or pod.host in ("", *observed.hosts)
+        or pod.host in ("", *observed.placement.hosts)
         or observed.now <= pod.deletion_deadline
     ):
         return None
@@ -208,8 +208,8 @@ def track_missing_since(spec: ClusterSpec, observed: Observed) -> dict[int, date
     leader, or while the member is halted or scaled to 0. An election is not an interruption.
     """
     if observed.cluster_identity is None:
-        return dict(observed.missing_since)
-    kept = {} if _was_leaderless(observed) else observed.missing_since
+        return dict(observed.history.missing_since)
+    kept = {} if _was_leaderless(observed) else observed.history.missing_since
     since: dict[int, datetime] = {}
     if not spec.paused and not spec.hibernates:
         for member in member_views(observed, observed.cluster_identity):
@@ -228,10 +228,13 @@ def _was_leaderless(observed: Observed) -> bool:
     conf = observed.configuration
     if conf is None:
         return False
-    if observed.leaderless_since is not None:
+    if observed.history.leaderless_since is not None:
         # The leader may have been lost at any time since the last observation, so count from when it was last seen.
-        return observed.leader_seen_at is None or observed.now - observed.leader_seen_at > ELECTION_GRACE_PERIOD
-    return conf.term != observed.recorded_term
+        return (
+            observed.history.leader_seen_at is None
+            or observed.now - observed.history.leader_seen_at > ELECTION_GRACE_PERIOD
+        )
+    return conf.term != observed.history.recorded_term
 
 
 def due(spec: ClusterSpec, observed: Observed, member: MemberView) -> ReplacementCause | None:
@@ -242,13 +245,17 @@ def due(spec: ClusterSpec, observed: Observed, member: MemberView) -> Replacemen
     found = replacement_cause(observed, member)
     if found is not None and (found.final or found.urgent):
         return found
-    if observed.disk_hosts.get(member.number) in spec.leave_hosts and member.node is None and not member.active:
+    if (
+        observed.placement.disk_hosts.get(member.number) in spec.leave_hosts
+        and member.node is None
+        and not member.active
+    ):
         return needs_new_disk(spec, observed, member)  # scheduling.leaveHosts waives the grace period
     if found is None:
         return None
     if found.open:
         return None
-    since = observed.missing_since.get(member.number, observed.now)
+    since = observed.history.missing_since.get(member.number, observed.now)
     grace_period = MIN_REPLACE_AFTER if found.volatile else spec.replace_after
     return found if observed.now - max(since, found.since or since) >= grace_period else None
 

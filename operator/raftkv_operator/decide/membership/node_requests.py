@@ -69,7 +69,7 @@ def maintain(view: ClusterView) -> Iterator[Action | Wait]:
     """Deletes node requests that are outdated or not needed, and creates them for members without a destination."""
     observed = view.observed
     moving = {member.number: member for member in view.counted if _needs_host(view, member)}
-    for number, request in sorted(observed.node_requests.items()):
+    for number, request in sorted(observed.placement.node_requests.items()):
         pod = observed.pods.get(number)
         if number not in moving and _holds_host(view, number, request):
             if pod is not None and not pod.host and pod.blocked_reason:
@@ -84,7 +84,7 @@ def maintain(view: ClusterView) -> Iterator[Action | Wait]:
         if not request.deleting and (not needed or _is_outdated(view, request)):
             yield DeleteNodeRequest(number, view.names.member(number), request.name, request.uid)
     for number, member in moving.items():
-        if number not in observed.node_requests and not observed.destinations[number]:
+        if number not in observed.placement.node_requests and not observed.placement.destinations[number]:
             yield _request(view, member)
 
 
@@ -95,11 +95,11 @@ def await_capacity(view: ClusterView, member: MemberView) -> Action | Wait | Non
     """
     if not _needs_host(view, member) or (member.set is not None and member.set.pinned_to):
         return None
-    request = view.observed.node_requests.get(member.number)
+    request = view.observed.placement.node_requests.get(member.number)
     if request is None:
         action = _request(view, member)
-        rejected = action.task in view.observed.deferred_actions
-        return None if rejected and view.observed.destinations[member.number] else action
+        rejected = action.task in view.observed.actions.deferred
+        return None if rejected and view.observed.placement.destinations[member.number] else action
     if request.host and not request.deleting and not request.host_of:
         return None
     text = f"{member.name} keeps running until pod {request.name} finds a host for it"
@@ -115,7 +115,7 @@ def await_host_check(view: ClusterView, member: MemberView, pod: PodView) -> Act
     """Returns the next step to prove that the host of the only voter's pod accepts new pods, or None once it does."""
     if _needs_host(view, member):
         return None  # the member moves with its disk
-    request = view.observed.node_requests.get(member.number)
+    request = view.observed.placement.node_requests.get(member.number)
     if request is None:
         return CheckHost(member.number, member.name, pod.host, pod.uid)
     is_recent = request.host_of == pod.uid and not _is_outdated(view, request)
@@ -147,21 +147,21 @@ def _is_outdated(view: ClusterView, request: NodeRequestView) -> bool:
     max_age = MAX_HOST_CHECK_AGE if request.host_of else MAX_AGE
     succeeded = request.phase != "Pending" if request.host_of else bool(request.host)
     expired = succeeded and request.created is not None and view.observed.now - request.created > max_age
-    return expired or request.generation != view.observed.generation
+    return expired or request.generation != view.observed.resource.generation
 
 
 def _needs_host(view: ClusterView, member: MemberView) -> bool:
     """Returns whether a member must move with its disk, and its own pod does not ask for the new host."""
     observed, pod, number = view.observed, member.pod, member.number
-    if view.spec.hibernates or pod is None or pod.deleting or number not in observed.destinations:
+    if view.spec.hibernates or pod is None or pod.deleting or number not in observed.placement.destinations:
         return False
-    if number in observed.disk_hosts and number not in observed.buffer_hosts:
+    if number in observed.placement.disk_hosts and number not in observed.placement.buffer_hosts:
         return False
-    return pod.host in view.spec.leave_hosts if pod.host else not observed.destinations[number]
+    return pod.host in view.spec.leave_hosts if pod.host else not observed.placement.destinations[number]
 
 
 def _request(view: ClusterView, member: MemberView) -> RequestNode:
     observed = view.observed
-    found = map(observed.persistent_volumes.get, observed.moving_volumes(member.number))
+    found = map(observed.placement.persistent_volumes.get, observed.moving_volumes(member.number))
     shares = view.spec.anti_affinity != "Required" and member.pod is not None and bool(member.pod.host)
     return RequestNode(member.number, member.name, tuple(filter(None, found)), own_host=not shares)

@@ -30,7 +30,7 @@ def must_move(view: ClusterView, member: MemberView) -> bool:
     named = pod is not None and pod.host in view.spec.leave_hosts
     # A member that is down may have entries left in its log buffer. It must first recover on the buffer's host.
     runs = member.node is not None or not view.spec.has_log_buffer
-    return named and runs and bool(view.observed.destinations.get(member.number))
+    return named and runs and bool(view.observed.placement.destinations.get(member.number))
 
 
 def is_free_to_spread(view: ClusterView, member: MemberView, workload: StatefulSetView) -> bool:
@@ -43,7 +43,7 @@ def is_free_to_spread(view: ClusterView, member: MemberView, workload: StatefulS
         return False
     unpinned = bool(workload.host) and not workload.pinned_to
     if member.node is not None:
-        return member.number in view.observed.can_spread if view.configuration is not None else unpinned
+        return member.number in view.observed.placement.can_spread if view.configuration is not None else unpinned
     return unpinned and not restart_is_overdue(view, member) and not misses_buffer(member, workload.host)
 
 
@@ -52,7 +52,7 @@ def must_be_vacated(view: ClusterView, host: str) -> bool:
 
     Returns False for a lost host, because no member can return to it.
     """
-    host_view = view.observed.hosts.get(host)
+    host_view = view.observed.placement.hosts.get(host)
     if host_view is None:
         return host in view.spec.leave_hosts
     return host_view.usable and (bool(host_view.closed(view.spec)) or host in view.spec.leave_hosts)
@@ -65,9 +65,9 @@ def stays_pinned(view: ClusterView, member: MemberView, buffer_host: str, *, pin
     Otherwise an unpinned member stays unpinned until it reports a missing log buffer, which shows that its last
     shutdown was not clean.
     """
-    host_view = view.observed.hosts.get(buffer_host)
+    host_view = view.observed.placement.hosts.get(buffer_host)
     if host_view is not None and host_view.closed(view.spec):
-        return not view.observed.destinations.get(member.number)
+        return not view.observed.placement.destinations.get(member.number)
     return pinned or misses_buffer(member, buffer_host)
 
 
@@ -90,9 +90,9 @@ def blocked_moves(view: ClusterView) -> Iterator[Wait]:
 
 def _blocked_by_host(view: ClusterView, member: MemberView) -> Iterator[Wait]:
     observed, name = view.observed, member.name
-    local = observed.disk_hosts.get(member.number, "")
+    local = observed.placement.disk_hosts.get(member.number, "")
     buffer_host = local or (member.set.host if member.set is not None else "")
-    host_view = observed.hosts.get(buffer_host)
+    host_view = observed.placement.hosts.get(buffer_host)
     why = host_view.closed(view.spec) if host_view is not None and host_view.usable else ""
     if host_view is None or not why:
         return
@@ -107,7 +107,7 @@ def _blocked_by_host(view: ClusterView, member: MemberView) -> Iterator[Wait]:
     elif recovery_preparation(view, member) is not None:
         need = f"the log buffer of {name} on that host may hold entries that are not on its disk"
     else:
-        if not observed.destinations.get(member.number):
+        if not observed.placement.destinations.get(member.number):
             yield Wait("Move", f"{waits}, or for another host that can run {name}", name)
         return
     yield Wait("Move", f"{waits}: {need}", name, awaits_member=False, remedy=remedy)
@@ -115,9 +115,13 @@ def _blocked_by_host(view: ClusterView, member: MemberView) -> Iterator[Wait]:
 
 def _blocked_leave_request(view: ClusterView, member: MemberView) -> str:
     pod, number = member.pod, member.number
-    if pod is None or pod.host not in view.spec.leave_hosts or view.observed.disk_hosts.get(number) == pod.host:
+    if (
+        pod is None
+        or pod.host not in view.spec.leave_hosts
+        or view.observed.placement.disk_hosts.get(number) == pod.host
+    ):
         return ""
-    destinations = view.observed.destinations.get(number)
+    destinations = view.observed.placement.destinations.get(number)
     if destinations is None:
         return (
             f"{member.name} stays on host {pod.host}, although scheduling.leaveHosts lists that host. The operator "

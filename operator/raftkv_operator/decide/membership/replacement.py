@@ -57,7 +57,7 @@ def _blocks_replacement(view: ClusterView, member: MemberView) -> bool:
     pod = member.pod
     if pod is None or not pod.host or pod.deleting or pod.host in view.spec.leave_hosts:
         return False
-    host = view.observed.hosts.get(pod.host)
+    host = view.observed.placement.hosts.get(pod.host)
     return (host is None or host.usable) and any(_finds_no_host(m) for m in view.counted)
 
 

@@ -52,7 +52,7 @@ def numbers(view: ClusterView) -> Action | Stall | None:
 def _name_conflict(view: ClusterView) -> Action | Stall | None:
     for member in view.present:
         workload = member.set
-        taken = member.number in view.observed.taken_numbers or (
+        taken = member.number in view.observed.objects.taken_numbers or (
             workload is not None and workload.owner_uid not in ("", view.observed.uid)
         )
         if taken and not member.entry.bound:

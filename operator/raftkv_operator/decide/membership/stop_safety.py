@@ -37,7 +37,7 @@ def stop_objection(view: ClusterView, member: MemberView, *, pause: bool = False
     """
     if disk_being_deleted(member):
         return "its claim is being deleted, so stopping its pod would delete its disk"
-    if member.number in view.observed.restart_risks:
+    if member.number in view.observed.health.restart_risks:
         return "it could not start again"
     if holds_volatile_entries(view, member):
         may_recover = not restart_is_overdue(view, member)
@@ -51,7 +51,7 @@ def restart_is_overdue(view: ClusterView, member: MemberView) -> bool:
 
     A host that has become ready again restarts the timer.
     """
-    observed, host = view.observed, view.observed.hosts.get(_host(member))
+    observed, host = view.observed, view.observed.placement.hosts.get(_host(member))
     elapsed = observed.unready_for(member.number)
     if host is not None and host.usable and host.since is not None:
         elapsed = min(elapsed, observed.now - host.since)
@@ -66,7 +66,7 @@ def is_returning(view: ClusterView, member: MemberView) -> bool:
     pod, observed = member.pod, view.observed
     if pod is None or not pod.host or pod.ready or pod.deleting or not view.may_vote(member):
         return False
-    if pod.host in observed.hosts and not observed.hosts[pod.host].usable:
+    if pod.host in observed.placement.hosts and not observed.placement.hosts[pod.host].usable:
         return True
     failed = pod.oom_killed or pod.exit_code not in _STOPPED_FROM_OUTSIDE
     # After a reboot, a kubelet briefly reports errors for a pod that has run before, until it has synced its caches.
@@ -131,7 +131,9 @@ def displaced_members(view: ClusterView) -> frozenset[int]:
     there. Stopping it does not affect the quorum, with or without a leader.
     """
     wanted = {_required_host(view, m) for m in view.present if _needs_host(m)}
-    usable = {host for host in wanted if host in view.observed.hosts and view.observed.hosts[host].usable}
+    usable = {
+        host for host in wanted if host in view.observed.placement.hosts and view.observed.placement.hosts[host].usable
+    }
     found = set()
     for member in view.present:
         workload, pod = member.set, member.pod
@@ -210,4 +212,4 @@ def _host(member: MemberView) -> str:
 def _required_host(view: ClusterView, member: MemberView) -> str:
     """Returns the only host on which a member can run. Empty if it can run on any host."""
     pinned = member.set.pinned_to if member.set is not None else ""
-    return view.observed.disk_hosts.get(member.number) or pinned
+    return view.observed.placement.disk_hosts.get(member.number) or pinned

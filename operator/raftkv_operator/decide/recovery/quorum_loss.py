@@ -251,7 +251,7 @@ def _unusable_source(view: ClusterView, request: Recovery) -> str:
         return f"spec.recovery names {request.member}, which has no disk. Members that have a disk: {names or 'none'}"
     if claim.deleting:
         return f"the claim of {request.member} is being deleted, so stopping its pod would delete its disk"
-    if problem := view.observed.disk_problems.get(claim.number):
+    if problem := view.observed.health.disk_problems.get(claim.number):
         return f"the disk of {request.member} is {problem['reason'].lower()}, so no cluster could start from it"
     return ""
 

@@ -130,7 +130,7 @@ def _final_backup_step(view: ClusterView, leader: MemberView, back_to: Restore) 
         or last.goal != goal(back_to)
     ):
         return _resume_writes(leader) or _next(view, leader, last, to, goal(back_to))
-    advice = DAMAGE_ADVICE if any(report.repair_error for report in view.observed.integrity.values()) else ""
+    advice = DAMAGE_ADVICE if any(report.repair_error for report in view.observed.health.integrity.values()) else ""
     if last.failed:
         message = f"the restore in place has not started: the final backup failed ({last.message}){advice}"
         retry = f"Fix the cause and delete the RaftKVBackup {last.name} to retry, or remove spec.recovery to cancel"

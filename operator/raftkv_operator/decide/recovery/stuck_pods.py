@@ -18,7 +18,7 @@ STUCK_AFTER: Final = timedelta(minutes=1)
 
 def is_stuck(view: ClusterView, pod: PodView) -> bool:
     """Returns whether a pod is stuck terminating, or would be if it were deleted."""
-    host = view.observed.hosts.get(pod.host)
+    host = view.observed.placement.hosts.get(pod.host)
     if host is not None:
         return not host.usable
     return pod.deletion_deadline is not None and view.observed.now - pod.deletion_deadline > STUCK_AFTER
@@ -26,7 +26,7 @@ def is_stuck(view: ClusterView, pod: PodView) -> bool:
 
 def is_switched_off(view: ClusterView, request: Recovery, pod: PodView) -> bool:
     """Returns whether ``spec.recovery.switchedOff`` lists a pod's host, and the host is not observed to be usable."""
-    host = view.observed.hosts.get(pod.host)
+    host = view.observed.placement.hosts.get(pod.host)
     return pod.host in request.switched_off and (host is None or not host.usable)
 
 

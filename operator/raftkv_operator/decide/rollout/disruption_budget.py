@@ -35,14 +35,14 @@ POD_RECREATION_TIME: Final = timedelta(seconds=10)
 
 def voter_stopped(view: ClusterView) -> bool:
     """Returns whether a possible voter is stopped, or a member would not survive an eviction (J8, J16)."""
-    if view.observed.restart_risks:
+    if view.observed.health.restart_risks:
         return True
     return any(_may_be_in_quorum(view, m) and (_stopped(view, m) or disk_being_deleted(m)) for m in view.present)
 
 
 def hold(view: ClusterView) -> Action | None:
     """Blocks the evictions that the budget allows but should not."""
-    current, desired = view.observed.evictions, _desired(view)
+    current, desired = view.observed.objects.evictions, _desired(view)
     if current is None:
         return None
     stricter = EvictionBudget(
@@ -59,14 +59,14 @@ def release(view: ClusterView) -> Action | None:
     This rule runs before the restart rules, because a restart requires an eviction.
     """
     desired = _desired(view)
-    return AllowEvictions(desired) if view.observed.evictions not in (None, desired) else None
+    return AllowEvictions(desired) if view.observed.objects.evictions not in (None, desired) else None
 
 
 def release_while_hibernated(view: ClusterView) -> Action | None:
     """Lifts the block once no member can have a pod. AKS refuses upgrades even for a block that selects no pod."""
     observed, allowed = view.observed, EvictionBudget(1)
     stopped = not observed.pods and all(not s.replicas and s.generation_observed for s in observed.sets.values())
-    return AllowEvictions(allowed) if stopped and observed.evictions not in (None, allowed) else None
+    return AllowEvictions(allowed) if stopped and observed.objects.evictions not in (None, allowed) else None
 
 
 def guards_single_voter(view: ClusterView) -> bool:
@@ -75,7 +75,7 @@ def guards_single_voter(view: ClusterView) -> bool:
 
 
 def _desired(view: ClusterView) -> EvictionBudget:
-    budget, current = _allowance(view), view.observed.evictions
+    budget, current = _allowance(view), view.observed.objects.evictions
     denied = current is not None and current.min_available_denied
     if budget == BLOCKED or denied or view.cluster_identity.phase != "Opened":
         return budget
@@ -114,7 +114,7 @@ def _needs_clean_shutdown(view: ClusterView, member: MemberView) -> bool:
 
 def _is_portable(view: ClusterView, volume_name: str) -> bool:
     """Returns whether a volume is known not to be tied to particular hosts."""
-    volume = view.observed.persistent_volumes.get(volume_name)
+    volume = view.observed.placement.persistent_volumes.get(volume_name)
     return volume is not None and not is_node_local(volume)
 
 
@@ -124,20 +124,20 @@ def block_evictions_first(view: ClusterView, result: RuleResult) -> Iterator[Rul
     Stopping a voter is withheld until evictions are blocked, and adding a pod until ``minAvailable`` counts that pod.
     A rejected block is only reported. Gatekeeper's library never admits one, and a replacement may need the host.
     """
-    current = view.observed.evictions
+    current = view.observed.objects.evictions
     if isinstance(result, CreateStatefulSet | UpdateStatefulSet) and current is not None and current.min_available:
         workload = view.observed.sets.get(result.number)
         adds_pod = isinstance(result, CreateStatefulSet) or (
             workload is not None and result.replicas > workload.replicas
         )
         needed = len(_expected_pods(view) | {result.number}) - 1
-        if adds_pod and needed > current.min_available and result.task not in view.observed.deferred_actions:
+        if adds_pod and needed > current.min_available and result.task not in view.observed.actions.deferred:
             yield AllowEvictions(replace(current, min_available=needed))
             return
     if _stops_voter(view, result) and (block := _blocking_action(view)) is not None:
         yield block
         protects_quorum = view.configuration is not None and not view.spec.hibernates
-        if protects_quorum and block.task not in view.observed.rejected_actions:
+        if protects_quorum and block.task not in view.observed.actions.rejected:
             return
     yield result
 
@@ -151,10 +151,10 @@ def _stops_voter(view: ClusterView, result: RuleResult) -> bool:
 
 def _blocking_action(view: ClusterView) -> Action | None:
     """Returns the next step toward a budget that blocks all evictions, or None if the budget does."""
-    if view.observed.evictions is None:
+    if view.observed.objects.evictions is None:
         key = f"PodDisruptionBudget {view.names.disruption_budget}"
-        return ApplyShared(key) if key in view.observed.drift else None
-    return AllowEvictions(BLOCKED) if view.observed.evictions != BLOCKED else None
+        return ApplyShared(key) if key in view.observed.objects.drift else None
+    return AllowEvictions(BLOCKED) if view.observed.objects.evictions != BLOCKED else None
 
 
 def _may_be_in_quorum(view: ClusterView, member: MemberView) -> bool:

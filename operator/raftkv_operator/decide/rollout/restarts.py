@@ -79,7 +79,7 @@ def restart(view: ClusterView) -> RuleResult | None:
     rejected = rejection(view)
     if rejected is not None:
         return rejected
-    old, problem = _outdated(view), view.observed.rejected_log_buffer
+    old, problem = _outdated(view), view.observed.rejected.log_buffer
     if problem and (not old or view.spec.log_buffer.volatile):
         return Stall(constants.REASON_LOG_BUFFER, f"{problem}. The members keep their current log buffers")
     if not old:
@@ -121,9 +121,9 @@ def _held_for_damage(view: ClusterView) -> Iterator[Action | Wait]:
     observed = view.observed
     for member in view.unmarked:
         pod, workload = member.pod, member.set
-        if member.number not in observed.restart_risks or pod is None or not _is_reconfigured(view, member):
+        if member.number not in observed.health.restart_risks or pod is None or not _is_reconfigured(view, member):
             continue
-        approved = observed.restart_approval == f"{member.name}-{observed.template.pod_hash}"
+        approved = observed.resource.restart_approval == f"{member.name}-{observed.template.pod_hash}"
         prepared = workload is not None and workload.template == observed.template
         if approved and prepared and not pod.deleting and not disk_being_deleted(member):
             why = f"the annotation {constants.ANNOTATION_RESTART} approves it, although the member may not start again"
@@ -172,7 +172,7 @@ def _restart_live(view: ClusterView, old: list[MemberView]) -> RuleResult | None
     if not _is_settled(view, member, others):
         return None
     bypasses_budget = guards_single_voter(view) or view.is_closed
-    if view.observed.evictions == BLOCKED and not bypasses_budget:
+    if view.observed.objects.evictions == BLOCKED and not bypasses_budget:
         return None  # the budget would reject the eviction, which would waste the leader's ticket
     if step := _await_own_host(view, member) or await_capacity(view, member):
         return step
@@ -201,15 +201,15 @@ def _await_own_host(view: ClusterView, member: MemberView) -> Action | Wait | No
     A host check must run on the host first. It blocks a drain that starts during the restart.
     """
     observed, pod = view.observed, member.pod
-    if pod is None or not pod.host or member.number in observed.buffer_hosts:
+    if pod is None or not pod.host or member.number in observed.placement.buffer_hosts:
         return None
     if not view.may_vote(member) or not guards_single_voter(view):
         return None
-    name = observed.disk_hosts.get(member.number, "")
-    volume = observed.persistent_volumes.get(member.claim.volume) if member.claim is not None else None
+    name = observed.placement.disk_hosts.get(member.number, "")
+    volume = observed.placement.persistent_volumes.get(member.claim.volume) if member.claim is not None else None
     if not name and volume is not None and is_node_local(volume) and not locating_labels(volume):
         name = pod.host
-    host = observed.hosts.get(name)
+    host = observed.placement.hosts.get(name)
     if host is None:
         return await_host_check(view, member, pod) if volume is None or is_node_local(volume) else None
     if pod.host != name:
@@ -248,7 +248,7 @@ def _restart_on_approval(view: ClusterView, old: list[MemberView]) -> Action | S
         return None
     blocking = [m for m in old if m.pod is not None and m.pod.requires_own_host and m.node is not None]
     by_approval = {f"{m.name}-{view.observed.template.pod_hash}": m for m in blocking}
-    approved = by_approval.get(view.observed.restart_approval)
+    approved = by_approval.get(view.observed.resource.restart_approval)
     if approved is not None and approved.pod is not None and not approved.pod.deleting:
         why = (
             f"its anti-affinity keeps {blocked.name} from being scheduled, and the annotation "

@@ -45,12 +45,12 @@ def startable_version(requested: str, observed: Observed) -> str:
 def rejection(view: ClusterView) -> Stall | None:
     """Returns a stall if the options in the spec are invalid or its version is too old, otherwise None."""
     observed = view.observed
-    if observed.rejected_options:
-        return Stall(constants.REASON_OPTIONS, f"{observed.rejected_options}. No member was restarted")
-    if not observed.rejected_version:
+    if observed.rejected.options:
+        return Stall(constants.REASON_OPTIONS, f"{observed.rejected.options}. No member was restarted")
+    if not observed.rejected.version:
         return None
     text = (
-        f"version {observed.rejected_version} (spec.version) is too old: the upgrade is finalized, so this cluster "
+        f"version {observed.rejected.version} (spec.version) is too old: the upgrade is finalized, so this cluster "
         f"requires {observed.oldest_version} or later. "
         f"No member was restarted, and the members keep running {view.spec.version}"
     )

@@ -24,4 +24,4 @@ def sync(view: ClusterView) -> Action | None:
 
     This rule runs before members are created, so that a new cluster is never exposed while the policy can be applied.
     """
-    return SyncNetworkPolicy(view.spec.network_policy is not None) if view.observed.policy_differs else None
+    return SyncNetworkPolicy(view.spec.network_policy is not None) if view.observed.objects.policy_differs else None

@@ -18,7 +18,7 @@ from raftkv_operator.observe.state import Observed
 
 def adopt(view: ClusterView) -> Iterator[Action]:
     """Takes control of the Secrets that an earlier cluster of this name left with its claims."""
-    for secret in view.observed.secrets.values():
+    for secret in view.observed.security.secrets.values():
         if secret.inherited:
             yield SetSecretOwners(secret, _claims(view.observed), controlled=True)
 
@@ -26,7 +26,7 @@ def adopt(view: ClusterView) -> Iterator[Action]:
 def retain(view: ClusterView) -> Iterator[Action]:
     """Adds new claims to the owners of each Secret."""
     claims = _claims(view.observed)
-    for secret in view.observed.secrets.values():
+    for secret in view.observed.security.secrets.values():
         if secret.controlled and not {uid for _, uid in claims} <= secret.claim_uids:
             yield SetSecretOwners(secret, claims, controlled=True)
 
@@ -34,7 +34,7 @@ def retain(view: ClusterView) -> Iterator[Action]:
 def release(observed: Observed) -> Iterator[Action]:
     """Hands the Secrets of a deleted cluster over to the claims that remain, if any do."""
     claims = _claims(observed)
-    for secret in observed.secrets.values():
+    for secret in observed.security.secrets.values():
         if secret.controlled and claims:
             yield SetSecretOwners(secret, claims, controlled=False)
 

@@ -32,7 +32,7 @@ def current_stage(tls: Tls | None, version: str, observed: Observed) -> Stage:
     without_pod = [workload for number, workload in observed.sets.items() if number not in observed.pods]
     running = pods + [Stage.read(workload.template.settings) for workload in without_pod if workload.replicas]
     known = running + [Stage.read(workload.template.settings) for workload in without_pod if not workload.replicas]
-    ready = observed.certificates is not None and observed.certificates.ready
+    ready = observed.security.certificates is not None and observed.security.certificates.ready
     if tls is not None and not any(known) and ((known and not ready) or older(version, FIRST_VERSION)):
         return Stage()  # stay without TLS until certificates and version allow it
     desired = _final_stage(tls, known, observed) if tls is not None else Stage()
@@ -71,7 +71,7 @@ def _next(desired: Mode, running: Collection[Mode]) -> Mode:
 
 def certificates(view: ClusterView) -> Iterator[RuleResult]:
     """Yields the certificate writes and cert-manager requests that are due, and reports what prevents TLS."""
-    found = view.observed.certificates
+    found = view.observed.security.certificates
     if found is None:
         return
     for change in found.changes:

@@ -165,7 +165,7 @@ class ChangeAccounts(Action):
 
 def revocations(view: ClusterView) -> Iterator[Action]:
     """Yields the steps that reduce access to an open cluster, and the steps before them, ahead of any scaling."""
-    due, conf = view.observed.auth.due, view.configuration
+    due, conf = view.observed.security.auth.due, view.configuration
     # A Secret write precedes each password change.
     if conf is not None and conf.settings.opened and any(step.restricts or step.kind == "WriteSecret" for step in due):
         yield from map(ChangeAccounts, due)
@@ -185,9 +185,9 @@ def accounts(view: ClusterView) -> Iterator[Action | Wait | Stall]:
     updating = any(view.observed.template.outdates(pod.template) for pod in view.observed.pods.values())
     if view.auth_requires_upgrade and not updating:
         yield upgrade_required("the cluster stays closed")
-    if view.observed.auth.problem:
-        yield Wait("Users", view.observed.auth.problem)
-    for step in view.observed.auth.due:
+    if view.observed.security.auth.problem:
+        yield Wait("Users", view.observed.security.auth.problem)
+    for step in view.observed.security.auth.due:
         yield ChangeAccounts(step)
         if step.unknown_role:
             remedy = Remedy("CorrectSpec", "Correct that name, or declare the role in spec.auth.roles")
@@ -196,9 +196,9 @@ def accounts(view: ClusterView) -> Iterator[Action | Wait | Stall]:
 
 def allows_opening(view: ClusterView) -> bool:
     """Returns whether a new or restored cluster may open to clients, as far as ``spec.auth`` is concerned (M2)."""
-    progress = view.observed.auth
+    progress = view.observed.security.auth
     if view.sets_up_auth_while_closed:
         # A backup may enable authentication with users and passwords that have since been revoked.
-        attempted = all(ChangeAccounts(step).task in view.observed.deferred_actions for step in progress.due)
+        attempted = all(ChangeAccounts(step).task in view.observed.actions.deferred for step in progress.due)
         return progress.enforced and attempted
     return not view.auth_requires_upgrade

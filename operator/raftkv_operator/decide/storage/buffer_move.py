@@ -32,7 +32,7 @@ def desired_buffer(spec: ClusterSpec, observed: Observed, member: MemberView) ->
     configured = member.set.buffers.current.place if member.set is not None else None
     if configured == following.place:
         # The host is not observed during the first seconds of a restart, which must not cancel the move.
-        host = observed.buffer_hosts.get(member.number)
+        host = observed.placement.buffer_hosts.get(member.number)
         return following if host is None or is_unavailable(spec, observed, host) else current
     return following if configured == current.place and can_leave_claim(spec, observed, member) else current
 
@@ -43,8 +43,8 @@ def can_leave_claim(spec: ClusterSpec, observed: Observed, member: MemberView) -
     A running member leaves only a host in ``leaveHosts``. A member that has crashed on the host, or that has refused to
     start elsewhere, still needs its buffer.
     """
-    host = observed.buffer_hosts.get(member.number)
-    if host is None or member.set is None or not observed.destinations.get(member.number):
+    host = observed.placement.buffer_hosts.get(member.number)
+    if host is None or member.set is None or not observed.placement.destinations.get(member.number):
         return False
     if sum(bool(claim.volume) for claim in observed.buffer_claims_of(member.number)) >= MAX_CLAIMS_PER_MEMBER:
         return False

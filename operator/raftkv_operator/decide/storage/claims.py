@@ -57,7 +57,7 @@ class DeleteUnboundClaim(MemberAction):
 def access_mode(spec: ClusterSpec, observed: Observed) -> str:
     """Returns the access mode for new claims. Empty if nothing indicates a mode, in which case the default applies."""
     used = [claim.access_mode for _, claim in sorted(observed.claims.items()) if claim.volume or claim.annotated]
-    return spec.access_mode or (used[-1] if used else observed.offered_access_mode)
+    return spec.access_mode or (used[-1] if used else observed.placement.offered_access_mode)
 
 
 def correct_access_mode(view: ClusterView) -> Iterator[Action]:

@@ -79,7 +79,7 @@ def shrinking(view: ClusterView) -> Stall | None:
     The API server cannot reject this itself if the field was previously unset. A cluster created by release 0.1.0 gets
     only a remark in its status, because its claims may have been expanded manually, and it was healthy that way.
     """
-    desired, size = view.observed.rejected_size, view.spec.storage_size
+    desired, size = view.observed.rejected.size, view.spec.storage_size
     if not desired or not view.cluster_identity.defaults:
         return None
     name = view.names.member(min(claim.number for claim in _data_claims(view.observed) if claim.granted == size))

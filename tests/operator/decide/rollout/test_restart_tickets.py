@@ -151,7 +151,8 @@ def test_a_failed_eviction_is_not_reported_as_a_disruption_budget_denial(monkeyp
 def test_a_member_is_not_evicted_unless_its_host_check_pod_is_protected_and_still_exists() -> None:
     executor, action = decided(settled(3))
     check, kube = NodeRequestView("check", "uid", 1, None, "host", "Running", False, "", action.pod_uid), AsyncMock()
-    executor = replace(executor, kube=kube, observed=replace(executor.observed, node_requests={action.number: check}))
+    placement = replace(executor.observed.placement, node_requests={action.number: check})
+    executor = replace(executor, kube=kube, observed=replace(executor.observed, placement=placement))
     kube.create.side_effect = KubeError(500, "InternalError", "the budget was not created")
     with pytest.raises(KubeError, match="the budget was not created"):
         asyncio.run(executor.run(action))
