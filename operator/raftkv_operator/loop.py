@@ -1,4 +1,4 @@
-"""The reconcile loop of one cluster: read, derive, decide, report, act.
+"""The reconcile loop of one cluster: read, derive, decide, diagnose, report, act.
 
 Theory of operation
 -------------------
@@ -40,10 +40,12 @@ from raftkv_operator.api.crd_status import (
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.wording import sentence
 from raftkv_operator.decide import Action, Decision, Rest, Stall, Wait, decide
-from raftkv_operator.decide.actions.admin import Defragment
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import RestartMember
 from raftkv_operator.derive import derive
+from raftkv_operator.diagnose.checks import diagnose
+from raftkv_operator.diagnose.diagnosis import Diagnosis
+from raftkv_operator.diagnose.summary import DecisionSummary, summarize
 from raftkv_operator.observe.cache import Cache, Key
 from raftkv_operator.observe.deletion_protection import PROBE_INTERVAL
 from raftkv_operator.observe.interfaces import (
@@ -57,7 +59,6 @@ from raftkv_operator.observe.subjects import (
 from raftkv_operator.observer import MembersFactory, Observer
 from raftkv_operator.status.builder import build_report, changes
 from raftkv_operator.status.events import Event
-from raftkv_operator.status.summary import DecisionSummary
 
 log = logging.getLogger(__name__)
 
@@ -156,13 +157,16 @@ class ClusterLoop:
             self._backoff.drop_obsolete(observed.now)
         if errors := self._backoff.errors_by_task():
             observed = replace(observed, actions=FailedActions(errors=errors))
+
+        # Diagnose.
+        diagnosis = diagnose(spec, observed, self._summarize(decision), objects.status)
         if not fresh:
-            return self._if_unchanged(spec, observed, objects.status, decision)
+            return self._if_unchanged(spec, observed, objects.status, decision, diagnosis)
 
         # Report. The first attempt of an action has reported it, so retries do not write the status.
         reported: Observed | None = observed
         if not (isinstance(decision, Action) and self._backoff.repeats(decision)):
-            reported = await self._reporter.report(spec, observed, objects.status, self._summarize(decision))
+            reported = await self._reporter.report(spec, observed, objects.status, diagnosis)
 
         # Act.
         if isinstance(decision, Action):
@@ -187,14 +191,14 @@ class ClusterLoop:
         return Pass(decision, _pause(decision))
 
     def _if_unchanged(
-        self, spec: ClusterSpec, observed: Observed, status: ClusterStatus, decision: Decision
+        self, spec: ClusterSpec, observed: Observed, status: ClusterStatus, decision: Decision, diagnosis: Diagnosis
     ) -> Pass | None:
         """Ends a cached pass, if it agrees with the last full read and the status is up to date."""
         drift = self.observer.cached_drift(spec, observed)
         new_drift, self._known_drift = drift - self._known_drift, self._known_drift & drift
         if new_drift or decision != self._settled:
             return None
-        if changes(build_report(spec, observed, self._summarize(decision), status).status, status):
+        if changes(build_report(spec, observed, diagnosis, status).status, status):
             return None
         self._reporter.update_metrics(spec, observed, status)
         return Pass(decision, _pause(decision))
@@ -234,7 +238,7 @@ class ClusterLoop:
 
     def _summarize(self, decision: Decision) -> DecisionSummary:
         return replace(
-            _summarize(decision), errors=self._backoff.errors(), ineffective=self._backoff.reports_ineffective()
+            summarize(decision), errors=self._backoff.errors(), ineffective=self._backoff.reports_ineffective()
         )
 
     async def _report_invalid_spec(self, objects: Objects, observed: Observed) -> Pass:
@@ -243,7 +247,8 @@ class ClusterLoop:
             "InvalidSpec",
             "the spec cannot be parsed. Apply the CRD of this operator version, and then apply this object again",
         )
-        await self._reporter.report(None, observed, objects.status, self._summarize(decision))
+        diagnosis = diagnose(None, observed, self._summarize(decision), objects.status)
+        await self._reporter.report(None, observed, objects.status, diagnosis)
         return Pass(decision, RESYNC_SECONDS)
 
     def _log_decision(self, decision: Decision) -> None:
@@ -251,19 +256,6 @@ class ClusterLoop:
         if message != self._last_message:
             log.info("%s/%s: %s", *self.key, message)
             self._last_message = message
-
-
-def _summarize(decision: Decision) -> DecisionSummary:
-    if isinstance(decision, Rest | Defragment):  # Optional maintenance leaves the cluster Ready.
-        return DecisionSummary(rest=True)
-    if isinstance(decision, Stall):
-        return DecisionSummary(decision.reason, decision.text, stalled=True, remedy=decision.remedy)
-    if isinstance(decision, Wait):
-        awaits_member = decision.awaits_member and decision.kind != "Preparing"  # that member has not started yet
-        return DecisionSummary(
-            decision.kind, decision.text, decision.member, awaits_member=awaits_member, remedy=decision.remedy
-        )
-    return DecisionSummary(decision.kind, decision.describe(), decision.subject)
 
 
 def _awaits(decision: Decision) -> bool:

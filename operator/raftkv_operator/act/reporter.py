@@ -13,6 +13,7 @@ from raftkv_operator.api.crd_status import (
     ClusterStatus,
 )
 from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.diagnose.diagnosis import Diagnosis
 from raftkv_operator.observe.cache import Key
 from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, Kube, KubeError
 from raftkv_operator.observe.reader import Objects, observe, read_cluster_identity
@@ -24,7 +25,6 @@ from raftkv_operator.status.builder import build_report, changes, unobserved_sta
 from raftkv_operator.status.events import Event, event_object, transitions
 from raftkv_operator.status.pruned_fields import PrunedFields
 from raftkv_operator.status.report import Report
-from raftkv_operator.status.summary import DecisionSummary
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +42,7 @@ class Reporter:
         return self._pruned.restore(cluster)
 
     async def report(
-        self, spec: ClusterSpec | None, observed: Observed, old: ClusterStatus, summary: DecisionSummary
+        self, spec: ClusterSpec | None, observed: Observed, old: ClusterStatus, diagnosis: Diagnosis
     ) -> Observed | None:
         """Writes the changed status fields, and records an Event for each notable change.
 
@@ -50,7 +50,7 @@ class Reporter:
         resourceVersion, for use in a compare-and-swap. Returns None if the object is gone, or if its cluster identity,
         spec or deletion state no longer match those that the decision was based on.
         """
-        report = build_report(spec, observed, summary, old)
+        report = build_report(spec, observed, diagnosis, old)
         status = report.status
         if spec is not None:
             self.update_metrics(spec, observed, {**old, **status})

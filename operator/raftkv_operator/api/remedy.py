@@ -22,6 +22,8 @@ class Remedy:
     """The arguments of the command that performs the step. Empty if no command can."""
     data_loss: str = ""
     """Which data the step can lose, as a sentence without a full stop. Empty if it loses none."""
+    prerequisite: bool = False
+    """Whether the step removes a request or a conflict under which the operator would carry out no other remedy."""
 
     @property
     def text(self) -> str:

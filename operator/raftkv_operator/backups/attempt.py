@@ -10,6 +10,7 @@ from typing import Any, Final, Unpack
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.cluster_defaults import IMAGE
+from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import (
     BackupStatus,
     BackupStatusPatch,
@@ -24,7 +25,7 @@ from raftkv_operator.observe.object_views import blocked_reason, controller_uid
 from raftkv_operator.observe.timestamps import parse_time
 from raftkv_operator.resources import helper_pods
 from raftkv_operator.resources.writes import Delete, Patch
-from raftkv_operator.status.condition import Condition, find_condition
+from raftkv_operator.status.condition import Condition
 
 TERMINAL_PHASES: Final = ("Completed", "Failed")
 """Terminal phases, after which no further attempt is made."""

@@ -10,6 +10,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final, Unpack
 
+from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import (
     BackupStatusPatch,
 )
@@ -29,7 +30,6 @@ from raftkv_operator.observe.interfaces import PODS
 from raftkv_operator.observe.object_views import blocked_reason
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.resources.writes import Create
-from raftkv_operator.status.condition import find_condition
 
 TIME_LIMIT: Final = timedelta(minutes=5)
 RETRY_PAUSE: Final = timedelta(minutes=1)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
+from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import (
     BackupStatus,
 )
@@ -18,7 +19,6 @@ from raftkv_operator.backups.spec import ScheduleSpec
 from raftkv_operator.observe.interfaces import BACKUPS
 from raftkv_operator.observe.timestamps import parse_time
 from raftkv_operator.resources.writes import Delete, Patch
-from raftkv_operator.status.condition import find_condition
 
 KEPT_FAILURES: Final = 3
 """Number of failed backups that are kept for diagnosis."""

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final
 
+from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import (
     ScheduleRestoreDrillStatus,
     ScheduleStatus,
@@ -30,7 +31,7 @@ from raftkv_operator.observe.interfaces import BACKUPS
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.resources.images import version_of
 from raftkv_operator.resources.writes import Create, Patch, Write
-from raftkv_operator.status.condition import Condition, find_condition
+from raftkv_operator.status.condition import Condition
 
 MAX_REQUEUE_SECONDS: Final = 600.0
 """Maximum time between two passes, because backups age without any event."""

@@ -46,7 +46,7 @@ def stop(view: ClusterView) -> Iterator[Action | Wait | Stall]:
     keep running, because it may need them for its repair (J16).
     """
     command = patch_spec(view.observed.namespace, view.observed.name, {"replicas": _replicas_before(view)})
-    cancel = Remedy("CancelHibernation", "Set spec.replicas above 0", command)
+    cancel = Remedy("CancelHibernation", "Set spec.replicas above 0", command, prerequisite=True)
     if view.observed.irreplaceable_pods and (block := disruption_budget.hold(view)):
         yield block
     if risks := view.observed.health.restart_risks:

@@ -1,4 +1,4 @@
-"""Builds a cluster's ``status`` as a pure function of the spec, the observed state and the decision.
+"""Renders a cluster's ``status`` as a pure function of the spec, the observed state and the diagnosis.
 
 ``Ready``, ``Reconciling`` and ``Stalled`` follow the conventions of kstatus, which Helm and Flux use. The object is
 *current* only if ``observedGeneration`` equals its generation, ``Ready`` is True, and neither of the other two is True.
@@ -10,10 +10,10 @@ cluster causes no status writes. A replica cluster is the exception, because it 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import (
     ClusterStatus,
     ConditionStatus,
@@ -24,59 +24,41 @@ from raftkv_operator.api.log_buffer import DURABILITY_LEVELS
 from raftkv_operator.api.remedy import with_remedy
 from raftkv_operator.api.types import ClusterSpec, Object, hex_id
 from raftkv_operator.api.wording import sentence
-from raftkv_operator.observe.admin_types import NodePhase
+from raftkv_operator.diagnose.alarms import REASON_CORRUPT
+from raftkv_operator.diagnose.diagnosis import Diagnosis
+from raftkv_operator.diagnose.finding import DEGRADED, Finding
+from raftkv_operator.diagnose.members import STARTUP_FAILURES
+from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.status import replication, tls, upgrade
-from raftkv_operator.status.alarms import REASON_CORRUPT, Alarm, active_alarm
-from raftkv_operator.status.condition import Condition, Truth, find_condition
+from raftkv_operator.status.condition import Condition, Truth
 from raftkv_operator.status.confirmations import confirmations
-from raftkv_operator.status.credentials import secret_list
 from raftkv_operator.status.events import RECONCILE_ERROR
-from raftkv_operator.status.incidents import Incident, diagnose, quorum_needs
-from raftkv_operator.status.member_problems import STARTUP_FAILURES
 from raftkv_operator.status.members import member_list
-from raftkv_operator.status.message import describe_state, full_message
-from raftkv_operator.status.next_step import NextStep, next_step
-from raftkv_operator.status.notices import notices
+from raftkv_operator.status.message import describe_cause, full_message
 from raftkv_operator.status.phase import phase
 from raftkv_operator.status.planned import REASON_PLANNED, is_planned
-from raftkv_operator.status.quorum_loss import find_outage
 from raftkv_operator.status.quotas import quota_conditions
-from raftkv_operator.status.remarks import ignored_restore
 from raftkv_operator.status.report import Report
 from raftkv_operator.status.spread import voters_spread
-from raftkv_operator.status.summary import DecisionSummary
 
 
-def build_report(spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, old: ClusterStatus) -> Report:
+def build_report(spec: ClusterSpec | None, observed: Observed, diagnosis: Diagnosis, old: ClusterStatus) -> Report:
     """Returns the whole status except ``identity``, which is state and not a report.
 
     Transition times are carried over from the ``old`` status. ``spec`` is None if it could not be parsed.
     """
     hibernated = spec is not None and spec.hibernates
-    quorum = "Unknown" if hibernated else quorum_state(observed, old)
-    members = member_list(observed, old, hibernated)
-    ready_count = sum(1 for m in members if m["ready"])
+    summary, quorum, remedy = diagnosis.summary, diagnosis.quorum, diagnosis.step.remedy
+    members = member_list(observed, diagnosis.members, old)
     updated = upgrade.updated(spec, observed, old)
-    alarm = active_alarm(observed)
-    summary = _with_alarm(summary, alarm, all_respond=len(observed.nodes) == len(members))
-    incidents = diagnose(spec, observed)
-    outage = find_outage(spec, observed, members, old) if not hibernated else None
-    step = next_step(spec, observed, summary, incidents, outage)
-    summary = _with_step(summary, step, alarm, incidents)
-    cause = describe_state(spec, observed, summary, quorum, members, upgrade.progress(updated))
-    if alarm is not None and alarm.cause != summary.text:
-        cause = f"{alarm.cause}. {cause}"
-    if step.cause not in ("", summary.text):
-        cause = f"{cause.removesuffix('.')}. {sentence(step.cause)}"
+    cause = describe_cause(spec, observed, diagnosis, upgrade.progress(updated))
     text = with_remedy(cause, summary.remedy)
-    secrets = secret_list(spec, observed, old)
-    current_notices = notices(spec, observed, secrets)
-    message = full_message(cause, summary, current_notices)
+    current_notices = list(_notice_conditions(diagnosis))
     current_phase = phase(spec, observed, summary, quorum, old)
     conditions = [
-        *_conditions(spec, observed, summary, quorum, text, _degraded(observed, members, current_phase, incidents)),
+        *_conditions(spec, observed, diagnosis, text, _degraded(observed, diagnosis, current_phase)),
         voters_spread(observed, old),
         updated,
         upgrade.final(spec, observed, old),
@@ -88,12 +70,12 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
     status: ClusterStatus = {
         "observedGeneration": observed.resource.generation,
         "phase": current_phase,
-        "message": message.text,
-        "remedy": message.remedy.to_status() if message.remedy is not None else None,
+        "message": full_message(cause, diagnosis),
+        "remedy": remedy.to_status() if remedy is not None else None,
         "dispute": observed.health.dispute or None,
-        "secrets": secrets,
+        "secrets": diagnosis.secrets,
         "replicas": len(members),
-        "readyReplicas": ready_count,
+        "readyReplicas": sum(1 for m in members if m["ready"]),
         "selector": f"{constants.LABEL_MANAGED_BY}={constants.MANAGED_BY},{constants.LABEL_CLUSTER}={observed.name}",
         "quorum": quorum,
         "members": members,
@@ -102,33 +84,18 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
     status |= _known_facts(observed, members)
     status["follow"] = replication.report(spec, observed, old)
     status["tls"] = tls.report(spec, observed)
-    status["recovery"] = outage.report if outage is not None else None
+    status["recovery"] = diagnosis.recovery
     status["currentOperation"] = _operation(observed, summary, old)
     has_remarks = summary.rest and not (summary.errors or hibernated) and observed.resource.deleting_since is None
-    restore_ignored = has_remarks and bool(ignored_restore(spec, observed))
+    restore_ignored = has_remarks and any(finding.reason == "BootstrapIgnored" for finding in diagnosis.findings)
     return Report(status, tuple(current_notices), upgrade.progress(updated), restore_ignored)
 
 
-def _with_alarm(summary: DecisionSummary, alarm: Alarm | None, *, all_respond: bool) -> DecisionSummary:
-    """Returns the summary of the alarm instead, if the operator has nothing else to wait for."""
-    # A CORRUPT alarm makes every pod unready, so waits for readiness last until the alarm is cleared.
-    awaits_readiness = summary.kind in ("Starting", "Restart") and all_respond
-    if alarm is not None and (summary.rest or (alarm.reason == REASON_CORRUPT and awaits_readiness)):
-        return replace(
-            summary, kind=alarm.reason, text=alarm.cause, remedy=alarm.remedy, stalled=alarm.needs_action, rest=False
-        )
-    return summary
-
-
-def _with_step(
-    summary: DecisionSummary, step: NextStep, alarm: Alarm | None, incidents: Sequence[Incident]
-) -> DecisionSummary:
-    """Returns the summary with the chosen remedy. A cluster with an incident does not count as reconciled."""
-    if step.stall_reason:
-        summary = DecisionSummary(step.stall_reason, step.cause, stalled=True, errors=summary.errors)
-    elif incidents and summary.rest:
-        summary = DecisionSummary("Recovery", step.cause, errors=summary.errors)
-    return replace(summary, remedy=step.remedy or (alarm.remedy if alarm is not None else None))
+def _notice_conditions(diagnosis: Diagnosis) -> Iterable[Condition]:
+    """Yields a False condition for each type that has findings. The others are absent, or confirmed as True."""
+    for kind in dict.fromkeys(notice.condition for notice in diagnosis.notices):
+        found = diagnosis.of(kind)
+        yield Condition.listing(kind, found[0].reason, [finding.text for finding in found])
 
 
 def _known_facts(observed: Observed, members: Sequence[MemberStatus]) -> ClusterStatus:
@@ -182,26 +149,6 @@ def _replacing(value: Any, old: Any) -> Any:
     return {**dict.fromkeys(old.keys() - value.keys()), **value}
 
 
-def quorum_state(observed: Observed, old: ClusterStatus) -> str:
-    """Returns the value of ``status.quorum``.
-
-    The value is ``Safe`` (one more voter may fail), ``Critical`` (no voter may fail), ``Lost`` (no quorum) or
-    ``Unknown``.
-    """
-    conf = observed.configuration
-    if conf is not None and conf.voters:
-        spare = observed.quorum_margin
-        if spare > 0 and quorum_needs(observed, observed.irreplaceable_pods):
-            return "Critical"
-        return "Lost" if spare < 0 else "Critical" if spare == 0 else "Safe"
-    if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened" or observed.token_rejected:
-        return "Unknown"
-    voters = [m for m in old.get("members", ()) if m.get("role") in ("Leader", "Voter")]
-    reachable = {hex_id(n.member_id) for n in observed.nodes.values() if n.phase is NodePhase.OPENED}
-    alive = sum(1 for m in voters if m.get("id") in reachable or m.get("number") in observed.health.rejecting_token)
-    return "Lost" if voters and alive < len(voters) // 2 + 1 else "Unknown"
-
-
 def _operation(observed: Observed, summary: DecisionSummary, old: ClusterStatus) -> CurrentOperationStatus | None:
     if summary.rest or summary.stalled or not summary.kind:
         return None
@@ -215,8 +162,9 @@ def _operation(observed: Observed, summary: DecisionSummary, old: ClusterStatus)
 
 
 def _conditions(
-    spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, quorum: str, text: str, degraded: Condition
+    spec: ClusterSpec | None, observed: Observed, diagnosis: Diagnosis, text: str, degraded: Condition
 ) -> Iterable[Condition]:
+    summary, quorum = diagnosis.summary, diagnosis.quorum
     hibernated = spec is not None and spec.hibernates and not observed.irreplaceable_pods
     yield (
         Condition("Ready", "True", "AsWished", text)
@@ -237,22 +185,21 @@ def _conditions(
         yield Condition("Available", "False", "Hibernated", "spec.replicas is 0, so all members are stopped")
         yield Condition("Degraded", "False", "Hibernated", "")
     else:
-        yield _available(observed, quorum)
+        yield _available(observed, quorum, diagnosis.alarm)
         yield degraded
     quorum_safe: Truth = "True" if quorum == "Safe" else "Unknown" if quorum == "Unknown" else "False"
     yield Condition("QuorumSafe", quorum_safe, f"Quorum{quorum}", _quorum_text(observed))
     yield _log_buffer(spec, observed)
 
 
-def _available(observed: Observed, quorum: str) -> Condition:
+def _available(observed: Observed, quorum: str, alarm: Finding | None) -> Condition:
     conf = observed.configuration
     if conf is not None and replication.loading(observed):
         return Condition(
             "Available", "False", "Loading", "Members do not serve clients until the source's snapshot is loaded"
         )
-    alarm = active_alarm(observed)
     if conf is not None and alarm is not None and alarm.reason == REASON_CORRUPT:
-        return Condition("Available", "False", alarm.reason, alarm.message)
+        return Condition("Available", "False", alarm.reason, alarm.text)
     if conf is not None and conf.settings.opened:
         return Condition("Available", "True", "LinearizableRead", "A linearizable read succeeds")
     if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened" or conf is not None:
@@ -267,19 +214,17 @@ def _available(observed: Observed, quorum: str) -> Condition:
     return Condition("Available", "False", constants.REASON_NO_LEADER, "No leader responded to a linearizable read")
 
 
-def _degraded(
-    observed: Observed, members: list[MemberStatus], current_phase: str, incidents: Sequence[Incident]
-) -> Condition:
+def _degraded(observed: Observed, diagnosis: Diagnosis, current_phase: str) -> Condition:
+    members, alarm, incidents = diagnosis.members, diagnosis.alarm, diagnosis.of(DEGRADED)
     if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened":
         return Condition("Degraded", "False", "NotOpened", "")
     if replication.loading(observed):
         return Condition("Degraded", "False", "Loading", "")
     unready = [f"{m['name']} ({m['message']})" if "message" in m else m["name"] for m in members if not m["ready"]]
-    alarm = active_alarm(observed)
     if alarm is not None:
-        return Condition("Degraded", "True", alarm.reason, alarm.message)
+        return Condition("Degraded", "True", alarm.reason, alarm.text)
     if incidents:
-        return Condition("Degraded", "True", incidents[0].reason, sentence(incidents[0].cause))
+        return Condition("Degraded", "True", incidents[0].reason, sentence(incidents[0].evidence))
     if unready:
         planned = all(is_planned(observed, current_phase, m) for m in members if not m["ready"])
         reason = REASON_PLANNED if planned else "MembersNotReady"

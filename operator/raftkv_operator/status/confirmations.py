@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import ClusterStatus
 from raftkv_operator.api.types import ClusterSpec, hex_id
+from raftkv_operator.diagnose.credentials import AUTH_ENFORCED
+from raftkv_operator.diagnose.ignored import SPEC_APPLIED
+from raftkv_operator.diagnose.integrity import DATA_CONSISTENT, DATA_INTACT
 from raftkv_operator.observe.state import DISK_DAMAGED, Observed
-from raftkv_operator.status.condition import Condition, find_condition
-from raftkv_operator.status.credentials import AUTH_ENFORCED
-from raftkv_operator.status.integrity import DATA_CONSISTENT, DATA_INTACT
-from raftkv_operator.status.notices import SPEC_APPLIED
+from raftkv_operator.status.condition import Condition
 
 _CHECKSUMS_LEVEL: Final = 3
 

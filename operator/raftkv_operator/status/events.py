@@ -9,20 +9,24 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
 from raftkv_operator.api import constants, reasons
+from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import ClusterStatus, ConditionStatus
 from raftkv_operator.api.types import Object
+from raftkv_operator.api.wording import count
+from raftkv_operator.diagnose import integrity
+from raftkv_operator.diagnose.ignored import NOT_APPLICABLE
+from raftkv_operator.diagnose.remarks import BOOTSTRAP_IGNORED
 from raftkv_operator.observe.replication import MISSED_WRITES
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
-from raftkv_operator.status import defragmentation, integrity
-from raftkv_operator.status.condition import find_condition
-from raftkv_operator.status.notices import new_notices
+from raftkv_operator.status import defragmentation
+from raftkv_operator.status.condition import SEPARATOR, Condition
 from raftkv_operator.status.planned import REASON_PLANNED, only_planned
 from raftkv_operator.status.report import Report
 from raftkv_operator.status.spread import REASON_MAJORITY, VOTERS_SPREAD
@@ -40,8 +44,6 @@ class Event:
 RECONCILE_ERROR: Final = "ReconcileError"
 """Reason of the ``Ready`` condition while one of the operator's steps is failing."""
 
-BOOTSTRAP_IGNORED: Final = "spec.bootstrap.restore has no effect"
-"""Text in the status message when ``spec.bootstrap.restore`` was set or changed too late to take effect."""
 _BOOTSTRAP_IGNORED_TEXTS: Final = (BOOTSTRAP_IGNORED, "spec.bootstrap.restore is without effect")
 """The current text and that of release 0.2.0, so that an operator upgrade does not repeat the Event."""
 
@@ -80,9 +82,9 @@ def transitions(report: Report, old: ClusterStatus) -> Iterator[Event]:
     if report.restore_ignored and not already_reported:
         yield Event("BootstrapIgnored", status["message"])
     yield from _follow(status, old)
-    yield from (Event(reason, message) for reason, message in new_notices(report.notices, old))
+    yield from (Event(reason, message) for reason, message in _new_notices(report.notices, old))
     yield from _members(status, old)
-    yield from (Event("DataRepaired", message) for message in integrity.repairs(status, old))
+    yield from (Event("DataRepaired", message) for message in _repairs(status, old))
     yield from (Event(*outcome) for outcome in defragmentation.outcomes(status, old))
     yield from _quorum(status, old)
 
@@ -221,3 +223,30 @@ def event_object(event: Event, observed: Observed, moment: datetime) -> Object:
         "reportingComponent": constants.FIELD_MANAGER,
         "reportingInstance": constants.FIELD_MANAGER,
     }
+
+
+def _repairs(status: ClusterStatus, old: ClusterStatus) -> Iterator[str]:
+    """Yields an Event message for each member that has finished a repair since ``old``."""
+    before = {member["name"]: member.get("repairs", 0) for member in old.get("members", ())}
+    for member in status.get("members", ()):
+        name, total = member["name"], member.get("repairs", 0)
+        if total > before.get(name, total):
+            yield f"{name} has repaired damaged data ({count(total, 'repair')} on this disk)"
+
+
+def _new_notices(found: Iterable[Condition], old: ClusterStatus) -> Iterator[tuple[str, str]]:
+    """Yields the reason and message of each warning that the stored status does not contain."""
+    for notice in found:
+        stored = find_condition(old, notice.type)
+        reported = _fingerprint(notice.type, stored["message"]) if stored.get("reason") == notice.reason else ""
+        for part in notice.parts:
+            if notice.reason != NOT_APPLICABLE and _fingerprint(notice.type, part) not in reported:
+                yield notice.reason, part
+
+
+def _fingerprint(kind: str, message: str) -> str:
+    """Returns the text by which a message is recognized in the stored status."""
+    if kind in integrity.TYPES:
+        # Indexes, digests and counts change while the problem stays the same. The numbers in member names are kept.
+        message = re.sub(r"(?<![-\w])[0-9a-f]+\b", "", message)
+    return f"{SEPARATOR}{message}{SEPARATOR}"

@@ -2,31 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from raftkv_operator.api.crd_status import MemberStatus
+from raftkv_operator.api.remedy import with_remedy
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.wording import sentence
+from raftkv_operator.diagnose.diagnosis import Diagnosis
+from raftkv_operator.diagnose.finding import READY
+from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.observe.spread import critical_host
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status.condition import SEPARATOR, Condition, Finding
-from raftkv_operator.status.notices import first_remedy, with_notices
-from raftkv_operator.status.remarks import ignored_restore, remarks
-from raftkv_operator.status.summary import DecisionSummary
+from raftkv_operator.status.condition import SEPARATOR
 
 _QUOTED_NOTICES: Final = ("RequestIgnored", "RequestNotApplicable", "InvalidName")
 
 
-def describe_state(
-    spec: ClusterSpec | None,
-    observed: Observed,
-    summary: DecisionSummary,
-    quorum: str,
-    members: list[MemberStatus],
-    progress: str,
-) -> str:
+def describe_cause(spec: ClusterSpec | None, observed: Observed, diagnosis: Diagnosis, progress: str) -> str:
+    """Returns the alarm, the state and the evidence for the next step, without repeating any of them."""
+    alarm, step, stated = diagnosis.alarm, diagnosis.step, diagnosis.summary.text
+    cause = _describe_state(spec, observed, diagnosis, progress)
+    if alarm is not None and alarm.evidence != stated:
+        cause = f"{alarm.evidence}. {cause}"
+    if step.condition == READY and step.evidence not in ("", stated):
+        cause = f"{cause.removesuffix('.')}. {sentence(step.evidence)}"
+    return cause
+
+
+def _describe_state(spec: ClusterSpec | None, observed: Observed, diagnosis: Diagnosis, progress: str) -> str:
     """Returns the description of the decision, or of the reconciled cluster."""
+    summary, quorum, members = diagnosis.summary, diagnosis.quorum, diagnosis.members
     errors = "; ".join(sentence(error) for error in summary.errors)
     if summary.stalled:
         return f"{sentence(summary.text)}; {errors}" if errors else sentence(summary.text)
@@ -41,7 +46,7 @@ def describe_state(
     margin = {"Safe": "the quorum is safe", "Critical": "one more voter failure would lose the quorum"}.get(quorum, "")
     if quorum == "Safe" and (host := critical_host(observed)):
         margin = f"a failure of host {host} would lose the quorum"
-    parts = [ready, margin if len(members) > 1 else "", *remarks(spec, observed), ignored_restore(spec, observed)]
+    parts = [ready, margin if len(members) > 1 else "", *(remark.evidence for remark in diagnosis.of(""))]
     return "; ".join(part for part in parts if part)
 
 
@@ -61,18 +66,18 @@ def _with_member_cause(summary: DecisionSummary, members: list[MemberStatus]) ->
     return f"{summary.text}; {blocked['name']}: {blocked['message']}"
 
 
-def full_message(cause: str, summary: DecisionSummary, found: Sequence[Condition]) -> Finding:
+def full_message(cause: str, diagnosis: Diagnosis) -> str:
     """Returns the cause with the notices, and the one remedy.
 
     Notices contain remedies of their own, and a reconciled cluster offers the first. Beside any other remedy, the
     message only names their conditions. The exception is an ignored request, which may be an attempt at that remedy.
     """
-    if summary.remedy is None and summary.rest and (first := first_remedy(found)):
-        causes = [part.cause for notice in found for part in notice.findings if part is not first]
-        return Finding(SEPARATOR.join([cause, *causes, first.cause]), first.remedy)
-    if summary.remedy is None:
-        return Finding(with_notices(cause, found))
-    cause = with_notices(cause, [notice for notice in found if notice.reason in _QUOTED_NOTICES])
-    if others := [notice.type for notice in found if notice.reason not in _QUOTED_NOTICES]:
+    step, notices = diagnosis.step, diagnosis.notices
+    if step in notices:
+        return SEPARATOR.join([cause, *(notice.evidence for notice in notices if notice is not step), step.text])
+    if step.remedy is None:
+        return SEPARATOR.join([cause, *(notice.text for notice in notices)])
+    cause = SEPARATOR.join([cause, *(notice.text for notice in notices if notice.reason in _QUOTED_NOTICES)])
+    if others := dict.fromkeys(notice.condition for notice in notices if notice.reason not in _QUOTED_NOTICES):
         cause = f"{cause.removesuffix('.')}. See also the condition{'s' if len(others) > 1 else ''} {', '.join(others)}"
-    return Finding(cause, summary.remedy)
+    return with_remedy(cause, step.remedy)

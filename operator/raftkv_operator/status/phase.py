@@ -10,10 +10,10 @@ from typing import Final
 
 from raftkv_operator.api.crd_status import ClusterStatus
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity
+from raftkv_operator.diagnose.quorum_loss import REPORT_AFTER
+from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status import replication
-from raftkv_operator.status.quorum_loss import REPORT_AFTER
-from raftkv_operator.status.summary import DecisionSummary
 
 _UNFINISHED: Final = ("Bootstrapping", "Scaling", "Updating", "Waking", "Recovering")
 """Phases that last until the cluster matches its spec, even if only starting members are still awaited."""

@@ -9,9 +9,9 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Final
 
+from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import ClusterStatus, MemberStatus
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status.condition import find_condition
 
 REASON_PLANNED: Final = "PlannedChange"
 """Reason of ``Degraded`` while every unready member is unready by plan."""

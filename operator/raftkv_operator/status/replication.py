@@ -36,12 +36,6 @@ def report(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> 
     return found
 
 
-def remark(spec: ClusterSpec, observed: Observed) -> str:
-    """Returns the remark about replication for the status message of a reconciled cluster. Empty if there is none."""
-    current = stage(spec.follow, observed.following)
-    return current.text if current is not None and current.steady and current.phase != "Done" else ""
-
-
 def phase(spec: ClusterSpec | None, observed: Observed) -> str:
     """Returns the cluster's phase if replication determines it, otherwise an empty string."""
     current = stage(spec.follow, observed.following) if spec is not None else None

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import ClusterStatus, ConditionStatus
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import older
@@ -17,7 +18,7 @@ from raftkv_operator.api.wording import count
 from raftkv_operator.observe.admin_types import Configuration
 from raftkv_operator.observe.object_views import PodView
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status.condition import Condition, Finding, find_condition
+from raftkv_operator.status.condition import Condition
 
 UPDATED: Final = "MembersUpdated"
 FINAL: Final = "UpgradeFinal"
@@ -43,7 +44,7 @@ def updated(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) ->
         reason = _change_reason(spec.version, [pod for pod in pods if pod is not None], find_condition(old, UPDATED))
         if reason and updated_count < len(pods):
             text = f"{MOVING[reason]} to {spec.version}: {updated_count} of {count(len(pods), 'member')}"
-            return Condition.listing(UPDATED, reason, [Finding(part) for part in (text, pending) if part])
+            return Condition.listing(UPDATED, reason, [part for part in (text, pending) if part])
     return (
         Condition(UPDATED, "False", "RestartNeeded", pending.capitalize())
         if pending
@@ -53,7 +54,7 @@ def updated(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) ->
 
 def progress(condition: Condition) -> str:
     """Returns the progress of a version change, taken from the ``MembersUpdated`` condition. Empty if there is none."""
-    return condition.parts[0].cause if condition.reason in MOVING else ""
+    return condition.parts[0] if condition.reason in MOVING else ""
 
 
 def _pods(observed: Observed) -> list[PodView | None]:

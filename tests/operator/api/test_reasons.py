@@ -34,6 +34,7 @@ def test_every_status_or_event_reason_in_the_source_is_declared_and_every_declar
         "Stall": (0, reasons.STALLS),
         "Wait": (0, reasons.reasons_of("Reconciling")),
         "Remedy": (0, reasons.REMEDIES),
+        "Finding": (0, reasons.all_names()),
         "Event": (0, reasons.all_names()),
         "Condition": (2, {"", *reasons.all_names()}),
     }

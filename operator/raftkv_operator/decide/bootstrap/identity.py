@@ -53,7 +53,7 @@ def conflict(observed: Observed) -> Stall | None:
         return Stall(
             "NameConflict",
             observed.objects.name_conflict,
-            Remedy("RemoveConflict", "Delete that object if it is unused"),
+            Remedy("RemoveConflict", "Delete that object if it is unused", prerequisite=True),
         )
     cluster_identity = observed.cluster_identity
     if cluster_identity is None:
@@ -69,7 +69,10 @@ def conflict(observed: Observed) -> Stall | None:
         IDENTITY_CONFLICT,
         f"{_describe(foreign)}, but this cluster's ID is {hex_id(cluster_identity.cluster_id)}",
         Remedy(
-            "RemoveConflict", "Delete those objects if they are unused", data_loss="Deleting a claim destroys its data"
+            "RemoveConflict",
+            "Delete those objects if they are unused",
+            data_loss="Deleting a claim destroys its data",
+            prerequisite=True,
         ),
     )
 

@@ -66,7 +66,7 @@ def _name_conflict(view: ClusterView) -> Action | Stall | None:
             return Stall(
                 "NameConflict",
                 f"an object named {member.name} belongs to another owner",
-                Remedy("RemoveConflict", "Delete that object so that the member can run"),
+                Remedy("RemoveConflict", "Delete that object so that the member can run", prerequisite=True),
             )
     return None
 

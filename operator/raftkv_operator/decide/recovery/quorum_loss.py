@@ -207,7 +207,8 @@ def _check_preconditions(view: ClusterView) -> Iterator[RuleResult]:
     impossible = _unusable_source(view, request)
     if impossible:
         command = patch_spec(view.observed.namespace, view.observed.name, {"recovery": None})
-        remedy = Remedy("CancelRecovery", "Withdraw the request", command) if has_served and _chosen(view) else None
+        withdraw = Remedy("CancelRecovery", "Withdraw the request", command, prerequisite=True)
+        remedy = withdraw if has_served and _chosen(view) else None
         yield Stall(
             "RecoveryImpossible", f"the recovery has not started, and the cluster is unchanged: {impossible}", remedy
         )

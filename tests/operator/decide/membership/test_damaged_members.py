@@ -10,10 +10,10 @@ import pytest
 from raftkv_node.pb import admin_pb2
 from raftkv_operator.clients.members import _integrity
 from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.kubectl.status_text import _operation
 from raftkv_operator.observe.admin_types import Integrity, NodePhase, NodeView
 from raftkv_operator.status.message import _with_member_cause
-from raftkv_operator.status.summary import DecisionSummary
 
 from tests.support.fixed_seeds import choose_seed
 from tests.support.operator.fakes import FakeMembers

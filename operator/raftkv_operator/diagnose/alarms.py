@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.remedy import Remedy, with_remedy
+from raftkv_operator.api.remedy import Remedy
+from raftkv_operator.diagnose.finding import Finding
+from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.observe.state import Observed
 
 REASON_NO_SPACE: Final = "NoSpace"
@@ -41,26 +43,7 @@ _FENCE_IDS: Final = (constants.FENCE_ID - 1, constants.FENCE_ID)
 """Member ids under which ``raftkv`` and the operator stop writes on purpose, for a cutover or a restore."""
 
 
-@dataclass(frozen=True, slots=True)
-class Alarm:
-    """An active alarm, as the status reports it."""
-
-    reason: str
-    cause: str
-    remedy: Remedy | None
-
-    @property
-    def message(self) -> str:
-        """The cause with its remedy."""
-        return with_remedy(self.cause, self.remedy)
-
-    @property
-    def needs_action(self) -> bool:
-        """Whether the alarm lasts until someone intervenes. A log buffer drains once the disk catches up."""
-        return self.reason != REASON_LOG_BUFFER_FULL
-
-
-def active_alarm(observed: Observed) -> Alarm | None:
+def active_alarm(observed: Observed) -> Finding | None:
     """Returns the most serious alarm that a member reports, or None if there is none."""
     cluster_identity = observed.cluster_identity
     if cluster_identity is None or observed.resource.deleting_since is not None:
@@ -79,7 +62,7 @@ def active_alarm(observed: Observed) -> Alarm | None:
     return None
 
 
-def _describe(observed: Observed, alarm: str, ids: set[int], members: dict[int, str]) -> Alarm:
+def _describe(observed: Observed, alarm: str, ids: set[int], members: dict[int, str]) -> Finding:
     reason, cause, remedy = _ALARMS[alarm]
     names = members | {0: "the cluster"}
     affected = ", ".join(sorted(names.get(item, f"unknown member {item:x}") for item in ids))
@@ -93,4 +76,17 @@ def _describe(observed: Observed, alarm: str, ids: set[int], members: dict[int, 
     if observed.is_disputed:
         remedy = None  # the choice of the correct data comes first
     effect = "Writes may be blocked" if alarm.startswith(_LOG_ALARM_PREFIX) else "Writes are refused"
-    return Alarm(reason, f"{effect}: alarm {alarm} is active for {affected}. {cause}", remedy)
+    evidence = f"{effect}: alarm {alarm} is active for {affected}. {cause}"
+    # A log buffer drains once the disk catches up. Every other alarm lasts until someone intervenes.
+    return Finding(reason, evidence, remedy, stalls=reason != REASON_LOG_BUFFER_FULL)
+
+
+def with_alarm(summary: DecisionSummary, alarm: Finding | None, *, all_respond: bool) -> DecisionSummary:
+    """Returns the summary of the alarm instead, if the operator has nothing else to wait for."""
+    # A CORRUPT alarm makes every pod unready, so waits for readiness last until the alarm is cleared.
+    awaits_readiness = summary.kind in ("Starting", "Restart") and all_respond
+    if alarm is not None and (summary.rest or (alarm.reason == REASON_CORRUPT and awaits_readiness)):
+        return replace(
+            summary, kind=alarm.reason, text=alarm.evidence, remedy=alarm.remedy, stalled=alarm.stalls, rest=False
+        )
+    return summary

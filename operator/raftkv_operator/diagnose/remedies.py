@@ -8,8 +8,9 @@ from typing import Final
 
 from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import ClusterSpec, hex_id
+from raftkv_operator.diagnose.members import REPORT_AFTER
+from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status.member_problems import REPORT_AFTER
 
 RESTART_TIME: Final = timedelta(minutes=1)
 ONE_SIDE_KEPT: Final = "The members hold different data, and only one member's data is kept"
@@ -112,3 +113,13 @@ def undo_edits(observed: Observed) -> Remedy:
     """Returns the remedy for edited StatefulSets. A rolling restart rewrites them, and begins with stopped members."""
     command = ("kubectl", "raftkv", "restart", observed.name, "-n", observed.namespace)
     return Remedy("UndoEdit", "Undo the edit with a rolling restart", command)
+
+
+def unblock(observed: Observed, summary: DecisionSummary) -> Remedy | None:
+    """Returns the remedy for an obstacle in Kubernetes, which can prolong any kind of wait."""
+    identity = observed.cluster_identity
+    # A new member is of no use without a leader, unless it is the first member of a recovered cluster.
+    restores = identity is not None and identity.abandoned and not observed.current_members
+    needs_members = (observed.configuration is not None or restores) and summary.kind != "Preparing"
+    node = add_node(observed, quote_scheduler=False) if needs_members else None
+    return admit_pods(observed) or node or delete_stuck_pod(observed)

@@ -1,4 +1,4 @@
-"""Reports deleted credential Secrets, and authentication that differs from the spec."""
+"""Checks for deleted credential Secrets, and authentication that differs from the spec."""
 
 from __future__ import annotations
 
@@ -7,16 +7,18 @@ from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.api.auth import ROOT, Auth
+from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import ClusterStatus, SecretStatus
 from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.certificates.rotation import OLD_CA_TRUSTED_FOR
 from raftkv_operator.certificates.users import shared_names
+from raftkv_operator.diagnose.case import Case
+from raftkv_operator.diagnose.finding import Finding
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.secrets import generated
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time, parse_time
-from raftkv_operator.status.condition import Condition, Finding, find_condition
 
 AUTH_MANAGED: Final = "AuthManaged"
 AUTH_ENFORCED: Final = "AuthEnforced"
@@ -42,17 +44,18 @@ def secret_list(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus
     return found or None
 
 
-def deleted_secrets(spec: ClusterSpec, observed: Observed, secrets: list[SecretStatus]) -> Iterator[Finding]:
+def deleted_secrets(case: Case) -> Iterator[Finding]:
     """Yields one finding for each Secret that is missing, or that was created again recently."""
+    spec, observed = case.spec, case.observed
     names = Names(observed.namespace, observed.name)
     users = spec.auth.users if spec.auth is not None else ()
     supplied = {names.user_secret(user.name) for user in users if user.password_secret}
-    for entry in secrets:
+    for entry in secret_list(spec, observed, case.old) or ():
         name, deleted_at = entry["name"], parse_time(entry.get("deletedAt"))
         if deleted_at is None:
             continue
         if name not in observed.security.secrets:
-            yield Finding(_missing_text(name))
+            yield Finding("SecretDeleted", _missing_text(name))
         elif name == names.ca_secret:
             if observed.now < deleted_at + OLD_CA_TRUSTED_FOR:
                 deadline = format_time(deleted_at + OLD_CA_TRUSTED_FOR)
@@ -61,15 +64,18 @@ def deleted_secrets(spec: ClusterSpec, observed: Observed, secrets: list[SecretS
                     "when the old CA is retired"
                 )
                 cause = f"Secret {name} was deleted, and the cluster has a new CA"
-                yield Finding(cause, Remedy("UpdateClients", instruction))
+                yield Finding("SecretDeleted", cause, Remedy("UpdateClients", instruction))
         elif observed.now < deleted_at + USER_SECRET_REPORTED_FOR:
             remedy = None if name in supplied else Remedy("UpdateClients", "Give it to the user's clients")
             password = "a new password" if remedy else "the same password"
-            yield Finding(f"Secret {name} was deleted and has been created again with {password}", remedy)
+            yield Finding(
+                "SecretDeleted", f"Secret {name} was deleted and has been created again with {password}", remedy
+            )
 
 
-def unenforced_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
-    """Returns the condition for a cluster that has opened without the authentication that ``spec.auth`` requires."""
+def unenforced_auth(case: Case) -> Finding | None:
+    """Finds a cluster that has opened without the authentication that ``spec.auth`` requires."""
+    spec, observed = case.spec, case.observed
     is_open = any(node.phase is NodePhase.OPENED for node in observed.nodes.values())
     if spec.auth is None or not spec.auth.enabled or observed.security.auth.enabled is not False or not is_open:
         return None
@@ -81,10 +87,10 @@ def unenforced_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
         reason, text = "ClientsRejected", "the cluster rejects clients until authentication is enabled"
     if observed.following is not None and observed.following.in_progress:
         text += " in its source, or by spec.auth after the cutover"
-    return Condition(AUTH_ENFORCED, "False", reason, text)
+    return Finding(reason, text)
 
 
-def _undeclared_roots(users: tuple[str, ...]) -> Condition:
+def _undeclared_roots(users: tuple[str, ...]) -> Finding:
     # An anonymous client may have chosen the names and their number.
     named = ", ".join(repr(name[:MAX_NAME_CHARACTERS]) for name in users[:MAX_NAMED_USERS])
     more = f" and {len(users) - MAX_NAMED_USERS} more" if len(users) > MAX_NAMED_USERS else ""
@@ -92,7 +98,7 @@ def _undeclared_roots(users: tuple[str, ...]) -> Condition:
     return _unmanaged("UndeclaredRootUsers", text, "Declare them or revoke the role")
 
 
-def _undeclared_access(spec: ClusterSpec, auth: Auth, observed: Observed) -> Iterator[Condition]:
+def _undeclared_access(spec: ClusterSpec, auth: Auth, observed: Observed) -> Iterator[Finding]:
     if observed.security.auth.undeclared_roots:
         yield _undeclared_roots(observed.security.auth.undeclared_roots)
     shared = shared_names(spec.tls, Names(observed.namespace, observed.name))
@@ -105,14 +111,13 @@ def _undeclared_access(spec: ClusterSpec, auth: Auth, observed: Observed) -> Ite
             yield _unmanaged("SharedCertificateUser", text, "Rename the user and set its clientCertificate")
 
 
-def unmanaged_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
-    """Returns the condition for access or enabled authentication that the spec does not declare, otherwise None."""
+def unmanaged_auth(case: Case) -> list[Finding]:
+    """Finds access or enabled authentication that the spec does not declare."""
+    spec, observed = case.spec, case.observed
     if spec.auth is not None:
-        found = list(_undeclared_access(spec, spec.auth, observed))
-        parts = [part for item in found for part in item.parts]
-        return Condition.listing(AUTH_MANAGED, found[0].reason, parts) if found else None
+        return list(_undeclared_access(spec, spec.auth, observed))
     if not observed.security.auth.enabled or observed.cluster_identity is None:
-        return None
+        return []
     root = observed.security.secrets.get(Names(observed.namespace, observed.name).user_secret(ROOT))
     if root is not None and root.controlled:
         reason, problem = "AuthRemovedFromSpec", "spec.auth was removed, but authentication stays enabled"
@@ -125,11 +130,11 @@ def unmanaged_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
     else:
         reason, problem = "AuthNotInSpec", "authentication is enabled, but spec.auth is unset"
     remedy = "Set spec.auth to manage the users, or set spec.auth.enabled to false to turn authentication off"
-    return _unmanaged(reason, problem, remedy)
+    return [_unmanaged(reason, problem, remedy)]
 
 
-def _unmanaged(reason: str, cause: str, instruction: str) -> Condition:
-    return Condition.listing(AUTH_MANAGED, reason, [Finding(cause, Remedy("CorrectSpec", instruction))])
+def _unmanaged(reason: str, cause: str, instruction: str) -> Finding:
+    return Finding(reason, cause, Remedy("CorrectSpec", instruction))
 
 
 def _missing_text(name: str) -> str:

@@ -4,19 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import timedelta
+from typing import Final
 
 from raftkv_operator.api.cluster_defaults import ASSUMED
 from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterSpec, hex_id
+from raftkv_operator.diagnose.case import Case
+from raftkv_operator.diagnose.finding import Finding
 from raftkv_operator.observe.object_views import ClaimView
+from raftkv_operator.observe.replication import stage
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status import replication
-from raftkv_operator.status.events import BOOTSTRAP_IGNORED
+
+BOOTSTRAP_IGNORED: Final = "spec.bootstrap.restore has no effect"
+"""Text in the status message when ``spec.bootstrap.restore`` was set or changed too late to take effect."""
 
 
-def remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
-    """Yields remarks for the status message, mainly about spec fields that are not applied as written."""
-    if spec is None:
-        return
+def remarks(case: Case) -> Iterable[Finding]:
+    """Finds facts that need no condition, mainly spec fields that are not applied as written."""
+    spec, observed = case.spec, case.observed
+    yield from (Finding(evidence=text) for text in (*_settings(spec, observed), *_recovery(spec, observed)))
+    if text := _ignored_restore(spec, observed):
+        yield Finding("BootstrapIgnored", text)
+
+
+def _settings(spec: ClusterSpec, observed: Observed) -> Iterable[str]:
     if timedelta(milliseconds=spec.replace_after_milliseconds) < MIN_REPLACE_AFTER:
         yield "nodeLossPolicy.replaceAfter is below the minimum, so one minute is used"
     if observed.rejected.size:
@@ -30,9 +40,12 @@ def remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
             "docs/accidental-deletion.md describes how to recover it"
         )
     yield from _assumed_settings(spec, observed)
-    followed = replication.remark(spec, observed)
-    if followed:
-        yield followed
+    current = stage(spec.follow, observed.following)
+    if current is not None and current.steady and current.phase != "Done":
+        yield current.text
+
+
+def _recovery(spec: ClusterSpec, observed: Observed) -> Iterable[str]:
     cluster_identity = observed.cluster_identity
     if cluster_identity is not None and cluster_identity.declined:
         yield "spec.recovery was declined because the cluster has a leader. Remove it from the spec"
@@ -63,10 +76,10 @@ def _assumed_settings(spec: ClusterSpec, observed: Observed) -> Iterable[str]:
         yield f"the adoption assumed {' and '.join(assumed)}. Set each of these in the spec to confirm or change it"
 
 
-def ignored_restore(spec: ClusterSpec | None, observed: Observed) -> str:
+def _ignored_restore(spec: ClusterSpec, observed: Observed) -> str:
     """Returns the remark for a ``spec.bootstrap.restore`` that was set too late to take effect. Otherwise empty."""
     cluster_identity = observed.cluster_identity
-    if spec is None or spec.restore is None or cluster_identity is None or cluster_identity.last_backup:
+    if spec.restore is None or cluster_identity is None or cluster_identity.last_backup:
         return ""  # a cluster restored in place started from another backup
     if not cluster_identity.first_member:
         # The origin of an adopted cluster is unknown, but its claims show which custom resource created them.

@@ -24,11 +24,12 @@ from raftkv_operator.api.crd_status import (
 )
 from raftkv_operator.api.remedy import Remedy, patch_spec, with_remedy
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Names, Object, hex_id
+from raftkv_operator.diagnose.finding import Finding
+from raftkv_operator.diagnose.members import member_problem
+from raftkv_operator.diagnose.remedies import ONE_SIDE_KEPT, RESTORE_BACKUP, salvage, start_members
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.state import DISK_EMPTY, Observed
-from raftkv_operator.status.member_problems import member_problem
-from raftkv_operator.status.remedies import ONE_SIDE_KEPT, RESTORE_BACKUP, salvage, start_members
 
 REPORT_AFTER: Final = timedelta(minutes=1)
 
@@ -38,12 +39,10 @@ class Outage:
     """A lost quorum, and the safest step toward a new one."""
 
     report: RecoveryStatus
-    """``status.recovery``. It also gives the last resort while ``remedy`` is to bring members back."""
-    cause: str
-    remedy: Remedy | None
+    """``status.recovery``. It also gives the last resort while the remedy is to bring members back."""
+    finding: Finding
     can_resume: bool = False
     """Whether the quorum can still return without a loss of data."""
-    stall_reason: str = ""
 
 
 def find_outage(
@@ -114,10 +113,11 @@ def _describe(
     rebind = _create_claims(observed, members)
     if awaited or rebind or any(m["number"] in observed.disks.claims for m in members if "retainedVolume" in m):
         remedy = _resume(spec, observed, awaited) if awaited else rebind
-        return Outage(report, f"{cause}. status.recovery has the last resort" if remedy else cause, remedy, True)
+        cause += ". status.recovery has the last resort" if remedy else ""
+        return Outage(report, Finding(evidence=cause, remedy=remedy), can_resume=True)
     if absent := _unexamined(observed, voters - responding) if best is None else ():
-        return Outage(report, cause, start_members(observed, absent), True)
-    return Outage(report, cause, last_resort, stall_reason="NoUsableDisk" if best is None and last_resort else "")
+        return Outage(report, Finding(evidence=cause, remedy=start_members(observed, absent)), can_resume=True)
+    return Outage(report, Finding("NoUsableDisk" if best is None else "", cause, last_resort, stalls=best is None))
 
 
 def _best_disk(observed: Observed, remaining: Sequence[RecoveryMemberStatus]) -> RecoveryMemberStatus | None:
@@ -267,7 +267,7 @@ def _outlook(observed: Observed, voters: set[int], responding: set[int]) -> tupl
 
 def _obstacle(observed: Observed, number: int) -> str:
     """Returns in a few words why a member cannot return without a quorum. Empty if it may."""
-    is_copy = ExitReport.parse(member_problem(observed, number).message).copied_disk
+    is_copy = ExitReport.parse(member_problem(observed, number).evidence).copied_disk
     return observed.obstacle(number) or ("disk copied from another cluster" if is_copy else "")
 
 

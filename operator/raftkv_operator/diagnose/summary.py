@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from raftkv_operator.api.remedy import Remedy
+from raftkv_operator.decide import Decision, Rest, Stall, Wait
+from raftkv_operator.decide.actions.admin import Defragment
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,3 +30,17 @@ class DecisionSummary:
     def reconciling(self) -> bool:
         """Whether reconciliation is in progress, which means that the cluster is neither reconciled nor stalled."""
         return not self.rest and not self.stalled
+
+
+def summarize(decision: Decision) -> DecisionSummary:
+    """Returns the summary of a decision, without the errors of earlier actions."""
+    if isinstance(decision, Rest | Defragment):  # Optional maintenance leaves the cluster Ready.
+        return DecisionSummary(rest=True)
+    if isinstance(decision, Stall):
+        return DecisionSummary(decision.reason, decision.text, stalled=True, remedy=decision.remedy)
+    if isinstance(decision, Wait):
+        awaits_member = decision.awaits_member and decision.kind != "Preparing"  # that member has not started yet
+        return DecisionSummary(
+            decision.kind, decision.text, decision.member, awaits_member=awaits_member, remedy=decision.remedy
+        )
+    return DecisionSummary(decision.kind, decision.describe(), decision.subject)

@@ -7,9 +7,9 @@ from dataclasses import replace
 from raftkv_operator.api.constants import ANNOTATION_RESOLVE_DISPUTE
 from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.diagnose.remedies import absent_members, member_names, replace_members, start_members
 from raftkv_operator.observe.disputes import DISPUTES_LEVEL
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status.remedies import absent_members, member_names, replace_members, start_members
 
 
 def describe_dispute(spec: ClusterSpec, observed: Observed) -> tuple[str, Remedy | None]:

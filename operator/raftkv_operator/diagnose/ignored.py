@@ -3,38 +3,46 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import replace
+from typing import Final
 
 from raftkv_operator.api.bootstrap_requests import NEW, superseded_id
 from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, hex_id
+from raftkv_operator.diagnose.case import Case
+from raftkv_operator.diagnose.finding import Finding
+from raftkv_operator.diagnose.risky_settings import risky_settings
 from raftkv_operator.observe.admin_types import Configuration
 from raftkv_operator.observe.replication import FollowPhase
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status.condition import Finding
+
+SPEC_APPLIED: Final = "SpecApplied"
+NOT_APPLICABLE: Final = "RequestNotApplicable"
+"""The reason for a request that is expected to have no effect. It causes no Event."""
 
 
-@dataclass(frozen=True, slots=True)
-class Ignored:
-    """One request without effect."""
-
-    field: str
-    why: str
-    expected: bool = False
-    """Whether this is part of a documented procedure, such as a request that stays in the spec after it was applied."""
-    state: str = "ignored"
-    fix: str = ""
-    """The instruction for the user. Empty if there is no single step."""
-
-    @property
-    def finding(self) -> Finding:
-        """The problem for the status. An expected request needs no remedy."""
-        remedy = Remedy("CorrectSpec", self.fix) if self.fix else None
-        found = Finding(f"spec.{self.field} is {self.state}: {self.why}", remedy)
-        return Finding(found.text) if self.expected else found
+def unapplied_spec(case: Case) -> list[Finding]:
+    """Finds invalid names, ignored requests and risky settings. They share the most serious reason."""
+    found = [
+        *(Finding("InvalidName", text) for text in case.observed.resource.invalid_references),
+        *_ignored_requests(case.spec, case.observed),
+        *risky_settings(case.spec, case.observed),
+    ]
+    reason = next((item.reason for item in found if item.reason != NOT_APPLICABLE), NOT_APPLICABLE)
+    return [replace(item, reason=reason) for item in found]
 
 
-def ignored_requests(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
+def _ignored(field: str, why: str, *, expected: bool = False, state: str = "ignored", fix: str = "") -> Finding:
+    """Returns the finding for a request without effect. ``fix`` is the instruction, if there is a single step.
+
+    An ``expected`` request is part of a documented procedure, for example a request that stays in the spec after it was
+    applied. It needs no remedy.
+    """
+    found = Finding("RequestIgnored", f"spec.{field} is {state}: {why}", Remedy("CorrectSpec", fix) if fix else None)
+    return Finding(NOT_APPLICABLE, found.text) if expected else found
+
+
+def _ignored_requests(spec: ClusterSpec, observed: Observed) -> Iterator[Finding]:
     """Yields all requests that are known to have no effect now."""
     yield from _recovery(spec, observed)
     yield from _follow(spec, observed)
@@ -48,19 +56,19 @@ def ignored_requests(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]
         yield from _members(spec, cluster_identity, configuration)
 
 
-def _protection(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
+def _protection(spec: ClusterSpec, observed: Observed) -> Iterator[Finding]:
     if not spec.deletion_protection:
         return
     unlabelled = any(not item.label for item in observed.objects.protection.objects)
     inactive = spec.paused or observed.cluster_identity is None or observed.objects.name_conflict
     if observed.objects.protection.problem:
-        yield Ignored("deletionProtection", observed.objects.protection.problem, state="not in force")
+        yield _ignored("deletionProtection", observed.objects.protection.problem, state="not in force")
     elif unlabelled and inactive:
         why = "the operator cannot label the claims and Secrets while the cluster is paused or has a conflict"
-        yield Ignored("deletionProtection", why, state="not in force")
+        yield _ignored("deletionProtection", why, state="not in force")
 
 
-def _recovery(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
+def _recovery(spec: ClusterSpec, observed: Observed) -> Iterator[Finding]:
     request, cluster_identity = spec.recovery, observed.cluster_identity
     if request is None:
         return
@@ -69,16 +77,18 @@ def _recovery(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
         kept = {claim.cluster_id for claim in observed.claims.values() if claim.annotated}
         if kept and request.cluster_id not in kept:
             others = ", ".join(map(hex_id, sorted(kept)))
-            yield Ignored("recovery", f"its clusterID is {named}, but the retained claims belong to {others}")
+            yield _ignored("recovery", f"its clusterID is {named}, but the retained claims belong to {others}")
         return
     actual = hex_id(cluster_identity.cluster_id)
     if request.cluster_id == cluster_identity.cluster_id:
         if spec.hibernates:
-            yield Ignored("recovery", "the cluster is hibernated", fix="Set spec.replicas above 0")
+            yield _ignored("recovery", "the cluster is hibernated", fix="Set spec.replicas above 0")
         elif cluster_identity.phase != "Opened" and not cluster_identity.abandoned:
-            yield Ignored("recovery", "the cluster is still bootstrapping, so it has no data to recover")
+            yield _ignored("recovery", "the cluster is still bootstrapping, so it has no data to recover")
     elif request.cluster_id not in cluster_identity.superseded:
-        yield Ignored("recovery", f"its clusterID is {named}, but this cluster is {actual}", fix="Correct or remove it")
+        yield _ignored(
+            "recovery", f"its clusterID is {named}, but this cluster is {actual}", fix="Correct or remove it"
+        )
     elif request.cluster_id != cluster_identity.abandoned or (
         cluster_identity.phase == "Opened" and cluster_identity.origin
     ):
@@ -92,16 +102,16 @@ def _recovery(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
             and request.back_to.title != cluster_identity.origin
         )
         state = "complete" if request.cluster_id == cluster_identity.abandoned and not other_target else "ignored"
-        yield Ignored("recovery", why, expected=not other_target, state=state)
+        yield _ignored("recovery", why, expected=not other_target, state=state)
 
 
-def _identity(spec: ClusterSpec, observed: Observed, cluster_identity: ClusterIdentity) -> Iterator[Ignored]:
+def _identity(spec: ClusterSpec, observed: Observed, cluster_identity: ClusterIdentity) -> Iterator[Finding]:
     named = spec.adopt if spec.adopt is not None else superseded_id(spec)
     why = f"it is read only when the object is created, and this cluster is {hex_id(cluster_identity.cluster_id)}"
     if spec.adopt is not None and named != cluster_identity.cluster_id:
-        yield Ignored("bootstrap.identity", why, expected=named in cluster_identity.superseded, fix="Remove it")
+        yield _ignored("bootstrap.identity", why, expected=named in cluster_identity.superseded, fix="Remove it")
     elif spec.adopt is None and named is not None and named not in cluster_identity.superseded:
-        yield Ignored("bootstrap.identity", why, fix="Remove it")
+        yield _ignored("bootstrap.identity", why, fix="Remove it")
     elif (
         spec.bootstrap_identity == NEW
         and spec.restore is None
@@ -110,44 +120,44 @@ def _identity(spec: ClusterSpec, observed: Observed, cluster_identity: ClusterId
     ):
         claims = observed.member_claims
         if claims and not any(claim.bootstrap_requests for claim in claims):
-            yield Ignored("bootstrap.identity", why, fix="Remove it")
+            yield _ignored("bootstrap.identity", why, fix="Remove it")
 
 
-def _members(spec: ClusterSpec, cluster_identity: ClusterIdentity, configuration: Configuration) -> Iterator[Ignored]:
+def _members(spec: ClusterSpec, cluster_identity: ClusterIdentity, configuration: Configuration) -> Iterator[Finding]:
     known = {entry.member_id for entry in cluster_identity.members} | configuration.removed
     if unknown := sorted(spec.replace_members - known):
         why = f"no member has the ID {', '.join(map(hex_id, unknown))}"
-        yield Ignored("replaceMembers", why, fix="Use an ID from status.members")
+        yield _ignored("replaceMembers", why, fix="Use an ID from status.members")
     zones = {zone for _, zone in configuration.settings.zones}
     if empty := [zone for zone in spec.leader_preference if zone not in zones and zone != "Writers"]:
-        yield Ignored(f"consensus.leaderPreference {', '.join(empty)}", "no member is known to run in that zone")
+        yield _ignored(f"consensus.leaderPreference {', '.join(empty)}", "no member is known to run in that zone")
     move = spec.move_leader
     if move is None or move.member_id == configuration.leader_id:
         return
     if move.term != configuration.term:
         why = f"it applies only to term {move.term}, which is not status.term"
-        yield Ignored("consensus.moveLeader", why, expected=move.term < configuration.term, fix="Update or remove it")
+        yield _ignored("consensus.moveLeader", why, expected=move.term < configuration.term, fix="Update or remove it")
     elif move.member_id in spec.replace_members or all(m.member_id != move.member_id for m in configuration.voters):
-        yield Ignored("consensus.moveLeader", f"{hex_id(move.member_id)} is not a voter that stays in the cluster")
+        yield _ignored("consensus.moveLeader", f"{hex_id(move.member_id)} is not a voter that stays in the cluster")
 
 
-def _follow(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
+def _follow(spec: ClusterSpec, observed: Observed) -> Iterator[Finding]:
     follow, state = spec.follow, observed.following.state if observed.following is not None else None
     if follow is None or state is None:
         return
     if state.phase is FollowPhase.TAKING_OVER and follow.promote and not follow.source_is_closed:
-        yield Ignored("bootstrap.follow.promote", "a cutover is in progress", fix="Set sourceIsClosed to finish it")
+        yield _ignored("bootstrap.follow.promote", "a cutover is in progress", fix="Set sourceIsClosed to finish it")
     if state.phase is not FollowPhase.FOLLOWING:
         return
     if follow.promote and follow.cutover:
-        yield Ignored("bootstrap.follow.cutover", "promote takes precedence")
+        yield _ignored("bootstrap.follow.cutover", "promote takes precedence")
     elif follow.source_is_closed and not follow.cutover and not follow.promote:
-        yield Ignored("bootstrap.follow.sourceIsClosed", "it applies only during a cutover")
+        yield _ignored("bootstrap.follow.sourceIsClosed", "it applies only during a cutover")
     if spec.auth is not None:
-        yield Ignored("auth", "a replica cluster has its source's users until it accepts writes", expected=True)
+        yield _ignored("auth", "a replica cluster has its source's users until it accepts writes", expected=True)
 
 
-def _settings(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
+def _settings(spec: ClusterSpec, observed: Observed) -> Iterator[Finding]:
     log_buffer = {
         "size": spec.ring_size != ClusterSpec.ring_size,
         "drain.size": spec.drain_size != ClusterSpec.drain_size,
@@ -155,9 +165,9 @@ def _settings(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
     }
     for name, changed in log_buffer.items():
         if changed and not spec.has_log_buffer:
-            yield Ignored(f"logBuffer.{name}", "medium Disk has no log buffer")
+            yield _ignored(f"logBuffer.{name}", "medium Disk has no log buffer")
     for flag in spec.options.ignored:
-        yield Ignored(f"options.extraArgs --{flag}", "members accept this etcd flag, but it has no effect")
+        yield _ignored(f"options.extraArgs --{flag}", "members accept this etcd flag, but it has no effect")
     if observed.security.certificates is not None and observed.security.certificates.missing_names:
         names = ", ".join(observed.security.certificates.missing_names)
-        yield Ignored("tls.names", f"the certificate in tls.secretName does not include {names}", fix="Reissue it")
+        yield _ignored("tls.names", f"the certificate in tls.secretName does not include {names}", fix="Reissue it")

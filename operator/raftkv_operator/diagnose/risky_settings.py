@@ -9,10 +9,10 @@ from raftkv_operator.api.pods import DO_NOT_DISRUPT
 from raftkv_operator.api.quantities import mebibytes, quantity
 from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.diagnose.finding import Finding
+from raftkv_operator.diagnose.remedies import undo_edits
 from raftkv_operator.observe.affinity import is_node_local
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status.condition import Finding
-from raftkv_operator.status.remedies import undo_edits
 
 
 def editors(spec: ClusterSpec, observed: Observed) -> dict[int, str]:
@@ -28,27 +28,27 @@ def editors(spec: ClusterSpec, observed: Observed) -> dict[int, str]:
     return found
 
 
-def risky_settings(spec: ClusterSpec, observed: Observed) -> Iterator[tuple[str, Finding]]:
-    """Yields the reason and the finding for each such setting."""
+def risky_settings(spec: ClusterSpec, observed: Observed) -> Iterator[Finding]:
+    """Yields a finding for each such setting."""
     if edited := [f"{observed.name}-{number} ({editor})" for number, editor in editors(spec, observed).items()]:
         cause = f"StatefulSets were edited directly, so their next pods differ from the spec: {', '.join(edited)}"
-        yield "StatefulSetEdited", Finding(cause, undo_edits(observed))
+        yield Finding("StatefulSetEdited", cause, undo_edits(observed))
     quota = spec.quota_bytes or DEFAULT_QUOTA_BYTES
     smallest = min((claim.capacity for claim in observed.member_claims if claim.capacity), key=quantity, default="")
     if smallest and max(quantity(smallest), quantity(spec.storage_size)) <= quota:
         text = f"the volumes ({smallest}) fill up before the database reaches its quota ({mebibytes(quota)})"
         size = recommended_size(quota)
         command = patch_spec(observed.namespace, observed.name, {"storage": {"size": size}})
-        yield "QuotaExceedsVolume", Finding(text, Remedy("GrowVolumes", f"Raise spec.storage.size to {size}", command))
+        yield Finding("QuotaExceedsVolume", text, Remedy("GrowVolumes", f"Raise spec.storage.size to {size}", command))
     if observed.objects.evictions is not None and observed.objects.evictions.min_available_denied:
         text = (
             "an admission policy denies minAvailable in the PodDisruptionBudget, so two quick evictions can lose the "
             "quorum while pods cannot be created (docs/node-pools.md#the-disruption-budget)"
         )
-        yield "BudgetDenied", Finding(text)
+        yield Finding("BudgetDenied", text)
     volumes = (claim.volume for claim in observed.member_claims if claim.number in observed.on_consolidated_hosts)
     is_local = any(is_node_local(observed.placement.persistent_volumes.get(name, {})) for name in volumes)
     if is_local and spec.pod.annotations.get(DO_NOT_DISRUPT) != "true":
         text = "Karpenter may delete a node together with a member's local volume"
         remedy = Remedy("CorrectSpec", f'Add {DO_NOT_DISRUPT}: "true" to spec.pod.annotations')
-        yield "NodeMayBeConsolidated", Finding(text, remedy)
+        yield Finding("NodeMayBeConsolidated", text, remedy)

@@ -1,0 +1,32 @@
+"""The result of a check."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from raftkv_operator.api.remedy import Remedy, with_remedy
+
+READY: Final = "Ready"
+DEGRADED: Final = "Degraded"
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """One problem, with the evidence for it."""
+
+    reason: str = ""
+    """A name from ``api.reasons``, or the reason that Kubernetes reports. Empty if only a message shows the finding."""
+    evidence: str = ""
+    """The observation that shows the problem. It names the object, and quotes the error if there is one."""
+    remedy: Remedy | None = None
+    """None while the operator or the members are resolving the problem, or while another step must come first."""
+    stalls: bool = False
+    """Whether the cluster stalls with this reason and evidence if the finding becomes the next step."""
+    condition: str = ""
+    """The type of the condition that reports the finding. The table of checks assigns it."""
+
+    @property
+    def text(self) -> str:
+        """The evidence with its remedy."""
+        return with_remedy(self.evidence, self.remedy)

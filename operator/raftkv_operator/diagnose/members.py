@@ -1,0 +1,139 @@
+"""Determines each member's role, and why a member is not ready."""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+from typing import Final
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.crd_status import ClusterStatus, MemberStatus
+from raftkv_operator.api.types import MemberIdentity, hex_id
+from raftkv_operator.diagnose.finding import Finding
+from raftkv_operator.observe.admin_types import Configuration, Role
+from raftkv_operator.observe.containers import OOM_KILLED
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.timestamps import format_time
+
+STARTUP_FAILURES: Final[dict[int, tuple[str, str]]] = {
+    constants.EXIT_ABSENT: ("LogBufferAbsent", "its log buffer or disk is missing"),
+    constants.EXIT_PROVEN_LOST: ("LogBufferLost", "its log buffer has lost acknowledged entries"),
+    constants.EXIT_CORRUPT: ("LogBufferCorrupt", "its log buffer or disk is corrupt"),
+    constants.EXIT_MISMATCH: ("LogBufferMismatch", "its log buffer does not belong to its disk"),
+    constants.EXIT_DURABILITY: (
+        "DurabilityTooWeak",
+        "its storage provides less durability than logBuffer.minimumDurability",
+    ),
+}
+"""Exit codes with which a member refuses to start, each with the condition's reason and a default message."""
+
+EXIT_REASONS: Final[dict[int, tuple[str, str]]] = {
+    **STARTUP_FAILURES,
+    constants.EXIT_NEWER: (constants.REASON_NEWER, "its data was written by a newer release"),
+}
+"""All exit codes that have their own reason."""
+
+REPORT_AFTER: Final = timedelta(seconds=10)
+"""Time for which a member must be unready before its pod is reported as blocked.
+
+A starting pod is often blocked briefly, until its volume exists or the scheduler retries.
+"""
+
+_REASON: Final = re.compile(r"[A-Z][A-Za-z]{2,40}(?=: |$)")
+
+
+def member_problem(observed: Observed, number: int) -> Finding:
+    """Returns the reason why the member with this number is not ready. The finding is empty if that is unknown."""
+    workload, pod = observed.sets.get(number), observed.pods.get(number)
+    if workload is not None and workload.halted:
+        reason, _, text = workload.halted.partition(": ")
+        return Finding(reason, text)
+    blocked_reason = observed.blocked_reason(number)
+    if blocked_reason and observed.unready_for(number) >= REPORT_AFTER:
+        match = _REASON.match(blocked_reason)
+        fallback_reason = "Unschedulable" if pod is not None and not pod.host else "NotStarted"
+        where = f" on host {pod.host}" if pod is not None and "hostPath type check" in blocked_reason else ""
+        return Finding(match[0] if match else fallback_reason, blocked_reason + where)
+    if pod is not None and pod.oom_killed:
+        return Finding(OOM_KILLED, pod.exit_message)
+    if pod is not None and pod.exit_code and observed.last_exit(pod) is None:
+        message = (
+            f"version {pod.version} is too old to start on this cluster's data, which requires at least version "
+            f"{observed.oldest_version}"
+        )
+        return Finding(
+            constants.REASON_TOO_OLD, f"{message} (exit message: {pod.exit_message})" if pod.exit_message else message
+        )
+    if pod is not None and pod.exit_code:
+        reason, text = EXIT_REASONS.get(
+            pod.exit_code, (f"Exit{pod.exit_code}", f"its process exited with code {pod.exit_code}")
+        )
+        return Finding(reason, pod.exit_message or text)
+    return Finding()
+
+
+def member_states(observed: Observed, old: ClusterStatus, hibernated: bool) -> list[MemberStatus]:
+    """Returns the diagnosed fields of ``status.members``, ordered by member number."""
+    before = {m["name"]: m for m in old.get("members", ())}
+    entries = sorted(observed.cluster_identity.members if observed.cluster_identity else (), key=lambda e: e.number)
+    return [_state(observed, entry, before.get(f"{observed.name}-{entry.number}", {}), hibernated) for entry in entries]
+
+
+def _state(observed: Observed, entry: MemberIdentity, before: MemberStatus, hibernated: bool) -> MemberStatus:
+    conf, pod = observed.configuration, observed.pods.get(entry.number)
+    ready = pod is not None and pod.ready and not pod.deleting
+    state: MemberStatus = {"name": f"{observed.name}-{entry.number}", "number": entry.number, "ready": ready}
+    if entry.bound:
+        state["id"] = hex_id(entry.member_id)
+    if role := _role(conf, entry.member_id) if conf is not None else _role_without_leader(before):
+        state["role"] = role
+    if not ready:
+        state |= _unreadiness(observed, entry, before, hibernated)
+    if volume := _retained_volume(observed, entry.number, before):
+        state["retainedVolume"] = volume
+    return state
+
+
+def _unreadiness(observed: Observed, entry: MemberIdentity, before: MemberStatus, hibernated: bool) -> MemberStatus:
+    """Returns the fields that give the cause and the duration for a member that is not ready."""
+    state: MemberStatus = {}
+    problem = member_problem(observed, entry.number)
+    if entry.number not in observed.pods and not problem.reason and not hibernated:
+        # Between two pods no reason is reported. Keep the previous one, because it will block the next pod too.
+        problem = Finding(before.get("reason", ""), before.get("message", ""))
+    if problem.reason or entry.replacement_reason:
+        state["reason"] = problem.reason or entry.replacement_reason
+    if problem.evidence:
+        state["message"] = problem.evidence
+    if not hibernated:  # the grace period for a replacement starts when the cluster wakes (M17)
+        state["notReadySince"] = before.get("notReadySince") or format_time(observed.now)
+    return state
+
+
+def _role(conf: Configuration, member_id: int) -> str:
+    if member_id and member_id == conf.leader_id:
+        return "Leader"
+    member = conf.member(member_id)
+    if member is None:
+        return "Removed" if member_id in conf.removed else ""
+    return {Role.VOTER: "Voter", Role.LEARNER: "Learner", Role.STANDBY: "Standby"}[member.role]
+
+
+def _role_without_leader(before: MemberStatus) -> str:
+    """Returns a member's last reported role. No leader responds, so the former leader is only known to be a voter."""
+    role = before.get("role", "")
+    return "Voter" if role == "Leader" else role
+
+
+def _retained_volume(observed: Observed, number: int, before: MemberStatus) -> str:
+    """Returns the volume that outlives a member's deleted claim. Only the status remembers it after the deletion."""
+    claim = observed.claims.get(number)
+    if claim is None:
+        return before.get("retainedVolume", "")
+    return claim.volume if claim.deleting and is_retained(observed, claim.volume) else ""
+
+
+def is_retained(observed: Observed, volume: str) -> bool:
+    """Returns whether a volume is known to outlive its claim."""
+    raw = observed.placement.persistent_volumes.get(volume) or {"spec": {}}
+    return bool(raw["spec"].get("persistentVolumeReclaimPolicy") == "Retain")
