@@ -18,6 +18,7 @@ import grpc
 import pytest
 from raftkv_node.pb import auth_pb2, rpc_pb2
 
+from tests.support.fixed_seeds import choose_seed
 from tests.support.server.processes import Cluster, cluster
 from tests.support.server.users import READ, READWRITE, WRITE, Client, add_user, enable
 
@@ -121,9 +122,10 @@ class World:
     # -- requests of users --------------------------------------------------------------------------------------------
 
     def interval(self, mine: Permissions | None = None) -> tuple[bytes, bytes]:
-        """Returns a random key or range, possibly unbounded or inverted. It often equals a granted range."""
+        """Returns a random key or range, possibly unbounded or inverted. It often starts at a granted range."""
         if mine is not None and mine.granted and self.random.random() < 0.5:
-            return self.random.choice(list(mine.granted))
+            key, end = self.random.choice(list(mine.granted))
+            return key, end if self.random.random() < 0.6 else self.random.choice(BOUNDS)
         key = self.random.choice(BOUNDS)
         return key, b"" if self.random.random() < 0.4 else self.random.choice(BOUNDS)
 
@@ -159,7 +161,8 @@ class World:
             key, end = self.interval(mine)
             request.compare.add(key=key, range_end=end, target=Compare.VERSION, result=Compare.GREATER, version=0)
             allowed = mine.may(READ, key, end)
-        for branch in (request.success, request.failure):
+        # Some branches stay empty. Otherwise a denied operation would usually hide an unchecked comparison.
+        for branch in self.random.sample((request.success, request.failure), self.random.randint(0, 2)):
             kind = self.random.choice(("range", "put", "delete", "txn" if depth < 3 else "range"))
             made, may = {"range": self.range, "put": self.put_request, "delete": self.delete}.get(
                 kind, lambda mine: self.txn(mine, depth + 1)
@@ -309,7 +312,9 @@ def root(one: Cluster) -> Client:
 
 
 def test_no_response_contains_data_that_the_user_may_not_read(root: Client) -> None:
-    world = World(root, 5)
+    seed = choose_seed()
+    print(f"seed {seed}")
+    world = World(root, seed)
     world.fill()
     for _ in range(STEPS):
         if world.random.random() < 0.15:

@@ -8,11 +8,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from raftkv_node.api.access import authorize_call
+from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import initial_configuration
 from raftkv_node.store import commands
 from raftkv_node.store import errors as e
-from raftkv_node.store.auth.sessions import MAX_SESSIONS, Sessions, hash_token
+from raftkv_node.store.auth import checks
+from raftkv_node.store.auth.sessions import MAX_SESSIONS, Sessions, encode_proof, hash_token
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.budget import SLICE_KEYS
 
@@ -111,6 +114,11 @@ CASES: list[tuple[str, Any, e.EtcdError | None]] = [
     ("both", nested_txn(Op(request_delete_range=Delete(key=b"n"))), e.PERMISSION),
     ("both", nested_txn(compare=(MOD,)), e.PERMISSION),
     ("both", Txn(compare=[MOD]), e.PERMISSION),
+    ("both", Txn(compare=[Compare(key=b"a", range_end=b"c")]), None),
+    ("both", Txn(compare=[Compare(key=b"a", range_end=b"o")]), e.PERMISSION),
+    ("both", nested_txn(Op(request_range=Range(key=b"a", range_end=b"o"))), e.PERMISSION),
+    ("reader", nested_txn(Op(request_delete_range=Delete(key=b"a1"))), e.PERMISSION),
+    ("reader", Put(key=b"a1", value=b"takes the fast path"), e.PERMISSION),
     ("writer", nested_txn(Op(request_put=Put(key=b"a1"))), None),
     ("writer", nested_txn(Op(request_put=Put(key=b"a1", prev_kv=True))), e.PERMISSION),
     ("writer", nested_txn(Op(request_delete_range=Delete(key=b"a1", prev_kv=True))), e.PERMISSION),
@@ -144,6 +152,71 @@ def test_requests_are_authorized_by_the_roles_of_the_user(
     assert answer == error
     after = guarded.hash().hash, guarded.store.revision, guarded.store.accounts.revision, len(guarded.store.leases)
     assert after == before
+
+
+def error_of(check, *arguments):
+    try:
+        check(*arguments)
+    except e.EtcdError as error:
+        return error
+    return None
+
+
+def test_a_deletion_returns_previous_values_only_if_its_whole_range_is_readable(guarded: Driver) -> None:
+    apply_as(guarded, "root", grant("writer", b"a", b"", READ))
+    assert apply_as(guarded, "writer", Delete(key=b"a", range_end=b"b", prev_kv=True)) == [e.PERMISSION]
+
+
+@pytest.mark.parametrize(
+    ("user", "end", "error"),
+    [("reader", b"b", None), ("reader", b"o", e.PERMISSION), ("root", b"o", None), ("", b"b", e.USER_EMPTY)],
+)
+def test_a_read_that_bypasses_the_log_requires_its_whole_range(guarded: Driver, user, end, error) -> None:
+    store = guarded.store
+    for request in (Range(key=b"a", range_end=end), Txn(compare=[Compare(key=b"a", range_end=end)])):
+        assert error_of(checks.authorize_read, store.accounts, store.leases, user, request) == error
+    assert not user or store.accounts.permissions(user).may_watch(b"a", end) == (error is None)
+
+
+@pytest.mark.parametrize(
+    ("user", "lease", "error"), [("reader", OWN, None), ("reader", FOREIGN, e.PERMISSION), ("root", FOREIGN, None)]
+)
+def test_listing_a_lease_requires_read_permission_on_its_keys(guarded: Driver, user, lease, error) -> None:
+    store = guarded.store
+    assert error_of(checks.require_lease_read, store.accounts.permissions(user), store.leases, lease) == error
+
+
+def test_only_a_known_and_current_token_identifies_a_user(guarded: Driver) -> None:
+    accounts, user_of = guarded.store.accounts, checks.user_for_key_access
+    accounts.sessions.tick(10.0, 300)
+    assert user_of(accounts, b"") == ""
+    assert user_of(accounts, encode_proof("both", accounts.revision)) == "both"
+    assert error_of(user_of, accounts, hash_token(b"unknown")) == e.INVALID_AUTH_TOKEN
+    assert error_of(user_of, accounts, encode_proof("both", 0, 10.0)) == e.INVALID_AUTH_TOKEN
+    assert error_of(user_of, accounts, encode_proof("both", accounts.revision - 1)) == e.AUTH_OLD_REVISION
+
+
+def test_a_name_claimed_while_auth_is_disabled_is_not_logged_as_the_caller(driver: Driver) -> None:
+    assert checks.encode_caller(driver.store.accounts, "root") == b""
+    enable(driver)
+    assert checks.encode_caller(driver.store.accounts, "") == b""
+
+
+@pytest.mark.parametrize(
+    ("method", "action", "user", "error"),
+    [
+        (Method.AUTHENTICATE, "GET", "", None),
+        (Method.STATUS, "GET", "", e.USER_EMPTY),
+        (Method.MEMBER_LIST, "ACTIVATE", "none", None),  # The same bytes mean `linearizable` there.
+        (Method.ALARM, "GET", "none", None),
+        (Method.ALARM, "DEACTIVATE", "none", e.PERMISSION),
+        (Method.SNAPSHOT, "GET", "both", e.PERMISSION),
+        (Method.SNAPSHOT, "GET", "root", None),
+    ],
+)
+def test_a_call_requires_the_access_level_of_its_method(guarded: Driver, method, action, user, error) -> None:
+    message = rpc_pb2.AlarmRequest(action=action).SerializeToString()
+    assert error_of(authorize_call, method, message, guarded.store.accounts, user) == error
 
 
 def test_enabling_auth_requires_a_root_user_with_the_root_role(driver: Driver) -> None:

@@ -1,11 +1,13 @@
 """M3: data on claims without labels or annotations is found, and adopted after the user confirms its cluster."""
 
 import json
+from dataclasses import replace
 
 import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.cluster_defaults import UNREGISTERED_IMAGE
 from raftkv_operator.api.types import hex_id
+from raftkv_operator.observe.disks import DiskReport
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 
 from tests.support.operator.advised_user import AdvisedUser
@@ -165,9 +167,7 @@ def test_a_volume_bound_to_the_pvc_of_another_member_is_reported():
     assert "bind it to the claim data-demo-1" in stall(world)
 
 
-@pytest.mark.parametrize("buffer", ["pmem", "claim"])
-def test_an_existing_cluster_adopts_its_recreated_pvcs_without_user_confirmation(buffer):
-    world = settled_on(buffer)
+def recreate_only_the_claims(world):
     world.deletions.released = {claim["metadata"]["name"]: claim for claim in world.of(CLAIMS)}
     for pod in world.of(PODS):
         world.end_pod(pod)
@@ -175,6 +175,40 @@ def test_an_existing_cluster_adopts_its_recreated_pvcs_without_user_confirmation
         world.end_claim(claim)
     run(world, 5)
     world.deletions.recreate_claims()
+
+
+def misreport(monkeypatch, **fields):
+    """Changes what the inspection finds on the disk of member 3."""
+    parse = DiskReport.parse
+    monkeypatch.setattr(DiskReport, "parse", lambda text: replace(r, **fields) if (r := parse(text)).number == 3 else r)
+
+
+def adopted(world):
+    run(world, 30)
+    return [constants.ANNOTATION_CLUSTER_ID in (c["metadata"].get("annotations") or {}) for c in world.of(CLAIMS)[:3]]
+
+
+@pytest.mark.parametrize("fields", [{"cluster_id": 255}, {"number": 9}, {"member_id": 255}, {"disk_uuid": "other"}])
+def test_an_existing_cluster_does_not_adopt_a_foreign_disk(monkeypatch, fields):
+    world = settled(3)
+    misreport(monkeypatch, **fields)
+    recreate_only_the_claims(world)
+    # The operator replaces the member whose claim is gone. The model finds claims by name, and would see no loss.
+    monkeypatch.setattr(world.rules, "loss", lambda number, **_: "Vanishing" if number == 3 else "")
+    assert adopted(world) == [True, True, False]
+
+
+def test_a_confirmed_adoption_leaves_out_the_disk_of_another_cluster(monkeypatch):
+    world = recreated(settled(3))
+    misreport(monkeypatch, cluster_id=255)
+    edit(world, bootstrap={"identity": f"Adopt {hex_id(*world.clusters)}"})
+    assert adopted(world) == [True, True, False]
+
+
+@pytest.mark.parametrize("buffer", ["pmem", "claim"])
+def test_an_existing_cluster_adopts_its_recreated_pvcs_without_user_confirmation(buffer):
+    world = settled_on(buffer)
+    recreate_only_the_claims(world)
     check_recovered(world)
     assert all(constants.ANNOTATION_DEFAULTS in c["metadata"]["annotations"] for c in world.of(CLAIMS)[-3:])
 
