@@ -322,6 +322,12 @@ test-dax: venv
 	$(BIN)/python -m compileall -q node/raftkv_node
 	$(BIN)/python -m tests.faults.dax.power_cuts --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(if $(MEDIUM),--medium $(MEDIUM)) $(OR_SKIP)
 
+## Disable each guard in turn, and check that a test fails. This requires bubblewrap.
+## FILE=PATH TESTS='PATH ...'
+mutate: venv
+	[ -d build/mutmut ] || $(PIP_INSTALL) --quiet --target build/mutmut --constraint requirements.lock mutmut==3.10.0
+	$(BIN)/python -m tests.faults.mutation.run $(FILE) $(if $(TESTS),--tests $(TESTS)) $(OR_SKIP)
+
 ## Fuzz every parser, and a running engine.
 ## SECONDS_EACH=20 FUZZ_ONLY=TEXT
 fuzz: venv

@@ -1,0 +1,1 @@
+"""`make mutate`: checks that the tests fail when a guard is disabled."""

@@ -1,0 +1,111 @@
+"""Runs mutmut on the guards of one source file, or on all guards in `guards.toml`.
+
+A mutant can delete or overwrite any file that its process may write. Each file's run therefore happens in a disposable
+copy inside bubblewrap, as an unprivileged user, with a read-only host and without a network.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+from tools import EXIT_UNAVAILABLE, ROOT
+
+GUARDS = tomllib.loads(Path(__file__).with_name("guards.toml").read_text())
+MAX_SECONDS_PER_FILE = 1800
+UNPRIVILEGED_ID = 65534
+PACKAGES = ("node/raftkv_node", "operator/raftkv_operator")
+SUPPORT = ("tests", "tools", "benchmarks", "deploy", "charts", "client")
+
+
+def _copy(into: Path, module: str, tests: list[str]) -> None:
+    """Copies the packages to the top level, because mutmut derives a module's name from its path."""
+    for name in (*PACKAGES, *SUPPORT):
+        shutil.copytree(ROOT / name, into / Path(name).name, ignore=shutil.ignore_patterns("target", "__pycache__"))
+    settings = {
+        "source_paths": [module],
+        "also_copy": [str(path.relative_to(into)) for path in _siblings(into, module)],
+        "pytest_add_cli_args_test_selection": tests,
+        "use_git_change_detection": False,
+    }
+    table = "".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items())
+    (into / "pyproject.toml").write_text(f"{(ROOT / 'pyproject.toml').read_text()}\n[tool.mutmut]\n{table}")
+
+
+def _siblings(root: Path, module: str) -> list[Path]:
+    """Returns paths that cover everything in `root` except `module`."""
+    file = root / module
+    paths = (path for parent in Path(module).parents for path in (root / parent).iterdir())
+    return [path for path in paths if not file.is_relative_to(path)]
+
+
+def mutate(file: str, tests: list[str], functions: list[str]) -> list[tuple[str, str]]:
+    """Returns the description and the outcome of each mutant."""
+    module = file.partition("/")[2]
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as scratch:
+        copy, temporary = Path(scratch, "copy"), Path(scratch, "tmp")
+        _copy(copy, module, tests)
+        temporary.mkdir()
+        user = {}
+        if os.geteuid() == 0:
+            subprocess.run(["chown", "-R", str(UNPRIVILEGED_ID), scratch], check=True)
+            user = {"user": UNPRIVILEGED_ID, "group": UNPRIVILEGED_ID, "extra_groups": []}
+        sandbox = ["bwrap", "--unshare-all", "--die-with-parent", "--new-session", "--ro-bind", "/", "/"]
+        sandbox += ["--dev", "/dev", "--proc", "/proc", "--tmpfs", "/run", "--bind", scratch, scratch]
+        environment = {"PATH": os.environ["PATH"], "HOME": scratch, "TMPDIR": str(temporary)}
+        command = [sys.executable, "-P", str(Path(__file__).with_name("mutants.py")), module, *functions]
+        done = subprocess.run(
+            [*sandbox, *command],
+            cwd=copy,
+            env=environment | {"PYTHONPATH": str(ROOT / "build" / "mutmut")},
+            capture_output=True,
+            text=True,
+            timeout=MAX_SECONDS_PER_FILE,
+            check=False,
+            **user,
+        )
+        if done.returncode:
+            sys.exit(f"{file}: mutmut failed:\n{done.stdout[-3000:]}{done.stderr[-3000:]}")
+        return json.loads((copy / "outcomes.json").read_text())
+
+
+def check(file: str, tests: list[str]) -> bool:
+    """Prints the unexplained survivors and the outdated explanations. Returns whether there are none."""
+    guard = GUARDS.get(file, {})
+    outcomes, harmless = mutate(file, tests or guard["tests"], guard.get("functions", [])), guard.get("harmless", {})
+    survivors = [mutant for mutant, outcome in outcomes if outcome not in ("killed", "timeout")]
+    problems = [f"survived: {mutant}" for mutant in survivors if mutant not in harmless]
+    problems += [f"listed as harmless, but did not survive: {mutant}" for mutant in harmless if mutant not in survivors]
+    timeouts = sum(outcome == "timeout" for _, outcome in outcomes)
+    print(f"{file}: {len(outcomes)} mutants, {timeouts} timed out, {len(survivors)} survived", flush=True)
+    for problem in problems:
+        print(f"  {problem}", flush=True)
+    return bool(outcomes) and not problems
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("files", nargs="*", default=list(GUARDS), help="paths from the repository's root")
+    parser.add_argument("--tests", nargs="+", default=[], help="the tests to run, instead of those in guards.toml")
+    options = parser.parse_args()
+    for file in options.files:
+        if not file.startswith(PACKAGES) or not (ROOT / file).is_file():
+            parser.error(f"{file} is not a file under {' or '.join(PACKAGES)}")
+        if file not in GUARDS and not options.tests:
+            parser.error(f"{file} is not in guards.toml. Add it, or set TESTS='PATH ...'")
+    if not shutil.which("bwrap"):
+        print("bwrap was not found. Install the package bubblewrap.", file=sys.stderr)
+        return EXIT_UNAVAILABLE
+    results = [check(file, options.tests) for file in options.files]
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
