@@ -19,5 +19,12 @@ def main() -> int:
             signal.signal(signal.SIGTERM, lambda number, _frame: os._exit(128 + number))
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
     from raftkv_node.cli import main as run_command
+    from raftkv_node.util.signals import exit_if_interrupted
 
-    return run_command()
+    try:
+        code = run_command()
+    except SystemExit as end:
+        exit_if_interrupted(end.code if isinstance(end.code, int) else 1)
+        raise
+    exit_if_interrupted(code)
+    return code

@@ -3,11 +3,7 @@
 from __future__ import annotations
 
 import argparse
-import signal
-import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from threading import current_thread, main_thread
 from typing import Final
 
 import grpc
@@ -22,6 +18,7 @@ from raftkv_node.remote.client import RemoteError
 from raftkv_node.remote.failures import explain
 from raftkv_node.server.datadir.identity import IdentityError
 from raftkv_node.store import StoreCorrupt, StoreError
+from raftkv_node.util import signals
 from raftkv_node.util.scratch import falls_back_to_working_directory
 from raftkv_node.util.usage import print_error
 
@@ -51,7 +48,7 @@ def run_command(
                 "no temporary directory is writable, so plaintext would be kept in the working directory; set TMPDIR "
                 "to a directory that is not on the backup volume"
             )
-        with _exit_on_signals():
+        with signals.handled():
             return run(args) or 0
     except (SnapshotFileError, LogError, IdentityError, StorageError, RemoteError) as error:
         text, code = str(error), error.exit_code
@@ -82,18 +79,3 @@ def _normalize_switches(parser: argparse.ArgumentParser, arguments: Sequence[str
             yield argument
         elif value == "true":
             yield name
-
-
-@contextmanager
-def _exit_on_signals() -> Iterator[None]:
-    """Makes SIGTERM and SIGHUP raise `SystemExit`, so that temporary files are deleted. Ignored signals stay so."""
-    before = {
-        number: signal.signal(number, lambda received, _frame: sys.exit(128 + received))
-        for number in (signal.SIGTERM, signal.SIGHUP)
-        if current_thread() is main_thread() and signal.getsignal(number) != signal.SIG_IGN
-    }
-    try:
-        yield
-    finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)

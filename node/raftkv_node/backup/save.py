@@ -22,6 +22,7 @@ from raftkv_node.remote.connection import access_from
 from raftkv_node.remote.failures import explain
 from raftkv_node.remote.fence import FENCE_MEMBER_ID, fences, lift_fence, raise_fence
 from raftkv_node.remote.streams import SNAPSHOT_STALL_SECONDS, responses
+from raftkv_node.util import signals
 from raftkv_node.util.scans import scan_timeout_seconds
 from raftkv_node.util.scratch import scratch_directory
 from raftkv_node.util.usage import print_error
@@ -81,7 +82,10 @@ def _save(args: argparse.Namespace) -> None:
             raise ValueError(f"{args.file} is the key file, which the snapshot would replace; choose another name")
     if args.unless_exists:
         _fail_if_existing(args)
-    with _writes_fenced(access) if args.stop_writes else nullcontext(0) as last:
+    with (
+        signals.handled(cleanup_seconds=signals.FENCE_CLEANUP_SECONDS) if args.stop_writes else nullcontext(),
+        _writes_fenced(access) if args.stop_writes else nullcontext(0) as last,
+    ):
         origin, found = _save_to(storage, name, access, args, last)
     write_result(args.result_file, found)
     cluster_id = f"{origin.cluster_id:x}"

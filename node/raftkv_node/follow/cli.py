@@ -19,19 +19,13 @@ from raftkv_node.follow.source import Rate, Source
 from raftkv_node.follow.target import Target
 from raftkv_node.remote.client import Interrupted, Remote, RemoteError, Unfinished
 from raftkv_node.remote.connection import access_from
+from raftkv_node.util import signals
 from raftkv_node.util.scratch import delete_abandoned
 
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 
 
 def _interrupt(*_: object) -> None:
-    raise Interrupted
-
-
-def _interrupt_once(*_: object) -> None:
-    """Handles the first signal only, so that a second one cannot cut short the removal of a fence."""
-    for number in _SIGNALS:
-        signal.signal(number, signal.SIG_IGN)
     raise Interrupted
 
 
@@ -45,9 +39,15 @@ def _follow(options: argparse.Namespace) -> int:
         raise ValueError("--source and --buffer are required unless --promote is set")
     if options.buffer_size < 1 or options.rate < 0:
         raise ValueError("--buffer-size must be at least 1, and --rate at least 0")
+    seconds = signals.FENCE_CLEANUP_SECONDS if options.cutover else signals.CLEANUP_SECONDS
+    exit_code = Unfinished.exit_code if options.promote or options.cutover else 0
+    # The outer handler gives SIGHUP the same time to lift a fence.
+    with signals.handled(cleanup_seconds=seconds), signals.handled(_interrupt, _SIGNALS, seconds, exit_code):
+        return _replicate(options)
+
+
+def _replicate(options: argparse.Namespace) -> int:
     try:
-        for number in _SIGNALS:
-            signal.signal(number, _interrupt_once if options.cutover else _interrupt)
         replica_access = access_from(options, one_scheme=True)
         progress, target = Progress(options.listen), Target(Remote(replica_access))
         if options.promote:

@@ -16,8 +16,10 @@ import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.failures import explain, is_permanent, is_tls_mismatch, is_transient, needs_login
 from raftkv_node.remote.flags import endpoint_urls
+from raftkv_node.util import signals
 from raftkv_node.util.addresses import grpc_target
 from raftkv_node.util.secret_files import read_password, read_token
+from raftkv_node.util.threads import daemon
 
 Metadata = list[tuple[str, str]]
 _Result = TypeVar("_Result")
@@ -118,9 +120,11 @@ class Remote:
 
     def close(self) -> None:
         """Closes the connection, which cancels all calls and streams."""
-        if self._channel is not None:
-            self._channel.close()
-            self._channel = None
+        channel, self._channel = self._channel, None
+        if channel is not None and signals.interrupted.is_set():
+            daemon("close-channel", channel.close).start()  # It waits forever for a call that was half started.
+        elif channel is not None:
+            channel.close()
 
     @property
     def endpoint(self) -> str:

@@ -18,6 +18,8 @@ MARKER: Final = ".raftkv-scratch"
 """The file that identifies a scratch directory. It holds the host's boot ID, and is locked while in use."""
 FOREIGN_AGE_SECONDS: Final = 86_400
 """Minimum age for deleting the directory of another host or boot. A shared volume may not show other hosts' locks."""
+_own: Final[set[str]] = set()
+"""The directories that this process has created and not yet deleted."""
 
 
 @contextmanager
@@ -27,14 +29,17 @@ def scratch_directory(purpose: str, parent: Path | None = None) -> Iterator[Path
     The scratch directories that killed commands have left under `parent` are deleted first.
     """
     delete_abandoned(parent or Path(tempfile.gettempdir()))
-    with (
-        tempfile.TemporaryDirectory(prefix=f"raftkv-{purpose}-", dir=parent, ignore_cleanup_errors=True) as name,
-        Path(name, MARKER).open("xb", buffering=0) as marker,
-    ):
-        with suppress(OSError):  # On a file system without locks, the directory never counts as abandoned.
-            fcntl.flock(marker, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            marker.write(f"{boot_id()}\n".encode())
-        yield Path(name)
+    directory = tempfile.TemporaryDirectory(prefix=f"raftkv-{purpose}-", dir=parent, ignore_cleanup_errors=True)
+    _own.add(directory.name)
+    try:
+        with Path(directory.name, MARKER).open("xb", buffering=0) as marker:
+            with suppress(OSError):  # On a file system without locks, the directory never counts as abandoned.
+                fcntl.flock(marker, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                marker.write(f"{boot_id()}\n".encode())
+            yield Path(directory.name)
+    finally:
+        directory.cleanup()
+        _own.discard(directory.name)
 
 
 def falls_back_to_working_directory() -> bool:
@@ -58,3 +63,9 @@ def delete_abandoned(parent: Path) -> None:
                     is_local = is_same_boot(marker.read().decode(errors="replace").strip(), boot_id())
                 if is_local or time.time() - directory.stat().st_mtime > FOREIGN_AGE_SECONDS:
                     shutil.rmtree(directory)
+
+
+def delete_own() -> None:
+    """Deletes this process's scratch directories, before it exits without unwinding its threads."""
+    for name in _own.copy():
+        shutil.rmtree(name, ignore_errors=True)

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import gzip
 import json
+import os
+import signal
 import socket
 import tempfile
 from pkgutil import resolve_name
@@ -389,3 +391,17 @@ def test_a_member_starts_after_a_restore_with_the_wal_dir_flag(wal_dir, start, t
         assert Client(member).log_in("root", SECRET).kv.Range(rpc_pb2.RangeRequest(key=b"/a/key")).count == 1
     finally:
         member.kill()
+
+
+@pytest.mark.parametrize("name", CONNECTING)
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_signal_ends_a_command_that_waits_for_a_member(name, number, start):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(60)
+        command = start(name, f"--endpoints=127.0.0.1:{listener.getsockname()[1]}")
+        with listener.accept()[0] as connection:
+            os.kill(command.process.pid, number)
+            if name == "archive":  # It finishes its current call.
+                connection.close()
+                listener.close()
+            assert command.finish() in ((0,) if name in IS_WORKING else (128 + number, -number))

@@ -17,6 +17,7 @@ from raftkv_node.backup.command import EXIT_FAILED, run_command
 from raftkv_node.backup.storage import Deleted, NotStored, open_storage
 from raftkv_node.remote import flags
 from raftkv_node.remote.connection import access_from
+from raftkv_node.util import signals
 
 from . import catalogue
 from .archiver import Archiver, Plan
@@ -25,6 +26,9 @@ from .drill import Drill
 from .packed_storage import PackedStorage
 from .parsers import make_parser, status_parser
 from .progress import serve
+
+STOP_SECONDS = 15.0
+"""Time for finishing the current upload after a signal. The next archiver repeats an unfinished upload."""
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -39,9 +43,6 @@ def _archive(args: argparse.Namespace) -> None:
         raise ValueError(f"--password-file requires --user, and {args.password_file} must be readable")
     access = access_from(args, one_scheme=True, tls_port=flags.DEFAULT_PORT)
     plan = Plan(args.every, args.snapshot_every, args.keep, args.keep_snapshots)
-    stop = threading.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: stop.set())
     log = partial(print, "raftkv archive:", file=sys.stderr, flush=True)
     if args.keys is not None:
         args.keys.identities()  # Merges, drills and restarts read the archive.
@@ -52,10 +53,12 @@ def _archive(args: argparse.Namespace) -> None:
     drill = Drill(ClusterClient(access), storage, archiver.progress, log, archiver.report_damage)
     if args.listen is not None:
         serve(archiver.progress, *args.listen)
-    if args.drill_every:
-        threading.Thread(target=drill.run, args=(stop,), name="drill", daemon=True).start()
-    archiver.run(stop)
-    drill.close()
+    stop = threading.Event()
+    with signals.handled(lambda _: stop.set(), (signal.SIGTERM, signal.SIGINT), STOP_SECONDS, exit_code=0):
+        if args.drill_every:
+            threading.Thread(target=drill.run, args=(stop,), name="drill", daemon=True).start()
+        archiver.run(stop)
+        drill.close()
 
 
 def _status(args: argparse.Namespace) -> int:
