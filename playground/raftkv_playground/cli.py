@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import importlib
 import sys
 from collections.abc import Sequence
@@ -133,6 +132,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     if missing:
         known = "" if all(path.exists() for path in options.samples) else f"; the samples are {_samples()}"
         parser().error(f"no such file: {', '.join(missing)}{known}")
+    import asyncio  # Help and completion do not need this slow import.
+
     return asyncio.run(_up(options))
 
 

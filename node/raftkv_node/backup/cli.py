@@ -20,6 +20,12 @@ COMMANDS: Mapping[str, tuple[str, str]] = {
 """The function and the summary of each subcommand. Only the function that runs is imported."""
 
 
+def usage() -> str:
+    """Returns the list of the subcommands."""
+    rows = [(command, what) for command, (_, what) in COMMANDS.items()]
+    return f"usage: raftkv snapshot COMMAND [ARGUMENT ...]\n\n{table(rows, max(map(len, COMMANDS)))}"
+
+
 def main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot ARGUMENTS`` and returns the exit code."""
     name, *rest = arguments or ["--help"]
@@ -27,8 +33,7 @@ def main(arguments: Sequence[str]) -> int:
         return int(resolve_name(f"raftkv_node.backup.{COMMANDS[name][0]}")(rest))
     asked = name in ("-h", "--help", "help")
     if asked:
-        rows = [(command, what) for command, (_, what) in COMMANDS.items()]
-        print(f"usage: raftkv snapshot COMMAND [ARGUMENT ...]\n\n{table(rows, max(map(len, COMMANDS)))}")
+        print(usage())
         return 0
     name = name.partition("=")[0]  # The value of a misplaced flag may be a password.
     near = did_you_mean(name, COMMANDS) or "; see raftkv snapshot --help"

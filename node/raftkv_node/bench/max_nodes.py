@@ -7,11 +7,11 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from raftkv_node.bench.nodes import Compactor, HeartbeatResult, Heartbeats, run_heartbeats
+from raftkv_node.bench.options import MAX_NODES
 from raftkv_node.bench.runner import IntervalCallback, Size
 from raftkv_node.bench.target import Target
 from raftkv_node.remote.client import RemoteError
 
-MAX_NODES = 5_000_000
 _FIRST_GUESS = 20_000
 _MIN_NODES = 100
 _PRECISION = 1.1

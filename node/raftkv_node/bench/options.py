@@ -5,10 +5,13 @@ from __future__ import annotations
 import argparse
 from collections.abc import Callable
 
-from raftkv_node.bench.max_nodes import MAX_NODES
 from raftkv_node.remote import flags
 from raftkv_node.util.units import parse_duration
 from raftkv_node.util.usage import add_json
+
+MAX_NODES = 5_000_000
+LONG_LEASE_SECONDS = 600
+
 
 _MAX_VALUE_BYTES = 16 << 20
 _MAX_CLIENTS = 100_000

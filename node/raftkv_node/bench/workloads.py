@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from raftkv_node._engine import Load
+from raftkv_node.bench.options import LONG_LEASE_SECONDS
 from raftkv_node.bench.templates import Message, Placeholders, Shape, template
 from raftkv_node.pb import rpc_pb2
 
@@ -211,9 +212,6 @@ def lease() -> LoadPlan:
             Operation("revoke", REVOKE, revoke, 0),
         ]
     )
-
-
-LONG_LEASE_SECONDS = 600
 
 
 def grants() -> LoadPlan:

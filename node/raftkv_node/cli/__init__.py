@@ -13,10 +13,12 @@ import sys
 from collections.abc import Callable, Sequence
 from importlib.metadata import EntryPoint, entry_points
 from importlib.util import find_spec
+from itertools import takewhile
 from pathlib import Path
 from typing import TextIO
 
 from raftkv_node import version_line
+from raftkv_node.cli.help import help_page
 from raftkv_node.cli.parsers import adr_parser, salvage_parser, verify_parser
 from raftkv_node.cli.summaries import ON_KUBERNETES, SUMMARIES
 from raftkv_node.config import EXIT_USAGE
@@ -187,6 +189,7 @@ def _usage() -> str:
         return (
             f"usage: kubectl raftkv COMMAND [ARGUMENT ...]\n\nClusters on Kubernetes:\n{table(rows, width)}\n\n"
             "Run kubectl raftkv COMMAND --help for details. The commands listed by raftkv --help are also accepted."
+            "\n\nExample: kubectl raftkv status"
         )
     parts = ["usage: raftkv COMMAND [ARGUMENT ...]"]
     for title, summaries in SUMMARIES.items():
@@ -196,6 +199,7 @@ def _usage() -> str:
     if available:
         parts.append(f"From other packages:\n{table([(name, '') for name in sorted(available)], width)}")
     parts.append("Run raftkv COMMAND --help for details, or raftkv --version to print the release.")
+    parts.append("Example: raftkv snapshot save backup.db --endpoints=localhost:2379")
     return "\n\n".join(parts)
 
 
@@ -242,7 +246,12 @@ def _run(words: list[str]) -> int:
     if name == "--version" or (_is_raftkv_command(name) and _asks_for_version(rest)):
         name = "version"
     command = OWN_COMMANDS.get(name)
-    if command is None and (point := _installed().get(name)) is not None:
+    point = None if command else _installed().get(name)
+    asks_for_help = not {"-h", "--help"}.isdisjoint(takewhile(lambda word: word != "--", rest))
+    if (command or point) and asks_for_help and (page := help_page([name, *rest])):
+        print(page)
+        return 0
+    if point is not None:
         command = point.load()
     if command is None:
         return _unknown(name)
@@ -267,5 +276,7 @@ def _unknown(name: str) -> int:
     name = name.partition("=")[0] if is_flag else name  # The value may be a password.
     known = ("--help", "--version") if is_flag else {*OWN_COMMANDS, *_installed()}
     suggestion = did_you_mean(name, known) or f"; see {_program()} --help"
+    if name in ("save", "restore"):
+        suggestion = f"; did you mean snapshot {name}?"
     print_error(f"{_program()}: {name!r} is not a {'flag' if is_flag else 'command'}{suggestion}")
     return EXIT_USAGE

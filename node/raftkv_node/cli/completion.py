@@ -22,7 +22,7 @@ PARSERS: Final[Mapping[str, str]] = {
     "adr": "raftkv_node.cli.parsers:adr_parser",
     "archive": "raftkv_node.backup.archive.parsers:make_parser",
     "archive status": "raftkv_node.backup.archive.parsers:status_parser",
-    "bench": "raftkv_node.bench.cli:make_parser",
+    "bench": "raftkv_node.bench.parsers:make_parser",
     "completion": "raftkv_node.cli.completion:make_parser",
     "contents": "raftkv_node.cli.parsers:contents_parser",
     "diff": "raftkv_node.history.parsers:diff_parser",

@@ -5,6 +5,16 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
+_EXAMPLES = {
+    "backup": "demo --to=s3://backups/prod --secret=s3 --wait",
+    "certificates": "demo --renew",
+    "leave-hosts": "demo node-3",
+    "logs": "demo 2 --previous",
+    "move-leader": "demo demo-2",
+    "replace": "demo demo-2 --dry-run",
+}
+"""The arguments in the help's example, for the commands that take more than a cluster's name."""
+
 
 def status() -> argparse.ArgumentParser:
     """Builds the argument parser of ``kubectl raftkv status``."""
@@ -203,7 +213,8 @@ def report() -> argparse.ArgumentParser:
 
 
 def _parser(command: str, text: str) -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog=f"kubectl raftkv {command}", description=text)
+    example = f"Example: kubectl raftkv {command} {_EXAMPLES.get(command, 'demo -n prod')}"
+    parser = argparse.ArgumentParser(prog=f"kubectl raftkv {command}", description=text, epilog=example)
     parser.set_defaults(command=command)
     parser.add_argument("-n", "--namespace", help="namespace of the cluster (default: the context's namespace)")
     parser.add_argument("--kubeconfig", metavar="FILE", help="kubeconfig file (default: $KUBECONFIG or ~/.kube/config)")

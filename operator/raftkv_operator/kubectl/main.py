@@ -48,7 +48,11 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _run(words: list[str]) -> int:
     if words[:1] in (["help"], ["version"]):
         words = [*words[1:], f"--{words[0]}"]
-    parser = argparse.ArgumentParser(prog="kubectl raftkv", epilog="Run kubectl raftkv COMMAND --help for details.")
+    parser = argparse.ArgumentParser(
+        prog="kubectl raftkv",
+        description="Run kubectl raftkv COMMAND --help for details.",
+        epilog="Example: kubectl raftkv status",
+    )
     parser.add_argument("--version", action="version", version=f"raftkv {RELEASE} (plugin only)")
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for name, (build, _) in COMMANDS.items():

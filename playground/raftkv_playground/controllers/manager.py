@@ -89,7 +89,9 @@ class Manager:
 
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
-        prog="raftkv playground controllers", description="Run all controllers in one process."
+        prog="raftkv playground controllers",
+        description="Run all controllers in one process.",
+        epilog="Example: raftkv playground controllers --kubeconfig=config --volumes-dir=volumes",
     )
     parser.add_argument("--kubeconfig", type=Path, required=True)
     parser.add_argument("--volumes-dir", type=Path, required=True, help="directory for simulated network disks")

@@ -294,7 +294,9 @@ class Kubelets:
 
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
-        prog="raftkv playground kubelet", description="Run the kubelets of several nodes in one process."
+        prog="raftkv playground kubelet",
+        description="Run the kubelets of several nodes in one process.",
+        epilog="Example: raftkv playground kubelet --kubeconfig=config --state-dir=. --node=a",
     )
     parser.add_argument("--kubeconfig", type=Path, required=True)
     parser.add_argument("--state-dir", type=Path, required=True)

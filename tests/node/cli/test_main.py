@@ -56,6 +56,7 @@ def test_usage_error_keeps_its_exit_code_when_stderr_is_closed(words: str) -> No
     ("words", "sentence"),
     [
         ("nod", "raftkv: 'nod' is not a command; did you mean node?"),
+        ("restore a.db", "raftkv: 'restore' is not a command; did you mean snapshot restore?"),
         ("xyz", "raftkv: 'xyz' is not a command; see raftkv --help"),
         ("--hepl", "raftkv: '--hepl' is not a flag; did you mean --help?"),
         ("node --hepl", "raftkv node: --hepl is not a flag of raftkv node; did you mean --help?"),
