@@ -37,7 +37,9 @@ class Command:
         default_endpoint: str,
         environment: Mapping[str, str] | None = None,
         address_space_bytes: int = 0,
+        max_file_bytes: int = 0,
     ) -> None:
+        self._max_file_bytes = max_file_bytes
         self.words, self.work, self.tmp = list(words), root / "work", root / "tmp"
         self.stdout, self.stderr = root / "stdout", root / "stderr"
         for directory in (self.work, self.tmp):
@@ -58,6 +60,8 @@ class Command:
         flags.DEFAULT_ENDPOINT = default_endpoint  # A developer's own cluster may listen on the real default.
         if address_space_bytes:
             resource.setrlimit(resource.RLIMIT_AS, (address_space_bytes, address_space_bytes))
+        if self._max_file_bytes:
+            resource.setrlimit(resource.RLIMIT_FSIZE, (self._max_file_bytes, self._max_file_bytes))
         sys.exit(cli.main(self.words))
 
     @property

@@ -11,7 +11,7 @@ from raftkv_node.util.usage import print_error, table
 
 COMMANDS: Mapping[str, tuple[str, str]] = {
     "save": ("save:save_main", "save a snapshot of a running cluster"),
-    "status": ("save:status_main", "check a snapshot's digest and summarize its contents"),
+    "status": ("status:status_main", "check a snapshot's digest and summarize its contents"),
     "restore": ("restore_cli:restore_main", "create a new cluster member's data directory from a snapshot"),
     "verify": ("restore_cli:verify_main", "verify that a snapshot or archive can be restored"),
     "list": ("listing:list_main", "list stored snapshots"),

@@ -16,11 +16,13 @@ import lmdb
 
 from raftkv_node.store import Store
 from raftkv_node.store.backend.database import UNLIMITED_QUOTA_BYTES
+from raftkv_node.store.backend.defragment import LOCK_FILE
 from raftkv_node.store.backend.schema import LMDB_LIB_VERSION
 from raftkv_node.util.scratch import scratch_directory
 
 _MIN_MAP_MIB: Final = 64
 _MAX_TABLES: Final = 8
+_LOCK_FILE_BYTES: Final = 8192
 _PROT_NONE: Final = 0
 
 
@@ -38,6 +40,9 @@ def map_bytes() -> int:
 
 def create_database(directory: Path) -> lmdb.Environment:
     """Creates a private database in an existing directory. Its transactions are not synced."""
+    # LMDB would map a sparse lock file, and writing to that on a full disk raises SIGBUS.
+    (directory / LOCK_FILE).touch(0o600)
+    (directory / LOCK_FILE).write_bytes(bytes(_LOCK_FILE_BYTES))
     return lmdb.open(
         str(directory),
         map_size=map_bytes(),

@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
+import errno
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import Enum
 from pathlib import Path
+
+import lmdb
+
+from raftkv_node.adr.os_errors import with_path
 
 
 class Kind(Enum):
@@ -35,3 +42,16 @@ _VERDICTS = {
     Kind.CHANGED: "was changed or damaged",
     Kind.FOREIGN: "is not an etcd or RaftKV snapshot",
 }
+
+
+@contextmanager
+def writing_to(path: Path) -> Iterator[None]:
+    """Adds `path` to the errors that a full disk causes, which name no file."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+            raise
+        raise with_path(path, error) from None
+    except lmdb.Error as error:
+        raise OSError(errno.EIO, f"{error}; check the free space", str(path)) from error

@@ -245,7 +245,9 @@ class SnapshotFile:
 
     def _check_digest(self, size: int, size_has_digest: bool) -> None:
         if not size_has_digest:
-            raise self._error(Kind.TRUNCATED, "its digest is missing")
+            raise self._error(
+                Kind.TRUNCATED, "its digest is missing. If it is a copy of etcd's db file, add --skip-hash-check"
+            )
         hashed = hashlib.sha256()
         with self.path.open("rb") as file:
             left = size - DIGEST_BYTES

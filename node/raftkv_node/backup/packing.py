@@ -21,7 +21,7 @@ from typing import Any, BinaryIO, Final
 
 import pyrage
 
-from raftkv_node.backup.errors import Kind
+from raftkv_node.backup.errors import Kind, writing_to
 from raftkv_node.backup.keys import KeyFile, WrongKey
 from raftkv_node.backup.parsers import FLAG
 from raftkv_node.backup.storage import StorageError
@@ -88,7 +88,7 @@ def packing_meanwhile(
 
     def run() -> None:
         target.touch(0o600)
-        with source.open("rb") as plain, target.open("wb", BLOCK_BYTES) as packed:
+        with source.open("rb") as plain, writing_to(target), target.open("wb", BLOCK_BYTES) as packed:
             pack(blocks(plain, packed), packed.write, keys, compress)
 
     with ThreadPoolExecutor(1, "pack") as thread:
@@ -144,7 +144,7 @@ def unpacked(path: Path, keys: KeyFile | None, scratch: Path | None = None) -> I
         with path.open("rb") as source:
             if source.peek().startswith((AGE_MAGIC, ZSTD_MAGIC)):
                 with scratch_directory("unpack", scratch) as directory:
-                    with (directory / path.name).open("wb", BLOCK_BYTES) as target:
+                    with writing_to(directory), (directory / path.name).open("wb", BLOCK_BYTES) as target:
                         unpack(path.name, read_blocks(source), target.write, keys)
                     yield directory / path.name
                 return

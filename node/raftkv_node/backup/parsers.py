@@ -29,6 +29,12 @@ def add_key_file(parser: argparse.ArgumentParser, *, writes: bool = False) -> No
         parser.add_argument("--compress", action="store_true", help="compress snapshots with zstd")
 
 
+def add_reader_flags(parser: argparse.ArgumentParser) -> None:
+    """Adds the flags of every command that reads a backup."""
+    add_key_file(parser)
+    parser.add_argument("--skip-hash-check", action="store_true", help=_SKIP_HASH_CHECK)
+
+
 def time_argument(text: str) -> int:
     """Parses a flag's time into Unix milliseconds. 0 is never returned, because it means the newest state."""
     try:
@@ -78,7 +84,7 @@ def status_parser() -> argparse.ArgumentParser:
         "docs/reference/exit-codes.md.",
     )
     parser.add_argument("file", metavar="PLACE", help="a file, or s3://BUCKET/PATH")
-    add_key_file(parser)
+    add_reader_flags(parser)
     add_json(parser)
     return parser
 
@@ -97,7 +103,6 @@ def restore_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--wal-dir", default="", help="empty directory for the member's log segments (default: wal in --data-dir)"
     )
-    parser.add_argument("--skip-hash-check", action="store_true", help=_SKIP_HASH_CHECK)
     parser.add_argument(
         "--bump-revision",
         type=int,
@@ -110,6 +115,7 @@ def restore_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="with --bump-revision: mark all older revisions as compacted, which forces watchers to resync",
     )
+    add_json(parser)
     issued = parser.add_argument_group("flags that the operator uses instead of the standalone flags")
     issued.add_argument(
         "--bootstrap", metavar="JSON", help="the first member's BootstrapRequest, with its IDs and disk UUID"
@@ -146,7 +152,6 @@ def verify_parser() -> argparse.ArgumentParser:
         "For exit codes, see docs/reference/exit-codes.md.",
     )
     _add_source_arguments(parser)
-    parser.add_argument("--skip-hash-check", action="store_true", help=_SKIP_HASH_CHECK)
     parser.add_argument(
         "--result-file",
         type=Path,
@@ -162,7 +167,7 @@ def _add_source_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "file", metavar="PLACE", help="a snapshot file or an archive, as a local path or s3://BUCKET/PATH"
     )
-    add_key_file(parser)
+    add_reader_flags(parser)
     point = parser.add_argument_group("point in an archive").add_mutually_exclusive_group()
     point.add_argument(
         "--to-revision", type=int, default=0, metavar="N", help="restore this revision (default: the newest)"

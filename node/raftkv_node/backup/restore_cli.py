@@ -4,22 +4,26 @@ from __future__ import annotations
 
 import argparse
 import json
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import asdict, replace
 from pathlib import Path
 
 from google.protobuf import json_format
 
-from raftkv_node.backup.archive.replay import Point
+from raftkv_node.backup.archive.replay import PastState, Point
 from raftkv_node.backup.command import run_command
+from raftkv_node.backup.errors import writing_to
+from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.backup.parsers import NODE_FLAGS, SHARED_FLAG_NAMES, restore_parser, verify_parser
 from raftkv_node.backup.restore import IssuedMember, NewMember, is_restored, restore, restore_issued
-from raftkv_node.backup.sources import holds_archive, open_source
+from raftkv_node.backup.sources import Digest, holds_archive, open_source
 from raftkv_node.backup.storage import NotStored
 from raftkv_node.backup.stored import describe, write_result
 from raftkv_node.backup.verify import verify
 from raftkv_node.config import ConfigError
 from raftkv_node.pb import admin_pb2
+from raftkv_node.util.progress import Progress, shown_progress
 
 
 def restore_main(arguments: Sequence[str]) -> int:
@@ -30,6 +34,37 @@ def restore_main(arguments: Sequence[str]) -> int:
 def verify_main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot verify ARGUMENTS`` and returns the exit code."""
     return run_command(verify_parser(), arguments, _verify)
+
+
+class _CountedSource:
+    """A `restore.Source` that reports the reading of its records as progress."""
+
+    def __init__(self, source: SnapshotFile | PastState, progress: Progress) -> None:
+        self.revision, self.compact_revision = source.revision, source.compact_revision
+        self.is_disputed = source.is_disputed
+        self._source, self._progress = source, progress
+
+    def records(self) -> Iterable[tuple[bytes, bytes]]:
+        yield from self._progress.counted("restoring records", self._source.records())
+        self._progress.begin("checking the database")
+
+    def leases(self) -> Iterable[tuple[int, int, int]]:
+        return self._source.leases()
+
+    def accounts(self) -> Mapping[bytes, bytes]:
+        return self._source.accounts()
+
+    def quotas(self) -> bytes:
+        return self._source.quotas()
+
+
+@contextmanager
+def _opened(args: argparse.Namespace) -> Iterator[_CountedSource]:
+    digest = Digest.SKIPPED if args.skip_hash_check else Digest.REQUIRED
+    with shown_progress(in_place=True) as progress:
+        progress.begin("reading the backup")
+        with open_source(args.file, Point(args.to_revision, args.to_time), args.keys, digest) as source:
+            yield _CountedSource(source, progress)
 
 
 def _restore(args: argparse.Namespace) -> None:
@@ -43,17 +78,27 @@ def _restore(args: argparse.Namespace) -> None:
         raise ConfigError("--wal-dir and --bootstrap must not be set together")
     member = _issued_member(args) if args.bootstrap else _new_member(args)
     if isinstance(member, IssuedMember) and is_restored(member):
-        print(f"{member.data_dir}: member {member.request.identity.member_id:x} is already restored")
+        issued = member.request.identity
+        text = f"{member.data_dir}: member {issued.member_id:x} is already restored"
+        print(_as_json(member.data_dir, issued.cluster_id, issued.member_id, None) if args.json else text)
         return
-    with open_source(args.file, Point(args.to_revision, args.to_time), args.keys, args.skip_hash_check) as source:
+    with _opened(args) as source, writing_to(member.data_dir):
         missed = max(0, args.served_revision - source.revision)
         member = replace(member, bump_revision=member.bump_revision + missed)
         identity = restore(source, member) if isinstance(member, NewMember) else restore_issued(source, member)
         revision = source.revision + member.bump_revision
+    if args.json:
+        print(_as_json(member.data_dir, identity.cluster_id, identity.member_id, revision))
+        return
     print(
         f"{member.data_dir}: member {identity.member_id:x} of the new cluster {identity.cluster_id:x}, at revision "
         f"{revision}"
     )
+
+
+def _as_json(data_dir: Path, cluster_id: int, member_id: int, revision: int | None) -> str:
+    ids = {"cluster_id": f"{cluster_id:x}", "member_id": f"{member_id:x}"}
+    return json.dumps({"data_dir": str(data_dir), **ids, "revision": revision})
 
 
 def _new_member(args: argparse.Namespace) -> NewMember:
@@ -107,7 +152,7 @@ def _verify(args: argparse.Namespace) -> None:
         except NotStored:
             write_result(args.result_file, {"missing": True})
             raise
-    with open_source(args.file, Point(args.to_revision, args.to_time), args.keys, args.skip_hash_check) as source:
+    with _opened(args) as source:
         found = asdict(verify(source)) | ({"disputed": True} if source.is_disputed else {})
     write_result(args.result_file, stored | found)
     if args.json:

@@ -1,4 +1,4 @@
-"""``raftkv snapshot save`` and ``status``: saves a snapshot of a running etcd or RaftKV cluster, or summarizes one."""
+"""``raftkv snapshot save``: saves a snapshot of a running etcd or RaftKV cluster."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from typing import Any, NamedTuple
 import grpc
 
 from raftkv_node.backup.command import run_command
-from raftkv_node.backup.parsers import MAX_RESULT_FILES, save_parser, status_parser
+from raftkv_node.backup.errors import writing_to
+from raftkv_node.backup.parsers import MAX_RESULT_FILES, save_parser
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import CALL_SECONDS, Access, Metadata, Remote, RemoteError, stub
 from raftkv_node.remote.connection import access_from
@@ -23,16 +24,16 @@ from raftkv_node.remote.failures import explain
 from raftkv_node.remote.fence import FENCE_MEMBER_ID, fences, lift_fence, raise_fence
 from raftkv_node.remote.streams import SNAPSHOT_STALL_SECONDS, responses
 from raftkv_node.util import signals
+from raftkv_node.util.progress import Progress, shown_progress
 from raftkv_node.util.scans import scan_timeout_seconds
 from raftkv_node.util.scratch import scratch_directory
 from raftkv_node.util.usage import print_error
 
 from .etcd_file import SnapshotFile
-from .packing import is_encrypted, packing_meanwhile, unpacked
+from .packing import packing_meanwhile
 from .storage import (
     Storage,
     StorageError,
-    downloaded,
     is_remote,
     local_path,
     open_storage,
@@ -40,11 +41,9 @@ from .storage import (
 )
 from .stored import (
     DISPUTED,
-    DISPUTED_WARNING,
-    INCOMPLETE_WARNING,
-    is_incomplete,
     mark_incomplete,
     matching,
+    warn_if_disputed,
     write_result,
 )
 from .verify import verify
@@ -64,11 +63,6 @@ class Origin(NamedTuple):
 def save_main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot save ARGUMENTS`` and returns the exit code."""
     return run_command(save_parser(), arguments, _save)
-
-
-def status_main(arguments: Sequence[str]) -> int:
-    """Runs ``raftkv snapshot status ARGUMENTS`` and returns the exit code."""
-    return run_command(status_parser(), arguments, _status)
 
 
 def _save(args: argparse.Namespace) -> None:
@@ -132,11 +126,12 @@ def _save_to(storage: Storage, name: str, access: Access, args: argparse.Namespa
 
     Raises `RemoteError` if the snapshot's revision is lower than `last`.
     """
-    with storage.staged(name) as part, ExitStack() as cleanup:
+    with shown_progress(in_place=True) as progress, storage.staged(name) as part, ExitStack() as cleanup:
         # Plaintext never reaches the destination, not even as a temporary file.
         is_packed = args.keys is not None or args.compress
         plain = cleanup.enter_context(scratch_directory("save")) / "snapshot.db" if is_packed else part
-        origin = _fetch_first(access, plain)
+        origin = _fetch_first(access, plain, progress)
+        progress.begin("checking the snapshot")
         is_local = not is_remote(args.file)
         with packing_meanwhile(plain, part, args.keys, args.compress, is_local) if is_packed else nullcontext():
             found = SnapshotFile(plain, has_digest=True)
@@ -146,6 +141,7 @@ def _save_to(storage: Storage, name: str, access: Access, args: argparse.Namespa
                     "another member first in --endpoints"
                 )
             contents = asdict(verify(found)) if args.verify else {"revision": found.revision}
+        progress.begin("storing the snapshot")
         saved = {"bytes": part.stat().st_size, "quorum": origin.quorum, **contents}
         if found.is_disputed:
             _spare_existing(storage, name, part, args.file)
@@ -172,7 +168,7 @@ def _spare_existing(storage: Storage, name: str, disputed: Path, place: str) -> 
     )
 
 
-def _fetch_first(access: Access, part: Path) -> Origin:
+def _fetch_first(access: Access, part: Path, progress: Progress) -> Origin:
     """Saves a snapshot of the first member that has a quorum, or else of the survivor that has applied the most."""
     endpoints = access.endpoints
     without_quorum: dict[str, int] = {}
@@ -180,7 +176,7 @@ def _fetch_first(access: Access, part: Path) -> Origin:
     for endpoint in endpoints:
         try:
             with closing(Remote(replace(access, endpoints=(endpoint,)))) as remote:
-                return fetch(remote, part, False)
+                return fetch(remote, part, False, progress)
         except NoQuorumError as error:
             without_quorum[endpoint] = error.applied_index
         except grpc.RpcError as error:
@@ -190,7 +186,7 @@ def _fetch_first(access: Access, part: Path) -> Origin:
     for endpoint in sorted(without_quorum, key=lambda endpoint: -without_quorum[endpoint]):
         try:
             with closing(Remote(replace(access, endpoints=(endpoint,)))) as remote:
-                return fetch(remote, part, True)
+                return fetch(remote, part, True, progress)
         except grpc.RpcError as error:
             failure = error
             print(f"{endpoint}: {explain(error)}", file=sys.stderr)
@@ -205,7 +201,7 @@ class NoQuorumError(Exception):
         self.applied_index = applied_index
 
 
-def fetch(remote: Remote, path: Path, without_quorum: bool) -> Origin:
+def fetch(remote: Remote, path: Path, without_quorum: bool, progress: Progress) -> Origin:
     """Downloads a member's snapshot to `path`.
 
     If `without_quorum` is false, a member without a quorum raises `NoQuorumError`. After `grpc.RpcError` or
@@ -214,10 +210,13 @@ def fetch(remote: Remote, path: Path, without_quorum: bool) -> Origin:
 
     def download(channel: grpc.Channel, metadata: Metadata) -> None:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-        with os.fdopen(descriptor, "wb") as file:
+        progress.begin("receiving bytes")
+        with writing_to(path), os.fdopen(descriptor, "wb") as file:
             call = stub("Maintenance", channel).Snapshot(rpc_pb2.SnapshotRequest(), metadata=metadata)
             for message in responses(call, scan_timeout_seconds(SNAPSHOT_STALL_SECONDS, status.dbSize)):
                 file.write(message.blob)
+                progress.count += len(message.blob)
+                progress.total = progress.count + message.remaining_bytes
 
     # Unlike the download, this call has a short timeout, so an unreachable member is skipped soon.
     status = remote.call_once(
@@ -252,41 +251,3 @@ def _lost_quorum(remote: Remote) -> bool:
         failed = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
         return failed and "learner" not in explain(error)
     return False
-
-
-def _status(args: argparse.Namespace) -> None:
-    with downloaded(args.file) as stored, unpacked(stored, args.keys) as path:
-        summary = {"bytes": stored.stat().st_size, **_contents(path), "encrypted": is_encrypted(stored)}
-    warn_if_incomplete(args.file)
-    if args.json:
-        print(json.dumps(summary))
-        return
-    for name, value in summary.items():
-        print(f"{name.replace('_', ' ')}: {value}")
-
-
-def warn_if_disputed(is_disputed: bool) -> None:
-    if is_disputed:
-        print(f"warning: {DISPUTED_WARNING}", file=sys.stderr)
-
-
-def warn_if_incomplete(place: str) -> None:
-    """Prints a warning if the snapshot was taken without a quorum."""
-    with suppress(StorageError):  # Credentials for a restore may be limited to the one file.
-        if is_incomplete(place):
-            print(f"warning: {INCOMPLETE_WARNING}", file=sys.stderr)
-
-
-def _contents(path: Path) -> dict[str, int | str]:
-    found = SnapshotFile(path)
-    warn_if_disputed(found.is_disputed)
-    accounts = found.accounts()
-    return {
-        "digest": "right" if found.has_digest else "none",
-        "revision": found.revision,
-        "compact_revision": found.compact_revision,
-        "records": sum(1 for _ in found.records()),
-        "leases": sum(1 for _ in found.leases()),
-        "users": sum(key[:1] == b"u" for key in accounts),
-        "roles": sum(key[:1] == b"r" for key in accounts),
-    }

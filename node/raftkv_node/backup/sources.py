@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from enum import Enum
 from pathlib import Path
 
 from raftkv_node.backup.archive import catalogue
@@ -14,9 +15,10 @@ from raftkv_node.backup.archive.replay import PastState, Point, restored
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.backup.keys import KeyFile
 from raftkv_node.backup.packing import unpacked
-from raftkv_node.backup.save import warn_if_disputed, warn_if_incomplete
 from raftkv_node.backup.storage import Storage, downloaded, is_remote, local_path, open_storage
+from raftkv_node.backup.stored import warn_if_disputed, warn_if_incomplete
 from raftkv_node.config import ConfigError
+from raftkv_node.util.usage import print_error
 
 _ETCD_DATA_DIR = (
     "{} is part of an etcd data directory, whose newest writes may be only in the WAL. Start etcd on "
@@ -24,19 +26,35 @@ _ETCD_DATA_DIR = (
 )
 
 
-def _open_snapshot(path: Path, skip_hash_check: bool) -> SnapshotFile:
-    """Opens a snapshot file. Raises `ConfigError` if `path` is a directory.
+class Digest(Enum):
+    """How a reader treats a snapshot's digest. The value is `SnapshotFile`'s `has_digest`.
 
-    The `db` file in an etcd data directory is rejected too, unless `skip_hash_check` is set, because its newest writes
-    may be only in the WAL.
+    A copy of etcd's `member/snap/db` has no digest. As with etcdutl, only a restore requires a flag for such a file.
     """
-    if path.is_dir():
-        if any((path / db).exists() for db in ("member/snap/db", "snap/db", "db")):
-            raise ConfigError(_ETCD_DATA_DIR.format(path))
-        raise ConfigError(f"{path} is a directory, not a snapshot file or an archive")
-    if not skip_hash_check and path.name == "db" and path.absolute().parent.with_name("wal").is_dir():
-        raise ConfigError(_ETCD_DATA_DIR.format(path))
-    return SnapshotFile(path, has_digest=not skip_hash_check)
+
+    REQUIRED = True
+    OPTIONAL = None
+    SKIPPED = False
+
+
+@contextmanager
+def open_snapshot(place: str, stored: Path, keys: KeyFile | None, digest: Digest) -> Iterator[SnapshotFile]:
+    """Opens `stored`, the local file of `place`, and prints its warnings. Raises `ConfigError` if it is not a file."""
+    if stored.is_dir():
+        if any((stored / db).exists() for db in ("member/snap/db", "snap/db", "db")):
+            raise ConfigError(_ETCD_DATA_DIR.format(stored))
+        raise ConfigError(f"{stored} is a directory, not a snapshot file or an archive")
+    if stored.exists() and not stored.is_file():
+        raise ConfigError(f"{stored} is a pipe or a device; copy the snapshot to a file")
+    if digest is Digest.REQUIRED and stored.name == "db" and stored.absolute().parent.with_name("wal").is_dir():
+        raise ConfigError(_ETCD_DATA_DIR.format(stored))
+    with unpacked(stored, keys) as path:
+        opened = SnapshotFile(path, has_digest=digest.value)
+        if digest is Digest.OPTIONAL and not opened.has_digest:
+            print_error(f"warning: {place} has no digest. A copy of etcd's db file may lack the newest writes")
+        warn_if_incomplete(place)
+        warn_if_disputed(opened.is_disputed)
+        yield opened
 
 
 def open_archive(place: str, keys: KeyFile | None) -> Storage:
@@ -51,7 +69,7 @@ def holds_archive(place: str) -> bool:
 
 @contextmanager
 def open_source(
-    place: str, point: Point, keys: KeyFile | None, skip_hash_check: bool = False
+    place: str, point: Point, keys: KeyFile | None, digest: Digest = Digest.REQUIRED
 ) -> Iterator[SnapshotFile | PastState]:
     """Yields the snapshot or the archived state at `point`. Temporary files are deleted on exit."""
     if holds_archive(place):
@@ -66,8 +84,5 @@ def open_source(
         return
     if point != Point():
         raise ConfigError(f"{place} is not an archive, which --to-revision and --to-time require")
-    with downloaded(place) as stored, unpacked(stored, keys) as path:
-        opened = _open_snapshot(path, skip_hash_check)
-        warn_if_incomplete(place)
-        warn_if_disputed(opened.is_disputed)
+    with downloaded(place) as stored, open_snapshot(place, stored, keys, digest) as opened:
         yield opened

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import json
+import sys
+from contextlib import suppress
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final
 
-from .storage import NotStored, open_storage, split_file
+from raftkv_node.backup.errors import writing_to
+
+from .storage import NotStored, StorageError, open_storage, split_file
 
 SUFFIXES: Final = (".db", ".db.zst", ".db.age", ".db.zst.age")
 """The endings of the names that count as snapshots."""
@@ -57,4 +61,17 @@ def matching(directory: str, pattern: str) -> list[str]:
 def write_result(path: Path | None, result: dict[str, Any]) -> None:
     """Writes the JSON of `--result-file`, if that flag was given."""
     if path is not None:
-        path.write_text(json.dumps(result))
+        with writing_to(path):
+            path.write_text(json.dumps(result))
+
+
+def warn_if_disputed(is_disputed: bool) -> None:
+    if is_disputed:
+        print(f"warning: {DISPUTED_WARNING}", file=sys.stderr)
+
+
+def warn_if_incomplete(place: str) -> None:
+    """Prints a warning if the snapshot was taken without a quorum."""
+    with suppress(StorageError):  # Credentials for a restore may be limited to the one file.
+        if is_incomplete(place):
+            print(f"warning: {INCOMPLETE_WARNING}", file=sys.stderr)

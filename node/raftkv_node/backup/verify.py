@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftkv_node.backup.databases import open_store
+from raftkv_node.backup.errors import writing_to
 from raftkv_node.backup.restore import Source, build
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.reads.hash_kv import hash_records
@@ -44,7 +45,7 @@ def verify(source: Source, scratch: Path | None = None, hash_at: tuple[int, int]
     `hash_at` is a revision and a compact revision. If it is set, the hash is that of a member that has compacted that
     far.
     """
-    with scratch_directory("verify", scratch) as temporary:
+    with scratch_directory("verify", scratch) as temporary, writing_to(temporary):
         directory = temporary / "backend"
         build(source, directory)
         store = open_store(directory, start_thread=False)

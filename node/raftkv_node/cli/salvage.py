@@ -8,6 +8,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from raftkv_node.adr.errors import EXIT_CORRUPT
+from raftkv_node.backup.errors import writing_to
 from raftkv_node.config import ConfigError
 from raftkv_node.salvage.procedure import password_path, salvage
 from raftkv_node.salvage.report import Kind, Report
@@ -19,13 +20,14 @@ def run(args: argparse.Namespace) -> int:
     """Runs the command and returns the exit code. `run_command` reports its errors."""
     if problem := _usage_problem(args):
         raise ConfigError(problem)
-    report = salvage(
-        args.data_dir,
-        args.output,
-        adr_path=args.adr_path,
-        drain_dir=args.adr_drain_dir,
-        accept_data_loss=args.accept_data_loss,
-    )
+    with writing_to(args.output):
+        report = salvage(
+            args.data_dir,
+            args.output,
+            adr_path=args.adr_path,
+            drain_dir=args.adr_drain_dir,
+            accept_data_loss=args.accept_data_loss,
+        )
     if args.json:
         document = {"affects_current_data": report.affects_current_data, **asdict(report)}
         print(json.dumps(document, indent=2, default=key_text))

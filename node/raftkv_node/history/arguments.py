@@ -7,9 +7,11 @@ import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from functools import cached_property
+from tempfile import gettempdir
 
 from raftkv_node.backup.archive.replay import Point
 from raftkv_node.backup.command import run_command
+from raftkv_node.backup.sources import Digest
 from raftkv_node.backup.storage import StorageError
 from raftkv_node.history.cluster import Cluster
 from raftkv_node.history.selection import EXACT, Selection
@@ -25,6 +27,7 @@ class Inputs(ExitStack):
     def __init__(self, args: argparse.Namespace, keys: Selection) -> None:
         super().__init__()
         self._args, self.keys = args, keys
+        self.digest = Digest.SKIPPED if args.skip_hash_check else Digest.OPTIONAL
 
     @cached_property
     def progress(self) -> Progress:
@@ -41,7 +44,9 @@ class Inputs(ExitStack):
         if place is not None:
             if source is not None:
                 raise ValueError("--from and --source must not be set together")
-            return self.enter_context(backup_state(place, point, self.keys, self._args.keys, self.progress))
+            return self.enter_context(
+                backup_state(place, point, self.keys, self._args.keys, self.digest, self.progress)
+            )
         if point.time:
             raise ValueError("a cluster records no times; specify a revision, or an archive")
         if source is None:
@@ -72,8 +77,10 @@ def run(
         except sqlite3.Error as error:
             if "locked" in str(error):
                 raise StorageError("another command is using the plan; wait until it has exited") from error
+            plan = f"the plan {args.plan} or " if getattr(args, "plan", None) else ""
             raise StorageError(
-                f"the plan or a file in TMPDIR cannot be used: {error}; check the free space and the permissions"
+                f"{plan}a file in {gettempdir()} (TMPDIR) cannot be used: {error}; check the free space and the "
+                "permissions"
             ) from error
 
     return run_command(parser, arguments, with_inputs)

@@ -66,7 +66,7 @@ def _changes(args: argparse.Namespace, inputs: Inputs, history: History) -> Iter
     inputs.progress.begin(f"opening {args.place}")
     if holds_archive(args.place):
         return history.of_archive(open_archive(args.place, args.keys))
-    return history.of_snapshot(inputs.enter_context(open_source(args.place, Point(), args.keys)))
+    return history.of_snapshot(inputs.enter_context(open_source(args.place, Point(), args.keys, inputs.digest)))
 
 
 def _action(change: Change) -> str:

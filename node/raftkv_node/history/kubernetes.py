@@ -48,7 +48,8 @@ def metadata(key: bytes, value: bytes | None) -> Metadata | None:
 
 
 def _fields(message: bytes) -> dict[int, Any]:
-    return {field.field_number: field.data for field in UnknownFieldSet(Empty.FromString(message))}
+    fields: Any = UnknownFieldSet(Empty.FromString(message))  # Its type stub omits the iteration.
+    return {field.field_number: field.data for field in fields}
 
 
 def is_terminating(key: bytes, value: bytes | None) -> bool:

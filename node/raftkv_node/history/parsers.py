@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Final
 
-from raftkv_node.backup.parsers import add_key_file, time_argument
+from raftkv_node.backup.parsers import add_reader_flags, time_argument
 from raftkv_node.remote import flags
 from raftkv_node.util.usage import add_json, key_argument
 
@@ -32,7 +32,7 @@ def new_parser(name: str, description: str, key_name: str = "PREFIX") -> argpars
     parser.add_argument("--from", dest="place", metavar="PLACE", help=PLACE_HELP)
     parser.add_argument("--values", action="store_true", help="list every key, and show the values")
     add_json(parser)
-    add_key_file(parser)
+    add_reader_flags(parser)
     flags.add_credentials(parser.add_argument_group("credentials"))
     return parser
 

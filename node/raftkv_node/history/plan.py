@@ -187,6 +187,8 @@ class Plan:
 
 def _check_format(path: Path) -> None:
     """Reads SQLite's file header directly, because opening another program's database could change it."""
+    if path.exists() and not path.is_file():
+        raise ValueError(f"{path} is not a regular file; set --plan to a new file")
     with path.open("rb") as file:
         head = file.read(72)
     if int.from_bytes(head[68:72]) != APPLICATION_ID:

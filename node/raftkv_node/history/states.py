@@ -10,7 +10,7 @@ from itertools import takewhile
 
 from raftkv_node.backup.archive.replay import PastState, Point
 from raftkv_node.backup.keys import KeyFile
-from raftkv_node.backup.sources import holds_archive, open_source
+from raftkv_node.backup.sources import Digest, holds_archive, open_source
 from raftkv_node.history.cluster import Cluster
 from raftkv_node.history.selection import Selection
 from raftkv_node.pb.kv_pb2 import KeyValue
@@ -45,7 +45,7 @@ def cluster_state(cluster: Cluster, revision: int = 0) -> State:
 
 @contextmanager
 def backup_state(
-    place: str, point: Point, keys: Selection, key_file: KeyFile | None, progress: Progress
+    place: str, point: Point, keys: Selection, key_file: KeyFile | None, digest: Digest, progress: Progress
 ) -> Iterator[State]:
     """Yields the state of a snapshot or an archive. Its records are sorted by key in a temporary file."""
     progress.begin(f"opening {place}")
@@ -56,7 +56,7 @@ def backup_state(
         index.executescript(
             "PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF; CREATE TABLE state (key BLOB PRIMARY KEY, record BLOB)"
         )
-        with open_source(place, point if is_archive else Point(), key_file) as source, index:
+        with open_source(place, point if is_archive else Point(), key_file, digest) as source, index:
             revision = point.revision or source.revision
             if not source.compact_revision <= revision <= source.revision:
                 first = max(1, source.compact_revision)

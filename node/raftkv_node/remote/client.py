@@ -14,7 +14,14 @@ from typing import Any, Final, TypeVar
 import grpc
 
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.remote.failures import explain, is_permanent, is_tls_mismatch, is_transient, needs_login
+from raftkv_node.remote.failures import (
+    explain,
+    is_closed_by_peer,
+    is_permanent,
+    is_tls_mismatch,
+    is_transient,
+    needs_login,
+)
 from raftkv_node.remote.flags import endpoint_urls
 from raftkv_node.util import signals
 from raftkv_node.util.addresses import grpc_target
@@ -89,6 +96,8 @@ class Access:
     admin_token_file: Path | None = None
     flag_prefix: str = ""
     """The prefix of this cluster's flags, such as `source-`, for the remedies in error messages."""
+    may_lack_tls: bool = False
+    """Whether the connection is plaintext although `ETCDCTL_CACERT` is set."""
 
     def current_password(self) -> str:
         """Returns the password. Raises `OSError` if its file cannot be read."""
@@ -215,6 +224,9 @@ class Remote:
                 tried_all = attempts >= len(self.access.endpoints)
                 # After a successful call, a TLS error more likely means that certificates are being rotated.
                 misconfigured = is_tls_mismatch(error) and not self._has_responded
+                if self.access.may_lack_tls and is_closed_by_peer(error) and not self._has_responded:
+                    text += f"; ETCDCTL_CACERT is ignored, so set --{self.access.flag_prefix}cacert"
+                    misconfigured = True
                 if tried_all and (misconfigured or time.monotonic() + PAUSE_SECONDS >= deadline):
                     raise Unreachable(text) from error
                 min_seconds = 0.1 if tried_all else min(seconds, CALL_SECONDS)

@@ -15,6 +15,9 @@ from raftkv_node.remote.client import Access, bearer
 from raftkv_node.util.secret_files import read_password
 from raftkv_node.util.usage import print_error
 
+_ETCDCTL_FLAGS = ("cacert", "cert", "key", "user")
+"""The flags that etcdctl also reads from variables."""
+
 
 def access_from(
     args: argparse.Namespace,
@@ -49,6 +52,9 @@ def access_from(
         raise ValueError(f"--{endpoints_flag}: {error}") from None
     if isinstance(text, flags.Default) and os.environ.get("ETCDCTL_ENDPOINTS"):
         print_error(f"warning: ETCDCTL_ENDPOINTS is ignored, and this command connects to {urls[0]}; set --endpoints")
+    ignored = [flag for flag in _ETCDCTL_FLAGS if os.environ.get(f"ETCDCTL_{flag.upper()}") and not value(flag)]
+    for flag in ignored:
+        print_error(f"warning: ETCDCTL_{flag.upper()} is ignored; set --{prefix}{flag} if {name} requires it")
     plaintext = [url for url in urls if url.startswith("http://")]
     uses_tls = len(plaintext) < len(urls)
     if plaintext and (files or uses_tls):
@@ -61,7 +67,10 @@ def access_from(
         bearer(token_file)
     user, password = _login(value("user") or "", value("password"), value("password-file"), prefix)
     cacert = files.get("cacert") or (_system_ca() if uses_tls else None)
-    return Access(name, urls, cacert, files.get("cert"), files.get("key"), user, password, token_file, prefix)
+    lacks_tls = "cacert" in ignored and not uses_tls
+    return Access(
+        name, urls, cacert, files.get("cert"), files.get("key"), user, password, token_file, prefix, lacks_tls
+    )
 
 
 def _system_ca() -> Path | None:

@@ -69,6 +69,11 @@ def is_tls_mismatch(error: grpc.RpcError) -> bool:
     return any(part in _text(error) for part in _TLS)
 
 
+def is_closed_by_peer(error: grpc.RpcError) -> bool:
+    """Returns whether the endpoint closed the connection, as a TLS listener does for a plaintext client."""
+    return any(part in _text(error) for part in ("Socket closed", "Connection reset", "End of TCP stream"))
+
+
 def explain(error: grpc.RpcError, flag_prefix: str = "") -> str:
     """Returns the error's message, followed by the remedy if one is known."""
     text = _text(error)

@@ -11,6 +11,7 @@ from raftkv_node.backup import save
 from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.keys import MAX_RECIPIENTS
 from raftkv_node.backup.restore_cli import restore_main, verify_main
+from raftkv_node.backup.status import status_main
 from raftkv_node.backup.storage import open_storage
 
 from tests.interop.moves.harness import Client
@@ -61,7 +62,7 @@ def test_backup_contains_no_plaintext_and_requires_its_key_to_restore(member, re
     revision = archive(member, place("archive"), key)
     assert save.save_main([place("a.db"), f"--endpoints={member.endpoint}", key, "--verify", "--json"]) == 0
     saved, storage = json.loads(capsys.readouterr().out), open_storage(place(""))
-    assert save.status_main([place("a.db"), key, "--json"]) == 0
+    assert status_main([place("a.db"), key, "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["bytes"] == saved["bytes"] == storage.find("a.db").size_bytes
     assert not [file.name for file in storage.list() if MARKER in storage.get_bytes(file.name)]
     for name in ("archive", "a.db"):

@@ -128,7 +128,7 @@ def test_save_from_a_member_without_quorum_prints_a_warning(tmp_path: Path) -> N
 def test_save_prefers_a_member_with_quorum(one: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
 
-    def fetch(_remote: object, part: Path, alone: bool) -> save.Origin:
+    def fetch(_remote: object, part: Path, alone: bool, _progress: object) -> save.Origin:
         asked.append(alone)
         if len(asked) == 1:
             raise save.NoQuorumError

@@ -65,7 +65,7 @@ def test_save_uses_the_most_current_member_and_marks_the_backup_incomplete_only_
 ):
     applied, asked, path = {"a:1": 5, "b:1": 9, "c:1": 7}, [], tmp_path / "backup.db"
 
-    def fetch(remote, part, alone):
+    def fetch(remote, part, alone, progress):
         asked.append(remote.endpoint.removeprefix("http://"))
         if asked[-1] in applied and not alone:
             raise save.NoQuorumError(applied[asked[-1]])

@@ -10,6 +10,7 @@ import json
 import os
 import signal
 import socket
+import sys
 import tempfile
 from pkgutil import resolve_name
 
@@ -18,6 +19,7 @@ from pyrage import x25519
 from raftkv_node import cli
 from raftkv_node.cli.completion import PARSERS
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.util import progress
 from raftkv_node.util.usage import flags, subcommands
 
 from tests.support.commands import OWN_PARSERS, Command
@@ -405,3 +407,58 @@ def test_a_signal_ends_a_command_that_waits_for_a_member(name, number, start):
                 connection.close()
                 listener.close()
             assert command.finish() in ((0,) if name in IS_WORKING else (128 + number, -number))
+
+
+@pytest.mark.parametrize("name", CONNECTING)
+def test_an_ignored_etcdctl_cacert_variable_is_named(name, start, world):
+    command = start(name, "--endpoints={tls}", environment={"ETCDCTL_CACERT": str(world["ca"])})
+    command.finish("ETCDCTL_CACERT" if name in (*IS_WORKING, "bench put") else "")
+    assert "ETCDCTL_CACERT is ignored" in command.output
+    if name in ("history", "diff", "revert", "quota list"):
+        assert command.output.endswith("so set --cacert\n"), "the command does not retry"
+
+
+@pytest.mark.parametrize("name", READING)
+def test_every_reader_accepts_a_copy_of_etcds_db_file_and_can_skip_a_wrong_digest(name, start, world, tmp_path):
+    pages = world["snapshot"].read_bytes()[:-32]
+    (tmp_path / "db").write_bytes(pages)
+    (tmp_path / "changed").write_bytes(pages + bytes(32))
+    command = start(name, place=f"{tmp_path}/db")
+    code, text = (74, "--skip-hash-check") if name in ("snapshot restore", "snapshot verify") else (0, "no digest")
+    assert command.finish() == code and text in command.output
+    assert start(name, place=f"{tmp_path}/changed").finish() == 75
+    for file in ("db", "changed"):
+        assert_works(name, start(name, place=f"{tmp_path}/{file}", more="--skip-hash-check"))
+
+
+@pytest.mark.parametrize("name", [*READING, "snapshot save"])
+def test_the_wrong_kind_of_path_is_named(name, start, tmp_path):
+    os.mkfifo(tmp_path / "pipe")
+    for place in ("keys", "spool/a.db", f"{tmp_path}/pipe"):
+        command = start(name, place=place)
+        assert command.finish() in (64, 70) and place.removesuffix("/a.db") in command.output
+
+
+@pytest.mark.parametrize(
+    ("name", "place"),
+    [
+        *((name, "{archive}") for name in READING if name != "snapshot status"),
+        *((name, "{snapshot}") for name in READING if name not in ("snapshot status", "history")),
+        ("snapshot save", None),
+    ],
+)
+def test_a_write_that_fails_as_on_a_full_disk_names_the_path(name, place, start, tmp_path):
+    more = f"--data-dir={tmp_path}/data" if name == "snapshot restore" else ""
+    command = start(name, place=place or f"{tmp_path}/a.db", more=more, max_file_bytes=8192)
+    assert command.finish() == 70 and str(tmp_path) in command.output
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_save_and_restore_show_progress_only_on_a_terminal(is_terminal, world, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(progress, "TERMINAL_SECONDS", 0.0001)
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
+    for words in (["save", "a.db", *LOGIN.format(**world).split()], ["restore", "a.db"]):
+        assert cli.main(["snapshot", *words, "--json"]) == 0
+        out, err = capsys.readouterr()
+        assert json.loads(out)["revision"] and (" s] " in err) == is_terminal

@@ -25,6 +25,7 @@ from typing import Any, Final
 from raftkv_node import raft
 from raftkv_node.adr.errors import Newer as NewerRelease
 from raftkv_node.backup.databases import map_bytes, open_store
+from raftkv_node.backup.errors import writing_to
 from raftkv_node.backup.storage import NotStored, Storage, StorageError
 from raftkv_node.raft.types import CONFIG
 from raftkv_node.server.consensus.applier import apply_offline
@@ -130,7 +131,7 @@ def restored(
     The directory is created under `scratch`, which defaults to the system's temporary directory. `found` is an earlier
     listing to restore from, as long as its files exist. Raises `PointNotCovered`, `Damaged` or another `StorageError`.
     """
-    with scratch_directory("restore", scratch) as temporary:
+    with scratch_directory("restore", scratch) as temporary, writing_to(temporary):
         yield _restore_with_retries(storage, point, temporary / "backend", found)
 
 
@@ -285,7 +286,7 @@ class Replay:
 @contextmanager
 def opened_chain(storage: Storage, found: Catalogue, chain: Chain) -> Iterator[Replay]:
     """Loads a chain's snapshot into a temporary store. Raises `Damaged` or another `StorageError`."""
-    with scratch_directory("replay") as temporary:
+    with scratch_directory("replay") as temporary, writing_to(temporary):
         directory, tail = temporary / "backend", _fetch_tail(storage, chain.segments)
         _load_base(storage, found.cluster_id, chain.base, directory)
         try:

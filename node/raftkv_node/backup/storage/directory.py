@@ -14,6 +14,7 @@ from typing import BinaryIO
 
 from raftkv_node.adr.files import Files
 from raftkv_node.adr.os_errors import describe_error
+from raftkv_node.backup.errors import writing_to
 from raftkv_node.backup.storage.storage import NotStored, Storage, StorageError, Stored
 from raftkv_node.util.scratch import scratch_directory
 
@@ -56,7 +57,7 @@ class DirectoryStorage(Storage):
         with scratch_directory("save", path.parent) as directory:
             part = directory / f"{_UNFINISHED}snapshot"
             yield part
-            with part.open("rb") as file:
+            with writing_to(path), part.open("rb") as file:
                 _FILES.fsync(file.fileno())
             _FILES.rename(part, path)
         _FILES.sync_folder(path.parent)

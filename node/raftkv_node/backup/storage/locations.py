@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
+from raftkv_node.backup.errors import writing_to
 from raftkv_node.backup.storage.directory import DirectoryStorage
 from raftkv_node.backup.storage.storage import Storage, StorageError
 from raftkv_node.config import EXIT_USAGE
@@ -121,6 +122,6 @@ def downloaded(place: str, scratch: Path | None = None) -> Iterator[Path]:
     storage = open_storage(directory)
     with scratch_directory("download", scratch) as temporary:
         path = temporary / name
-        with path.open("wb") as target:
+        with writing_to(path), path.open("wb") as target:
             storage.get(name, target)
         yield path
