@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
+import lmdb
 import pytest
 from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.catalogue import Base, Segment
@@ -15,6 +16,7 @@ from raftkv_node.pb import admin_pb2, kv_pb2, rpc_pb2
 from raftkv_node.raft import Configuration
 from raftkv_node.store import Store, commands
 from raftkv_node.store.apply.replica_cluster import FOLLOWING, LOADING
+from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.snapshot import SnapshotSource
 from raftkv_node.store.encoding import record, record_id
 from raftkv_node.store.mvcc.compaction import MAX_QUEUED_DELETES
@@ -153,3 +155,17 @@ def test_damaged_snapshot_is_reported(tmp_path: Path) -> None:
         storage.put_bytes(name, broken)
         with pytest.raises(Damaged, match=r"is damaged|is truncated"):
             _state_at(storage, Point())
+
+
+@pytest.mark.parametrize("point", [Point(), Point(revision=2)])
+def test_a_restore_fails_if_the_replayed_entries_cannot_be_committed(
+    point: Point, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise lmdb.DiskError("No space left on device")
+
+    storage = _archive(tmp_path, [[_put("a", "1"), _put("b", "1")]])
+    monkeypatch.setattr(Backend, "_write", fail)
+    with pytest.raises(StorageError, match="free space") as raised, restored(storage, point, tmp_path):
+        pass
+    assert str(tmp_path) in str(raised.value) and not isinstance(raised.value, Damaged)

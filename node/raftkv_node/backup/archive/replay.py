@@ -243,11 +243,12 @@ def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, dire
                 f"later point; the archive has {found}"
             )
         _finish_compaction(store)
-        return PastState(directory, store, point.revision)
     except StoreError as error:
         raise _converted(f"the archived entries after revision {store.revision} cannot be applied", error) from error
     finally:
         store.close()
+    _check_commits(store)
+    return PastState(directory, store, point.revision)
 
 
 class Replay:
@@ -423,9 +424,14 @@ def _finish_compaction(store: Store) -> None:
             _wait_for_commit(store)
 
 
-def _wait_for_commit(store: Store) -> None:
+def _check_commits(store: Store) -> None:
+    """Raises if a commit has failed, which closing a store does not report. That is no damage of the archive."""
     if store.failed is not None:
-        raise StoreError(str(store.failed))
+        raise StorageError(f"{store.backend.path} cannot be written: {store.failed}; check the free space in TMPDIR")
+
+
+def _wait_for_commit(store: Store) -> None:
+    _check_commits(store)
     sleep(_WAIT_SECONDS)
 
 
