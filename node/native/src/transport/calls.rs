@@ -16,6 +16,9 @@ const SLOT_BITS: u32 = 24;
 /// Maximum number of slots that a call id can address.
 pub const MAX_SLOTS: usize = 1 << SLOT_BITS;
 const SLOT_MASK: u64 = (1 << SLOT_BITS) - 1;
+/// Ids restart below this limit, because Python reads them as signed and compiled code keeps only 62 bits unboxed.
+/// An id therefore repeats after 2^38 calls in one slot, which takes months.
+const ID_LIMIT: u64 = 1 << 62;
 /// A buffer with a larger capacity is freed when its call closes, instead of staying with the slot.
 pub const KEPT_BUFFER_BYTES: usize = 16 << 10;
 /// Capacity to which the send buffer of an open call shrinks after a burst. A stream may stay open for weeks.
@@ -175,6 +178,9 @@ impl Calls {
         };
         let call = &mut self.slots[slot];
         call.id += 1 << SLOT_BITS;
+        if call.id >= ID_LIMIT {
+            call.id = (1 << SLOT_BITS) | slot as u64;
+        }
         call.connection = connection;
         call.stream_id = stream_id;
         call.kind = Kind::New;
@@ -233,6 +239,21 @@ mod tests {
         assert_ne!(calls.get(b).id, first);
         assert_eq!(calls.find(first), None);
         assert!(calls.open(2, 5).is_some() && calls.open(2, 7).is_none());
+    }
+
+    #[test]
+    fn ids_stay_positive_after_the_last_generation_of_a_slot() {
+        let mut calls = Calls::new(1);
+        let slot = calls.open(1, 1).unwrap();
+        calls.get(slot).id = ID_LIMIT - (2 << SLOT_BITS);
+        for _ in 0..3 {
+            let previous = calls.get(slot).id;
+            calls.close(slot);
+            calls.open(1, 1);
+            let id = calls.get(slot).id;
+            assert!((1..ID_LIMIT).contains(&id));
+            assert_eq!((calls.find(previous), calls.find(id)), (None, Some(slot)));
+        }
     }
 
     #[test]

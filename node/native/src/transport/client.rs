@@ -450,7 +450,7 @@ impl Client {
                 return true;
             }
             match given {
-                Body::More => continue,
+                Body::More | Body::Emptied => continue,
                 Body::Later => return true,
                 Body::End | Body::Trailers => {}
             }

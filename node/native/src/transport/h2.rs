@@ -4,8 +4,8 @@
 //! ([`Session::pull`]), and invokes callbacks in between. Only this module uses its C interface. The module guarantees
 //! the following:
 //!
-//! * A [`Handler`] is reachable from C only while `receive` or `pull` runs. Both put it into the session's user
-//!   data on entry and clear that on exit, so no callback can see a dangling handler.
+//! * A [`Handler`] is reachable from C only while `receive` or `pull` runs. `with_handler` puts it into the session's
+//!   user data and clears that afterwards, so no callback can see a dangling handler.
 //! * Callbacks get an [`Ops`], which can submit frames but cannot feed, drain or free the session. nghttp2 forbids
 //!   those operations inside a callback.
 //! * Each stream carries a `usize` key that the handler chooses. It is stored as the stream's user data, so no map is
@@ -143,6 +143,8 @@ impl Put for Sink {
 pub enum Body {
     /// More data follows.
     More,
+    /// The source has written all its data, but the body is not complete.
+    Emptied,
     /// Nothing was written. The source calls [`Ops::resume`] when it has more data.
     Later,
     /// The body is complete, and the stream ends.
@@ -379,19 +381,30 @@ impl Session {
         &mut self.ops
     }
 
+    /// Runs `call`, during which nghttp2's callbacks reach `handler`.
+    fn with_handler<T>(
+        &mut self,
+        handler: &mut dyn Handler,
+        call: impl FnOnce(*mut ng::nghttp2_session) -> T,
+    ) -> T {
+        let (raw, round) = (self.ops.raw, &mut self.round);
+        let mut context = Context { handler, round };
+        // SAFETY: the user data points to a live local for the duration of `call`, and is cleared afterwards.
+        // Callbacks read it with its actual type, `*mut Context`.
+        unsafe {
+            ng::nghttp2_session_set_user_data(raw, (&raw mut context).cast::<c_void>());
+            let result = call(raw);
+            ng::nghttp2_session_set_user_data(raw, ptr::null_mut());
+            result
+        }
+    }
+
     /// Processes bytes from the client, and invokes `handler` for the resulting events.
     pub fn receive(&mut self, bytes: &[u8], handler: &mut dyn Handler) -> Result<(), SessionError> {
-        let round = &mut self.round;
-        let mut context = Context { handler, round };
-        // SAFETY: the user data points to a live local for the duration of mem_recv2, and is cleared afterwards.
-        // Callbacks read it with its actual type, `*mut Context`. mem_recv2 reads `bytes.len()` bytes and
-        // keeps no pointer.
-        let n = unsafe {
-            ng::nghttp2_session_set_user_data(self.ops.raw, (&raw mut context).cast::<c_void>());
-            let n = ng::nghttp2_session_mem_recv2(self.ops.raw, bytes.as_ptr(), bytes.len());
-            ng::nghttp2_session_set_user_data(self.ops.raw, ptr::null_mut());
-            n
-        };
+        // SAFETY: mem_recv2 reads `bytes.len()` bytes and keeps no pointer.
+        let n = self.with_handler(handler, |raw| unsafe {
+            ng::nghttp2_session_mem_recv2(raw, bytes.as_ptr(), bytes.len())
+        });
         if n < 0 {
             Err(SessionError(n as c_int))
         } else {
@@ -408,16 +421,13 @@ impl Session {
                     self.ops.resume(stream_id);
                 }
             }
-            let round = &mut self.round;
-            let mut context = Context { handler, round };
-            let (raw, mut data) = (self.ops.raw, ptr::null());
-            // SAFETY: the user data is handled as in `receive`. mem_send2 points `data` at n bytes that stay valid
-            // until the session is used again, which the borrow of `self` enforces.
+            let mut data = ptr::null();
+            // SAFETY: mem_send2 points `data` at n bytes that stay valid until the session is used again, which the
+            // borrow of `self` enforces.
             unsafe {
-                ng::nghttp2_session_set_user_data(raw, (&raw mut context).cast::<c_void>());
-                let n = ng::nghttp2_session_mem_send2(raw, &mut data);
-                ng::nghttp2_session_set_user_data(raw, ptr::null_mut());
-                match n {
+                match self
+                    .with_handler(handler, |raw| ng::nghttp2_session_mem_send2(raw, &mut data))
+                {
                     0 => {}
                     n if n > 0 => return Ok(Some(std::slice::from_raw_parts(data, n as usize))),
                     n => return Err(SessionError(n as c_int)),
@@ -653,7 +663,9 @@ unsafe extern "C" fn on_body(
     };
     let verdict = handler.body(&mut Ops { raw }, key, &mut sink);
     match verdict {
-        Body::More => {
+        // An emptied stream parks when it is next selected, so it delays no other stream and begins no round.
+        Body::Emptied if !round.is_in_progress() => {}
+        Body::More | Body::Emptied => {
             round.mark_served(stream_id, ng::nghttp2_session_get_last_proc_stream_id(raw))
         }
         Body::Later => return ng::NGHTTP2_ERR_DEFERRED as ng::nghttp2_ssize,

@@ -178,6 +178,8 @@ impl Reactor {
             self.timer(timer);
         }
         self.due = due;
+        let is_stale = |timer| matches!(timer, Timer::Call(id) if self.w.calls.find(id).is_none());
+        self.w.wheel.prune(is_stale);
         self.flush_dirty();
         self.publish();
         if self.draining

@@ -529,7 +529,7 @@ impl Server<'_> {
         match call.ending {
             _ if !call.out.is_empty() => Body::More,
             Some(_) => Body::End,
-            None if n > 0 => Body::More,
+            None if n > 0 => Body::Emptied,
             None => {
                 call.parked = true;
                 Body::Later

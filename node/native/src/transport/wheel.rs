@@ -1,15 +1,19 @@
 //! A timer wheel for deadlines that rarely expire.
 //!
 //! Nearly every call finishes long before its deadline, so setting a timer must be very cheap and cancelling one must
-//! be free. Timers are therefore never removed. A stale timer fires, and its owner ignores it. A timer more than one
-//! revolution ahead is examined once per revolution. The resolution is [`TICK_MS`].
+//! be free. A stale timer therefore fires, and its owner ignores it. A client may set a deadline that is years away,
+//! so stale timers are also pruned in bulk.
+//!
+//! A timer more than one revolution ahead is examined once per revolution. The resolution is [`TICK_MS`].
 
 use std::time::{Duration, Instant};
 
 const TICK_MS: u64 = 8;
 const SLOTS: usize = 1024;
+/// Minimum number of new timers between two prunings.
+const PRUNE_AFTER_TIMERS: usize = 8192;
 
-/// Identifies the owner of a timer. Ids are never reused, so a stale timer matches nothing.
+/// Identifies the owner of a timer. A stale timer is pruned long before its id repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timer {
     Call(u64),
@@ -27,6 +31,7 @@ pub struct Wheel {
     slots: Vec<Vec<(u64, Timer)>>,
     /// One bit per slot that is not empty.
     occupied: [u64; SLOTS / 64],
+    timers_until_pruning: usize,
 }
 
 impl Wheel {
@@ -36,6 +41,7 @@ impl Wheel {
             next_tick: 0,
             slots: (0..SLOTS).map(|_| Vec::new()).collect(),
             occupied: [0; SLOTS / 64],
+            timers_until_pruning: PRUNE_AFTER_TIMERS,
         }
     }
 
@@ -49,6 +55,23 @@ impl Wheel {
         let slot = tick as usize % SLOTS;
         self.slots[slot].push((tick, timer));
         self.occupied[slot / 64] |= 1 << (slot % 64);
+        self.timers_until_pruning = self.timers_until_pruning.saturating_sub(1);
+    }
+
+    /// Removes the stale timers if enough timers were set since the last pruning. The cost per timer is constant.
+    pub fn prune(&mut self, is_stale: impl Fn(Timer) -> bool) {
+        if self.timers_until_pruning > 0 {
+            return;
+        }
+        self.timers_until_pruning = PRUNE_AFTER_TIMERS;
+        for (slot, timers) in self.slots.iter_mut().enumerate() {
+            timers.retain(|(_, timer)| !is_stale(*timer));
+            timers.shrink_to(2 * timers.len());
+            self.timers_until_pruning += timers.len();
+            if timers.is_empty() {
+                self.occupied[slot / 64] &= !(1 << (slot % 64));
+            }
+        }
     }
 
     /// Returns the time until the next non-empty slot is due, or `None` if there are no timers.
@@ -133,6 +156,30 @@ mod tests {
             fired(&mut wheel, t0 + ms(3 * turn + 64)),
             vec![Timer::Call(7)]
         );
+    }
+
+    #[test]
+    fn finished_calls_with_distant_deadlines_do_not_accumulate() {
+        let t0 = Instant::now();
+        let mut wheel = Wheel::new(t0);
+        for id in 0..10 * PRUNE_AFTER_TIMERS as u64 {
+            wheel.set(t0 + ms((1 << 35) + id), Timer::Call(id));
+            wheel.prune(|timer| timer != Timer::Call(7));
+        }
+        let kept = fired(&mut wheel, t0 + ms(1 << 36));
+        assert!(kept.len() <= PRUNE_AFTER_TIMERS && kept.contains(&Timer::Call(7)));
+    }
+
+    #[test]
+    fn timers_are_exact_when_milliseconds_and_ticks_exceed_32_bits() {
+        let t0 = Instant::now();
+        let mut wheel = Wheel::new(t0);
+        for limit in [1 << 31, 1 << 32, TICK_MS << 32] {
+            fired(&mut wheel, t0 + ms(limit - 50));
+            wheel.set(t0 + ms(limit + 50), Timer::Accept);
+            assert_eq!(fired(&mut wheel, t0 + ms(limit + 40)), vec![]);
+            assert_eq!(fired(&mut wheel, t0 + ms(limit + 60)), vec![Timer::Accept]);
+        }
     }
 
     #[test]

@@ -60,6 +60,7 @@ struct Recorder {
     refuse: bool,
     respond_early: bool,
     later: bool,
+    stays_open: bool,
 }
 
 impl Handler for Recorder {
@@ -108,6 +109,9 @@ impl Handler for Recorder {
         body.drain(..n);
         if !body.is_empty() {
             return Body::More;
+        }
+        if self.stays_open {
+            return if n > 0 { Body::Emptied } else { Body::Later };
         }
         ops.trailers((key / 10) as i32, &[Header::copied(b"grpc-status", b"0")]);
         Body::Trailers
@@ -349,4 +353,29 @@ fn responses_that_write_one_short_message_per_frame_also_alternate() {
     request_bytes(&mut f, 1, 30);
     request_bytes(&mut f, 3, 20);
     assert_eq!(read_bytes(&mut f, 100), [1, 3, 1, 3, 1]);
+}
+
+#[test]
+fn an_emptied_stream_parks_without_a_round() {
+    let mut f = Fixture::new(Recorder {
+        stays_open: true,
+        ..Recorder::default()
+    });
+    request_bytes(&mut f, 1, 10);
+    while f.session.pull(&mut f.recorder).unwrap().is_some() {
+        assert!(!f.session.round.is_in_progress());
+    }
+    assert_eq!(f.recorder.bodies.insert(10, vec![7]), Some(vec![]));
+    assert!(f.drain().is_empty());
+    f.session.ops().resume(1);
+    assert_eq!(f.drain(), [(FRAME_DATA, 0, 1, vec![7])]);
+}
+
+#[test]
+fn the_last_stream_ids_of_a_connection_are_served() {
+    let mut f = Fixture::new(Recorder::default());
+    let last = i32::MAX as u32;
+    request_bytes(&mut f, last - 2, 20_000);
+    request_bytes(&mut f, last, 20_000);
+    assert_eq!(read_bytes(&mut f, 100), [last - 2, last, last - 2, last]);
 }
