@@ -408,6 +408,15 @@ class Engine:
         A frame is dropped if its link is down, not yet accepted, or over max_queued_bytes_per_peer.
         """
 
+    def drain_callers(self, call_ids: Sequence[int]) -> None:
+        """Closes the connections of these open calls once all their calls have ended.
+
+        An HTTP/2 client receives a graceful GOAWAY before any later response, so it retries on a new connection.
+        """
+
+    def drain_clients(self) -> None:
+        """Like `drain_callers`, for all established HTTP/2 connections. New connections are still accepted."""
+
     def shutdown(self, grace_seconds: float) -> None:
         """Shuts the engine down gracefully. Later calls have no effect.
 

@@ -172,8 +172,9 @@ impl Client {
         let config = &w.shared.config;
         // While the inbox is full, the response may be waiting unread in the socket.
         let is_unread = self.sock.readable && !self.read_paused;
+        let is_notice_pending = self.state.draining && !self.state.drained;
         match self.pinged_at {
-            _ if is_unread || self.state.draining || self.lingering => Disposition::Keep,
+            _ if is_unread || is_notice_pending || self.lingering => Disposition::Keep,
             Some(at) if w.now.duration_since(at) >= config.keepalive_timeout => {
                 add(&w.shared.counters.keepalive_timeouts, 1);
                 Disposition::Close
@@ -569,14 +570,25 @@ impl Client {
         if self.lingering {
             return Disposition::Keep;
         }
-        self.state.draining = true;
+        self.begin_drain(w);
+        self.flush(w)
+    }
+
+    pub fn is_http2(&self) -> bool {
+        matches!(self.protocol, Protocol::Http2(_))
+    }
+
+    /// Like `drain`, but leaves the flush to the caller.
+    pub fn begin_drain(&mut self, w: &mut World) {
+        if std::mem::replace(&mut self.state.draining, true) {
+            return;
+        }
         if let Protocol::Http2(session) = &mut self.protocol {
             session.ops().shutdown_notice();
             let (token, serial) = (self.state.token, self.serial);
             w.wheel
                 .set(w.now + GOAWAY_NOTICE, Timer::Connection { token, serial });
         }
-        self.flush(w)
     }
 
     /// Frees the calls of a closed connection, and reports unfinished ones to Python as cancelled.

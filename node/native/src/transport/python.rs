@@ -418,6 +418,18 @@ impl Engine {
         });
     }
 
+    fn drain_callers(&self, call_ids: Vec<u64>) {
+        self.shared.submit(|outbox| {
+            let drain = |call| Command::DrainCaller { call };
+            outbox.commands.extend(call_ids.into_iter().map(drain));
+        });
+    }
+
+    fn drain_clients(&self) {
+        self.shared
+            .submit(|outbox| outbox.commands.push(Command::DrainClients));
+    }
+
     fn stream_send(&self, messages: Vec<(u64, Bound<'_, PyBytes>)>) -> Vec<i64> {
         let framed =
             |(_, bytes): &(u64, Bound<'_, PyBytes>)| bytes.as_bytes().len() + grpc::PREFIX_BYTES;

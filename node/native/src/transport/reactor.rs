@@ -562,6 +562,10 @@ impl Reactor {
                 }
             }
             Command::Listen { socket, kind } => self.listen(socket, kind),
+            Command::DrainCaller { call } => {
+                self.with_client(call, |client, w, _| client.begin_drain(w))
+            }
+            Command::DrainClients => self.drain_clients(Client::is_http2),
             Command::Shutdown { grace } => self.drain(grace),
         }
     }
@@ -583,11 +587,17 @@ impl Reactor {
         self.draining = true;
         self.listeners.clear();
         self.w.wheel.set(self.w.now + grace, Timer::Shutdown);
+        self.drain_clients(|_| true);
+    }
+
+    fn drain_clients(&mut self, is_selected: fn(&Client) -> bool) {
         let tokens: Vec<_> = self.conns.iter().map(|(token, _)| token).collect();
         for token in tokens {
             if let Conn::Client(client) = &mut self.conns[token].conn {
-                let disposition = client.drain(&mut self.w);
-                self.apply_disposition(token, disposition);
+                if is_selected(client) {
+                    let disposition = client.drain(&mut self.w);
+                    self.apply_disposition(token, disposition);
+                }
             }
         }
     }

@@ -398,6 +398,12 @@ pub enum Command {
         socket: Listener,
         kind: ListenKind,
     },
+    /// Gracefully closes the connection of a call.
+    DrainCaller {
+        call: u64,
+    },
+    /// Gracefully closes the established HTTP/2 connections of all clients.
+    DrainClients,
     Shutdown {
         grace: Duration,
     },
