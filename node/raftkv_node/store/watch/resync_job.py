@@ -10,12 +10,13 @@ from collections.abc import Hashable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from raftkv_node.store.encoding import is_tombstone, main_of, record_id, record_key, record_numbers
-from raftkv_node.store.errors import StoreDamaged, StoreError
+from raftkv_node.store.errors import StoreDamaged
 from raftkv_node.store.mvcc.state import Event, Mvcc, RevisionEvents
 from raftkv_node.store.watch.cached_history import MAX_CACHED_EVENTS
 from raftkv_node.store.watch.codec import Encoded, Memo, Variant, select
 from raftkv_node.store.watch.interval_map import IntervalMap
 from raftkv_node.store.watch.large_revision import LargeRevision
+from raftkv_node.store.watch.previous_records import PreviousRecords
 
 if TYPE_CHECKING:
     from raftkv_node.store.store import Store
@@ -51,6 +52,8 @@ class WatchSpec(NamedTuple):
 
 
 _Interval = tuple[bytes, bytes | None]
+_Change = tuple[bytes, int, bytes, bytes, list[_Interval], bytes | None]
+"""A record's id, revision, key and data, the watched ranges that contain it, and the previous id if that is wanted."""
 
 
 class Matcher:
@@ -146,6 +149,8 @@ class ResyncJob:
         self._to_cache: dict[bytes, bytes] = {}
         """The first records of `_keys` by id, with which their next watchers can catch up from memory."""
         self._mvcc: Mvcc = store.mvcc
+        self._slice_bytes = min(SLICE_BYTES, self._job_bytes)
+        self._previous = PreviousRecords(store.backend.reader, self._slice_bytes)
         self._compacted = store.compact_revision
         self._close = store.pin(max(self.first - 1, self._compacted))
 
@@ -164,6 +169,7 @@ class ResyncJob:
                     self._mvcc.cache.offer(self._mvcc.index.entries, [*self._to_cache], [*self._to_cache.values()])
         except Exception as error:
             self.failed = error
+        self._previous.begin_slice([], [])  # Frees the last slice.
 
     def blocked_by_damage(self) -> list[WatchSpec]:
         """Returns the watchers that need the damaged record on which the job has failed. The others can continue."""
@@ -178,11 +184,21 @@ class ResyncJob:
         watching = (spec for spec in self.specs if spec.key <= key and (spec.end is None or key < spec.end))
         return [spec for spec in watching if spec.variant.prev and spec.next_revision <= revision]
 
-    def _records(self, first: int, last: int) -> Iterator[tuple[bytes, bytes]]:
-        """Yields the (id, record) pairs of revisions `first` to `last`, reading them in small slices."""
-        start, end = record_id(first), record_id(last + 1)
-        while piece := self._mvcc.backend.reader.scan(start, end, SLICE_RECORDS, SLICE_BYTES):
-            yield from piece
+    def _changes(self, matcher: Matcher, last: int) -> Iterator[_Change]:
+        """Yields the changes of the revisions from `first` to `last`, reading them in small slices."""
+        start, end = record_id(self.first), record_id(last + 1)
+        mvcc = self._mvcc
+        while piece := mvcc.backend.reader.scan(start, end, SLICE_RECORDS, self._slice_bytes):
+            changes: list[_Change] = []
+            for rid, data in piece:
+                key, main, before_id = record_key(data), main_of(rid), None
+                intervals = matcher.intervals(key)
+                if intervals and main > self._compacted and matcher.wants_prev(intervals):
+                    with mvcc.lock:
+                        before_id = mvcc.index.before(key, main)
+                changes.append((rid, main, key, data, intervals, before_id))
+            self._previous.begin_slice(piece, [change[5] for change in changes if change[5] is not None])
+            yield from changes
             start = piece[-1][0] + b"\0"
             time.sleep(0)  # Yield the GIL to other threads.
 
@@ -191,18 +207,16 @@ class ResyncJob:
         matcher = Matcher(self.specs)
         open_revision = size = size_before = 0
         taken: list[tuple[Event, list[_Interval]]] = []
-        for read, (rid, data) in enumerate(self._records(self.first, self.target)):
-            main = main_of(rid)
+        for read, change in enumerate(self._changes(matcher, self.target)):
+            rid, main, key, data, intervals, _ = change
             if main != open_revision:
                 matcher.add_all(open_revision, taken)
                 self.through = main - 1
                 if read >= JOB_RECORDS or size >= self._job_bytes:
                     break
                 open_revision, size_before, taken = main, size, []
-            key = record_key(data)
-            intervals = matcher.intervals(key)
             if intervals:
-                event, before_id = self._event(rid, key, data, matcher.wants_prev(intervals))
+                event, before_id = self._event(change)
                 if key in self._keys and len(self._to_cache) <= MAX_CACHED_EVENTS:
                     self._note_for_cache(rid, event, before_id)
                 taken.append((event, intervals))
@@ -231,11 +245,10 @@ class ResyncJob:
         for spec in specs:
             kind = kinds.setdefault((spec.key, spec.end), {})
             kind.setdefault(spec.variant, LargeRevision(self.first, spec.variant, self._sizes.response_bytes))
-        for rid, data in self._records(self.first, self.first):
-            key = record_key(data)
-            intervals = matcher.intervals(key)
+        for change in self._changes(matcher, self.first):
+            rid, _, _, _, intervals, _ = change
             if intervals:
-                event, before_id = self._event(rid, key, data, matcher.wants_prev(intervals))
+                event, before_id = self._event(change)
                 for interval in intervals:
                     for large in kinds[interval].values():
                         large.add(rid, event, before_id)
@@ -253,30 +266,16 @@ class ResyncJob:
                 self.large[spec.watcher] = large
         self.through = self.first
 
-    def _event(self, rid: bytes, key: bytes, data: bytes, prev: bool) -> tuple[Event, bytes | None]:
-        """Builds the event for a record. Also returns the id of the previous record if the event includes it."""
+    def _event(self, change: _Change) -> tuple[Event, bytes | None]:
+        """Builds the event for a change. Also returns the id of the previous record if the event includes it."""
+        rid, main, key, data, _, before_id = change
         deleted = is_tombstone(rid)
-        main = main_of(rid)
         created = not deleted and record_numbers(data)[1] == main
-        before_id, before = self._before(key, main) if prev and not created else (None, None)
-        return Event(key, data, deleted, created, before), before_id
-
-    def _before(self, key: bytes, main: int) -> tuple[bytes | None, bytes | None]:
-        """Returns the id and record of `key` before revision `main`, or (None, None) if absent or compacted."""
-        mvcc = self._mvcc
-        if main - 1 < self._compacted:
-            return None, None
-        with mvcc.lock:
-            rid = mvcc.index.before(key, main)
-            record = mvcc.cached_record(key, rid) if rid is not None else None
-        if rid is not None and record is None:
+        if before_id is not None and not created:
             try:
-                record = mvcc.backend.reader.read(rid)
+                return Event(key, data, deleted, created, self._previous.get(before_id)), before_id
             except StoreDamaged:
-                if not self._needing_prev(key, main):
-                    return None, None
-                self._damaged_prev = key, main
-                raise
-            if record is None:
-                raise StoreError(f"record {rid.hex()} is in the index but is missing from the backend")
-        return rid, record
+                if self._needing_prev(key, main):
+                    self._damaged_prev = key, main
+                    raise
+        return Event(key, data, deleted, created, None), None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -505,3 +506,17 @@ def test_a_key_changed_twice_in_one_revision_reports_prev_kv_from_before_that_re
     live, replayed = (list(response.events) for response in watching.take(stream) if response.events)
     assert live == replayed
     assert [(event.type, event.prev_kv.value) for event in live] == [(Event.PUT, old_value), (Event.DELETE, old_value)]
+
+
+def test_a_replay_reads_previous_values_in_batches(watching: Watching, stream: WatchStream) -> None:
+    store = watching.driver.store
+    for number in range(900):
+        watching.put(b"k%d" % (number % 300), b"%d" % number)
+    store.set_durable_index(1 << 30)
+    store.backend.commit_now()
+    create(stream, b"k", b"l", start_revision=302, prev_kv=True)
+    with patch.object(store.backend.reader, "_read", wraps=store.backend.reader._read) as transactions:
+        watching.catch_up()
+    previous = [int(event.prev_kv.value) for response in watching.take(stream) for event in response.events]
+    assert previous == list(range(600))
+    assert 1 <= transactions.call_count <= 10
