@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shutil
+import signal
 from pathlib import Path
 
 import pytest
@@ -11,6 +13,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.runtime.conditions import INITIAL_CHECK_PENDING, Condition, Conditions
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT
+from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.errors import TOO_MANY_REQUESTS
 
 from tests.support.server.force_new_cluster import put
@@ -95,3 +98,23 @@ def test_a_joining_member_serves_the_queued_calls_that_were_not_cancelled(steppe
     stepped.node.member, stepped.node.conditions = stepped.member, stepped.member.conditions
     stepped.tick(1.0)
     assert stepped.served_ids == [2] and 2 not in stepped.errors
+
+
+def test_a_restarted_member_without_a_leader_applies_its_log_before_a_serializable_read(tmp_path: Path) -> None:
+    with cluster(tmp_path, 2, "disk") as running:
+        member, old_backend = running.leader(), tmp_path / "old"
+        member.signal(signal.SIGSTOP)
+        shutil.copytree(member.data_dir / BACKEND, old_backend)
+        member.signal(signal.SIGCONT)
+        running.wait_healthy()
+        puts = rpc_pb2.TxnRequest(success=[{"request_put": {"key": b"k%d" % n}} for n in range(128)])
+        with channel(member.endpoint) as connection:
+            kv = rpc_pb2_grpc.KVStub(connection)
+            revisions = [kv.Txn(puts, 60).header.revision for _ in range(500)]
+        running.kill_all()
+        shutil.copytree(old_backend, member.data_dir / BACKEND, dirs_exist_ok=True)
+        member.start()
+        with channel(member.endpoint) as connection:
+            request = rpc_pb2.RangeRequest(key=b"k0", serializable=True)
+            read = rpc_pb2_grpc.KVStub(connection).Range(request, 60, wait_for_ready=True)
+        assert read.header.revision >= revisions[-2]  # The log records a commit index with the next entry.

@@ -53,6 +53,6 @@ class StorageStall:
             pending.append(("log", replica.raft.durable_index))
         if replica.log.pressure() >= PRESSURE_SHRINK:  # An emptier buffer may be waiting for its drain interval.
             pending.append(("drain", replica.log.stats()["drained_lsn"]))
-        if store.committed_index < store.applied_index:
+        if store.committed_index < store.applied_index and not store.backend.deferral.is_active:
             pending.append(("backend", store.committed_index))
         return pending

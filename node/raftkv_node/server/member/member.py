@@ -169,6 +169,7 @@ class Member:
         self._tracker.update_feature_level(self.raft.committed_configuration[1])
         if not identity.begun:
             self.update_identity(lambda stored: replace(stored, begun=True, began_level=FEATURE_LEVEL))
+        self._check_replay()
         self.admission.check_gate(self.clock())
         self._check_store_access(Listener())
 
@@ -187,6 +188,7 @@ class Member:
             raft_config(identity.member_id, config.election_ticks, config.pre_vote, environment.random.randint),
             initial_state(self.storage.recovered, self.log, self.store, initial_configuration),
         )
+        self._replay_index = self.raft.commit_index
         self.admission = Admission(
             identity,
             initial_configuration,
@@ -455,6 +457,17 @@ class Member:
         conditions.report_if(Condition.VOLUME_FULL, self.space.is_full)
         return conditions
 
+    def _check_replay(self) -> None:
+        """Admits clients once the entries that the log recorded as committed before the start are applied.
+
+        That requires no leader. If a disk blocks the replay, the older state must stay readable.
+        """
+        store = self.store
+        is_blocked = store.backpressure or self.replica.blocked or store.backend.damage is not None
+        if is_blocked or store.applied_index >= self._replay_index:
+            self._replay_index = 0
+        self.conditions.report_if(Condition.REPLAYING, self._replay_index > 0)
+
     def _check_store_access(self, listener: Listener) -> None:
         """Reports the conditions that an entry can change. They must take effect before the next call."""
         is_loading = self.store.follows and self.store.following.loading
@@ -576,6 +589,8 @@ class Member:
         more = bool(self.replica.committed) and self.applier.run(self.clock() + APPLY_BUDGET_SECONDS, listener)
         if self.store.follows or not self._is_store_open:
             self._check_store_access(listener)
+        if self._replay_index:
+            self._check_replay()
         if self.raft.has_ready() and not self.replica.blocked:  # A blocked write is retried on a timer.
             for ready in self.replica.advance():
                 self._handle_ready(ready, now)

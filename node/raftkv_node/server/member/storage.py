@@ -227,6 +227,8 @@ class LogRetention:
             below = max(min(below, *self._needed.values()), log.tail_index(self._receiver_limit_bytes()))
         if budget is not None:
             below = max(below, self._first_affordable_index(budget))
+        if max(below - 1, self._store.applied_index - config.log_retention_entries) > committed:
+            self._store.backend.queue.expedite()
         below = min(below, committed + 1)
         if below > 1:
             log.release(below)

@@ -16,7 +16,13 @@ from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.node.health import HealthService
 from raftkv_node.server.node.services import Services
 from raftkv_node.server.peers.discovery import Discovery
-from raftkv_node.server.runtime.conditions import INITIAL_CHECK_PENDING, NOT_STARTED, Condition, Conditions
+from raftkv_node.server.runtime.conditions import (
+    INITIAL_CHECK_PENDING,
+    NOT_STARTED,
+    REPLAY_PENDING,
+    Condition,
+    Conditions,
+)
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.admin import TokenFile
@@ -71,7 +77,7 @@ class NodeState:
         refusal = self.refusal()
         if refusal is NOT_STARTED or refusal is NOT_OPEN:
             return not self.config.operated
-        return refusal is INITIAL_CHECK_PENDING
+        return refusal is INITIAL_CHECK_PENDING or refusal is REPLAY_PENDING
 
     @property
     def integrity(self) -> Integrity | None:

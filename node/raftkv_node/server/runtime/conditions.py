@@ -20,6 +20,7 @@ WAS_REMOVED: Final = EtcdError(UNAVAILABLE, "raftkv: this member was removed fro
 INITIAL_CHECK_PENDING: Final = EtcdError(
     UNAVAILABLE, "raftkv: this member is still running its initial corruption check"
 )
+REPLAY_PENDING: Final = EtcdError(UNAVAILABLE, "raftkv: this member is still applying its log after a restart")
 WRITE_NOT_ACCEPTED: Final = EtcdError(UNAVAILABLE, "there is no connection available")
 """etcd's client retries a write on another member only after an error with this text."""
 
@@ -72,6 +73,7 @@ class Condition(Enum):
     INITIAL_CHECK = Row(
         "the initial corruption check is running", _ALL_CALLS, INITIAL_CHECK_PENDING, health="INITIAL CORRUPTION CHECK"
     )
+    REPLAYING = Row("the restarted member is applying its committed log entries", _ALL_CALLS, REPLAY_PENDING)
     NOT_OPENED = Row("the cluster is not open to clients yet", _ALL_CALLS, NOT_OPEN, health="NOT OPEN")
     FILES_MISSING = Row("its files were deleted or moved", (Ability.APPEND, *_LEADERSHIP), health="FILES MISSING")
     LOG_MISSING = Row("its deleted log is not saved yet", (Ability.APPEND, *_LEADERSHIP, Ability.ENTER_REPAIR_MODE))

@@ -128,6 +128,7 @@ class SnapshotService:
             if (denied := authorize()) is not None:
                 raise denied
             index = self._member.store.applied_index
+            self._member.store.backend.queue.expedite()
             yield partial(self._poll_until, lambda: b"" if self._is_on_disk(index) else None)
             store, is_disputed = self._member.store, not self._member.current_conditions().can(Ability.SUPPLY_DATA)
             yield partial(self._run_job, submit, partial(builder.start, store.backend, is_disputed))

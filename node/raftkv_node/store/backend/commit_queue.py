@@ -52,6 +52,8 @@ class CommitQueue:
         self.chunks: Chunks = []
         """Read this list before opening an LMDB transaction. It is only ever appended to, or replaced."""
         self.durable_index = 0
+        self.awaited_index = 0
+        """The commit of the entries up to this index is not deferred."""
         self.urgent_bytes = urgent_bytes
         self.lock = threading.Lock()
         """Held to add any work for the backend thread, and by that thread while it clears `wake`."""
@@ -105,6 +107,12 @@ class CommitQueue:
             self.wake.set()
         if self.backlog_bytes >= self.urgent_bytes and not self.urgent.is_set():
             self.urgent.set()
+
+    def expedite(self) -> None:
+        """Exempts the queued chunks from deferral, because the caller waits for their commit. Safe on any thread."""
+        with self.lock:
+            if self.chunks:
+                self.awaited_index = self.chunks[-1].index
 
     def set_durable_index(self, index: int) -> None:
         """Sets the highest index that is durable in this member's log. Only chunks up to it may be committed.

@@ -7,7 +7,7 @@ This module decides when to commit. `commit_queue`, `contents`, `reader` and `wr
 **Pacing.** After a disk stall, all members have seconds of changes to commit at the same moment. To leave the CPU to
 the threads that serve clients, the backend thread runs at a lower priority, spreads a backlog over several seconds
 (`pacer`), and pauses between the slices of a commit. A commit is urgent if the buffer is very full or the store is
-closing. An urgent commit takes as much as it can and does not pause.
+closing. An urgent commit takes as much as it can and does not pause. Under light load, commits are rarer (`deferral`).
 
 **Failure.** A failed transaction or sync is not retried, because the state of the page cache is unknown after a failed
 sync. The error is recorded permanently, nothing more is committed, and the member must stop.
@@ -38,6 +38,7 @@ from raftkv_node.store.backend.checksums import FIRST_ID, Checksums
 from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.backend.commit_queue import Chunks, CommitQueue, eligible
 from raftkv_node.store.backend.contents import Contents
+from raftkv_node.store.backend.deferral import Deferral
 from raftkv_node.store.backend.digest_requests import DigestRequests
 from raftkv_node.store.backend.environment import (
     Access,
@@ -138,6 +139,7 @@ class Backend:
         self.size_in_use_bytes = 0
         self._interval_seconds = commit_interval_seconds
         self.queue = CommitQueue(urgent_bytes)
+        self.deferral = Deferral(self.queue)
         self._measured = (0, 0)
         """The file's bytes in use at the last measurement, and the total record bytes committed at that time."""
         self._stopping = False
@@ -278,7 +280,7 @@ class Backend:
 
     def _run(self) -> None:
         lower_priority()
-        pacer, committed = Pacer(time.monotonic()), True
+        pacer, committed, is_blocked = Pacer(time.monotonic()), True, False
         # Checked after `_wake` is cleared. `retire` sets `_wake` after `_stopping`, so a stop request is never missed.
         while not self._stopping:
             self.queue.wake.wait()
@@ -286,7 +288,10 @@ class Backend:
             if self._stopping:
                 return
             paced_bytes = pacer.take_bytes(self.queue.added_bytes, self.queue.committed_bytes, time.monotonic())
+            if self.deferral.skips_commit(self._needs_commit or is_blocked):
+                continue
             committed = self._commit_once(TRANSACTION_BYTES if self._is_urgent() else paced_bytes)
+            is_blocked = not committed and bool(self.queue.chunks)  # A deferral would hide this stall.
             if self.failure is not None:
                 return
             with self.queue.lock:
@@ -297,6 +302,11 @@ class Backend:
                     or self.digests.is_due(self.committed_index)
                 ):
                     self.queue.wake.clear()
+
+    @property
+    def _needs_commit(self) -> bool:
+        has_work = self._has_task or self._is_migrating or self.digests.pending is not None
+        return has_work or self._is_urgent() or self.damage is not None
 
     @property
     def _has_task(self) -> bool:

@@ -108,6 +108,7 @@ class SnapshotSource:
 
     def __init__(self, backend: Backend, cluster_id: int, bootstrap_configuration: bytes) -> None:
         """`bootstrap_configuration` is in encoded form, and is used if no configuration entry has been applied yet."""
+        backend.queue.expedite()  # A receiver that needs a newer state retries.
         self.size_bytes = backend.size_in_use_bytes
         """The approximate size of the stream."""
         self._backend = backend

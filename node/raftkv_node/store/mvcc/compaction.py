@@ -165,6 +165,8 @@ class Compactor:
     def take_finished(self) -> list[PendingCompaction]:
         """Returns the physical compactions whose purge is committed. Each is returned only once."""
         self._mark_purged()
+        if self._pending:
+            self._mvcc.backend.queue.expedite()
         committed = self._mvcc.backend.chunks_committed
         done = [pending for pending in self._pending if pending.chunks is not None and pending.chunks <= committed]
         del self._pending[: len(done)]  # They finish in order.

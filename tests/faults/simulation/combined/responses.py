@@ -11,7 +11,7 @@ from raftkv_node.api.methods import UNARY, Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
 from raftkv_node.server.fairness.rate_limits import RATE_LIMITED, WRITE_LIMITED
-from raftkv_node.server.runtime.conditions import INITIAL_CHECK_PENDING, WAS_REMOVED
+from raftkv_node.server.runtime.conditions import INITIAL_CHECK_PENDING, REPLAY_PENDING, WAS_REMOVED
 from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.services.locks import SESSION_EXPIRED
@@ -188,7 +188,11 @@ class ResponseChecks:
         limits = (
             ("the database quota", self._world.was_near_quota, [errors.NO_SPACE]),
             ("full volumes", call.sent_at <= self._world.lacks_space_until, [errors.NO_SPACE]),
-            ("a full queue", node.crowded_at >= call.sent_at, [errors.TOO_MANY_REQUESTS, INITIAL_CHECK_PENDING]),
+            (
+                "a full queue",
+                node.crowded_at >= call.sent_at,
+                [errors.TOO_MANY_REQUESTS, INITIAL_CHECK_PENDING, REPLAY_PENDING],
+            ),
             ("a rate limit", config.user_rate_limits and call.user == GUEST, [RATE_LIMITED, WRITE_LIMITED]),
             ("the request size", call.request.ByteSize() > config.max_request_bytes, [errors.REQUEST_TOO_LARGE]),
         )

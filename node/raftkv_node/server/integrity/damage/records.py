@@ -80,6 +80,7 @@ class RecordExchange:
             finally:
                 self._serving -= 1
         if isinstance(source, Backend):
+            source.queue.expedite()  # The peer may be waiting for a newer snapshot.
             state.has_checksums, state.snapshot_index = source.has_checksums, source.committed_index
             state.damaged = source.damage is not None
         else:
