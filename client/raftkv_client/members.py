@@ -30,7 +30,8 @@ _REJECTED_BEFORE_PROPOSAL = (
     "etcdserver: rpc not supported for learner",
 )
 """Errors that a member returns before it proposes the write."""
-_AUTH_ERRORS = ("invalid auth token", "revision of auth store is old", "user name is empty")
+_OLD_AUTH_REVISION = "revision of auth store is old"
+_AUTH_ERRORS = ("invalid auth token", _OLD_AUTH_REVISION, "user name is empty")
 """Errors for a missing or outdated auth token. The request had no effect."""
 _AUTH_DISABLED = "authentication is not enabled"
 
@@ -106,7 +107,9 @@ class Members:
 
     def should_reauthenticate(self, text: str, metadata: Metadata) -> bool:
         """Returns True if the error `text` calls for authenticating again, and discards the rejected token if so."""
-        if self._user is None or not any(fragment in text for fragment in _AUTH_ERRORS):
+        if self._user is None:
+            return _OLD_AUTH_REVISION in text  # A client certificate authenticates each attempt.
+        if not any(fragment in text for fragment in _AUTH_ERRORS):
             return False
         if self._token == dict(metadata).get("token", ""):
             self._token = None

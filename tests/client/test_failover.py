@@ -177,6 +177,11 @@ def test_invalid_auth_token_is_renewed_and_the_write_is_retried() -> None:
     assert len(run_flow(cluster.send(put()), iter([WRITTEN]))) == 1
 
 
+def test_a_client_with_a_certificate_retries_a_write_that_raced_with_a_change_of_users() -> None:
+    outdated = Failure("INVALID_ARGUMENT", "etcdserver: revision of auth store is old")
+    assert len(run_flow(Members(1, 10, None, None, None).send(put()), iter([outdated, WRITTEN]))) == 2
+
+
 def test_login_retries_are_bounded() -> None:
     cluster = Members(1, 10, "root", "secret", None)
     token = message("AuthenticateResponse")(token="never good").SerializeToString()
