@@ -515,6 +515,11 @@ class Member:
             self.raft.tick()
         self.peers.tick(now)
         self._tracker.disconnect_removed()
+        if removed := self._tracker.last_committed.removed:  # Connections and transfers end some time after a removal.
+            self.metrics.forget_members(removed)
+            self.snapshot_sender.forget_members(removed)
+            for peer in removed.intersection(self.replica.receipts):
+                self.forget_receipt(peer)
         self.admission.tick(now)
         self._proposer.leader_rejects = False
         self._proposer.fail(self.writes.expire(now, self.leader_id != 0))

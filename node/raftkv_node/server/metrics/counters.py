@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from raftkv_node.util.histogram import ETCD_BUCKETS, Histogram
 
@@ -174,6 +174,26 @@ class Metrics:
         """Requests that were throttled, by (user, reason)."""
         self.waiting_requests: dict[str, int] = {}
         """The length of each throttling queue at the last tick."""
+
+    def forget_members(self, removed: frozenset[int]) -> None:
+        """Deletes the series of removed members."""
+        snapshots = self.snapshots
+        by_member: list[dict[int, Any]] = [
+            self.quorum_completed,
+            self.round_trips,
+            self.peer_received_bytes,
+            self.peer_sent_failures,
+            self.peer_disconnections,
+            snapshots.sent,
+            snapshots.send_failures,
+            snapshots.send_seconds,
+            snapshots.received,
+            snapshots.receive_failures,
+            snapshots.receive_seconds,
+        ]
+        for series in by_member:
+            for member_id in removed.intersection(series):
+                del series[member_id]
 
     def method(self, method_id: int) -> MethodCounters:
         counters = self.methods.get(method_id)

@@ -137,6 +137,11 @@ class SnapshotSender:
         """Number of transfers in progress, including those whose view is still being opened."""
         return len(self._running) + len(self._opening)
 
+    def forget_members(self, removed: frozenset[int]) -> None:
+        """Discards the retry delays of removed members."""
+        for peer in removed.intersection(self._failures):
+            del self._failures[peer]
+
     def snapshot_indexes(self) -> dict[int, int]:
         """Returns the index of each snapshot that is being sent, by receiver, which will need the entries after it."""
         return {peer: transfer.source.index for peer, transfer in self._running.items()}
