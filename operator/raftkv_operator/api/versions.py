@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from functools import cache
+from functools import lru_cache
 from typing import Final
 
 _VERSION: Final = re.compile(r"(\d+)\.(\d+)\.(\d+)(?:-([0-9A-Za-z.-]+))?(?:\+.*)?")
@@ -13,7 +13,7 @@ Identifier = tuple[bool, int, str]
 """Sort key of one pre-release identifier: (is alphanumeric, numeric value, text). Numeric identifiers sort first."""
 
 
-@cache
+@lru_cache(maxsize=256)
 def _parsed(version: str) -> tuple[Core, bool, tuple[Identifier, ...]] | None:
     """Returns the sort key of a version, or None if it is not a semantic version.
 

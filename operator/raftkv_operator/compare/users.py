@@ -141,6 +141,7 @@ class UserReader:
         """
         self.begin_pass()
         self._issued = {user.name: self._issued[user.name] for user in auth.users if user.name in self._issued}
+        self._verified = {user.name: self._verified[user.name] for user in auth.users if user.name in self._verified}
         try:
             problems = [await self._secret(user, owner, by_tls, tls) for user in auth.users]
             writes = tuple(Step("WriteSecret", name) for name in self.plan.writes)
