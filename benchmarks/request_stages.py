@@ -30,6 +30,10 @@ _QUIET_TIMEOUT_SECONDS = 60.0
 _TIMEOUT_SECONDS = 900
 _WATCHES = 10_000
 _NEW_WATCHES = 300
+_STEADY_SECONDS = 20
+_OBJECT_BYTES = 1000
+_REPLAYED_EVENTS = 2_000
+_REPLAYS = 50
 _LAGGING_MEMBER = "etcdserver: mvcc: required revision is a future revision"
 """`benchmark stm` gets this from both stores, because it sends serializable reads of a new revision to any member."""
 
@@ -54,11 +58,13 @@ def _cost(cluster: Cluster, wanted: Wanted, requests: int) -> Iterator[Figures]:
     _wait_for_commits(cluster, wanted)
     found: Figures = {}
     threads = [(member, member.thread_seconds()) for member in cluster.members]
+    written_before = cluster.written_bytes()
     cpu_before, began = cluster.cpu_seconds(), time.monotonic()
     yield found
     found.setdefault("rate", requests / (time.monotonic() - began))
     _wait_for_commits(cluster, wanted)
     found["cpu"] = max(cluster.cpu_seconds() - cpu_before, TICK_SECONDS) / requests * 1e6
+    found["written"] = (cluster.written_bytes() - written_before) / requests
     found["ceiling"] = requests / max(TICK_SECONDS, *(busiest_seconds(*one) for one in threads))
 
 
@@ -142,6 +148,54 @@ def put_with_previous(_revision: int) -> LoadPlan:
         return rpc_pb2.PutRequest(key=fill.key(), value=fill.value(), prev_kv=True)
 
     return LoadPlan([replace(workloads.put_operation(), make=make)])
+
+
+def ordinary_mix(cluster: Cluster, wanted: Wanted) -> Figures:
+    """Measures 100 requests a second beside three watches: 40% compare-and-puts of 1 KB, and 60% reads."""
+    operations = [
+        workloads.cas_operation(stamped=True, weight=2),
+        workloads.read_operation(serializable=False, weight=3),
+    ]
+    plan = replace(workloads.cas(), operations=operations, watchers=workloads.Watchers(3, 3, like_api_servers=True))
+    session, requests = Session(cluster, wanted), 100 * _STEADY_SECONDS
+    session.fill(1_000, value_bytes=_OBJECT_BYTES)
+    session.target = cluster.target()
+    with _cost(cluster, wanted, wanted.calls(requests)) as found:
+        session.load(plan, 12, requests, seed=80, connections=3, rate=100.0, value_bytes=_OBJECT_BYTES)
+    return found
+
+
+def steady_puts(per_second: int) -> NativeLoad:
+    """Returns puts at a constant rate, which last for many backend commits."""
+    return NativeLoad(lambda _: workloads.put(), per_second * _STEADY_SECONDS, 12, rate=float(per_second))
+
+
+def replay_with_previous(cluster: Cluster, wanted: Wanted) -> Figures:
+    """Measures watches that each replay 2,000 overwrites of 1 KB with their previous values."""
+    session = Session(cluster, wanted)
+    session.fill(_REPLAYED_EVENTS, value_bytes=_OBJECT_BYTES)
+    first = session.target.revision() + 1
+    session.load(workloads.put(), 100, _REPLAYED_EVENTS, seed=81, value_bytes=_OBJECT_BYTES)
+    create = rpc_pb2.WatchCreateRequest(key=PREFIX, range_end=b"\0", start_revision=first, prev_kv=True)
+    replays = max(1, int(_REPLAYS * wanted.scale))
+    with session.target.channel() as channel, _cost(cluster, wanted, replays) as found:
+        watch = rpc_pb2_grpc.WatchStub(channel).Watch
+        for _ in range(replays):
+            responses = watch(iter([rpc_pb2.WatchRequest(create_request=create)]), timeout=_TIMEOUT_SECONDS)
+            remaining = wanted.calls(_REPLAYED_EVENTS)
+            while remaining:
+                remaining -= sum(event.HasField("prev_kv") for event in next(responses).events)
+            responses.cancel()
+    return found
+
+
+def time_to_live(cluster: Cluster, wanted: Wanted) -> Figures:
+    """Measures sequential LeaseTimeToLive calls to each member."""
+    with cluster.target().channel() as channel:
+        lease = rpc_pb2_grpc.LeaseStub(channel).LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=3600), _TIMEOUT_SECONDS)
+    request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease.ID)
+    plan = LoadPlan([Operation("time-to-live", "/etcdserverpb.Lease/LeaseTimeToLive", lambda _: request)])
+    return NativeLoad(lambda _: plan, 5_000, 3, 3, keys=100)(cluster, wanted)
 
 
 def auth_cost(load: NativeLoad) -> Callable[[Cluster, Wanted], Figures]:

@@ -36,6 +36,11 @@ REQUEST_STAGES: dict[str, Stage] = {
     "past-range": plain(NativeLoad(request_stages.past_range, 30_000, keys=2_560, overwrites=2_000)),
     "keys-only": plain(NativeLoad(request_stages.keys_only, 600, 3, 3, keys=2_000, value_bytes=100_000)),
     "low-rate": plain(NativeLoad(lambda _: workloads.put(), 500, 12, keys=1_000, rate=100.0)),
+    "written-10": plain(request_stages.steady_puts(10)),
+    "written-100": plain(request_stages.steady_puts(100)),
+    "ordinary-mix": plain(request_stages.ordinary_mix),
+    "replay-prev-kv": plain(request_stages.replay_with_previous),
+    "time-to-live": plain(request_stages.time_to_live),
     "new-watch": plain(request_stages.new_watch),
 }
 
@@ -83,7 +88,23 @@ def _rows(stage: str, title: str, target: float | None, figures: str = "cpu rate
     return rows
 
 
+ORDINARY_ROWS: list[Row] = [
+    *(
+        Row(
+            f"written-{rate}",
+            f"{rate} puts/s on one member: bytes written to the device per put",
+            *(f"written-{rate}", "written", "B", "disk-1", "etcd-1", target, False),
+            by_default=False,
+        )
+        for rate, target in ((10, 0.5), (100, 0.7))
+    ),
+    *_rows("ordinary-mix", "100 requests/s, 40% compare-and-puts of 1 KB, three watches", 0.7, "cpu", "-tls"),
+    *_rows("replay-prev-kv", "replays of 2,000 events with prev_kv", 0.8, "cpu", "-tls"),
+    *_rows("time-to-live", "LeaseTimeToLive, one in flight on each member", None, "cpu", "-tls"),
+]
+
 REQUEST_ROWS: list[Row] = [
+    *ORDINARY_ROWS,
     *_rows("all-puts", "puts, 1,000 in flight on 100 connections", 0.25),
     *_rows("all-reads", "linearizable reads, 1,000 in flight on 100 connections", 0.25),
     *_rows("connections-500", "puts on 500 connections, one in flight on each", None),
@@ -103,12 +124,13 @@ REQUEST_ROWS: list[Row] = [
     *_rows("new-watch", "a replaced range watch and a put beside 10,000 overlapping watches", 2.0, "p50"),
 ]
 
+# Except for txn-mixed, these targets guard against regressions. Each is about a fifth above the published ratio.
 GO_ROWS: list[Row] = [
-    *_rows("go-put", "benchmark put, 1,000 clients on 100 connections", 0.25),
-    *_rows("go-range", "benchmark range, 1,000 clients on 100 connections", 0.25),
-    *_rows("go-stm", "benchmark stm, four keys, serializable snapshot, 50 clients", 0.45),
-    *_rows("go-txn-put", "benchmark txn-put, 32 puts, 100 clients", 0.4),
+    *_rows("go-put", "benchmark put, 1,000 clients on 100 connections", 0.45),
+    *_rows("go-range", "benchmark range, 1,000 clients on 100 connections", 0.55),
+    *_rows("go-stm", "benchmark stm, four keys, serializable snapshot, 50 clients", 0.6),
+    *_rows("go-txn-put", "benchmark txn-put, 32 puts, 100 clients", 0.55),
     *_rows("go-txn-mixed", "benchmark txn-mixed, puts and ranges of up to 100 keys, 100 clients", 0.4),
     *_rows("go-lock", "benchmark stm under one lock, 10 clients", None, "cpu rate"),
-    *_rows("go-watch-get", "benchmark watch-get, 2,000 watchers that catch up on 100 events", 0.6, "cpu"),
+    *_rows("go-watch-get", "benchmark watch-get, 2,000 watchers that catch up on 100 events", 0.75, "cpu"),
 ]

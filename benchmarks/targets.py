@@ -17,7 +17,7 @@ from benchmarks.fairness_targets import FAIRNESS_COLUMNS, FAIRNESS_GROUPS, FAIRN
 from benchmarks.kubernetes_targets import NODE_COLUMNS, NODE_ROWS, NODE_STAGES
 from benchmarks.large_database_targets import LARGE_COLUMNS, LARGE_ROWS, LARGE_STAGES
 from benchmarks.media_targets import MEDIA_COLUMNS, MEDIA_ROWS, MEDIA_STAGES
-from benchmarks.request_targets import GO_ROWS, GO_STAGES, REQUEST_COLUMNS, REQUEST_ROWS, REQUEST_STAGES
+from benchmarks.request_targets import GO_ROWS, GO_STAGES, ORDINARY_ROWS, REQUEST_COLUMNS, REQUEST_ROWS, REQUEST_STAGES
 from benchmarks.store_targets import STORE_GROUPS, STORE_STAGES
 from benchmarks.target_types import WITHOUT_LOG_BUFFERS, Column, Row, Stage
 from benchmarks.target_types import plain as _plain
@@ -388,6 +388,7 @@ GROUPS = {
     "media": MEDIA_ROWS,
     "large": LARGE_ROWS,
     "requests": REQUEST_ROWS,
+    "ordinary": ORDINARY_ROWS,
     "go": GO_ROWS,
     **FEATURE_GROUPS,
 }
