@@ -58,6 +58,10 @@ class Leader:
     def snapshot_indexes(self) -> dict[int, int]:
         return self.sending
 
+    @property
+    def applied_index(self) -> int:
+        return self.committed_index
+
     def write(self, entries: int) -> None:
         self.committed_index += entries
         self.retention.release()
