@@ -28,6 +28,7 @@ _REJECTED_BEFORE_PROPOSAL = (
     "etcdserver: no leader",
     "etcdserver: too many requests",
     "etcdserver: rpc not supported for learner",
+    "there is no connection available",
 )
 """Errors that a member returns before it proposes the write."""
 _OLD_AUTH_REVISION = "revision of auth store is old"

@@ -115,6 +115,11 @@ class Core(ABC):
         """Whether this member reports to the leader that its storage is stalled. The caller may set it at any time."""
         self.volume_full = False
         """Whether this member reports to the leader that it has no room for more data. The caller may set it."""
+        self.cannot_append = False
+        """Whether this member reports to the leader that it accepts no entries. The caller may set it."""
+        self.served_index = 0
+        """The index that the leader serves to clients, or 0 unless its quorum is known to work (M20). The caller sets
+        it on the leader, and heartbeats copy it to the other members. It has no effect on consensus."""
         self.eager = False
         """Whether a client or watcher on this member is waiting for commits. The caller may set it at any time."""
         for entry in initial.entries:
@@ -233,7 +238,7 @@ class Core(ABC):
             detail = f"term {self.term}: {self.leader_id:x} and {leader:x}"
             raise InvariantViolation(Invariant.ELECTION_SAFETY, detail)
         if leader != self.leader_id:
-            self.leader_id = leader
+            self.leader_id, self.served_index = leader, 0
             self._fail_reads(self._forwarded_reads.drain(), ReadFailureReason.LEADER_CHANGED)
 
     def _fail_reads(self, contexts: Sequence[bytes], reason: ReadFailureReason) -> None:

@@ -115,12 +115,14 @@ class Message(Value):
 
     - `term`: the sender's term. In a pre-vote, the term in which the sender would campaign.
     - `index`, `log_term`: the entry before an append, a candidate's last entry, a snapshot's last entry, or the
-      acknowledged or rejected index. In a forwarded proposal, `log_term` is the sender's incarnation.
+      acknowledged or rejected index. In a forwarded proposal, `log_term` is the sender's incarnation. In a heartbeat,
+      `index` is the leader's `served_index`.
     - `match`: in appends and heartbeats, the leader's match index for the receiver (M15). In a rejected append, the
       hint.
     - `sequence`: the number of a read round, a forwarded read, a forwarded proposal or a snapshot transfer.
-    - `reason`: a `ProposalReason`. In a heartbeat response, the sum of 1 if the sender's storage is stalled and 2 if
-      its volume is full. Earlier releases ignore it or read any value as a stall, but would reject a new flag.
+    - `reason`: a `ProposalReason`. In a heartbeat response, the sum of 1 if the sender's storage is stalled, 2 if
+      its volume is full and 4 if it cannot append. Earlier releases ignore an unknown bit or read it as a stall, but
+      would reject a new flag.
     - `data`: a forwarded proposal, or a chunk of a snapshot.
     - `context`: defined by the caller. It identifies a rejected proposal, or the position of a snapshot chunk.
     """

@@ -40,6 +40,7 @@ class Progress:
     __slots__ = (
         "acked_sequence",
         "answered_tick",
+        "cannot_append",
         "caught_up_tick",
         "eager",
         "fetching",
@@ -78,6 +79,8 @@ class Progress:
         """Whether the member's storage is stalled. That is assumed until its first heartbeat response."""
         self.volume_full = False
         """Whether the member has reported that it has no room for more data."""
+        self.cannot_append = False
+        """Whether the member has reported that it accepts no entries."""
         self.sent_index = self.sent_term = 0
         """The last entry sent. Its term is kept here because the entry may be dropped from the leader's memory."""
         self.answered_tick = NEVER

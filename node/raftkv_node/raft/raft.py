@@ -28,6 +28,7 @@ from .errors import NotLeaderError, ProposalError, ProposalPausedError, Proposal
 from .invariants import Invariant, InvariantViolation, invariant
 from .messages import REJECT, Flag, Message, MessageType
 from .progress import NEVER, ProgressState
+from .quorum import has_majority
 from .ready import ConfigurationInForce, Ready, RejectedProposal, SoftState
 from .types import LEADER, NO_MEMBER, Config, EntryType, HardState, ProposalRef, Role
 
@@ -446,6 +447,17 @@ class Raft(Elections):
             member != self.id and member in voters and self._tick - progress.answered_tick >= ticks
             for member, progress in self._progress.items()
         )
+
+    def has_appending_quorum(self) -> bool:
+        """Returns whether this leader and a quorum of responding voters accept entries."""
+        appending = {
+            member
+            for member, progress in self._progress.items()
+            if member == self.id
+            or (self._tick - progress.answered_tick <= self.config.election_ticks and not progress.cannot_append)
+        }
+        voter_sets = (self.configuration.voters, self.configuration.voters_outgoing)
+        return not self.cannot_append and all(has_majority(voters, appending) for voters in voter_sets if voters)
 
     def has_full_volume(self) -> bool:
         """Returns whether this leader or any other member has reported a full volume."""

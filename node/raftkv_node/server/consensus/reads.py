@@ -56,7 +56,7 @@ class Reads:
         self._waiting_bytes = 0
         self._reserved_bytes: dict[str | int, int] = {}
         """The part of the reserve that each client holds."""
-        self._timeout = timeout_seconds
+        self.timeout_seconds = timeout_seconds
         self._number = 0
         self._gathering: list[Resume] = []
         self._gathering_since = 0.0
@@ -190,7 +190,7 @@ class Reads:
     def expire(self, now: float) -> None:
         """Fails reads that have exceeded the request timeout, and retries attempts whose response is overdue."""
         for context, group in list(self._in_flight.items()):
-            if group.received + self._timeout <= now:
+            if group.received + self.timeout_seconds <= now:
                 del self._in_flight[context]
                 self._fail(group, TIMEOUT)
             elif group.started + RETRY_SECONDS <= now:
@@ -198,12 +198,12 @@ class Reads:
                 self._overdue[context] = group
                 self.slow += 1
                 self._retry.append(group)
-        for group in [pending for pending in self._retry if pending.received + self._timeout <= now]:
+        for group in [pending for pending in self._retry if pending.received + self.timeout_seconds <= now]:
             self._retry.remove(group)
             self._fail(group, TIMEOUT)
-        if self._gathering and self._gathering_since + self._timeout <= now:
+        if self._gathering and self._gathering_since + self.timeout_seconds <= now:
             self._fail(self._take_gathered(), TIMEOUT)
-        late = [item for item in self._confirmed if item[2].received + self._timeout <= now]
+        late = [item for item in self._confirmed if item[2].received + self.timeout_seconds <= now]
         if late:
             self._confirmed = [item for item in self._confirmed if item not in late]
             self._confirmed.sort(key=lambda item: item[:2])

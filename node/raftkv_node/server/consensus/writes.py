@@ -127,7 +127,7 @@ class Writes:
 
     def __init__(self, first_seq: int, limits: WriteLimits, timeout_seconds: float) -> None:
         self.limits = limits
-        self._timeout = timeout_seconds
+        self.timeout_seconds = timeout_seconds
         self._next_seq = first_seq
         self._queue: deque[Group] = deque()
         self.waiting = 0
@@ -198,7 +198,7 @@ class Writes:
         """Records the arrival of a write with `ignore_value`."""
         self.may_copy = True
         # A write can be queued behind a newer one, and then expires only when that one does.
-        self._copies_expire_at = max(self._copies_expire_at, now + 2 * self._timeout)
+        self._copies_expire_at = max(self._copies_expire_at, now + 2 * self.timeout_seconds)
 
     def copied_bytes_in_flight(self) -> int:
         """Returns the total `Proposal.copied_bytes` of the proposals that are not settled."""
@@ -341,7 +341,7 @@ class Writes:
     def expire(self, now: float, has_leader: bool) -> Errors:
         """Removes the writes that have exceeded the request timeout, and returns their errors."""
         errors: Errors = []
-        while self._queue and self._queue[0][3] + self._timeout <= now:
+        while self._queue and self._queue[0][3] + self.timeout_seconds <= now:
             _, call_ids, payloads, _, caller = self._queue.popleft()
             self._count_rejected(call_ids, caller)
             self.waiting -= len(call_ids)
@@ -349,16 +349,21 @@ class Writes:
             errors += [(call_id, TIMEOUT if has_leader else TIMEOUT_LEADER_FAILURE) for call_id in call_ids]
         if now > self._copies_expire_at:
             self.may_copy = False
-        late = [item for item in self._in_flight.values() if item.received + self._timeout <= now]
+        late = [item for item in self._in_flight.values() if item.received + self.timeout_seconds <= now]
         for item in late:
             errors += self.refused(item.first_seq, TIMEOUT if has_leader else TIMEOUT_CONNECTION_LOST)
         return errors
 
-    def abandon(self, error: EtcdError) -> Errors:
-        """Removes all queued and in-flight writes at shutdown, and returns `error` for each."""
+    def reject_queued(self, error: EtcdError) -> Errors:
+        """Removes the writes that are not proposed, and returns `error` for each."""
         errors: Errors = [(call_id, error) for _, call_ids, _, _, _ in self._queue for call_id in call_ids]
         self._queue.clear()
         self.waiting = self.waiting_bytes = 0
+        return errors
+
+    def abandon(self, error: EtcdError) -> Errors:
+        """Removes all queued and in-flight writes at shutdown, and returns `error` for each."""
+        errors = self.reject_queued(error)
         for first_seq in list(self._in_flight):
             errors += self.refused(first_seq, error)
         return errors

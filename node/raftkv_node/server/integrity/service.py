@@ -50,8 +50,8 @@ class Integrity:
 
     def _is_dependable(self) -> bool:
         member, conditions = self._member, self._member.current_conditions()
-        is_intact = conditions.can(Ability.RESTART) and conditions.can(Ability.TAKE_OVER)
-        return is_intact and member.opened and bool(member.leader_id) and not member.snapshot_receiver.in_progress
+        is_intact = all(map(conditions.can, (Ability.SERVE, Ability.RESTART, Ability.TAKE_OVER)))
+        return is_intact and bool(member.leader_id) and not member.snapshot_receiver.in_progress
 
     def _restart_obstacle(self) -> str:
         return self._member.current_conditions().obstacle(Ability.ENTER_REPAIR_MODE)

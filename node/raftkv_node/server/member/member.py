@@ -51,6 +51,7 @@ from raftkv_node.server.leases.lessor import Lessor
 from raftkv_node.server.member.configuration import ConfigurationTracker
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
+from raftkv_node.server.member.left_behind import LeftBehindDetector
 from raftkv_node.server.member.proposer import Proposer
 from raftkv_node.server.member.storage import LogRetention, MemberStorage
 from raftkv_node.server.membership.configuration_changes import ConfigurationChanges
@@ -245,6 +246,7 @@ class Member:
         self.tickets = Tickets(self.raft, self.changes, lambda: self.admission.generations)
         self.transfers = LeaderTransfers(self.raft, tick)
         self._stall = StorageStall(self.replica, self.store, self.conditions, self.config.election_timeout / 1000)
+        self._left_behind = LeftBehindDetector(self.raft, self.conditions, tick)
         self.levels = FeatureLevels(
             self.raft,
             self.changes,
@@ -485,6 +487,11 @@ class Member:
         self._stall.tick(now)
         self.raft.storage_stalled = not conditions.can(Ability.TAKE_OVER)
         self.raft.volume_full = not conditions.can(Ability.GROW)
+        self.raft.cannot_append = not conditions.can(Ability.APPEND)
+        is_busy = self.store.paused or (
+            self.snapshot_receiver.preparing and Condition.STORAGE_STALLED not in conditions
+        )
+        self._left_behind.tick(self.store.applied_index, self.metrics.snapshots.received_bytes, is_busy)
         move = self.transfers.tick(
             self.peers.connected,
             lambda: not self.changes.changing and not self.tickets.held(now),
@@ -770,6 +777,10 @@ class Member:
             if peer != self.identity.member_id and peer in states and peer in self.peers.connected
         ]
         return -max(candidates)[2] if candidates else 0
+
+    def reject_queued_writes(self, error: EtcdError) -> None:
+        """Fails the writes that are not proposed. They can never take effect."""
+        self._proposer.fail(self.writes.reject_queued(error))
 
     def abandon(self) -> None:
         """Fails all pending requests with `STOPPED`."""

@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from google.protobuf.message import DecodeError
-
 from raftkv_node import _engine
 from raftkv_node.api.errors import AWAITS_AUTH, NO_LEADER, NOT_OPEN, learner_error
 from raftkv_node.api.methods import (
@@ -21,7 +19,6 @@ from raftkv_node.api.methods import (
     UNARY,
     Method,
 )
-from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration
 from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.fairness.batch import Calls
@@ -29,7 +26,9 @@ from raftkv_node.server.fairness.clients import START
 from raftkv_node.server.fairness.queues import FairQueue
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.members import settings
+from raftkv_node.server.node.client_release import is_serializable, redirect
 from raftkv_node.server.node.state import NodeState
+from raftkv_node.server.runtime.conditions import Ability
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.runtime.responses import Fail
 from raftkv_node.server.services.auth_gate import (
@@ -74,7 +73,9 @@ class Availability:
     def _admit_clients(self, calls: Calls) -> bool:
         node, member, method = self._node, self._node.member, calls.method
         refusal = node.refusal()
-        if refusal is not None:
+        if refusal is not None and member is not None and not node.conditions.can(Ability.KEEP_CLIENTS):
+            self._reject_each(calls, partial(redirect, node, member))
+        if refusal is not None and not node.conditions.can(Ability.SERVE_LOCALLY):
             if refusal is NOT_OPEN and node.config.operated and BY_NUMBER[method].service == AUTH:
                 # The operator enables authentication before it opens the cluster (M2).
                 self._reject_each(calls, partial(self._unless_operator, NOT_OPEN))
@@ -161,14 +162,7 @@ def _error_without_leader(calls: Calls, at: int) -> EtcdError | None:
 
 def _error_of_learner(calls: Calls, at: int) -> EtcdError | None:
     """As in etcd, a learner serves serializable ranges, and its error depends on the client's API version."""
-    if calls.method == Method.RANGE and _is_serializable(calls.messages[at]):
+    if calls.method == Method.RANGE and is_serializable(calls.method, calls.messages[at]):
         return None
     metadata = calls.metadata_at(at)
     return learner_error(metadata[API_VERSION] if metadata is not None else None)
-
-
-def _is_serializable(message: bytes) -> bool:
-    try:
-        return bool(rpc_pb2.RangeRequest.FromString(message).serializable)
-    except DecodeError:
-        return False

@@ -28,6 +28,7 @@ from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Collector
+from raftkv_node.server.node.client_release import ClientRelease
 from raftkv_node.server.node.events import EventDispatcher
 from raftkv_node.server.node.services import Services
 from raftkv_node.server.node.state import NodeState
@@ -109,6 +110,7 @@ class Node(NodeState):
         self._gil_switching = GilSwitching()
         self._reports_common_names = False
         self._captures_api_version = True
+        self._client_release = ClientRelease(self)
         self.calls = UnaryDispatcher(self, self.admin, self.audit)
         self.events = EventDispatcher(self, self.probes, self.request_logs)
         if identity.issued and not identity.retired:
@@ -304,6 +306,7 @@ class Node(NodeState):
         self.queues.tick(now)
         if self.member is not None and self.frontend is not None and self.services is not None:
             self.frontend.tick(now)
+            self._client_release.tick(self.member, self.frontend)
             self.frontend.rate_limits.release(self._resume_rate_limited)
             self._capture_api_version(self.member.is_learner)
             self._gil_switching.set_urgent(self.frontend.scheduler.jobs_yield)

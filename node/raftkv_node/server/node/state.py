@@ -20,6 +20,7 @@ from raftkv_node.server.runtime.conditions import (
     INITIAL_CHECK_PENDING,
     NOT_STARTED,
     REPLAY_PENDING,
+    Ability,
     Condition,
     Conditions,
 )
@@ -75,6 +76,8 @@ class NodeState:
         etcd's client does not retry a rejected write. The operator may keep a cluster closed for any time (M2).
         """
         refusal = self.refusal()
+        if not self.conditions.can(Ability.KEEP_CLIENTS):
+            return False
         if refusal is NOT_STARTED or refusal is NOT_OPEN:
             return not self.config.operated
         return refusal is INITIAL_CHECK_PENDING or refusal is REPLAY_PENDING

@@ -64,6 +64,7 @@ class OfflineResponder:
                 self._handle_call(method, call_id, messages[at], metadata[at] if metadata else None)
         for event in batch.events:
             if event[0] == _engine.EV_STREAM_OPEN:
+                self._engine.drain_callers([event[1]])
                 self._engine.stream_close(event[1], DAMAGED.grpc_code, DAMAGED.message)
             elif event[0] == _engine.EV_HTTP:
                 reply = self._respond_to(http.parse(event[2], event[3]))
@@ -79,6 +80,7 @@ class OfflineResponder:
                 return
             except DecodeError:
                 error = MALFORMED_REQUEST
+        self._engine.drain_callers([call_id])  # M20
         self._engine.reply_errors([(call_id, error.grpc_code, error.message)])
 
     def _describe(self, request: admin_pb2.DescribeRequest) -> bytes:

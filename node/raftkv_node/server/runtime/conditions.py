@@ -21,6 +21,7 @@ INITIAL_CHECK_PENDING: Final = EtcdError(
     UNAVAILABLE, "raftkv: this member is still running its initial corruption check"
 )
 REPLAY_PENDING: Final = EtcdError(UNAVAILABLE, "raftkv: this member is still applying its log after a restart")
+CANNOT_FOLLOW: Final = EtcdError(UNAVAILABLE, "raftkv: this member cannot follow the cluster; use another member")
 WRITE_NOT_ACCEPTED: Final = EtcdError(UNAVAILABLE, "there is no connection available")
 """etcd's client retries a write on another member only after an error with this text."""
 
@@ -30,7 +31,8 @@ class Ability(Enum):
 
     SERVE = "Rejects writes, linearizable reads and watches. Fails `/readyz` and the gRPC health check"
     SERVE_LOCALLY = "Also rejects logins, serializable reads, backups and maintenance calls"
-    APPEND = "Drops or delays new log entries"
+    KEEP_CLIENTS = "Ends its streams, sends GOAWAY, and rejects writes with an error that clients retry elsewhere"
+    APPEND = "Reports to the leader that it accepts no log entries"
     GROW = "Reports a full volume to the leader, which raises NOSPACE if no quorum has room"
     LEAD = "Transfers leadership if another voter can take over"
     TAKE_OVER = "Reports stalled storage to the leader, which then prefers other successors"
@@ -63,12 +65,12 @@ class Condition(Enum):
     STOPPING = Row("the member is shutting down", _ALL_CALLS, STOPPED)
     REPAIR_MODE = Row(
         "the member repairs or saves its files without loading its database",
-        (*_ALL_CALLS, Ability.APPEND, *_LEADERSHIP),
+        (*_ALL_CALLS, Ability.KEEP_CLIENTS, Ability.APPEND, *_LEADERSHIP),
         DAMAGED,
         health="REPAIRING",
     )
     NO_IDENTITY = Row("the member is waiting for its identity", _ALL_CALLS, NOT_STARTED, health="NOT OPEN")
-    REMOVED = Row("the member was removed from the cluster", _ALL_CALLS, WAS_REMOVED)
+    REMOVED = Row("the member was removed from the cluster", (*_ALL_CALLS, Ability.KEEP_CLIENTS), WAS_REMOVED)
     LOADING_REPLICA = Row("the replica cluster is loading its source's data", _ALL_CALLS, REPLICA_LOADING)
     INITIAL_CHECK = Row(
         "the initial corruption check is running", _ALL_CALLS, INITIAL_CHECK_PENDING, health="INITIAL CORRUPTION CHECK"
@@ -76,6 +78,13 @@ class Condition(Enum):
     REPLAYING = Row("the restarted member is applying its committed log entries", _ALL_CALLS, REPLAY_PENDING)
     NOT_OPENED = Row("the cluster is not open to clients yet", _ALL_CALLS, NOT_OPEN, health="NOT OPEN")
     FILES_MISSING = Row("its files were deleted or moved", (Ability.APPEND, *_LEADERSHIP), health="FILES MISSING")
+    LEFT_BEHIND = Row(
+        "the member cannot follow a working quorum",
+        (Ability.SERVE, Ability.KEEP_CLIENTS),
+        CANNOT_FOLLOW,
+        health="LEFT BEHIND",
+        status=CANNOT_FOLLOW.message,
+    )
     LOG_MISSING = Row("its deleted log is not saved yet", (Ability.APPEND, *_LEADERSHIP, Ability.ENTER_REPAIR_MODE))
     LOG_DAMAGED = Row("its log is damaged", (Ability.RESTART, Ability.ENTER_REPAIR_MODE))
     DATABASE_DAMAGED = Row("its database is damaged and not repaired yet", (*_LEADERSHIP, Ability.RESTART))

@@ -153,6 +153,12 @@ class MultiStepCalls(ClientStreams[_RunningCall]):
         self._shares.add(client, size_bytes)
         self._resume(running, None)
 
+    def abandon_except(self, method: int, error: EtcdError) -> None:
+        """Ends the calls of all other methods with `error`."""
+        for call_id, running in list(self._streams.items()):
+            if running.call.method != method:
+                self.end(call_id, error)
+
     def _unregister(self, call_id: int) -> _RunningCall | None:
         running = super()._unregister(call_id)
         if running is not None:

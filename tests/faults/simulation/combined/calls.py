@@ -44,6 +44,8 @@ class Call:
     on_end: Callable[[], None] = lambda: None
 
     responses: list[Any] = field(default_factory=list)
+    has_goaway: bool = False
+    """Whether the member sent a GOAWAY before it ended the call."""
     error: str | None = None
     """None until the call ends, and empty if it has succeeded."""
 

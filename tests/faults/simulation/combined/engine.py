@@ -97,6 +97,10 @@ class LoopEngine:
             self.stream_close(call.number, 1, "cancelled")
         del self._outboxes[call.number]
 
+    def open_calls(self) -> list[Call]:
+        """Returns the calls that the member has not ended."""
+        return [outbox.call for outbox in self._outboxes.values() if outbox.status is None]
+
     def request_bytes(self) -> int:
         """Returns the size of the requests of all open calls."""
         return sum(outbox.request_bytes for outbox in self._outboxes.values())
@@ -202,6 +206,13 @@ class LoopEngine:
 
     def stats(self) -> Counter[str]:
         return Counter()
+
+    def drain_callers(self, call_ids: Sequence[int]) -> None:
+        for outbox in filter(None, map(self._open, call_ids)):
+            outbox.call.has_goaway = True
+
+    def drain_clients(self) -> None:
+        self.drain_callers(list(self._outboxes))
 
     def reply_in_parts(self, call_id: int) -> None: ...
     def pause_metadata(self, names: Sequence[str]) -> None: ...

@@ -11,7 +11,13 @@ from raftkv_node.api.methods import UNARY, Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
 from raftkv_node.server.fairness.rate_limits import RATE_LIMITED, WRITE_LIMITED
-from raftkv_node.server.runtime.conditions import INITIAL_CHECK_PENDING, REPLAY_PENDING, WAS_REMOVED
+from raftkv_node.server.runtime.conditions import (
+    CANNOT_FOLLOW,
+    INITIAL_CHECK_PENDING,
+    REPLAY_PENDING,
+    WAS_REMOVED,
+    WRITE_NOT_ACCEPTED,
+)
 from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.services.locks import SESSION_EXPIRED
@@ -172,6 +178,7 @@ class ResponseChecks:
             # A call must wait while its member starts.
             INITIAL_CHECK_PENDING.message: world.now - call.sent_at >= STARTUP_WAIT_SECONDS * SECOND,
             **dict.fromkeys(DAMAGE_ERRORS, world.nodes[call.member].damaged_file is not None),
+            **dict.fromkeys(_texts(CANNOT_FOLLOW, WRITE_NOT_ACCEPTED), call.has_goaway),
             WAS_REMOVED.message: world.has_removed(call.member),
         }
         return requirements.get(call.error or "", call.error in UNAVAILABLE)

@@ -41,6 +41,7 @@ from tests.faults.simulation.combined.configuration import MEDIA, Features
 from tests.faults.simulation.combined.damage import DAMAGE_MECHANISMS, DamageInjector
 from tests.faults.simulation.combined.deletions import DeletionFault
 from tests.faults.simulation.combined.disputes import ALL_DISK_FAULTS, DisputeFault
+from tests.faults.simulation.combined.held_clients import LEFT_BEHIND, HeldClients
 from tests.faults.simulation.combined.load import Load, Steps
 from tests.faults.simulation.combined.model import CombinedChecks
 from tests.faults.simulation.combined.node import CombinedNode
@@ -78,6 +79,7 @@ COMBINED_RUNS = "combined runs"
 MECHANISMS = (
     *coverage.PROBES,
     "volumes fill together",
+    LEFT_BEHIND,
     *("deleted files", "dispute", "rejected data", ALL_DISK_FAULTS),
     *DAMAGE_MECHANISMS,
     *(f"medium {medium}" for medium in MEDIA),
@@ -107,6 +109,7 @@ class CombinedWorld(LeaseWorld):
         """The time until which full volumes explain NOSPACE."""
         self.deletions, self.disputes = DeletionFault(self), DisputeFault(self)
         self._load = Load(self)
+        self._held_clients = HeldClients(self)
         self.damage = DamageInjector(self)
         self._responses = ResponseChecks(self)
         self._is_loading = True
@@ -340,6 +343,7 @@ class CombinedWorld(LeaseWorld):
         )
         if is_lossy or is_bridged or self.cuts or is_catching_up or not any(map(self._is_healthy, self.nodes)):
             self.disturb()
+        self._held_clients.each_second(is_network_reliable=not (is_lossy or is_bridged))
         self._check_leases()
         self._check_locks()
         for number in self._watches:

@@ -1,0 +1,82 @@
+"""Moves the clients of a member that cannot follow a working quorum to other members (M20).
+
+Only a write that was never proposed gets `WRITE_NOT_ACCEPTED`, because clients repeat it. A waiting lock may have
+written its key, so it ends like a stream. A GOAWAY precedes each refusal, because a client that has only a Service's
+address would otherwise retry on the same connection.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from raftkv_node.api.methods import BY_NUMBER, CLUSTER, MAINTENANCE, UNARY, Method
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.fairness.batch import Calls
+from raftkv_node.server.member.member import Member
+from raftkv_node.server.node.state import NodeState
+from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED, Ability
+from raftkv_node.server.services.frontend import Frontend
+from raftkv_node.store.errors import EtcdError
+from raftkv_node.store.validate import is_read_only
+
+_LOGINS: Final = frozenset({Method.AUTHENTICATE, Method.AUTH_STATUS})
+"""These begin with a linearizable read, which succeeds until the member lags."""
+_ATTEMPTED: Final = frozenset({Method.RANGE_STREAM, *(one for one in Method if one.service == CLUSTER)})
+"""Methods that may succeed on a member that lags. If a call times out instead, its retry uses a new connection."""
+
+
+class ClientRelease:
+    """Ends the calls in progress while `Ability.KEEP_CLIENTS` is withdrawn."""
+
+    def __init__(self, node: NodeState) -> None:
+        self._node = node
+        self._is_active = False
+
+    def tick(self, member: Member, frontend: Frontend) -> None:
+        node, config = self._node, self._node.config
+        reason, error = node.conditions.obstacle(Ability.KEEP_CLIENTS), node.conditions.refusal
+        if reason and not self._is_active:
+            node.logger.warn("releasing the clients of this member", reason=reason)
+            node.engine.drain_clients()
+            member.reads.timeout_seconds = member.writes.timeout_seconds = config.election_timeout / 1000
+            frontend.scheduler.writes.queue.remove(math.inf, WRITE_NOT_ACCEPTED)
+            member.reject_queued_writes(WRITE_NOT_ACCEPTED)
+        elif self._is_active and not reason:
+            node.logger.info("this member accepts clients again")
+            member.reads.timeout_seconds = member.writes.timeout_seconds = config.request_timeout_seconds
+        self._is_active = bool(reason)
+        if reason and error is not None:  # A stream that has waited in the auth gate can open at any later time.
+            # A multi-step call ends here before the error of its queued write arrives at the end of the turn.
+            frontend.multi_step_calls.abandon_except(Method.SNAPSHOT, error)
+            frontend.watches.abandon(error)
+            frontend.keep_alives.abandon(error)
+
+
+def redirect(node: NodeState, member: Member, calls: Calls, at: int) -> EtcdError | None:
+    """Sends a GOAWAY for a new call that may need another member. Returns the error if the call must be refused."""
+    method = BY_NUMBER[calls.method]
+    if method.service == MAINTENANCE:
+        return None
+    is_local = is_serializable(method, calls.messages[at])
+    has_users = member.store.accounts.enabled
+    lacks_token = is_local and has_users and not node.user_of(calls.metadata_at(at))  # The login may be too recent.
+    if not is_local or lacks_token or not node.conditions.can(Ability.SERVE_LOCALLY):
+        node.engine.drain_callers([calls.call_ids[at]])
+    is_current = member.store.applied_index >= member.raft.served_index
+    if is_local or method in _ATTEMPTED or (method in _LOGINS and is_current):
+        return None
+    return WRITE_NOT_ACCEPTED if method.writes and method.kind == UNARY else node.conditions.refusal
+
+
+def is_serializable(method: int, message: bytes) -> bool:
+    """Returns whether a request consists only of serializable ranges."""
+    try:
+        if method != Method.TXN:
+            return method == Method.RANGE and rpc_pb2.RangeRequest.FromString(message).serializable
+        txn = rpc_pb2.TxnRequest.FromString(message)
+    except DecodeError:
+        return False
+    return is_read_only(txn) and {op.request_range.serializable for op in (*txn.success, *txn.failure)} == {True}

@@ -1,0 +1,208 @@
+"""M20 for each condition and each pair of conditions, on the production `Node`.
+
+The conditions are forced on a follower, so that every pair occurs. The combined test has the faults that cause them.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+import random
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from unittest.mock import patch
+
+import pytest
+from raftkv_node.api.methods import Method
+from raftkv_node.pb import health_pb2, lock_pb2, rpc_pb2
+from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW, WRITE_NOT_ACCEPTED, Ability, Condition
+
+from tests.faults.simulation.combined.calls import SECOND, Call
+from tests.faults.simulation.combined.configuration import combined
+from tests.faults.simulation.combined.node import CombinedNode
+from tests.faults.simulation.combined.world import CombinedWorld
+from tests.faults.simulation.node import Timing
+from tests.faults.simulation.scripted import NO_FAULTS
+
+FORCED = [one for one in Condition if one not in (Condition.REPAIR_MODE, Condition.NO_IDENTITY, Condition.LEFT_BEHIND)]
+"""A node has no `Member` in the first two conditions, and must detect the third itself."""
+BLOCKING = {Condition.FILES_MISSING, Condition.LOG_MISSING, Condition.PAUSED, Condition.STORAGE_BLOCKED}
+CLOSING = {
+    Condition.STOPPING, Condition.REMOVED, Condition.LOADING_REPLICA, Condition.INITIAL_CHECK, Condition.NOT_OPENED,
+    Condition.REPLAYING,
+}  # fmt: skip
+
+
+class Stage(CombinedWorld):
+    """Runs a script instead of the random clients and faults. The script checks the errors."""
+
+    def __init__(self, script: Callable[[Stage], None], members: int = 3) -> None:
+        timing = Timing(election_ticks=10, heartbeat_ticks=1, max_inflight_messages=256)
+        shape = {"members": members, "clients": 0, "duration": 8 * SECOND, "retention_entries": 5000}
+        setup = dataclasses.replace(combined(random.Random(0)), faults=NO_FAULTS, timing=timing, **shape)
+        super().__init__(0, dataclasses.replace(setup, latencies=dict.fromkeys(setup.latencies, 1)))
+        self._script = script
+
+    def liveness(self) -> None:
+        self.faulty = False
+        (self.leader,) = self.leaders()
+        self.followers = [node for node in self.nodes.values() if node is not self.leader]
+        with patch.object(self._responses, "_is_fault_outcome", return_value=True):
+            self._script(self)
+
+    def must_serve(self, call: Call) -> bool:
+        return False
+
+    def wait(self, seconds: float) -> None:
+        self.run_until(self.now + int(seconds * SECOND))
+
+    def call(self, node: CombinedNode, method: Method, request: object) -> Call:
+        """Sends a call, and waits for as long as a healthy member may need for the response."""
+        call, deadline = Call(method, request, timeout=30 * SECOND), self.now + SECOND // 2
+        self._begin(node, call)
+        while call.error is None and not call.responses and self.now < deadline:
+            self.wait(0.05)
+        return call
+
+    def write(self, node: CombinedNode) -> Call:
+        return self.call(node, Method.PUT, rpc_pb2.PutRequest(key=b"k", value=b"%d" % self.now))
+
+    def range(self, node: CombinedNode, serializable: bool = False) -> Call:
+        return self.call(node, Method.RANGE, rpc_pb2.RangeRequest(key=b"k", serializable=serializable))
+
+    def open_watch(self, node: CombinedNode) -> Call:
+        return self.call(node, Method.WATCH, rpc_pb2.WatchRequest(create_request={"key": b"k"}))
+
+    def lock(self, node: CombinedNode, name: bytes) -> Call:
+        grant = self.call(self.leader, Method.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=30))
+        return self.call(node, Method.LOCK, lock_pb2.LockRequest(name=name, lease=grant.response.ID))
+
+
+@contextmanager
+def forced(node: CombinedNode, *conditions: Condition) -> Iterator[None]:
+    """Keeps conditions active, whatever their detectors report."""
+    report = node.member.conditions.report
+    for condition in conditions:
+        report(condition, "forced")
+    with patch.object(node.member.conditions, "report", lambda one, reason: one in conditions or report(one, reason)):
+        yield
+    for condition in conditions:
+        report(condition, "")
+
+
+def without_entries(node: CombinedNode):
+    """Drops the appends that carry entries. Heartbeats still arrive."""
+    step = node.member.step
+    return patch.object(node.member, "step", lambda messages: step([one for one in messages if not one.entries.items]))
+
+
+def check_conditions(stage: Stage, conditions: set[Condition]) -> None:
+    node, name = stage.followers[0], b"lock%d" % stage.now
+    assert stage.lock(stage.leader, name).response
+    waiting = [stage.open_watch(node), stage.lock(node, name)]
+    with forced(node, *conditions):
+        stage.wait(4)
+        if conditions & BLOCKING:
+            assert all(call.error for call in waiting), "an idle cluster is no reason to hold clients"
+        elif not conditions & CLOSING:
+            assert stage.write(node).response and not any(call.error or call.has_goaway for call in waiting)
+        with without_entries(node):
+            assert stage.write(stage.leader).response
+            in_flight = [stage.write(node), stage.range(node)]  # The model checks that a refused write has no effect.
+            stage.wait(3.5)
+            assert all(call.error and call.has_goaway for call in waiting)
+            assert all(call.error for call in in_flight)
+            assert waiting[1].error != WRITE_NOT_ACCEPTED.message, "the waiter has written its key"
+            check_released(stage, node, serves_locally=not conditions & CLOSING)
+    stage.wait(1)
+    assert stage.write(node).response
+
+
+def check_released(stage: Stage, node: CombinedNode, serves_locally: bool) -> None:
+    writes, reads = [stage.write(node), stage.lock(node, b"other")], [stage.range(node), stage.open_watch(node)]
+    assert {call.error for call in writes} == {WRITE_NOT_ACCEPTED.message}
+    assert all(call.error and call.has_goaway for call in writes + reads)
+    health = stage.call(node, Method.HEALTH_CHECK, health_pb2.HealthCheckRequest()).response
+    assert health.status == health.NOT_SERVING
+    txn = rpc_pb2.TxnRequest(success=[{"request_range": {"key": b"k", "serializable": True}}])
+    status = stage.call(node, Method.STATUS, rpc_pb2.StatusRequest())
+    for call in (status, stage.range(node, serializable=True), stage.call(node, Method.TXN, txn)):
+        assert call.response and not call.has_goaway if serves_locally else call.error
+    assert not serves_locally or CANNOT_FOLLOW.message in status.response.errors
+
+
+@pytest.mark.parametrize("size", [0, 1, pytest.param(2, marks=pytest.mark.long)])
+def test_m20_a_member_releases_its_clients_only_while_it_cannot_follow(size: int) -> None:
+    def script(stage: Stage) -> None:
+        for conditions in itertools.combinations(FORCED, size):
+            print(*(one.name for one in conditions))
+            check_conditions(stage, set(conditions))
+
+    Stage(script).run()
+
+
+@pytest.mark.parametrize(("members", "paused"), [(1, 1), (3, 2), (3, 3)])
+def test_m20_clients_stay_if_no_quorum_works(members: int, paused: int) -> None:
+    def script(stage: Stage) -> None:
+        nodes = [*stage.followers, stage.leader][:paused]
+        watches = [stage.open_watch(node) for node in nodes]
+        with ExitStack() as stack:
+            for node in nodes:
+                stack.enter_context(forced(node, Condition.PAUSED))
+                stage.wait(0.3)
+            stage.wait(8)
+            assert all(stage.range(node).response for node in nodes)
+        assert not any(call.error or call.has_goaway for call in watches)
+
+    Stage(script, members).run()
+
+
+def test_m20_a_paused_leader_hands_over_and_releases_its_clients_until_it_has_no_leader() -> None:
+    def script(stage: Stage) -> None:
+        node = stage.leader
+        watch = stage.open_watch(node)
+        with forced(node, Condition.PAUSED):
+            stage.wait(4)
+            assert watch.error == CANNOT_FOLLOW.message
+            stage.groups = [{node.id}, {one.id for one in stage.followers}]
+            stage.wait(3)
+            assert stage.open_watch(node).error is None
+
+    Stage(script).run()
+
+
+def test_m20_a_member_that_lags_but_advances_keeps_its_clients() -> None:
+    def script(stage: Stage) -> None:
+        node = stage.followers[0]
+        watch, applier = stage.open_watch(node), node.member.applier
+        apply = applier.run
+        with patch.object(applier, "run", return_value=False):
+            for _ in range(6):
+                assert all(stage.write(stage.leader).response for _ in range(3))
+                stage.wait(2)
+                apply(0.0, node.frontend)
+                while node.member.store.paused:
+                    apply(0.0, node.frontend)
+                assert node.store.applied < stage.leader.store.applied
+        assert watch.error is None and not watch.has_goaway
+
+    Stage(script).run()
+
+
+def test_m20_a_follower_with_a_frozen_disk_serves_a_light_load() -> None:
+    def script(stage: Stage) -> None:
+        node = stage.followers[0]
+        node.is_stalled = True
+        for _ in range(10):
+            assert stage.write(node).response and stage.range(node).response
+            stage.wait(1)
+        assert Condition.STORAGE_STALLED in node.member.conditions
+
+    Stage(script).run()
+
+
+@pytest.mark.parametrize("condition", Condition, ids=lambda condition: condition.name)
+def test_a_condition_has_an_error_exactly_if_it_rejects_calls(condition: Condition) -> None:
+    withdrawn = set(condition.value.withdraws)
+    rejects = bool(withdrawn & {Ability.SERVE_LOCALLY, Ability.KEEP_CLIENTS})
+    assert rejects == (Ability.SERVE in withdrawn) == (condition.value.error is not None)
