@@ -78,9 +78,16 @@ class Epoch:
     def __str__(self) -> str:
         return "\n".join([_describe(self), *(f"  n{number}: {one}" for number, one in enumerate(self.members, 1))])
 
+    @property
+    def election_seconds(self) -> int:
+        return 5 if self.round_trip_ms else 1
+
     def flags(self) -> list[str]:
         """Returns the flags that all members share."""
-        timeouts = ["--election-timeout=5000", "--heartbeat-interval=500"] if self.round_trip_ms else []
+        timeouts = [
+            f"--election-timeout={1000 * self.election_seconds}",
+            f"--heartbeat-interval={100 * self.election_seconds}",
+        ]
         return ["--bcrypt-cost=4", f"--quota-backend-bytes={self.database_quota_mib << 20}", *timeouts]
 
     def features(self) -> dict[str, bool]:

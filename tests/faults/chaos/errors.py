@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from grpc import StatusCode
+from raftkv_node.server.consensus.alarms import RETRY_SECONDS
 from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
 from raftkv_node.server.metrics.counters import GRPC_CODES
-from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED
+from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW, WRITE_NOT_ACCEPTED
 from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE
 from raftkv_node.server.services.locks import SESSION_EXPIRED
 from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
@@ -17,7 +19,15 @@ from raftkv_node.store import errors
 
 from tests.faults.chaos.configuration import Epoch
 from tests.faults.chaos.members import ChaosMember
-from tests.faults.chaos.schedule import DISK_KINDS, LARGE_VALUE_KINDS, SPACE_KINDS, InjectedFault, Kind
+from tests.faults.chaos.schedule import (
+    DISK_KINDS,
+    DOWNTIME_KINDS,
+    LARGE_VALUE_KINDS,
+    REPLICATION_KINDS,
+    SPACE_KINDS,
+    InjectedFault,
+    Kind,
+)
 from tests.support.combined.requests import STATE_ERRORS
 
 NEVER_SENT = "failed to connect to all addresses"
@@ -43,7 +53,6 @@ _NEED_NO_WAIT = ("RangeStream", "LeaseKeepAlive", "Watch")
 """Streams, which clients reopen after any error."""
 _LOCAL_CAUSES = {
     DAMAGED.message: {Kind.DAMAGE, Kind.DISPUTE},
-    WRITE_NOT_ACCEPTED.message: {Kind.DAMAGE, Kind.DISPUTE},
     APPLIED_BUT_DAMAGED.message: {Kind.DAMAGE},
     REQUIRES_DAMAGED_VALUE.message: {Kind.DAMAGE},
     "raftkv: defragmentation needs": SPACE_KINDS,
@@ -78,6 +87,24 @@ class Failure:
         return f"{call} failed after {self.seconds:.2f} s with {self.code.name}: {self.message}"
 
 
+def _lacks_space(failure: Failure, epoch: Epoch, full: InjectedFault, faults: Sequence[InjectedFault]) -> bool:
+    """Returns whether the fault `full`, or the alarm that it caused, can have affected a call.
+
+    An alarm requires that no responding quorum has room. After the fault, an election and two attempts may be needed to
+    disarm it. That time starts again after each fault that interrupts it.
+    """
+    disarm_seconds = 2 * (epoch.election_seconds + RETRY_SECONDS)
+    until = (full.ended or math.inf) + disarm_seconds
+    lacks_quorum = 2 * len(full.members) >= len(epoch.members)
+    for other in sorted(faults, key=lambda one: one.began):
+        if other is not full and other.kind in REPLICATION_KINDS | DOWNTIME_KINDS and other.began < until:
+            recovered = (other.ended or math.inf) + disarm_seconds
+            lacks_quorum |= full.began < recovered and other.began < (full.ended or math.inf) + RETRY_SECONDS
+            until = max(until, recovered)
+    is_local = failure.message == DELETION_TOO_LARGE.message and failure.member.name in full.members
+    return failure.invoked < until and (lacks_quorum or is_local)
+
+
 def explanation(failure: Failure, epoch: Epoch, faults: Sequence[InjectedFault] | None) -> str | None:
     """Returns the cause of a failure, or None if the cluster should have served the call.
 
@@ -91,8 +118,10 @@ def explanation(failure: Failure, epoch: Epoch, faults: Sequence[InjectedFault] 
     for beginning, kinds in _LOCAL_CAUSES.items():
         if message.startswith(beginning):
             return "fault of the member's storage" if kinds & local else None
+    if message in (CANNOT_FOLLOW.message, WRITE_NOT_ACCEPTED.message):  # Neither load nor a restart explains these.
+        return "member that cannot follow" if any(one.kind in REPLICATION_KINDS for one in earlier) else None
     has_large_values = any(one.kind in LARGE_VALUE_KINDS for one in earlier)
-    has_full_volume = any(one.kind in SPACE_KINDS for one in earlier)
+    has_full_volume = any(_lacks_space(failure, epoch, one, earlier) for one in earlier if one.kind in SPACE_KINDS)
     overloaded, no_space = message == errors.TOO_MANY_REQUESTS.message, message == errors.NO_SPACE.message
     too_large = message in (EXCEEDS_MEMORY.message, COPIES_EXCEED_MEMORY.message, APPLIED_BUT_EXCEEDS_MEMORY.message)
     timed_out = failure.code is StatusCode.DEADLINE_EXCEEDED

@@ -27,9 +27,10 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from tests.faults.chaos.sick_member import SICKNESSES, check_sick_member
 from tests.support.storage import fast_directory
 
 if __name__ == "__main__":
@@ -90,6 +91,8 @@ class Settings:
     faults_per_round: int = FAULTS_PER_ROUND
     only: frozenset[Kind] = frozenset()
     disks: bool = True
+    sick_members: bool = False
+    """Whether `sick_member.py` follows each epoch. It requires `disks`."""
     session: Callable[[str, Record], Session] = Session
     watcher: type[Watcher] = Watcher
     sabotage: Callable[[ChaosCluster], None] | None = None
@@ -206,6 +209,8 @@ def run(settings: Settings) -> Totals:
             break
         if settings.wanted(epoch):
             _play_epoch(f"{settings.seed}/{number}", epoch, settings, totals, began)
+            if settings.sick_members and len(epoch.members) > 1 and not totals.findings:
+                _play_sick_member(f"{settings.seed}/{number}", epoch, settings, totals)
     totals.seconds = time.monotonic() - began
     return totals
 
@@ -247,6 +252,17 @@ def _play_epoch(name: str, epoch: Epoch, settings: Settings, totals: Totals, beg
         totals.add_checked(checked)
 
 
+def _play_sick_member(name: str, epoch: Epoch, settings: Settings, totals: Totals) -> None:
+    """Uses a new cluster, because the history cannot record etcdctl's calls. Release 0.5.0 lacks M20."""
+    rng = random.Random(f"{name}/sick")
+    members = tuple(replace(one, previous_release=False, buffer_mib=4, wal_dir=False) for one in epoch.members)
+    with running_cluster(replace(epoch, members=members), settings) as cluster:
+        try:
+            settings.log(check_sick_member(cluster, rng.choice(list(SICKNESSES)), is_leader=rng.random() < 0.5))
+        except AssertionError as error:
+            totals.add_finding("M20_HOLDS_NO_CLIENT", f"epoch {name}: {error}", [])
+
+
 def _line(one: Round, record: Record) -> str:
     kinds = Counter(struck.kind for struck in one.injector.injected_faults)
     gap = max((end - start for start, end in record.gaps(one.began, one.healed)), default=0.0)
@@ -284,6 +300,7 @@ def main() -> int:
         seconds=arguments.seconds,
         only=frozenset(Kind[one] for one in arguments.only),
         disks=not arguments.no_disks and not reason,
+        sick_members=not (arguments.no_disks or reason or arguments.plant or arguments.only),
         first_epoch=arguments.epoch,
         **bugs.get(arguments.plant, {}),
     )

@@ -55,10 +55,14 @@ SPACE_KINDS = frozenset({Kind.DISK_FULL, Kind.DISKS_FILL})
 DISK_KINDS = frozenset({*SPACE_KINDS, Kind.DISK_SLOW, Kind.DISK_FAILING, Kind.DISK_STALLED})
 LARGE_VALUE_KINDS = frozenset({Kind.LARGE_VALUES, Kind.WATCHERS_STOPPED})
 """The faults that write up to 75 MB. The other load is too small to fill a queue or a memory limit."""
-PEER_KINDS = frozenset(
-    {Kind.KILL_SEVERAL, Kind.STOP_FOLLOWERS, Kind.RING_LOST, Kind.DISPUTE}
-    | {Kind.LINK_CUT, Kind.LINK_ONE_WAY, Kind.LINK_RESET, Kind.LINK_SLOW, Kind.LINK_LOSSY}
+LINK_KINDS = frozenset({Kind.LINK_CUT, Kind.LINK_ONE_WAY, Kind.LINK_RESET, Kind.LINK_SLOW, Kind.LINK_LOSSY})
+REPLICATION_KINDS = DISK_KINDS | LINK_KINDS | {Kind.DAMAGE, Kind.DISPUTE, Kind.FILES_DELETED, Kind.IDLE_CONNECTIONS}
+"""The faults that can keep entries or a snapshot from a running member."""
+DOWNTIME_KINDS = frozenset(
+    {Kind.KILL_ONE, Kind.KILL_SEVERAL, Kind.KILL_ALL, Kind.STOP_LEADER, Kind.STOP_FOLLOWERS}
+    | {Kind.RING_LOST, Kind.FILES_CLOSED}
 )
+PEER_KINDS = LINK_KINDS | {Kind.KILL_SEVERAL, Kind.STOP_FOLLOWERS, Kind.RING_LOST, Kind.DISPUTE}
 """The faults that require a peer, as their target or for their repair."""
 SECONDS: dict[Kind, tuple[float, float]] = {
     Kind.KILL_ONE: (0.2, 4.0),

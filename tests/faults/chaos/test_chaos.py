@@ -19,6 +19,7 @@ from unittest.mock import patch
 import pytest
 from grpc import StatusCode
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW
 from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.store.errors import NO_SPACE, TOO_MANY_REQUESTS
 
@@ -33,7 +34,7 @@ from tests.faults.chaos.load import LARGE_BYTES, Client, digest_large_values
 from tests.faults.chaos.members import LIMITED, ChaosMember, build_clock, free_peer_port
 from tests.faults.chaos.report import table
 from tests.faults.chaos.response_counters import compare
-from tests.faults.chaos.run import Settings, run
+from tests.faults.chaos.run import Settings, run, running_cluster
 from tests.faults.chaos.schedule import (
     LARGE_VALUE_KINDS,
     SECONDS,
@@ -44,6 +45,7 @@ from tests.faults.chaos.schedule import (
     plan_round,
     usable_kinds,
 )
+from tests.faults.chaos.sick_member import SICKNESSES, check_sick_member
 from tests.support.combined import thresholds
 from tests.support.combined.coverage import never_ran
 from tests.support.histories.checker import Contradiction
@@ -115,6 +117,17 @@ def test_single_member_survives_faults() -> None:
     totals = run(settings)
     assert not totals.findings, "\n".join(totals.findings)
     assert totals.injected and totals.writes, table(totals)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(bool(NO_DISKS), reason=NO_DISKS)
+@pytest.mark.parametrize(
+    ("kind", "is_secure"),
+    [(Kind.DISK_FULL, False), *(pytest.param(kind, True, marks=pytest.mark.long) for kind in SICKNESSES)],
+)
+def test_m20_etcds_client_leaves_a_member_that_cannot_follow(kind: Kind, is_secure: bool) -> None:
+    with running_cluster(Epoch(tls=is_secure, auth=is_secure), Settings(1)) as cluster:
+        print(check_sick_member(cluster, kind, is_leader=is_secure))
 
 
 FOUND_BY = {
@@ -217,7 +230,8 @@ def test_a_member_running_an_older_release_is_started_only_with_flags_that_it_su
         (StatusCode.RESOURCE_EXHAUSTED, "raftkv: quota exceeded", Epoch(), set(Kind), None),
         (StatusCode.RESOURCE_EXHAUSTED, NO_SPACE.message, Epoch(database_quota_mib=8), None, "database quota"),
         (StatusCode.RESOURCE_EXHAUSTED, NO_SPACE.message, Epoch(), set(Kind) - SPACE_KINDS, None),
-        (StatusCode.RESOURCE_EXHAUSTED, NO_SPACE.message, Epoch(), {Kind.DISKS_FILL}, "full volumes"),
+        (StatusCode.UNAVAILABLE, CANNOT_FOLLOW.message, Epoch(), {Kind.DISK_FULL}, "member that cannot follow"),
+        (StatusCode.UNAVAILABLE, CANNOT_FOLLOW.message, Epoch(), {Kind.KILL_ONE, Kind.LARGE_VALUES}, None),
         (StatusCode.RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS.message, Epoch(), {Kind.LARGE_VALUES}, "full queue"),
         (StatusCode.RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS.message, Epoch(), {Kind.KILL_ONE}, None),
         (StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded", Epoch(), None, None),
@@ -240,6 +254,28 @@ def test_a_storage_error_is_tolerated_only_after_a_matching_fault_on_the_same_me
     assert explanation(failure, Epoch(), [InjectedFault(kind, 2.0, members=("n1",))])
     for other_kind, began, member in ((Kind.DISK_SLOW, 2.0, "n1"), (kind, 4.0, "n1"), (kind, 2.0, "n2")):
         assert not explanation(failure, Epoch(), [InjectedFault(other_kind, began, members=(member,))])
+
+
+@pytest.mark.parametrize(
+    ("full", "other", "invoked", "is_explained"),
+    [
+        ("n1 n2", InjectedFault(Kind.CLOCK, 1, 30), 3, True),
+        ("n1 n2", InjectedFault(Kind.CLOCK, 1, 30), 9, True),
+        ("n1 n2", InjectedFault(Kind.CLOCK, 1, 30), 11, False),
+        ("n1 n2", InjectedFault(Kind.KILL_ALL, 5, 8), 13, True),
+        ("n1 n2", InjectedFault(Kind.KILL_ALL, 11, 12), 13, False),
+        ("n1", InjectedFault(Kind.CLOCK, 1, 30), 3, False),
+        ("n1", InjectedFault(Kind.KILL_ONE, 1, 3), 3, True),
+        ("n1", InjectedFault(Kind.KILL_ONE, 7, 8), 9, False),
+    ],
+)
+def test_nospace_is_tolerated_only_while_a_quorum_lacks_space_and_until_the_alarm_can_be_disarmed(
+    full, other, invoked, is_explained
+) -> None:
+    member, code = ChaosMember("n1", Path(), 0, 0), StatusCode.RESOURCE_EXHAUSTED
+    failure = Failure(member, "root", "Put", invoked, 0.01, code, NO_SPACE.message)
+    faults = [InjectedFault(Kind.DISK_FULL, 2, 4, members=tuple(full.split())), other]
+    assert bool(explanation(failure, Epoch(), faults)) is is_explained
 
 
 # -- links -----------------------------------------------------------------------------------------------------------
