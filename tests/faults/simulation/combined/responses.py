@@ -175,8 +175,8 @@ class ResponseChecks:
     def _is_fault_outcome(self, call: Call) -> bool:
         world = self._world
         requirements = {
-            # A call must wait while its member starts.
-            INITIAL_CHECK_PENDING.message: world.now - call.sent_at >= STARTUP_WAIT_SECONDS * SECOND,
+            # A call must wait while its member starts, unless the member releases its clients.
+            INITIAL_CHECK_PENDING.message: call.has_goaway or world.now - call.sent_at >= STARTUP_WAIT_SECONDS * SECOND,
             **dict.fromkeys(DAMAGE_ERRORS, world.nodes[call.member].damaged_file is not None),
             **dict.fromkeys(_texts(CANNOT_FOLLOW, WRITE_NOT_ACCEPTED), call.has_goaway),
             WAS_REMOVED.message: world.has_removed(call.member),
