@@ -9,6 +9,7 @@ from typing import Any
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.storage_stall import StorageStall
 from raftkv_node.server.consensus.writes import Writes
+from raftkv_node.server.member.left_behind import LeftBehindDetector
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.streams import chunked_ranges
 from raftkv_node.store.reads import hash_kv
@@ -45,6 +46,12 @@ BUGS = [
         {chunked_ranges: {"MAX_PIN_SECONDS": 0.0}},
         "UNEXPLAINED_ERROR",
         first_seed=30,
+    ),
+    bug(
+        "a sick member holds clients",
+        {LeftBehindDetector: {"tick": lambda *_: None}},
+        "M20_HOLDS_NO_CLIENT",
+        first_seed=12,
     ),
     bug("a starting member rejects calls", {Node: {"is_about_to_serve": lambda _: False}}, "UNEXPLAINED_ERROR"),
 ]
