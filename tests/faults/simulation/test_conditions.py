@@ -16,6 +16,7 @@ import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import health_pb2, lock_pb2, rpc_pb2
 from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW, WRITE_NOT_ACCEPTED, Ability, Condition
+from raftkv_node.store.errors import AUTH_NOT_ENABLED
 
 from tests.faults.simulation.combined.calls import SECOND, Call
 from tests.faults.simulation.combined.configuration import combined
@@ -70,6 +71,9 @@ class Stage(CombinedWorld):
     def range(self, node: CombinedNode, serializable: bool = False) -> Call:
         return self.call(node, Method.RANGE, rpc_pb2.RangeRequest(key=b"k", serializable=serializable))
 
+    def login(self, node: CombinedNode) -> Call:
+        return self.call(node, Method.AUTHENTICATE, rpc_pb2.AuthenticateRequest(name="root"))
+
     def open_watch(self, node: CombinedNode) -> Call:
         return self.call(node, Method.WATCH, rpc_pb2.WatchRequest(create_request={"key": b"k"}))
 
@@ -104,12 +108,15 @@ def check_conditions(stage: Stage, conditions: set[Condition]) -> None:
         stage.wait(4)
         if conditions & BLOCKING:
             assert all(call.error for call in waiting), "an idle cluster is no reason to hold clients"
+            assert conditions & CLOSING or stage.login(node).error == AUTH_NOT_ENABLED.message
         elif not conditions & CLOSING:
             assert stage.write(node).response and not any(call.error or call.has_goaway for call in waiting)
         with without_entries(node):
             assert stage.write(stage.leader).response
             in_flight = [stage.write(node), stage.range(node)]  # The model checks that a refused write has no effect.
-            stage.wait(3.5)
+            login = stage.login(node)
+            stage.wait(3)
+            assert conditions & CLOSING or login.error == WRITE_NOT_ACCEPTED.message
             assert all(call.error and call.has_goaway for call in waiting)
             assert all(call.error for call in in_flight)
             assert waiting[1].error != WRITE_NOT_ACCEPTED.message, "the waiter has written its key"
@@ -119,7 +126,10 @@ def check_conditions(stage: Stage, conditions: set[Condition]) -> None:
 
 
 def check_released(stage: Stage, node: CombinedNode, serves_locally: bool) -> None:
-    writes, reads = [stage.write(node), stage.lock(node, b"other")], [stage.range(node), stage.open_watch(node)]
+    writes, reads = (
+        [stage.write(node), stage.lock(node, b"other"), stage.login(node)],
+        [stage.range(node), stage.open_watch(node)],
+    )
     assert {call.error for call in writes} == {WRITE_NOT_ACCEPTED.message}
     assert all(call.error and call.has_goaway for call in writes + reads)
     health = stage.call(node, Method.HEALTH_CHECK, health_pb2.HealthCheckRequest()).response

@@ -12,12 +12,12 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from raftkv_node.api.methods import BY_NUMBER, CLUSTER, MAINTENANCE, UNARY, Method
+from raftkv_node.api.methods import BY_NUMBER, CLUSTER, MAINTENANCE, Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.node.state import NodeState
-from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED, Ability
+from raftkv_node.server.runtime.conditions import RETRIED_LIKE_WRITES, WRITE_NOT_ACCEPTED, Ability
 from raftkv_node.server.services.frontend import Frontend
 from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.validate import is_read_only
@@ -63,12 +63,13 @@ def redirect(node: NodeState, member: Member, calls: Calls, at: int) -> EtcdErro
     is_local = is_serializable(method, calls.messages[at])
     has_users = member.store.accounts.enabled
     lacks_token = is_local and has_users and not node.user_of(calls.metadata_at(at))  # The login may be too recent.
-    if not is_local or lacks_token or not node.conditions.can(Ability.SERVE_LOCALLY):
+    serves_locally = node.conditions.can(Ability.SERVE_LOCALLY)
+    if not (is_local and serves_locally) or lacks_token:
         node.engine.drain_callers([calls.call_ids[at]])
     is_current = member.store.applied_index >= member.raft.served_index
-    if is_local or method in _ATTEMPTED or (method in _LOGINS and is_current):
+    if serves_locally and (is_local or method in _ATTEMPTED or (method in _LOGINS and is_current)):
         return None
-    return WRITE_NOT_ACCEPTED if method.writes and method.kind == UNARY else node.conditions.refusal
+    return WRITE_NOT_ACCEPTED if method in RETRIED_LIKE_WRITES else node.conditions.refusal
 
 
 def is_serializable(method: int, message: bytes) -> bool:

@@ -11,14 +11,14 @@ from prometheus_client import CollectorRegistry
 
 from raftkv_node import _engine
 from raftkv_node.api import http
-from raftkv_node.api.methods import BY_NUMBER, Method
+from raftkv_node.api.methods import Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import to_proto
 from raftkv_node.server.metrics.collector import Collector, Values
 from raftkv_node.server.runtime import versions
-from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED, Condition
+from raftkv_node.server.runtime.conditions import RETRIED_LIKE_WRITES, WRITE_NOT_ACCEPTED, Condition
 from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.server.services.admin import TokenFile
 from raftkv_node.server.services.auth_gate import AUTHORIZATION
@@ -73,7 +73,7 @@ class OfflineResponder:
 
     def _handle_call(self, method: int, call_id: int, message: bytes, metadata: _engine.Metadata) -> None:
         """Answers Describe. It always requires the admin token, because the users cannot be read."""
-        error = WRITE_NOT_ACCEPTED if BY_NUMBER[method].writes else DAMAGED
+        error = WRITE_NOT_ACCEPTED if method in RETRIED_LIKE_WRITES else DAMAGED
         if method == Method.DESCRIBE and metadata is not None and self._token.has(metadata[AUTHORIZATION]):
             try:
                 self._engine.reply([call_id], [self._describe(admin_pb2.DescribeRequest.FromString(message))])

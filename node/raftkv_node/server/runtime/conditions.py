@@ -12,6 +12,7 @@ from enum import Enum
 from typing import Final
 
 from raftkv_node.api.errors import DATA_DISPUTED, NOT_OPEN, STOPPED
+from raftkv_node.api.methods import UNARY, Method
 from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.store.errors import REPLICA_LOADING, UNAVAILABLE, EtcdError
 
@@ -24,6 +25,15 @@ REPLAY_PENDING: Final = EtcdError(UNAVAILABLE, "raftkv: this member is still app
 CANNOT_FOLLOW: Final = EtcdError(UNAVAILABLE, "raftkv: this member cannot follow the cluster; use another member")
 WRITE_NOT_ACCEPTED: Final = EtcdError(UNAVAILABLE, "there is no connection available")
 """etcd's client retries a write on another member only after an error with this text."""
+RETRIED_LIKE_WRITES: Final = frozenset(
+    {
+        Method.AUTHENTICATE,
+        Method.AUTH_STATUS,
+        Method.LEADER,
+        *(one for one in Method if one.writes and one.kind == UNARY),
+    }
+)
+"""The methods that etcd's client retries only after `WRITE_NOT_ACCEPTED`."""
 
 
 class Ability(Enum):
