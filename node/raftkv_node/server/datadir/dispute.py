@@ -3,6 +3,10 @@
 The record has one entry per compared member. Members exchange their records outside the log, so that a dispute can end
 without a quorum. The greater of two entries wins, so all records converge in any order of exchanges. Entries stay after
 a dispute has ended, because a member that was down would otherwise bring the dispute back.
+
+Each choice adds a *marker*, and withdraws the markers that its member knows. Two markers that are both in force were
+therefore made without knowledge of each other. If they keep different groups, all data counts as rejected until the
+next choice. A marker is an entry without a group, which release 0.5.0 stores, relays and withdraws in the same way.
 """
 
 from __future__ import annotations
@@ -19,6 +23,12 @@ FILE_NAME: Final = "dispute"
 REPLACE_FILE: Final = "replace-backend"
 """An empty file that sends the next start into repair mode, to copy the data that a person has chosen."""
 NO_GROUP: Final = 0
+VERSION_STEP: Final = 1 << 16
+"""A comparison or a copy raises a version by this much, and a choice by one. A choice thus never hides newer data."""
+MAX_ENTRIES: Final = 1000
+"""In a record of this size, the repetition of a choice adds no marker."""
+_GROUP_BITS: Final = 0xFFFF_FFFF << 32
+"""The bits of a marker's key that come from the kept group. The others identify the choice."""
 
 
 class Entry(NamedTuple):
@@ -31,15 +41,31 @@ class Entry(NamedTuple):
     """Whether a person has chosen the data of another group."""
 
 
+_IN_FORCE: Final = Entry(0, NO_GROUP, True)
+_WITHDRAWN: Final = Entry(1)
+
+
 def fingerprint(value: object) -> int:
     """Returns a nonzero 64-bit hash of the value's `repr`."""
     return int.from_bytes(hashlib.sha256(repr(value).encode()).digest()[:8]) or 1
 
 
+def _cancel_conflict(entries: dict[int, Entry]) -> dict[int, Entry]:
+    """Rejects all groups if chosen data still exists, and another choice has contradicted that choice."""
+    chosen = {key & _GROUP_BITS for key, entry in entries.items() if entry == _IN_FORCE}
+    members = {member: entry for member, entry in entries.items() if entry.group != NO_GROUP}
+    holders = [entry for entry in members.values() if entry.group & _GROUP_BITS in chosen]
+    is_contradicted = len(chosen) > 1 or all(entry.rejected for entry in holders)  # A choice on 0.5.0 has no marker.
+    if holders and is_contradicted and len({entry.group for entry in members.values()}) > 1:
+        return entries | {member: entry._replace(rejected=True) for member, entry in members.items()}
+    return entries
+
+
 class Dispute:
     """The record in memory. `entries` is replaced instead of changed, so that any thread may read it."""
 
-    def __init__(self) -> None:
+    def __init__(self, member_id: int = 0) -> None:
+        self.member_id = member_id
         self.entries: Mapping[int, Entry] = {}
 
     def entry(self, member_id: int) -> Entry:
@@ -47,7 +73,7 @@ class Dispute:
 
     @property
     def next_version(self) -> int:
-        return max((entry.version for entry in self.entries.values()), default=0) + 1
+        return max((entry.version for entry in self.entries.values()), default=0) + VERSION_STEP
 
     def groups(self) -> dict[tuple[int, bool], list[int]]:
         """Returns the IDs of the members, by their group and whether they are rejected."""
@@ -86,15 +112,20 @@ class Dispute:
     def merge(self, entries: Mapping[int, Entry], removed: Collection[int] = ()) -> None:
         """Adopts the newer `entries`, and drops those of the `removed` members."""
         merged = {**self.entries, **{member: max(entry, self.entry(member)) for member, entry in entries.items()}}
-        self.entries = {member: entry for member, entry in merged.items() if member not in removed}
+        self.entries = _cancel_conflict({member: entry for member, entry in merged.items() if member not in removed})
 
     def keep(self, member_id: int) -> None:
         """Records a person's choice of this member's data."""
-        kept, version = self.entry(member_id).group, self.next_version
-        self.entries = {
-            member: Entry(version, entry.group, entry.group not in (kept, NO_GROUP))
-            for member, entry in self.entries.items()
-        }
+        kept, entries = self.entry(member_id).group, dict(self.entries)
+        if len(entries) >= MAX_ENTRIES and self.is_decided and self._is_candidate(member_id):
+            return
+        for key, entry in self.entries.items():
+            if entry == _IN_FORCE:
+                entries[key] = _WITHDRAWN
+            elif entry.group != NO_GROUP and entry.rejected == (entry.group == kept):
+                entries[key] = Entry(entry.version + 1, entry.group, not entry.rejected)
+        marker = kept & _GROUP_BITS | fingerprint((self.member_id, sorted(entries))) & ~_GROUP_BITS
+        self.entries = entries | {marker: _IN_FORCE}
 
     def copied(self, sender: int, receiver: int) -> None:
         """Records that a snapshot has replaced the data of `receiver`."""
@@ -105,9 +136,8 @@ class StoredDispute(Dispute):
     """The record and its file. A file of another member ID is ignored, so `--force-new-cluster` ends a dispute."""
 
     def __init__(self, data_dir: Path, member_id: int) -> None:
-        super().__init__()
+        super().__init__(member_id)
         self.path = data_dir / FILE_NAME
-        self.member_id = member_id
         self.read_error = ""
         """The reason why the file was unreadable, until all peers have supplied their entries."""
         self._writing = threading.Lock()

@@ -181,12 +181,12 @@ class OfflineRepair:
         if not (request := self._config.data_dir / REPLACE_FILE).exists():
             return 0
         request.unlink()  # After a failure the member runs on its own data, and retries later.
-        if dispute.entry(dispute.member_id).rejected and (source := (yield from self._copy_kept_data())):
+        if dispute.entry(dispute.member_id).rejected and (source := (yield from self._copy_kept_data(dispute))):
             dispute.copied(source, dispute.member_id)
             return source
         return 0
 
-    def _copy_kept_data(self) -> Steps[int]:
+    def _copy_kept_data(self, dispute: StoredDispute) -> Steps[int]:
         deadline = self._runner.now + BLOCKED_SECONDS
         for pause_seconds in retry_seconds():
             states = yield from self._exchange.peer_states()
@@ -195,6 +195,8 @@ class OfflineRepair:
                     snapshot = yield from self._download(peer)
                 except FAULTS as error:
                     self._report.blocked(f"cannot write the chosen data: {error}")
+                    return 0
+                if not dispute.may_receive_from(peer):  # Another choice has arrived. The start discards the download.
                     return 0
                 if snapshot is not None:
                     yield from self._install(snapshot)

@@ -63,8 +63,8 @@ class DisputeExchange:
             yield from self._await_change()
 
     def _await_change(self) -> Steps[None]:
-        sent = self._dispute.entries
-        return self._runner.sleep(EXCHANGE_SECONDS, unless=lambda: self._dispute.entries != sent)
+        sent = self._dispute.entries, self._peers()  # A returning peer may bring another choice.
+        return self._runner.sleep(EXCHANGE_SECONDS, unless=lambda: (self._dispute.entries, self._peers()) != sent)
 
     def _exchange_with(self, peer: int) -> Steps[None]:
         self._awaited.add(peer)
