@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from raftkv_node._engine import crc32c
+from raftkv_node.adr.directory_guard import record_rename, require_directory
 from raftkv_node.adr.errors import Newer
 from raftkv_node.adr.free_space import usage_of
 
@@ -50,6 +51,7 @@ class Files:
 
     def create(self, path: Path) -> int:
         """Creates an empty file and opens it for reading and writing. Raises FileExistsError if it exists."""
+        require_directory(path)
         return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW, FILE_MODE)
 
     def open(self, path: Path) -> int:
@@ -90,11 +92,14 @@ class Files:
 
     def rename(self, source: Path, target: Path) -> None:
         source.rename(target)
+        record_rename(target)
 
     def unlink(self, path: Path) -> None:
+        require_directory(path)
         path.unlink()
 
     def mkdir(self, path: Path) -> None:
+        require_directory(path)
         path.mkdir(mode=DIRECTORY_MODE)
 
     def free_bytes(self, path: Path) -> int:

@@ -6,18 +6,11 @@ import contextlib
 import os
 from pathlib import Path
 
+from raftkv_node.adr.directory_guard import leads_to
 from raftkv_node.adr.files import Files, make_directory
 
 #: Number of the newest segments that stay open. Each start adds a segment, so their total number has no useful bound.
 MAX_HELD_SEGMENTS = 8
-
-
-def leads_to(path: Path, file: os.stat_result) -> bool:
-    """Returns whether `path` is still the name of an open file. Raises OSError if that cannot be determined."""
-    try:
-        return os.path.samestat(path.stat(), file)
-    except (FileNotFoundError, NotADirectoryError):
-        return False
 
 
 def name_taken(path: Path) -> OSError:
@@ -34,13 +27,22 @@ class HeldDirectory:
     def _open(self) -> None:
         self._fd = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         self._status = os.fstat(self._fd)
+        self.open_path = Path(f"/proc/self/fd/{self._fd}")
+        """A path that follows the directory wherever it is moved."""
+        self._location = self.open_path.readlink()
+
+    @property
+    def moved_to(self) -> Path | None:
+        """The new location of a moved directory. Reading it does not wait for the disk."""
+        current = self.open_path.readlink()
+        return None if current == self._location or current.name.endswith(" (deleted)") else current
 
     @property
     def is_missing(self) -> bool:
         return not leads_to(self.path, self._status)
 
     def create_again(self, files: Files) -> None:
-        """Creates a deleted directory and its parents on their former file system. Raises OSError.
+        """Creates a deleted directory of the log and its parents on their former file system. Raises OSError.
 
         A moved directory is not created, because a later start could use either of the two.
         """
@@ -48,7 +50,7 @@ class HeldDirectory:
         absent = [directory for directory in (path, *path.parents) if not directory.exists()]
         if (absent[-1].parent if absent else path).stat().st_dev != self._status.st_dev:
             raise OSError(f"the volume of {self.path} is no longer mounted there: mount it again")
-        current = str(Path(f"/proc/self/fd/{self._fd}").readlink())
+        current = str(self.open_path.readlink())
         if not current.endswith(" (deleted)"):
             raise OSError(f"{self.path} is now at {current}: move it back")
         for directory in reversed(absent or [path]):

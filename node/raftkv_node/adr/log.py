@@ -9,16 +9,19 @@ background thread reports that through `on_durable`. Records, segments, recovery
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import ClassVar, Final
 
 from raftkv_node._engine import LogCorrupt, LogIndex, RingFull
 from raftkv_node.adr import records
+from raftkv_node.adr.directory_guard import DirectoryGone, DirectoryGuard, require_directory
 from raftkv_node.adr.durations import Durations
 from raftkv_node.adr.environment import Medium
 from raftkv_node.adr.errors import LogFailed
@@ -90,6 +93,7 @@ class Log(ABC):
         #: Held while a thread changes the segments or the manifest.
         self._writing = threading.Lock()
         self._directories: list[HeldDirectory] = []
+        self._guard: DirectoryGuard | None = None
         self._wake = Wakeup()
         self._stopped = threading.Event()
         self._threads: list[threading.Thread] = []
@@ -262,12 +266,22 @@ class Log(ABC):
 
     # --- deleted files (D32) ---
 
-    def hold_files(self) -> None:
-        """Keeps the log's files open. The caller must then poll `missing_files`, because no deletion fails the log."""
+    def hold_files(self, anchors: Sequence[Path] = ()) -> None:
+        """Keeps the log's files open. The caller must then poll `missing_files`, because no deletion fails the log.
+
+        The data directory counts as emptied once it has lost all `anchors`.
+        """
         with self._writing:
-            if not self._directories:
+            if self._guard is None:
                 self._directories = [HeldDirectory(path) for path in self._directory_paths()]
                 self._segments.hold_files()
+                self._guard = DirectoryGuard(self._options.data_dir, self._options.segment_folder)
+            if not self._guard.is_gone:
+                self._guard.hold(anchors or [self._options.data_dir])
+
+    def moved_directories(self) -> dict[Path, Path]:
+        """Returns the new locations of the data directory and the segments' directory, if they were moved."""
+        return {held.path: to for held in self._directories[:2] if (to := held.moved_to) is not None}
 
     def _directory_paths(self) -> list[Path]:
         return [self._options.data_dir, self._options.segment_folder]
@@ -280,6 +294,8 @@ class Log(ABC):
             return self._find_missing()
 
     def _find_missing(self) -> list[Path]:
+        if self._guard is not None and self._guard.is_gone:
+            return [self._options.data_dir]
         found = [directory.path for directory in self._directories if directory.is_missing]
         found += [segment.path for segment in self._segments.missing()]
         manifest = self._options.data_dir / MANIFEST_FILE
@@ -296,10 +312,10 @@ class Log(ABC):
 
     def _save_missing(self, below_index: int) -> None:
         data_directory, segment_directory, *_ = self._directories
+        require_directory(data_directory.path)
         with contextlib.suppress(ManifestInvalid):
             if (found := read_manifest(data_directory.path)) is not None and found.nonce != self._manifest.nonce:
                 raise name_taken(data_directory.path / MANIFEST_FILE)
-        self._save_directory(data_directory, "data directory")
         self._save_directory(segment_directory)
         self._segments.save_missing(below_index, self._index)
         self._write_manifest(self._manifest)
@@ -321,7 +337,7 @@ class Log(ABC):
         self._wake.set()
 
     def _may_retry(self, error: OSError) -> bool:
-        return may_retry(error) or (isinstance(error, FileNotFoundError) and bool(self._directories))
+        return may_retry(error) or (isinstance(error, (FileNotFoundError, DirectoryGone)) and bool(self._directories))
 
     # --- background ---
 
@@ -419,6 +435,9 @@ class Log(ABC):
         self._manifest = self._manifest.replace(old_places=places)
 
     def _write_manifest(self, manifest: Manifest) -> None:
+        path = self._options.data_dir / MANIFEST_FILE
+        if self._directories and not (self.is_paused or self._closing or path.exists()):
+            raise FileNotFoundError(errno.ENOENT, "its manifest was deleted")  # The directory may be being emptied.
         write_manifest(self._files, self._options.data_dir, manifest)
         self._manifest = manifest
 
@@ -443,10 +462,21 @@ class Log(ABC):
         if self.failed is not None:
             raise LogFailed(f"the log failed and is not marked clean: {self.failed}") from self.failed
         try:
-            self._mark_clean()
+            if self._follow_directories():
+                self._mark_clean()
         except (OSError, LogCorrupt) as error:
             self._fail(error)
             raise LogFailed(f"the log could not be written to disk and is not marked clean: {error}") from error
+
+    def _follow_directories(self) -> bool:
+        """Directs the last drain to the open directories if they were moved. Returns False if they were deleted."""
+        if self._guard is None:
+            return True
+        data, segments = self._directories[:2]
+        if not (self._guard.is_gone or segments.is_missing):
+            return True
+        self._options = replace(self._options, data_dir=data.open_path)
+        return self._guard.recognizes(data.open_path) and self._segments.relocate(segments.open_path)
 
     @abstractmethod
     def _mark_clean(self) -> None:
@@ -455,6 +485,8 @@ class Log(ABC):
     def _close_files(self) -> None:
         self._segments.close()
         self._segments.held.close()
+        if self._guard is not None:
+            self._guard.close()
         while self._directories:
             self._directories.pop().close()
 

@@ -20,9 +20,9 @@ from pathlib import Path
 from typing import Generic, TypeVar
 
 from raftkv_node._engine import LogCorrupt, LogIndex, Ring, RingFull, log_extract
+from raftkv_node.adr.directory_guard import leads_to
 from raftkv_node.adr.errors import LogFailed, Unusable
 from raftkv_node.adr.files import DirectorySyncFailed
-from raftkv_node.adr.held_files import leads_to
 from raftkv_node.adr.local_disk_ring import BLOCK_BYTES, LocalDiskRing
 from raftkv_node.adr.log import Log, now, preamble
 from raftkv_node.adr.manifest import State

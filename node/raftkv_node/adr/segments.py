@@ -528,6 +528,13 @@ class Segments:
         if self._fd is not None and self._replacement is None:  # This file may have been deleted since the start.
             self.held.hold(self._chain[-1].path, self._fd)
 
+    def relocate(self, directory: Path) -> bool:
+        """Continues in the moved `directory`. Returns whether it still has all segments."""
+        self._directory = directory
+        for segment in self._chain:
+            segment.path = directory / segment.path.name
+        return not self.missing()
+
     def missing(self) -> list[Segment]:
         with self._lock:
             chain = list(self._chain)
@@ -591,6 +598,8 @@ class Segments:
         try:
             found = log_extract(data, lo, generation.number, generation.seed, [place[1] for place in places])
         except LogCorrupt as error:
+            if self.held.is_enabled and self.held.is_missing(segment.path):  # Another file has taken its name.
+                raise FileNotFoundError(segment.path) from error
             raise LogFailed(f"segment {segment.path} is damaged: {error}") from error
         return [StoredEntry(*item) for item in found]
 
@@ -607,7 +616,8 @@ class Segments:
                 for _, data in _record_chunks(file, segment, segment.start_lsn, end_lsn):
                     on_read(len(data))
         except (Refused, FileNotFoundError) as error:
-            if self.held.is_enabled and isinstance(error.__cause__ or error, FileNotFoundError):
+            is_absent = isinstance(error.__cause__ or error, FileNotFoundError)
+            if self.held.is_enabled and (is_absent or self.held.is_missing(segment.path)):
                 return end_lsn  # A deleted file is saved again, which verifies it.
             # `release` deletes the oldest file before it removes that segment from the chain.
             with self._lock:

@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 from typing import Final
 
+from raftkv_node.adr.directory_guard import require_directory
 from raftkv_node.adr.files import FILE_MODE
 from raftkv_node.adr.free_space import Usage, usage_of
 
@@ -130,6 +131,7 @@ class Volume:
         if size_bytes == held_bytes:
             return
         with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            require_directory(path)
             fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, FILE_MODE)
             stack.callback(os.close, fd)
             os.ftruncate(fd, min(size_bytes, held_bytes))

@@ -291,10 +291,15 @@ def open_snapshot(
     and the position of its root. That is cheaper than a temporary file, and needs no disk space. Raises `StoreError`,
     `lmdb.Error` or `OSError` on failure. Both passes are verified (D19). `min_index` is an applied index that the
     member has committed.
+
+    `backend` may instead be a data file without a lock file. Its member must then hold a read transaction meanwhile.
     """
     with ExitStack() as stack:
-        with stable_files(backend):
-            commit = stack.enter_context(read_commit(backend, lock=True))
+        if backend.is_file():
+            commit = stack.enter_context(read_commit(backend, subdir=False))
+        else:
+            with stable_files(backend):
+                commit = stack.enter_context(read_commit(backend, lock=True))
         commit.verify_items()
         if APPLIED.unpack(dict(commit.read(b"meta")).get(APPLIED_KEY, bytes(APPLIED.size)))[0] < min_index:
             raise StoreDamaged(f"the backend in {backend} is damaged: it has reverted to an earlier commit")

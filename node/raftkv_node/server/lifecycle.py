@@ -254,6 +254,8 @@ class _DeferredSigterm(MemberEnvironment):
     @contextlib.contextmanager
     def loading_store(self, log: Log) -> Iterator[None]:
         self.save_files()  # Loading would otherwise create an empty database.
+        if self.start_files is not None:
+            self.start_files.require_directory()
         self._idle_log = log
         try:
             self._exit_if_loading()
@@ -706,14 +708,15 @@ def _shutdown_step_seconds(config: NodeConfig, minimum_seconds: float) -> float:
 
 
 def _save_deleted_files(node: Node, logger: Logger) -> None:
-    """Runs for as long as this process holds the last copy of a file (D32). Only SIGKILL ends that wait."""
+    """Runs until the deleted files are saved, unless the whole data directory is gone (D32)."""
     assert node.integrity is not None and node.member is not None
     files, store = node.integrity.deleted_files, node.member.store
     files.prepare_exit()
     node.run(until=lambda: files.may_exit() or bool(files.describe()))
     if not files.may_exit():
-        logger.warn("postponing the shutdown", reason=files.describe())
-        node.run(until=lambda: files.may_exit() or store.backend.damage is not None)
+        if not files.is_directory_gone:
+            logger.warn("postponing the shutdown", reason=files.describe())
+        node.run(until=lambda: files.may_exit() or (store.backend.damage is not None and not files.is_directory_gone))
     if not files.may_exit():  # A defragmentation cannot copy damaged records, but the save after a failure can.
         raise Failure(f"the database is damaged, and {files.describe()}")
 

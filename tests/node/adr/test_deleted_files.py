@@ -49,7 +49,7 @@ def indexes_after_a_crash(member: Member, log: Log) -> list[int]:
 
 
 @pytest.mark.parametrize("medium", ["pmem", "local disk", "disk"])
-@pytest.mark.parametrize("patterns", ["data/wal", "data/manifest.json", "**/*.seg **/*.ring", "data pmem"])
+@pytest.mark.parametrize("patterns", ["data/wal", "data/manifest.json", "**/*.seg **/*.ring", "data/wal pmem"])
 @pytest.mark.parametrize("later", [0, 3])
 def test_d32_deleting_the_files_of_an_open_log_loses_no_entry(
     member: Member, medium: str, patterns: str, later: int
@@ -73,7 +73,7 @@ def test_d32_deleting_the_files_of_an_open_log_loses_no_entry(
 
 def test_d32_a_drain_of_the_log_buffer_into_a_deleted_directory_is_not_fatal(member: Member) -> None:
     log = held_log(member)
-    shutil.rmtree(member.data)
+    shutil.rmtree(member.data / "wal")
     for _ in range(10):
         assert isinstance(log.background_pass(), FileNotFoundError)
     assert log.failed is None and not save(log)
@@ -110,15 +110,22 @@ def test_d32_no_entry_is_lost_if_the_log_buffer_directory_is_moved_while_in_use(
     assert indexes_after_a_crash(member, log) == list(range(1, 10))
 
 
-def test_d32_restoring_deleted_files_does_not_overwrite_a_new_log_in_the_same_directory(member: Member) -> None:
-    member.ring = False
+def test_d32_a_log_writes_nothing_to_a_directory_that_has_replaced_its_own(member: Member) -> None:
     log = held_log(member)
-    shutil.rmtree(member.data)
-    member.data.mkdir()
-    held_log(member, 0).close()
-    with pytest.raises(OSError, match="another file has replaced"):
+    moved = member.data.rename(member.folder / "moved")
+    shutil.copytree(moved, member.data)
+    before = {path: path.read_bytes() for path in member.data.rglob("*.*")}
+    for _ in range(10):
+        assert log.background_pass() is not None
+    with pytest.raises(OSError, match="deleted, emptied or moved"):
         save(log)
-    assert indexes_after_a_crash(member, log) == [1, 2, 3]
+    log.close()
+    assert {path: path.read_bytes() for path in member.data.rglob("*.*")} == before
+    shutil.rmtree(member.data)
+    moved.rename(member.data)
+    for path in member.pmem.rglob("*.ring"):
+        path.unlink()
+    assert indexes_after_a_crash(member, log) == list(range(1, 10))
 
 
 @pytest.mark.parametrize("call", ["fsync", "rename", "sync_folder"])

@@ -11,6 +11,7 @@ import os
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from raftkv_node.adr.directory_guard import require_directory
 from raftkv_node.adr.files import Files, make_directory, read_document, write_document
 from raftkv_node.store.backend.install import BACKEND
 
@@ -73,6 +74,7 @@ def describe_crash(data_dir: Path) -> str:
 def record_crashes(data_dir: Path) -> None:
     """Forgets an earlier crash, and has the threads' stacks written to the crash file if this process crashes."""
     with contextlib.suppress(OSError):  # The member also runs without the file.
+        require_directory(data_dir)
         fd = os.open(data_dir / CRASH_FILE, os.O_WRONLY | os.O_CREAT, 0o600)
         if os.fstat(fd).st_size != len(_NO_CRASH):
             os.pwrite(fd, _NO_CRASH, 0)

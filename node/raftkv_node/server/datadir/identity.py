@@ -26,6 +26,7 @@ from raftkv_node.adr import EXIT_CORRUPT, Newer
 from raftkv_node.adr.files import Files, replace_file
 from raftkv_node.adr.manifest import MANIFEST_FILE
 from raftkv_node.adr.options import SEGMENT_DIRECTORY, is_unrelated
+from raftkv_node.adr.volume import BALLAST_FILE
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.store.backend import install
 
@@ -296,7 +297,7 @@ def load_or_format(data_dir: Path, number: int, name: str, ignored: Collection[s
     except FileNotFoundError:
         pass
     names = {entry.name for entry in data_dir.iterdir() if not is_unrelated(entry.name)}
-    others = sorted(names - {f"{FILE_NAME}.tmp", *ignored})
+    others = sorted(names - {f"{FILE_NAME}.tmp", BALLAST_FILE, *ignored})
     if others:
         raise _missing_identity_error(data_dir, others)
     identity = Identity(disk_uuid=os.urandom(16), number=number, name=name)

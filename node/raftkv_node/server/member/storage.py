@@ -9,6 +9,7 @@ from typing import Final
 
 from raftkv_node.adr import Identity as LogIdentity
 from raftkv_node.adr import Level, Log, LogOptions, Medium, Recovered
+from raftkv_node.adr.directory_guard import require_directory
 from raftkv_node.adr.files import Files
 from raftkv_node.adr.volume import BALLAST_FILE
 from raftkv_node.config import NodeConfig
@@ -117,6 +118,7 @@ class MemberStorage:
 
     def open_sink(self) -> SnapshotSink:
         """Creates the destination for an incoming snapshot. Runs on a worker thread."""
+        require_directory(self._data_dir)
         map_bytes = self.store.backend.map_bytes
         return SnapshotSink(self._data_dir / install.PARTIAL, self._identity.cluster_id, map_bytes, self._data_volume)
 

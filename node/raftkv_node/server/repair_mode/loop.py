@@ -164,6 +164,7 @@ class RepairMode:
         with suppress(OSError):  # The repair reports a failing disk itself.
             if self._files.needs_saving():
                 poll_during(self._files.save, self._poll)
+        self._files.require_directory()
 
     def _poll(self) -> None:
         batch = self._responder.poll()

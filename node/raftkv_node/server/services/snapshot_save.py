@@ -23,6 +23,7 @@ from typing import Final
 
 import lmdb
 
+from raftkv_node.adr.directory_guard import leads_to
 from raftkv_node.adr.errors import EXIT_CORRUPT
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
@@ -35,7 +36,9 @@ from raftkv_node.server.streams.multi_step_calls import Cancel, MultiStepCalls, 
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.backend.damage import Damage
 from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.backend.defragment import LOCK_FILE
 from raftkv_node.store.backend.install import BACKEND
+from raftkv_node.store.backend.schema import DATA_FILE
 from raftkv_node.store.backend.scrub import scrub_step
 from raftkv_node.store.backend.snapshot import max_backend_bytes
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError, StoreDamaged
@@ -155,6 +158,8 @@ class SnapshotService:
 
     def _is_on_disk(self, index: int) -> bool:
         """Returns whether the subprocess would find `index`. It would report an older file as damaged (D24)."""
+        if self._member.log.is_paused:  # Later entries cannot be committed until the log's files are back (D32).
+            index = min(index, self._member.raft.durable_index)
         return self._member.store.committed_index >= index and not self._member.snapshot_receiver.renaming
 
     def _clean_up(self, builder: _Builder) -> None:
@@ -257,14 +262,22 @@ class _Builder:
         self._damage: Damage | None = None
         self._has_checksums = False
         self._is_killed = False
+        self._pin: lmdb.Transaction | None = None
+        """Keeps the pages of a deleted or moved database from being reused while the subprocess reads them (D32)."""
 
     def start(self, backend: Backend, is_disputed: bool = False) -> bytes:
         self.max_backend_bytes = max_backend_bytes(backend)
         self._source, self._damage = backend, backend.database.damage
         self._has_checksums = backend.has_checksums
-        command = [sys.executable, "-m", BUILDER_MODULE, str(self._backend), str(backend.committed_index)]
+        database, path = backend.database, self._backend
+        if not (leads_to(path / DATA_FILE, database.file_status) and (path / LOCK_FILE).exists()):
+            self._pin, path = database.env.begin(), database.file.open_path
+        inherited = [] if self._pin is None else [database.file.fd]
+        command = [sys.executable, "-m", BUILDER_MODULE, str(path), str(backend.committed_index)]
         command += ["disputed"] if is_disputed else []
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        process = subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, pass_fds=inherited
+        )
         self._process = process
         assert process.stdout is not None
         with suppress(OSError):  # The kernel limits each user's pipes. The default size is only slower.
@@ -309,7 +322,7 @@ class _Builder:
         self._process.stdout.close()  # A process that is still writing would otherwise never exit.
         lines = self._process.stderr.read().decode(errors="replace").strip().splitlines()
         reason = lines[-1] if lines else f"its process exited with code {self._process.wait()}"
-        if self._process.wait() == EXIT_CORRUPT and self._damage is not None:
+        if self._process.wait() == EXIT_CORRUPT and self._damage is not None and self._pin is None:
             self._damage.report(StoreDamaged(reason))
         elif -self._process.wait() in CRASH_SIGNALS:
             self._find_damage()  # A crash is no evidence (D24), but backups must not fail until a scrub.
@@ -326,3 +339,5 @@ class _Builder:
         if self._process is not None:
             with self._process:
                 self._process.kill()
+        if self._pin is not None:
+            self._pin.abort()

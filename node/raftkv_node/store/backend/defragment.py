@@ -40,6 +40,7 @@ from typing import cast
 
 import lmdb
 
+from raftkv_node.adr.directory_guard import require_directory
 from raftkv_node.adr.files import Files, SyncFailed, sync_file
 from raftkv_node.adr.volume import Volume
 from raftkv_node.store.backend.commit_queue import Chunks
@@ -176,6 +177,7 @@ class Defragmentation:
             return self._release(self._obsolete)
         volume = self._backend.reservation.volume
         try:
+            require_directory(self._directory)
             if self._copy is None:
                 require_space(self._files, self._directory, self._backend.size_in_use_bytes, volume)
                 _remove_copy(self._directory)

@@ -290,10 +290,10 @@ class Commit:
 
 
 @contextlib.contextmanager
-def read_commit(directory: Path, *, lock: bool = False) -> Iterator[Commit]:
+def read_commit(directory: Path, *, lock: bool = False, subdir: bool = True) -> Iterator[Commit]:
     """Provides the last commit of a backend that this process has not opened. Set `lock` if a member has it open."""
     # Leave space in the mapping for data that the member adds before the read transaction begins.
-    map_bytes = 2 * file_bytes(directory / DATA_FILE) + (1 << 30)
-    database = Database(directory, map_bytes, readonly=True, lock=lock)
+    map_bytes = 2 * file_bytes(directory / DATA_FILE if subdir else directory) + (1 << 30)
+    database = Database(directory, map_bytes, subdir=subdir, readonly=True, lock=lock)
     with database.env, Commit(database) as commit:
         yield commit

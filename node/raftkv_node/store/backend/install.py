@@ -26,6 +26,7 @@ from pathlib import Path
 
 import lmdb
 
+from raftkv_node.adr.directory_guard import require_directory
 from raftkv_node.adr.files import Files
 from raftkv_node.store.backend import defragment
 from raftkv_node.store.backend.environment import open_error, read_commit
@@ -49,6 +50,7 @@ def complete(files: Files, data_dir: Path) -> Path:
 
 def swap(files: Files, data_dir: Path) -> None:
     """Replaces `backend` with `snapshot`. Requires a durable marker in the log. Can be retried if interrupted."""
+    require_directory(data_dir)
     shutil.rmtree(data_dir / REPLACED, ignore_errors=True)
     if (data_dir / BACKEND).is_dir():
         files.rename(data_dir / BACKEND, data_dir / REPLACED)

@@ -46,6 +46,7 @@ class DataFile:
 
     def __init__(self, path: Path) -> None:
         self.fd = os.open(path, os.O_RDONLY)
+        self.open_path = Path(f"/proc/self/fd/{self.fd}")
         weakref.finalize(self, os.close, self.fd).atexit = False
 
 

@@ -83,7 +83,7 @@ class Reservation:
         """Allocates the file up to `end_bytes`. Returns False only if space is known to be lacking."""
         try:
             with contextlib.ExitStack() as stack:
-                fd = os.open(f"/proc/self/fd/{database.file.fd}", os.O_WRONLY)  # The file may have lost its name.
+                fd = os.open(database.file.open_path, os.O_WRONLY)  # The file may have lost its name.
                 stack.callback(os.close, fd)
                 status = os.fstat(fd)
                 start_bytes = max(self.end_bytes, file_bytes)

@@ -80,10 +80,10 @@ MAX_GROWTH_SHARE = 0.5
 def max_backend_bytes(backend: Backend) -> int:
     """Returns the size to which the backend's file may grow during a snapshot that starts now.
 
-    A full disk or map would stop the member. The free space is that of the parent directory, because a backend that
-    came from a snapshot may be renamed at any moment.
+    A full disk or map would stop the member. The free space is measured through the open file, which may be
+    renamed or deleted at any moment.
     """
-    spare_bytes = min(backend.map_bytes - backend.size_bytes, usage_of(backend.path.parent).free_bytes)
+    spare_bytes = min(backend.map_bytes - backend.size_bytes, usage_of(backend.database.file.open_path).free_bytes)
     return backend.size_bytes + int(max(0, spare_bytes) * MAX_GROWTH_SHARE)
 
 

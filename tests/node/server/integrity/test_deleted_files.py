@@ -51,7 +51,7 @@ def await_saved(member: NodeProcess, times: int) -> None:
 def test_d32_a_kill_after_data_files_are_deleted_on_every_member_loses_no_keys(
     tmp_path: Path, size: int, mode: str
 ) -> None:
-    names = ["data", "data/wal", "data/backend/data.mdb", *(["buffer"] if mode == "adr" else [])]
+    names = ["data/identity", "data/wal", "data/backend/data.mdb", *(["buffer"] if mode == "adr" else [])]
     with cluster(tmp_path, size, mode, ("--scrub-interval=1s",)) as running:
         first = running.members[0]
         for times, name in enumerate(names, 1):
@@ -91,7 +91,7 @@ def test_d32_a_member_that_cannot_recreate_a_deleted_file_acknowledges_no_writes
         running.start()
         assert "acknowledged" in keys(member)
 
-        delete(member, "data")
+        delete(member, "data/wal")
         assert member.stop() == 0, "a shutdown checks the files first"
         running.start()
         assert "acknowledged" in keys(member)

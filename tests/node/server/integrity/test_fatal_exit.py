@@ -75,7 +75,7 @@ def count_keys(member: NodeProcess) -> int:
 @pytest.mark.parametrize(
     ("mode", "deletion"),
     [
-        ("adr", "rmtree(data, True); rmtree(path('--adr-path'), True)"),
+        ("adr", "rmtree(data / 'wal', True); rmtree(data / 'backend', True); rmtree(path('--adr-path'), True)"),
         ("disk", "(data.parent / 'fail').rename(data / 'backend/data.mdb')"),
     ],
     ids=["deleted", "replaced"],
@@ -103,8 +103,7 @@ def test_d32_a_member_writes_deleted_data_files_back_to_disk_before_it_exits_on_
         assert count_keys(member) == 20
 
 
-@pytest.mark.parametrize("directory", ["data", pytest.param("data / 'snapshot'", marks=pytest.mark.long)])
-def test_d32_a_snapshot_deleted_during_its_installation_is_written_back_to_disk(tmp_path: Path, directory: str) -> None:
+def test_d32_a_snapshot_deleted_during_its_installation_is_written_back_to_disk(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "disk", ("--log-retention-entries=1",)) as running:
         *others, lagging = running.members
         lagging.stop()
@@ -118,7 +117,7 @@ def test_d32_a_snapshot_deleted_during_its_installation_is_written_back_to_disk(
         wait_until("quorum", others[0].healthy)
         put(others[0], 20)
         wait_until("released log", lambda: not any(path.exists() for path in segments))
-        start_with(lagging, f"rmtree({directory}, True)")
+        start_with(lagging, "rmtree(data / 'snapshot', True)")
         assert lagging.wait() == EXIT_FAILED and (lagging.data_dir / "backend" / "data.mdb").exists()
         lagging.start()
         running.wait_healthy()
@@ -140,13 +139,26 @@ def test_d32_files_deleted_while_the_database_loads_are_written_back_to_disk(tmp
         put(member, 20)
         member.kill()
         (member.folder / "at-start").touch()
-        start_with(member, f"rmtree(data); rmtree(path('--adr-path')); {then}")
+        start_with(member, f"rmtree(data / 'wal'); rmtree(data / 'backend'); rmtree(path('--adr-path')); {then}")
         if then == "pass":
             running.wait_healthy()
             assert member.stop() == 0
         member.wait()
         running.start()
         assert count_keys(member) == 20
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("trigger", ["fail", "at-start"])
+def test_d32_neither_a_fatal_error_nor_a_start_brings_a_deleted_directory_back(tmp_path: Path, trigger: str) -> None:
+    with cluster(tmp_path, 1, "adr") as running:
+        (member,) = running.members
+        member.kill()
+        (member.folder / trigger).touch()
+        start_with(member, "rmtree(data)")
+        wait_until("report", lambda: "has lost its data directory" in member.log_text())
+        assert member.stop() == (EXIT_FAILED if trigger == "fail" else 0)
+        assert not member.data_dir.exists()
 
 
 @pytest.mark.long
@@ -163,7 +175,8 @@ def test_d32_files_deleted_during_a_database_repair_are_written_back_to_disk(tmp
         member.start()
         wait_until("repair mode", lambda: "starting a repair" in member.log_text())
         member.signal(signal.SIGSTOP)
-        shutil.rmtree(member.data_dir)
+        shutil.rmtree(member.data_dir / "wal")
+        shutil.rmtree(file.parent)
         member.signal(signal.SIGCONT)
         wait_until("saved files", lambda: "saved the deleted files" in member.log_text())
         assert file.read_bytes() == contents

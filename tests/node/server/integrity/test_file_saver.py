@@ -43,7 +43,7 @@ def test_d32_a_transient_read_error_fails_the_copy_instead_of_writing_zeros(
 def test_d32_reserved_space_is_released_only_to_save_the_last_copy_of_a_log_file_on_a_full_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, is_last_copy: bool, retries: bool
 ) -> None:
-    volume, log, segment = Mock(ballast_bytes=lambda: 100), Mock(), tmp_path / "segment"
+    volume, log, segment = Mock(ballast_bytes=lambda: 100), Mock(moved_directories=dict), tmp_path / "segment"
     monkeypatch.setattr(file_saver, "volumes_of", lambda _config: [volume])
     log.dispensable_files.return_value = set() if is_last_copy else {segment}
     log.save_missing_files.side_effect = [OSError(code, "injected"), None]

@@ -14,9 +14,10 @@ from pathlib import Path
 from typing import Final
 
 from raftkv_node.adr import Files, LogError
+from raftkv_node.adr.directory_guard import leads_to
 from raftkv_node.adr.feature_level import LEVEL_FILE, write_feature_level
 from raftkv_node.adr.files import make_directory
-from raftkv_node.adr.held_files import leads_to, name_taken
+from raftkv_node.adr.held_files import name_taken
 from raftkv_node.server.datadir import identity
 from raftkv_node.server.integrity.damage.online_repair import Defragment, DefragmentCall
 from raftkv_node.server.integrity.deletions.file_saver import FileSaver
@@ -52,18 +53,18 @@ class DeletedFiles(FileSaver):
         self._runner.tick(self._runner.now)
 
     def may_exit(self) -> bool:
-        """Returns whether this process is known not to hold the last copy of a file."""
+        """Returns whether this process is known to have no file to save."""
         is_checked = not (self._is_check_requested or self._is_busy)
-        return is_checked and (self._member.removed_from_cluster or not self._holds_last_copy())
+        return is_checked and (self._member.removed_from_cluster or not self._must_save())
 
     def needs_saving_after_failure(self) -> bool:
         """Returns whether `save_after_failure` must run. The event loop must not run again. Raises OSError."""
-        self._missing = self._find_unnamed(LastCopies(self._member))
-        return not self._member.removed_from_cluster and self._holds_last_copy()
+        self._record(self._find_unnamed(LastCopies(self._member)))
+        return not self._member.removed_from_cluster and self._must_save()
 
     def _find_unnamed(self, databases: LastCopies) -> list[Path]:
         others = [path for path in self._small_files() if not path.exists()]
-        return [*self._log.missing_files(), *databases.missing(), *others]
+        return [*self._missing_log_files(), *databases.missing(), *others]
 
     def save_after_failure(self) -> None:
         """Blocks until the missing files are saved."""
@@ -87,7 +88,8 @@ class DeletedFiles(FileSaver):
     def _run(self) -> Steps[None]:
         """Runs forever."""
         while True:
-            seconds = SAVING_CHECK_SECONDS if self._missing and not self._error else CHECK_SECONDS
+            is_saving = self._missing and not (self._error or self.is_directory_gone)
+            seconds = SAVING_CHECK_SECONDS if is_saving else CHECK_SECONDS
             yield from self._runner.sleep(seconds, unless=lambda: self._is_check_requested)
             self._is_check_requested, self._is_busy = False, True
             try:
@@ -107,11 +109,14 @@ class DeletedFiles(FileSaver):
         member.replica.lacks_files = bool(self._missing)
         if of_log:
             member.log.is_paused = True
+        elif member.log.is_paused:
+            member.log.resume()
+        if self.is_directory_gone or not self._have_deletions_stopped(self._runner.now):
+            return
+        if of_log:
             # The commit index of a snapshot counts only once the snapshot is in place (D14).
             below_index = 0 if member.snapshot_receiver.renaming else member.store.committed_index + 1
             yield from work(partial(self._save_log, below_index))
-        elif member.log.is_paused:
-            member.log.resume()
         for path in others:
             yield from work(self._small_files()[path])
         if of_backend:
@@ -124,7 +129,7 @@ class DeletedFiles(FileSaver):
             with suppress(FileNotFoundError), stable_files(self._backend_dir):  # A defragmentation may be switching.
                 of_backend = self._missing_backend_files()
         # The log comes last, so that nothing is saved before the log has checked the data directory.
-        return self._member.log.missing_files(), of_backend, others
+        return self._missing_log_files(), of_backend, others
 
     def _missing_backend_files(self) -> list[Path]:
         data, lock = self._backend_dir / DATA_FILE, self._backend_dir / LOCK_FILE

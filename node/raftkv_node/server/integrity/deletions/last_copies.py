@@ -9,8 +9,9 @@ import os
 import shutil
 from pathlib import Path
 
+from raftkv_node.adr.directory_guard import leads_to
 from raftkv_node.adr.files import Files
-from raftkv_node.adr.held_files import leads_to, name_taken
+from raftkv_node.adr.held_files import name_taken
 from raftkv_node.server.integrity.deletions.file_saver import copy_open_file
 from raftkv_node.server.member.member import Member
 from raftkv_node.store.backend import install

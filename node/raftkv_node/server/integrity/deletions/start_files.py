@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv_node.adr import Log
+from raftkv_node.adr.errors import Unusable
 from raftkv_node.adr.feature_level import LEVEL_FILE
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.datadir import dispute, identity
@@ -46,7 +47,12 @@ class StartFiles(FileSaver):
         """Returns whether this process has the last copy of a file. Raises OSError."""
         self.hold()
         self._record(self._find_missing())
-        return self._holds_last_copy() and self._missing != self._lost
+        return self._must_save() and self._missing != self._lost
+
+    def require_directory(self) -> None:
+        """Raises `Unusable` if the data directory is gone. A snapshot would require a loaded database."""
+        if self.is_directory_gone:
+            raise Unusable(f"the data directory {self._data_dir} was deleted, emptied or moved during the start")
 
     def save(self) -> None:
         """Blocks until the missing files are saved. Nothing may append to the log meanwhile."""
@@ -56,7 +62,7 @@ class StartFiles(FileSaver):
             self._log.resume()
 
     def _find_missing(self) -> list[Path]:
-        return [*self._log.missing_files(), *self._unnamed()]
+        return [*self._missing_log_files(), *self._unnamed()]
 
     def _unnamed(self) -> list[Path]:
         # The backend has no name for a moment while a complete snapshot takes its place.
