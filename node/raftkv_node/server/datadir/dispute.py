@@ -43,6 +43,7 @@ class Entry(NamedTuple):
 
 _IN_FORCE: Final = Entry(0, NO_GROUP, True)
 _WITHDRAWN: Final = Entry(1)
+_WITHDRAWN_IN_CONFLICT: Final = Entry(1, NO_GROUP, True)
 
 
 def fingerprint(value: object) -> int:
@@ -85,7 +86,18 @@ class Dispute:
 
     @property
     def id(self) -> str:
-        return f"{fingerprint(sorted({group for group, _ in self.groups()})):016x}"[:8]
+        """A conflict changes the ID, because an annotation or a script would otherwise repeat one of its choices."""
+        groups = sorted({group for group, _ in self.groups()})
+        states = (_WITHDRAWN_IN_CONFLICT, _IN_FORCE) if self.rejects_all else (_WITHDRAWN_IN_CONFLICT,)
+        existing = {group & _GROUP_BITS for group in groups}
+        markers = sorted(
+            key for key, entry in self.entries.items() if entry in states and key & _GROUP_BITS in existing
+        )
+        return f"{fingerprint(groups + markers):016x}"[:8]
+
+    @property
+    def rejects_all(self) -> bool:
+        return all(rejected for _, rejected in self.groups())
 
     @property
     def is_open(self) -> bool:
@@ -121,7 +133,7 @@ class Dispute:
             return
         for key, entry in self.entries.items():
             if entry == _IN_FORCE:
-                entries[key] = _WITHDRAWN
+                entries[key] = _WITHDRAWN_IN_CONFLICT if self.rejects_all else _WITHDRAWN
             elif entry.group != NO_GROUP and entry.rejected == (entry.group == kept):
                 entries[key] = Entry(entry.version + 1, entry.group, not entry.rejected)
         marker = kept & _GROUP_BITS | fingerprint((self.member_id, sorted(entries))) & ~_GROUP_BITS

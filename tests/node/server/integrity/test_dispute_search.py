@@ -112,8 +112,7 @@ def test_d31_independent_choices_overwrite_nothing_and_a_later_choice_ends_the_c
     while queue:
         state = queue.popleft()
         for pair in overwrites(state):
-            at_sender, at_receiver = (len(state[at].chosen_groups()) for at in pair)
-            assert at_sender == 1 and at_receiver <= 1, (traces[state], pair)
+            assert max(len(state[at].chosen_groups()) for at in pair) == 1, (traces[state], pair)
         if len(state[0].chosen_groups()) > 1:
             conflicts.add(spread(state))
         for step, following in successors(state) if len(traces[state]) < depth else ():
@@ -139,3 +138,12 @@ def test_d31_a_choice_on_release_0_5_0_prevails_only_if_it_knew_the_other_choice
         version, kept = max(old.entries.values()).version + 1, (old.entry(1).group, NO_GROUP)
         old.entries = {at: Entry(version, entry.group, entry.group not in kept) for at, entry in old.entries.items()}
     assert set(overwrites(spread(changed(state, 1, old)))) == ({(1, 0), (2, 0)} if is_informed else set())
+
+
+def test_d31_a_conflict_changes_the_id_so_that_the_operator_does_not_repeat_an_earlier_choice() -> None:
+    chosen = choose(opened(1, 2, 2), 0, 0)
+    conflict = spread(choose(chosen, 1, 1))
+    first, second, third, last = (
+        state[0].record().id for state in (opened(1, 2, 2), chosen, conflict, choose(conflict, 0, 1))
+    )
+    assert first == second != third == last

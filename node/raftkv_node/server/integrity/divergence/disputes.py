@@ -97,7 +97,7 @@ class Disputes:
             return ""
         named = [f"[{', '.join(group.names)}]{' (rejected)' if group.rejected else ''}" for group in state.groups]
         text = f"the members {' and '.join(named)} hold different data (dispute {state.id})"
-        if all(group.rejected for group in state.groups):
+        if self._dispute.rejects_all:
             return f"{text}; the earlier choices leave no data to keep, so choose again"
         return f"{text}; {self._obstacle}" if self._obstacle else text
 
