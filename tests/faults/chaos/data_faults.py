@@ -5,7 +5,8 @@ from __future__ import annotations
 import random
 import shutil
 import time
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import lmdb
@@ -18,7 +19,7 @@ from raftkv_node.store.backend.database import Backend
 from tests.faults.chaos.members import CALL_SECONDS, ChaosCluster, ChaosMember, log_in
 from tests.support.store.divergence import set_mark, stored_mark
 
-DELETED_NAMES = ("wal", "backend", "backend/data.mdb", "identity", ".")
+DELETED_NAMES = ("wal", "backend", "backend/data.mdb", "identity")
 DISK_ERRORS = (OSError, lmdb.Error, StoreError)
 
 
@@ -28,6 +29,21 @@ def delete_files(member: ChaosMember, rng: random.Random) -> str:
     path: Path = rng.choice([*(member.data_dir / name for name in DELETED_NAMES), *buffers * 3]).resolve()
     shutil.rmtree(path, ignore_errors=True) if path.is_dir() else path.unlink(missing_ok=True)
     return str(path)
+
+
+@contextmanager
+def moved_directory(member: ChaosMember) -> Iterator[None]:
+    """Moves the data directory away during the block. An empty one takes its place, and must stay empty."""
+    moved = member.data_dir.rename(member.data_dir.with_name("moved"))
+    time.sleep(CHECK_SECONDS)  # A write may have passed its check just before the move.
+    with suppress(OSError):  # The disk may be full.
+        member.data_dir.mkdir()
+    try:
+        yield
+        assert not (names := list(member.data_dir.glob("*"))), f"{member.name} has re-created {names}"
+    finally:
+        shutil.rmtree(member.data_dir, ignore_errors=True)
+        moved.rename(member.data_dir)
 
 
 def has_all_files(member: ChaosMember) -> bool:

@@ -57,6 +57,8 @@ from tests.support.store.page_faults import replace_bytes
 LEADER_WAIT_SECONDS = 3.0
 CLOCK_SHIFTS_SECONDS = (-10 * 365 * 86400, -86400, -3600, -30, 30, 3600, 86400, 10 * 365 * 86400)
 RING_SETTLE_SECONDS = 0.2
+MOVE_CHANCE = 0.3
+MOVED_SECONDS = 3.0
 KEEP_SECONDS = 0.3
 FILLING_FREE_BYTES = 100 << 20
 """Free space that is below the reserve of a large volume."""
@@ -528,6 +530,10 @@ class Injector:
             if not members:
                 return
             struck = stack.enter_context(self._active_fault(planned.kind, "", *members))
+            if rng.random() < MOVE_CHANCE and not any(one.setup.previous_release for one in members):
+                struck.detail = "moved directories"
+                self._move_directories(members)
+                return
             before = [data_faults.deletions(member) for member in members]
             struck.detail = " ".join(data_faults.delete_files(member, rng) for member in members)
             for member, count in zip(members, before, strict=True):
@@ -536,6 +542,16 @@ class Injector:
             for member in members:
                 member.kill()
             for member in members:
+                member.start()
+
+    def _move_directories(self, members: list[ChaosMember]) -> None:
+        """Moves data directories away and back. Only a member that was installing a snapshot may exit."""
+        with ExitStack() as stack:
+            for member in members:
+                stack.enter_context(data_faults.moved_directory(member))
+            time.sleep(MOVED_SECONDS)
+        for member in members:
+            if not member.running and "snapshot is installed" in member.log_text()[-2000:]:
                 member.start()
 
     def _expect_refusal(self, member: ChaosMember, how: str, right: int) -> None:

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftkv_node._engine import Ring
-from raftkv_node.adr.files import decode_document
+from raftkv_node.adr.files import Files, decode_document
 from raftkv_node.adr.manifest import MANIFEST_FILE
 from raftkv_node.adr.segments import REBUILT_SUFFIX, SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX
 from raftkv_node.server.datadir import dispute
@@ -77,7 +77,7 @@ class SimFiles(Traced):
 
     def rename(self, source: Path, target: Path) -> None:
         if _is_backend(self._name(source)):
-            source.rename(target)
+            Files().rename(source, target)
             self._done(f"swap {target.name}")
         else:
             if target.name == MANIFEST_FILE:

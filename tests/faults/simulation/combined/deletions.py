@@ -19,7 +19,9 @@ if TYPE_CHECKING:
     from tests.faults.simulation.combined.node import CombinedNode
     from tests.faults.simulation.combined.world import CombinedWorld
 
-PATTERNS = ("data/wal", "**/*.seg", "pmem/*/*", "**/*.ring", "data/backend/data.mdb", "data/identity")
+PATTERNS = ("data/wal", "**/*.seg", "pmem/*/*", "**/*.ring")
+ANCHORS = ("data/backend/data.mdb", "data/identity")
+"""A member that loses both considers its directory emptied, so each member only ever loses one of them."""
 SAVE_SECONDS = 60
 CRASH_CHANCE = 0.5
 
@@ -33,7 +35,10 @@ class DeletionFault:
         """The time at which each of these members lost its files, or last had a reason not to save them."""
 
     def inject(self, node: CombinedNode) -> None:
-        root, patterns = node.place.folder, self._world.rng.sample(PATTERNS, 3)
+        root, patterns = (
+            node.place.folder,
+            self._world.rng.sample([*PATTERNS, ANCHORS[(node.id + self._world.seed) % 2]], 3),
+        )
         self._world.note(f"{node.id} loses {', '.join(patterns)}")
         self.pending[node.id] = self._world.now
         for pattern in patterns:
@@ -51,7 +56,9 @@ class DeletionFault:
 
         if files.needs_saving_after_failure():
             node.make_durable(node.member.log)
-            with patch.object(file_saver, "time", SimpleNamespace(monotonic=self._world.seconds, sleep=fail)):
+            with patch.multiple(
+                file_saver, QUIET_SECONDS=0, time=SimpleNamespace(monotonic=self._world.seconds, sleep=fail)
+            ):
                 files.save_after_failure()
         self.pending.pop(node.id, None)
 
