@@ -23,8 +23,10 @@ FILE_NAME: Final = "dispute"
 REPLACE_FILE: Final = "replace-backend"
 """An empty file that sends the next start into repair mode, to copy the data that a person has chosen."""
 NO_GROUP: Final = 0
-VERSION_STEP: Final = 1 << 16
-"""A comparison or a copy raises a version by this much, and a choice by one. A choice thus never hides newer data."""
+COMPARISON_STEP: Final = 1 << 16
+COPY_STEP: Final = 1 << 32
+"""The amounts by which an entry's version rises. A choice adds one. Among changes that did not know of each other, the
+one that has the best evidence of the member's data therefore wins."""
 MAX_ENTRIES: Final = 1000
 """In a record of this size, the repetition of a choice adds no marker."""
 _GROUP_BITS: Final = 0xFFFF_FFFF << 32
@@ -74,7 +76,7 @@ class Dispute:
 
     @property
     def next_version(self) -> int:
-        return max((entry.version for entry in self.entries.values()), default=0) + VERSION_STEP
+        return max((entry.version for entry in self.entries.values()), default=0) + 1
 
     def groups(self) -> dict[tuple[int, bool], list[int]]:
         """Returns the IDs of the members, by their group and whether they are rejected."""
@@ -141,7 +143,7 @@ class Dispute:
 
     def copied(self, sender: int, receiver: int) -> None:
         """Records that a snapshot has replaced the data of `receiver`."""
-        self.merge({receiver: self.entry(sender)._replace(version=self.next_version)})
+        self.merge({receiver: self.entry(sender)._replace(version=self.entry(receiver).version + COPY_STEP)})
 
 
 class StoredDispute(Dispute):

@@ -108,24 +108,24 @@ def opened(*data: int) -> State:
 )
 def test_d31_independent_choices_overwrite_nothing_and_a_later_choice_ends_the_conflict(data, depth) -> None:
     traces: dict[State, tuple[str, ...]] = {opened(*data): ()}
-    queue, conflicts = deque(traces), set()
+    queue, conflicts = deque(traces), dict[State, tuple[str, ...]]()
     while queue:
         state = queue.popleft()
         for pair in overwrites(state):
             assert max(len(state[at].chosen_groups()) for at in pair) == 1, (traces[state], pair)
         if len(state[0].chosen_groups()) > 1:
-            conflicts.add(spread(state))
+            conflicts.setdefault(spread(state), traces[state])
         for step, following in successors(state) if len(traces[state]) < depth else ():
             if following not in traces:
                 traces[following] = (*traces[state], step)
                 queue.append(following)
     assert conflicts
-    for state in conflicts:
+    for state, trace in conflicts.items():
         for kept in MEMBERS:
             same = {at for at in MEMBERS if state[at].data == state[kept].data}
             found = set(overwrites(spread(choose(state, 1, kept))))
-            assert {sender for sender, _ in found} <= same
-            assert {receiver for _, receiver in found} == set(MEMBERS) - same
+            assert {sender for sender, _ in found} <= same, f"{trace}, then 1 keeps {kept}"
+            assert {receiver for _, receiver in found} == set(MEMBERS) - same, f"{trace}, then 1 keeps {kept}"
 
 
 @pytest.mark.parametrize("is_informed", [False, True])

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from raftkv_node.pb.peer_pb2 import DigestResponse
-from raftkv_node.server.datadir.dispute import NO_GROUP, Dispute, Entry, fingerprint
+from raftkv_node.server.datadir.dispute import COMPARISON_STEP, Dispute, Entry, fingerprint
 
 
 def regroup(dispute: Dispute, digests: Mapping[int, DigestResponse]) -> dict[int, Entry]:
@@ -18,19 +18,26 @@ def regroup(dispute: Dispute, digests: Mapping[int, DigestResponse]) -> dict[int
     earlier = {key: {kept[member] for member in members if member in kept} for key, members in classes.items()}
     counts = Counter(group for groups in earlier.values() for group in groups)
     # An absent member of a group that has split may belong to either part.
-    changed = {member: Entry(version, NO_GROUP) for member, group in kept.items() if counts[group] > 1}
+    changed = {member: Entry() for member, group in kept.items() if counts[group] > 1}
     for key, members in classes.items():
         rejected = [dispute.entry(member) for member in members if dispute.entry(member).rejected]
         if [counts[group] for group in earlier[key]] == [1]:
-            entry = Entry(version, min(earlier[key]))
+            entry = Entry(group=min(earlier[key]))
         elif rejected and not earlier[key]:
-            entry = rejected[0]._replace(version=version)
+            others = (member for other in classes if other != key and not earlier[other] for member in classes[other])
+            taken = {*counts, *(dispute.entry(member).group for member in others)}
+            unsplit = (one.group for one in rejected if one.group not in taken)  # A later choice may keep this group.
+            entry = Entry(group=next(unsplit, fingerprint((version, key, members))), rejected=True)
         elif len(classes) > 1 or earlier[key]:  # Absent members of groups that have merged may still differ.
-            entry = Entry(version, fingerprint((version, key, members)))
+            entry = Entry(group=fingerprint((version, key, members)))
         else:
             continue
         changed |= dict.fromkeys(members, entry)
-    return {member: entry for member, entry in changed.items() if entry[1:] != dispute.entry(member)[1:]}
+    return {
+        member: entry._replace(version=dispute.entry(member).version + COMPARISON_STEP)
+        for member, entry in changed.items()
+        if entry[1:] != dispute.entry(member)[1:]
+    }
 
 
 def _classes(digests: Mapping[int, DigestResponse], is_open: bool) -> dict[tuple[int, ...], list[int]]:
