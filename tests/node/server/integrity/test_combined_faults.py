@@ -140,3 +140,34 @@ def test_d31_a_member_restarts_to_replace_diverged_data_only_after_creating_the_
     with pytest.raises(DataRejected):
         runner.start(disputes._restart())
     assert (data_dir / REPLACE_FILE).exists()
+
+
+@pytest.mark.long
+def test_d31_an_earlier_choice_on_a_stopped_member_does_not_destroy_the_chosen_data(tmp_path: Path) -> None:
+    def keep(member: NodeProcess) -> None:
+        wait_until("running member", lambda: "raftkv_files_missing" in member.get("/metrics")[1])
+        choice = [integrity(member).dispute.id, "--keep", member.name, "--endpoints", member.endpoint]
+        assert cli.main(["dispute", "resolve", *choice]) == 0
+
+    with cluster(tmp_path, 3, "disk", ("--scrub-interval=1s",)) as running:
+        first, *others = members = running.members
+        put(first, b"value")
+        first.stop()
+        diverge(first.data_dir / "backend")
+        first.start()
+        running.wait_healthy()
+        wait_until("dispute", lambda: all((member.data_dir / "dispute").exists() for member in members))
+        for member in others:
+            member.kill()
+        keep(first)
+        keep(first)
+        first.kill()
+        for member in others:
+            member.start()
+        keep(others[0])
+        first.start()
+        running.wait_healthy()
+        wait_until("conflict", lambda: all("choose again" in integrity(member).divergence for member in members))
+        keep(others[0])
+        wait_until("end of the dispute", lambda: not integrity(others[0]).divergence)
+        assert ["restarting to replace" in member.log_text() for member in members] == [True, False, False]
