@@ -254,8 +254,7 @@ class _DeferredSigterm(MemberEnvironment):
     @contextlib.contextmanager
     def loading_store(self, log: Log) -> Iterator[None]:
         self.save_files()  # Loading would otherwise create an empty database.
-        if self.start_files is not None:
-            self.start_files.require_directory()
+        self._require_directory()
         self._idle_log = log
         try:
             self._exit_if_loading()
@@ -263,6 +262,11 @@ class _DeferredSigterm(MemberEnvironment):
         finally:
             self._idle_log = None
         self.save_files(is_database_loaded=True)
+        self._require_directory()
+
+    def _require_directory(self) -> None:
+        if self.start_files is not None:
+            self.start_files.require_directory()
 
     def _exit_if_loading(self) -> None:
         log = self._idle_log

@@ -162,8 +162,8 @@ def _stuck_members(observed: Observed) -> set[int]:
     # A replacement could decide a dispute. Members that are all damaged cannot be compared, or supply each other.
     if observed.is_disputed and not observed.chosen_members and intact:
         return set()
-    # A member repairs its database and saves deleted files by itself, but it cannot repair its log.
-    return {n for n, r in reports.items() if (r.repair_error if r.damage else not r.missing_files)}
+    # A member repairs its database and saves deleted files by itself, but neither its log nor a deleted directory.
+    return {n for n, r in reports.items() if (r.repair_error if r.damage else r.cannot_restart or not r.missing_files)}
 
 
 def _replace_stuck(spec: ClusterSpec, observed: Observed, stuck: set[int]) -> Remedy | None:

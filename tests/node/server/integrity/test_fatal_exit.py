@@ -10,6 +10,7 @@ from unittest.mock import Mock, patch
 
 import grpc
 import pytest
+from raftkv_node.adr import EXIT_UNUSABLE
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.integrity.deletions.last_copies import LastCopies
 from raftkv_node.server.lifecycle import EXIT_FAILED
@@ -157,7 +158,7 @@ def test_d32_neither_a_fatal_error_nor_a_start_brings_a_deleted_directory_back(t
         (member.folder / trigger).touch()
         start_with(member, "rmtree(data)")
         wait_until("report", lambda: "has lost its data directory" in member.log_text())
-        assert member.stop() == (EXIT_FAILED if trigger == "fail" else 0)
+        assert member.wait() == (EXIT_FAILED if trigger == "fail" else EXIT_UNUSABLE), member.log_text()[-600:]
         assert not member.data_dir.exists()
 
 

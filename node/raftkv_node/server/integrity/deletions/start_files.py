@@ -50,7 +50,7 @@ class StartFiles(FileSaver):
         return self._must_save() and self._missing != self._lost
 
     def require_directory(self) -> None:
-        """Raises `Unusable` if the data directory is gone. A snapshot would require a loaded database."""
+        """Raises `Unusable` if the data directory is gone. Only a running member can serve a snapshot."""
         if self.is_directory_gone:
             raise Unusable(f"the data directory {self._data_dir} was deleted, emptied or moved during the start")
 
