@@ -411,8 +411,8 @@ bench-scale: compiled
 bench-nodes: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.max_nodes $(or $(STORE),adr) $(if $(MEMBERS),--members $(MEMBERS)) $(if $(P999),--p999 $(P999))
 
-## Plot throughput and latency as SVG files in build/bench.
-## ROUNDS=N
+## Measure RaftKV with and without a log buffer, and draw docs/images/log-buffer.svg. This takes about four minutes.
+## ROUNDS=N. ETCD=BINARY adds etcd.
 bench-plots: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.plots $(if $(ROUNDS),--rounds $(ROUNDS))
 
@@ -426,6 +426,6 @@ bench-operator: compiled
 bench-engine: venv
 	$(BIN)/python -m benchmarks.engine_throughput
 
-## Render the Grafana dashboards from four minutes of real metrics into docs/images.
+## Plot the panels of the Grafana dashboards from real metrics into docs/images.
 dashboard-pictures: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.dashboard_images

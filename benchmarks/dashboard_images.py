@@ -1,6 +1,6 @@
 """Draws images of the Grafana dashboards from the results of their queries on running clusters.
 
-    make dashboard-pictures                              runs the clusters (about five minutes) and draws docs/images
+    make dashboard-pictures                              runs the clusters (about four minutes) and draws docs/images
     python -m benchmarks.dashboard_images --draw FILE    redraws from the saved results of an earlier run
 
 Three clusters on a playground are under load. In one of them, the leader is killed, then all disk flushes stall for a
@@ -21,8 +21,11 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
+from matplotlib.figure import Figure
+
 from benchmarks.clusters import interrupt_on_sigterm
-from benchmarks.dashboard_svg import DashboardImage, Event, Series
+from benchmarks.dashboard_figure import Recording
+from benchmarks.figures import save
 from tests.deployment.e2e.kube import CLIENT_PORT, NAME, ROOT, Kubectl, playground, wait_until
 from tests.deployment.e2e.scraping import DASHBOARDS, Prometheus, scraping, series_name, substitute_variables
 from tests.deployment.e2e.trials import DISK, PMEM_BUFFER, Trial
@@ -35,9 +38,9 @@ _VARIABLES = {
     # Four scrape intervals, as in Grafana.
     "__rate_interval": f"{4 * _SCRAPE_SECONDS}s",
 }
-_PAUSE_SECONDS = 45.0
+_PAUSE_SECONDS = 30.0
 """The pause before and after each event."""
-_STALL_SECONDS = 50.0
+_STALL_SECONDS = 35.0
 _QUICK = {"heartbeatInterval": "100ms", "electionTimeout": "1s"}
 
 
@@ -57,14 +60,14 @@ def _load(kubectl: Kubectl, name: str, rate: int, ratio: str) -> Iterator[None]:
         process.wait(30)
 
 
-def _run_events(kubectl: Kubectl, begin: float) -> list[Event]:
+def _run_events(kubectl: Kubectl, begin: float) -> list[tuple[float, str]]:
     """Disrupts and scales the observed cluster, and returns these events."""
     trial = Trial(kubectl, NAME)
     events = []
 
     def note(what: str) -> None:
-        events.append(Event(time.time() - begin, what))
-        print(f"{events[-1].at:4.0f} s: {what}", flush=True)
+        events.append((time.time() - begin, what))
+        print(f"{events[-1][0]:4.0f} s: {what}", flush=True)
 
     time.sleep(_PAUSE_SECONDS)
     leader = trial.leader()
@@ -96,17 +99,17 @@ def find() -> dict[str, Any]:
         for name, replicas in ((NAME, 3), ("sessions", 3), ("settings", 1)):
             trial = Trial(kubectl, name, replicas=replicas)
             trial.wait("members", trial.matches_spec)
-        for name, rate, ratio in ((NAME, 800, "1:1"), ("sessions", 200, "1:3"), ("settings", 50, "1:9")):
+        for name, rate, ratio in ((NAME, 300, "1:1"), ("sessions", 60, "1:3"), ("settings", 20, "1:9")):
             stack.enter_context(_load(kubectl, name, rate, ratio))
         prometheus = stack.enter_context(scraping(kubectl, directory, _SCRAPE_SECONDS))
         wait_until("scraped members", lambda: len(prometheus.series("rate(etcd_mvcc_put_total[20s])")) >= 7, 120)
-        time.sleep(8 * _SCRAPE_SECONDS)  # until the rates reflect the full load
+        time.sleep(4 * _SCRAPE_SECONDS)  # until the rates reflect the full load
         begin = time.time()
         events = _run_events(kubectl, begin)
         end = time.time()
         return {
             "seconds": end - begin,
-            "events": [[event.at, event.what] for event in events],
+            "events": events,
             "found": {
                 path.name: _query_panels(prometheus, json.loads(path.read_text()), begin, end) for path in DASHBOARDS
             },
@@ -136,17 +139,16 @@ def _variables(dashboard: Mapping[str, Any]) -> dict[str, str]:
     return {**_VARIABLES, **every}
 
 
-def draw(document: Mapping[str, Any]) -> dict[str, str]:
-    """Returns the images by file name."""
-    events = [Event(at, what) for at, what in document["events"]]
+def draw(document: Mapping[str, Any]) -> dict[str, Figure]:
+    """Returns each dashboard and the README's excerpt, by file name."""
     drawn = {}
     for path in DASHBOARDS:
         dashboard = json.loads(path.read_text())
-        found = {int(panel): [Series(*one) for one in some] for panel, some in document["found"][path.name].items()}
-        chosen = [one for one in dashboard["templating"]["list"] if one["type"] == "query"]
-        values = [f"{one['label']} {'All' if one.get('includeAll') else _VARIABLES[one['name']]}" for one in chosen]
-        image = DashboardImage(dashboard, document["seconds"], _SCRAPE_SECONDS, events)
-        drawn[f"dashboard-{path.stem.removeprefix('raftkv-')}.svg"] = image.draw(found, " · ".join(values))
+        title, panels = dashboard["title"], dashboard["panels"]
+        recording = Recording(document["found"][path.name], document["seconds"], _SCRAPE_SECONDS, document["events"])
+        drawn[f"dashboard-{path.stem.removeprefix('raftkv-')}.svg"] = recording.draw(title, panels)
+        if excerpt := [panel for panel in panels if panel["title"].startswith("Commit latency by stage")]:
+            drawn["dashboard-commit-latency.svg"] = recording.draw(title, excerpt)
     return drawn
 
 
@@ -170,9 +172,8 @@ def main() -> int:
         path = options.into / "dashboards.json"
         path.write_text(json.dumps(document))
         print(f"query results saved to {path}")
-    for name, text in draw(document).items():
-        (options.images / name).write_text(text)
-        print(options.images / name)
+    for name, figure in draw(document).items():
+        save(figure, options.images / name)
     return 0
 
 

@@ -1,227 +1,181 @@
-"""Measures RaftKV and etcd, and draws the results as charts.
+"""Draws the README's figure: RaftKV with and without a log buffer, by flush time and through a stall.
 
-The charts show puts per second and latency by number of clients, latency percentiles, latency by the cost of a disk
-flush, and a timeline of a stall of all disks.
-
-    make bench-plots                          measures (about eight minutes) and draws into build/bench
+    make bench-plots                          measures (about four minutes) and draws docs/images/log-buffer.svg
     python -m benchmarks.plots --draw FILE    redraws from saved measurements
 
-The kinds of cluster alternate, and each is started fresh in each round. A point is the median over the rounds, and its
-error bar is the spread. Slow and stalled disks are measured once.
+The measuring code is that of `raftkv bench log-buffer`. The data directories are on a FUSE file system that delays
+flushes. If the variable ETCD names a binary, etcd is a third line.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
-import statistics
+import math
+import os
 import sys
 import time
-from dataclasses import replace
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict
 from pathlib import Path
+from statistics import median
+from typing import Any
 
-from benchmarks.clusters import interrupt_on_sigterm
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+from raftkv_node.bench.log_buffer.command import interrupt_once
+from raftkv_node.bench.log_buffer.directories import DirectoryError, check_medium
+from raftkv_node.bench.log_buffer.measure import IN_FLIGHT, SHAPE, LocalCluster, local_cluster, run_puts
+from raftkv_node.bench.log_buffer.options import MEDIA, MEMBERS, LogBuffer
+from raftkv_node.bench.members import MemberError, wait_for_leader
+from raftkv_node.bench.options import bounded_integer, seconds
+from raftkv_node.bench.runner import Size
+
 from benchmarks.compare_with_etcd import this_machine
 from benchmarks.etcd_binary import etcd_directory, etcd_version
+from benchmarks.figures import save
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
-from benchmarks.stages import STALL_AFTER_SECONDS, STALL_SECONDS, Session, Wanted, record_idle_cpus, run_through_stall
-from benchmarks.svg import Axis, Line, chart
-from benchmarks.target_types import Setup
-from benchmarks.targets import COLUMNS
 from tools import PackageUnavailable
 
 _ROOT = Path(__file__).parents[1]
-_COLUMNS = ("etcd", "adr", "disk", "etcd-nofsync")
-_SLOW_COLUMNS = ("etcd-slow", "disk-slow", "adr-slow", "etcd-nofsync")
-_FLUSH_MS = (0, 1, 2, 5, 10)
-_FLUSH_PERCENTILES = (50.0, 99.0)
-_FLUSH_CALLS = 6_000
-_STALL_COLUMNS = ("etcd-slow", "disk-slow", "adr-slow", "etcd-nofsync")
-_CLIENTS = {1: 800, 10: 5_000, 100: 20_000, 1000: 40_000}
-"""Maps the number of calls in flight to the total number of calls."""
-_PERCENTILES = (50.0, 75.0, 90.0, 95.0, 99.0, 99.9)
-_OF_PERCENTILES = 100
-"""The number of calls in flight for the percentile chart."""
+_DELAYS_MS = (0, 1, 2, 5, 10)
+_STALL_SECONDS = 2.0
+"""The duration of the stall, and of the load before and after it."""
+_STALL_LOAD = Size(clients=2000, connections=20, total=None, duration_seconds=3 * _STALL_SECONDS, rate=500)
+_MEDIA = {"auto": "persistent memory", "local-disk": "a local disk", "memory": "tmpfs"}
+_STYLES = {"buffer": ("#0072b2", "o"), "disk": ("#d55e00", "s"), "etcd": ("#777777", "^")}
 
-Samples = dict[str, dict[str, list[dict[str, float]]]]
-"""Puts per second and latency percentiles in milliseconds, by column and calls in flight, for each round."""
+Lines = dict[str, dict[str, Any]]
+"""The label, the samples and the stall's timeline of each mode."""
 
 
-def _short(column: str) -> str:
-    """Returns a cluster's title for charts in which all clusters use the same disk."""
-    return COLUMNS[column].title.removesuffix(", slow disk")
+def _through_stall(cluster: LocalCluster, disk: SlowDisk) -> list[tuple[float, float | None]]:
+    """Returns the slowest put that completed in each tenth of a second, in milliseconds."""
+
+    def stall() -> None:
+        time.sleep(_STALL_SECONDS)
+        with disk.stalled():
+            time.sleep(_STALL_SECONDS)
+
+    leader = wait_for_leader(cluster.members)
+    with ThreadPoolExecutor(1) as pool:
+        stalling = pool.submit(stall)
+        outcome = run_puts(leader, _STALL_LOAD, interval_seconds=0.1)
+        stalling.result()
+    return [(one.at_seconds, one.max_ms if one.calls else None) for one in outcome.intervals]
 
 
-def measure(setup: Setup, rounds: int, scale: float) -> Samples:
-    """Measures puts with every number of clients, on every kind of cluster."""
-    samples: Samples = {column: {str(clients): [] for clients in _CLIENTS} for column in _COLUMNS}
-    for number in range(rounds):
-        for column in _COLUMNS:
-            print(f"round {number + 1} of {rounds}: {column}", file=sys.stderr, flush=True)
-            with COLUMNS[column].make(setup) as cluster:
-                record_idle_cpus(cluster)
-                session = Session(cluster, Wanted(frozenset(), scale))
-                session.fill(50_000)
-                for clients, calls in _CLIENTS.items():
-                    if clients == 1:
-                        session.settle()  # exclude background work from the preceding puts
-                    result = session.puts(clients, calls, seed=43 + clients)
-                    latencies = result.outcome.all_latencies()
-                    found = {f"{p:g}": latencies.percentile(p) / 1e6 for p in _PERCENTILES}
-                    samples[column][str(clients)].append({"per_second": result.per_second, **found})
-    return samples
-
-
-FlushCosts = dict[str, dict[str, dict[str, float]]]
-"""Latency percentiles in milliseconds, by column and by the delay added to each flush in milliseconds."""
-
-
-def measure_flushes(setup: Setup) -> FlushCosts:
-    """Measures puts with each added flush delay, on every kind of cluster."""
-    costs: FlushCosts = {}
-    for column in _SLOW_COLUMNS:
-        print(f"flushes: {column}", file=sys.stderr, flush=True)
-        with COLUMNS[column].make(setup) as cluster:
-            session = Session(cluster, Wanted(frozenset()))
-            session.fill(20_000)
-            costs[column] = {}
-            for milliseconds in _FLUSH_MS:
-                with setup.slow_disk().flushes_take(milliseconds):
-                    result = session.puts(_OF_PERCENTILES, _FLUSH_CALLS, seed=59 + milliseconds)
-                latencies = result.outcome.all_latencies()
-                costs[column][str(milliseconds)] = {f"{p:g}": latencies.percentile(p) / 1e6 for p in _FLUSH_PERCENTILES}
-    return costs
-
-
-def draw_flushes(costs: FlushCosts) -> str:
-    """Returns the chart of latency percentiles by added flush delay."""
-    lines = [
-        Line(f"{_short(column)}, {p:g}%", [(float(ms), found[f"{p:g}"]) for ms, found in by_cost.items()])
-        for column, by_cost in costs.items()
-        for p in _FLUSH_PERCENTILES
-    ]
-    return chart(
-        f"Put latency, five members, {_OF_PERCENTILES} in flight",
-        Axis("added flush delay, milliseconds"),
-        Axis("milliseconds", logarithmic=True),
-        lines,
-    )
-
-
-TimeLines = dict[str, list[tuple[float, float]]]
-"""Points by column: the time in seconds, and the slowest put of the preceding tenth of a second in milliseconds."""
-
-
-def measure_stall(setup: Setup) -> TimeLines:
-    """Measures one disk stall for each kind of cluster."""
-    lines: TimeLines = {}
-    for column in _STALL_COLUMNS:
-        print(f"stall: {column}", file=sys.stderr, flush=True)
-        with COLUMNS[column].make(setup) as cluster:
-            seen = run_through_stall(cluster, Wanted(frozenset()), setup.slow_disk())
-        intervals = seen.during.outcome.intervals
-        lines[column] = [(one.at_seconds, one.max_ms) for one in intervals if one.calls]
+def measure(disk: SlowDisk, buffer: LogBuffer, rounds: int, load_seconds: float) -> Lines:
+    """Alternates between the modes, with a new cluster in each round."""
+    modes = {"buffer": (f"log buffer on {_MEDIA[buffer.medium]}", buffer, None), "disk": ("disk mode", None, None)}
+    if os.environ.get("ETCD"):
+        modes["etcd"] = (f"etcd {etcd_version(etcd_directory())}", None, etcd_directory() / "etcd")
+    lines: Lines = {}
+    for number in range(1, rounds + 1):
+        for mode, (title, settings, etcd) in modes.items():
+            print(f"round {number} of {rounds}: {title}", file=sys.stderr, flush=True)
+            # The timeout outlasts the stall, so that the timeline shows the flushes and not an election.
+            with local_cluster(disk.directory, settings, election_timeout_ms=3000, etcd=etcd) as cluster:
+                if mode not in lines:
+                    label = title if etcd else f"RaftKV, {title} (durability: {cluster.durability()})"
+                    lines[mode] = {"label": label, "samples": [], "stall": _through_stall(cluster, disk)}
+                for in_flight in IN_FLIGHT:  # The lightest load runs first, without the others' background work.
+                    for delay in _DELAYS_MS:
+                        with disk.flushes_take(delay):
+                            sample = asdict(cluster.measure(in_flight, load_seconds))
+                        lines[mode]["samples"].append({"in_flight": in_flight, "delay_ms": delay, **sample})
     return lines
 
 
-def draw_stall(lines: TimeLines) -> str:
-    """Returns the chart of the timelines."""
-    begin, end = STALL_AFTER_SECONDS, STALL_AFTER_SECONDS + STALL_SECONDS
-    return chart(
-        f"Five members at half load, all disks stalled from {begin:g} s to {end:g} s",
-        Axis("seconds"),
-        Axis("slowest put, milliseconds", logarithmic=True),
-        [Line(_short(column), points) for column, points in lines.items()],
+def _by_delay(line: dict[str, Any], in_flight: int, name: str = "per_second") -> list[list[float]]:
+    """Returns the rounds' values for each flush delay."""
+    samples = [one for one in line["samples"] if one["in_flight"] == in_flight]
+    delays = sorted({one["delay_ms"] for one in samples})
+    return [[one[name] for one in samples if one["delay_ms"] == delay] for delay in delays]
+
+
+def _draw_rates(axes: Axes, lines: Lines, in_flight: int) -> None:
+    flush_ms = [median(rounds) * 1e3 for rounds in _by_delay(lines["disk"], 1, "flush_seconds")]
+    medians = {}
+    for mode, line in lines.items():
+        rates, (color, marker) = _by_delay(line, in_flight), _STYLES[mode]
+        medians[mode] = list(map(median, rates))
+        axes.plot(flush_ms, medians[mode], color=color, marker=marker, markersize=4, label=line["label"])
+        axes.fill_between(flush_ms, list(map(min, rates)), list(map(max, rates)), color=color, alpha=0.15, linewidth=0)
+    doubled = [2 * rate for rate in medians["disk"]]
+    axes.plot(flush_ms, doubled, color=_STYLES["disk"][0], linestyle=":", label="twice disk mode")
+    for at, buffered, plain in zip(flush_ms, medians["buffer"], medians["disk"], strict=True):
+        text = f"{buffered / plain:.1f}×"
+        axes.annotate(text, (at, buffered), (0, 6), textcoords="offset points", ha="center", fontsize=8)
+    axes.set(title=f"{in_flight:,} in flight", xlabel="flush time of the data volume, ms", xscale="log")
+    axes.margins(0.1, 0.15)
+    axes.set_ylim(bottom=0)
+    axes.set_xticks(flush_ms, [f"{at:.2g}" for at in flush_ms])
+
+
+def _draw_stall(axes: Axes, lines: Lines) -> None:
+    for mode, line in lines.items():
+        points = [(at, math.nan if ms is None else ms) for at, ms in line["stall"]]
+        axes.plot(*zip(*points, strict=True), color=_STYLES[mode][0], marker=_STYLES[mode][1], markersize=3)
+    axes.axvspan(_STALL_SECONDS, 2 * _STALL_SECONDS, color="0.92", zorder=0)
+    axes.text(1.5 * _STALL_SECONDS, 0.85, "all data volumes stall", ha="center", transform=axes.get_xaxis_transform())
+    axes.set(yscale="log", ylabel="slowest put, ms")
+    axes.set_xlabel(f"seconds, at {_STALL_LOAD.rate:,.0f} puts per second. A gap means that no put completed.")
+
+
+def draw(document: dict[str, Any]) -> Figure:
+    """Returns the figure for saved measurements."""
+    figure, lines = Figure(figsize=(10, 5.6), layout="constrained"), document["lines"]
+    panels = figure.subplot_mosaic([IN_FLIGHT, ["stall"] * len(IN_FLIGHT)], height_ratios=(3, 2))
+    for in_flight in IN_FLIGHT:
+        _draw_rates(panels[in_flight], lines, in_flight)
+    _draw_stall(panels["stall"], lines)
+    panels[1].set_ylabel("puts per second")
+    for axes in panels.values():
+        axes.spines[["top", "right"]].set_visible(False)
+        axes.minorticks_off()
+        axes.yaxis.set_major_formatter("{x:,g}")
+    figure.legend(
+        *panels[1].get_legend_handles_labels(), loc="outside upper center", ncols=4, frameon=False, fontsize=8.5
     )
-
-
-def _line(title: str, at: list[float], samples: list[list[float]]) -> Line:
-    points = [(x, statistics.median(values)) for x, values in zip(at, samples, strict=True)]
-    return Line(title, points, [(min(values), max(values)) for values in samples])
-
-
-def draw(samples: Samples) -> dict[str, str]:
-    """Returns the charts by file name."""
-    clients = [float(n) for n in _CLIENTS]
-
-    def over_clients(figure: str) -> list[Line]:
-        return [
-            _line(COLUMNS[c].title, clients, [[one[figure] for one in samples[c][str(n)]] for n in _CLIENTS])
-            for c in _COLUMNS
-        ]
-
-    places = [float(n) for n in range(len(_PERCENTILES))]
-    percentiles = [
-        _line(
-            COLUMNS[c].title,
-            places,
-            [[one[f"{p:g}"] for one in samples[c][str(_OF_PERCENTILES)]] for p in _PERCENTILES],
-        )
-        for c in _COLUMNS
-    ]
-    names = [(place, f"{p:g}%") for place, p in zip(places, _PERCENTILES, strict=True)]
-    in_flight = Axis("puts in flight", logarithmic=True)
-    milliseconds = Axis("milliseconds", logarithmic=True)
-    return {
-        "bench-throughput.svg": chart(
-            "Puts per second, five members", in_flight, Axis("puts/s"), over_clients("per_second")
-        ),
-        "bench-latency.svg": chart("Median put latency, five members", in_flight, milliseconds, over_clients("50")),
-        "bench-percentiles.svg": chart(
-            f"Put latency, five members, {_OF_PERCENTILES} in flight",
-            Axis("percentile of the puts", names=names),
-            milliseconds,
-            percentiles,
-        ),
-    }
+    figure.supxlabel(
+        f"{MEMBERS} members on one host with {document['machine']['processors']} CPUs, no network, simulated flush delays, "
+        f"{SHAPE.value_bytes}-byte values. Rates: median and range of {document['rounds']} rounds.",
+        fontsize=8.5,
+        color="0.35",
+    )
+    return figure
 
 
 def main() -> int:
-    """Measures, unless saved measurements are given, and draws the charts."""
+    """Measures, unless saved measurements are given, and draws the figure."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--draw", type=Path, help="file with the samples of an earlier run")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument(
-        "--scale", type=float, default=1.0, help="factor for call and key counts; below 1 for a trial run"
-    )
+    parser.add_argument("--rounds", type=bounded_integer(1), default=3)
+    parser.add_argument("--duration", type=seconds, default=1.5, help="duration of each load")
     parser.add_argument("--disk", type=Path, help="directory on the regular disk (default: the temporary directory)")
-    parser.add_argument("--images", type=Path, default=_ROOT / "build" / "bench", help="directory for the charts")
+    parser.add_argument("--adr-path", type=Path, default=Path("/dev/shm"), help="directory for the log buffers")
+    parser.add_argument("--adr-medium", choices=list(MEDIA), default="memory")
+    parser.add_argument("--images", type=Path, default=_ROOT / "docs" / "images", help="directory for the figure")
     parser.add_argument("--into", type=Path, default=_ROOT / "build" / "bench", help="directory for the samples")
     options = parser.parse_args()
-    interrupt_on_sigterm()
     if options.draw:
         document = json.loads(options.draw.read_text())
     else:
+        buffer = LogBuffer(options.adr_path, options.adr_medium)
+        document = {"machine": this_machine(), "rounds": options.rounds}
         try:
-            setup = Setup(etcd_directory(), options.disk)
-        except (ValueError, PackageUnavailable) as error:
+            check_medium(buffer)
+            with interrupt_once(), SlowDisk(options.disk) as disk:
+                document["lines"] = measure(disk, buffer, options.rounds, options.duration)
+        except (ValueError, DirectoryError, MemberError, NoSlowDisk, PackageUnavailable) as error:
             print(f"bench-plots: {error}", file=sys.stderr)
             return 2
-        document = {
-            "machine": this_machine() | {"etcd": etcd_version(setup.etcd)},
-            "clients": measure(setup, options.rounds, options.scale),
-            "stall": {},
-            "flushes": {},
-        }
-        try:
-            with SlowDisk(options.disk) as slow:
-                document["flushes"] = measure_flushes(replace(setup, slow=slow))
-                document["stall"] = measure_stall(replace(setup, slow=slow))
-        except NoSlowDisk as error:
-            print(f"skipping the slow disk charts: {error}", file=sys.stderr)
         options.into.mkdir(parents=True, exist_ok=True)
-        path = options.into / f"plots-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.json"
+        path = options.into / "log-buffer.json"
         path.write_text(json.dumps(document, indent=1))
         print(f"samples in {path}")
-    drawn = draw(document["clients"])
-    if document["flushes"]:
-        drawn["bench-flushes.svg"] = draw_flushes(document["flushes"])
-    if document["stall"]:
-        drawn["bench-stall.svg"] = draw_stall(document["stall"])
-    options.images.mkdir(parents=True, exist_ok=True)
-    for name, text in drawn.items():
-        (options.images / name).write_text(text)
-        print(options.images / name)
+    save(draw(document), options.images / "log-buffer.svg")
     return 0
 
 
