@@ -35,3 +35,16 @@ def test_each_member_has_its_own_named_series(tmp_path: Path, has_pods: bool) ->
     case = {"interval": "1m", "input_series": series, "promql_expr_test": checks}
     (tmp_path / "test.yaml").write_text(yaml.safe_dump({"tests": [case]}))
     subprocess.run([unpacked(("promtool",)) / "promtool", "test", "rules", tmp_path / "test.yaml"], check=True)
+
+
+@pytest.mark.parametrize("path", sorted(DASHBOARD.parent.glob("*.json")), ids=lambda path: path.stem)
+def test_every_stat_panel_overrides_grafanas_default_thresholds(path: Path) -> None:
+    """By default, Grafana shows values above 80 in red."""
+    for panel in json.loads(path.read_text())["panels"]:
+        assert panel["type"] != "stat" or "thresholds" in panel["fieldConfig"]["defaults"], panel["title"]
+
+
+def test_narrow_panels_have_their_legend_below_the_plot() -> None:
+    for panel in json.loads(DASHBOARD.read_text())["panels"]:
+        if panel["type"] == "timeseries" and panel["gridPos"]["w"] < 12:
+            assert panel["options"]["legend"]["placement"] == "bottom", panel["title"]
