@@ -36,6 +36,8 @@ class Member:
     process: int
     """PID of the member's process, or 0 if it is not running."""
     ready: bool
+    has_log_buffer: bool
+    """Read from the pod, because a member reports its log buffer only after it has started."""
     role: str = ""
     leads: float = 0
     ring_size_bytes: float = 0
@@ -67,6 +69,7 @@ def _member(pod: Mapping[str, Any]) -> Member:
         pod["spec"].get("nodeName", ""),
         int(process) if running and process.isdigit() else 0,
         condition_true(pod, "Ready"),
+        any(word.startswith("--adr-path") for word in pod["spec"]["containers"][0].get("args", ())),
     )
 
 

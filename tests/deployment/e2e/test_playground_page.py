@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
+import subprocess
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -14,7 +16,8 @@ from pathlib import Path
 import pytest
 
 from tests.deployment.e2e.host_control import EXISTING
-from tests.deployment.e2e.kube import Kubectl
+from tests.deployment.e2e.kube import SAMPLE, START_SECONDS, Kubectl, playground, settled, wait_until
+from tests.support import procedures
 from tests.support.browser import PROGRAM, Tab, browser
 
 SECONDS = 60.0
@@ -25,6 +28,7 @@ _RECORD_LABELS = """
 """
 _NUMBER = "Number(document.getElementById('{}').textContent.replaceAll(',', ''))"
 _MEMBERS = "document.querySelectorAll('.member{}').length"
+_HINT = "document.getElementById('hint').textContent.includes('{}')"
 
 pytestmark = [
     pytest.mark.slow,
@@ -57,11 +61,12 @@ async def _inject_faults_and_check(address: str, folder: Path) -> None:
         await tab.ask("document.getElementById('stall').click()")
         await tab.until("document.getElementById('stall').className == 'on'", SECONDS)
         await _wait_until_serving(tab)  # the log buffers absorb the writes meanwhile
-        await tab.ask("document.getElementById('stall').click()")
-        if PICTURE:
-            await _wait_until_serving(tab)
+        await tab.until(_HINT.format("Writes continue"), SECONDS)
         await tab.ask("document.getElementById('kill-all').click()")
-        await tab.until(_MEMBERS.format(".gone"), SECONDS)
+        await tab.until(_HINT.format("cannot start until its disk resumes"), SECONDS)
+        await tab.until("document.body.innerText.split('log buffer: usage unknown').length == 4", SECONDS)
+        assert not re.search("no log buffer|[Ww]rites continue", await tab.ask("document.body.innerText"))
+        await tab.ask("document.getElementById('stall').click()")
         await _wait_until_serving(tab)
         assert await tab.ask("document.getElementById('lost').textContent") == "0"
         assert {"leader killed", "disks stalled", "all members killed"} <= set(await tab.ask("[...labels]"))
@@ -72,6 +77,48 @@ async def _inject_faults_and_check(address: str, folder: Path) -> None:
 def test_members_killed_from_the_page_recover_without_losing_writes(live_cluster: Kubectl, tmp_path: Path) -> None:
     address = (live_cluster.folder / "state" / "page").read_text().strip()
     asyncio.run(_inject_faults_and_check(address, tmp_path))
+
+
+async def _follow_tutorial(kubectl: Kubectl, folder: Path) -> None:
+    (connect,) = procedures.CONNECT_TO_PLAYGROUND.steps()
+    put, remove_buffer, wait, put_again = procedures.STALL_DISKS.steps()
+    section = procedures.STALL_DISKS.text()
+    buttons = iter(re.findall(r"[Cc]lick \*\*(.+?)\*\*", section))
+
+    def run(command: str, exit_code: int = 0) -> str:
+        """Returns the command and the last line of its output, as the tutorial prints them."""
+        environment = {**os.environ, "KUBECONFIG": str(kubectl.kubeconfig)}
+        script = ["bash", "-ec", f"{connect}; {command} 2>&1"]
+        done = subprocess.run(script, env=environment, capture_output=True, text=True, timeout=360, check=False)
+        assert done.returncode == exit_code, done.stdout
+        return f"$ {command}\n{done.stdout.splitlines()[-1]}\n"
+
+    async def click_next_button() -> None:
+        button = f"[...document.querySelectorAll('button')].find(one => one.textContent == '{next(buttons)}')"
+        await tab.ask(f"{button}.click()")
+        await tab.until(f"!{button}", SECONDS)
+
+    async with browser(folder) as tab:
+        await tab.open((kubectl.folder / "state" / "page").read_text().strip())
+        await _wait_until_serving(tab)
+        await click_next_button()
+        assert run(put) in section
+        await click_next_button()
+        run(remove_buffer)
+        run(wait)
+        await click_next_button()
+        assert run(put_again, exit_code=1) in section
+        await tab.until(_HINT.format("Without a log buffer"), SECONDS)
+        await click_next_button()
+        await _wait_until_serving(tab)
+        assert await tab.ask(_number("lost")) == 0
+
+
+@pytest.mark.long
+def test_in_the_tutorial_a_stall_stops_writes_only_without_a_log_buffer(tmp_path: Path) -> None:
+    with playground(tmp_path, f"--sample={SAMPLE}") as kubectl:
+        wait_until("the page", lambda: settled(kubectl, 3) and (tmp_path / "state" / "page").exists(), START_SECONDS)
+        asyncio.run(_follow_tutorial(kubectl, tmp_path / "browser"))
 
 
 def test_cross_site_requests_are_rejected(live_cluster: Kubectl) -> None:
