@@ -40,12 +40,15 @@ class Procedure:
 
 _MANIFEST, _APPLY, _PATCH, _WAIT = "apiVersion:", "kubectl apply", "kubectl patch", "kubectl wait"
 
+CONNECT_TO_PLAYGROUND = Procedure("start.md", "## Write and read a key", "export")
+STALL_DISKS = Procedure("start.md", "## See what the log buffer does", "etcdctl put", _PATCH, _WAIT, "etcdctl put")
 INSTALL = Procedure(
     "install.md", "## On Kubernetes", "make image", "helm install", _MANIFEST, _APPLY, _WAIT, "kubectl get"
 )
 ONE_NODE = Procedure("install.md", "## On one node", "make image", "kind load", "helm install", _APPLY, _WAIT)
 DOCKER_RUN = Procedure("install.md", "## On macOS or Windows", "docker build", "docker run", "docker run")
 PROBE = Procedure("log-buffer-media.md", "### Persistent memory", "docker run")
+BENCH_JOB = Procedure("log-buffer-media.md", "## Measure the gain", _APPLY, "kubectl logs", "kubectl delete")
 SIZES = Procedure("planning.md", "# Plan hardware and sizes", "spec:")
 BENCHMARK = Procedure("planning.md", "## Test your cluster", "raftkv bench", "etcdctl")
 TLS = Procedure("connect.md", "## TLS", _PATCH, _WAIT, "containers:", "https://")

@@ -16,6 +16,7 @@ OVERLAP = "tests/deployment/cluster/test_overlapping_events.py"
 """Runs for a given time, so it has a command of its own."""
 DISRUPTIVE = (
     SHORT,
+    "tests/deployment/cluster/test_bench_job.py",
     "tests/deployment/cluster/test_host_faults.py",
     "tests/deployment/cluster/test_media.py",
     "tests/deployment/cluster/test_disk_incidents.py",
@@ -25,7 +26,7 @@ DISRUPTIVE = (
     "tests/deployment/cluster/test_tasks.py",
     "tests/deployment/cluster/test_one_node.py",
 )
-"""These files crash hosts or reinstall the operator, so they run one at a time. All other files run in parallel."""
+"""These files crash or saturate hosts, or reinstall the operator, so they run one at a time. Others run in parallel."""
 PLAYGROUND_ONLY = {
     "test_chart.py": "requires a cluster without the CRDs; the tasks install, upgrade and uninstall the chart",
     "test_dashboard.py": "runs Prometheus against the playground's loopback addresses",
