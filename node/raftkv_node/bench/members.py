@@ -77,14 +77,14 @@ class MemberProcess:
             *self.arguments,
         ]
 
-    def launch(self, command: Sequence[str], **popen_options: Any) -> None:
+    def launch(self, command: Sequence[str], variables: dict[str, str], **popen_options: Any) -> None:
         """Starts the process. Its output is appended to ``log`` in its directory."""
         self.folder.mkdir(parents=True, exist_ok=True)
         # These variables may name the files and addresses of a real member.
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "RAFTKV_"))}
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(
-                command, stdout=log, stderr=log, stdin=subprocess.DEVNULL, env=environment, **popen_options
+                command, stdout=log, stderr=log, stdin=subprocess.DEVNULL, env=environment | variables, **popen_options
             )
 
     def log_text(self) -> str:
@@ -149,7 +149,7 @@ def running(members: Sequence[MemberProcess], command: Sequence[str] = MEMBER) -
     try:
         for member in members:
             # A separate process group keeps Ctrl-C from the members, which would fail the calls in flight.
-            member.launch([*command, *member.member_flags()], process_group=0, preexec_fn=exit_with_parent)
+            member.launch([*command, *member.member_flags()], {}, process_group=0, preexec_fn=exit_with_parent)
         yield
     finally:
         for member in members:

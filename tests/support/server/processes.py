@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import http.client
 import os
 import re
 import shutil
 import signal
-import ssl
 import subprocess
 import sys
-import urllib.error
-import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 import grpc
+from raftkv_node.bench.members import MemberProcess
 
 from tests.support.machine import cpu_seconds, free_ports, memory_bytes, thread_seconds
 from tests.support.polling import wait_until
@@ -30,61 +27,24 @@ START_SECONDS = 60.0
 
 
 @dataclass
-class NodeProcess:
-    """One member's process. After it exits, it can be restarted with the same directories and ports."""
+class NodeProcess(MemberProcess):
+    """A member's process, with the controls and measurements that tests use."""
 
-    name: str
-    folder: Path
-    client_port: int
-    peer_port: int
-    arguments: list[str] = field(default_factory=list)
     open_files: tuple[int, int] | None = None
     """Soft and hard limits on open files. If unset, the limits of this process are inherited."""
-    process: subprocess.Popen[bytes] | None = None
-    tls_context: ssl.SSLContext | None = field(default=None, kw_only=True)
-    """If set, the member's URLs use https, and `get` connects with this context."""
-
-    def _url(self, address: str) -> str:
-        return f"{'https' if self.tls_context else 'http'}://{address}"
 
     @property
     def pid(self) -> int:
         assert self.process is not None
         return self.process.pid
 
-    @property
-    def endpoint(self) -> str:
-        return f"127.0.0.1:{self.client_port}"
-
-    @property
-    def peer_url(self) -> str:
-        return self._url(f"127.0.0.1:{self.peer_port}")
-
-    @property
-    def data_dir(self) -> Path:
-        return self.folder / "data"
-
     def command(self) -> list[str]:
-        client = self._url(f"127.0.0.1:{self.client_port}")
-        return [
-            *(RAFTKV, "node", "--name", self.name, "--data-dir", str(self.data_dir)),
-            *("--listen-client-urls", client, "--advertise-client-urls", client),
-            *("--listen-peer-urls", self.peer_url, "--initial-advertise-peer-urls", self.peer_url),
-            *self.arguments,
-        ]
+        return [RAFTKV, "node", *self.member_flags()]
 
     def start(self) -> None:
         """Starts the process. Its output is appended to ``log`` in its directory."""
         self.folder.mkdir(parents=True, exist_ok=True)
-        environment = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "RAFTKV_"))}
-        with (self.folder / "log").open("ab") as log:
-            self.process = subprocess.Popen(
-                [*self.command_prefix(), *self.command()],
-                stdout=log,
-                stderr=log,
-                stdin=subprocess.DEVNULL,
-                env=environment | durability_variables(self.folder),
-            )
+        self.launch([*self.command_prefix(), *self.command()], durability_variables(self.folder))
 
     def command_prefix(self) -> list[str]:
         """Returns a command prefix that sets the limits and then executes the member."""
@@ -92,18 +52,6 @@ class NodeProcess:
             return []
         soft, hard = self.open_files
         return ["sh", "-c", f'ulimit -Sn {soft} && ulimit -Hn {hard} && exec "$@"', "sh"]
-
-    def log_text(self) -> str:
-        return (self.folder / "log").read_text(errors="replace")
-
-    @property
-    def running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
-
-    def signal(self, number: int) -> None:
-        """Sends a signal to the process, if it runs."""
-        if self.process is not None and self.running:
-            self.process.send_signal(number)
 
     def kill(self) -> None:
         """Sends SIGKILL and waits for the process to exit."""
@@ -115,21 +63,6 @@ class NodeProcess:
         self.signal(signal.SIGTERM)
         return self.wait()
 
-    def wait(self, seconds: float = START_SECONDS) -> int:
-        """Waits for the process to exit and returns the exit code."""
-        assert self.process is not None
-        return self.process.wait(seconds)
-
-    def get(self, path: str) -> tuple[int, str]:
-        """Sends an HTTP GET to the client port. Returns the status and body, or (0, "") if there is no response."""
-        try:
-            with urllib.request.urlopen(self._url(self.endpoint + path), timeout=5, context=self.tls_context) as answer:
-                return int(answer.status), answer.read().decode()
-        except urllib.error.HTTPError as error:
-            return error.code, error.read().decode()
-        except (OSError, http.client.HTTPException):  # The latter reports a response that was cut off.
-            return 0, ""
-
     def metric(self, name: str) -> float:
         """The value of a metric without labels."""
         found = re.search(rf"^{name} (\S+)$", self.get("/metrics")[1], re.MULTILINE)
@@ -140,10 +73,6 @@ class NodeProcess:
         """Returns whether a linearizable read succeeds. Fails immediately if the process has exited."""
         assert self.running, f"{self.name} has ended:\n{self.log_text()[-3000:]}"
         return self.get("/health")[0] == 200
-
-    def leads(self) -> bool:
-        """Returns whether the member reports that it is the leader."""
-        return "\netcd_server_is_leader 1" in self.get("/metrics")[1]
 
     def cpu_seconds(self) -> float:
         """User and system time of the process so far."""
