@@ -77,7 +77,8 @@ class Recording:
         else:
             axes.set_ylim(0, defaults.get("max"))
         axes.set_xlim(0, self.seconds)
-        axes.yaxis.set_major_formatter(_formatter(panel) if defaults["unit"] != "short" else "{x:,g}")
+        unit = _UNITS.get(defaults["unit"])
+        axes.yaxis.set_major_formatter(_formatter(panel) if unit not in ("", "/s") else "{x:,g}" + unit)
         axes.xaxis.set_major_formatter("{x:.0f} s")
         axes.locator_params("x", nbins=4)
         axes.minorticks_off()

@@ -139,8 +139,9 @@ def draw(document: dict[str, Any]) -> Figure:
         *panels[1].get_legend_handles_labels(), loc="outside upper center", ncols=4, frameon=False, fontsize=8.5
     )
     figure.supxlabel(
-        f"{MEMBERS} members on one host with {document['machine']['processors']} CPUs, no network, simulated flush delays, "
-        f"{SHAPE.value_bytes}-byte values. Rates: median and range of {document['rounds']} rounds.",
+        f"{MEMBERS} members on one host with {document['machine']['processors']} CPUs, no network, "
+        f"simulated flush delays, {SHAPE.value_bytes}-byte values. "
+        f"Rates: median and range of {document['rounds']} rounds.",
         fontsize=8.5,
         color="0.35",
     )

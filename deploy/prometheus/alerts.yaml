@@ -252,6 +252,16 @@ groups:
             take longer than 100 ms to commit.
           runbook: docs/alerts.md#raftkvslowcommits
 
+      - alert: RaftKVMemberBusy
+        expr: rate(raftkv_turn_duration_seconds_sum[5m]) > 0.7
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The event loop of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.pod $labels.instance }}
+            is busy {{ $value | humanizePercentage }} of the time, and cannot use a second core.
+          runbook: docs/alerts.md#raftkvmemberbusy
+
       - alert: RaftKVCertificateExpires
         expr: >-
           (raftkv_certificate_expiration_timestamp_seconds - time()) < 7 * 86400

@@ -18,7 +18,7 @@ from raftkv_operator.kubectl import rates
 
 from tests.deployment.alerts.harness import Stage
 from tests.deployment.alerts.panels import NO_DATA, Panels
-from tests.deployment.alerts.standalone_scenarios import writing
+from tests.deployment.alerts.standalone_scenarios import busy, writing
 from tests.faults.chaos.links import Links, Rule, link_host, listen_host
 from tests.faults.chaos.members import free_peer_port
 from tests.support.server.etcd_process import etcd
@@ -211,5 +211,5 @@ def corrupt(stage: Stage) -> None:
 
 
 CONCURRENT: Final = (outage, corrupt)
-TIMED: Final = (slow_disks, slow_links, flood)
+TIMED: Final = (slow_disks, slow_links, flood, busy)
 """Scenarios that run one at a time, because other load would add to the latency that they attribute."""

@@ -157,6 +157,16 @@ def slow(stage: Stage) -> None:
                 holding.join()
 
 
+def busy(stage: Stage) -> None:
+    """Transactions saturate a member's event loop."""
+    with members(stage, "busy", 1, "--quota-backend-bytes=-1") as made, ExitStack() as load:
+        command = ("bench", "txn", "--txn-ops=64", "--val-size=8", "--clients=200", "--duration=2m")
+        with stage.expect_firing("transactions at full speed", "RaftKVMemberBusy", job="busy"):
+            load.enter_context(running(stage.folder, *command, f"--endpoints={made.members[0].endpoint}"))
+        with stage.expect_resolved("RaftKVMemberBusy", job="busy"):
+            load.close()
+
+
 def full(stage: Stage) -> None:
     """The database grows to 90% of its quota, and then reaches the quota."""
     quota = 16 << 20
