@@ -240,7 +240,7 @@ class Node(NodeState):
             self.request_logs.flush_audit()
         if batch:
             self.metrics.turns += 1
-            self.metrics.turn.add(monotonic() - started)
+        self.metrics.turn.add(monotonic() - started)  # A turn without input may continue earlier work.
 
     def _poll(self) -> _engine.Batch:
         """Waits for the next batch of input from the engine, or until the next timer is due.
