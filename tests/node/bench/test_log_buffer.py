@@ -52,6 +52,7 @@ def _report(rates: list[float], level: str = "power", buffer: LogBuffer = _PMEM)
     [
         ([180, 240, 200], "gain", "200 2.00 ms 9.00 ms 2.0x (1.8 to 2.4)"),
         ([90, 240, 200], "unclear", "The rounds disagree"),
+        ([200], "unclear", "requires --rounds=3"),
         ([110, 95, 300], "no-gain", "No gain here"),
         ([50, 60, 70], "no-gain", "slower under some loads: 0.6x"),
     ],

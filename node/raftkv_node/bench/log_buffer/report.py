@@ -15,6 +15,7 @@ from raftkv_node.bench.log_buffer.options import MEDIA, MEMBERS, LogBuffer
 
 MIN_GAIN: Final = 1.2
 """The ratio of the rates below which a difference may be noise."""
+MIN_ROUNDS: Final = 3
 _WIDTH: Final = 100
 _LOST_WHEN: Final = {"process": "reboot or lose power", "kernel": "lose power or are stopped"}
 _CAVEAT: Final = (
@@ -37,7 +38,7 @@ class ModeResult:
 def as_json(disk: ModeResult, buffered: ModeResult, buffer: LogBuffer) -> dict[str, Any]:
     """Returns the report. Each figure is the median over the rounds."""
     loads = [_load(count, disk.samples[count], buffered.samples[count]) for count in IN_FLIGHT]
-    verdict, summary = _verdict(loads)
+    verdict, summary = _verdict(loads, len(disk.samples[1]))
     is_weaker = LEVELS.index(buffered.durability) < LEVELS.index(disk.durability)
     if is_weaker:
         summary += (
@@ -81,7 +82,7 @@ def _load(in_flight: int, disk: list[Sample], buffered: list[Sample]) -> dict[st
     }
 
 
-def _verdict(loads: list[dict[str, Any]]) -> tuple[str, str]:
+def _verdict(loads: list[dict[str, Any]], rounds: int) -> tuple[str, str]:
     """Returns the verdict and its sentences. A gain or a loss counts only if every round shows it."""
 
     def listed(selected: list[dict[str, Any]]) -> str:
@@ -89,6 +90,8 @@ def _verdict(loads: list[dict[str, Any]]) -> tuple[str, str]:
             f"{one['ratio']['median']:.1f}x the rate at {one['in_flight']:,} in flight" for one in selected
         )
 
+    if rounds < MIN_ROUNDS:
+        return "unclear", f"The differences may be noise. A verdict requires --rounds={MIN_ROUNDS} or more."
     losses = [load for load in loads if load["ratio"]["max"] <= 1 / MIN_GAIN]
     slower = f" The log buffer is slower under some loads: {listed(losses)}." if losses else ""
     if gains := [load for load in loads if load["ratio"]["min"] >= MIN_GAIN]:
