@@ -3,8 +3,8 @@
     make bench-plots                          measures (about four minutes) and draws docs/images/log-buffer.svg
     python -m benchmarks.plots --draw FILE    redraws from saved measurements
 
-The measuring code is that of `raftkv bench log-buffer`. The data directories are on a FUSE file system that delays
-flushes. If the variable ETCD names a binary, etcd is a third line.
+The measuring code is that of `raftkv bench log-buffer`. The first point is the plain disk. For the others, a FUSE file
+system delays the flushes. If the variable ETCD names a binary, etcd is a third line.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from tools import PackageUnavailable
 
 _ROOT = Path(__file__).parents[1]
-_DELAYS_MS = (0, 1, 2, 5, 10)
+_DELAYS_MS = (1, 2, 5, 10)
 _STALL_SECONDS = 2.0
 """The duration of the stall, and of the load before and after it."""
 _STALL_LOAD = Size(clients=2000, connections=20, total=None, duration_seconds=3 * _STALL_SECONDS, rate=500)
@@ -65,7 +65,7 @@ def _through_stall(cluster: LocalCluster, disk: SlowDisk) -> list[tuple[float, f
     return [(one.at_seconds, one.max_ms if one.calls else None) for one in outcome.intervals]
 
 
-def measure(disk: SlowDisk, buffer: LogBuffer, rounds: int, load_seconds: float) -> Lines:
+def measure(plain: Path, disk: SlowDisk, buffer: LogBuffer, rounds: int, load_seconds: float) -> Lines:
     """Alternates between the modes, with a new cluster in each round."""
     modes = {"buffer": (f"log buffer on {_MEDIA[buffer.medium]}", buffer, None), "disk": ("disk mode", None, None)}
     if os.environ.get("ETCD"):
@@ -84,6 +84,11 @@ def measure(disk: SlowDisk, buffer: LogBuffer, rounds: int, load_seconds: float)
                         with disk.flushes_take(delay):
                             sample = asdict(cluster.measure(in_flight, load_seconds))
                         lines[mode]["samples"].append({"in_flight": in_flight, "delay_ms": delay, **sample})
+            # FUSE slows disk mode even without a delay, which would overstate the gain on a fast disk.
+            with local_cluster(plain, settings, etcd=etcd) as cluster:
+                for in_flight in IN_FLIGHT:
+                    sample = asdict(cluster.measure(in_flight, load_seconds))
+                    lines[mode]["samples"].append({"in_flight": in_flight, "delay_ms": 0, **sample})
     return lines
 
 
@@ -140,8 +145,8 @@ def draw(document: dict[str, Any]) -> Figure:
     )
     figure.supxlabel(
         f"{MEMBERS} members on one host with {document['machine']['processors']} CPUs, no network, "
-        f"simulated flush delays, {SHAPE.value_bytes}-byte values. "
-        f"Rates: median and range of {document['rounds']} rounds.",
+        f"{SHAPE.value_bytes}-byte values. Flush times after the first are simulated. "
+        f"Rounds: {document['rounds']} (median and range).",
         fontsize=8.5,
         color="0.35",
     )
@@ -154,7 +159,7 @@ def main() -> int:
     parser.add_argument("--draw", type=Path, help="file with the samples of an earlier run")
     parser.add_argument("--rounds", type=bounded_integer(1), default=3)
     parser.add_argument("--duration", type=seconds, default=1.5, help="duration of each load")
-    parser.add_argument("--disk", type=Path, help="directory on the regular disk (default: the temporary directory)")
+    parser.add_argument("--disk", type=Path, default=Path("/var/tmp"), help="directory on the regular disk")
     parser.add_argument("--adr-path", type=Path, default=Path("/dev/shm"), help="directory for the log buffers")
     parser.add_argument("--adr-medium", choices=list(MEDIA), default="memory")
     parser.add_argument("--images", type=Path, default=_ROOT / "docs" / "images", help="directory for the figure")
@@ -168,7 +173,7 @@ def main() -> int:
         try:
             check_medium(buffer)
             with interrupt_once(), SlowDisk(options.disk) as disk:
-                document["lines"] = measure(disk, buffer, options.rounds, options.duration)
+                document["lines"] = measure(options.disk, disk, buffer, options.rounds, options.duration)
         except (ValueError, DirectoryError, MemberError, NoSlowDisk, PackageUnavailable) as error:
             print(f"bench-plots: {error}", file=sys.stderr)
             return 2

@@ -1,6 +1,6 @@
 """The playground's page in a real browser: its buttons kill members, and no acknowledged write is lost.
 
-With PICTURE=FILE, the test also writes the screenshot for the README.
+With PICTURE=FILE, the test also writes the screenshot for the tutorial.
 """
 
 from __future__ import annotations
