@@ -21,7 +21,9 @@ RESTORE_BACKUP: Final = Remedy(
 )
 _STALL_REMEDIES: Final = {
     "CutoverFailed": Remedy("RetryTakeover", "To retry, set spec.bootstrap.follow.cutover to false and then to true"),
-    "DurabilityTooWeak": Remedy("FixStorage", "Set spec.logBuffer to storage that provides its minimumDurability"),
+    "DurabilityTooWeak": Remedy(
+        "FixStorage", "Provide more durable storage for that directory, or lower spec.logBuffer.minimumDurability"
+    ),
     "InvalidConfiguration": Remedy(
         "CorrectSpec", "Set spec.version and spec.options to values that the member accepts"
     ),

@@ -6,11 +6,13 @@ name. An index therefore never identifies a container.
 
 from __future__ import annotations
 
+import re
 import shlex
 import signal
 from collections.abc import Mapping
 from typing import Any, Final
 
+from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 
 MEMBER_CONTAINER: Final = "node"
@@ -67,16 +69,14 @@ def exit_message(pod: Object, name: str, terminated: Mapping[str, Any]) -> str:
         return f"{OOM_KILLED}: the host ran out of memory, and the container has no memory limit"
     if code in _OWN_EXIT_CODES or reason in _RUNTIME_FAILURES:
         line = last_line(terminated.get("message") or "")
-        return line + _host_path_note(pod.get("spec") or {}, name, line)
+        return _with_host_path(pod, name, line)
     signal_name = _SIGNAL_NAMES.get(code - _SIGNAL_EXIT_BASE)
     return f"the container was killed by {signal_name}" if signal_name else ""
 
 
-def _host_path_note(pod_spec: Mapping[str, Any], name: str, line: str) -> str:
-    """Returns a note that gives the host path of a mount that the error message ``line`` mentions.
-
-    Returns an empty string unless the mount is a hostPath volume.
-    """
+def _with_host_path(pod: Object, name: str, line: str) -> str:
+    """Returns the error message ``line``, with the host's directory if it mentions a hostPath mount."""
+    pod_spec = pod.get("spec") or {}
     host_paths = {
         volume["name"]: volume["hostPath"]["path"] for volume in pod_spec.get("volumes") or () if "hostPath" in volume
     }
@@ -85,12 +85,23 @@ def _host_path_note(pod_spec: Mapping[str, Any], name: str, line: str) -> str:
         (candidate for candidate in mounts if candidate["name"] in host_paths and candidate["mountPath"] in line), None
     )
     if mount is None:
-        return ""
+        return line
     path, user = host_paths[mount["name"]], (pod_spec.get("securityContext") or {}).get("runAsUser")
     note = f". {mount['mountPath']} is the hostPath {path} on host {pod_spec.get('nodeName')}"
-    if "Permission denied" in line and user is not None:
-        return f"{note}. On that host, run: chown -R {user} {shlex.quote(path)}"
-    return note
+    if "Permission denied" not in line or user is None:
+        return line + note
+    # Only the subdirectory that is named after the cluster's ID belongs to this cluster alone (J21). The member cannot
+    # know that, so its own advice is removed.
+    cause = line.partition(": change its owner")[0] + note
+    if own := re.search(rf"{re.escape(mount['mountPath'])}(/[0-9a-f]{{16}})\b", line):
+        return f"{cause}. On that host, run: chown -R {user} {shlex.quote(path + own[1])}"
+    meta = pod["metadata"]
+    cluster = (meta.get("labels") or {}).get(constants.LABEL_CLUSTER)
+    directory = shlex.quote(f"{path}/{meta.get('namespace')}.{cluster}")
+    return (
+        f"{cause}, which other clusters may use. Create a directory for this cluster on each host, and set it as "
+        f"spec.logBuffer.source.hostPath.path: install -d -o {user} {directory}"
+    )
 
 
 def last_line(text: str) -> str:

@@ -13,6 +13,7 @@ from raftkv_operator.kubectl import status_text
 from raftkv_operator.kubectl.status_document import build_document
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.containers import MEMBER_CONTAINER
+from raftkv_operator.observe.interfaces import CLAIMS
 from raftkv_operator.status.planned import GRACE
 
 from tests.support.operator.world import World, sample, settled
@@ -206,15 +207,34 @@ def test_alarm_types_and_member_ids_are_parsed_from_the_describe_rpc_response():
     assert _alarms(answer) == of_log | {("NOSPACE", 7), ("NOSPACE", 0x1F), ("CORRUPT", 0)}
 
 
-def test_the_status_names_the_host_and_directory_if_a_member_lacks_permission_to_use_its_log_buffer():
+def test_j21_a_cluster_that_may_not_use_a_shared_host_path_is_advised_to_use_a_directory_of_its_own():
+    world = World(sample(1))
+    loop = world.operator()
+    while not world.of(CLAIMS):
+        world.step(loop)
+    error = f"raftkv: cannot use {constants.LOG_BUFFER_DIR}: Permission denied; it belongs to 1000:0 with mode 0755"
+    world.refusals[world.of(CLAIMS)[0]["metadata"]["uid"]] = (70, f"{error}: change its owner or mode")
+    _run(world)
+    message, directory = world.status["message"], "/mnt/pmem0/raftkv/default.demo"
+    assert f"{error}. {constants.LOG_BUFFER_DIR} is the hostPath /mnt/pmem0/raftkv on host n1" in message
+    assert message.endswith(f"install -d -o 65532 {directory}") and "chown" not in message
+
+    spec = sample(1)
+    spec["logBuffer"]["source"]["hostPath"]["path"] = directory
+    world.apply(spec)
+    _run(world)
+    assert world.buffer_of(world.pod_of(1)) == f"hostPath {directory}"
+    world.refusals.clear()
+    world.settle()
+
+
+def test_j21_a_change_of_owner_is_advised_only_for_the_subdirectory_of_the_cluster():
     world = settled(3)
-    error = f"raftkv: cannot use {constants.LOG_BUFFER_DIR}: Permission denied; it belongs to 0:0 with mode 0755"
+    own = world.status["clusterID"]
+    error = f"raftkv: cannot use {constants.LOG_BUFFER_DIR}/{own}/2: Permission denied; it belongs to 0:0"
     world.refusals[world.claim_uid(world.pod_of(2))] = (70, error)
     _run(world)
-    assert world.status["message"].endswith(
-        f"{error}. {constants.LOG_BUFFER_DIR} is the hostPath /mnt/pmem0/raftkv on host {world.host_of('demo-2')}. "
-        "On that host, run: chown -R 65532 /mnt/pmem0/raftkv"
-    )
+    assert world.status["message"].endswith(f"On that host, run: chown -R 65532 /mnt/pmem0/raftkv/{own}")
 
 
 def test_the_status_suggests_starting_members_instead_of_a_quorum_recovery_while_their_hosts_may_return():
