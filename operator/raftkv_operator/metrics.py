@@ -114,7 +114,7 @@ _condition_types: set[str] = set()
 _QUORUM_MARGIN = Gauge(
     "raftkv_operator_cluster_quorum_margin",
     "Number of voters that can fail without losing the quorum. -1 if there is no quorum or no leader. NaN while "
-    "members reject the operator's token.",
+    "the operator cannot query members that are ready.",
     _CLUSTER,
     registry=REGISTRY,
 )

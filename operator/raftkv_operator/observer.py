@@ -43,6 +43,7 @@ from raftkv_operator.observe.interfaces import (
     Members,
 )
 from raftkv_operator.observe.object_views import ClaimView, controller_uid
+from raftkv_operator.observe.optional_reads import OptionalReads
 from raftkv_operator.observe.orphans import Orphan, is_orphan, read_orphans
 from raftkv_operator.observe.probes import Prober
 from raftkv_operator.observe.reader import Objects, observe, read_cluster_identity
@@ -86,11 +87,12 @@ class Observer:
         self._prober = Prober()
         self._secrets = SecretReader(self.kube, self._names)
         self._certificates = CertificateReader(self.kube, self._names)
-        self._zones = Zones(self.kube)
-        self._hosts = Hosts(self.kube, self.clock)
-        self._warning_events = WarningEvents(self.kube)
-        self._destinations = Destinations(self.kube, self.clock)
-        self._access_modes = AccessModes(self.kube, self.clock)
+        self._optional = OptionalReads(self.kube, self.clock)
+        self._zones = Zones(self._optional)
+        self._hosts = Hosts(self._optional, self.clock)
+        self._warning_events = WarningEvents(self._optional, lambda: self.clock().timestamp())
+        self._destinations = Destinations(self._optional, self.clock)
+        self._access_modes = AccessModes(self._optional, self.clock)
         self.disks = DiskReader(self.kube)
         self._protection = ProtectionReader(self.kube, self._names)
         self._follower = FollowerReader(self.kube)
@@ -145,7 +147,7 @@ class Observer:
         health = replace(observed.health, warning_events=await self._warning_events.of(observed))
         if spec is None:
             return None, replace(observed, health=health)
-        has_leader = observed.configuration is not None and not observed.history.leaderless_since
+        has_leader = observed.configuration is not None and not observed.history.missed_leader
         return await located(self.kube, spec, cluster), replace(
             observed,
             placement=replace(
@@ -181,6 +183,7 @@ class Observer:
                 protection=self._protection.found,
                 policy_differs=self._policy is not None,
             ),
+            health=replace(observed.health, read_errors=(*self._optional.errors, *self._follower.read_errors)),
             disks=self.disks.found,
             following=self._follower.found,
             security=replace(observed.security, auth=self._users.found),
@@ -210,6 +213,7 @@ class Observer:
     async def _compare_features(self, spec: ClusterSpec, observed: Observed, status: ClusterStatus) -> None:
         """Compares the NetworkPolicy, the follower and the users with the spec."""
         identity, conf = observed.cluster_identity, observed.configuration
+        self._follower.read_errors = ()
         self._users.begin_pass(forget=conf is not None and not conf.settings.opened)
         if identity is None:
             self._follower.found = None

@@ -23,6 +23,7 @@ _ARCHIVE = 'job="raftkv-backup", instance="10.0.0.7:9180", namespace="shop", clu
 _FOLLOW = 'job="raftkv-backup", instance="10.0.0.8:9400", namespace="shop", cluster="demo", pod="demo-follow-8"'
 _WEAK = f'raftkv_operator_cluster_condition{{{_CLUSTER}, type="LogBufferReady", status="False"}}'
 _STALLED = f'raftkv_operator_cluster_condition{{{_CLUSTER}, type="Stalled", status="True"}}'
+_UNKNOWN = f'raftkv_operator_cluster_condition{{{_CLUSTER}, type="Available", status="Unknown"}}'
 _CORRUPT = f'raftkv_alarm{{{_MEMBER}, Alarm="CORRUPT", Member="a1"}}'
 _WELL = {
     'raftkv_build_info{job="mine", instance="10.0.0.4:2379"}': "1+0x60",
@@ -39,6 +40,7 @@ _WELL = {
     f"raftkv_operator_cluster_deleted_claims{{{_CLUSTER}}}": "0+0x60",
     f"raftkv_operator_cluster_quorum_expected{{{_CLUSTER}}}": "1+0x60",
     _STALLED: "0+0x60",
+    _UNKNOWN: "0+0x60",
     _CORRUPT: "_x60",
     f"raftkv_database_damaged{{{_MEMBER}}}": "0+0x60",
     f"raftkv_repairs_total{{{_MEMBER}}}": "2+0x60",
@@ -84,6 +86,7 @@ _WELL = {
 _TRIGGERS = {
     "RaftKVNoLeader": {f"etcd_server_has_leader{{{_MEMBER}": "0+0x60"},
     "RaftKVQuorumLost": {"raftkv_operator_cluster_quorum_margin": "-1+0x60"},
+    "RaftKVQuorumUnknown": {_UNKNOWN: "1+0x60"},
     "RaftKVQuorumAtRisk": {"raftkv_operator_cluster_quorum_margin": "0+0x60"},
     "RaftKVMembersNotReady": {"raftkv_operator_cluster_ready_replicas": "2+0x60"},
     "RaftKVMemberDown": {f"up{{{_BY_HAND}": "0+0x60", f"raftkv_build_info{{{_BY_HAND}": "1+0x20"},

@@ -30,6 +30,17 @@ groups:
             has lost its quorum or has no leader.
           runbook: docs/alerts.md#raftkvquorumlost
 
+      - alert: RaftKVQuorumUnknown
+        expr: raftkv_operator_cluster_condition{type="Available", status="Unknown"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The operator cannot observe
+            {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }},
+            which may still serve clients. The condition Available has the error.
+          runbook: docs/alerts.md#raftkvquorumunknown
+
       - alert: RaftKVQuorumAtRisk
         expr: raftkv_operator_cluster_quorum_margin == 0 and raftkv_operator_cluster_spec_replicas > 2
         for: 5m

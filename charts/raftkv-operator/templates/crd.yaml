@@ -1896,6 +1896,7 @@ spec:
                     message: {description: The last report of a member., type: string}
                     members: {description: Names of the members that were compared., type: array, items: {type: string}}
                     kept: {description: Names of the members whose data was chosen., type: array, items: {type: string}}
+                blockedSince: {description: Time since which an error has blocked the current spec. The cluster stalls ten minutes later., type: string, format: date-time, nullable: true}
                 remedy:
                   description: The next step that a person should take, which also ends the message. Absent if the operator knows of none.
                   type: object

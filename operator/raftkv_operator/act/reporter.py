@@ -13,6 +13,7 @@ from raftkv_operator.api.crd_status import (
     ClusterStatus,
 )
 from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.diagnose.blockers import failed_pass, timer_start
 from raftkv_operator.diagnose.diagnosis import Diagnosis
 from raftkv_operator.observe.cache import Key
 from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, Kube, KubeError
@@ -89,12 +90,15 @@ class Reporter:
             raw = await self._kube.get(CLUSTERS, *self._key)
             if raw is None:
                 return
-            old: ClusterStatus = raw.get("status") or {}
+            old: ClusterStatus = self.restore(raw).get("status") or {}
             observed = await observe(Objects(raw, [], [], []), None, now, OwnedObjects())
-            status = unobserved_status(observed, message, old)
+            failure, since = failed_pass(message, observed, old), timer_start(observed, old) or now
+            status = unobserved_status(observed, failure, since, old)
+            metrics.update_conditions(*self._key, status)
             patch = changes(status, old)
             if patch:
-                await self._kube.merge(CLUSTERS, *self._key, {"status": patch}, "status")
+                answer = await self._kube.merge(CLUSTERS, *self._key, {"status": patch}, "status")
+                self._pruned.record_write(status, patch, answer.get("status") or {})
                 for event in transitions(Report(status), old):
                     await self.record(event, observed)
         except Exception:
@@ -111,7 +115,7 @@ class Reporter:
 
     def update_metrics(self, spec: ClusterSpec, observed: Observed, status: ClusterStatus) -> None:
         """Updates the cluster's metrics."""
-        margin = math.nan if observed.token_rejected else observed.quorum_margin  # NaN matches no alert's comparison.
+        margin = math.nan if observed.is_leader_hidden else observed.quorum_margin  # NaN matches no alert's comparison.
         metrics.update_cluster(
             *self._key,
             status,

@@ -206,6 +206,7 @@ class ClusterStatus(TypedDict, total=False):
     durability: str
     identity: IdentityStatus | None
     dispute: DisputeStatus | None
+    blockedSince: str | None
     remedy: RemedyStatus | None
     recovery: RecoveryStatus | None
     members: list[MemberStatus]

@@ -51,6 +51,8 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
         "LinearizableRead NotOpened Loading Hibernated NoLeader QuorumLost",
         {
             "CorruptAlarm": "No pod is ready, so the client Service has no endpoints.",
+            "MembersUnreachable": "The status is `Unknown`. Most voters are ready, but the operator's calls fail.",
+            "ReconcileError": "The status is `Unknown`. The operator cannot read the cluster's objects.",
             "TokenNotRead": (
                 "The status is `Unknown`. The members are ready, but reject the operator until they have read [a new "
                 "admin token](#the-admin-token)."
@@ -211,6 +213,10 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "Members older than 0.4.0 cannot [enforce `spec.auth`](../auth.md#on-kubernetes) before a new or "
         "restored cluster admits clients.",
         "Raise `spec.version`.",
+    ),
+    "Blocked": (
+        "An error has blocked the cluster for ten minutes. The message quotes it.",
+        "Fix the error. The operator keeps retrying, and the stall then clears by itself.",
     ),
     "BootstrapFailed": (
         "The first member, or a majority of the voters, was lost before bootstrap finished. The cluster never"
@@ -413,6 +419,7 @@ REMEDIES: Final[Mapping[str, str]] = {
     "Adopt": "Confirm the cluster whose data is on the existing claims.",
     "AdmitPods": "Correct the webhook, quota or policy that rejects new pods.",
     "AllowChange": "Stop a webhook or another controller from undoing a change.",
+    "AllowTraffic": "Let the operator reach the members' client port.",
     "ApproveRestart": "Allow one restart that the operator would not perform by itself.",
     "CancelHibernation": "Set `replicas` above 0 again.",
     "CancelRecovery": "Remove `recovery` from the spec.",
@@ -423,6 +430,7 @@ REMEDIES: Final[Mapping[str, str]] = {
     "DeletePod": "Force the deletion of a removed member's pod that is stuck on a lost host.",
     "FixBackup": "Make the final backup of a restore in place possible.",
     "FixCrash": "Make a crashed container run again in its current pod.",
+    "FixError": "Fix the error that the message quotes.",
     "FixStorage": "Provide the log buffer or the volume that a member requires.",
     "GrowVolumes": "Raise `storage.size`.",
     "OverwriteKeys": "Overwrite keys of which no intact copy exists, and compact.",

@@ -209,7 +209,9 @@ class KubeClient:
                 raise KubeError(0, "Unreachable", f"{method} {path}: the response is not a JSON object: {text!r}")
             found = {"message": text}
         if not 200 <= code < 300:
-            raise KubeError(code, str(found.get("reason", "")), str(found.get("message", "")))
+            # A server error does not name its object. For a write, the description of the action does.
+            request = f"{method} {path}: " if method == "GET" and code >= 500 else ""
+            raise KubeError(code, str(found.get("reason", "")), request + str(found.get("message", "")))
         return dict(found)
 
     async def _send(

@@ -43,6 +43,8 @@ class FollowerReader:
     found: Following | None = None
     deployment: Callable[[FollowerPlan], Object] | None = None
     """Builds the desired Deployment for a plan. None without ``spec.bootstrap.follow``."""
+    read_errors: tuple[str, ...] = ()
+    """The error of the last request for the replication state, if it failed."""
     _member_pods: list[Object] = field(default_factory=list)
 
     async def observe(
@@ -64,6 +66,8 @@ class FollowerReader:
                 state = await members.follow_state(leader)
             except MemberError as error:
                 problem = error.message if error.code in _UNSUPPORTED else ""
+                if not problem:
+                    self.read_errors = (f"the operator cannot read the replication state: {one_line(str(error))}",)
         try:
             self.found = Following(state, await self._follower(spec, owner, state, by_tls), problem)
         except KubeError as error:

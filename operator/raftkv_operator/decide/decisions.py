@@ -39,6 +39,8 @@ class Wait:
     awaits_member: bool = True
     """Whether ``text`` announces a wait for ``member``, so that the member's own message can follow as the cause."""
     remedy: Remedy | None = None
+    is_error: bool = False
+    """Whether ``text`` reports an error, and not a timer or running work. The cluster stalls if it lasts (J22)."""
 
     def describe(self) -> str:
         """Returns the explanation of the wait."""

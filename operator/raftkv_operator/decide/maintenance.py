@@ -32,7 +32,7 @@ def token(view: ClusterView) -> Wait | None:
         f"waiting for members to load the current admin token from Secret {view.names.admin_secret}, which the "
         f"kubelet delivers within a minute or two: {names}"
     )
-    return Wait(constants.REASON_TOKEN, text)
+    return Wait(constants.REASON_TOKEN, text, is_error=True)
 
 
 def orphans(view: ClusterView) -> Iterator[Action]:

@@ -81,4 +81,8 @@ class Case:
     @property
     def incidents(self) -> list[Finding]:
         """The findings that endanger the data or the quorum, the most urgent first."""
-        return [finding for finding in self.findings if finding.condition == DEGRADED]
+        return self.of(DEGRADED)
+
+    def of(self, condition: str) -> list[Finding]:
+        """Returns the findings of the earlier rows for one condition."""
+        return [finding for finding in self.findings if finding.condition == condition]

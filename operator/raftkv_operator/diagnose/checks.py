@@ -7,7 +7,8 @@ renders that. A diagnosis never causes an action.
 
 Each row of the table has a check, and the condition that reports its findings. A check inspects the ``Case`` and
 returns any number of findings. The first finding for a condition gives that condition its reason. The first finding for
-``Ready`` is the next step. It supplies ``status.remedy``, and only this finding can stall the cluster (J18).
+``Ready`` is the next step. It supplies ``status.remedy``, and can stall the cluster (J18). If it does not, the finding
+for ``Stalled`` can (J22).
 """
 
 from __future__ import annotations
@@ -18,10 +19,19 @@ from typing import Final
 
 from raftkv_operator.api.crd_status import ClusterStatus
 from raftkv_operator.api.types import ClusterSpec
-from raftkv_operator.diagnose import credentials, ignored, incidents, integrity, next_step, remarks
+from raftkv_operator.diagnose import (
+    blockers,
+    credentials,
+    ignored,
+    incidents,
+    integrity,
+    next_step,
+    observations,
+    remarks,
+)
 from raftkv_operator.diagnose.case import Case
 from raftkv_operator.diagnose.diagnosis import Diagnosis
-from raftkv_operator.diagnose.finding import DEGRADED, READY, Finding
+from raftkv_operator.diagnose.finding import DEGRADED, READY, STALLED, UNOBSERVED, Finding
 from raftkv_operator.diagnose.quorum import quorum_state
 from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.observe.state import Observed
@@ -40,8 +50,10 @@ _INCIDENTS: Final[Checks] = (
 _URGENT_STEPS: Final[Checks] = (
     (READY, incidents.unretained_volumes),
     (READY, next_step.prerequisite),
+    (READY, observations.cut_off),
 )
-"""Data that is about to be deleted comes first. No later step has an effect until its prerequisite is met."""
+"""Data that is about to be deleted comes first. No later step has an effect until its prerequisite is met. No
+repair is offered for a cluster that the operator cannot observe (J21)."""
 
 _REPAIRS: Final[Checks] = (
     (READY, next_step.lossless_repair),
@@ -60,6 +72,12 @@ _OTHER_STEPS: Final[Checks] = (
 )
 """The steps for a cluster that needs no repair now. The last row always has a finding."""
 
+_ERRORS: Final[Checks] = (
+    (STALLED, blockers.blocking_error),
+    (UNOBSERVED, observations.failed_observations),
+)
+"""These rows cover the errors that no other row recognizes."""
+
 _NOTICES: Final[Checks] = (
     (integrity.DATA_INTACT, integrity.damage),
     (integrity.DATA_CONSISTENT, integrity.divergence),
@@ -74,14 +92,14 @@ _NOTICES: Final[Checks] = (
 """Problems that leave the cluster Ready. Each makes its condition False and causes one Warning Event. A reconciled
 cluster offers the first remedy among them. A finding without a condition appears only in that cluster's message."""
 
-CHECKS: Final[Checks] = (*_INCIDENTS, *_URGENT_STEPS, *_REPAIRS, *_OTHER_STEPS, *_NOTICES)
+CHECKS: Final[Checks] = (*_INCIDENTS, *_URGENT_STEPS, *_REPAIRS, *_OTHER_STEPS, *_ERRORS, *_NOTICES)
 
 
 def diagnose(spec: ClusterSpec | None, observed: Observed, decided: DecisionSummary, old: ClusterStatus) -> Diagnosis:
     """Returns the diagnosis of a cluster. ``spec`` is None if it cannot be parsed. This function is pure."""
     case = Case(spec, observed, decided, old)
     for condition, check in CHECKS:
-        found = check(case) if case.is_managed or condition == READY else None
+        found = check(case) if case.is_managed or condition in (READY, STALLED) else None
         for finding in (found,) if isinstance(found, Finding) else found or ():
             case.findings.append(replace(finding, condition=condition))
     step, summary = _conclude(case)
@@ -90,6 +108,7 @@ def diagnose(spec: ClusterSpec | None, observed: Observed, decided: DecisionSumm
         step=step,
         summary=summary,
         quorum="Unknown" if case.spec.hibernates else quorum_state(observed, old),
+        blocked_since=blockers.blocked_since(case, case.of(STALLED)),
         alarm=case.alarm,
         members=case.members,
         recovery=case.outage.report if case.outage is not None else None,
@@ -99,11 +118,14 @@ def diagnose(spec: ClusterSpec | None, observed: Observed, decided: DecisionSumm
 
 def _conclude(case: Case) -> tuple[Finding, DecisionSummary]:
     """Returns the next step, and the state that follows from it."""
-    step, summary = next(finding for finding in case.findings if finding.condition == READY), case.decision
+    step, summary = case.of(READY)[0], case.decision
     if case.spec.paused:
         step = next_step.while_paused(case, step)
     if step.stalls:
         summary = DecisionSummary(step.reason, step.evidence, stalled=True, errors=summary.errors)
+    elif blocker := next((finding for finding in case.of(STALLED) if finding.stalls), None):
+        summary = DecisionSummary(blocker.reason, blocker.evidence, stalled=True, errors=summary.errors)
+        step = replace(step, remedy=step.remedy or blocker.remedy)
     elif case.incidents and summary.rest:
         summary = DecisionSummary("Recovery", step.evidence, errors=summary.errors)
     elif summary.rest and step.remedy is None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import datetime
 
 from raftkv_operator.api.crd_status import MemberStatus, RecoveryStatus, SecretStatus
-from raftkv_operator.diagnose.finding import DEGRADED, READY, Finding
+from raftkv_operator.diagnose.finding import DEGRADED, READY, STALLED, UNOBSERVED, Finding
 from raftkv_operator.diagnose.summary import DecisionSummary
 
 
@@ -20,6 +21,7 @@ class Diagnosis:
     summary: DecisionSummary
     """The state to report: reconciled, reconciling or stalled."""
     quorum: str
+    blocked_since: datetime | None
     alarm: Finding | None
     members: list[MemberStatus]
     recovery: RecoveryStatus | None
@@ -32,4 +34,6 @@ class Diagnosis:
     @property
     def notices(self) -> list[Finding]:
         """The findings that make a condition of their own False, and leave the cluster Ready."""
-        return [finding for finding in self.findings if finding.condition not in (READY, DEGRADED, "")]
+        return [
+            finding for finding in self.findings if finding.condition not in (READY, DEGRADED, STALLED, UNOBSERVED, "")
+        ]

@@ -8,7 +8,10 @@ from typing import Final
 from raftkv_operator.api.remedy import Remedy, with_remedy
 
 READY: Final = "Ready"
+STALLED: Final = "Stalled"
 DEGRADED: Final = "Degraded"
+UNOBSERVED: Final = "unobserved"
+"""Takes the place of a condition for a failed observation, which ``status.message`` quotes in every phase."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,6 +39,9 @@ REPORT_AFTER: Final = timedelta(seconds=10)
 A starting pod is often blocked briefly, until its volume exists or the scheduler retries.
 """
 
+LISTEN_TIME: Final = timedelta(seconds=30)
+"""Time after a container's start during which an unready member is not expected to respond."""
+
 _REASON: Final = re.compile(r"[A-Z][A-Za-z]{2,40}(?=: |$)")
 
 
@@ -70,6 +73,16 @@ def member_problem(observed: Observed, number: int) -> Finding:
         )
         return Finding(reason, pod.exit_message or text)
     return Finding()
+
+
+def unreachable_members(observed: Observed) -> list[int]:
+    """Returns the members to which a call has failed, although their kubelets report that they have started."""
+    found = []
+    for number in filter(observed.runs_on_live_host, sorted(observed.health.call_errors)):
+        pod = observed.pods[number]
+        if pod.ready or (not pod.loading and pod.started is not None and observed.now - pod.started >= LISTEN_TIME):
+            found.append(number)
+    return found
 
 
 def member_states(observed: Observed, old: ClusterStatus, hibernated: bool) -> list[MemberStatus]:

@@ -94,7 +94,11 @@ def no_step(case: Case) -> Finding:
 
 def while_paused(case: Case, step: Finding) -> Finding:
     """Returns a step as it applies to a paused cluster, which does not stall and may have to be resumed first."""
-    if not step.evidence or (step.remedy is not None and step.remedy.action not in _NEED_OPERATOR):
+    if (
+        case.observed.is_cut_off
+        or not step.evidence
+        or (step.remedy is not None and step.remedy.action not in _NEED_OPERATOR)
+    ):
         return replace(step, stalls=False)
     command = patch_spec(case.observed.namespace, case.observed.name, {"paused": False})
     return replace(step, remedy=Remedy("Resume", "Resume the operator", command), stalls=False)

@@ -22,7 +22,7 @@ def quorum_state(observed: Observed, old: ClusterStatus) -> str:
         if spare > 0 and quorum_needs(observed, observed.irreplaceable_pods):
             return "Critical"
         return "Lost" if spare < 0 else "Critical" if spare == 0 else "Safe"
-    if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened" or observed.token_rejected:
+    if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened" or observed.is_leader_hidden:
         return "Unknown"
     voters = [m for m in old.get("members", ()) if m.get("role") in ("Leader", "Voter")]
     reachable = {hex_id(n.member_id) for n in observed.nodes.values() if n.phase is NodePhase.OPENED}

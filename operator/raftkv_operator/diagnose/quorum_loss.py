@@ -25,7 +25,7 @@ from raftkv_operator.api.crd_status import (
 from raftkv_operator.api.remedy import Remedy, patch_spec, with_remedy
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Names, Object, hex_id
 from raftkv_operator.diagnose.finding import Finding
-from raftkv_operator.diagnose.members import member_problem
+from raftkv_operator.diagnose.members import member_problem, unreachable_members
 from raftkv_operator.diagnose.remedies import ONE_SIDE_KEPT, RESTORE_BACKUP, salvage, start_members
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.exit_reports import ExitReport
@@ -72,7 +72,9 @@ def _is_leaderless(observed: Observed, identity: ClusterIdentity) -> bool:
     since = observed.history.leaderless_since
     if identity.phase != "Opened" or identity.restoring_in_place or observed.resource.deleting_since is not None:
         return False
-    return observed.configuration is None and since is not None and observed.now - since >= REPORT_AFTER
+    if observed.configuration is not None or observed.is_leader_hidden:
+        return False
+    return since is not None and observed.now - since >= REPORT_AFTER
 
 
 def _voters(observed: Observed, members: Sequence[MemberStatus]) -> tuple[set[int], set[int]]:
@@ -101,7 +103,9 @@ def _describe(
 ) -> Outage:
     voters, responding = _voters(observed, members)
     best = _best_disk(observed, remaining)
-    cause, awaited = _outlook(observed, voters, responding)
+    # A failed call does not show that a member is missing, if its host is known to be alive (J20).
+    running = {n for n in unreachable_members(observed) if observed.pods[n].host in observed.placement.hosts}
+    cause, awaited = _outlook(observed, voters, responding | (running & voters))
     last_resort = _last_resort(spec, observed, cluster_identity, best)
     report: RecoveryStatus = {
         "clusterID": hex_id(cluster_identity.cluster_id),

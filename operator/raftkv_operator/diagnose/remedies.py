@@ -89,8 +89,25 @@ def add_node(observed: Observed, *, quote_scheduler: bool = True) -> Remedy | No
         if entry.bound or pod is None or pod.host:
             continue
         if pod.blocked_reason and observed.unready_for(entry.number) >= REPORT_AFTER:
+            if observed.awaited_claim(entry.number) is not None:
+                return provide_volume(observed)  # another node would not help
             why = f" ({pod.blocked_reason.removesuffix('.')})" if quote_scheduler else ""
             return Remedy("AddNode", f"Add a Kubernetes node with storage for {observed.name}-{entry.number}{why}")
+    return None
+
+
+def provide_volume(observed: Observed) -> Remedy | None:
+    """Returns the remedy for a claim that gets no volume on any host, or None if there is no such claim."""
+    for number in sorted(observed.pods):
+        claim = observed.awaited_claim(number)
+        if claim is None or not observed.blocked_reason(number) or observed.unready_for(number) < REPORT_AFTER:
+            continue
+        source = f'storage class "{claim.storage_class}"' if claim.storage_class else "a default storage class"
+        return Remedy(
+            "FixStorage",
+            f"Check that {source} exists and can provide a volume for claim {claim.name}, "
+            "or set another class in the spec",
+        )
     return None
 
 
@@ -124,4 +141,4 @@ def unblock(observed: Observed, summary: DecisionSummary) -> Remedy | None:
     restores = identity is not None and identity.abandoned and not observed.current_members
     needs_members = (observed.configuration is not None or restores) and summary.kind != "Preparing"
     node = add_node(observed, quote_scheduler=False) if needs_members else None
-    return admit_pods(observed) or node or delete_stuck_pod(observed)
+    return admit_pods(observed) or node or provide_volume(observed) or delete_stuck_pod(observed)

@@ -25,6 +25,9 @@ class DecisionSummary:
     awaits_member: bool = False
     """Whether the member's own message can follow ``text`` as the cause."""
     remedy: Remedy | None = None
+    is_error: bool = False
+    """Whether the decision is to wait for an error to end."""
+    is_action: bool = False
 
     @property
     def reconciling(self) -> bool:
@@ -41,6 +44,11 @@ def summarize(decision: Decision) -> DecisionSummary:
     if isinstance(decision, Wait):
         awaits_member = decision.awaits_member and decision.kind != "Preparing"  # that member has not started yet
         return DecisionSummary(
-            decision.kind, decision.text, decision.member, awaits_member=awaits_member, remedy=decision.remedy
+            decision.kind,
+            decision.text,
+            decision.member,
+            awaits_member=awaits_member,
+            remedy=decision.remedy,
+            is_error=decision.is_error,
         )
-    return DecisionSummary(decision.kind, decision.describe(), decision.subject)
+    return DecisionSummary(decision.kind, decision.describe(), decision.subject, is_action=True)

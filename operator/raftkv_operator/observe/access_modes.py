@@ -9,7 +9,7 @@ from typing import Final
 from raftkv_operator.api.claims import READ_WRITE_ONCE, READ_WRITE_ONCE_POD
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import ClusterSpec, Object
-from raftkv_operator.observe.interfaces import PERSISTENT_VOLUMES, Kube, KubeError
+from raftkv_operator.observe.interfaces import PERSISTENT_VOLUMES, KubeError, KubeReader
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import Observed
 
@@ -24,7 +24,7 @@ class AccessModes:
     restart loses it, the claims are re-created once more.
     """
 
-    def __init__(self, kube: Kube, clock: Callable[[], datetime]) -> None:
+    def __init__(self, kube: KubeReader, clock: Callable[[], datetime]) -> None:
         self._kube = kube
         self._clock = clock
         self._offered = ""

@@ -26,6 +26,7 @@ class BufferClaimView:
     """The template that the claim was created from. None if its annotation was removed or changed."""
     volume: str = ""
     """Name of the PersistentVolume that the claim is bound to."""
+    storage_class: str = ""
     lost: bool = False
     """Whether the bound volume has been deleted."""
     drained: bool = False
@@ -68,6 +69,7 @@ class BufferClaimView:
                 annotations.get(constants.ANNOTATION_CLAIM_TEMPLATE, ""), template_suffix, raw.get("spec") or {}
             ),
             volume=(raw.get("spec") or {}).get("volumeName") or "",
+            storage_class=(raw.get("spec") or {}).get("storageClassName") or "",
             lost=(raw.get("status") or {}).get("phase") == "Lost",
             drained=constants.ANNOTATION_DRAINED in annotations,
             deleting="deletionTimestamp" in meta,

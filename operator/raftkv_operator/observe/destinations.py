@@ -20,7 +20,7 @@ from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.affinity import reaches
 from raftkv_operator.observe.hosts import FORBIDDEN, host_view
-from raftkv_operator.observe.interfaces import NODES, PERSISTENT_VOLUMES, Kube, KubeError
+from raftkv_operator.observe.interfaces import NODES, PERSISTENT_VOLUMES, KubeError, KubeReader
 from raftkv_operator.observe.node_requests import read_node_requests
 from raftkv_operator.observe.spread import critical_host, critical_zone, voter_hosts
 from raftkv_operator.observe.state import Observed
@@ -42,7 +42,7 @@ ZONE_CACHE_TTL: Final = timedelta(minutes=10)
 class Destinations:
     """Finds the hosts that one cluster's members could move to."""
 
-    def __init__(self, kube: Kube, clock: Callable[[], datetime]) -> None:
+    def __init__(self, kube: KubeReader, clock: Callable[[], datetime]) -> None:
         self._kube = kube
         self._clock = clock
         self._volumes: dict[str, Object] = {}

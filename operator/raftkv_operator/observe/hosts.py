@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.affinity import is_node_key, locating_labels, reaches
 from raftkv_operator.observe.host_view import HostView
-from raftkv_operator.observe.interfaces import NODES, PERSISTENT_VOLUMES, Kube, KubeError
+from raftkv_operator.observe.interfaces import NODES, PERSISTENT_VOLUMES, KubeError, KubeReader
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import parse_time
 
@@ -37,7 +37,7 @@ V = TypeVar("V")
 class Hosts:
     """Looks up and caches the hosts of one cluster's members and the locations of their disks."""
 
-    def __init__(self, kube: Kube, clock: Callable[[], datetime]) -> None:
+    def __init__(self, kube: KubeReader, clock: Callable[[], datetime]) -> None:
         self._kube = kube
         self._clock = clock
         self._cache: dict[tuple[str, str], tuple[Any, datetime]] = {}
@@ -52,11 +52,13 @@ class Hosts:
         disk_hosts: dict[int, str] = {}
         buffer_hosts: dict[int, str] = {}
         to_leave = {number for number, pod in observed.pods.items() if pod.host in leave}
+        doubts_readiness = observed.is_cut_off  # a pod can stay ready on a lost host
         late = [
             e.number
             for e in (observed.cluster_identity.members if observed.cluster_identity else ())
             if observed.unready_for(e.number) >= LOOKUP_DELAY
             or e.number in to_leave
+            or doubts_readiness
             or _awaits_restart_despite_budget(observed, e.number)
         ]
         for number in late:

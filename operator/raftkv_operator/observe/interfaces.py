@@ -91,8 +91,8 @@ class MemberError(Exception):
         self.message = message
 
 
-class Kube(Protocol):
-    """A client of the Kubernetes API. Every method raises ``KubeError`` on failure, and none retries."""
+class KubeReader(Protocol):
+    """The reading methods of ``Kube``."""
 
     async def get(self, resource: Resource, namespace: str, name: str) -> Object | None:
         """Returns the object, or None if it does not exist."""
@@ -102,6 +102,10 @@ class Kube(Protocol):
 
     async def warnings(self, namespace: str, uid: str) -> list[Object]:
         """Returns the Warning Events about the object with this UID."""
+
+
+class Kube(KubeReader, Protocol):
+    """A client of the Kubernetes API. Every method raises ``KubeError`` on failure, and none retries."""
 
     async def create(self, resource: Resource, namespace: str, body: Object) -> Object:
         """Creates an object. Raises ``KubeError`` 409 if the name is taken."""

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.observe.interfaces import PODS, Kube
+from raftkv_operator.observe.interfaces import PODS, KubeReader
 from raftkv_operator.observe.object_views import blocked_reason, controller_uid
 from raftkv_operator.observe.timestamps import parse_time
 
@@ -33,7 +33,7 @@ class NodeRequestView:
     host_of: str
 
 
-async def read_node_requests(kube: Kube, namespace: str, cluster: str, uid: str) -> dict[int, NodeRequestView]:
+async def read_node_requests(kube: KubeReader, namespace: str, cluster: str, uid: str) -> dict[int, NodeRequestView]:
     """Returns the node requests that the custom resource ``uid`` owns or that were orphaned, by member number."""
     selector = f"{constants.LABEL_NAME}={APPLICATION},{constants.LABEL_INSTANCE}={cluster}"
     found = {}

@@ -117,6 +117,8 @@ class ClaimView:
     """A size that was requested for this claim and rejected. Empty if there is none."""
     resize: str = ""
     """The messages of the claim's conditions, which describe the progress of a resize."""
+    resize_failed: bool = False
+    """Whether one of these conditions reports an error."""
     access_mode: str = ""
     missing_protection: Mapping[str, str] = field(default_factory=dict)
     """Annotations that the claim needs so that Argo CD does not prune it."""
@@ -202,6 +204,7 @@ class ClaimView:
             resize="; ".join(
                 condition["message"] for condition in status.get("conditions") or () if condition.get("message")
             ),
+            resize_failed=any(c.get("type", "").endswith("ResizeError") for c in status.get("conditions") or ()),
             access_mode=next(iter(spec.get("accessModes") or ()), ""),
             missing_protection=missing_protection(annotations),
             resource_version=meta.get("resourceVersion", ""),
@@ -299,6 +302,8 @@ class PodView:
     ip: str = ""
     ready: bool = False
     running: bool = False
+    loading: bool = False
+    """Whether the preparation is running, or the member is running and has yet to pass its startup probe."""
     has_exited: bool = False
     """Whether the member's container has ever exited in this pod."""
     created: datetime | None = None
@@ -360,6 +365,7 @@ class PodView:
             ip=status.get("podIP") or "",
             ready=ready,
             running="running" in state,
+            loading=_is_loading(raw),
             has_exited="terminated" in state or bool(container.get("lastState")),
             created=parse_time(meta.get("creationTimestamp")),
             started=parse_time((state.get("running") or {}).get("startedAt")),
@@ -452,6 +458,12 @@ def _claims(pod: Object) -> int:
     """Returns how many claims a pod mounts, not counting the claim of its log buffer."""
     volumes = (pod.get("spec") or {}).get("volumes") or ()
     return sum("persistentVolumeClaim" in volume and volume.get("name") != VOLUME for volume in volumes)
+
+
+def _is_loading(pod: Object) -> bool:
+    member, preparation = container_status(pod, MEMBER_CONTAINER), container_status(pod, constants.PREPARE)
+    starting = "running" in (member.get("state") or {}) and not member.get("started")
+    return starting or "running" in (preparation.get("state") or {})
 
 
 def _is_preparing(pod: Object) -> bool:

@@ -28,13 +28,15 @@ class Prober:
     def __init__(self) -> None:
         self._calls: dict[tuple[str, str], asyncio.Task[Answer]] = {}
         """The latest call to each running pod, by pod uid and address."""
+        self._errors: dict[tuple[str, str], MemberError] = {}
+        """The error of the last finished call to each running pod, if that call failed."""
 
     async def describe(
         self, members: Members, pods: Mapping[int, PodView], peers: Mapping[str, str]
     ) -> dict[int, Answer]:
         """Returns each running pod's response or error, by member number.
 
-        A member whose call is still in flight is omitted.
+        A member whose call is still in flight keeps the error of its previous call.
         """
         keys = {number: (pod.uid, pod.client_address) for number, pod in pods.items() if pod.ip and pod.running}
         previous = self._calls
@@ -51,7 +53,15 @@ class Prober:
         if retries:
             await asyncio.wait(retries, timeout=RETRY_WAIT_SECONDS)
         await asyncio.gather(*(call for call in sent.values() if call not in retries))
-        return {number: call.result() for number, call in sent.items() if call.done() and not call.cancelled()}
+        return self._answers(keys, sent)
+
+    def _answers(
+        self, keys: Mapping[int, tuple[str, str]], sent: Mapping[int, asyncio.Task[Answer]]
+    ) -> dict[int, Answer]:
+        answers: dict[int, Answer] = {number: self._errors[key] for number, key in keys.items() if key in self._errors}
+        answers |= {number: call.result() for number, call in sent.items() if call.done() and not call.cancelled()}
+        self._errors = {keys[number]: answer for number, answer in answers.items() if isinstance(answer, MemberError)}
+        return answers
 
 
 async def _describe(members: Members, address: str, peers: Mapping[str, str]) -> Answer:

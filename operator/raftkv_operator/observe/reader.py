@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import Final, Literal
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import (
     ClusterStatus,
 )
@@ -20,7 +21,7 @@ from raftkv_operator.observe.buffer_claims import BufferClaimView
 from raftkv_operator.observe.disk_health import with_disk_health
 from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.interfaces import TOKEN_REJECTED, MemberError, Members
-from raftkv_operator.observe.object_views import RAISE_MEMORY, ClaimView, PodView, StatefulSetView, by_number
+from raftkv_operator.observe.object_views import RAISE_MEMORY, ClaimView, PodView, StatefulSetView, by_number, one_line
 from raftkv_operator.observe.probes import Prober
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.subjects import (
@@ -55,8 +56,8 @@ async def observe(
 ) -> Observed:
     """Returns the observed state of one cluster.
 
-    A member that does not respond is omitted, which is not an error. ``members`` is None while the operator has no
-    admin token.
+    A member that does not respond is omitted, and the call's error is kept. ``members`` is None while the operator has
+    no admin token.
     """
     raw, meta = objects.cluster, objects.cluster["metadata"]
     status = objects.status
@@ -64,12 +65,14 @@ async def observe(
     pods = by_number(PodView.read(o) for o in objects.pods)
     nodes: dict[int, NodeView] = {}
     conf: Configuration | None = None
+    errors: dict[int, MemberError] = {}
     rejecting_token = frozenset(number for number, pod in pods.items() if pod.ready)
     if members is not None:
-        nodes, rejecting_token = await describe_all(
-            members, pods, Names(meta["namespace"], meta["name"]), prober or Prober()
-        )
-        conf = await read_configuration(members, pods, nodes)
+        nodes, errors = await describe_all(members, pods, Names(meta["namespace"], meta["name"]), prober or Prober())
+        rejecting_token = frozenset(number for number, error in errors.items() if error.code == TOKEN_REJECTED)
+        conf, leader_errors = await read_configuration(members, pods, nodes)
+        errors |= leader_errors
+    call_errors = {number: one_line(str(error)) for number, error in errors.items() if number not in rejecting_token}
     integrity = {number: node.integrity for number, node in nodes.items()}
     nodes = {number: node for number, node in nodes.items() if node.phase is not NodePhase.LOADING}
     observed = Observed(
@@ -97,14 +100,8 @@ async def observe(
         oldest_version=_oldest_version(status, claims, nodes, conf),
         fresh_ids=tuple(secrets.randbits(64) or 1 for _ in range(FRESH_IDS)),
         objects=owned,
-        health=Health(integrity=integrity, rejecting_token=rejecting_token),
-        history=History(
-            unready_since=_unready_since(status),
-            missing_since=_since(status, "missingSince"),
-            removed_since=_since(status, "removedSince"),
-            leaderless_since=_leaderless_since(status),
-            recorded_term=int(status.get("term", 0)),
-        ),
+        health=Health(integrity=integrity, rejecting_token=rejecting_token, call_errors=call_errors),
+        history=_history(status),
     )
     return with_disk_health(_with_corrected_advice(observed), status)
 
@@ -174,33 +171,32 @@ def _oldest_version(
 
 async def describe_all(
     members: Members, pods: Mapping[int, PodView], names: Names, prober: Prober
-) -> tuple[dict[int, NodeView], frozenset[int]]:
-    """Queries all running members concurrently. Returns their states, and the numbers of those that reject the token.
+) -> tuple[dict[int, NodeView], dict[int, MemberError]]:
+    """Queries all running members concurrently. Returns their states, and the errors of the failed calls.
 
     Each request carries the pods' addresses, so that restarted members find each other before DNS caches expire.
     """
     peers = {names.host(number): pod.ip for number, pod in pods.items() if pod.ip}
     answers = await prober.describe(members, pods, peers)
-    rejecting_token = frozenset(
-        n for n, answer in answers.items() if isinstance(answer, MemberError) and answer.code == TOKEN_REJECTED
-    )
-    return {n: answer for n, answer in answers.items() if isinstance(answer, NodeView)}, rejecting_token
+    errors = {n: answer for n, answer in answers.items() if isinstance(answer, MemberError)}
+    return {n: answer for n, answer in answers.items() if isinstance(answer, NodeView)}, errors
 
 
 async def read_configuration(
     members: Members, pods: Mapping[int, PodView], nodes: Mapping[int, NodeView]
-) -> Configuration | None:
-    """Reads the committed configuration from the likely leaders, in turn. Returns None if no call succeeds.
+) -> tuple[Configuration | None, dict[int, MemberError]]:
+    """Reads the committed configuration from the likely leaders, in turn. Returns the errors if no call succeeds.
 
     The leader named by members in the highest term is tried first. Only the actual leader responds, using a
     linearizable read, so asking the wrong member yields an error and never stale data.
     """
+    errors = {}
     for number in _likely_leaders(nodes.items()):
         try:
-            return await members.configuration(pods[number].client_address)
-        except MemberError:
-            continue
-    return None
+            return await members.configuration(pods[number].client_address), {}
+        except MemberError as error:
+            errors[number] = error
+    return None, errors
 
 
 def _likely_leaders(nodes: Iterable[tuple[int, NodeView]]) -> list[int]:
@@ -212,6 +208,18 @@ def _likely_leaders(nodes: Iterable[tuple[int, NodeView]]) -> list[int]:
     first = [number for number, node in known if node.member_id in named]
     itself = [number for number, node in known if node.leader_id == node.member_id and number not in first]
     return first + itself
+
+
+def _history(status: ClusterStatus) -> History:
+    return History(
+        unready_since=_unready_since(status),
+        missing_since=_since(status, "missingSince"),
+        removed_since=_since(status, "removedSince"),
+        leaderless_since=_leaderless_since(status),
+        unobserved_since=_unobserved_since(status),
+        voters=frozenset(m["number"] for m in status.get("members", ()) if m.get("role") in ("Leader", "Voter")),
+        recorded_term=int(status.get("term", 0)),
+    )
 
 
 def _unready_since(status: ClusterStatus) -> dict[int, datetime]:
@@ -239,3 +247,8 @@ def _leaderless_since(status: ClusterStatus) -> datetime | None:
             unready = min(_unready_since(status).values(), default=None)
             return max(since, unready) if since is not None and unready is not None else since
     return None
+
+
+def _unobserved_since(status: ClusterStatus) -> datetime | None:
+    available = find_condition(status, "Available")
+    return parse_time(available.get("lastTransitionTime")) if available.get("status") == "Unknown" else None

@@ -6,6 +6,7 @@ the random IDs that it may assign, so a decision depends on nothing else.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -22,6 +23,7 @@ from raftkv_operator.observe.admin_types import Configuration, NodeView
 from raftkv_operator.observe.buffer_claims import BufferClaimView
 from raftkv_operator.observe.disks import SurvivingDisks
 from raftkv_operator.observe.exit_reports import ExitReport
+from raftkv_operator.observe.host_view import HostView
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView
 from raftkv_operator.observe.replication import Following
 from raftkv_operator.observe.subjects import (
@@ -38,6 +40,8 @@ from raftkv_operator.observe.subjects import (
 DISK_FULL: Final = "Full"
 DISK_EMPTY: Final = "Empty"
 DISK_DAMAGED: Final = "Damaged"
+STALE_READINESS: Final = timedelta(seconds=90)
+"""Maximum time for which the pods of a crashed host stay ready. By default, Kubernetes notices within 50 seconds."""
 LOAD_BYTES_PER_SECOND: Final = 25 << 20
 """The rate at which a member on a slow volume receives a snapshot, indexes it and catches up from the log."""
 
@@ -151,6 +155,34 @@ class Observed:
         A member that rejects the token but is ready proves that a leader exists.
         """
         return self.configuration is None and any(self.pods[number].ready for number in self.health.rejecting_token)
+
+    def runs_on_live_host(self, number: int) -> bool:
+        """Returns whether a member's container is running, in a pod and on a host that are not known to be failing."""
+        pod, hosts = self.pods.get(number), self.placement.hosts
+        return pod is not None and pod.running and not pod.deleting and hosts.get(pod.host, HostView()).usable
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether failed calls hide the leader, while kubelets report a majority of the voters as ready (J20).
+
+        The readiness probe performs a linearizable read, so such a cluster probably serves its clients.
+        """
+        if self.configuration is not None:
+            return False
+        voters = self.history.voters or {entry.number for entry in self.current_members}
+        ready = {number for number, pod in self.pods.items() if pod.ready and self.runs_on_live_host(number)}
+        return len(ready & voters) > len(voters) // 2 and not ready.isdisjoint(self.health.call_errors)
+
+    @property
+    def is_leader_hidden(self) -> bool:
+        """Whether no leader responds because of the operator's own access, so that the quorum is unknown."""
+        return self.token_rejected or self.is_cut_off
+
+    @property
+    def serves_unobserved(self) -> bool:
+        """Whether the leader has been hidden for so long that only working kubelets can have kept the pods ready."""
+        since = self.history.unobserved_since
+        return self.is_leader_hidden and since is not None and self.now - since >= STALE_READINESS
 
     @property
     def lasting_voters(self) -> frozenset[int]:
@@ -285,6 +317,17 @@ class Observed:
     def removed_for(self, number: int) -> timedelta:
         """Returns how long a member has been known to be removed, or 0 if no removal is recorded."""
         return self.now - self.history.removed_since.get(number, self.now)
+
+    def awaited_claim(self, number: int) -> ClaimView | BufferClaimView | None:
+        """Returns the unbound claim for which an unscheduled pod waits. None if the scheduler reports another cause.
+
+        The scheduler reports nothing while a volume is being provisioned for the host that it has selected.
+        """
+        pod = self.pods.get(number)
+        if pod is None or pod.host or not re.search("^$|PersistentVolumeClaim|VolumeBinding", pod.blocked_reason):
+            return None
+        claims = (self.claims.get(number), self.next_buffer_claim(number))
+        return next((claim for claim in claims if claim is not None and not claim.volume), None)
 
     def blocked_reason(self, number: int) -> str:
         """Returns why a member's pod cannot run, from Events or its status. Empty if no cause is reported."""

@@ -105,6 +105,10 @@ class Health:
     """The open dispute, even if no member reports it now (J19). Empty if there is none."""
     rejecting_token: frozenset[int] = frozenset()
     """Numbers of running members that reject the operator's calls until they have read the Secret's current token."""
+    call_errors: Mapping[int, str] = field(default_factory=dict)
+    """The errors of the other failed calls to running members, by member number. They prove no failure (J20)."""
+    read_errors: tuple[str, ...] = ()
+    """Messages about the other failed observations without which the pass has continued."""
     warning_events: Mapping[int, str] = field(default_factory=dict)
     """Warning Event messages that explain why a member cannot start, by member number."""
 
@@ -150,6 +154,15 @@ class History:
     """When this operator process last saw a leader. None if it has not seen one."""
     recorded_term: int = 0
     """The leader's term as recorded in the status."""
+    unobserved_since: datetime | None = None
+    """The time since which the status has reported the cluster's availability as unknown."""
+    voters: frozenset[int] = frozenset()
+    """The numbers of the voters, as recorded in the status."""
+
+    @property
+    def missed_leader(self) -> bool:
+        """Whether the last pass heard from no leader."""
+        return self.leaderless_since is not None or self.unobserved_since is not None
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.interfaces import Kube, KubeError
+from raftkv_operator.observe.interfaces import KubeError, KubeReader
 from raftkv_operator.observe.object_views import one_line
 from raftkv_operator.observe.state import Observed
 
@@ -34,7 +34,7 @@ failed probe means that the container has started, and the Event can arrive befo
 class WarningEvents:
     """Looks up and caches the latest Warning Events for the objects of members that cannot start."""
 
-    def __init__(self, kube: Kube, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, kube: KubeReader, clock: Callable[[], float] = time.monotonic) -> None:
         self._kube = kube
         self._clock = clock
         self._cache: dict[str, tuple[str, float]] = {}
@@ -70,15 +70,14 @@ def _uid_to_inspect(observed: Observed, number: int) -> str:
 
     Returns an empty string if Events would add nothing to the pod's status.
     """
-    workload, pod, claim = observed.sets[number], observed.pods.get(number), observed.claims.get(number)
+    workload, pod = observed.sets[number], observed.pods.get(number)
     if pod is None:
         return workload.uid if workload.replicas and not workload.deleting else ""
-    if pod.running or pod.deleting or pod.exit_code is not None:
+    if pod.running or pod.loading or pod.deleting or pod.exit_code is not None:
         return ""
     if not pod.host:
-        buffer_claim = observed.next_buffer_claim(number)
-        unbound = buffer_claim if buffer_claim is not None and claim is not None and claim.volume else claim
-        return unbound.uid if unbound is not None and "PersistentVolumeClaim" in pod.blocked_reason else ""
+        claim = observed.awaited_claim(number)
+        return claim.uid if claim is not None else ""
     return "" if pod.blocked_reason else pod.uid
 
 

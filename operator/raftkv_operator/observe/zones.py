@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from raftkv_operator.api.pods import DO_NOT_DISRUPT, LABEL_ZONE
-from raftkv_operator.observe.interfaces import NODES, Kube, KubeError
+from raftkv_operator.observe.interfaces import NODES, KubeError, KubeReader
 
 CACHE_SECONDS: Final = 600.0
 """How long a host's zone is cached. A zone changes only if someone edits the label."""
@@ -24,7 +24,7 @@ MAX_HOSTS: Final = 1000
 class Zones:
     """A cache of the zone of each host."""
 
-    def __init__(self, kube: Kube, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, kube: KubeReader, clock: Callable[[], float] = time.monotonic) -> None:
         self._kube = kube
         self._clock = clock
         self._cache: dict[str, tuple[str, float]] = {}

@@ -10,6 +10,7 @@ cluster causes no status writes. A replica cluster is the exception, because it 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
 from typing import Any
 
 from raftkv_operator.api import constants
@@ -26,8 +27,9 @@ from raftkv_operator.api.types import ClusterSpec, Object, hex_id
 from raftkv_operator.api.wording import sentence
 from raftkv_operator.diagnose.alarms import REASON_CORRUPT
 from raftkv_operator.diagnose.diagnosis import Diagnosis
-from raftkv_operator.diagnose.finding import DEGRADED, Finding
+from raftkv_operator.diagnose.finding import DEGRADED, UNOBSERVED, Finding
 from raftkv_operator.diagnose.members import STARTUP_FAILURES
+from raftkv_operator.diagnose.observations import REASON_UNREACHABLE
 from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
@@ -72,6 +74,7 @@ def build_report(spec: ClusterSpec | None, observed: Observed, diagnosis: Diagno
         "phase": current_phase,
         "message": full_message(cause, diagnosis),
         "remedy": remedy.to_status() if remedy is not None else None,
+        "blockedSince": format_time(diagnosis.blocked_since) if diagnosis.blocked_since is not None else None,
         "dispute": observed.health.dispute or None,
         "secrets": diagnosis.secrets,
         "replicas": len(members),
@@ -120,18 +123,29 @@ def _known_facts(observed: Observed, members: Sequence[MemberStatus]) -> Cluster
     return status
 
 
-def unobserved_status(observed: Observed, error: str, old: ClusterStatus) -> ClusterStatus:
-    """Returns the status for a cluster that could not be observed.
+def unobserved_status(observed: Observed, failure: Finding, since: datetime, old: ClusterStatus) -> ClusterStatus:
+    """Returns the status for a cluster that could not be observed, and has been blocked ``since`` that time.
 
-    The message and ``Ready`` report the error. All other conditions keep their previous values.
+    A cluster that was available now has an unknown quorum (J20). A known outage stays reported, and so do all other
+    conditions.
     """
-    text = sentence(error)
-    ready = _with_transition_time(Condition("Ready", "False", RECONCILE_ERROR, text), observed, old)
-    return {
-        "message": text,
-        "remedy": None,
-        "conditions": [ready, *(c for c in old.get("conditions", ()) if c["type"] != "Ready")],
+    status: ClusterStatus = {
+        "message": failure.text,
+        "remedy": failure.remedy.to_status() if failure.remedy is not None else None,
+        "blockedSince": format_time(since),
     }
+    changed = [Condition("Ready", "False", RECONCILE_ERROR, failure.text)]
+    if find_condition(old, "Available").get("status") in ("True", "Unknown"):
+        status["quorum"] = "Unknown"
+        changed.append(Condition("Available", "Unknown", RECONCILE_ERROR, failure.evidence))
+        changed.append(Condition("QuorumSafe", "Unknown", "QuorumUnknown", ""))
+    if failure.stalls:
+        status |= {"phase": "Stalled", "currentOperation": None}
+        changed.append(Condition("Reconciling", "False", "Stalled", ""))
+        changed.append(Condition("Stalled", "True", failure.reason, failure.text))
+    entries = [*old.get("conditions", ()), *(_with_transition_time(item, observed, old) for item in changed)]
+    status["conditions"] = list({entry["type"]: entry for entry in entries}.values())
+    return status
 
 
 def changes(status: Mapping[str, object], old: Mapping[str, object]) -> Object:
@@ -185,15 +199,15 @@ def _conditions(
         yield Condition("Available", "False", "Hibernated", "spec.replicas is 0, so all members are stopped")
         yield Condition("Degraded", "False", "Hibernated", "")
     else:
-        yield _available(observed, quorum, diagnosis.alarm)
+        yield _available(observed, diagnosis)
         yield degraded
     quorum_safe: Truth = "True" if quorum == "Safe" else "Unknown" if quorum == "Unknown" else "False"
     yield Condition("QuorumSafe", quorum_safe, f"Quorum{quorum}", _quorum_text(observed))
     yield _log_buffer(spec, observed)
 
 
-def _available(observed: Observed, quorum: str, alarm: Finding | None) -> Condition:
-    conf = observed.configuration
+def _available(observed: Observed, diagnosis: Diagnosis) -> Condition:
+    conf, alarm = observed.configuration, diagnosis.alarm
     if conf is not None and replication.loading(observed):
         return Condition(
             "Available", "False", "Loading", "Members do not serve clients until the source's snapshot is loaded"
@@ -209,7 +223,10 @@ def _available(observed: Observed, quorum: str, alarm: Finding | None) -> Condit
     if observed.token_rejected:
         text = "Members are ready, but the operator cannot query them until they load the current admin token"
         return Condition("Available", "Unknown", constants.REASON_TOKEN, text)
-    if quorum == "Lost":
+    if observed.is_cut_off:
+        errors = (finding.evidence for finding in diagnosis.of(UNOBSERVED))
+        return Condition("Available", "Unknown", REASON_UNREACHABLE, "; ".join(["Most voters are ready", *errors]))
+    if diagnosis.quorum == "Lost":
         return Condition("Available", "False", constants.REASON_QUORUM_LOST, "A majority of the voters is unreachable")
     return Condition("Available", "False", constants.REASON_NO_LEADER, "No leader responded to a linearizable read")
 

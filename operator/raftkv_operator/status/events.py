@@ -20,6 +20,7 @@ from raftkv_operator.api.crd_status import ClusterStatus, ConditionStatus
 from raftkv_operator.api.types import Object
 from raftkv_operator.api.wording import count
 from raftkv_operator.diagnose import integrity
+from raftkv_operator.diagnose.blockers import REASON_BLOCKED
 from raftkv_operator.diagnose.ignored import NOT_APPLICABLE
 from raftkv_operator.diagnose.remarks import BOOTSTRAP_IGNORED
 from raftkv_operator.observe.replication import MISSED_WRITES
@@ -126,7 +127,9 @@ def _quorum(status: ClusterStatus, old: ClusterStatus) -> Iterator[Event]:
         yield Event("QuorumNeedsPerson", recovery["message"] + command)
     # A status without a leader omits votingMembers, and the stored one keeps its value.
     at_risk = _quorum_warning({**old, **status})
-    recovering = old.get("quorum") not in ("Safe", "Critical", status.get("quorum"))
+    # The quorum is unknown between the crash of a host and the time at which Kubernetes notices it.
+    was_hidden = find_condition(old, "Available").get("status") == "Unknown"
+    recovering = not was_hidden and old.get("quorum") not in ("Safe", "Critical", status.get("quorum"))
     if at_risk and at_risk != _quorum_warning(old) and not recovering:
         text = next((c["message"] for c in status["conditions"] if c["type"] == "QuorumSafe"), "")
         yield Event(at_risk, text or "A majority of the voters is unreachable")
@@ -176,7 +179,7 @@ def _upgrade(report: Report, old: ClusterStatus, before: Mapping[str, ConditionS
 def _errors(status: ClusterStatus, before: Mapping[str, ConditionStatus]) -> Iterator[Event]:
     """Yields one Warning for each cause of a failing step, however often the step is retried."""
     ready = find_condition(status, "Ready")
-    if ready.get("reason") != RECONCILE_ERROR:
+    if ready.get("reason") != RECONCILE_ERROR or find_condition(status, "Stalled").get("reason") == REASON_BLOCKED:
         return
     reported = before.get("Ready", {})
     members = [member["name"] for member in status.get("members", ())]

@@ -9,7 +9,7 @@ from raftkv_operator.api.remedy import with_remedy
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.wording import sentence
 from raftkv_operator.diagnose.diagnosis import Diagnosis
-from raftkv_operator.diagnose.finding import READY
+from raftkv_operator.diagnose.finding import READY, UNOBSERVED
 from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.observe.spread import critical_host
 from raftkv_operator.observe.state import Observed
@@ -24,6 +24,9 @@ def describe_cause(spec: ClusterSpec | None, observed: Observed, diagnosis: Diag
     cause = _describe_state(spec, observed, diagnosis, progress)
     if alarm is not None and alarm.evidence != stated:
         cause = f"{alarm.evidence}. {cause}"
+    for failed in diagnosis.of(UNOBSERVED):
+        if failed.evidence not in f"{stated} {step.evidence}":
+            cause += SEPARATOR + failed.evidence
     if step.condition == READY and step.evidence not in ("", stated):
         cause = f"{cause.removesuffix('.')}. {sentence(step.evidence)}"
     return cause
@@ -31,13 +34,18 @@ def describe_cause(spec: ClusterSpec | None, observed: Observed, diagnosis: Diag
 
 def _describe_state(spec: ClusterSpec | None, observed: Observed, diagnosis: Diagnosis, progress: str) -> str:
     """Returns the description of the decision, or of the reconciled cluster."""
-    summary, quorum, members = diagnosis.summary, diagnosis.quorum, diagnosis.members
-    errors = "; ".join(sentence(error) for error in summary.errors)
+    summary, members = diagnosis.summary, diagnosis.members
+    errors = "; ".join(sentence(error) for error in summary.errors if not summary.stalled or error != summary.text)
     if summary.stalled:
         return f"{sentence(summary.text)}; {errors}" if errors else sentence(summary.text)
     if errors or not summary.rest:
         detail = errors or _with_member_cause(summary, members)
         return f"{progress}; {detail}" if progress and summary.kind != "Paused" else sentence(detail)
+    return _describe_reconciled(spec, observed, diagnosis)
+
+
+def _describe_reconciled(spec: ClusterSpec | None, observed: Observed, diagnosis: Diagnosis) -> str:
+    quorum, members = diagnosis.quorum, diagnosis.members
     if observed.resource.deleting_since is not None:
         return "Deleted: only claims retained by storage.retentionPolicy.whenDeleted remain"
     if spec is not None and spec.hibernates:

@@ -62,7 +62,7 @@ def _unreconciled(
     if before in _UNFINISHED:
         return before
     unready = any(_unready(observed, entry) for entry in identity.members)
-    return "Recovering" if unready or (conf is None and not observed.token_rejected) else "Running"
+    return "Recovering" if unready or (conf is None and not observed.is_leader_hidden) else "Running"
 
 
 def _is_updating(spec: ClusterSpec | None, observed: Observed, identity: ClusterIdentity) -> bool:
@@ -74,7 +74,7 @@ def _is_updating(spec: ClusterSpec | None, observed: Observed, identity: Cluster
 
 def _has_outage(observed: Observed, quorum: str, old: ClusterStatus) -> bool:
     """Returns whether the cluster has no leader, other than for an election, its start or an only voter's restart."""
-    if observed.configuration is not None or observed.token_rejected:
+    if observed.configuration is not None or observed.is_leader_hidden:
         return False
     if quorum == "Lost" and old.get("votingMembers", 1) > 1:
         return True

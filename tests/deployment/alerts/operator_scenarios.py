@@ -121,6 +121,19 @@ def operator_forbidden(stage: Stage, kubectl: Kubectl) -> None:
     trial.wait("two members", lambda: trial.status().get("readyReplicas") == 2)
 
 
+def operator_cannot_read(stage: Stage, kubectl: Kubectl) -> None:
+    """The operator may not read Secrets, so it cannot observe a cluster. This would also affect other scenarios."""
+    trial = Trial(kubectl, "unobserved", "for-others", replicas=1, logBuffer=DISK, **_CALM)
+    trial.create()
+    rules = json.loads(kubectl.everywhere("get", "clusterrole", "raftkv-operator", "-o", "json"))["rules"]
+    reduced = [{**rule, "resources": [name for name in rule["resources"] if name != "secrets"]} for rule in rules]
+    with stage.expect_firing("the operator may not read Secrets", "RaftKVQuorumUnknown", cluster=trial.name):
+        _set_operator_rules(kubectl, [rule for rule in reduced if rule["resources"]])
+        trial.patch({"nodeLossPolicy": {"replaceAfter": "2h"}})  # an edit causes a full read
+    with stage.expect_resolved("RaftKVQuorumUnknown", cluster=trial.name):
+        _set_operator_rules(kubectl, rules)
+
+
 def operator_suspended(stage: Stage, kubectl: Kubectl) -> None:
     """The operator's process is suspended with SIGSTOP."""
     pids = processes(r"raftkv operator ", kubectl.folder)
@@ -135,7 +148,7 @@ def operator_suspended(stage: Stage, kubectl: Kubectl) -> None:
 
 LOOKING: Final = ("get", "list", "watch")
 SIDE_BY_SIDE: Final = (hosts_down, weak_durability, backups_failing, never_started, restored, claim_deleted)
-LAST: Final = (operator_forbidden, operator_suspended)
+LAST: Final = (operator_forbidden, operator_cannot_read, operator_suspended)
 
 
 def _object(version: str, kind: str, name: str, spec: dict[str, Any]) -> dict[str, Any]:

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_operator.act import backoff
+from raftkv_operator.diagnose.blockers import STALL_AFTER
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS, KubeError, MemberError
 from raftkv_operator.status.events import transitions
 from raftkv_operator.status.report import Report
@@ -84,6 +85,9 @@ def test_a_rejected_write_backs_off_and_causes_no_other_writes() -> None:
     loop = world.operator()
     _with_a_typo(world)
     _steps(world, loop, 300)
+    world.tick(STALL_AFTER.total_seconds())
+    _steps(world, loop, 10)
+    assert world.condition("Stalled")["reason"] == "Blocked"
     world.writes.clear()
     _steps(world, loop, 600)
     minutes = 600 / backoff.LIMIT_SECONDS
@@ -202,7 +206,7 @@ def test_a_forbidden_read_is_reported_in_the_status_and_in_one_event(monkeypatch
     monkeypatch.setattr(world.kube, "select", forbidding)
     _steps(world, loop, 10)
     assert words in world.status["message"]
-    assert (world.condition("Ready")["status"], world.condition("Available")["status"]) == ("False", "True")
+    assert (world.condition("Ready")["status"], world.condition("Available")["status"]) == ("False", "Unknown")
     assert len([event for event in world.events if words in event["message"]]) == 1
     monkeypatch.undo()
     world.settle(loop)

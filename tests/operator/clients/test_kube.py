@@ -106,6 +106,7 @@ def test_a_response_that_is_not_a_json_object_is_an_error_and_not_an_empty_list(
     with pytest.raises(KubeError) as caught:
         _with_server(tmp_path, answer, lambda kube: kube.select(PODS, "default", ""))
     assert caught.value.code == (0 if code == 200 else code) and body in caught.value.message
+    assert "/namespaces/default/pods" in caught.value.message
 
 
 def test_a_list_includes_the_objects_of_every_page(tmp_path: Path) -> None:

@@ -44,3 +44,22 @@ def test_reconciliation_does_not_wait_for_a_member_that_has_timed_out():
         assert "version" in world.status["members"][2], "the member is heard in the first step after its return"
 
     asyncio.run(asyncio.wait_for(run(), 60))
+
+
+def test_j20_the_error_of_a_timed_out_call_is_reported_while_the_next_call_is_in_flight():
+    world, asked = settled(3), set()
+
+    class Dropping(FakeMembers):
+        async def describe(self, address, peers):
+            if address in asked:
+                await asyncio.Event().wait()
+            asked.add(address)
+            raise MemberError("DEADLINE_EXCEEDED", "no answer")
+
+    async def run():
+        loop = ClusterLoop((NAMESPACE, NAME), world.kube, lambda *_: Dropping(world), clock=lambda: world.now)
+        for _ in range(3):
+            await loop.step()
+            assert world.status["quorum"] == "Unknown" and "no answer" in world.status["message"]
+
+    asyncio.run(asyncio.wait_for(run(), 60))

@@ -50,6 +50,8 @@ class StatusClaims:
         has_endpoint = any({"type": "Ready", "status": "True"} in p["status"]["conditions"] for p in world.of(PODS))
         if world.condition("Available")["status"] == "True" and not has_endpoint:
             yield "clients are served"
+        if raft.leader and has_endpoint and status["quorum"] == "Lost":
+            yield "the quorum is lost"
         if not raft.leader and len(raft_voters(raft)) > 1 and status["phase"] in ("Running", "Updating", "Scaling"):
             yield "the cluster works as planned"
         for number in re.findall(rf"for {NAME}-(\d+) to wipe", text):

@@ -60,10 +60,11 @@ def follower(view: ClusterView) -> Iterator[RuleResult]:
     current = stage(view.spec.follow, following)
     if current is None or current.steady:
         return
+    error = following.problem or (present.pod_error if present is not None else "")
     yield (
         Stall(current.phase, current.text)
         if current.phase in ("CutoverFailed", "PromotionFailed")
-        else Wait(FOLLOWING, current.text)
+        else Wait(FOLLOWING, current.text, is_error=bool(error) and error in current.text)
     )
 
 

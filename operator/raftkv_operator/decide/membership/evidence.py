@@ -228,7 +228,7 @@ def _was_leaderless(observed: Observed) -> bool:
     conf = observed.configuration
     if conf is None:
         return False
-    if observed.history.leaderless_since is not None:
+    if observed.history.missed_leader:
         # The leader may have been lost at any time since the last observation, so count from when it was last seen.
         return (
             observed.history.leader_seen_at is None

@@ -78,9 +78,14 @@ def _successor_pending(view: ClusterView) -> bool:
 
 
 def decline(view: ClusterView) -> Action | None:
-    """Records that ``spec.recovery`` is declined because the cluster has a leader."""
+    """Records that ``spec.recovery`` is declined because the cluster has a leader.
+
+    Pods that stay ready prove that too. A request that kept waiting would abandon the cluster at its next restart.
+    """
     request = view.spec.recovery
-    if request is None or request.back_to is not None or view.configuration is None:
+    if request is None or request.back_to is not None:
+        return None
+    if view.configuration is None and not view.observed.serves_unobserved:
         return None
     message = (
         "spec.recovery is declined because the cluster has a leader. Remove the field, and set it again only if "

@@ -79,7 +79,7 @@ def certificates(view: ClusterView) -> Iterator[RuleResult]:
     for role in found.requests:
         yield AskForCertificate(role)
     if found.problem and not found.ready:
-        yield Wait("Certificates", f"waiting for certificates: {found.problem}")
+        yield Wait("Certificates", f"waiting for certificates: {found.problem}", is_error=True)
     if older(view.spec.version, FIRST_VERSION):
         text = (
             f"members of version {view.spec.version} run without TLS: spec.tls requires version {FIRST_VERSION} or "

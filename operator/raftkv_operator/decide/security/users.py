@@ -186,7 +186,7 @@ def accounts(view: ClusterView) -> Iterator[Action | Wait | Stall]:
     if view.auth_requires_upgrade and not updating:
         yield upgrade_required("the cluster stays closed")
     if view.observed.security.auth.problem:
-        yield Wait("Users", view.observed.security.auth.problem)
+        yield Wait("Users", view.observed.security.auth.problem, is_error=True)
     for step in view.observed.security.auth.due:
         yield ChangeAccounts(step)
         if step.unknown_role:

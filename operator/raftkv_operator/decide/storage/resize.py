@@ -101,4 +101,4 @@ def growing(view: ClusterView) -> Iterator[Wait]:
             continue
         reported = f": {claim.resize}" if claim.resize else ""
         text = f"waiting for the disk of {member.name} to grow from {claim.capacity} to {claim.size}{reported}"
-        yield Wait("GrowDisk", text, member.name)
+        yield Wait("GrowDisk", text, member.name, is_error=claim.resize_failed)
