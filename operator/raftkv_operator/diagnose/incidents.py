@@ -130,6 +130,8 @@ def cannot_restart(case: Case) -> Finding | None:
         # The decision may know exactly what keeps a member down.
         return replace(incident, remedy=case.decision.remedy or start_members(observed, absent))
     voters = [observed.health.integrity.get(member.number) for member in conf.voters]
+    if 2 * sum(bool(report and report.missing_files) for report in voters) >= len(voters):
+        return incident  # No quorum could commit a replacement. The member's report names the next step.
     if any(report is not None and not report.damage for report in voters):
         return replace(incident, remedy=_replace_stuck(spec, observed, stuck))
     if stuck != risks.keys() or any(observed.may_return(member.number) for member in conf.voters):

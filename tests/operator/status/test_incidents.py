@@ -298,3 +298,22 @@ def test_following_the_suggested_remedies_makes_the_cluster_ready_after_random_u
         user.commit(mistake, *numbers)
         user.watch(chance.randint(1, 8))
     user.reach_ready()
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_a_member_whose_data_directory_was_deleted_is_not_restarted_and_is_replaceable_only_with_a_quorum(
+    replicas: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world, original = running(replicas), FakeMembers.describe
+    report, pods = Integrity(missing_files="deleted", cannot_restart="deleted"), _pods(world)
+
+    async def describe(*arguments, **options) -> NodeView:
+        node = await original(*arguments, **options)
+        return replace(node, integrity=report) if node.number == world.status["identity"]["founder"] else node
+
+    monkeypatch.setattr(FakeMembers, "describe", describe)
+    world.edit_annotation()
+    AdvisedUser(world).watch(4)
+    assert world.evict_pods() == 0 and pods[0] in _pods(world)
+    assert _reason(world, "Degraded") == "CannotRestart"
+    assert (world.status.get("remedy") or {}).get("action") == ("ReplaceMembers" if replicas > 1 else None)
