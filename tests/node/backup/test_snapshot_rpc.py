@@ -142,7 +142,8 @@ def test_cancelling_the_rpc_kills_the_snapshot_subprocess_even_before_its_first_
 
 def test_snapshot_stream_is_cancelled_before_the_backend_runs_out_of_space(tmp_path: Path) -> None:
     builder = snapshot_save._Builder(tmp_path)
-    builder.start(cast(Any, Mock(path=tmp_path, committed_index=0, size_bytes=1000, map_bytes=3000)))
+    database = Mock(file=Mock(open_path=tmp_path, fd=0))
+    builder.start(cast(Any, Mock(database=database, committed_index=0, size_bytes=1000, map_bytes=3000)))
     builder.close()
     ended: dict[int, object] = {}
     store = SimpleNamespace(db_size_bytes=2000)
@@ -216,7 +217,7 @@ def test_a_stalled_client_is_disconnected(monkeypatch: pytest.MonkeyPatch, tmp_p
 
 
 def test_d24_a_backup_waits_while_a_raft_snapshot_replaces_the_backend_directory(tmp_path: Path) -> None:
-    member = Mock(store=Mock(applied_index=9, committed_index=9, db_size_bytes=0))
+    member = Mock(store=Mock(applied_index=9, committed_index=9, db_size_bytes=0), log=Mock(is_paused=False))
     service = snapshot_save.SnapshotService(tmp_path, member, Mock(), Mock(), Mock())
     steps: Any = service._save(Mock(), lambda: None)
     _request, _read_index, wait_for_commit = next(steps), next(steps), next(steps)
