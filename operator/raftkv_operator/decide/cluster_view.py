@@ -222,7 +222,14 @@ class ClusterView:
             return ()
         being_replaced = [m for m in self.present if m.entry.replacement_reason or m.number in self.replaced]
         departing = (
-            *surplus(self.spec, conf, self.counted, self.due_for_replacement.keys(), self.needs_new_disk.keys()),
+            *surplus(
+                self.spec,
+                conf,
+                self.counted,
+                self.due_for_replacement,
+                self.needs_new_disk,
+                self.observed.placement.zones,
+            ),
             *replaceable(self.spec, conf, self.counted, being_replaced),
         )
         return tuple(sorted(departing, key=lambda m: m.number))

@@ -140,7 +140,7 @@ MISTAKES: dict[str, tuple[Scenario, list[Plant]]] = {
     ),
     "J9": (
         scaled_with_deleted_claims,
-        [(cluster_view, "surplus", lambda spec, conf, counted, *_: removal.surplus(spec, conf, counted, frozenset()))],
+        [(cluster_view, "surplus", lambda spec, conf, counted, *_: removal.surplus(spec, conf, counted, (), (), {}))],
     ),
     "J10": (world_with_unschedulable_member, [(restarts, "_restart_on_approval", eager_restart)]),
     "J11": (rolled_back_too_far, [(Observed, "last_exit", lambda _, pod: pod.exit_code)]),
