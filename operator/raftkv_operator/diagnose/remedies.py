@@ -92,6 +92,8 @@ def add_node(observed: Observed, *, quote_scheduler: bool = True) -> Remedy | No
             if observed.awaited_claim(entry.number) is not None:
                 return provide_volume(observed)  # another node would not help
             why = f" ({pod.blocked_reason.removesuffix('.')})" if quote_scheduler else ""
+            if pod.requires_own_host and "anti-affinity" in pod.blocked_reason and _may_be_a_trial(observed):
+                why += ". For a test cluster, set spec.scheduling.antiAffinity to Preferred instead"
             return Remedy("AddNode", f"Add a Kubernetes node with storage for {observed.name}-{entry.number}{why}")
     return None
 
@@ -109,6 +111,12 @@ def provide_volume(observed: Observed) -> Remedy | None:
             "or set another class in the spec",
         )
     return None
+
+
+def _may_be_a_trial(observed: Observed) -> bool:
+    """Returns whether the cluster has never opened or has one member, so that sharing a node would weaken nothing."""
+    identity = observed.cluster_identity
+    return identity is None or identity.phase != "Opened" or len(observed.current_members) == 1
 
 
 def admit_pods(observed: Observed) -> Remedy | None:

@@ -291,7 +291,7 @@ class World(Machines):
                 raise ViolationError(f"J14: the pod of {identity.name} is deleted while the kubelet starts it")
             live = self.non_terminating_voters(raft)
             costly = identity.member_id in live and len(raft_voters(raft)) > 1 and len(live) - 1 < quorum(raft)
-            if costly and not self.rules.allows_pause(body):
+            if costly and raft.settings.opened and not self.rules.allows_pause(body):
                 raise ViolationError(
                     f"J10: restarting {identity.name} would cost the quorum, and nobody has asked for it"
                 )

@@ -238,8 +238,7 @@ def _can_wait(view: ClusterView, member: MemberView) -> bool:
 def _restart_on_approval(view: ClusterView, old: list[MemberView]) -> Action | Stall | None:
     """Handles a member whose outdated anti-affinity blocks another member, and whose restart M11 does not allow (J10).
 
-    Only a user can allow that restart, with an annotation that is valid for this member and this template. Returns the
-    restart if the annotation is set, a stall with the command if it is not, and None if no member is blocked this way.
+    Once the cluster has opened, only a user can allow that restart. Returns None if no member is blocked this way.
     """
     if view.spec.anti_affinity == "Required":
         return None
@@ -247,6 +246,21 @@ def _restart_on_approval(view: ClusterView, old: list[MemberView]) -> Action | S
     if blocked is None or blocked.pod is None or all(_is_healthy(view, m) or _can_wait(view, m) for m in view.unmarked):
         return None
     blocking = [m for m in old if m.pod is not None and m.pod.requires_own_host and m.node is not None]
+    if view.cluster_identity.phase != "Opened":
+        return _restart_before_opening(view, blocking, blocked)
+    return _await_approval(view, blocking, blocked)
+
+
+def _restart_before_opening(view: ClusterView, blocking: list[MemberView], blocked: MemberView) -> Action | None:
+    """Restarts the blocking members one at a time. No client can notice that, so it needs no approval."""
+    if not blocking or any(m.entry.bound and (m.pod is None or m.pod.deleting) for m in view.unmarked):
+        return None
+    return _restart(blocking[-1], f"its anti-affinity keeps {blocked.name} from being scheduled", None)
+
+
+def _await_approval(view: ClusterView, blocking: list[MemberView], blocked: MemberView) -> Action | Stall | None:
+    """Returns the restart that a user has approved for one member and this template, or a stall with the command."""
+    assert blocked.pod is not None
     by_approval = {f"{m.name}-{view.observed.template.pod_hash}": m for m in blocking}
     approved = by_approval.get(view.observed.resource.restart_approval)
     if approved is not None and approved.pod is not None and not approved.pod.deleting:

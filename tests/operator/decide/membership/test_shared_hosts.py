@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from datetime import timedelta
 
 import pytest
 from raftkv_operator.decide.membership.stop_safety import RESTART_TIMEOUT
@@ -73,6 +74,20 @@ def test_j10_the_only_voter_is_not_restarted_to_relax_anti_affinity_during_a_sca
     world = _on_hosts(sample(1), 1)
     world.apply({**sample(3), **PREFERRED})
     assert _run(world, 20) == {"RestartBlocked"}
+
+
+@pytest.mark.parametrize(("replicas", "hosts"), [(3, 1), (3, 2), (5, 3)])
+def test_j10_a_cluster_that_never_opened_starts_without_an_approval_once_hosts_may_be_shared(replicas, hosts):
+    world = World(sample(replicas))
+    world.local_disks = world.parks_pods = True
+    world.stop_time = timedelta(seconds=3)
+    world.keep_hosts(*HOSTS[:hosts])
+    _run(world, 60)
+    assert "spec.scheduling.antiAffinity to Preferred" in world.status["message"]
+    world.apply({**sample(replicas), **PREFERRED})
+    assert _run(world, 100) == set()
+    world.check_settled()
+    assert "ClusterPauses" not in _reasons(world)
 
 
 def test_j10_the_status_does_not_warn_of_an_outage_if_the_quorum_survives_a_member_restart():
