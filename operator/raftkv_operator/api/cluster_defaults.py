@@ -66,8 +66,11 @@ def read_defaults(text: str) -> Defaults:
 
 def defaulted_settings(spec: Mapping[str, Any], defaults: Defaults) -> frozenset[str]:
     """Returns the names of the settings that ``spec`` leaves unset and ``defaults`` supplies."""
+    compaction = spec.get("options", {}).get("autoCompaction", {})  # the API server adds it, with the default mode
+    default_retention = bool(defaults) and "retention" not in compaction
     found = {
-        "options.autoCompaction": bool(defaults) and "autoCompaction" not in spec.get("options", {}),
+        "options.autoCompaction": default_retention and compaction.get("mode") != "Revision",
+        "options.autoCompaction.retention": default_retention,
         "storage.size": bool(defaults) and "size" not in spec.get("storage", {}),
         "image.repository": "image" in defaults and "repository" not in spec.get("image", {}),
     }

@@ -70,7 +70,7 @@ def _assumed_settings(spec: ClusterSpec, observed: Observed) -> Iterable[str]:
     retention = spec.compaction_retention if spec.compacts else "0 (no compaction)"
     values = {
         "image.repository": f"image.repository: {spec.image_repository}",
-        "options.autoCompaction": f"options.autoCompaction.retention: {retention}",
+        "options.autoCompaction.retention": f"options.autoCompaction.retention: {retention}",
     }
     if assumed := [text for name, text in values.items() if name in spec.defaulted_settings]:
         yield f"the adoption assumed {' and '.join(assumed)}. Set each of these in the spec to confirm or change it"

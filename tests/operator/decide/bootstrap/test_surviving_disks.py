@@ -229,6 +229,7 @@ def test_tls_and_authentication_stay_required_after_the_secrets_are_lost():
 
 def test_the_status_of_an_adopted_cluster_lists_assumed_defaults_until_the_spec_sets_those_fields():
     world = recreated(settled(3))
+    edit(world, options={"autoCompaction": {"mode": "Periodic"}})  # the API server adds this default
     confirm(world)
     assert UNREGISTERED_IMAGE not in json.dumps(world.of(INSPECTIONS))
     check_recovered(world, loop=world.operator(node_image="registry.example/kv"))
