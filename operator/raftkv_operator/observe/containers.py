@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
+from raftkv_operator.observe.exit_reports import ExitReport
 
 MEMBER_CONTAINER: Final = "node"
 """Name of the container that runs a member."""
@@ -107,4 +108,9 @@ def _with_host_path(pod: Object, name: str, line: str) -> str:
 def last_line(text: str) -> str:
     """Returns the last line that is not blank, truncated to ``MESSAGE_LIMIT_CHARACTERS``."""
     lines = [line.strip() for line in text.splitlines() if line.strip()]
-    return lines[-1][:MESSAGE_LIMIT_CHARACTERS] if lines else ""
+    line = lines[-1] if lines else ""
+    # Long host names must not displace the disk's position, by which a recovery chooses its member.
+    note = ExitReport.parse(line).position_note[:MESSAGE_LIMIT_CHARACTERS]
+    if note in line[:MESSAGE_LIMIT_CHARACTERS]:
+        return line[:MESSAGE_LIMIT_CHARACTERS]
+    return line[: MESSAGE_LIMIT_CHARACTERS - len(note)] + note
