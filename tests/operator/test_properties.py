@@ -28,6 +28,7 @@ HARDSHIPS = st.one_of(
     st.tuples(st.just("fail"), MEMBER),
     st.tuples(st.just("lose"), MEMBER),
     st.tuples(st.just("report_missing_buffer"), MEMBER),
+    st.tuples(st.just("lose_directory"), MEMBER),
     st.tuples(st.just("edit"), st.integers(1, 3)),
     st.tuples(st.just("roll_back"), st.just(0)),
     st.tuples(st.just("edit_badly"), st.just(0)),

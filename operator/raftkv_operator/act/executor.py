@@ -179,6 +179,8 @@ class Executor:
                 metadata = {"uid": uid, "annotations": {constants.ANNOTATION_DISPUTE: value or None}}
             case claims.ProtectClaim():
                 metadata = {"uid": action.uid, "annotations": action.annotations}
+            case claims.RecordMissingPath(uid=uid, missing=missing):
+                metadata = {"uid": uid, "annotations": {constants.ANNOTATION_PATH_MISSING: "true" if missing else None}}
             case claims.LabelClaim():
                 metadata = {"uid": action.uid, **asdict(self.spec.claim_metadata)}
             case _:

@@ -98,6 +98,8 @@ ANNOTATION_USED_BUFFERS: Final = f"{GROUP}/log-buffers"
 ANNOTATION_CLAIM_TEMPLATE: Final = f"{GROUP}/claim-template"
 # Annotation of a log buffer's claim: "true" if its member has moved to another buffer, and the claim is to be deleted.
 ANNOTATION_DRAINED: Final = f"{GROUP}/drained"
+# Annotation of a claim whose member could not start for a missing directory. The operator never deletes it (J3).
+ANNOTATION_PATH_MISSING: Final = f"{GROUP}/path-missing"
 # Annotation of the client Service: the keys of the labels and annotations that come from ``spec.service``.
 ANNOTATION_SERVICE_KEYS: Final = f"{GROUP}/wishes"
 # Service annotation that lists the optional spec fields that the operator has set. Manually set fields are kept.

@@ -378,6 +378,7 @@ ACTIONS: Final[Mapping[str, str]] = {
     "RecallMember": "",
     "RecordBootstrapRequests": "",
     "RecordDispute": "",
+    "RecordMissingPath": "",
     "RecoverCluster": "ClusterGivenUp",
     "ReleaseNumber": "",
     "RemoveMember": "MemberRemoved",

@@ -7,7 +7,7 @@ The policy ``Delete`` first has every reachable member wipe its log buffer and d
 ``cluster_deleted``), and then deletes the claims. A deletion timestamp is irreversible, so no member removal needs to
 be committed. A cluster without a quorum can therefore be deleted too.
 
-Under either policy, the claim of a corrupt member is kept. A claim without an identity is also kept, unless it is known
+``Observed.must_keep_claims`` overrides either policy. A claim without an identity is also kept, unless it is known
 to be empty. Credential Secrets are kept as long as any claim exists (``secret_owners``).
 
 ``spec.deletionProtection`` implies ``Retain``, because a deletion can bypass admission. A deletion with
@@ -145,8 +145,7 @@ def _delete_claims(names: Names, observed: Observed, *, destroy: bool) -> Iterat
         entry = cluster_identity.member(number)
         empty = claim.unused_by(observed.uid) and (destroy or entry is None or not entry.bound)
         unwanted = destroy and claim.cluster_id == cluster_identity.cluster_id
-        kept = entry is not None and entry.replacement_reason == "Corrupt"
-        if kept or not (empty or unwanted):
+        if observed.must_keep_claims(number) or not (empty or unwanted):
             continue
         yield from buffer_claims.deletions(observed, number)
         if claim.deleting:

@@ -133,6 +133,7 @@ WAKING_RULES: Final = (
     quorum_loss.record_first_start,
     quorum_loss.record_outcome,
     quorum_loss.annotate_first_claim,
+    claims.record_missing_paths,
     replacement.unmark,
     buffer_claims.maintain,
     workloads,

@@ -88,6 +88,7 @@ _RECORDS: Final[Rules] = (
 _WORKLOADS: Final[Rules] = (
     maintenance.orphans,
     claims.protect,
+    claims.record_missing_paths,
     claims.correct_access_mode,
     buffer_claims.protect,
     replacement.unmark,

@@ -29,6 +29,7 @@ from raftkv_operator.diagnose.members import member_problem, unreachable_members
 from raftkv_operator.diagnose.remedies import ONE_SIDE_KEPT, RESTORE_BACKUP, salvage, start_members
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.exit_reports import ExitReport
+from raftkv_operator.observe.missing_paths import missing_path
 from raftkv_operator.observe.state import DISK_EMPTY, Observed
 
 REPORT_AFTER: Final = timedelta(minutes=1)
@@ -293,6 +294,8 @@ def _disk(observed: Observed, number: int) -> str:
         return "gone"
     if claim.deleting:
         return "being deleted"
+    if missing_path(observed, number) == "disk":
+        return "directory missing"
     pod = observed.pods.get(number)
     local_host = "" if number in observed.placement.buffer_hosts else observed.placement.disk_hosts.get(number)
     host = local_host or (pod.host if pod is not None else "")

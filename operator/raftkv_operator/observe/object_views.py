@@ -33,6 +33,8 @@ from raftkv_operator.observe.template_edits import kept_fields, template_edits
 from raftkv_operator.observe.timestamps import parse_time
 
 RAISE_MEMORY = ". Raise the memory in spec.resources"
+_STOPPED_FROM_OUTSIDE = (None, 0, 137, 143, 255)
+"""No exit, and the exit codes after a host's shutdown or crash: a clean exit, SIGKILL, SIGTERM and an unknown cause."""
 
 V = TypeVar("V", "ClaimView", "StatefulSetView", "PodView")
 
@@ -96,6 +98,8 @@ class ClaimView:
     clients: str = ""
     """The cluster's client TLS mode (``Stage.clients``), as last recorded. Empty if it was not recorded."""
     used_buffers: UsedBuffers = field(default_factory=UsedBuffers)
+    path_missing: bool = False
+    """Whether a directory of the member was found missing, and the member has not run since (J3)."""
     deleting: bool = False
     """Whether the claim is being deleted. The claim and its disk disappear when the last pod that uses it stops
     (J8)."""
@@ -191,6 +195,7 @@ class ClaimView:
             oldest_version=annotations.get(constants.ANNOTATION_OLDEST, ""),
             clients=annotations.get(constants.ANNOTATION_CLIENTS, ""),
             used_buffers=UsedBuffers.parse(annotations.get(constants.ANNOTATION_USED_BUFFERS, ""), meta["uid"]),
+            path_missing=constants.ANNOTATION_PATH_MISSING in annotations,
             deleting="deletionTimestamp" in meta,
             volume=spec.get("volumeName") or "",
             lost=status.get("phase") == "Lost",
@@ -333,6 +338,11 @@ class PodView:
     preparation_error: str = ""
     """The error message of a failed preparation. Empty if the preparation has not failed."""
     resource_version: str = ""
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the member ran out of memory or exited with an error of its own."""
+        return self.oom_killed or self.exit_code not in _STOPPED_FROM_OUTSIDE
 
     @property
     def client_address(self) -> str:

@@ -261,6 +261,12 @@ class Observed:
             return False
         return all(buffer.volatile for buffer in (pod.log_buffer, workload.buffers.current, *workload.buffers.earlier))
 
+    def must_keep_claims(self, number: int) -> bool:
+        """Returns whether a member's claims outlast any retention policy: it is corrupt, or lacks a directory (M10)."""
+        entry = self.cluster_identity.member(number) if self.cluster_identity is not None else None
+        corrupt = entry is not None and entry.replacement_reason == "Corrupt"
+        return corrupt or (number in self.claims and self.claims[number].path_missing)
+
     def permanent_loss(self, number: int) -> str:
         """Returns in a few words why a stopped member cannot start again. Empty if no such reason is known."""
         claim, pod, workload = self.claims.get(number), self.pods.get(number), self.sets.get(number)

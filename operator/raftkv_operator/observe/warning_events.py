@@ -45,7 +45,9 @@ class WarningEvents:
         for number in observed.sets:
             uid = _uid_to_inspect(observed, number) if observed.unready_for(number) >= LOOKUP_DELAY else ""
             message = await self.about(observed.namespace, uid) if uid else ""
-            if message:
+            # After a reboot, a failed mount keeps the container terminated. Other Events add nothing to an exit.
+            exited = number in observed.pods and observed.pods[number].exit_code is not None
+            if message and (not exited or message.startswith("MountVolume.")):
                 found[number] = one_line(message)
         return found
 
@@ -73,7 +75,7 @@ def _uid_to_inspect(observed: Observed, number: int) -> str:
     workload, pod = observed.sets[number], observed.pods.get(number)
     if pod is None:
         return workload.uid if workload.replicas and not workload.deleting else ""
-    if pod.running or pod.loading or pod.deleting or pod.exit_code is not None:
+    if pod.running or pod.loading or pod.deleting or pod.has_failed:
         return ""
     if not pod.host:
         claim = observed.awaited_claim(number)
@@ -82,7 +84,13 @@ def _uid_to_inspect(observed: Observed, number: int) -> str:
 
 
 def _latest(events: list[Object]) -> str:
-    newest = max((event for event in events if event.get("reason") not in IGNORED_REASONS), key=_when, default=None)
+    relevant = [event for event in events if event.get("reason") not in IGNORED_REASONS]
+    if any(str(event.get("message")).startswith("MountVolume.") for event in relevant):
+        # Some kubelets alternate between the cause and this summary.
+        relevant = [
+            event for event in relevant if not str(event.get("message")).startswith("Unable to attach or mount")
+        ]
+    newest = max(relevant, key=_when, default=None)
     if newest is None:
         return ""
     # Keeps only the cause from a message such as:

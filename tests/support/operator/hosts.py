@@ -39,6 +39,7 @@ LOCAL_CLASS = "nvme"
 NODE_REQUESTS = replace(PODS, plural="node requests")
 """Node request pods are stored separately, because the model takes every object of ``PODS`` for a member."""
 HOST_BUDGETS = replace(DISRUPTION_BUDGETS, plural="node request budgets")
+_NO_HOST_PATH = 'MountVolume.SetUp failed for volume "ring" : hostPath type check failed: {} is not a directory'
 DISK_MODE = "disk mode"
 EVICTION = timedelta(seconds=300)
 """Time from a host's last heartbeat until its pods are marked for deletion."""
@@ -106,6 +107,8 @@ class Machines:
         """Maps a claim's UID to the exit code and message with which its member refuses to start."""
         self.missing_paths: set[str] = set()
         """hostPath directories that no host has."""
+        self.lost_directories: dict[str, str] = {}
+        """The kubelet's error for each directory that has vanished, by the keys of ``directories``."""
         self.start_time = timedelta(0)
         """Time from a pod's binding, or from its host's boot, until its member responds."""
         self.stop_time = timedelta(0)
@@ -153,6 +156,27 @@ class Machines:
             self._drain_buffer(pod)
         self.dead_hosts.add(host)
 
+    def directories(self, pod: Object) -> dict[str, str]:
+        """Maps the directories of a pod's disk and then its buffer to the kubelet's error if they are missing."""
+        volumes = (c["spec"].get("volumeName") for c in (self.claim_of(pod), self.buffer_claim_of(pod)) if c)
+        local = 'MountVolume.NewMounter initialization failed for volume "{0}" : path "/mnt/{0}" does not exist'
+        found = {name: local.format(name) for name in volumes}
+        if path := buffer_volume(pod).get("hostPath", {}).get("path"):
+            found[f"{pod['spec'].get('nodeName')}:{path}"] = _NO_HOST_PATH.format(path)
+        return found
+
+    def lose_directory(self, pod: Object, *, buffer: bool) -> None:
+        """Reboots a pod's host without the directory of its disk or its log buffer."""
+        self.lost_directories.update([list(self.directories(pod).items())[-1 if buffer else 0]])
+        for container in pod["status"].get("containerStatuses", ()):
+            container["state"] = {"terminated": {"exitCode": 255, "reason": "Unknown"}}
+
+    def mount_error(self, pod: Object) -> str:
+        """Returns why the kubelet cannot mount a pod's volumes, or an empty string."""
+        if (path := buffer_volume(pod).get("hostPath", {}).get("path")) in self.missing_paths:
+            return _NO_HOST_PATH.format(path)
+        return next((error for key, error in self.lost_directories.items() if key in self.directories(pod)), "")
+
     def is_starting(self, pod: Object) -> bool:
         """Returns whether the kubelet has yet to start a pod's member."""
         return self.now < self.starts_at.get(pod["metadata"]["uid"], self.now)
@@ -197,6 +221,8 @@ class Machines:
     def _drain_buffer(self, pod: Object) -> None:
         host, disk = pod["spec"].get("nodeName"), self.disks.get(self.claim_uid(pod))
         if disk is not None and host and host not in self.dead_hosts and self.can_open(pod, disk):
+            if self.lost_directories and self.mount_error(pod):
+                return
             disk.ring = ""
             if self.claim_uid(pod) not in self.refusals:
                 disk.dirty_on = ""  # a member that has crashed drains nothing

@@ -77,7 +77,8 @@ class Rules:
             return FINAL[code]
         if "deletionTimestamp" in claim["metadata"]:
             return "Vanishing"
-        if code == constants.EXIT_ABSENT:
+        directories = {claim["spec"].get("volumeName"), *(world.directories(pod) if pod else ())}
+        if code == constants.EXIT_ABSENT or not directories.isdisjoint(world.lost_directories):
             return "Absent"
         disk = world.disks.get(claim["metadata"]["uid"])
         if disk is not None and world.has_lost_buffer(disk):

@@ -165,6 +165,13 @@ class ClusterHistory:
         if uid is not None and self._can_be_spared(uid):
             self.world.refusals.setdefault(uid, (constants.EXIT_ABSENT, "raftkv: the log buffer is missing"))
 
+    def _lose_directory(self, which: int) -> None:
+        """Makes the directory of a running member's disk vanish."""
+        running = sorted(self.world.running())
+        pod = self.world.pod_of(running[which % len(running)]) if running else None
+        if pod is not None and self._can_be_spared(self.world.claim_uid(pod)):
+            self.world.lose_directory(pod, buffer=False)
+
     def _can_be_spared(self, uid: str) -> bool:
         """Returns whether a quorum of intact voters remains without this disk. Otherwise no repair is possible."""
         world, disk = self.world, self.world.disks.get(uid)

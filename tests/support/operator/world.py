@@ -44,7 +44,7 @@ from tests.support.operator.auth import FakeAuth
 from tests.support.operator.backups import Backups
 from tests.support.operator.deletions import Deletions
 from tests.support.operator.disputes import Disputes
-from tests.support.operator.hosts import DISK_MODE, HOSTS, Disk, Machines, buffer_volume
+from tests.support.operator.hosts import DISK_MODE, HOSTS, Disk, Machines
 from tests.support.operator.replica_cluster import Move
 from tests.support.operator.rules import NAME, Rules, ViolationError
 
@@ -322,7 +322,7 @@ class World(Machines):
         return disk if self.can_open(pod, disk) and not self.too_old(pod, disk) else None
 
     def _mounted(self, pod: Object) -> bool:
-        return buffer_volume(pod).get("hostPath", {}).get("path") not in self.missing_paths
+        return not self.mount_error(pod)
 
     def oldest_release(self, cluster_id: int) -> str:
         """Returns the oldest release that can start in a cluster."""
@@ -438,6 +438,8 @@ class World(Machines):
                 disk.ring = host
             disk.dirty_on = self.buffer_of(pod) if disk.identity is not None else ""
             return
+        if error := self.mount_error(pod):
+            self.warnings[pod["metadata"]["uid"]] = [{"metadata": {}, "reason": "FailedMount", "message": error}]
         if host in self.dead_hosts or self.is_starting(pod) or not self._mounted(pod):
             return
         if not self._pulled(pod):

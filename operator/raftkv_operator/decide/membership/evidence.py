@@ -19,6 +19,7 @@ from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import FINAL, MIN_REPLACE_AFTER, ClusterSpec, ReplacementReason
 from raftkv_operator.decide.member_view import MemberView, member_views
 from raftkv_operator.decide.storage.buffer_move import can_leave_claim
+from raftkv_operator.observe.missing_paths import missing_path
 from raftkv_operator.observe.state import Observed
 
 ELECTION_GRACE_PERIOD: Final = timedelta(seconds=30)
@@ -41,7 +42,7 @@ class ReplacementCause:
     volatile: bool = False
     """Whether the member's log buffer is in the memory of a lost host. The minimum grace period then applies (J13)."""
     open: bool = False
-    """Whether the member may still start on another host and thereby show whether its data is lost.
+    """Whether the member must first try another host, or its claim must first be marked to be kept.
 
     Until then, the elapsed time is recorded but the member is not replaced.
     """
@@ -90,7 +91,14 @@ def _missing_storage(observed: Observed, member: MemberView, exit_code: int | No
     lost = host_lost(observed, member)
     if lost is not None and volatile:
         lost = replace(lost, volatile=True)
-    return _volume_gone(member) or lost
+    return _volume_gone(member) or lost or _path_gone(observed, member)
+
+
+def _path_gone(observed: Observed, member: MemberView) -> ReplacementCause | None:
+    if member.pod is None or member.claim is None or not missing_path(observed, member.number):
+        return None
+    text = f"its directory is missing on host {member.pod.host} ({observed.blocked_reason(member.number)})"
+    return ReplacementCause("Absent", text, open=not member.claim.path_missing)
 
 
 def named(spec: ClusterSpec, member: MemberView) -> bool:

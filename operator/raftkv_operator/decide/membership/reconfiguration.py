@@ -132,14 +132,14 @@ def clean_up(view: ClusterView) -> Iterator[Action | Wait]:
     """Deletes the resources of members whose removal is committed, and of no other members (M10).
 
     First the member wipes itself, if the retention policy is ``Delete``. Then its StatefulSet, its claims and its entry
-    in the cluster identity are deleted, in that order. Under either policy, the claims of a corrupt member are kept for
-    inspection. A claim that does not carry the removed member's identity is also kept.
+    in the cluster identity are deleted, in that order. ``Observed.must_keep_claims`` overrides the policy.
+    A claim that does not carry the removed member's identity is also kept.
     """
     return (_clean_up_one(view, member) for member in view.members if member.removed)
 
 
 def _clean_up_one(view: ClusterView, member: MemberView) -> Action | Wait:
-    destroy = view.spec.when_scaled == "Delete" and member.entry.replacement_reason != "Corrupt"
+    destroy = view.spec.when_scaled == "Delete" and not view.observed.must_keep_claims(member.number)
     if member.set is not None and not member.set.deleting:
         wipe = _wipe(view, member) if destroy and member.set.replicas else None
         return wipe or DeleteStatefulSet(member.number, member.name, member.set.name, member.set.uid)

@@ -23,6 +23,7 @@ from raftkv_operator.decide.member_view import MemberView, votes
 from raftkv_operator.decide.membership.evidence import ReplacementCause, named, replacement_cause
 from raftkv_operator.decide.membership.stop_safety import stop_objection
 from raftkv_operator.decide.recovery.quorum_loss import recovery_preparation
+from raftkv_operator.observe.missing_paths import missing_path
 
 MISSING: Final = "Missing"
 
@@ -57,6 +58,8 @@ def _blocks_replacement(view: ClusterView, member: MemberView) -> bool:
     pod = member.pod
     if pod is None or not pod.host or pod.deleting or pod.host in view.spec.leave_hosts:
         return False
+    if missing_path(view.observed, member.number) == "hostPath":
+        return False  # the replacement would need the same directory
     host = view.observed.placement.hosts.get(pod.host)
     return (host is None or host.usable) and any(_finds_no_host(m) for m in view.counted)
 

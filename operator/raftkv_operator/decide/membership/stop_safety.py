@@ -18,8 +18,6 @@ from raftkv_operator.observe.object_views import PodView
 
 RESTART_TIMEOUT: Final = timedelta(minutes=3)
 """A member that has been unready for longer, plus its ``load_allowance``, is no longer assumed to be restarting."""
-_STOPPED_FROM_OUTSIDE: Final = (None, 0, 137, 143, 255)
-"""No exit, and the exit codes after a host's shutdown or crash: a clean exit, SIGKILL, SIGTERM and an unknown cause."""
 _WITHOUT_UNDRAINED_ENTRIES: Final = (None, 0, *range(constants.EXIT_ABSENT, constants.EXIT_DURABILITY + 1))
 """No exit, a clean exit, and the exit codes which show that the member cannot use its log in this pod.
 
@@ -68,10 +66,9 @@ def is_returning(view: ClusterView, member: MemberView) -> bool:
         return False
     if pod.host in observed.placement.hosts and not observed.placement.hosts[pod.host].usable:
         return True
-    failed = pod.oom_killed or pod.exit_code not in _STOPPED_FROM_OUTSIDE
     # After a reboot, a kubelet briefly reports errors for a pod that has run before, until it has synced its caches.
     blocked = bool(observed.blocked_reason(member.number)) and not pod.has_exited
-    if member.node is None and (failed or blocked):
+    if member.node is None and (pod.has_failed or blocked):
         return False
     is_new = pod.created is not None and observed.now - pod.created < RESTART_TIMEOUT
     return is_new or not restart_is_overdue(view, member)

@@ -53,6 +53,7 @@ from raftkv_operator.decide.membership.stop_safety import crashed_pod_remedy, ho
 from raftkv_operator.decide.recovery import restore_in_place
 from raftkv_operator.decide.recovery.stuck_pods import is_stuck, is_switched_off, remedy_for
 from raftkv_operator.observe.exit_reports import ExitReport
+from raftkv_operator.observe.missing_paths import missing_path
 from raftkv_operator.observe.object_views import ClaimView, PodView
 
 
@@ -257,6 +258,8 @@ def _unusable_source(view: ClusterView, request: Recovery) -> str:
         return f"spec.recovery names {request.member}, which has no disk. Members that have a disk: {names or 'none'}"
     if claim.deleting:
         return f"the claim of {request.member} is being deleted, so stopping its pod would delete its disk"
+    if missing_path(view.observed, claim.number) == "disk":
+        return f"the directory of the disk of {request.member} is missing, so no cluster could start from it"
     if problem := view.observed.health.disk_problems.get(claim.number):
         return f"the disk of {request.member} is {problem['reason'].lower()}, so no cluster could start from it"
     return ""

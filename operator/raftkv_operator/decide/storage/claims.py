@@ -1,4 +1,4 @@
-"""Chooses the access mode of members' claims, and protects claims from pruning.
+"""Chooses the access mode of members' claims, and protects claims from pruning and deletion.
 
 A claim binds only to a volume that offers its access mode, and the mode is immutable. A claim that has never been
 bound or used is therefore re-created if it asks for the wrong mode.
@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, MemberAction
+from raftkv_operator.observe.missing_paths import missing_path
 from raftkv_operator.observe.state import Observed
 
 
@@ -28,6 +29,18 @@ class ProtectClaim(MemberAction):
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
         return f"protecting the claim of {self.member} from pruning"
+
+
+@dataclass(frozen=True, slots=True)
+class RecordMissingPath(MemberAction):
+    """Adds or removes the annotation that exempts a claim from the retention policy."""
+
+    uid: str
+    missing: bool
+
+    def describe(self) -> str:
+        """Returns the description for logs, Events and the status."""
+        return f"recording that a directory of {self.member} {'is missing' if self.missing else 'has returned'}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,3 +96,13 @@ def protect(view: ClusterView) -> Iterator[Action]:
     for number, claim in sorted(view.observed.claims.items()):
         if claim.missing_protection and not claim.deleting:
             yield ProtectClaim(number, view.names.member(number), claim.uid, claim.missing_protection)
+
+
+def record_missing_paths(view: ClusterView) -> Iterator[Action]:
+    """Keeps the claims of a member whose directory is missing, because its device may only be unmounted (J3)."""
+    for member in view.present:
+        claim = member.claim
+        if claim is None or not member.entry.bound:
+            continue
+        if member.runs_with_identity if claim.path_missing else missing_path(view.observed, member.number):
+            yield RecordMissingPath(member.number, member.name, claim.uid, not claim.path_missing)
