@@ -71,6 +71,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, list]
+  # With spec.deletionProtection, the operator reports a namespace that is unprotected or is being deleted.
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get]
   # The optional NetworkPolicy of a cluster (spec.networkPolicy).
   - apiGroups: [networking.k8s.io]
     resources: [networkpolicies]

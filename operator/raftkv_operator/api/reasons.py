@@ -133,6 +133,7 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
         "This generation of the spec was reconciled, and none of its requests is ignored or risky.",
         "Applied",
         explained={
+            "NamespaceUnprotected": "The namespace may lack the [protection](../accidental-deletion.md) label.",
             "NodeMayBeConsolidated": "[Karpenter](../node-pools.md#autoscalers) may delete a node with a local volume.",
             "BudgetDenied": "An admission policy forces a [weaker budget](../node-pools.md#the-disruption-budget).",
             "QuotaExceedsVolume": "The volumes are too small for the database quota. Raise `storage.size`.",
@@ -286,6 +287,10 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "The database has reached its quota, and writes are rejected.",
         "[Delete keys and compact](../alerts.md#raftkvnospace), or raise `options.quotaBackendBytes`.",
     ),
+    "NamespaceDeleted": (
+        "The namespace of a protected cluster is being deleted.",
+        "[Retain the volumes](../accidental-deletion.md#retain-the-volumes), and then recover the namespace.",
+    ),
     "NoUsableDisk": (
         "The quorum is lost, and no disk is fit for `recovery.member`.",
         "[Salvage a disk](../salvage.md#on-kubernetes). If none is left, restore a backup.",
@@ -435,7 +440,9 @@ REMEDIES: Final[Mapping[str, str]] = {
     "FixStorage": "Provide the log buffer or the volume that a member requires.",
     "GrowVolumes": "Raise `storage.size`.",
     "OverwriteKeys": "Overwrite keys of which no intact copy exists, and compact.",
+    "ProtectNamespace": "Label the namespace for deletion protection.",
     "Recover": "[Re-create the cluster](../troubleshoot.md#the-quorum-is-lost) from one member's disk.",
+    "RecoverNamespace": "Finish the deletion, and [recover](../accidental-deletion.md#recover-a-deleted-namespace).",
     "RecreateCluster": "Delete a cluster that never accepted a write, and create it again.",
     "ReduceWrites": "Reduce the write rate.",
     "RemoveConflict": "Delete another owner's object that has a name that the cluster needs.",

@@ -48,6 +48,7 @@ _INCIDENTS: Final[Checks] = (
 """States that endanger the data or the quorum, the most urgent first. A cluster with an incident is not Ready."""
 
 _URGENT_STEPS: Final[Checks] = (
+    (READY, incidents.deleted_namespace),
     (READY, incidents.unretained_volumes),
     (READY, next_step.prerequisite),
     (READY, observations.cut_off),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -55,13 +55,39 @@ def unretained_volumes(case: Case) -> Finding | None:
     unprotected = [name for name in volumes if not is_retained(observed, name)]
     if not unprotected:
         return None
-    patch = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}, separators=(",", ":"))
     instruction = "Retain their volumes"
     if not all(map(observed.placement.persistent_volumes.get, volumes)):
         # An operator that may not read volumes cannot see that the step is done.
         instruction += ", and then continue with docs/troubleshoot.md#a-members-claim-is-terminating"
-    remedy = Remedy("RetainVolumes", instruction, ("kubectl", "patch", "pv", *unprotected, "-p", patch))
-    return replace(incident, remedy=remedy, stalls=True)
+    return replace(incident, remedy=_retain(instruction, unprotected), stalls=True)
+
+
+def _retain(instruction: str, volumes: Iterable[str]) -> Remedy:
+    patch = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}, separators=(",", ":"))
+    return Remedy("RetainVolumes", instruction, ("kubectl", "patch", "pv", *volumes, "-p", patch))
+
+
+def deleted_namespace(case: Case) -> Finding | None:
+    """Finds a Terminating namespace in which only deletion protection keeps the claims."""
+    observed, namespace = case.observed, case.observed.objects.protection.namespace
+    if not namespace.deleting or not case.is_managed:
+        return None
+    cause = f"namespace {observed.namespace} is being deleted, so no member can start in it again"
+    procedure = "docs/accidental-deletion.md"
+    if namespace.unretained_volumes:
+        instruction = "Retain the volumes before you turn off deletion protection"
+        if namespace.error:
+            instruction += f", and continue with {procedure}. The operator cannot confirm this step ({namespace.error})"
+        remedy = _retain(instruction, namespace.unretained_volumes)
+    else:
+        # Under the policy Delete, a member that still runs would wipe its retained volume.
+        request = {"deletionProtection": False, "storage": {"retentionPolicy": {"whenDeleted": "Retain"}}}
+        instruction = (
+            "The volumes are retained. Save the manifest and the Secrets for "
+            f"{procedure}#recover-a-deleted-namespace, and let the deletion finish"
+        )
+        remedy = Remedy("RecoverNamespace", instruction, patch_spec(observed.namespace, observed.name, request))
+    return Finding("NamespaceDeleted", cause, remedy, stalls=True)
 
 
 def broken_by_edit(case: Case) -> Finding | None:

@@ -6,17 +6,27 @@ a policy that is unbound or only warns.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
 from raftkv_operator.api.deletion_protection import ENABLED, LABEL, protection_label
 from raftkv_operator.api.types import Names, Object
-from raftkv_operator.observe.interfaces import CLAIMS, SECRETS, Kube, KubeError, Resource
+from raftkv_operator.observe.interfaces import (
+    CLAIMS,
+    NAMESPACES,
+    PERSISTENT_VOLUMES,
+    SECRETS,
+    Kube,
+    KubeError,
+    Resource,
+)
 from raftkv_operator.observe.secrets import SecretView
 
 PROBE_INTERVAL: Final = timedelta(minutes=1)
+PERMANENT_NAMESPACES: Final = ("default", "kube-public", "kube-system")
+"""The API server rejects the deletion of these namespaces."""
 _NO_POLICY: Final = (
     "no admission policy rejects deletions. Set the chart's value deletionProtection.enabled, or apply "
     "deploy/deletion-protection.yaml"
@@ -34,6 +44,18 @@ class Protectable:
 
 
 @dataclass(frozen=True, slots=True)
+class NamespaceView:
+    """Observed state of a protected cluster's namespace."""
+
+    unlabelled: bool = False
+    deleting: bool = False
+    unretained_volumes: tuple[str, ...] = ()
+    """The cluster's volumes that are not known to outlive their claims. They are read only during a deletion."""
+    error: str = ""
+    """Why the namespace or a volume could not be read."""
+
+
+@dataclass(frozen=True, slots=True)
 class Protection:
     """Observed state of a cluster's deletion protection."""
 
@@ -41,6 +63,7 @@ class Protection:
     """The claims, followed by the Secrets. Empty if protection is not requested and no claim is labelled."""
     problem: str = ""
     """Why the label is not known to be enforced. Empty if it is, and before the first test."""
+    namespace: NamespaceView = NamespaceView()
 
 
 def is_denial(error: KubeError) -> bool:
@@ -57,7 +80,7 @@ class ProtectionReader:
         self.found = Protection()
 
     async def read(
-        self, requested: bool, claims: Iterable[Object], secrets: Iterable[SecretView], now: datetime
+        self, requested: bool, claims: Sequence[Object], secrets: Iterable[SecretView], now: datetime
     ) -> None:
         """Updates ``found``. A cluster that does not use the protection causes no request."""
         objects = [_view(CLAIMS, claim) for claim in claims]
@@ -71,7 +94,23 @@ class ProtectionReader:
             due = self._probed_at is None or abs(now - self._probed_at) >= PROBE_INTERVAL
             if requested and due and protection_label(admin) == ENABLED:
                 problem, self._probed_at = await self._probe(), now
-        self.found = Protection(tuple(objects), problem)
+        at_risk = requested and self._names.namespace not in PERMANENT_NAMESPACES
+        self.found = Protection(tuple(objects), problem, await self._namespace(claims) if at_risk else NamespaceView())
+
+    async def _namespace(self, claims: Sequence[Object]) -> NamespaceView:
+        try:
+            raw = await self._kube.get(NAMESPACES, "", self._names.namespace)
+        except KubeError as error:
+            return replace(self.found.namespace, error=str(error))
+        if raw is None or "deletionTimestamp" not in raw["metadata"]:
+            return NamespaceView(unlabelled=raw is not None and not protection_label(raw))
+        names = sorted(filter(None, (claim["spec"].get("volumeName") for claim in claims)))
+        try:
+            volumes = filter(None, [await self._kube.get(PERSISTENT_VOLUMES, "", name) for name in names])
+        except KubeError as error:
+            return NamespaceView(deleting=True, unretained_volumes=tuple(names), error=str(error))
+        unretained = (v for v in volumes if v["spec"].get("persistentVolumeReclaimPolicy") != "Retain")
+        return NamespaceView(deleting=True, unretained_volumes=tuple(v["metadata"]["name"] for v in unretained))
 
     async def _probe(self) -> str:
         try:

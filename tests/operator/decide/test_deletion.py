@@ -1,6 +1,9 @@
 """Deletion with ``--cascade=orphan``, and deletion protection."""
 
 import asyncio
+import json
+import shlex
+from datetime import timedelta
 
 import pytest
 from raftkv_operator.act import adoption
@@ -8,7 +11,17 @@ from raftkv_operator.api.deletion_protection import ENABLED, LABEL, protection_l
 from raftkv_operator.decide import Rest
 from raftkv_operator.decide.bootstrap.orphans import AdoptObject
 from raftkv_operator.decide.deletion import WIPE_TIMEOUT
-from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, SECRETS, SERVICES, STATEFUL_SETS, KubeError
+from raftkv_operator.observe import deletion_protection
+from raftkv_operator.observe.interfaces import (
+    CLAIMS,
+    CLUSTERS,
+    NAMESPACES,
+    PERSISTENT_VOLUMES,
+    SECRETS,
+    SERVICES,
+    STATEFUL_SETS,
+    KubeError,
+)
 from raftkv_operator.observe.object_views import controller_uid
 
 from tests.support.operator.log_buffers import edit, numbers, pod_uids, run, settled_on
@@ -87,6 +100,62 @@ def test_deletion_protection_does_not_block_member_replacement_scale_in_or_user_
     edit(protected, replicas=1, auth={})
     protected.settle()
     assert len(protected.of(CLAIMS)) == 2 and protected.get(SECRETS, "demo-user-app") is None
+
+
+@pytest.fixture
+def namespace(protected, monkeypatch):
+    """The metadata of the cluster's namespace. The model uses `default`, which is otherwise permanent."""
+    monkeypatch.setattr(deletion_protection, "PERMANENT_NAMESPACES", ())
+    return protected.store(NAMESPACES, {"metadata": {"name": "default"}})["metadata"]
+
+
+@pytest.mark.parametrize("label", [ENABLED, "disabled"])
+def test_a_protected_cluster_warns_until_its_namespace_is_labelled(protected, namespace, label):
+    protected.settle()
+    protected.check_settled()
+    assert protected.condition("SpecApplied")["reason"] == "NamespaceUnprotected"
+    assert protected.status["remedy"]["command"] == f"kubectl label namespace default {LABEL}=enabled"
+    namespace["labels"] = {LABEL: label}
+    protected.settle()
+    assert protected.condition("SpecApplied")["status"] == "True"
+
+
+@pytest.mark.parametrize("members", ["stopped", "running", "paused"])
+def test_j8_the_remedies_for_a_deleted_namespace_keep_all_volumes(protected, namespace, members):
+    world, namespace["deletionTimestamp"] = protected, "2026-01-01T00:00:00Z"
+    edit(world, paused=members == "paused")
+    if members != "running":
+        world.forbidden = "unable to create new content in namespace default because it is being terminated"
+        for number in numbers(world):
+            world.end_pod(world.pod_of(number))
+    for _ in range(2):
+        world.now += timedelta(minutes=15)
+        run(world, 3)
+        assert world.status["remedy"]["action"] == "RetainVolumes"
+    *volumes, _, patch = shlex.split(world.status["remedy"]["command"])[3:]
+    assert len(volumes) == 6, "the disks and the log buffers"
+    for name in volumes:
+        world.get(PERSISTENT_VOLUMES, name)["spec"].update(json.loads(patch)["spec"])
+    run(world, 2)
+    assert world.status["remedy"]["action"] == "RecoverNamespace"
+    edit(world, **json.loads(shlex.split(world.status["remedy"]["command"])[-1])["spec"])
+    world.delete_cluster()
+    world.settle()
+    assert labels(world) == {""} and not any(disk.wiped for disk in world.disks.values())
+
+
+@pytest.mark.parametrize("hidden", [NAMESPACES, PERSISTENT_VOLUMES])
+def test_the_status_never_proposes_to_release_volumes_that_it_cannot_confirm(protected, namespace, monkeypatch, hidden):
+    async def get(resource, *names, allowed=protected.kube.get):
+        if resource is hidden:
+            raise KubeError(403, "Forbidden", "no such permission")
+        return await allowed(resource, *names)
+
+    monkeypatch.setattr(protected.kube, "get", get)
+    namespace["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+    run(protected, 2)
+    assert "no such permission" in protected.status["message"]
+    assert protected.status.get("remedy", {}).get("action") == (None if hidden is NAMESPACES else "RetainVolumes")
 
 
 def test_a_label_that_exempts_a_claim_from_deletion_protection_is_kept(protected):

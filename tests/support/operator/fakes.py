@@ -27,6 +27,7 @@ from raftkv_operator.observe.interfaces import (
     DEPLOYMENTS,
     DISRUPTION_BUDGETS,
     EVENTS,
+    NAMESPACES,
     NODES,
     PERSISTENT_VOLUMES,
     PODS,
@@ -64,7 +65,7 @@ class FakeKube(ObjectApi):
 
     def _check_namespace(self, resource: Resource, namespace: str) -> None:
         """Rejects access to another namespace, which would let the author of a custom resource read its Secrets."""
-        if resource not in (NODES, PERSISTENT_VOLUMES) and namespace != NAMESPACE:
+        if resource not in (NAMESPACES, NODES, PERSISTENT_VOLUMES) and namespace != NAMESPACE:
             raise ViolationError(f"{resource.plural} of namespace {namespace!r} are none of this cluster's business")
 
     def _resolve(self, resource: Resource, namespace: str, name_or_selector: str) -> Resource:
