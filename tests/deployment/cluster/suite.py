@@ -21,6 +21,7 @@ DISRUPTIVE = (
     "tests/deployment/cluster/test_host_faults.py",
     "tests/deployment/cluster/test_media.py",
     "tests/deployment/cluster/test_disk_incidents.py",
+    "tests/deployment/cluster/test_mistakes_and_lost_paths.py",
     "tests/deployment/e2e/test_member_relocation.py",
     "tests/deployment/e2e/test_lost_quorum.py",
     "tests/deployment/e2e/test_disk_retention.py",

@@ -1,0 +1,90 @@
+"""Incidents that depend on the real namespace controller, scheduler and kubelet."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from tests.deployment.cluster import hosts
+from tests.deployment.cluster.helpers import ONE_PER_HOST, condition, member_hosts, plugin
+from tests.deployment.cluster.setup import KUBECTL
+from tests.deployment.cluster.shell import shell
+from tests.deployment.e2e.host_control import real_hosts
+from tests.deployment.e2e.kube import START_SECONDS, settled, wait_until
+from tests.deployment.e2e.trials import DISK, Trial
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _four_hosts() -> Iterator[None]:
+    """The first and the fourth host share a zone."""
+    with real_hosts(4):
+        yield
+
+
+@pytest.fixture
+def _deletion_protection() -> Iterator[None]:
+    policy = str(hosts.ROOT / "deploy/deletion-protection.yaml")
+    KUBECTL.run("apply", "-f", policy)
+    yield
+    KUBECTL.run("delete", "-f", policy)
+
+
+def _follow_remedy(trial: Trial, action: str) -> None:
+    trial.wait(f"the remedy {action}", lambda: trial.status()["remedy"]["action"] == action)
+    shell(trial.status()["remedy"]["command"])
+
+
+@pytest.mark.usefixtures("_deletion_protection")
+def test_the_remedies_keep_a_protected_clusters_volumes_when_its_namespace_is_deleted(
+    new_cluster: Callable[..., Trial],
+) -> None:
+    trial = new_cluster("demo", logBuffer=DISK, deletionProtection=True)
+    trial.create()
+    namespace, volumes = trial.kubectl.namespace, [trial.volume_of(pod).name for pod in trial.pods()]
+    trial.wait("the warning", lambda: f"label namespace {namespace}" in condition(trial, "SpecApplied")["message"])
+    KUBECTL.run("delete", "namespace", namespace, "--wait=false")
+    _follow_remedy(trial, "RetainVolumes")
+    _follow_remedy(trial, "RecoverNamespace")
+    wait_until("the deletion", lambda: not KUBECTL.run("get", "ns", namespace, "--ignore-not-found"), START_SECONDS)
+    KUBECTL.run("wait", "pv", *volumes, "--for=jsonpath={.status.phase}=Released")
+    assert all(any((hosts.VOLUMES / name).rglob("data.mdb")) for name in volumes)
+    KUBECTL.run("patch", "pv", *volumes, "-p", '{"spec":{"persistentVolumeReclaimPolicy":"Delete"}}')
+
+
+def test_a_scale_in_under_a_new_leader_leaves_one_voter_in_each_zone(new_cluster: Callable[..., Trial]) -> None:
+    trial = new_cluster("demo", logBuffer=DISK)
+
+    def zones() -> dict[str, str]:
+        labels = {pod: KUBECTL.get("node", host)["metadata"]["labels"] for pod, host in member_hosts(trial).items()}
+        return {pod.removesuffix("-0"): found["topology.kubernetes.io/zone"] for pod, found in labels.items()}
+
+    with trial.under_writes():
+        trial.scale(5)
+        trial.wait("five members", trial.matches_spec)
+        before = zones()
+        # Removing the newest followers would leave this leader in a zone with demo-1 or demo-2.
+        leader = max(("demo-4", "demo-5"), key=lambda name: before[name] in (before["demo-1"], before["demo-2"]))
+        plugin(trial.kubectl, "move-leader", "demo", leader).check_returncode()
+        trial.wait("the new leader", lambda: trial.status()["leader"] == leader)
+        trial.scale(3)
+    assert sorted(zones().values()) == ["zone-a", "zone-b", "zone-c"]
+
+
+def test_a_member_whose_volume_vanishes_during_a_reboot_is_replaced_and_its_claim_is_kept(
+    new_cluster: Callable[..., Trial],
+) -> None:
+    trial = new_cluster("demo", logBuffer=DISK, scheduling=ONE_PER_HOST, nodeLossPolicy={"replaceAfter": "1h"})
+    with trial.under_writes():
+        pod = trial.followers()[0]
+        host, volume = trial.host_of(pod), hosts.VOLUMES / trial.volume_of(pod).name
+        hosts.kill(host)
+        volume.rename(volume.with_suffix(".vanished"))
+        hosts.start(host)
+        # Until the kubelet reports the path, a short grace period could expire for the rebooting host instead.
+        trial.wait("the kubelet's error", lambda: trial.status_contains(volume.name, "does not exist", "replaceAfter"))
+        trial.patch({"nodeLossPolicy": {"replaceAfter": "1m"}})
+        trial.wait("the replacement", lambda: pod not in trial.pods() and settled(trial.kubectl, 3))
+        trial.check_disks_kept(1, 2, 3)
+        volume.with_suffix(".vanished").rename(volume)
+        trial.kubectl.run("delete", "pvc", f"data-{pod.removesuffix('-0')}")
