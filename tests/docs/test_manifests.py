@@ -17,6 +17,7 @@ from typing import Any
 import jsonschema_rs
 import pytest
 import yaml
+from raftkv_operator.api.options import RELEASE
 
 from tests.support.manual import PAGES, ROOT, page_name
 from tests.support.operator.schema import _broken_rules, _defaulted, _json_schema
@@ -46,7 +47,10 @@ def _manifest_errors(manifest: dict[str, Any]) -> list[str]:
     checked["properties"] |= {"apiVersion": {}, "kind": {}, "metadata": {"type": "object", "required": ["name"]}}
     defaulted = {**manifest, "spec": _defaulted(schema["properties"]["spec"], deepcopy(manifest.get("spec")))}
     errors = [error.message for error in jsonschema_rs.validator_for(checked).iter_errors(defaulted)]
-    return errors or list(_broken_rules(schema, defaulted, None))
+    errors = errors or list(_broken_rules(schema, defaulted, None))
+    if manifest["kind"] == "RaftKVCluster" and manifest["spec"].get("version") != RELEASE:
+        errors.append(f"pin spec.version to {RELEASE}, or replacing the resource can upgrade its members")
+    return errors
 
 
 def _excerpt_errors(spec: dict[str, Any], kinds: set[str]) -> list[str]:
@@ -109,8 +113,9 @@ _CLUSTER = "apiVersion: raftkv.dev/v1alpha1\nkind: RaftKVCluster\nmetadata: {nam
         ("1. Set:\n\n   ```yaml\n   spec:\n     tls: {clients: Always}\n   ```", "Always"),
         ("""$ kubectl patch rkv/demo --type=merge -p '{"spec":{"pinned":true}}'""", "'pinned' was unexpected"),
         ("Set `spec: {replicas: three}`.", "integer"),
+        (f"```yaml\n{_CLUSTER}spec: {{replicas: 3}}\n```", "pin spec.version"),
     ],
-    ids=["field", "rule", "version", "here-document", "excerpt", "patch", "code span"],
+    ids=["field", "rule", "version", "here-document", "excerpt", "patch", "code span", "unpinned"],
 )
 def test_an_invalid_manifest_is_detected(page: str, error: str) -> None:
     (errors,) = _page_errors(page)
