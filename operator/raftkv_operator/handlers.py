@@ -55,14 +55,26 @@ class Clusters:
         event = self._dirty.get(key)
         if event is not None:
             event.set()
+        self._forget_if_gone(key)
+
+    def _forget_if_gone(self, key: Key) -> None:
+        """Forgets a cluster whose teardown never finished, because a user removed its finalizer."""
+        if key in self._locks and self.cache.cluster(key) is None and not self._locks[key].locked():
+            self._forget(key)
+
+    def _forget(self, key: Key) -> None:
+        self._loops.pop(key, None)
+        self._dirty.pop(key, None)
+        self._locks.pop(key, None)
+        metrics.remove_cluster(*key)
 
     async def run(self, key: Key, stopped: Any) -> None:
         """Runs one cluster's reconcile passes, as its kopf daemon, until the cluster is deleted or the operator
         stops."""
-        dirty = self._dirty.setdefault(key, asyncio.Event())
         # A random initial delay spreads out the first passes when many clusters are found at startup.
         pause = random.uniform(0.0, 0.2)
         while not stopped:
+            dirty = self._dirty.setdefault(key, asyncio.Event())
             await _sleep(stopped, dirty, pause)
             if stopped:
                 return
@@ -81,21 +93,22 @@ class Clusters:
         while time.monotonic() < deadline:
             result = await self._step(key)
             if result.gone or isinstance(result.decision, Rest):
-                self._loops.pop(key, None)
-                self._dirty.pop(key, None)
-                self._locks.pop(key, None)
-                metrics.remove_cluster(*key)
+                self._forget(key)
                 return True
             await asyncio.sleep(min(result.pause_seconds, 1.0))
         return False
 
     async def _step(self, key: Key) -> Any:
+        was_cached = self.cache.cluster(key) is not None
         # The lock is needed because the cluster's daemon may still be in its last pass when deletion begins.
         async with self._locks.setdefault(key, asyncio.Lock()):
             loop = self._loops.get(key)
             if loop is None:
                 loop = self._loops[key] = ClusterLoop(key, self._kube, self._members_for, self.cache)
-            return await loop.step()
+            result = await loop.step()
+        if was_cached or result.gone:
+            self._forget_if_gone(key)
+        return result
 
 
 async def _sleep(stopped: Any, dirty: asyncio.Event, seconds: float) -> None:
