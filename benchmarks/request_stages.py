@@ -5,6 +5,7 @@ CPU time per request transfers to other machines better than a rate, because the
 
 from __future__ import annotations
 
+import os
 import queue
 import re
 import statistics
@@ -13,6 +14,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 from raftkv_node.bench import workloads
 from raftkv_node.bench.templates import Message, Placeholders, Shape
@@ -58,13 +60,11 @@ def _cost(cluster: Cluster, wanted: Wanted, requests: int) -> Iterator[Figures]:
     _wait_for_commits(cluster, wanted)
     found: Figures = {}
     threads = [(member, member.thread_seconds()) for member in cluster.members]
-    written_before = cluster.written_bytes()
     cpu_before, began = cluster.cpu_seconds(), time.monotonic()
     yield found
     found.setdefault("rate", requests / (time.monotonic() - began))
     _wait_for_commits(cluster, wanted)
     found["cpu"] = max(cluster.cpu_seconds() - cpu_before, TICK_SECONDS) / requests * 1e6
-    found["written"] = (cluster.written_bytes() - written_before) / requests
     found["ceiling"] = requests / max(TICK_SECONDS, *(busiest_seconds(*one) for one in threads))
 
 
@@ -165,9 +165,32 @@ def ordinary_mix(cluster: Cluster, wanted: Wanted) -> Figures:
     return found
 
 
-def steady_puts(per_second: int) -> NativeLoad:
-    """Returns puts at a constant rate, which last for many backend commits."""
-    return NativeLoad(lambda _: workloads.put(), per_second * _STEADY_SECONDS, 12, rate=float(per_second))
+def _device_written_bytes(directory: Path) -> int:
+    """Returns the bytes that all processes have written to a directory's device.
+
+    A process's own counter adds a whole folio for each changed block, and omits the file system's journal.
+    """
+    device = directory.stat().st_dev
+    counters = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
+    if not counters.exists():
+        raise RuntimeError(f"{directory} has no block device; set TMPDIR to a directory on ext4 or XFS")
+    subprocess.run(["sync", "--file-system", directory], check=True, timeout=_TIMEOUT_SECONDS)
+    return int(counters.read_text().split()[6]) * 512
+
+
+def steady_puts(per_second: int) -> Callable[[Cluster, Wanted], Figures]:
+    """Returns a stage that measures the device's writes per put at a constant rate. It requires an idle device."""
+
+    def measure(cluster: Cluster, wanted: Wanted) -> Figures:
+        session, directory = Session(cluster, wanted), cluster.members[0].data_dir
+        session.fill(20_000)
+        _wait_for_commits(cluster, wanted)
+        before = _device_written_bytes(directory)
+        puts = session.load(workloads.put(), 12, per_second * _STEADY_SECONDS, seed=82, rate=float(per_second)).ok
+        _wait_for_commits(cluster, wanted)
+        return {"written": (_device_written_bytes(directory) - before) / puts}
+
+    return measure
 
 
 def replay_with_previous(cluster: Cluster, wanted: Wanted) -> Figures:
@@ -183,8 +206,8 @@ def replay_with_previous(cluster: Cluster, wanted: Wanted) -> Figures:
         for _ in range(replays):
             responses = watch(iter([rpc_pb2.WatchRequest(create_request=create)]), timeout=_TIMEOUT_SECONDS)
             remaining = wanted.calls(_REPLAYED_EVENTS)
-            while remaining:
-                remaining -= sum(event.HasField("prev_kv") for event in next(responses).events)
+            while remaining > 0:
+                remaining -= len(next(responses).events)
             responses.cancel()
     return found
 

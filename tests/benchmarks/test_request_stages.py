@@ -1,5 +1,7 @@
 """The stages that measure each kind of request."""
 
+import os
+
 import pytest
 
 from benchmarks import request_stages
@@ -29,8 +31,10 @@ def check_figures(stage, cluster):
     assert figures and all(found[figure] > 0 for figure in figures)
 
 
-@pytest.mark.parametrize("stage", [name for name in REQUEST_STAGES if name not in _WITH_AUTH])
+@pytest.mark.parametrize("stage", [name for name in REQUEST_STAGES if name not in (*_WITH_AUTH, "written-10")])
 def test_each_stage_measures_every_value_that_the_report_needs(stage, member):
+    if stage == "written-100" and not os.major(member.members[0].data_dir.stat().st_dev):
+        pytest.skip("the temporary directory has no block device")
     check_figures(stage, member)
 
 
