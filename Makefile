@@ -311,6 +311,11 @@ chaos: compiled
 damage: venv
 	$(BIN)/python -m tests.faults.damage --faults $(FAULTS) $(if $(SEED),--seed $(SEED))
 
+## Churn real processes, and check that their memory, descriptors and files level off.
+## AGEING_SECONDS=1200
+ageing: venv
+	PYTHONPATH=client $(BIN)/python -m tests.faults.ageing $(if $(AGEING_SECONDS),--seconds $(AGEING_SECONDS))
+
 ## Recover and check the log from the states that a power cut can leave.
 ## CRASH_SECONDS=240 CRASH_SEED=N CRASH_STATES=512 CRASH_ONLY=TEXT
 crash-states: venv

@@ -83,6 +83,7 @@ SUITES = (
     Suite("etcd-e2e", test_all="etcd-e2e"),
     Suite("soak", test_all="soak SOAK_SECONDS=600", note="fixed seeds in `simulation`"),
     Suite("chaos", test_all="chaos CHAOS_SECONDS=1800", note="short rounds in `compiled`"),
+    Suite("ageing", test_all="ageing", note="short form in `sources`"),
     Suite("damage", test_all="damage", note="short form in `sources`"),
     Suite("crash-states", test_all="crash-states", note="short form in `sources`"),
     Suite("fuzz", test_all="fuzz", note="short form in `sources`"),

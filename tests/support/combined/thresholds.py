@@ -106,6 +106,8 @@ def shrunk(values: Mapping[str, float]) -> Iterator[None]:
     Raises `AttributeError` for a constant that no longer exists.
     """
     importlib.import_module(f"{PACKAGE}.server.lifecycle")  # A module that is imported later would keep a small value.
+    for path in values:
+        importlib.import_module(f"{PACKAGE}.{path}".rpartition(".")[0])
     modules = [module for name, module in sys.modules.items() if name.startswith(f"{PACKAGE}.")]
     with contextlib.ExitStack() as stack:
         for path, value in values.items():

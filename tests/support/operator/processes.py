@@ -9,7 +9,7 @@ import subprocess
 import sys
 import urllib.error
 import urllib.request
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +24,7 @@ from tests.support.polling import wait_until
 
 ROOT = Path(__file__).parents[3]
 TIMEOUT_SECONDS = 60.0
+PROGRAM = (sys.executable, "-m", "raftkv_operator.main")
 
 RAFTKV = ApiResource(constants.GROUP, constants.VERSION, constants.PLURAL, constants.KIND, True)
 
@@ -69,12 +70,12 @@ def api(tmp_path: Path) -> Iterator[Api]:
 class Operator:
     """``raftkv operator`` running as a separate process."""
 
-    def __init__(self, log: Path, config: Path, arguments: tuple[str, ...]) -> None:
+    def __init__(self, log: Path, config: Path, arguments: tuple[str, ...], program: Sequence[str] = PROGRAM) -> None:
         with socket.socket() as free:
             free.bind(("127.0.0.1", 0))
             self.address = f"127.0.0.1:{free.getsockname()[1]}"
         self.log = log
-        command = [sys.executable, "-m", "raftkv_operator.main", "--kubeconfig", str(config), "--listen", self.address]
+        command = [*program, "--kubeconfig", str(config), "--listen", self.address]
         command += arguments
         with log.open("w") as output:
             self.process = subprocess.Popen(command, stderr=output, stdout=output)

@@ -17,10 +17,10 @@ READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, au
 class Client:
     """A client of one member's services, with an optional auth token."""
 
-    def __init__(self, member: NodeProcess, token: str = "") -> None:
+    def __init__(self, member: NodeProcess, token: str = "", connection: grpc.Channel | None = None) -> None:
         self.member = member
         self.token = token
-        self.channel = channel(member.endpoint)
+        self.channel = connection or channel(member.endpoint)
         self.kv = self._service(rpc_pb2_grpc.KVStub)
         self.lease = self._service(rpc_pb2_grpc.LeaseStub)
         self.cluster = self._service(rpc_pb2_grpc.ClusterStub)

@@ -1,0 +1,1 @@
+"""Checks that nothing grows or expires with age."""
