@@ -33,6 +33,8 @@ _TIMEOUT_SECONDS = 900
 _WATCHES = 10_000
 _NEW_WATCHES = 300
 _STEADY_SECONDS = 20
+_DEFERRED_COMMIT_SECONDS = 4
+"""Covers the last commit of a fill, before which a member uses no CPU."""
 _OBJECT_BYTES = 1000
 _REPLAYED_EVENTS = 2_000
 _REPLAYS = 50
@@ -184,6 +186,7 @@ def steady_puts(per_second: int) -> Callable[[Cluster, Wanted], Figures]:
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
         session, directory = Session(cluster, wanted), cluster.members[0].data_dir
         session.fill(20_000)
+        time.sleep(_DEFERRED_COMMIT_SECONDS * wanted.scale)
         _wait_for_commits(cluster, wanted)
         before = _device_written_bytes(directory)
         puts = session.load(workloads.put(), 12, per_second * _STEADY_SECONDS, seed=82, rate=float(per_second)).ok
