@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from google.protobuf.message import DecodeError
 
 from raftkv_node.adr import Refused
@@ -37,10 +39,13 @@ class Integrity:
         )
         self._exchange = RecordExchange(runner, self._peers, member.dispute, is_offline=False)
         self._digests = DigestComparison(member, runner, self._peers, report)
-        self._disputes = Disputes(member, runner, self._exchange, report, logger, self._restart_obstacle)
+        self._disputes = Disputes(
+            member, runner, self._exchange, report, logger, partial(self._obstacle, Ability.REPLACE_DATA)
+        )
         self.deleted_files = DeletedFiles(member, runner, logger, defragment)
         runner.start(self._digests.run())
-        runner.start(OnlineRepair(member, runner, self._exchange, report, defragment, self._restart_obstacle).run())
+        repair_obstacle = partial(self._obstacle, Ability.ENTER_REPAIR_MODE)
+        runner.start(OnlineRepair(member, runner, self._exchange, report, defragment, repair_obstacle).run())
 
     def _peers(self) -> list[int]:
         """Returns the connected members whose release answers `PEER_METHODS`."""
@@ -53,8 +58,8 @@ class Integrity:
         is_intact = all(map(conditions.can, (Ability.SERVE, Ability.RESTART, Ability.TAKE_OVER)))
         return is_intact and bool(member.leader_id) and not member.snapshot_receiver.in_progress
 
-    def _restart_obstacle(self) -> str:
-        return self._member.current_conditions().obstacle(Ability.ENTER_REPAIR_MODE)
+    def _obstacle(self, ability: Ability) -> str:
+        return self._member.current_conditions().obstacle(ability)
 
     def _leave(self, log_damage: Refused) -> Steps[None]:
         """Raises `log_damage`, which stops the member for good, if the others have a quorum without it (D30)."""
@@ -119,7 +124,7 @@ class Integrity:
         if (dispute := self._disputes.describe()) is not None:
             state.dispute.CopyFrom(dispute)
         state.divergence = state.divergence or self._member.dispute.describe()
-        state.cannot_restart = self._member.current_conditions().obstacle(Ability.RESTART)
+        state.cannot_restart = self._obstacle(Ability.RESTART)
         if self.deleted_files.is_directory_gone:  # Unlike other missing files, this requires a person.
             state.cannot_restart = state.missing_files
         return state

@@ -48,7 +48,8 @@ class Ability(Enum):
     TAKE_OVER = "Reports stalled storage to the leader, which then prefers other successors"
     SUPPLY_DATA = "Marks its backups as disputed, and sends snapshots only to members that have the same data"
     RESTART = "Reports to the operator and to its peers that it may be unable to start again"
-    ENTER_REPAIR_MODE = "Postpones a restart that would repair or replace its database"
+    ENTER_REPAIR_MODE = "Postpones a restart that would repair its database"
+    REPLACE_DATA = "Postpones the restart that replaces its data after a dispute"
 
 
 @dataclass(frozen=True)
@@ -87,7 +88,9 @@ class Condition(Enum):
     )
     REPLAYING = Row("the restarted member is applying its committed log entries", _ALL_CALLS, REPLAY_PENDING)
     NOT_OPENED = Row("the cluster is not open to clients yet", _ALL_CALLS, NOT_OPEN, health="NOT OPEN")
-    FILES_MISSING = Row("its files were deleted or moved", (Ability.APPEND, *_LEADERSHIP), health="FILES MISSING")
+    FILES_MISSING = Row(
+        "its files were deleted or moved", (Ability.APPEND, *_LEADERSHIP, Ability.REPLACE_DATA), health="FILES MISSING"
+    )
     LEFT_BEHIND = Row(
         "the member cannot follow a working quorum",
         (Ability.SERVE, Ability.KEEP_CLIENTS),
@@ -95,8 +98,11 @@ class Condition(Enum):
         health="LEFT BEHIND",
         status=CANNOT_FOLLOW.message,
     )
-    LOG_MISSING = Row("its deleted log is not saved yet", (Ability.APPEND, *_LEADERSHIP, Ability.ENTER_REPAIR_MODE))
-    LOG_DAMAGED = Row("its log is damaged", (Ability.RESTART, Ability.ENTER_REPAIR_MODE))
+    LOG_MISSING = Row(
+        "its deleted log is not saved yet",
+        (Ability.APPEND, *_LEADERSHIP, Ability.ENTER_REPAIR_MODE, Ability.REPLACE_DATA),
+    )
+    LOG_DAMAGED = Row("its log is damaged", (Ability.RESTART, Ability.ENTER_REPAIR_MODE, Ability.REPLACE_DATA))
     DATABASE_DAMAGED = Row("its database is damaged and not repaired yet", (*_LEADERSHIP, Ability.RESTART))
     DISPUTED = Row("its data may differ from the correct data", (Ability.SUPPLY_DATA,), status=DATA_DISPUTED)
     PAUSED = Row("it is paused until its volume has space", (Ability.APPEND, Ability.GROW, *_LEADERSHIP))

@@ -103,7 +103,7 @@ def test_d30_a_member_that_receives_a_snapshot_does_not_let_a_damaged_peer_exit(
 def test_d31_a_restart_to_replace_diverged_data_waits_for_a_peer_that_is_receiving_a_snapshot() -> None:
     member = MagicMock()
     member.dispute.member_id, member.log.first_index = 1, 1
-    member.replica.lacks_files, member.configuration.members = False, {}
+    member.configuration.members = {}
     disputes = Disputes(member, MagicMock(), MagicMock(), MagicMock(), MagicMock(), str)
     states = {2: RecordsResponse(receives_snapshot=True), 3: RecordsResponse()}
     assert disputes._find_obstacle(states, 0) == "the replacement waits for 2"

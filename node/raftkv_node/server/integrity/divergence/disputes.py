@@ -144,8 +144,6 @@ class Disputes:
 
     def _find_obstacle(self, states: Mapping[int, RecordsResponse], waited_seconds: float) -> str:
         own_id = self._dispute.member_id
-        if self._member.replica.lacks_files:
-            return "the replacement waits until the deleted files are saved"
         if obstacle := self._restart_obstacle():
             return f"this member cannot restart for the replacement, because {obstacle}"
         if not snapshot_sources(states):
