@@ -80,7 +80,9 @@ def test_save_with_the_stop_writes_flag_refuses_a_stale_snapshot(
     flags = ["--user=root:pw", "--endpoints", one.members[0].endpoint]
     assert run("save", old, *flags).returncode == 0
     client.kv.Put(rpc_pb2.PutRequest(key=b"k"))
-    monkeypatch.setattr(save, "fetch", lambda _remote, part, _alone: copyfile(old, part) and save.Origin("", 1, True))
+    monkeypatch.setattr(
+        save, "fetch", lambda _remote, part, _alone, _progress: copyfile(old, part) and save.Origin("", 1, True)
+    )
     assert save.save_main([str(path), "--stop-writes", *flags]) == 1
     assert "list another member first" in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == [old]
