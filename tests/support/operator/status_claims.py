@@ -89,7 +89,7 @@ class StatusClaims:
         world, pod = self._world, self._world.get(PODS, f"{NAME}-{number}-0")
         if pod is None or world.dead_hosts & {*world.used_hosts} or world.spec.leave_hosts or world.spec.recovery:
             return False
-        if world.rules.loss(number) or self._exit_code(number) or world.claim_uid(pod) in world.refusals:
+        if world.rules.loss(number) or self._exit_code(number) or world.fails_to_start(pod):
             return False
         has_home = world.local_host(world.claim_of(pod)) or world.buffer_of(pod).startswith("hostPath")
         return bool(has_home or pod["spec"].get("nodeName")) or voter_count == world.spec.replicas == 1

@@ -85,6 +85,9 @@ class ErrorWorld(World):
     def disk_of(self, pod: Object) -> Disk | None:
         return None if self._kubelet_step(pod) else super().disk_of(pod)
 
+    def fails_to_start(self, pod: Object) -> bool:
+        return self._kubelet_step(pod) not in ("", "load") or super().fails_to_start(pod)
+
     def _kubelet_step(self, pod: Object) -> str:
         """Returns the step at which a scheduled pod is stuck, or an empty string."""
         if pod["metadata"]["uid"] in self._started or not pod["spec"].get("nodeName"):

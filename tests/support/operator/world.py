@@ -324,6 +324,10 @@ class World(Machines):
     def _mounted(self, pod: Object) -> bool:
         return not self.mount_error(pod)
 
+    def fails_to_start(self, pod: Object) -> bool:
+        """Returns whether an injected error keeps a pod's member from starting."""
+        return self.claim_uid(pod) in self.refusals
+
     def oldest_release(self, cluster_id: int) -> str:
         """Returns the oldest release that can start in a cluster."""
         return FIRST_OF_LEVEL[self.clusters[cluster_id].feature_level]
