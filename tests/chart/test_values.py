@@ -59,7 +59,7 @@ def test_the_example_in_the_notes_can_be_pasted_into_a_shell() -> None:
     script = f'kubectl() {{ if [ "$1" = apply ]; then cat; else echo "$1" >&2; fi; }}\n{example}'
     done = subprocess.run(["bash", "-c", script], capture_output=True, text=True, timeout=60, check=True)
     assert yaml.safe_load(done.stdout)["spec"]["scheduling"] == {"antiAffinity": "Preferred"}
-    assert done.stderr == "wait\n"
+    assert done.stderr == "wait\nget\n"
 
 
 def test_custom_values_appear_in_the_rendered_objects() -> None:
