@@ -51,10 +51,11 @@ def _machine(*options: str, user: str = USER) -> AbstractContextManager[Machine]
     return container(*options, user=user)
 
 
-def _follow_readme(*options: str, user: str = USER) -> str:
+def _follow_readme(*options: str, user: str = USER, has_mirror: bool = False) -> str:
     """Runs both commands in a container. Returns the durability level that the README's manifest gets."""
     with _machine(*options, user=user) as machine:
-        machine.run("rm /etc/apt/sources.list", "root")  # Other distributions have no Debian mirror.
+        if not has_mirror:
+            machine.run("rm /etc/apt/sources.list", "root")  # Other distributions have no Debian mirror.
         level = readme.run_example(machine)
         machine.run("make test-host-sample" if os.environ.get("SHORT") else "make test")
     return level
@@ -62,7 +63,7 @@ def _follow_readme(*options: str, user: str = USER) -> str:
 
 def docker() -> None:
     """Root in a default container, with a tmpfs on /tmp as on Debian 13 and Fedora."""
-    _follow_readme("--tmpfs=/tmp:exec", user="root")
+    _follow_readme("--tmpfs=/tmp:exec", user="root", has_mirror=True)
 
 
 def small() -> None:

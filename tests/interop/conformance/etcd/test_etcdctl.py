@@ -187,8 +187,8 @@ def test_lease_commands_grant_renew_list_and_revoke_a_lease(three: Cluster) -> N
 def test_a_lock_provides_mutual_exclusion(three: Cluster) -> None:
     """etcdctl implements locks on the client side, with a lease, transactions and watches."""
     script = "get count --print-value-only"
-    counted = f"v=$({ETCDCTL} --endpoints={three.members[0].endpoint} {script}); "
-    counted += f"{ETCDCTL} --endpoints={three.members[1].endpoint} put count $((v + 1))"
+    counted = f"v=$('{ETCDCTL}' --endpoints={three.members[0].endpoint} {script}); "
+    counted += f"'{ETCDCTL}' --endpoints={three.members[1].endpoint} put count $((v + 1))"
     run(three, "put", "count", "0")
     threads = [threading.Thread(target=run, args=(three, "lock", "mine", "--", "sh", "-c", counted)) for _ in range(4)]
     for thread in threads:
@@ -200,7 +200,7 @@ def test_a_lock_provides_mutual_exclusion(three: Cluster) -> None:
 
 def test_a_write_guarded_by_a_lock_key_succeeds_only_for_the_holder(three: Cluster) -> None:
     """The comparison that docs/locks.md names."""
-    txn = f"{ETCDCTL} --endpoints={three.members[0].endpoint} txn"
+    txn = f"'{ETCDCTL}' --endpoints={three.members[0].endpoint} txn"
     script = f"""printf 'create("%s") > "0"\\n\\nput fenced %s\\n\\n\\n\\n' "$KEY" yes | {txn}"""
     assert "SUCCESS" in run(three, "lock", "mine", "--", "sh", "-c", f'KEY="$ETCD_LOCK_KEY"; {script}')
     assert "FAILURE" in run(three, "lock", "mine", "--", "sh", "-c", f"KEY=mine/of-another-session; {script}")
