@@ -38,7 +38,7 @@ from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from tools import PackageUnavailable
 
 _ROOT = Path(__file__).parents[1]
-_DELAYS_MS = (1, 2, 5, 10)
+_DELAYS_MS = (1, 3, 6, 12)
 _STALL_SECONDS = 2.0
 """The duration of the stall, and of the load before and after it."""
 _STALL_LOAD = Size(clients=2000, connections=20, total=None, duration_seconds=3 * _STALL_SECONDS, rate=500)
