@@ -47,7 +47,7 @@ class WarningEvents:
             message = await self.about(observed.namespace, uid) if uid else ""
             # After a reboot, a failed mount keeps the container terminated. Other Events add nothing to an exit.
             exited = number in observed.pods and observed.pods[number].exit_code is not None
-            if message and (not exited or message.startswith("MountVolume.")):
+            if message and (not exited or "MountVolume." in message):
                 found[number] = one_line(message)
         return found
 
@@ -85,11 +85,9 @@ def _uid_to_inspect(observed: Observed, number: int) -> str:
 
 def _latest(events: list[Object]) -> str:
     relevant = [event for event in events if event.get("reason") not in IGNORED_REASONS]
-    if any(str(event.get("message")).startswith("MountVolume.") for event in relevant):
+    if any("MountVolume." in str(event.get("message")) for event in relevant):
         # Some kubelets alternate between the cause and this summary.
-        relevant = [
-            event for event in relevant if not str(event.get("message")).startswith("Unable to attach or mount")
-        ]
+        relevant = [event for event in relevant if "Unable to attach or mount" not in str(event.get("message"))]
     newest = max(relevant, key=_when, default=None)
     if newest is None:
         return ""
