@@ -73,7 +73,7 @@ def test_scaling_out_and_in_never_reuses_a_member_number() -> None:
     assert len(world.of(CLAIMS)) == 3
 
 
-def test_scaling_in_keeps_the_leader_and_removes_the_newest_other_members() -> None:
+def test_scaling_in_keeps_the_leader_and_one_member_in_each_zone() -> None:
     world = settled(5)
     loop = world.operator()
     (raft,) = world.clusters.values()
@@ -83,7 +83,7 @@ def test_scaling_in_keeps_the_leader_and_removes_the_newest_other_members() -> N
     world.settle(loop)
     world.check_settled()
     assert newest in raft.members, "followers are removed before the leader"
-    assert {i.number for i, _ in raft.members.values()} == {1, 2, 5}
+    assert {i.number for i, _ in raft.members.values()} == {1, 3, 5}
 
 
 def test_scaling_in_removes_unhealthy_members_first() -> None:
