@@ -11,8 +11,8 @@ from tests.deployment.cluster.helpers import ONE_PER_HOST, condition, member_hos
 from tests.deployment.cluster.setup import KUBECTL
 from tests.deployment.cluster.shell import shell
 from tests.deployment.e2e.host_control import real_hosts
-from tests.deployment.e2e.kube import START_SECONDS, settled, wait_until
-from tests.deployment.e2e.trials import DISK, Trial
+from tests.deployment.e2e.kube import settled, wait_until
+from tests.deployment.e2e.trials import DISK, RECOVERY_SECONDS, Trial
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -46,7 +46,8 @@ def test_the_remedies_keep_a_protected_clusters_volumes_when_its_namespace_is_de
     KUBECTL.run("delete", "namespace", namespace, "--wait=false")
     _follow_remedy(trial, "RetainVolumes")
     _follow_remedy(trial, "RecoverNamespace")
-    wait_until("the deletion", lambda: not KUBECTL.run("get", "ns", namespace, "--ignore-not-found"), START_SECONDS)
+    # After the denials, the namespace controller retries only once a minute, and it needs several attempts.
+    wait_until("the deletion", lambda: not KUBECTL.run("get", "ns", namespace, "--ignore-not-found"), RECOVERY_SECONDS)
     KUBECTL.run("wait", "pv", *volumes, "--for=jsonpath={.status.phase}=Released")
     assert all(any((hosts.VOLUMES / name).rglob("data.mdb")) for name in volumes)
     KUBECTL.run("patch", "pv", *volumes, "-p", '{"spec":{"persistentVolumeReclaimPolicy":"Delete"}}')
@@ -65,7 +66,8 @@ def test_a_scale_in_under_a_new_leader_leaves_one_voter_in_each_zone(new_cluster
         before = zones()
         # Removing the newest followers would leave this leader in a zone with demo-1 or demo-2.
         leader = max(("demo-4", "demo-5"), key=lambda name: before[name] in (before["demo-1"], before["demo-2"]))
-        plugin(trial.kubectl, "move-leader", "demo", leader).check_returncode()
+        moved = plugin(trial.kubectl, "move-leader", "demo", leader)
+        assert moved.returncode == 0 or "already the leader" in moved.stderr, moved.stderr
         trial.wait("the new leader", lambda: trial.status()["leader"] == leader)
         trial.scale(3)
     assert sorted(zones().values()) == ["zone-a", "zone-b", "zone-c"]

@@ -71,7 +71,7 @@ def own_namespace(kubeconfig: Path = hosts.KUBECONFIG) -> Iterator[Kubectl]:
         kube.wait_until("a service account", lambda: bool(kubectl.get("serviceaccount", "default")), kube.START_SECONDS)
         yield kubectl
     finally:
-        kubectl.run("delete", "namespace", kubectl.namespace, "--wait=false")
+        kubectl.run("delete", "namespace", kubectl.namespace, "--wait=false", "--ignore-not-found")
 
 
 @contextmanager

@@ -120,7 +120,7 @@ def test_a_protected_cluster_warns_until_its_namespace_is_labelled(protected, na
     assert protected.condition("SpecApplied")["status"] == "True"
 
 
-@pytest.mark.parametrize("members", ["stopped", "running", "paused"])
+@pytest.mark.parametrize("members", ["stopped", "deleted", "running", "paused"])
 def test_j8_the_remedies_for_a_deleted_namespace_keep_all_volumes(protected, namespace, members):
     world, namespace["deletionTimestamp"] = protected, "2026-01-01T00:00:00Z"
     edit(world, paused=members == "paused")
@@ -128,6 +128,12 @@ def test_j8_the_remedies_for_a_deleted_namespace_keep_all_volumes(protected, nam
         world.forbidden = "unable to create new content in namespace default because it is being terminated"
         for number in numbers(world):
             world.end_pod(world.pod_of(number))
+    if members == "deleted":  # the namespace controller has removed the unprotected objects too
+        for resource in (STATEFUL_SETS, SERVICES):
+            world.refused[f"create {resource.kind}"] = KubeError(403, "Forbidden", world.forbidden)
+            for body in world.of(resource):
+                del world.objects[resource.plural, body["metadata"]["name"]]
+        run(world, 40)
     for _ in range(2):
         world.now += timedelta(minutes=15)
         run(world, 3)
