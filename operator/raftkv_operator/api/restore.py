@@ -29,6 +29,8 @@ class Restore:
     """Amount added to the restored revision. All older revisions are marked compacted."""
     problem: str = ""
     """Why the RaftKVBackup cannot be restored; empty if it can, or if it may still complete."""
+    is_missing: bool = False
+    """Whether the RaftKVBackup does not exist. It may still be created."""
 
     @classmethod
     def parse(cls, bootstrap: Mapping[str, Any]) -> Self | None:
@@ -70,7 +72,7 @@ class Restore:
         if status.get("phase") == "Failed":
             return replace(self, problem=f"RaftKVBackup {self.backup} has failed ({status.get('message', '')})")
         if backup is None or status.get("phase") != "Completed":
-            return self
+            return replace(self, is_missing=backup is None)
         to = _source(backup["spec"]["to"])
         return replace(self, location=replace(to, path=status["place"].removeprefix(replace(to, path="").shown())))
 

@@ -23,6 +23,7 @@ from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership import replacement
 from raftkv_operator.decide.membership.stop_safety import holds_volatile_entries, stop_objection
 from raftkv_operator.decide.recovery import quorum_loss
+from raftkv_operator.decide.recovery.stuck_pods import is_stuck
 from raftkv_operator.decide.rollout import disruption_budget, restarts
 from raftkv_operator.decide.security import network_policy, tls_modes
 from raftkv_operator.decide.storage import buffer_claims, claims, resize
@@ -77,9 +78,14 @@ def stop(view: ClusterView) -> Iterator[Action | Wait | Stall]:
             f"stopping {member.name} for hibernation",
             pinned=bool(workload.pinned_to),
         )
-    for number in sorted(view.observed.pods):
-        name = view.names.member(number)
-        yield Wait("Hibernate", f"waiting for {name} to stop", name)
+    yield from _await_stopped(view)
+
+
+def _await_stopped(view: ClusterView) -> Iterator[Wait]:
+    for number, pod in sorted(view.observed.pods.items()):
+        name, stuck = view.names.member(number), is_stuck(view, pod)
+        cause = f": its pod is stuck terminating on host {pod.host}" if stuck else ""
+        yield Wait("Hibernate", f"waiting for {name} to stop{cause}", name, is_error=stuck)
 
 
 def _replicas_before(view: ClusterView) -> int:

@@ -7,7 +7,7 @@ import random
 
 import pytest
 from raftkv_operator import metrics
-from raftkv_operator.observe.interfaces import PODS, KubeError
+from raftkv_operator.observe.interfaces import BACKUPS, PODS, KubeError
 
 from tests.support.fixed_seeds import choose_seed
 from tests.support.operator.state_machine import ClusterHistory
@@ -67,7 +67,7 @@ def test_j21_a_blocked_operator_reports_an_unknown_quorum_and_declines_a_recover
     _run(world, 3)
     world.errors.clear()
     world.settle()
-    assert world.status["clusterID"] == cluster_id
+    assert world.status["clusterID"] == cluster_id and world.condition("Ready")["status"] == "True"
 
 
 @pytest.mark.parametrize("namespaced", [False, True])
@@ -125,6 +125,32 @@ def test_j22_a_rejected_action_stalls_despite_an_operator_restart_and_an_edit_re
     _edit(world, nodeLossPolicy={"replaceAfter": "1h"})
     _run(world, 1)
     assert not _stall(world)
+
+
+def test_j22_a_restore_stalls_while_its_backup_does_not_exist_but_not_while_it_is_running() -> None:
+    world = ErrorWorld({**sample(1), "bootstrap": {"restore": {"backup": "nightly"}}})
+    _run(world, 8)
+    assert not _stall(world)
+    _run(world, 5)
+    assert "RaftKVBackup nightly" in _stall(world)
+    world.store(BACKUPS, {"metadata": {"name": "nightly"}, "spec": {}})["status"] = {"phase": "Running"}
+    _run(world, 12)
+    assert not _stall(world) and "RaftKVBackup nightly" in world.status["message"]
+
+
+@pytest.mark.parametrize("namespaced", [False, True])
+def test_j22_a_hibernation_stalls_while_a_pod_is_stuck_on_a_lost_host(namespaced: bool) -> None:
+    world = running()
+    world.namespaced, host = namespaced, world.host_of(f"{NAME}-2")
+    world.dead_hosts.add(host)
+    world.scale(0)
+    _run(world, 8)
+    assert not _stall(world)
+    _run(world, 8)
+    assert f"{NAME}-2" in _stall(world) and f"host {host}" in _stall(world)
+    world.dead_hosts.clear()
+    world.settle()
+    assert world.status["phase"] == "Hibernated"
 
 
 @pytest.mark.parametrize("work", ["loading", "replacement timer", "pause"])

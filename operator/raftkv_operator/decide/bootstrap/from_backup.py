@@ -138,7 +138,7 @@ def await_backup(view: ClusterView) -> Wait | Stall | None:
     if restore.problem:
         return Stall("PreparationFailed", restore.problem, Remedy("CorrectSpec", _remedy(view.cluster_identity)))
     text = f"waiting for the RaftKVBackup {restore.backup} to exist in this namespace and to complete"
-    return Wait("Preparing", text)
+    return Wait("Preparing", text, is_error=restore.is_missing)
 
 
 def record_origin(view: ClusterView) -> Action | None:
