@@ -51,7 +51,7 @@ BUGS = [
         "a sick member holds clients",
         {LeftBehindDetector: {"tick": lambda *_: None}},
         "M20_HOLDS_NO_CLIENT",
-        first_seed=12,
+        first_seed=665,
     ),
     bug("a starting member rejects calls", {Node: {"is_about_to_serve": lambda _: False}}, "UNEXPLAINED_ERROR"),
 ]
