@@ -22,7 +22,8 @@ LEVEL_FORMAT = 1
 def write_feature_level(files: Files, data_dir: Path, level: int) -> None:
     """Durably records the feature level in `data_dir`. Raises OSError if the file cannot be written."""
     assert 0 < level <= FEATURE_LEVEL, "this release must support the feature level (L2)"
-    assert (data_dir / MANIFEST_FILE).exists(), "release 0.1.0 treats this file without a manifest as a lost log"
+    # Release 0.1.0 treats this file without a manifest as a lost log. The manifest may have been deleted (D32).
+    (data_dir / MANIFEST_FILE).stat()
     write_document(
         files,
         data_dir / LEVEL_FILE,

@@ -72,5 +72,5 @@ def test_l6_a_damaged_level_file_is_rejected(folder: Path) -> None:
 
 def test_l6_the_feature_level_file_cannot_be_written_before_the_raft_log_is_created(tmp_path: Path) -> None:
     """Release 0.1.0 would mistake such a directory for one with a lost log."""
-    with pytest.raises(AssertionError):
+    with pytest.raises(FileNotFoundError):
         levels.write_feature_level(levels.Files(), tmp_path, FEATURE_LEVEL)
