@@ -26,9 +26,11 @@ class Elections(Membership):
             return
         self._election_elapsed += 1
         self._expire_reads()
-        if self._election_elapsed >= self._election_timeout and self._promotable():
-            self._election_elapsed = 0
-            self._start_campaign()
+        if self._election_elapsed >= self._election_timeout:
+            self.served_index = 0  # A member that never campaigns keeps the ID of a silent leader.
+            if self._promotable():
+                self._election_elapsed = 0
+                self._start_campaign()
 
     def _tick_leader(self) -> None:
         self._heartbeat_elapsed += 1

@@ -15,7 +15,9 @@ from unittest.mock import patch
 import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import health_pb2, lock_pb2, rpc_pb2
-from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW, WRITE_NOT_ACCEPTED, Ability, Condition
+from raftkv_node.raft import Config, InitialState, Message, MessageType, Raft
+from raftkv_node.server.member.left_behind import LeftBehindDetector
+from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW, WRITE_NOT_ACCEPTED, Ability, Condition, Conditions
 from raftkv_node.store.errors import AUTH_NOT_ENABLED
 
 from tests.faults.simulation.combined.calls import SECOND, Call
@@ -179,6 +181,19 @@ def test_m20_a_paused_leader_hands_over_and_releases_its_clients_until_it_has_no
             assert stage.open_watch(node).error is None
 
     Stage(script).run()
+
+
+def test_m20_a_member_that_never_campaigns_also_notices_that_its_leader_is_gone() -> None:
+    raft = Raft(Config(id=2, random=min, election_ticks=10), InitialState())
+    conditions = Conditions(Condition.PAUSED)
+    detector = LeftBehindDetector(raft, conditions, tick_seconds=0.1)
+    for has_leader in (True, False):
+        for _ in range(20):
+            if has_leader:
+                raft.step(Message(MessageType.HEARTBEAT, 1, 2, 1, index=5))
+            raft.tick()
+            detector.tick(applied_index=0, snapshot_bytes=0, is_busy=False)
+        assert (raft.leader_id, Condition.LEFT_BEHIND in conditions) == (1, has_leader)
 
 
 def test_m20_a_member_that_lags_but_advances_keeps_its_clients() -> None:

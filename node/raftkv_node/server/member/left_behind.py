@@ -37,7 +37,7 @@ class LeftBehindDetector:
         if raft.is_leader:
             raft.served_index = applied_index if raft.has_appending_quorum() and not is_stuck else 0
         has_better_peer = not raft.is_leader and raft.served_index > 0
-        # The delay covers a quick rescue of files, and lets the leader learn of a fault that all members share.
+        # The delay lets the leader learn of a fault that all members share.
         obstacle = self._conditions.obstacle(Ability.APPEND)
         self._blocked_ticks = self._blocked_ticks + 1 if obstacle and has_better_peer else 0
         reason = ""
