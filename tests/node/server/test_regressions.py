@@ -201,6 +201,8 @@ def test_m5_the_log_generation_of_a_peer_is_not_acknowledged_until_it_is_saved_t
     kept = PeerGenerations(tmp_path / "folder", jobs, lambda: told.append(1), warned.append)
     kept.record(0xA1, 7, 1)
     jobs.work()
+    kept.write()  # Each tick retries.
+    jobs.work()
     assert (kept.stored, told, len(warned)) == ({}, [], 1)
     (tmp_path / "folder").mkdir()
     kept.write()

@@ -117,6 +117,7 @@ class PeerGenerations:
         self._warn = warn
         self._writing = threading.Lock()
         self._write_pending = False
+        self._last_failure = ""
         self.known: dict[int, GenerationId] = {}
         try:
             document = read_document(self._path)
@@ -177,8 +178,10 @@ class PeerGenerations:
     def _written(self, generations: Mapping[int, GenerationId], failure: str) -> None:
         """Handles the result of a write on the event loop thread. A failed write is retried at the next tick."""
         self._write_pending = False
+        previous, self._last_failure = self._last_failure, failure
         if failure:
-            self._warn(failure)
+            if failure != previous:
+                self._warn(failure)
             return
         self.stored = generations
         self._on_stored()
