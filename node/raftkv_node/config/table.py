@@ -690,7 +690,13 @@ SETTINGS: tuple[Flag, ...] = (
         "After that, a quorum that includes the member itself is enough. "
         "0s waits forever.",
     ),
-    Flag("host-name", str, "", "Hostname that is recorded with the log buffer. Defaults to the system's hostname."),
+    Flag(
+        "host-name",
+        str,
+        "",
+        "Host that the admin API reports. Defaults to the system's hostname. The log buffer ignores this flag, and "
+        "records RAFTKV_NODE_NAME, NODE_NAME or the system's hostname, in that order.",
+    ),
     Flag(
         "finalize-upgrade-after",
         values.duration_or_never,
