@@ -125,8 +125,6 @@ class Integrity:
             state.dispute.CopyFrom(dispute)
         state.divergence = state.divergence or self._member.dispute.describe()
         state.cannot_restart = self._obstacle(Ability.RESTART)
-        if self.deleted_files.is_directory_gone:  # Unlike other missing files, this requires a person.
-            state.cannot_restart = state.missing_files
         return state
 
     def metric_values(self) -> Values:

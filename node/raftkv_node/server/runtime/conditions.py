@@ -102,6 +102,7 @@ class Condition(Enum):
         "its deleted log is not saved yet",
         (Ability.APPEND, *_LEADERSHIP, Ability.ENTER_REPAIR_MODE, Ability.REPLACE_DATA),
     )
+    DIRECTORY_GONE = Row("its missing files include the whole data directory", (Ability.RESTART,))
     LOG_DAMAGED = Row("its log is damaged", (Ability.RESTART, Ability.ENTER_REPAIR_MODE, Ability.REPLACE_DATA))
     DATABASE_DAMAGED = Row("its database is damaged and not repaired yet", (*_LEADERSHIP, Ability.RESTART))
     DISPUTED = Row("its data may differ from the correct data", (Ability.SUPPLY_DATA,), status=DATA_DISPUTED)

@@ -25,6 +25,7 @@ from raftkv_node.server.integrity.deletions.last_copies import LastCopies
 from raftkv_node.server.integrity.steps import Runner, Steps
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.peers import generations
+from raftkv_node.server.runtime.conditions import Condition
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store.backend.defragment import LOCK_FILE, NotEnoughSpace, require_space, stable_files
 from raftkv_node.store.backend.install import BACKEND
@@ -107,6 +108,7 @@ class DeletedFiles(FileSaver):
             of_backend = []  # A snapshot is taking the place of the backend's directory.
         self._record([*of_log, *of_backend, *others])
         member.replica.lacks_files = bool(self._missing)
+        member.conditions.report(Condition.DIRECTORY_GONE, self.describe() if self.is_directory_gone else "")
         if of_log:
             member.log.is_paused = True
         elif member.log.is_paused:
