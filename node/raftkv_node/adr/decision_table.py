@@ -154,7 +154,8 @@ def _before_manifest(observed: Observed) -> Verdict | None:
             3,
             Refusal.MISMATCH,
             f"the data directory is empty but this member's log buffer {observed.rings[0].path} exists: the disk was "
-            "lost, or the wrong volume is mounted",
+            "lost, or the wrong volume is mounted. If you emptied the directory to create a new cluster, delete the "
+            "log buffer too",
         )
     if observed.manifest is None and observed.begun:
         return _refuse(

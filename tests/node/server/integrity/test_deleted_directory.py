@@ -62,6 +62,21 @@ def test_d32_an_emptied_directory_stays_empty_and_a_snapshot_saves_its_data(tmp_
 
 
 @LONG
+def test_d32_a_start_after_a_reset_names_the_leftover_log_buffer_and_finds_no_old_data(tmp_path):
+    with cluster(tmp_path, 1, "adr") as running:
+        (member,) = running.members
+        put(member, b"discarded")
+        empty(member.data_dir)
+        assert member.stop() == 0
+        member.start()
+        assert member.wait() == 68 and "delete the log buffer too" in member.log_text()
+        (ring,) = Path(member.arguments[member.arguments.index("--adr-path") + 1]).rglob("*.ring")
+        ring.unlink()
+        running.start()
+        assert saved_keys(member, tmp_path / "new.db") == set()
+
+
+@LONG
 def test_d32_root_can_log_in_to_save_the_data_of_a_deleted_directory(tmp_path):
     with cluster(tmp_path, 1, "disk") as running, channel(running.members[0].endpoint) as connection:
         (member,), auth = running.members, rpc_pb2_grpc.AuthStub(connection)
