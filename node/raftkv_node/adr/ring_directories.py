@@ -216,6 +216,15 @@ def wipe(
         with contextlib.suppress(OSError):
             if _is_on_recorded_file_system(place, environment):
                 directories.append(ring_directory(Path(place[0]), cluster_id, number))
+    wipe_rings(files, directories, cluster_id)
+    wipe_segments(files, segment_folder)
+    with contextlib.suppress(FileNotFoundError):
+        files.unlink(data_dir / MANIFEST_FILE)
+    files.sync_folder(data_dir)
+
+
+def wipe_rings(files: Files, directories: list[Path], cluster_id: int) -> None:
+    """Deletes a member's log buffers and their `directories`. Raises the same errors as `wipe`."""
     for directory in directories:
         for ring in find_rings(directory):
             if ring.header.cluster_id != cluster_id:
@@ -230,7 +239,3 @@ def wipe(
         if paths:
             files.sync_folder(directory)
         _remove_directory(files, directory)
-    wipe_segments(files, segment_folder)
-    with contextlib.suppress(FileNotFoundError):
-        files.unlink(data_dir / MANIFEST_FILE)
-    files.sync_folder(data_dir)

@@ -47,9 +47,12 @@ from raftkv_node.adr import (
     os_errors,
 )
 from raftkv_node.adr import wipe as wipe_log
+from raftkv_node.adr.directory_guard import DirectoryGone
 from raftkv_node.adr.feature_level import read_feature_level
 from raftkv_node.adr.options import SEGMENT_DIRECTORY, is_unrelated
 from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
+from raftkv_node.adr.ring_directories import wipe_rings
+from raftkv_node.adr.ring_file import ring_directory
 from raftkv_node.adr.volume import BALLAST_FILE
 from raftkv_node.api import gateway
 from raftkv_node.api.methods import registrations
@@ -750,8 +753,7 @@ def _shut_down(node: Node, logger: Logger) -> int:
     node.request_logs.close()
     node.workers.close()
     if node.retiring is not None:
-        _retire(node, node.retiring)
-        logger.info("this member is retired and its data is deleted")
+        _retire(node, node.retiring, logger)
         return 0
     if member is not None:
         member.close()
@@ -762,14 +764,23 @@ def _shut_down(node: Node, logger: Logger) -> int:
 # -- retire ------------------------------------------------------------------------------------------------------------
 
 
-def _retire(node: Node, identity: Identity) -> None:
+def _retire(node: Node, identity: Identity, logger: Logger) -> None:
     """Durably records the retirement, then wipes the member's data (M10). The next start finishes an interrupted
     wipe."""
-    save(node.config.data_dir, replace(identity, retired=True))
+    try:
+        save(node.config.data_dir, replace(identity, retired=True))
+    except DirectoryGone as error:  # The path may now hold other data, and no later start knows the log buffer (D32).
+        if node.member is not None:
+            node.member.close()
+        if (adr_path := node.config.adr_path) is not None:
+            wipe_rings(Files(), [ring_directory(adr_path, identity.cluster_id, identity.number)], identity.cluster_id)
+        logger.warn("this member is retired, and only its log buffer is deleted", reason=str(error))
+        return
     if node.member is not None:
         node.member.store.close(commit=False)
         node.member.log.retire()
     wipe(node.config, identity)
+    logger.info("this member is retired and its data is deleted")
 
 
 def wipe(config: NodeConfig, identity: Identity) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import socket
 from collections.abc import Iterator
 from dataclasses import replace
@@ -176,6 +177,28 @@ def test_a_wipe_that_was_interrupted_is_finished_at_the_next_start(cluster: Clus
     assert not any(node.data_dir.iterdir())
     ring = Path(node.arguments[node.arguments.index("--adr-path") + 1])
     assert not [name for _, _, names in os.walk(ring) for name in names]
+
+
+@pytest.mark.parametrize("is_replaced", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_d32_a_member_without_its_data_directory_wipes_only_its_log_buffer(tmp_path: Path, is_replaced: bool) -> None:
+    (node,) = (alone := Cluster(tmp_path, 1)).nodes
+    node.start()
+    try:
+        identity = node.identity()
+        node.call("Bootstrap", admin_pb2.BootstrapRequest(identity=identity, settings=settings(1)))
+        wait_until("a leader", lambda: alone.configuration() is not None)
+        moved = node.data_dir.rename(tmp_path / "moved")
+        wait_until("the report", lambda: "is now at" in node.describe().integrity.cannot_restart)
+        shutil.copytree(moved, node.data_dir) if is_replaced else shutil.rmtree(moved)
+        before = set(node.data_dir.rglob("*"))
+        ids = {"cluster_id": CLUSTER_ID, "member_id": identity.member_id, "disk_uuid": identity.disk_uuid}
+        node.call("Retire", admin_pb2.RetireRequest(**ids, cluster_deleted=True))
+        assert (node.wait(), node.data_dir.exists(), set(node.data_dir.rglob("*"))) == (0, is_replaced, before)
+        ring = Path(node.arguments[node.arguments.index("--adr-path") + 1])
+        assert not [name for _, _, names in os.walk(ring) for name in names]
+    finally:
+        if node.running:
+            node.kill()
 
 
 def test_a_member_that_is_not_removed_is_not_wiped(cluster: Cluster) -> None:
