@@ -77,7 +77,8 @@ FULL_VOLUMES = Procedure("troubleshoot.md", "## The volumes are full", _PATCH, _
 SALVAGE = Procedure(
     "salvage.md",
     "## On Kubernetes",
-    *(_PATCH, "kubectl scale", _WAIT, _MANIFEST, _APPLY, _WAIT, "kubectl logs", "kubectl delete pod", _PATCH, _WAIT),
+    *(_PATCH, "kubectl scale", _WAIT),
+    *("kubectl raftkv salvage-manifest", _WAIT, "kubectl logs", "kubectl delete pod", _PATCH, _WAIT),
 )
 REVERT = Procedure(
     "undo.md",

@@ -17,6 +17,7 @@ ON_KUBERNETES: Final[Mapping[str, str]] = {
     "certificates": "show or renew certificates",
     "move-leader": "transfer leadership to a member or zone",
     "leave-hosts": "move members and their data off the given hosts",
+    "salvage-manifest": "print a pod that salvages a stopped member",
     "replace": "replace lost members without waiting for the grace period",
 }
 SUMMARIES: Final[Mapping[str, Mapping[str, str]]] = {

@@ -12,6 +12,7 @@ _EXAMPLES = {
     "logs": "demo 2 --previous",
     "move-leader": "demo demo-2",
     "replace": "demo demo-2 --dry-run",
+    "salvage-manifest": "demo demo-1 --size=20Gi",
 }
 """The arguments in the help's example, for the commands that take more than a cluster's name."""
 
@@ -208,6 +209,23 @@ def report() -> argparse.ArgumentParser:
     _add_name(parser)
     parser.add_argument(
         "file", nargs="?", type=Path, metavar="FILE", help="output file (default: raftkv-report-NAME-TIME.tar.gz)"
+    )
+    return parser
+
+
+def salvage_manifest() -> argparse.ArgumentParser:
+    """Builds the argument parser of ``kubectl raftkv salvage-manifest``."""
+    text = "Print a claim and a pod that salvage a stopped member's data. Pass the output to kubectl apply."
+    parser = _parser("salvage-manifest", text)
+    _add_name(parser)
+    parser.add_argument("member", metavar="MEMBER", help="name or number of a member, such as demo-2 or 2")
+    parser.add_argument("--size", default="10Gi", help="size of the claim, at least twice the data (default: 10Gi)")
+    parser.add_argument("--storage-class", metavar="NAME", help="class of the claim (default: the default class)")
+    parser.add_argument("--image", help="image of release 0.5.0 or later (default: the member's image)")
+    parser.add_argument(
+        "--without-log-buffer",
+        action="store_true",
+        help="omit a log buffer whose host or volume is lost; the snapshot then lacks its undrained writes",
     )
     return parser
 

@@ -74,6 +74,11 @@ def report(argv: Sequence[str]) -> int:
     return _run(arguments.report(), argv)
 
 
+def salvage_manifest(argv: Sequence[str]) -> int:
+    """Runs ``kubectl raftkv salvage-manifest`` and returns the exit code."""
+    return _run(arguments.salvage_manifest(), argv)
+
+
 def _run(parser: argparse.ArgumentParser, argv: Sequence[str]) -> int:
     """Parses the arguments, runs the command and returns the exit code. The API client is imported after parsing."""
     try:

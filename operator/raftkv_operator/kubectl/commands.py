@@ -26,13 +26,24 @@ from raftkv_operator.kubectl import (
     edits,
     member_metrics,
     rates,
+    salvage,
     staleness,
     status_text,
 )
 from raftkv_operator.kubectl.api_client import ApiClient, connect
 from raftkv_operator.kubectl.status_document import build_document, pod_of
 from raftkv_operator.kubectl.table import Screen
-from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, CLUSTERS, NODES, PODS, SCHEDULES, KubeError, Resource
+from raftkv_operator.observe.interfaces import (
+    BACKUPS,
+    CLAIMS,
+    CLUSTERS,
+    NODES,
+    PODS,
+    SCHEDULES,
+    STATEFUL_SETS,
+    KubeError,
+    Resource,
+)
 
 T = TypeVar("T")
 ZONE: Final = "topology.kubernetes.io/zone"
@@ -43,13 +54,17 @@ class NotFoundError(Exception):
     """The requested cluster, member or pod does not exist or does not respond."""
 
 
+class MemberRunningError(Exception):
+    """The command requires a stopped member."""
+
+
 class BackupFailedError(Exception):
     """The backup that the command waited for has failed or was deleted."""
 
 
 FAILURES: Final = (
     *(KubeconfigError, KubeError, NotFoundError, edits.EditRejectedError, bug_report.FileError),
-    *(backups.DestinationError, BackupFailedError),
+    *(backups.DestinationError, BackupFailedError, MemberRunningError),
 )
 _BACKUP_POLL_SECONDS: Final = 1.0
 
@@ -350,6 +365,25 @@ async def _report(client: ApiClient, options: argparse.Namespace) -> None:
         print(f"Not included: {item}", file=sys.stderr)
 
 
+async def _salvage_manifest(client: ApiClient, options: argparse.Namespace) -> None:
+    await _cluster(client, options)
+    try:
+        pod = pod_of(Names(options.namespace, options.name), options.member)
+    except ValueError as error:
+        raise NotFoundError(str(error)) from error
+    member = pod.removesuffix("-0")
+    stateful_set = await client.get(STATEFUL_SETS, options.namespace, member)
+    if stateful_set is None:
+        raise NotFoundError(f"StatefulSet {member} not found in namespace {options.namespace}")
+    if stateful_set["spec"]["replicas"] or await client.get(PODS, options.namespace, pod):
+        raise MemberRunningError(f"{member} has not stopped. Follow docs/salvage.md#on-kubernetes")
+    items = [
+        salvage.claim(stateful_set, options.size, options.storage_class),
+        salvage.pod(stateful_set, options.image, with_log_buffer=not options.without_log_buffer),
+    ]
+    print(json.dumps({"apiVersion": "v1", "kind": "List", "items": items}, indent=2))
+
+
 async def _cluster(client: ApiClient, options: argparse.Namespace) -> Object:
     found = await client.get(CLUSTERS, options.namespace, options.name)
     if found is None:
@@ -435,4 +469,5 @@ _COMMANDS: Final[dict[str, Callable[[ApiClient, argparse.Namespace], Awaitable[N
     "top": _top,
     "logs": _logs,
     "report": _report,
+    "salvage-manifest": _salvage_manifest,
 }

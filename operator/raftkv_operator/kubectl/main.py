@@ -28,6 +28,7 @@ COMMANDS: Final = {
     "move-leader": (arguments.move_leader, cli.move_leader),
     "leave-hosts": (arguments.leave_hosts, cli.leave_hosts),
     "replace": (arguments.replace, cli.replace),
+    "salvage-manifest": (arguments.salvage_manifest, cli.salvage_manifest),
 }
 """The functions that build each command's parser and run the command."""
 EXIT_PIPE: Final = 141

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import grpc
 import pytest
@@ -13,7 +12,7 @@ from raftkv_operator.api.constants import CLIENT_PORT
 
 from tests.deployment.cluster import hosts
 from tests.deployment.cluster.helpers import ONE_PER_HOST
-from tests.deployment.cluster.setup import KUBECTL, VERSION
+from tests.deployment.cluster.setup import KUBECTL
 from tests.deployment.cluster.shell import shell
 from tests.deployment.e2e.host_control import real_hosts
 from tests.deployment.e2e.kube import member_pods, settled
@@ -86,10 +85,8 @@ def test_the_procedure_moves_members_off_full_volumes_that_cannot_expand(new_clu
     _put(trial, (b"/filler/last", value))
 
 
-def test_the_procedure_salvages_a_disk_and_its_undrained_buffer(
-    new_cluster: Callable[..., Trial], tmp_path: Path
-) -> None:
-    pause, stop, stopped, manifest, start, finished, report, release, restore, wait = procedures.SALVAGE.steps()
+def test_the_procedure_salvages_a_disk_and_its_undrained_buffer(new_cluster: Callable[..., Trial]) -> None:
+    pause, stop, stopped, start, finished, report, release, restore, wait = procedures.SALVAGE.steps()
     trial, marker = new_cluster("demo", replicas=1), os.urandom(32)
     trial.create()
     _put(trial, (b"/overwritten", marker), (b"/overwritten", b"current"))
@@ -107,9 +104,7 @@ def test_the_procedure_salvages_a_disk_and_its_undrained_buffer(
 
     for command in (pause, stop, stopped):
         _run(trial, command)
-    saved = tmp_path / "salvage.yaml"
-    saved.write_text(manifest.replace("NODE", host).replace("IMAGE", f"raftkv:{VERSION}"))
-    _run(trial, start, {saved.name: str(saved)})
+    _run(trial, start, {" | ": f" --namespace={trial.kubectl.namespace} | "})
     _run(trial, finished)
     assert "keys at revision" in _run(trial, report)
     _run(trial, release)

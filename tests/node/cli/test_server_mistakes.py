@@ -13,7 +13,12 @@ from tests.support.server.processes import free_ports
 
 pytestmark = pytest.mark.slow
 SECRET = "s3cr3t"
-REQUIRED = {"move-leader": "demo demo-0", "leave-hosts": "demo host", "replace": "demo demo-0"}
+REQUIRED = {
+    "move-leader": "demo demo-0",
+    "leave-hosts": "demo host",
+    "replace": "demo demo-0",
+    "salvage-manifest": "demo demo-0",
+}
 """The arguments of the plugin's commands that require more than a cluster's name."""
 PLUGIN = [f"{name} {REQUIRED.get(name, 'demo')}" for name in ON_KUBERNETES]
 NODE = (
