@@ -182,7 +182,7 @@ $(COMPILED)/.built: $(VENV)/.built $(VENV)/.deps setup.py $(shell find node -nam
 	@export MYPY_CACHE_DIR="$(CURDIR)/build/mypy"; $(call WITH_PROGRESS,compiled,__native_[a-z_]+\.c,--target $(COMPILED) .)
 	rm -rf $(COMPILED)/raftkv_operator $(COMPILED)/raftkv_playground
 	cp -r $(COMPILED) $(COMPILED_CORE)
-	find $(COMPILED_CORE)/raftkv_node/{api,server,store} -name '*.so' -delete
+	find $(COMPILED_CORE)/raftkv_node/{api,server,store,util} -name '*.so' -delete
 	$(WITH_COMPILED) $(BIN)/raftkv --version | grep compiled
 	touch $@
 
