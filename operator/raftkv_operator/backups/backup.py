@@ -24,6 +24,7 @@ from raftkv_operator.api.crd_status import (
     BackupStatusPatch,
 )
 from raftkv_operator.api.last_backup import OPENS, opens
+from raftkv_operator.api.location import TO_RECIPIENTS
 from raftkv_operator.api.objects import backup_status
 from raftkv_operator.api.references import invalid_references
 from raftkv_operator.api.types import Object
@@ -250,8 +251,17 @@ def _outcome(observed: ObservedBackup, spec: BackupSpec, task: Task, pod: Object
     if task == "verify" and attempt.termination(pod).get("exitCode") in _DAMAGED_EXIT_CODES:
         return _fail(observed, f"the file {place} cannot be restored: {attempt.failure(pod)}", "FileChanged")
     if task == "verify" and attempt.termination(pod).get("exitCode") == _WRONG_KEY_EXIT_CODE:
-        return _unverified(observed, place, pod)
+        return _count_failure(observed, task, pod) if _awaits_key(observed, spec) else _unverified(observed, place, pod)
     return _count_failure(observed, task, pod)
+
+
+def _awaits_key(observed: ObservedBackup, spec: BackupSpec) -> bool:
+    """Returns whether to retry the decryption, because a restored namespace may get its Secrets after its backups.
+
+    The retries end well before the deadline, which would fail the backup.
+    """
+    expects_key = bool(spec.to.key_secret_name) and spec.to.encrypt_to != TO_RECIPIENTS
+    return expects_key and _time_left(observed, spec, "verify") > max(spec.deadline / 2, 2 * LAST_PAUSE)
 
 
 def _unverified(observed: ObservedBackup, place: str, pod: Object) -> Decision:

@@ -115,3 +115,16 @@ def test_a_final_backup_is_encrypted_to_the_schedules_recipients_and_to_the_rest
     schedule = {"spec": {"cluster": "demo", "to": encrypted_to("Recipients")}}
     to = encrypted_like_schedules(BackupLocation.parse(source), "demo", [schedule])
     assert to.to_spec()["encryption"] == encrypted_to(mode)["encryption"]
+
+
+@pytest.mark.parametrize(("key_arrives", "reason"), [(True, "Completed"), (False, "Unverified")])
+def test_a_reapplied_backup_waits_for_a_private_key_that_its_spec_requires(key_arrives, reason):
+    world = BackupWorld()
+    world.backup(to=ENCRYPTED)
+    world.run(60)
+    world.has_private_key = False
+    world.reapply(BACKUPS, "one")
+    world.run(60)
+    world.has_private_key = key_arrives
+    world.run(86400)
+    assert world.condition(BACKUPS, "one", "Complete")[:2] == ("True", reason)
