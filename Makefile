@@ -416,7 +416,7 @@ bench-scale: compiled
 bench-nodes: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.max_nodes $(or $(STORE),adr) $(if $(MEMBERS),--members $(MEMBERS)) $(if $(P999),--p999 $(P999))
 
-## Measure RaftKV with and without a log buffer, and draw docs/images/log-buffer.svg. This takes about four minutes.
+## Measure RaftKV with and without a log buffer, and draw docs/images/log-buffer.svg. This takes about six minutes.
 ## ROUNDS=N. ETCD=BINARY adds etcd.
 bench-plots: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.plots $(if $(ROUNDS),--rounds $(ROUNDS))

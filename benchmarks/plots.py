@@ -1,6 +1,6 @@
 """Draws the README's figure: RaftKV with and without a log buffer, by flush time and through a stall.
 
-    make bench-plots                          measures (about four minutes) and draws docs/images/log-buffer.svg
+    make bench-plots                          measures (about six minutes) and draws docs/images/log-buffer.svg
     python -m benchmarks.plots --draw FILE    redraws from saved measurements
 
 The measuring code is that of `raftkv bench log-buffer`. The first point is the plain disk. For the others, a FUSE file
@@ -17,6 +17,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
+from itertools import product
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -25,7 +26,14 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from raftkv_node.bench.log_buffer.command import interrupt_once
 from raftkv_node.bench.log_buffer.directories import DirectoryError, check_medium
-from raftkv_node.bench.log_buffer.measure import IN_FLIGHT, SHAPE, LocalCluster, local_cluster, run_puts
+from raftkv_node.bench.log_buffer.measure import (
+    IN_FLIGHT,
+    LOADS_BY_CLUSTER,
+    SHAPE,
+    LocalCluster,
+    local_cluster,
+    run_puts,
+)
 from raftkv_node.bench.log_buffer.options import MEDIA, MEMBERS, LogBuffer
 from raftkv_node.bench.members import MemberError, wait_for_leader
 from raftkv_node.bench.options import bounded_integer, seconds
@@ -38,7 +46,7 @@ from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from tools import PackageUnavailable
 
 _ROOT = Path(__file__).parents[1]
-_DELAYS_MS = (1, 3, 6, 12)
+_DELAYS_MS = (0, 1, 3, 6, 12)
 _STALL_SECONDS = 2.0
 """The duration of the stall, and of the load before and after it."""
 _STALL_LOAD = Size(clients=2000, connections=20, total=None, duration_seconds=3 * _STALL_SECONDS, rate=500)
@@ -66,29 +74,26 @@ def _through_stall(cluster: LocalCluster, disk: SlowDisk) -> list[tuple[float, f
 
 
 def measure(plain: Path, disk: SlowDisk, buffer: LogBuffer, rounds: int, load_seconds: float) -> Lines:
-    """Alternates between the modes, with a new cluster in each round."""
+    """Alternates between the modes at each point, on new clusters, so that the samples of a ratio are comparable."""
     modes = {"buffer": (f"log buffer on {_MEDIA[buffer.medium]}", buffer, None), "disk": ("disk mode", None, None)}
     if os.environ.get("ETCD"):
         modes["etcd"] = (f"etcd {etcd_version(etcd_directory())}", None, etcd_directory() / "etcd")
     lines: Lines = {}
-    for number in range(1, rounds + 1):
-        for mode, (title, settings, etcd) in modes.items():
-            print(f"round {number} of {rounds}: {title}", file=sys.stderr, flush=True)
-            # The timeout outlasts the stall, so that the timeline shows the flushes and not an election.
-            with local_cluster(disk.directory, settings, election_timeout_ms=3000, etcd=etcd) as cluster:
-                if mode not in lines:
-                    label = title if etcd else f"RaftKV, {title} (durability: {cluster.durability()})"
-                    lines[mode] = {"label": label, "samples": [], "stall": _through_stall(cluster, disk)}
-                for in_flight in IN_FLIGHT:  # The lightest load runs first, without the others' background work.
-                    for delay in _DELAYS_MS:
-                        with disk.flushes_take(delay):
-                            sample = asdict(cluster.measure(in_flight, load_seconds))
-                        lines[mode]["samples"].append({"in_flight": in_flight, "delay_ms": delay, **sample})
-            # FUSE slows disk mode even without a delay, which would overstate the gain on a fast disk.
-            with local_cluster(plain, settings, etcd=etcd) as cluster:
-                for in_flight in IN_FLIGHT:
+    for mode, (title, settings, etcd) in modes.items():
+        print(f"stall: {title}", file=sys.stderr, flush=True)
+        # The timeout outlasts the stall, so that the timeline shows the flushes and not an election.
+        with local_cluster(disk.directory, settings, election_timeout_ms=3000, etcd=etcd) as cluster:
+            label = title if etcd else f"RaftKV, {title} (durability: {cluster.durability()})"
+            lines[mode] = {"label": label, "samples": [], "stall": _through_stall(cluster, disk)}
+    for number, delay in product(range(1, rounds + 1), _DELAYS_MS):
+        print(f"round {number} of {rounds}: flushes delayed by {delay} ms", file=sys.stderr, flush=True)
+        # FUSE slows disk mode even without a delay, which would overstate the gain on a fast disk.
+        directory = disk.directory if delay else plain
+        for loads, (mode, (_, settings, etcd)) in product(LOADS_BY_CLUSTER, modes.items()):
+            with local_cluster(directory, settings, etcd=etcd) as cluster, disk.flushes_take(delay):
+                for in_flight in loads:
                     sample = asdict(cluster.measure(in_flight, load_seconds))
-                    lines[mode]["samples"].append({"in_flight": in_flight, "delay_ms": 0, **sample})
+                    lines[mode]["samples"].append({"in_flight": in_flight, "delay_ms": delay, **sample})
     return lines
 
 
@@ -145,7 +150,7 @@ def draw(document: dict[str, Any]) -> Figure:
     )
     figure.supxlabel(
         f"{MEMBERS} members on one host with {document['machine']['processors']} CPUs, no network, "
-        f"{SHAPE.value_bytes}-byte values. Flush times after the first are simulated. "
+        f"{SHAPE.value_bytes}-byte values, new clusters. Flush times after the first are simulated. "
         f"Rounds: {document['rounds']} (median and range).",
         fontsize=8.5,
         color="0.35",

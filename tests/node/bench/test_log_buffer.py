@@ -8,8 +8,10 @@ import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import yaml
@@ -111,6 +113,22 @@ def test_an_unusable_directory_is_rejected_with_a_remedy(
     assert main(_arguments(tmp_path, memory, flag)) == 64
     assert remedy in capsys.readouterr().err
     assert [*tmp_path.iterdir(), *memory.iterdir()] == [tmp_path / "file"]
+
+
+def test_no_load_inherits_the_database_of_a_heavy_load(
+    tmp_path: Path, memory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clusters: list[tuple[str, Mock]] = []
+
+    def start(_: Path, buffer: LogBuffer | None, **__: int) -> nullcontext[Mock]:
+        cluster = Mock(durability=lambda: "process", measure=Mock(return_value=Sample(1, 1, 1, 1)))
+        clusters.append(("buffer" if buffer else "disk", cluster))
+        return nullcontext(cluster)
+
+    monkeypatch.setattr("raftkv_node.bench.log_buffer.command.local_cluster", start)
+    assert main(_arguments(tmp_path, memory)) == 0
+    loads = [(mode, [call.args[0] for call in cluster.measure.call_args_list]) for mode, cluster in clusters]
+    assert loads == [("buffer", [1, 100]), ("disk", [1, 100]), ("buffer", [1000]), ("disk", [1000])]
 
 
 @pytest.mark.slow

@@ -6,13 +6,14 @@ import argparse
 import json
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 
 from raftkv_node.bench.log_buffer.directories import DirectoryError, check_medium, check_space, subdirectory
-from raftkv_node.bench.log_buffer.measure import IN_FLIGHT, local_cluster, max_puts
+from raftkv_node.bench.log_buffer.measure import LOADS_BY_CLUSTER, local_cluster, max_puts
 from raftkv_node.bench.log_buffer.options import LogBuffer
 from raftkv_node.bench.log_buffer.report import ModeResult, as_json, as_text
 from raftkv_node.bench.members import MemberError
@@ -30,13 +31,13 @@ def compare(args: argparse.Namespace) -> int:
             subdirectory("--data-dir", disk.path) as data_dir,
             subdirectory("--adr-path", buffer.path) as buffer_dir,
         ):
-            check_space(disk.path, buffer, len(IN_FLIGHT) * max_puts(args.duration))
+            check_space(disk.path, buffer, max(map(len, LOADS_BY_CLUSTER)) * max_puts(args.duration))
             check_medium(buffer)
             # The log buffer runs first, so that the members reject a wrong setting at once.
             modes = [(buffered, replace(buffer, path=buffer_dir)), (disk, None)]
             for number in range(1, args.rounds + 1):
-                for result, settings in modes:
-                    _run_mode(args, number, data_dir, settings, result)
+                for loads, (result, settings) in product(LOADS_BY_CLUSTER, modes):
+                    _run_mode(args, number, loads, data_dir, settings, result)
     except (DirectoryError, MemberError, subprocess.TimeoutExpired) as error:
         print_error(f"raftkv bench log-buffer: {error}")
         return EXIT_USAGE if isinstance(error, DirectoryError) else 1
@@ -46,9 +47,14 @@ def compare(args: argparse.Namespace) -> int:
 
 
 def _run_mode(
-    args: argparse.Namespace, number: int, data_dir: Path, buffer: LogBuffer | None, result: ModeResult
+    args: argparse.Namespace,
+    number: int,
+    loads: Sequence[int],
+    data_dir: Path,
+    buffer: LogBuffer | None,
+    result: ModeResult,
 ) -> None:
-    """Measures each load on a new cluster, and adds the samples to `result`."""
+    """Measures the loads on one new cluster, and adds the samples to `result`."""
 
     def progress(text: str) -> None:
         if args.progress:
@@ -57,7 +63,7 @@ def _run_mode(
     progress("starting the members")
     with local_cluster(data_dir, buffer, election_timeout_ms=args.election_timeout) as cluster:
         result.durability = cluster.durability()
-        for in_flight in IN_FLIGHT:
+        for in_flight in loads:
             sample = cluster.measure(in_flight, args.duration)
             result.samples.setdefault(in_flight, []).append(sample)
             progress(f"{sample.per_second:,.0f} puts/s at {in_flight:,} in flight")

@@ -18,7 +18,10 @@ from raftkv_node.bench.templates import Shape
 from raftkv_node.remote.flags import Endpoint
 from raftkv_node.util.scratch import scratch_directory
 
-IN_FLIGHT: Final = (1, 100, 1000)
+LOADS_BY_CLUSTER: Final = ((1, 100), (1000,))
+"""The puts in flight of the loads that share a cluster. A put costs more in a larger database, so the mode that was
+faster in a heavy load would be at a disadvantage in the next load."""
+IN_FLIGHT: Final = tuple(in_flight for loads in LOADS_BY_CLUSTER for in_flight in loads)
 SHAPE: Final = Shape(b"/bench/", 32, 256)
 LEVELS: Final = ("process", "kernel", "power")
 """The durability levels, from weakest to strongest."""
