@@ -22,6 +22,8 @@ from raftkv_node.adr.files import Files, read_document, write_document
 FILE_NAME: Final = "dispute"
 REPLACE_FILE: Final = "replace-backend"
 """An empty file that sends the next start into repair mode, to copy the data that a person has chosen."""
+DISPUTES_LEVEL: Final = 4
+"""A release that supports this level answers `DISPUTE` at any level, because older data is compared during upgrades."""
 NO_GROUP: Final = 0
 COMPARISON_STEP: Final = 1 << 16
 COPY_STEP: Final = 1 << 32
@@ -70,6 +72,8 @@ class Dispute:
     def __init__(self, member_id: int = 0) -> None:
         self.member_id = member_id
         self.entries: Mapping[int, Entry] = {}
+        self.fetched_from = (0, 0)
+        """The last leader whose record was requested and merged, and its term."""
 
     def entry(self, member_id: int) -> Entry:
         return self.entries.get(member_id, Entry())
@@ -122,6 +126,14 @@ class Dispute:
         """Returns whether a snapshot of `sender` may replace the data of `receiver`."""
         is_same = self._is_candidate(sender) and self.entry(sender).group == self.entry(receiver).group
         return is_same or not self.doubts(sender)
+
+    def may_install_from(self, leader: int, term: int) -> bool:
+        """Returns whether this member may install a Raft snapshot, which can arrive before the leader's record.
+
+        The leader may have left this member's group because of another choice. Its data stays the same during its term.
+        """
+        has_chosen_data = bool(self.entries) and not self.doubts(self.member_id)  # A dispute may only seem to be over.
+        return self.may_supply(leader, self.member_id) and (not has_chosen_data or self.fetched_from == (leader, term))
 
     def merge(self, entries: Mapping[int, Entry], removed: Collection[int] = ()) -> None:
         """Adopts the newer `entries`, and drops those of the `removed` members."""

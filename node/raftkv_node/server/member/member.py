@@ -44,7 +44,7 @@ from raftkv_node.server.consensus.storage_stall import StorageStall
 from raftkv_node.server.consensus.timestamps import Timestamps
 from raftkv_node.server.consensus.writes import NO_CALL, Writes
 from raftkv_node.server.datadir import identity as identities
-from raftkv_node.server.datadir.dispute import StoredDispute
+from raftkv_node.server.datadir.dispute import DISPUTES_LEVEL, StoredDispute
 from raftkv_node.server.datadir.feature_level import FeatureLevelFile
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.leases.lessor import Lessor
@@ -233,11 +233,17 @@ class Member:
             workers, self.log, self._open_source, identity.cluster_id, self.dispute.doubts_own_data
         )
         self.snapshot_receiver = SnapshotReceiver(
-            self.raft, workers, self.metrics, self._logger, self.storage, self.dispute.may_receive_from
+            self.raft, workers, self.metrics, self._logger, self.storage, self._may_install_from
         )
         self._retention = LogRetention(
             config, self.log, self.store, self.replica, self.snapshot_sender, self.snapshot_receiver, environment.files
         )
+
+    def _may_install_from(self, leader: int) -> bool:
+        release = self.admission.runs.get(leader)
+        if release is not None and release.level < DISPUTES_LEVEL:  # That leader has no record to send.
+            return self.dispute.may_receive_from(leader)
+        return self.dispute.may_install_from(leader, self.raft.term)
 
     def _build_membership(self) -> None:
         """Creates the components with which the leader manages membership, restarts, leadership and feature levels."""

@@ -20,11 +20,11 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.pb import admin_pb2, peer_pb2
 from raftkv_node.raft import Configuration
 from raftkv_node.server.datadir import damage
-from raftkv_node.server.datadir.dispute import StoredDispute
+from raftkv_node.server.datadir.dispute import DISPUTES_LEVEL, StoredDispute
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.integrity.damage.records import RecordExchange
 from raftkv_node.server.integrity.deletions.start_files import StartFiles
-from raftkv_node.server.integrity.divergence.dispute_exchange import DISPUTES_LEVEL, DisputeExchange
+from raftkv_node.server.integrity.divergence.dispute_exchange import DisputeExchange
 from raftkv_node.server.integrity.report import Report
 from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DISPUTE, RECORDS, Runner, Steps
 from raftkv_node.server.member.configuration import urls_to_dial

@@ -6,11 +6,14 @@ from collections import deque
 from collections.abc import Iterator
 from itertools import combinations, permutations
 from typing import NamedTuple
+from unittest.mock import Mock
 
 import pytest
-from raftkv_node.pb.peer_pb2 import DigestResponse
-from raftkv_node.server.datadir.dispute import NO_GROUP, Dispute, Entry
+from raftkv_node.pb.peer_pb2 import DigestResponse, DisputeRecord
+from raftkv_node.server.datadir.dispute import NO_GROUP, Dispute, Entry, StoredDispute
+from raftkv_node.server.integrity.divergence.dispute_exchange import DisputeExchange
 from raftkv_node.server.integrity.divergence.dispute_groups import regroup
+from raftkv_node.server.integrity.steps import Runner
 
 MEMBERS = range(3)
 MAX_CHOICES = 3
@@ -113,6 +116,10 @@ def test_d31_independent_choices_overwrite_nothing_and_a_later_choice_ends_the_c
         state = queue.popleft()
         for pair in overwrites(state):
             assert max(len(state[at].chosen_groups()) for at in pair) == 1, (traces[state], pair)
+            sender, receiver = pair
+            if (record := state[receiver].record(receiver)).may_install_from(sender, term=1):  # before any exchange
+                chosen = exchange(state, pair)[receiver].chosen_groups()
+                assert record.entry(receiver).group not in chosen, (traces[state], pair)
         if len(state[0].chosen_groups()) > 1:
             conflicts.setdefault(spread(state), traces[state])
         for step, following in successors(state) if len(traces[state]) < depth else ():
@@ -147,3 +154,15 @@ def test_d31_a_conflict_changes_the_id_so_that_the_operator_does_not_repeat_an_e
         state[0].record().id for state in (opened(1, 2, 2), chosen, conflict, choose(conflict, 0, 1))
     )
     assert first == second != third == last
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_d31_chosen_data_is_replaced_only_after_the_current_leader_has_sent_its_record(tmp_path, has_ended) -> None:
+    dispute, requests = StoredDispute(tmp_path, 2), Mock()
+    dispute.merge(dict(choose(opened(1, 2, 2), 2, 2)[2].entries), removed=[0] if has_ended else [])
+    runner = Runner(Mock(connected={1}), requests, Mock())
+    DisputeExchange(dispute, runner, Mock(), lambda: [1], list, list, lambda: (1, 7))
+    runner.tick(1.0)
+    assert not dispute.may_install_from(1, term=7)
+    requests.ask.call_args.args[-1](DisputeRecord().SerializeToString())
+    assert dispute.may_install_from(1, term=7) and not dispute.may_install_from(1, term=8)

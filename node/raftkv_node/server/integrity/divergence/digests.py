@@ -12,7 +12,7 @@ from typing import Final
 
 from raftkv_node.api.errors import TIMEOUT
 from raftkv_node.pb.peer_pb2 import DigestRequest, DigestResponse
-from raftkv_node.server.integrity.divergence.dispute_exchange import DISPUTES_LEVEL
+from raftkv_node.server.datadir.dispute import DISPUTES_LEVEL
 from raftkv_node.server.integrity.divergence.dispute_groups import regroup
 from raftkv_node.server.integrity.report import Report
 from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DIGEST, REQUEST_SECONDS, STORE_CHECKSUMS, Runner, Steps

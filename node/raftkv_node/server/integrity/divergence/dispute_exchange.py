@@ -11,8 +11,6 @@ from raftkv_node.server.integrity.steps import DISPUTE, Runner, Steps
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.log import Logger
 
-DISPUTES_LEVEL: Final = 4
-"""A release that supports this level answers `DISPUTE` at any level, because older data is compared during upgrades."""
 EXCHANGE_SECONDS: Final = 1.0
 WRITE_RETRY_SECONDS: Final = 5.0
 
@@ -21,6 +19,7 @@ class DisputeExchange:
     """`peers` returns the members to exchange the record with, and `removed` the IDs whose removal is committed.
 
     `holders` returns the members that may have a record. An unreadable record requires the entries of all of them.
+    `leader` returns the leader's ID and its term.
     """
 
     def __init__(
@@ -31,7 +30,9 @@ class DisputeExchange:
         peers: Callable[[], list[int]],
         removed: Callable[[], Collection[int]],
         holders: Callable[[], Collection[int]],
+        leader: Callable[[], tuple[int, int]] = lambda: (0, 0),
     ) -> None:
+        self._leader = leader
         self._dispute = dispute
         self._runner = runner
         self._logger = logger
@@ -53,7 +54,7 @@ class DisputeExchange:
     def _spread(self) -> Steps[None]:
         """Runs forever. A member that has missed the end of a dispute learns of it from the responses."""
         while True:
-            yield lambda: self._runner.now > 0 and (self._dispute.is_open or bool(self._dispute.read_error))
+            yield lambda: self._runner.now > 0 and self._is_due()
             self._dispute.merge({}, self._removed())
             if self._responded.issuperset(self._holders()):
                 self._dispute.mark_complete()
@@ -62,15 +63,25 @@ class DisputeExchange:
                     self._runner.start(self._exchange_with(peer))
             yield from self._await_change()
 
+    def _is_due(self) -> bool:
+        """After a dispute has ended, `Dispute.may_install_from` still requires one exchange in each term."""
+        dispute, leader = self._dispute, self._leader()
+        if dispute.is_open or dispute.read_error:
+            return True
+        return bool(dispute.entries) and dispute.fetched_from != leader and leader[0] in self._peers()
+
     def _await_change(self) -> Steps[None]:
         sent = self._dispute.entries, self._peers()  # A returning peer may bring another choice.
         return self._runner.sleep(EXCHANGE_SECONDS, unless=lambda: (self._dispute.entries, self._peers()) != sent)
 
     def _exchange_with(self, peer: int) -> Steps[None]:
         self._awaited.add(peer)
+        leader, term = self._leader()
         for record in (yield from self._runner.ask([peer], DISPUTE, self._encode(), DisputeRecord)).values():
             self._merge(record)
             self._responded.add(peer)
+            if peer == leader:
+                self._dispute.fetched_from = (leader, term)
         self._awaited.remove(peer)
 
     def serve(self, call: Call, message: bytes) -> None:

@@ -7,9 +7,9 @@ from typing import Final
 
 from raftkv_node.pb import admin_pb2
 from raftkv_node.pb.peer_pb2 import RecordsResponse
-from raftkv_node.server.datadir.dispute import NO_GROUP, REPLACE_FILE
+from raftkv_node.server.datadir.dispute import DISPUTES_LEVEL, NO_GROUP, REPLACE_FILE
 from raftkv_node.server.integrity.damage.records import RecordExchange, counts_toward_quorum, snapshot_sources
-from raftkv_node.server.integrity.divergence.dispute_exchange import DISPUTES_LEVEL, DisputeExchange
+from raftkv_node.server.integrity.divergence.dispute_exchange import DisputeExchange
 from raftkv_node.server.integrity.report import DISPUTE_GUIDE, Report
 from raftkv_node.server.integrity.steps import Runner, Steps
 from raftkv_node.server.member.member import Member
@@ -59,6 +59,7 @@ class Disputes:
             self._peers,
             lambda: member.raft.committed_configuration[1].removed,
             self._holders,
+            lambda: (member.leader_id, member.raft.term),
         )
         runner.start(self._replace_rejected_data())
         runner.start(self._find_suppliers())
@@ -67,7 +68,8 @@ class Disputes:
         """Returns only the leader if it can relay the record, and otherwise all members that support it."""
         member = self._member
         capable = {peer for peer, release in member.admission.runs.items() if release.level >= DISPUTES_LEVEL}
-        peers = sorted(capable.intersection(member.configuration.ids) - {member.identity.member_id})
+        known = {member.leader_id, *member.configuration.ids}  # A lagging member's configuration may lack the leader.
+        peers = sorted((capable & known) - {member.identity.member_id})
         return [member.leader_id] if member.leader_id in peers and not self._dispute.read_error else peers
 
     def _holders(self) -> set[int]:
