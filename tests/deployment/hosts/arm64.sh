@@ -21,6 +21,7 @@ CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc CARGO_PROFIL
 cp -r node/raftkv_node .venv/lib/*/site-packages/raftkv-*.dist-info "$into/site"
 rm "$into"/site/raftkv_node/_engine*.so
 cp "$into/target/$target/debug/lib_engine.so" "$into/site/raftkv_node/_engine.abi3.so"
+.venv/bin/python -m compileall -q "$into/site/raftkv_node" # Compiling under emulation would delay each start.
 
 # With -0, sys.executable is the script, so a member's child processes are emulated too.
 cat >"$into/python" <<END

@@ -37,9 +37,10 @@ class Machine:
 
 
 @contextmanager
-def container(*options: str, user: str = USER, image: str = SHARED) -> Iterator[Machine]:
+def container(*options: str, user: str = USER, image: str = "") -> Iterator[Machine]:
     """Runs a container with Docker's defaults: no init process, no IPv6 network and 64 MiB of /dev/shm."""
-    command = ["docker", "run", "--detach", f"--volume={SHARED}:/home", f"--workdir={CHECKOUT}", *options, image]
+    checkout = (f"--volume={SHARED}:/home", f"--workdir={CHECKOUT}")
+    command = ["docker", "run", "--detach", "--pull=never", *checkout, *options, image or SHARED]
     name = subprocess.check_output([*command, "sleep", str(_LIFETIME_SECONDS)], text=True).strip()
     try:
         machine = Machine(name, user)

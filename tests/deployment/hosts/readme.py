@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 import subprocess
 
+import yaml
+
 from tests.deployment.hosts.containers import Machine
 from tools import ROOT
 
@@ -49,16 +51,18 @@ def run_example(machine: Machine) -> str:
 def _put_get_and_scale(machine: Machine) -> None:
     (example,) = re.findall(r"```console\n(\$ source build/env.*?)```", _README, re.DOTALL)
     commands = re.findall(r"^\$ (.*)", example, re.MULTILINE)
-    output = machine.output("\n".join([*commands, f"{_WAIT} --for=jsonpath={{.status.readyReplicas}}=5 rkv/demo"]))
+    commands += ["kubectl scale rkv/demo --replicas=5", f"{_WAIT} --for=jsonpath={{.status.readyReplicas}}=5 rkv/demo"]
+    output = machine.output("\n".join(commands))
     print(output, flush=True)
     assert "OK\nhello\nworld\n" in output, "the README's example did not read its key"
 
 
 def _apply_manifest(machine: Machine) -> str:
-    manifest = re.findall(r"```yaml\n(.*?)```", _README, re.DOTALL)[0]
+    manifest = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", _README, re.DOTALL)[0])
+    manifest["spec"].pop("logBuffer", None)  # The README says to omit it on hosts without persistent memory.
     script = f"""source build/env
         kubectl create namespace readme
         kubectl apply -n readme -f -
         {_WAIT} -n readme --for=condition=Ready rkv/demo
         kubectl get -n readme rkv/demo -o json"""
-    return re.findall(r"Durability level: (\w+)", machine.output(script, manifest))[0]
+    return re.findall(r"Durability level: (\w+)", machine.output(script, yaml.safe_dump(manifest)))[0]
