@@ -21,6 +21,7 @@ _FOREIGN = {
     "exceeded quota",
     "hostPath type check failed",
     "kubectl delete rkv",
+    "path ... does not exist",
     "quantities must match the regular expression",
     "unable to validate against any security context constraint",
     "violates PodSecurity ... hostPath",

@@ -37,6 +37,11 @@ class Procedure:
             steps.append(step)
         return steps
 
+    def output(self, command: str) -> list[str]:
+        """Returns the lines that the section prints below a command."""
+        following = self.text().partition(f"$ {command}\n")[2]
+        return re.split(r"^ *(?:\$ |```)", following, flags=re.MULTILINE)[0].splitlines()
+
 
 _MANIFEST, _APPLY, _PATCH, _WAIT = "apiVersion:", "kubectl apply", "kubectl patch", "kubectl wait"
 
@@ -66,6 +71,20 @@ RECOVER = Procedure(
     "kubectl delete node",
     _PATCH,
 )
+_ETCDCTL, _START, _SAVE = "etcdctl --endpoints", "raftkv node", "raftkv snapshot save"
+FORCE_NEW_CLUSTER = Procedure("troubleshoot.md", "### Standalone members", "cp", "raftkv adr", _START, _START, _ETCDCTL)
+UNBLOCK_REPAIR = Procedure(
+    "troubleshoot.md", "### A repair is blocked", _ETCDCTL, _ETCDCTL, "revision=", _ETCDCTL, _SAVE
+)
+RESOLVE_DISPUTE = Procedure(
+    "troubleshoot.md", "## Members hold different data", "raftkv dispute", _SAVE, _SAVE, "raftkv diff", "raftkv dispute"
+)
+REPLACE_STANDALONE = Procedure(
+    "troubleshoot.md",
+    "## Replace a standalone member",
+    *(_ETCDCTL, _ETCDCTL, "mv", "mv", _ETCDCTL, _START, _ETCDCTL, _ETCDCTL),
+)
+SALVAGE_STANDALONE = Procedure("salvage.md", "## Salvage and restore", "raftkv salvage", "raftkv salvage")
 RETAIN_VOLUMES = Procedure("accidental-deletion.md", "## Retain the volumes", _PATCH)
 RECOVER_NAMESPACE = Procedure(
     "accidental-deletion.md",

@@ -688,7 +688,7 @@ SETTINGS: tuple[Flag, ...] = (
         "10s",
         "Time that a restarted member waits for unreachable members to confirm that its disk is not an older copy. "
         "After that, a quorum that includes the member itself is enough. "
-        "0s waits forever.",
+        "0s waits forever, but does not detect a copy that was taken since the member last started.",
     ),
     Flag(
         "host-name",
