@@ -73,6 +73,7 @@ class Terminal:
 
 
 def _shape(text: str) -> str:
+    text = text.replace("n3, n2", "n2, n3")  # The order within a group depends on the members' IDs.
     return " ".join(re.sub(r"\b(?:[0-9a-f]{8,}|\d+)\b", "N", text).split())
 
 
@@ -175,6 +176,8 @@ def test_a_lost_member_is_replaced(terminal: Terminal) -> None:
     terminal.start(lost, start)
     wait_until("promotion", lambda: terminal.attempt(promote).returncode == 0)
     terminal.cluster.wait_healthy()
+    # --cluster omits a member until it has published its client URL.
+    wait_until("client URL", lambda: lost.endpoint in terminal.attempt(show).stdout)
     assert terminal.run(check).count("is healthy") == 3
     assert "first-value" in terminal.etcdctl("get /config/limit --consistency=s", "n3")
 
