@@ -13,10 +13,10 @@ import pytest
 
 _TESTS = Path(__file__).parent
 _RULES = [
-    *(f"m{number}" for number in range(1, 20)),
+    *(f"m{number}" for number in range(1, 21)),
     *(f"d{number}" for number in range(1, 34)),
     *(f"l{number}" for number in range(1, 7)),
-    *(f"e{number}" for number in range(1, 8)),
+    *(f"e{number}" for number in range(1, 9)),
 ]
 _ROWS = [f"row_{number}" for number in range(1, 14)]
 _CARRIED = re.compile(r"(?:[delm]\d+|row_\d+)(?=_|$)")
