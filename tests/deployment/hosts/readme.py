@@ -51,7 +51,7 @@ def run_example(machine: Machine) -> str:
 def _put_get_and_scale(machine: Machine) -> None:
     (example,) = re.findall(r"```console\n(\$ source build/env.*?)```", _README, re.DOTALL)
     commands = re.findall(r"^\$ (.*)", example, re.MULTILINE)
-    commands += ["kubectl scale rkv/demo --replicas=5", f"{_WAIT} --for=jsonpath={{.status.readyReplicas}}=5 rkv/demo"]
+    commands.append(f"{_WAIT} --for=jsonpath={{.status.readyReplicas}}=5 rkv/demo")
     output = machine.output("\n".join(commands))
     print(output, flush=True)
     assert "OK\nhello\nworld\n" in output, "the README's example did not read its key"
