@@ -471,7 +471,9 @@ class Member:
         That requires no leader. If a disk blocks the replay, the older state must stay readable.
         """
         store = self.store
-        is_blocked = store.backpressure or self.replica.blocked or store.backend.damage is not None
+        # Backpressure alone is normal in a long replay.
+        is_stalled = store.backpressure and not self.conditions.can(Ability.APPEND)
+        is_blocked = is_stalled or self.replica.blocked or store.backend.damage is not None
         if is_blocked or store.applied_index >= self._replay_index:
             self._replay_index = 0
         self.conditions.report_if(Condition.REPLAYING, self._replay_index > 0)
