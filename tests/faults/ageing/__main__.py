@@ -15,16 +15,25 @@ from tests.faults.ageing.churn import Churn
 
 ROUNDS_PER_MAINTENANCE = 20
 WARM_UP_SECONDS = 30
+MAX_CYCLE_SECONDS = 300
+"""Limit for one maintenance and its rounds, whose watches and locks have no deadline."""
 REMOVED_IDS = "raftkv_node.raft.configuration.Configuration.removed"
 CONFIGURATION_COPIES = 8
 
 
+def _fail_cycle(*_: object) -> None:
+    raise AssertionError(f"{ROUNDS_PER_MAINTENANCE} rounds did not finish in {MAX_CYCLE_SECONDS} s")
+
+
 def _age(churn: Churn, seconds: float) -> dict[str, census.Census]:
     end = time.monotonic() + seconds
-    while time.monotonic() < end:
+    while (began := time.monotonic()) < end:
+        signal.alarm(MAX_CYCLE_SECONDS)
         churn.maintain()
         for _ in range(ROUNDS_PER_MAINTENANCE):
             churn.run_round()
+        signal.alarm(0)
+        print(f"round {churn.rounds}: this cycle took {time.monotonic() - began:.0f} s", flush=True)
     print(f"{churn.rounds} rounds, {len(churn.removed_ids)} members removed", flush=True)
     return churn.take_census() | {"client": census.of_process()}
 
@@ -34,6 +43,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=1200)
     seconds = parser.parse_args().seconds
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    signal.signal(signal.SIGALRM, _fail_cycle)
     with tempfile.TemporaryDirectory(prefix="ageing-") as root, ExitStack() as stack:
         churn = Churn(stack, Path(root), voters=3)
         churn.start_copies()
