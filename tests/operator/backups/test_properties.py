@@ -40,12 +40,12 @@ class Namespace(BackupWorld):
         super().__init__()
         self.random, self.history = random.Random(seed), []
         self.manifest = sample(1, whenDeleted="Retain")
-        self.world = World(deepcopy(self.manifest))
-        self.loop = self.world.settle()
-        self.now = self.world.now
+        self.cluster_world = World(deepcopy(self.manifest))
+        self.loop = self.cluster_world.settle()
+        self.now = self.cluster_world.now
         self.served = {}
         """Revision to the id of the cluster that wrote it."""
-        self.first_revisions = dict.fromkeys(self.world.clusters, 1)
+        self.first_revisions = dict.fromkeys(self.cluster_world.clusters, 1)
         self.restore_requested = False
         self.reported = {}
         """Backup name to the file and the contents that it was reported with."""
@@ -59,14 +59,14 @@ class Namespace(BackupWorld):
         self.advance(8)
 
     def serving(self):
-        return next((one for one in self.world.clusters.values() if one.leader and one.settings.opened), None)
+        return next((one for one in self.cluster_world.clusters.values() if one.leader and one.settings.opened), None)
 
     def snapshot(self):
         raft = self.serving()
         return raft and {**RESULT, "revision": raft.revision, "hash": raft.cluster_id}
 
     def advance(self, seconds):
-        world = self.world
+        world = self.cluster_world
         for _ in range(seconds):
             world.objects = {key: one for key, one in world.objects.items() if key[0] != BACKUPS.plural}
             world.objects |= {(BACKUPS.plural, name): deepcopy(one) for name, one in self.of(BACKUPS).items()}
@@ -102,9 +102,9 @@ class Namespace(BackupWorld):
             assert self.now - self.archivers.archived_at <= MAX_ARCHIVE_LAG, "Archiving is True without progress"
 
     def check_revisions(self):
-        for cluster_id in self.world.clusters.keys() - self.first_revisions.keys():
-            first = self.first_revisions[cluster_id] = self.world.clusters[cluster_id].revision
-            source = list(self.world.backups.restored_from.values())[-1]
+        for cluster_id in self.cluster_world.clusters.keys() - self.first_revisions.keys():
+            first = self.first_revisions[cluster_id] = self.cluster_world.clusters[cluster_id].revision
+            source = list(self.cluster_world.backups.restored_from.values())[-1]
             requested, _ = self.reported[self.manifest["bootstrap"]["restore"]["backup"]]
             assert source == requested, "the cluster restored another file than its backup reported"
             if self.restore_requested:
@@ -128,8 +128,10 @@ class Namespace(BackupWorld):
             assert self.condition(SCHEDULES, "nightly", "Archiving")[0] == "True"
         else:
             awaited = self.manifest["bootstrap"]["restore"]["backup"]
-            explained = self.world.condition("Stalled")["status"] == "True" or "not there" in str(self.world.status)
-            assert explained or awaited not in self.of(BACKUPS), self.world.status["message"]
+            explained = self.cluster_world.condition("Stalled")["status"] == "True" or "not there" in str(
+                self.cluster_world.status
+            )
+            assert explained or awaited not in self.of(BACKUPS), self.cluster_world.status["message"]
 
     # --- what happens to it ---
 
@@ -173,23 +175,23 @@ class Namespace(BackupWorld):
             self.lost[place] = {one["metadata"]["uid"] for one in self.of(BACKUPS).values()}
 
     def pass_an_hour(self):
-        self.world.now += timedelta(hours=1)
+        self.cluster_world.now += timedelta(hours=1)
 
     def restart_operators(self):
         self.restart_operator()
-        self.loop = self.world.operator()
+        self.loop = self.cluster_world.operator()
 
     def strip_cluster_status(self):
         if self.serving():
-            self.world.cluster.pop("status", None)
-            self.world.touch(self.world.cluster)
+            self.cluster_world.cluster.pop("status", None)
+            self.cluster_world.touch(self.cluster_world.cluster)
 
     def reapply_cluster(self):
-        self.world.delete_cluster()
-        self.world.settle()
-        del self.world.objects[CLUSTERS.plural, NAME]
-        self.world.apply(deepcopy(self.manifest))
-        self.loop = self.world.operator()
+        self.cluster_world.delete_cluster()
+        self.cluster_world.settle()
+        del self.cluster_world.objects[CLUSTERS.plural, NAME]
+        self.cluster_world.apply(deepcopy(self.manifest))
+        self.loop = self.cluster_world.operator()
 
     def request_restore(self):
         if name := self._any_backup():
@@ -198,13 +200,13 @@ class Namespace(BackupWorld):
             self.reapply_cluster()
 
     def answer_identity_conflict(self):
-        message = self.world.status.get("message", "")
+        message = self.cluster_world.status.get("message", "")
         if "'Supersede " in message:
             answer = self.random.choice(["Adopt", "Supersede"])
             cluster_id = message.partition("'Supersede ")[2][:16]
             self.manifest["bootstrap"]["identity"] = f"{answer} {cluster_id}"
             self.restore_requested = answer == "Supersede"
-            self.world.apply(deepcopy(self.manifest))
+            self.cluster_world.apply(deepcopy(self.manifest))
 
 
 EVENTS = {
