@@ -11,6 +11,7 @@ from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.diagnose.case import Case
 from raftkv_operator.diagnose.finding import Finding
 from raftkv_operator.diagnose.members import unreachable_members
+from raftkv_operator.diagnose.next_step import decided_remedy
 from raftkv_operator.diagnose.remedies import member_names
 from raftkv_operator.observe.state import Observed
 
@@ -31,9 +32,18 @@ def failed_calls(observed: Observed) -> Finding | None:
 
 
 def cut_off(case: Case) -> Finding | None:
-    """Finds ready members that the operator cannot query. The remedy waits until a crash of their hosts is excluded."""
+    """Finds ready members that the operator cannot query. The remedy waits until a crash of their hosts is excluded.
+
+    A stall needs a remedy meanwhile (J18). It keeps its own, unless that can lose data (J21).
+    """
     found = failed_calls(case.observed) if case.observed.is_cut_off else None
-    return found if found is None or case.observed.serves_unobserved else replace(found, remedy=None)
+    if found is None or case.observed.serves_unobserved:
+        return found
+    if not case.decision.stalled:
+        return replace(found, remedy=None)
+    step = decided_remedy(case)
+    own = step.remedy if step is not None else None
+    return found if own is None or own.data_loss else replace(found, remedy=own)
 
 
 def failed_observations(case: Case) -> Iterator[Finding]:
