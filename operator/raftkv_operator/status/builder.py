@@ -91,7 +91,7 @@ def build_report(spec: ClusterSpec | None, observed: Observed, diagnosis: Diagno
     status["currentOperation"] = _operation(observed, summary, old)
     has_remarks = summary.rest and not (summary.errors or hibernated) and observed.resource.deleting_since is None
     restore_ignored = has_remarks and any(finding.reason == "BootstrapIgnored" for finding in diagnosis.findings)
-    return Report(status, tuple(current_notices), upgrade.progress(updated), restore_ignored)
+    return Report(status, tuple(current_notices), upgrade.progress(updated), restore_ignored, summary.errors)
 
 
 def _notice_conditions(diagnosis: Diagnosis) -> Iterable[Condition]:

@@ -18,7 +18,7 @@ from raftkv_operator.api import constants, reasons
 from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import ClusterStatus, ConditionStatus
 from raftkv_operator.api.types import Object
-from raftkv_operator.api.wording import count
+from raftkv_operator.api.wording import count, sentence
 from raftkv_operator.diagnose import integrity
 from raftkv_operator.diagnose.blockers import REASON_BLOCKED
 from raftkv_operator.diagnose.ignored import NOT_APPLICABLE
@@ -77,7 +77,7 @@ def transitions(report: Report, old: ClusterStatus) -> Iterator[Event]:
     """Yields the Events for the transition from the old status to the new one."""
     status, before = report.status, {c["type"]: c for c in old.get("conditions", ())}
     yield from _conditions(status, before)
-    yield from _errors(status, before)
+    yield from _errors(report, before)
     yield from _upgrade(report, old, before)
     already_reported = any(text in old.get("message", "") for text in _BOOTSTRAP_IGNORED_TEXTS)
     if report.restore_ignored and not already_reported:
@@ -176,16 +176,20 @@ def _upgrade(report: Report, old: ClusterStatus, before: Mapping[str, ConditionS
         yield Event(FINAL, "The upgrade is finalized" + (f". {requirement(oldest)}" if oldest else ""))
 
 
-def _errors(status: ClusterStatus, before: Mapping[str, ConditionStatus]) -> Iterator[Event]:
-    """Yields one Warning for each cause of a failing step, however often the step is retried."""
+def _errors(report: Report, before: Mapping[str, ConditionStatus]) -> Iterator[Event]:
+    """Yields one Warning for each cause of a failing step, however often the step is retried.
+
+    Only the errors are compared. The message also has progress, alarms and failed observations, which change meanwhile.
+    """
+    status = report.status
     ready = find_condition(status, "Ready")
     if ready.get("reason") != RECONCILE_ERROR or find_condition(status, "Stalled").get("reason") == REASON_BLOCKED:
         return
     reported = before.get("Ready", {})
     members = [member["name"] for member in status.get("members", ())]
-    if reported.get("reason") != RECONCILE_ERROR or _cause(reported["message"], members) != _cause(
-        ready["message"], members
-    ):
+    stored = _cause(reported["message"], members) if reported.get("reason") == RECONCILE_ERROR else ""
+    causes = (_cause(sentence(error), members).removesuffix(".") for error in report.errors or (ready["message"],))
+    if not all(re.search(rf"{re.escape(cause)}\.?($|[.;] )", stored) for cause in causes):
         yield Event(RECONCILE_ERROR, ready["message"])
 
 

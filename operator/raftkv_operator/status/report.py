@@ -18,3 +18,5 @@ class Report:
     """The progress of a version change. Empty if there is none."""
     restore_ignored: bool = False
     """Whether the message reports that ``spec.bootstrap.restore`` has no effect."""
+    errors: tuple[str, ...] = ()
+    """The errors of the failing steps. If empty, the whole message of a ``ReconcileError`` counts as the error."""

@@ -127,6 +127,19 @@ def test_j22_a_rejected_action_stalls_despite_an_operator_restart_and_an_edit_re
     assert not _stall(world)
 
 
+def test_j20_a_failed_observation_does_not_repeat_the_event_of_a_rejected_action() -> None:
+    world = running()
+    history = ClusterHistory(world, world.operator())
+    world.refused["create StatefulSet"] = KubeError(403, "Forbidden", ERROR)
+    world.scale(4)
+    history.do(("pass", 20))
+    for text in ("connection refused", "connection reset"):
+        world.errors["connect"] = text
+        history.do(("pass", 1))
+        assert ERROR in world.status["message"] and text in world.status["message"]
+    assert [event["reason"] for event in world.events].count("ReconcileError") == 1
+
+
 def test_j22_a_restore_stalls_while_its_backup_does_not_exist_but_not_while_it_is_running() -> None:
     world = ErrorWorld({**sample(1), "bootstrap": {"restore": {"backup": "nightly"}}})
     _run(world, 8)
