@@ -28,7 +28,7 @@ def test_d18_a_member_warns_if_the_file_system_block_size_or_page_size_risks_tor
     config = parse_arguments([f"--adr-path={tmp_path}", "--adr-medium=local-disk", "--adr-survives-power-loss"], {})
     monkeypatch.setattr(os, "statvfs", lambda _path: SimpleNamespace(f_frsize=block_bytes))
     monkeypatch.setattr(mmap, "PAGESIZE", page_bytes)
-    monkeypatch.setattr(Disks, "mount_of", lambda _disks, _path: SimpleNamespace(kind=kind))
+    monkeypatch.setattr(Disks, "mount_of", lambda _disks, _path: SimpleNamespace(kind=kind, on_network=False))
     lines = io.StringIO()
     lifecycle._warn_about_file_systems(config, Logger(stream=lines))
     assert ("units of 65536 bytes" in lines.getvalue(), bool(lines.getvalue())) == (warns, warns)

@@ -136,6 +136,6 @@ def test_consecutive_watchers_of_a_key_read_its_history_once(driver, watchers) -
     driver.commit()
     with backend_reads(driver) as ids:
         assert all(replay(watching, b"key") == revisions for _ in range(watchers))
-    assert len(ids) == 8 + 7, "the events and their previous records"
+    assert len(ids) == 8, "each record serves as an event and as the previous record of the next one"
     revisions.append(driver.put(b"key").header.revision)
     assert replay(watching, b"key") == revisions

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 from raftkv_node.pb import health_pb2, health_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL
+from raftkv_node.server.runtime.conditions import Conditions
 from raftkv_node.server.services.corruption import Comparison, CorruptionChecks, Hash, compare
 from raftkv_node.store.errors import TOO_MANY_REQUESTS
 
@@ -146,6 +147,6 @@ def test_a_hash_request_is_rejected_if_no_thread_can_be_started() -> None:
 
 def test_the_corruption_check_at_startup_is_not_skipped_if_no_thread_can_be_started() -> None:
     workers = Mock(run_dedicated=Mock(side_effect=RuntimeError("can't start new thread")))
-    checks = CorruptionChecks(Mock(checks_at_start=True), Mock(), workers, Mock())
+    checks = CorruptionChecks(Mock(checks_at_start=True), Mock(conditions=Conditions()), workers, Mock())
     with pytest.raises(RuntimeError, match="can't start"):
         checks._hash(1, Mock(), is_own_check=True)
