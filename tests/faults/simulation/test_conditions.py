@@ -29,7 +29,10 @@ from tests.faults.simulation.scripted import NO_FAULTS
 
 FORCED = [one for one in Condition if one not in (Condition.REPAIR_MODE, Condition.NO_IDENTITY, Condition.LEFT_BEHIND)]
 """A node has no `Member` in the first two conditions, and must detect the third itself."""
-BLOCKING = {Condition.FILES_MISSING, Condition.LOG_MISSING, Condition.PAUSED, Condition.STORAGE_BLOCKED}
+BLOCKING = {
+    Condition.FILES_MISSING, Condition.LOG_MISSING, Condition.PAUSED, Condition.STORAGE_BLOCKED,
+    Condition.APPLY_BLOCKED,
+}  # fmt: skip
 CLOSING = {
     Condition.STOPPING, Condition.REMOVED, Condition.LOADING_REPLICA, Condition.INITIAL_CHECK, Condition.NOT_OPENED,
     Condition.REPLAYING,
@@ -222,6 +225,44 @@ def test_m20_a_follower_with_a_frozen_disk_serves_a_light_load() -> None:
             assert stage.write(node).response and stage.range(node).response
             stage.wait(1)
         assert Condition.STORAGE_STALLED in node.member.conditions
+
+    Stage(script).run()
+
+
+def test_m20_a_follower_that_completes_the_quorum_but_cannot_apply_releases_its_clients() -> None:
+    def script(stage: Stage) -> None:
+        node, absent = stage.followers
+        stage.groups = [{stage.leader.id, node.id}, {absent.id}]
+        watch = stage.open_watch(node)
+        node.is_stalled = True
+        assert stage.write(node).response
+        with patch.object(node.member.store, "buffer_limit_bytes", 1):
+            for _ in range(4):
+                assert stage.write(stage.leader).response
+                stage.wait(1)
+            assert watch.error == CANNOT_FOLLOW.message
+            assert stage.write(node).error == WRITE_NOT_ACCEPTED.message
+
+    Stage(script).run()
+
+
+@pytest.mark.parametrize("is_directory_gone", [False, True])
+def test_d32_a_login_skips_the_log_only_if_the_data_directory_is_gone(is_directory_gone: bool) -> None:
+    def script(stage: Stage) -> None:
+        node = stage.followers[0]
+        for method, request in (
+            (Method.USER_ADD, rpc_pb2.AuthUserAddRequest(name="root", password="secret")),
+            (Method.USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")),
+            (Method.AUTH_ENABLE, rpc_pb2.AuthEnableRequest()),
+        ):
+            assert stage.call(node, method, request).response
+        stage.wait(1)
+        node.member.log.is_paused = True
+        conditions = [Condition.DIRECTORY_GONE] if is_directory_gone else []
+        with patch.object(node.member.log, "resume"), without_entries(node), forced(node, *conditions):
+            login = stage.call(node, Method.AUTHENTICATE, rpc_pb2.AuthenticateRequest(name="root", password="secret"))
+            stage.wait(4)
+            assert login.response.token if is_directory_gone else login.error == WRITE_NOT_ACCEPTED.message
 
     Stage(script).run()
 

@@ -38,9 +38,10 @@ class StorageStall:
         conditions = self._conditions
         self._pending_since = {work: self._pending_since.get(work, now) for work in self._pending()}
         timeouts = (now - min(self._pending_since.values(), default=now)) / self._timeout_seconds
-        is_blocked = timeouts >= TRANSFER_TIMEOUTS and (self._replica.full or self._store.backpressure)
+        is_lasting = timeouts >= TRANSFER_TIMEOUTS
         conditions.report_if(Condition.STORAGE_STALLED, timeouts >= 1)
-        conditions.report_if(Condition.STORAGE_BLOCKED, is_blocked)
+        conditions.report_if(Condition.STORAGE_BLOCKED, is_lasting and self._replica.full)
+        conditions.report_if(Condition.APPLY_BLOCKED, is_lasting and self._store.backpressure)
         if timeouts >= 1 or not conditions.can(Ability.LEAD):
             self._reported_until = now + RECOVERY_TIMEOUTS * self._timeout_seconds
         conditions.report_if(Condition.RECOVERING, now < self._reported_until)

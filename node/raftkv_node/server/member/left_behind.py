@@ -35,10 +35,11 @@ class LeftBehindDetector:
         self._stuck_ticks = self._stuck_ticks + 1 if is_behind and not has_advanced else 0
         is_stuck = self._stuck_ticks >= STUCK_TIMEOUTS * self._timeout_ticks
         if raft.is_leader:
-            raft.served_index = applied_index if raft.has_appending_quorum() and not is_stuck else 0
+            is_applying = self._conditions.can(Ability.APPLY) and not is_stuck
+            raft.served_index = applied_index if is_applying and raft.has_appending_quorum() else 0
         has_better_peer = not raft.is_leader and raft.served_index > 0
         # The delay lets the leader learn of a fault that all members share.
-        obstacle = self._conditions.obstacle(Ability.APPEND)
+        obstacle = self._conditions.obstacle(Ability.APPEND) or self._conditions.obstacle(Ability.APPLY)
         self._blocked_ticks = self._blocked_ticks + 1 if obstacle and has_better_peer else 0
         reason = ""
         if has_better_peer and (is_stuck or self._blocked_ticks >= self._timeout_ticks):

@@ -472,7 +472,9 @@ class Member:
         """
         store = self.store
         # Backpressure alone is normal in a long replay.
-        is_stalled = store.backpressure and not self.conditions.can(Ability.APPEND)
+        is_stalled = store.backpressure and not (
+            self.conditions.can(Ability.APPEND) and self.conditions.can(Ability.APPLY)
+        )
         is_blocked = is_stalled or self.replica.blocked or store.backend.damage is not None
         if is_blocked or store.applied_index >= self._replay_index:
             self._replay_index = 0

@@ -43,6 +43,8 @@ class Ability(Enum):
     SERVE_LOCALLY = "Also rejects logins, serializable reads, backups and maintenance calls"
     KEEP_CLIENTS = "Ends its streams, sends GOAWAY, and rejects writes with an error that clients retry elsewhere"
     APPEND = "Reports to the leader that it accepts no log entries"
+    APPLY = "Applies no log entries, but may still count towards a quorum"
+    REPLICATE_LOGINS = "Issues tokens that are valid only on this member, so that its data can be saved"
     GROW = "Reports a full volume to the leader, which raises NOSPACE if no quorum has room"
     LEAD = "Transfers leadership if another voter can take over"
     TAKE_OVER = "Reports stalled storage to the leader, which then prefers other successors"
@@ -102,13 +104,16 @@ class Condition(Enum):
         "its deleted log is not saved yet",
         (Ability.APPEND, *_LEADERSHIP, Ability.ENTER_REPAIR_MODE, Ability.REPLACE_DATA),
     )
-    DIRECTORY_GONE = Row("its missing files include the whole data directory", (Ability.RESTART,))
+    DIRECTORY_GONE = Row(
+        "its missing files include the whole data directory", (Ability.RESTART, Ability.REPLICATE_LOGINS)
+    )
     LOG_DAMAGED = Row("its log is damaged", (Ability.RESTART, Ability.ENTER_REPAIR_MODE, Ability.REPLACE_DATA))
     DATABASE_DAMAGED = Row("its database is damaged and not repaired yet", (*_LEADERSHIP, Ability.RESTART))
     DISPUTED = Row("its data may differ from the correct data", (Ability.SUPPLY_DATA,), status=DATA_DISPUTED)
     PAUSED = Row("it is paused until its volume has space", (Ability.APPEND, Ability.GROW, *_LEADERSHIP))
     VOLUME_FULL = Row("its volume has space only for a cleanup", (Ability.GROW,))
-    STORAGE_BLOCKED = Row("its storage is stalled and its buffers are full", (Ability.APPEND, *_LEADERSHIP))
+    STORAGE_BLOCKED = Row("its storage is stalled and it can buffer no more entries", (Ability.APPEND, *_LEADERSHIP))
+    APPLY_BLOCKED = Row("its storage is stalled and its database's write buffer is full", (Ability.APPLY, *_LEADERSHIP))
     STORAGE_STALLED = Row("a write to its storage has made no progress for an election timeout", (Ability.TAKE_OVER,))
     RECOVERING = Row("it was stalled or unable to lead in the last three election timeouts", (Ability.TAKE_OVER,))
 

@@ -217,7 +217,7 @@ class AuthService(MemberService):
                 call.ok(result + field(b"\x12", token))
 
         accounts, name = self._member.store.accounts, user.name.decode()
-        if self._member.log.is_paused and self._user_with_password(name) == user:
+        if not self._member.conditions.can(Ability.REPLICATE_LOGINS) and self._user_with_password(name) == user:
             # A snapshot may be the only way to keep this member's data (D32). Other members ask for a new login.
             accounts.sessions.begin(hash_token(token), name)
             call.ok(self.respond(rpc_pb2.AuthenticateResponse(token=token.decode())))
