@@ -1,7 +1,13 @@
-"""Runs mutmut on the guards of one source file, or on all guards in `guards.toml`.
+"""Runs mutmut on the guards of one source file, or on all guards in `guards/`.
 
 A mutant can delete or overwrite any file that its process may write. Each file's run therefore happens in a disposable
 copy inside bubblewrap, as an unprivileged user, with a read-only host and without a network.
+
+The lists in `guards/` have one table for each source file:
+
+- `tests`: the tests that must notice a disabled guard. They must call it in their own process.
+- `functions`: the guards of a file that also has other code. If unset, every function is mutated.
+- `harmless`: each surviving mutant, with the reason why it needs no test.
 """
 
 from __future__ import annotations
@@ -18,7 +24,11 @@ from pathlib import Path
 
 from tools import EXIT_UNAVAILABLE, ROOT
 
-GUARDS = tomllib.loads(Path(__file__).with_name("guards.toml").read_text())
+GUARDS = {
+    file: guard
+    for path in sorted(Path(__file__).with_name("guards").glob("*.toml"))
+    for file, guard in tomllib.loads(path.read_text()).items()
+}
 MAX_SECONDS_PER_FILE = 1800
 UNPRIVILEGED_ID = 65534
 PACKAGES = ("node/raftkv_node", "operator/raftkv_operator")
@@ -93,13 +103,13 @@ def check(file: str, tests: list[str]) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("files", nargs="*", default=list(GUARDS), help="paths from the repository's root")
-    parser.add_argument("--tests", nargs="+", default=[], help="the tests to run, instead of those in guards.toml")
+    parser.add_argument("--tests", nargs="+", default=[], help="the tests to run, instead of those in guards/")
     options = parser.parse_args()
     for file in options.files:
         if not file.startswith(PACKAGES) or not (ROOT / file).is_file():
             parser.error(f"{file} is not a file under {' or '.join(PACKAGES)}")
         if file not in GUARDS and not options.tests:
-            parser.error(f"{file} is not in guards.toml. Add it, or set TESTS='PATH ...'")
+            parser.error(f"{file} is not in tests/faults/mutation/guards/. Add it, or set TESTS='PATH ...'")
     if not shutil.which("bwrap"):
         print("bwrap was not found. Install the package bubblewrap.", file=sys.stderr)
         return EXIT_UNAVAILABLE
