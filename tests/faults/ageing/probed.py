@@ -27,6 +27,7 @@ LIMITS = {
     "backup.archive.archiver.PRUNE_SECONDS": 1,
     "backup.archive.segment_writer.MERGE_BYTES": 1024,
     "backup.archive.segment_writer.REPLACED_GRACE_SECONDS": 1,
+    "follow.replicator.SLOW_CHECK_SECONDS": 1,
     "server.consensus.replica.COMPACT_EVERY_ENTRIES": 8,
     "server.consensus.replica.WINDOW_ENTRIES": 16,
     "server.fairness.queues.MAX_CANCELLED_CALLS": 16,
