@@ -5,6 +5,8 @@ mutmut's own mutations mostly change messages and numbers, and none drops half o
 
 from __future__ import annotations
 
+import ast
+import gc
 import json
 import re
 import sys
@@ -55,8 +57,29 @@ def _describe(name: str, module: Path) -> str:
     return f"{function}: {new}" if re.search(r" (and|or) ", new) else f"{function}: {old} => {new}"
 
 
+def _select(source: str, functions: list[str]) -> str:
+    """Returns `source` with all other functions excluded, because generating their mutants takes seconds.
+
+    mutmut skips decorated functions. The others therefore get a decorator, and a listed property's becomes a call.
+    """
+    lines, body = source.split("\n"), ast.parse(source).body
+    for node in (child for top in body for child in (top.body if isinstance(top, ast.ClassDef) else [top])):
+        if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            continue
+        indent, decorators = " " * node.col_offset, [ast.unparse(found) for found in node.decorator_list]
+        if node.name not in functions:
+            lines[node.lineno - 1] = f"{indent}@(lambda function: function)\n{lines[node.lineno - 1]}"
+        elif decorators in (["property"], ["cached_property"]) and node.end_lineno:
+            lines[node.decorator_list[0].lineno - 1] = ""
+            lines[node.end_lineno - 1] += f"\n{indent}{node.name} = {decorators[0]}({node.name})"
+    return "\n".join(lines)
+
+
 def main() -> None:
     module, functions = Path(sys.argv[1]), sys.argv[2:]
+    gc.freeze()
+    if functions:
+        module.write_text(_select(module.read_text(), functions))
     mutators.mutation_operators[:] = [
         (cst.BooleanOperation, "operator", drop_operand),
         ((cst.If, cst.IfExp, cst.CompIf), "operator", fix_condition),
@@ -64,11 +87,11 @@ def main() -> None:
         (cst.Call, "operator", skip_check),
         (cst.Arg, "operator", ignore_range_end),
     ]
-    patterns = [f"*{prefix}{name}__mutmut_*" for name in functions for prefix in (".x_", "ǁ")]
-    mutmut.cli(["run", "--max-children=1", *patterns], standalone_mode=False)
+    # With a pattern, mutmut's second run of the unchanged code omits the tests that call no guard.
+    mutmut.cli(["run", "--max-children=1", "*"], standalone_mode=False)
     results = mutmut.SourceFileMutationData(path=module)
     results.load()
-    codes = {name: code for name, code in results.exit_code_by_key.items() if code is not None or not functions}
+    codes = results.exit_code_by_key
     outcomes = [(_describe(name, module), mutmut.status_by_exit_code[code]) for name, code in codes.items()]
     Path("outcomes.json").write_text(json.dumps(outcomes))
 

@@ -6,7 +6,8 @@ copy inside bubblewrap, as an unprivileged user, with a read-only host and witho
 The lists in `guards/` have one table for each source file:
 
 - `tests`: the tests that must notice a disabled guard. They must call it in their own process.
-- `functions`: the guards of a file that also has other code. If unset, every function is mutated.
+- `functions`: the guards of a file that also has other code. If unset, every function is mutated. A property is
+  mutated only if it is listed.
 - `harmless`: each surviving mutant, with the reason why it needs no test.
 """
 
@@ -33,27 +34,28 @@ MAX_SECONDS_PER_FILE = 1800
 UNPRIVILEGED_ID = 65534
 PACKAGES = ("node/raftkv_node", "operator/raftkv_operator")
 SUPPORT = ("tests", "tools", "benchmarks", "deploy", "charts", "client")
+PYTEST_OPTIONS = ("--assert=plain", "--disable-plugin-autoload", "-p_hypothesis_pytestplugin", "-pno:cacheprovider")
+"""pytest starts once for each mutant. By default it would search for plugins, and recompile all of Hypothesis."""
 
 
 def _copy(into: Path, module: str, tests: list[str]) -> None:
-    """Copies the packages to the top level, because mutmut derives a module's name from its path."""
+    """Fills `mutants/`, where mutmut runs the tests. Only `module` stays outside, as the source of the mutants.
+
+    The packages are at the top level, because mutmut derives a module's name from its path.
+    """
+    ignore = shutil.ignore_patterns("target", "__pycache__")
     for name in (*PACKAGES, *SUPPORT):
-        shutil.copytree(ROOT / name, into / Path(name).name, ignore=shutil.ignore_patterns("target", "__pycache__"))
+        shutil.copytree(ROOT / name, into / "mutants" / Path(name).name, ignore=ignore, copy_function=shutil.copy)
+    (into / module).parent.mkdir(parents=True)
+    (into / "mutants" / module).rename(into / module)
     settings = {
         "source_paths": [module],
-        "also_copy": [str(path.relative_to(into)) for path in _siblings(into, module)],
+        "pytest_add_cli_args": PYTEST_OPTIONS,
         "pytest_add_cli_args_test_selection": tests,
         "use_git_change_detection": False,
     }
     table = "".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items())
     (into / "pyproject.toml").write_text(f"{(ROOT / 'pyproject.toml').read_text()}\n[tool.mutmut]\n{table}")
-
-
-def _siblings(root: Path, module: str) -> list[Path]:
-    """Returns paths that cover everything in `root` except `module`."""
-    file = root / module
-    paths = (path for parent in Path(module).parents for path in (root / parent).iterdir())
-    return [path for path in paths if not file.is_relative_to(path)]
 
 
 def mutate(file: str, tests: list[str], functions: list[str]) -> list[tuple[str, str]]:
@@ -93,6 +95,8 @@ def check(file: str, tests: list[str]) -> bool:
     survivors = [mutant for mutant, outcome in outcomes if outcome not in ("killed", "timeout")]
     problems = [f"survived: {mutant}" for mutant in survivors if mutant not in harmless]
     problems += [f"listed as harmless, but did not survive: {mutant}" for mutant in harmless if mutant not in survivors]
+    mutated = {mutant.partition(":")[0] for mutant, _ in outcomes}
+    problems += [f"listed, but has no mutants: {name}" for name in guard.get("functions", []) if name not in mutated]
     timeouts = sum(outcome == "timeout" for _, outcome in outcomes)
     print(f"{file}: {len(outcomes)} mutants, {timeouts} timed out, {len(survivors)} survived", flush=True)
     for problem in problems:
