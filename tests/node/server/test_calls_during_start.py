@@ -121,12 +121,15 @@ def test_a_restarted_member_without_a_leader_applies_its_log_before_a_serializab
 
 
 @pytest.mark.interpreted
-def test_a_replay_holds_reads_while_the_backend_is_busy_but_not_once_it_is_stalled(stepped: SteppedNode) -> None:
+@pytest.mark.parametrize("stall", [Condition.STORAGE_BLOCKED, Condition.APPLY_BLOCKED])
+def test_a_replay_holds_reads_while_the_backend_is_busy_but_not_once_it_is_stalled(
+    stepped: SteppedNode, stall: Condition
+) -> None:
     member = stepped.member
     member._replay_index = member.store.applied_index + 1
     member.store.buffer_limit_bytes = 0
     member._check_replay()
     assert member.store.backpressure and Condition.REPLAYING in member.conditions
-    member.conditions.report_if(Condition.STORAGE_BLOCKED, True)
+    member.conditions.report_if(stall, True)
     member._check_replay()
     assert Condition.REPLAYING not in member.conditions

@@ -11,12 +11,14 @@ from typing import Any
 
 import grpc
 import pytest
+from h2.events import ConnectionTerminated, StreamEnded
 from raftkv_node.adr import EXIT_CORRUPT
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED
 from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE
 from raftkv_node.store.backend.defragment import stable_files
 
+from tests.support.engine.raw_http2 import Raw
 from tests.support.machine import memory_bytes
 from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
@@ -211,6 +213,18 @@ def test_d29_members_with_different_damaged_records_repair_each_other_at_startup
         assert all(name in file_of(member).read_bytes() for name in (b"next-commit", b"lease-01", b"lease-02"))
 
 
+def goaway_precedes_response(member: NodeProcess, rpc: str) -> bool:
+    """Reads one byte at a time, because the h2 library rejects every frame after a GOAWAY."""
+    raw = Raw(member.client_port)
+    with raw.sock:
+        raw.request(f"/etcdserverpb.{rpc}", bytes(5))
+        while byte := raw.sock.recv(1):
+            for event in raw.h2.receive_data(byte):
+                if isinstance(event, ConnectionTerminated | StreamEnded):
+                    return isinstance(event, ConnectionTerminated) and event.error_code == 0
+    return False
+
+
 def test_repairing_a_database_with_a_snapshot_from_a_lagging_peer_loses_no_acknowledged_write(running: Cluster) -> None:
     leader = running.leader()
     victim, lagging = (member for member in running.members if member is not leader)
@@ -226,6 +240,7 @@ def test_repairing_a_database_with_a_snapshot_from_a_lagging_peer_loses_no_ackno
     assert not can_read(victim, 5)
     with pytest.raises(grpc.RpcError, match=WRITE_NOT_ACCEPTED.message):
         put(victim, b"late", b"rejected")
+    assert all(goaway_precedes_response(victim, rpc) for rpc in ("KV/Put", "KV/Range", "Watch/Watch"))
     assert victim.stop() == 0
     assert file_of(victim).stat().st_size == 8192
 
