@@ -81,6 +81,9 @@ def base_image() -> str:
             for certificate in own.glob("*.crt"):
                 shutil.copy(certificate, root / own.relative_to("/"))
             _run("chroot", str(root), "update-ca-certificates")
+            # The base uses this machine's mirror. If that is a snapshot, this machine accepts its expired indexes.
+            expiry = subprocess.check_output(["apt-config", "dump", "Acquire::Check-Valid-Until"])
+            (root / "etc/apt/apt.conf.d/mirror").write_bytes(expiry)
             # The official image also skips fsync and has no package cache.
             (root / "etc/dpkg/dpkg.cfg.d/docker-apt-speedup").write_text("force-unsafe-io\n")
             _run("tar", "-C", str(root), "--exclude=*.deb", "--exclude=./var/lib/apt/lists/*_*", "-cf", archive, ".")
