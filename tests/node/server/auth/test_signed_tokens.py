@@ -138,6 +138,7 @@ def test_a_token_with_a_different_signing_method_is_rejected(tmp_path: Path) -> 
         {"username": "ann", "revision": 1, "exp": 1},
         {"username": "ann", "revision": 1, "exp": "soon"},
         {"username": "ann", "revision": 1, "nbf": 1 << 40},
+        pytest.param({"username": "a" * signed_tokens.MAX_TOKEN_BYTES, "revision": 1}, id="too long"),
     ],
     ids=str,
 )
@@ -181,6 +182,8 @@ def test_the_token_cache_is_bounded_and_respects_expiry(tmp_path: Path, monkeypa
     accounts.sessions.tick(NOW + 61, 300)
     with pytest.raises(EtcdError, match="invalid auth token"):
         user_of(accounts, proof)
+    accounts.sessions.tick(time.monotonic(), 300)
+    assert user_of(accounts, tokens.proof_of(tokens.sign("ann", 1).encode())) == "ann", "the default clock"
 
 
 def test_kv_requests_reject_a_token_with_an_old_auth_revision(tmp_path: Path) -> None:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, MemberStatus
 from raftkv_node.raft.progress import ProgressState
 from raftkv_node.server.membership.members import desired_settings, encode_settings, settings
-from raftkv_node.server.membership.tickets import HOLD_SECONDS, VALID_SECONDS, ObservedState, denial
+from raftkv_node.server.membership.tickets import HOLD_SECONDS, VALID_SECONDS, ObservedState, Tickets, denial
 
 LEADER, SECOND, THIRD, STANDBY = 1, 2, 3, 9
 LIVE = MemberStatus(100, 101, ProgressState.REPLICATE, 0, 0, 0, 0, 0)
@@ -66,6 +67,20 @@ def test_m11_a_standby_may_restart_with_a_voter_down_but_not_during_another_rest
     assert "has a restart ticket" in str(denial(held, STANDBY))
 
 
+def test_m11_a_standby_may_not_restart_without_a_quorum_of_responsive_voters() -> None:
+    assert "no quorum" in str(denial(replace(STATE, states={LEADER: LIVE, SECOND: SILENT}), STANDBY))
+
+
+def test_m11_a_restart_is_denied_until_this_leader_has_seen_the_ticket_expire_and_no_change_is_pending() -> None:
+    raft = Mock(id=LEADER, term=1, configuration=configuration(3, admin_pb2.Ticket(member_id=SECOND, number=1)))
+    raft.status.return_value.members, raft.config.election_ticks = STATE.states, STATE.election_ticks
+    tickets = Tickets(raft, changes := Mock(changing=False), dict)
+    assert "has a restart ticket" in str(tickets.denial(THIRD, 1000))
+    assert tickets.denial(THIRD, 1000 + HOLD_SECONDS) is None
+    changes.changing = True
+    assert tickets.denial(THIRD, 1000 + HOLD_SECONDS) == "a configuration change is in progress"
+
+
 def test_m11_a_sole_voter_may_restart() -> None:
     assert denial(replace(STATE, configuration=configuration(1)), LEADER) is None
 
@@ -82,7 +97,7 @@ def test_m11_a_ticket_blocks_other_restarts_until_its_member_restarts_and_catche
     still_there = replace(held, generations={SECOND: 4})
     assert denial(still_there, THIRD) is not None
     behind = replace(held, generations={SECOND: 5}, states={**held.states, SECOND: BEHIND})
-    assert denial(behind, THIRD) is not None
+    assert "member 2 has a restart ticket" in str(denial(behind, THIRD))
     assert denial(replace(held, generations={SECOND: 5}), THIRD) is None
 
 

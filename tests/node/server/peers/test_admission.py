@@ -21,6 +21,7 @@ from raftkv_node.server.repair_mode.handshake import RepairHandshake
 
 from tests.support.adr.faults import FaultyDisk
 from tests.support.adr.harness import until
+from tests.support.server import peer_links
 from tests.support.server.single_member import SingleMember
 
 PEER = 0xB0B
@@ -153,3 +154,13 @@ def test_m5_a_member_in_repair_mode_marks_its_disk_as_stale_only_if_a_peer_rejec
     with pytest.raises(Refused, match=problem):
         handshake.rejected(PEER, problem)
     assert node.stored().disowned
+
+
+def test_m4_a_member_in_repair_mode_accepts_only_current_peers_on_their_own_disks(tmp_path: Path) -> None:
+    identity = identities.Identity(DISK, cluster_id=0xC1, member_id=1, bindings={3: OTHER_DISK})
+    handshake = RepairHandshake(tmp_path, identity, Mock(), Configuration(removed=frozenset({4})), {})
+    assert handshake.refusal(peer_links.hello(2)) is None
+    assert BOOTSTRAPPED in str(handshake.refusal(peer_links.hello(3)))
+    assert "not in the configuration" in str(handshake.refusal(peer_links.hello(4)))
+    assert "cluster ID mismatch" in str(handshake.refusal(peer_links.hello(4, cluster=0xC2)))
+    assert list(handshake.levels) == [2]

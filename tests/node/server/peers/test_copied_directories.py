@@ -60,6 +60,7 @@ def challenged() -> tuple[Fixture, int]:
     [
         (_engine.EV_PEER_UP, hello(OTHER).encode(), False),
         (_engine.EV_PEER_UP, replace(NEWCOMER, nonce=9).encode(), False),
+        (_engine.EV_PEER_UP, replace(NEWCOMER, generation=9).encode(), False),
         (_engine.EV_PEER_UP, NEWCOMER.encode(), True),
         (_engine.EV_PEER_UP, hello(OTHER, cluster=9).encode(), True),
         (_engine.EV_PEER_UP, replace(hello(OTHER), disk_uuid=bytes(16)).encode(), True),

@@ -107,6 +107,14 @@ def test_m5_a_peer_that_lost_acknowledged_entries_or_its_term_is_rejected(
     assert validator.refusal(same_opening) is None, "a handshake describes the log at startup, not later appends"
 
 
+@pytest.mark.parametrize(
+    ("change", "is_newcomer"),
+    [({}, False), ({"generation": 8}, True), ({"nonce": 98}, True), ({"nonce": 98, "cluster_id": 0xC2}, False)],
+)
+def test_m5_only_an_unknown_process_of_the_same_cluster_is_a_newcomer(change, is_newcomer) -> None:
+    assert replace(HELLO, **change).is_newcomer(0xC1, VALIDATOR.generations) == is_newcomer
+
+
 def test_l1_a_handshake_carries_the_release_and_feature_level() -> None:
     runs = ReleaseInfo("0.2.0", 1, new=True)
     said = replace(HELLO, url=with_fragment(HELLO.url, runs))

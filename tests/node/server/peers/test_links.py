@@ -185,6 +185,22 @@ def test_a_link_that_reaches_the_wrong_member_is_closed_and_retried(fixture: Fix
     assert OTHER in fixture.peers.link_ids()
 
 
+@pytest.mark.parametrize("sender", [OTHER, THIRD])
+def test_a_link_that_reaches_another_cluster_is_closed(fixture: Fixture, sender: int) -> None:
+    link = fixture.peers.link_ids()[OTHER]
+    fixture.peers.handle((_engine.EV_PEER_UP, link, hello(sender, cluster=0xC2).encode()))
+    assert not fixture.peers.connected and fixture.transport.closed == [link]
+    assert "another cluster" in fixture.log.getvalue()
+
+
+def test_m5_only_a_challenge_is_answered_without_a_configuration(fixture: Fixture) -> None:
+    fixture.host.members_frame = lambda: None
+    for sender in (0, OTHER):
+        asking = replace(hello(sender), kind=HelloKind.ASKING)
+        fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND + sender, asking.encode(), "address"))
+    assert fixture.transport.accepted == [INBOUND + OTHER] and not fixture.peers.connected
+
+
 def test_dropped_frames_are_counted(fixture: Fixture) -> None:
     fixture.transport.broken.add(fixture.up(OTHER))
     fixture.peers.send([heartbeat(OTHER)])

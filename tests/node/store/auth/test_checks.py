@@ -131,6 +131,8 @@ CASES: list[tuple[str, Any, e.EtcdError | None]] = [
     ("root", delete_user("root"), e.INVALID_AUTH_MANAGEMENT),
     ("root", revoke_role("root", "root"), e.INVALID_AUTH_MANAGEMENT),
     ("root", delete_role("root"), e.INVALID_AUTH_MANAGEMENT),
+    ("root", revoke_role("both", "both"), None),
+    ("root", delete_role("both"), None),
     ("root", ENABLE, None),
 ]
 
@@ -323,11 +325,13 @@ def test_password_change_or_user_deletion_invalidates_tokens(guarded: Driver) ->
     accounts = guarded.store.accounts
     login = Login(b"token", accounts.users["both"])
     guarded.apply(login)
+    apply_as(guarded, "root", ENABLE)  # Enabling auth again keeps the sessions.
     assert accounts.sessions.user_of(hash_token(b"token")) == "both"
     apply_as(guarded, "root", change_password("both", "other"))
     assert accounts.sessions.user_of(hash_token(b"token")) == ""
     assert guarded.apply(login) == [e.AUTH_FAILED], "the login was checked against the old password"
     guarded.apply(Login(b"token", accounts.users["both"]))
+    assert accounts.sessions.user_of(hash_token(b"token")) == "both"
     apply_as(guarded, "root", delete_user("both"))
     assert accounts.sessions.user_of(hash_token(b"token")) == ""
     assert guarded.apply(login) == [e.AUTH_FAILED]
@@ -401,12 +405,12 @@ def test_installing_a_snapshot_keeps_only_tokens_that_are_still_valid(
     driver, behind = make_driver("one"), make_driver("two")
     for one in (driver, behind):
         enable(one)
-        one.apply(Login(b"both", one.store.accounts.users["both"]), Login(b"end", one.store.accounts.users["end"]))
-    apply_as(driver, "root", change_password("end", "other"), revoke("both", b"b", b"c"))
+        one.apply(*(Login(name.encode(), one.store.accounts.users[name]) for name in ("both", "end", "none")))
+    apply_as(driver, "root", change_password("end", "other"), delete_user("none"), revoke("both", b"b", b"c"))
     snapshot(driver, tmp_path / "taken")
     behind.store.replace(make_driver("taken").store).close()
     sessions = behind.store.accounts.sessions
-    assert (sessions.user_of(hash_token(b"both")), sessions.user_of(hash_token(b"end"))) == ("both", "")
+    assert sessions.items() == [(hash_token(b"both"), "both")]
     assert apply_as(behind, "both", Put(key=b"b1")) == [e.PERMISSION]
 
 

@@ -115,6 +115,17 @@ def test_permission_for_the_same_range_replaces_the_previous_one(driver: Driver)
     assert granted == [(b"a", b"z", READ), (b"a", b"c", WRITE), (b"b", b"", READWRITE)]
 
 
+def test_permissions_for_different_keys_do_not_replace_each_other(driver: Driver) -> None:
+    driver.apply(add_role("r"), grant("r", b"a"), grant("r", b"b"))
+    assert [granted.key for granted in driver.store.accounts.roles["r"].keyPermission] == [b"a", b"b"]
+
+
+def test_the_root_user_and_role_can_be_deleted_while_auth_is_disabled(driver: Driver) -> None:
+    driver.apply(add_user("root"), add_role("root"), grant_role("root", "root"))
+    results = driver.apply(revoke_role("root", "root"), delete_role("root"), delete_user("root"))
+    assert not any(isinstance(result, e.EtcdError) for result in results)
+
+
 def build(driver: Driver) -> None:
     driver.apply(add_user("ann"), add_user("bob", no_password=True), add_user("gone"), add_role("r"), add_role("gone"))
     driver.apply(grant("r", b"a", b"\0"), grant_role("ann", "r"), delete_user("gone"), delete_role("gone"))

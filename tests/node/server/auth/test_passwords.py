@@ -1,0 +1,81 @@
+"""A login succeeds only with the user's current password."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from raftkv_node.api.methods import Method
+from raftkv_node.config import parse_arguments
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, hash_password
+from raftkv_node.server.services.auth import NO_PASSWORD_USER, AuthService
+from raftkv_node.store.auth.sessions import hash_token
+from raftkv_node.store.errors import AUTH_FAILED, AUTH_NOT_ENABLED, EtcdError
+
+from tests.support.store.auth import add_user, change_password, delete_user, grant_role
+from tests.support.store.driver import AsUser, Driver
+
+PASSWORD = "p" * MAX_PASSWORD_BYTES
+
+
+class Logins:
+    """The Auth service of a member that cannot replicate logins, so no log entry checks the password again (D32)."""
+
+    def __init__(self, directory: Path) -> None:
+        self.driver = Driver(directory)
+        self.driver.apply(add_user("root", ""), grant_role("root", "root"), add_user("cert", no_password=True))
+        self.driver.apply(add_user("ann", hash_password(PASSWORD, 4)), rpc_pb2.AuthEnableRequest())
+
+    def log_in(self, name: str, password: str, in_queue=(), during_check=(), signer=None) -> str | EtcdError | None:
+        """Returns the token, the error, or None without a response. Root makes the given changes during the login."""
+
+        def submit(_call, _user, prepare) -> None:
+            self.driver.apply(AsUser("root"), *in_queue)
+            if isinstance(job := prepare(), EtcdError):
+                call.error(job)
+            else:
+                self.driver.apply(AsUser("root"), *during_check)
+                job()()
+
+        member, call = Mock(store=self.driver.store), Mock(method=Method.AUTHENTICATE)
+        member.reads.add = lambda caught_up, _now: caught_up(None)
+        member.conditions.can.return_value = False
+        service = AuthService(parse_arguments([], {}), member, Mock(), Mock(submit=submit), signer)
+        service.dispatch(call, rpc_pb2.AuthenticateRequest(name=name, password=password).SerializeToString(), 0.0)
+        if call.ok.called:
+            return rpc_pb2.AuthenticateResponse.FromString(call.ok.call_args.args[0]).token
+        return call.error.call_args.args[0] if call.error.called else None
+
+
+@pytest.fixture
+def logins(tmp_path: Path) -> Iterator[Logins]:
+    logins = Logins(tmp_path)
+    yield logins
+    logins.driver.store.close(commit=False)
+
+
+def test_the_correct_password_returns_a_token(logins: Logins) -> None:
+    token = str(logins.log_in("ann", PASSWORD))
+    assert logins.driver.store.accounts.sessions.user_of(hash_token(token.encode())) == "ann"
+    assert logins.log_in("ann", PASSWORD, signer=Mock(sign=lambda user, _: f"signed for {user}")) == "signed for ann"
+
+
+@pytest.mark.parametrize(
+    ("name", "password", "changes", "error"),
+    [
+        ("ann", "wrong", {}, AUTH_FAILED),
+        ("ann", PASSWORD + "p", {}, AUTH_FAILED),
+        ("root", "", {}, AUTH_FAILED),
+        ("unknown", "", {}, AUTH_FAILED),
+        ("cert", "", {}, NO_PASSWORD_USER),
+        ("ann", PASSWORD, {"in_queue": [delete_user("ann")]}, AUTH_FAILED),
+        ("ann", PASSWORD, {"in_queue": [rpc_pb2.AuthDisableRequest()]}, AUTH_NOT_ENABLED),
+        ("ann", PASSWORD, {"during_check": [change_password("ann", "other")]}, None),
+    ],
+)
+def test_a_wrong_or_outdated_password_creates_no_session(logins: Logins, name, password, changes, error) -> None:
+    assert logins.log_in(name, password, **changes) == error
+    assert not logins.driver.store.accounts.sessions.items()
