@@ -10,8 +10,10 @@ from raftkv_operator.act import adoption
 from raftkv_operator.api.deletion_protection import ENABLED, LABEL, protection_label
 from raftkv_operator.decide import Rest
 from raftkv_operator.decide.bootstrap.orphans import AdoptObject
-from raftkv_operator.decide.deletion import WIPE_TIMEOUT
+from raftkv_operator.decide.deletion import WIPE_TIMEOUT, decide_deletion
 from raftkv_operator.observe import deletion_protection
+from raftkv_operator.observe.admin_types import NodePhase
+from raftkv_operator.observe.deletion_protection import Protectable
 from raftkv_operator.observe.interfaces import (
     CLAIMS,
     CLUSTERS,
@@ -23,8 +25,22 @@ from raftkv_operator.observe.interfaces import (
     KubeError,
 )
 from raftkv_operator.observe.object_views import controller_uid
+from raftkv_operator.observe.orphans import Orphan
+from raftkv_operator.observe.secrets import SecretView
 
 from tests.support.operator.log_buffers import edit, numbers, pod_uids, run, settled_on
+from tests.support.operator.states import (
+    BUFFER_CLAIM,
+    LONG_AGO,
+    NOW,
+    OTHER_ID,
+    STOPPED,
+    UNBOUND,
+    UNUSED_CLAIM,
+    cases,
+    outline,
+    state,
+)
 from tests.support.operator.world import World, sample, settled
 
 
@@ -232,3 +248,77 @@ def test_a_service_with_another_owner_is_reported_as_a_conflict_and_survives_clu
     world.delete_cluster()
     world.settle()
     assert world.of(SERVICES) == [service] and controller_uid(service) == "other"
+
+
+RETAIN = {"spec.when_deleted": "Retain"}
+LABELLED = {"objects.protection.objects": (Protectable(CLAIMS, "data-demo-1", "1", ENABLED),)}
+SECRET = {"security.secrets.ca": SecretView("ca", "1", True, False, frozenset(), ())}
+CRASHED_IN_MEMORY = {"nodes": {}, "pods.1.log_buffer.medium": "Memory", "pods.1.exit_code": 137}
+
+
+@cases(
+    {
+        "policy Delete": ({}, "Retire 1"),
+        "policy Retain": (RETAIN, "DeleteStatefulSet 1"),
+        "protected": ({"spec.deletion_protection": True}, "DeleteStatefulSet 1"),
+        "orphan finalizer": ({"resource.orphaning": True}, ""),
+        "orphaned object": ({"objects.orphans": (Orphan(SERVICES, "demo"),)}, ""),
+        "foreign StatefulSet": ({"sets.1.owner_uid": "other"}, "Wait Stop"),
+        "no identity": ({"cluster_identity": None}, "DeleteStatefulSet 1"),
+        "no identity, Retain": (RETAIN | {"cluster_identity": None}, "DeleteStatefulSet 1"),
+        "unbound": (UNBOUND, "DeleteStatefulSet 1"),
+        "corrupt": ({"cluster_identity.members.1.replacement_reason": "Corrupt"}, "DeleteStatefulSet 1"),
+        "stopping": ({"sets.1.deleting": True}, "Wait Stop"),
+        "wiped": ({"nodes.1.phase": NodePhase.RETIRED}, "DeleteStatefulSet 1"),
+        "hibernated": ({"sets.1.replicas": 0}, "DeleteStatefulSet 1"),
+        "timed out": ({"resource.deleting_since": LONG_AGO}, "DeleteStatefulSet 1"),
+        "other member responds": ({"nodes.1.member_id": OTHER_ID}, "Wait Retire"),
+        "other disk": ({"nodes.1.disk_uuid": "other"}, "Wait Retire"),
+        "no pod": ({"pods": {}}, "Wait Retire"),
+        "no address": ({"pods.1.ip": ""}, "Wait Retire"),
+        "lost disk": ({"nodes": {}, "claims.1.lost": True}, "DeleteStatefulSet 1"),
+        "undrained, Retain": (CRASHED_IN_MEMORY | RETAIN, "Wait Stop"),
+        "undrained, timed out": (
+            CRASHED_IN_MEMORY | RETAIN | {"resource.deleting_since": LONG_AGO},
+            "DeleteStatefulSet 1",
+        ),
+        "undrained, Delete": (CRASHED_IN_MEMORY | {"claims.1.lost": True}, "DeleteStatefulSet 1"),
+    }
+)
+def test_deletion_wipes_only_its_own_members_under_the_policy_delete(changes, expected):
+    assert outline(decide_deletion(*state({"resource.deleting_since": NOW} | changes, members=1))) == expected
+
+
+@cases(
+    {
+        "policy Delete": ({}, "DeleteClaim 1"),
+        "policy Retain": (RETAIN, ""),
+        "other cluster": ({"claims.1.cluster_id": OTHER_ID}, ""),
+        "no identity": ({"cluster_identity": None}, ""),
+        "missing directory": ({"claims.1.path_missing": True}, ""),
+        "already deleted": ({"claims.1.deleting": True}, "Wait DeleteClaim"),
+        "unused": (UNUSED_CLAIM, "DeleteClaim 1"),
+        "unused, Retain, bound": (UNUSED_CLAIM | RETAIN, ""),
+        "unused, Retain, unbound": (UNUSED_CLAIM | RETAIN | UNBOUND, "DeleteClaim 1"),
+        "unused, Retain, no member": (UNUSED_CLAIM | RETAIN | {"cluster_identity.members": ()}, "DeleteClaim 1"),
+        "only a buffer": (BUFFER_CLAIM | {"claims": {}}, "DeleteBufferClaim 1"),
+        "only a buffer, Retain": (BUFFER_CLAIM | RETAIN | {"claims": {}}, ""),
+        "protection disabled": (LABELLED, "SetDeletionProtection"),
+        "protected, no label": (
+            {
+                "spec.deletion_protection": True,
+                "objects.protection.objects": (Protectable(CLAIMS, "data-demo-1", "1", ""),),
+            },
+            "",
+        ),
+        "Secret": (RETAIN | SECRET, "SetSecretOwners"),
+        "Secret, no identity": (RETAIN | SECRET | {"cluster_identity": None}, ""),
+        "Service": (RETAIN | {"objects.shared": ("Service/demo",)}, "DeleteShared"),
+        "deleted Service": (
+            RETAIN | {"objects.shared": ("Service/demo",), "objects.terminating": ("Service/demo",)},
+            "Wait DeleteShared",
+        ),
+    }
+)
+def test_deletion_deletes_only_empty_or_unwanted_claims(changes, expected):
+    assert outline(decide_deletion(*state(STOPPED | {"resource.deleting_since": NOW} | changes, members=1))) == expected

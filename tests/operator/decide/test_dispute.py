@@ -6,9 +6,12 @@ import re
 
 import pytest
 from raftkv_operator.api.constants import ANNOTATION_RESOLVE_DISPUTE
+from raftkv_operator.decide.dispute import resolve
+from raftkv_operator.observe.admin_types import Dispute
 
 from tests.support.operator.log_buffers import numbers, run
 from tests.support.operator.member_faults import claim_uid
+from tests.support.operator.states import cases, outline, view_of
 from tests.support.operator.world import World, settled
 
 
@@ -43,3 +46,21 @@ def test_d31_data_divergence_is_resolved_only_by_an_annotation_with_the_reported
     disks[2].diverged = True
     run(world, 12)
     assert disks[2].diverged, "the annotation does not decide a later dispute"
+
+
+@cases(
+    {
+        "chosen": ({}, "ResolveDispute 1"),
+        "other dispute": ({"resource.dispute_choice": "earlier/demo-1"}, ""),
+        "not compared": ({"resource.dispute_choice": "current/demo-3"}, ""),
+        "already sent": ({"nodes.1.integrity.dispute.kept": frozenset({"demo-1"})}, ""),
+        "no dispute": ({"nodes.1.integrity.dispute": None}, ""),
+        "no response": ({"nodes.1": None}, ""),
+    }
+)
+def test_a_choice_is_sent_only_to_the_named_member_in_the_named_dispute(changes, expected):
+    chosen = {
+        "nodes.*.integrity.dispute": Dispute("current", frozenset({"demo-1", "demo-2"})),
+        "resource.dispute_choice": "current/demo-1",
+    }
+    assert outline(resolve(view_of(chosen | changes))) == expected

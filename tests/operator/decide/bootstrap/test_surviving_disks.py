@@ -7,12 +7,26 @@ import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.cluster_defaults import UNREGISTERED_IMAGE
 from raftkv_operator.api.types import hex_id
-from raftkv_operator.observe.disks import DiskReport
+from raftkv_operator.decide.bootstrap import surviving_disks
+from raftkv_operator.observe.disks import DiskReport, InspectionView, SurvivingDisks, UnexplainedClaim
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 
 from tests.support.operator.advised_user import AdvisedUser
 from tests.support.operator.deletions import INSPECTIONS
 from tests.support.operator.log_buffers import edit, numbers, pod_uids, run, settled_on
+from tests.support.operator.states import (
+    CLUSTER_ID,
+    LONG_AGO,
+    OTHER_ID,
+    STOPPED,
+    UID,
+    UNBOUND,
+    UNUSED_CLAIM,
+    cases,
+    outline,
+    state,
+    view_of,
+)
 from tests.support.operator.world import World, copy_of, sample, settled
 
 UNFORMATTED = f"MountDevice failed at {'/long/path' * 30}: cannot mount unformatted disk /dev/sdb in read-only mode"
@@ -250,3 +264,86 @@ def test_members_are_not_restarted_for_a_new_default_image_if_the_record_of_the_
         del claim["metadata"]["annotations"][constants.ANNOTATION_DEFAULTS]
     check_recovered(world, loop=world.operator(node_image="registry.example/kv"))
     assert pod_uids(world) == pods
+
+
+def disk_of(number, cluster_id=CLUSTER_ID):
+    return DiskReport(cluster_id, 10 + number, f"disk-{number}", number)
+
+
+def inspected(*reports):
+    """Returns the changes that leave the first claims unexplained, with these reports. None is an unreadable disk."""
+    inspections = {
+        n: InspectionView(
+            f"demo-{n}-inspection", "pod", n, 1, f"claim-{n}", UID, False, report, "" if report else "EIO"
+        )
+        for n, report in enumerate(reports, 1)
+    }
+    claims = {n: UnexplainedClaim(f"data-demo-{n}", f"claim-{n}", n, deleting=False) for n in inspections}
+    return {"disks": SurvivingDisks(claims, (), inspections)} | {f"claims.{n}": None for n in claims}
+
+
+ADOPT = {"spec.bootstrap_identity": f"Adopt {hex_id(CLUSTER_ID)}"}
+NO_RECORDS = {"claims": {}}
+NO_FILE_SYSTEM = inspected(None) | {"disks.inspections.1.unformatted": True}
+EDITED = {"resource.generation": 2}
+
+
+@cases(
+    {
+        "unconfirmed": (NO_RECORDS, "Stall Adopt"),
+        "confirmed": (ADOPT, "AdoptClaim"),
+        "new cluster requested": (NO_RECORDS | {"spec.bootstrap_identity": "New"}, "IssueIdentity"),
+        "recorded quorum": ({}, "AdoptIdentity"),
+        "empty disk": (NO_RECORDS | inspected(DiskReport()), "IssueIdentity"),
+        "other cluster": (ADOPT | inspected(disk_of(1, OTHER_ID)), "AdoptIdentity"),
+        "other member": (ADOPT | inspected(disk_of(2)), "Stall CreateClaims"),
+        "other member of another cluster": (ADOPT | inspected(disk_of(2, OTHER_ID)), "AdoptIdentity"),
+        "unreadable": (NO_RECORDS | inspected(None), "Stall RepeatInspection"),
+        "unreadable minority": (inspected(disk_of(1), disk_of(2), None), "Stall Adopt"),
+        "unreadable half": (ADOPT | inspected(disk_of(1), disk_of(2, OTHER_ID), None), "Stall RepeatInspection"),
+        "unformatted": (NO_RECORDS | NO_FILE_SYSTEM | EDITED, "Stall CreateCluster"),
+        "unformatted, no recorded quorum": (NO_FILE_SYSTEM | {"claims.2": None}, "Stall Adopt"),
+        "unformatted, confirmed": (NO_FILE_SYSTEM | ADOPT, "AdoptIdentity"),
+        "too many claims": (inspected(*[None] * (surviving_disks.MAX_INSPECTED_CLAIMS + 1)), "Stall RenameCluster"),
+        "not inspected": (ADOPT | {"disks.inspections": {}}, "InspectDisk 1"),
+        "in progress": (ADOPT | {"disks.inspections.1.report": None}, "Wait InspectDisk"),
+        "report on an earlier claim": (ADOPT | {"disks.claims.1.uid": "other"}, "DeleteInspection 1"),
+        "report from a foreign pod": (ADOPT | {"disks.inspections.1.owner_uid": "other"}, "DeleteInspection 1"),
+        "deleted claim": (
+            ADOPT | {"disks.claims.1.deleting": True, "disks.inspections.1.deleting": True},
+            "Wait InspectDisk",
+        ),
+        "report before an edit": (ADOPT | EDITED, "AdoptClaim"),
+        "failure before an edit": (ADOPT | EDITED | inspected(None), "DeleteInspection 1"),
+    }
+)
+def test_unexplained_claims_need_a_valid_report_and_a_confirmation(changes, expected):
+    recreated_cluster = STOPPED | inspected(disk_of(1)) | {"cluster_identity": None}
+    assert outline(surviving_disks.establish(*state(recreated_cluster | changes))) == expected
+
+
+UNLISTED = {"cluster_identity.members.1": None}
+NOT_STARTED = {"cluster_identity.awaiting_first_start": True}
+
+
+@cases(
+    {
+        "bound disk": ({}, "AdoptClaim"),
+        "other cluster": (inspected(disk_of(1, OTHER_ID)), ""),
+        "other number": ({"disks.inspections.1.report.number": 9}, ""),
+        "other member": ({"disks.inspections.1.report.member_id": OTHER_ID}, ""),
+        "other disk": ({"disks.inspections.1.report.disk_uuid": "other"}, ""),
+        "not inspected": ({"disks.inspections": {}}, "InspectDisk 1"),
+        "unbound": (UNBOUND, "DeleteInspection 1"),
+        "member has a claim": (UNUSED_CLAIM | ADOPT | NOT_STARTED, "DeleteInspection 1"),
+        "unlisted, not started": (UNLISTED | ADOPT | NOT_STARTED, "RecallMember"),
+        "unlisted, no leader": (
+            UNLISTED | ADOPT | {"configuration": None, "history.leaderless_since": LONG_AGO},
+            "RecallMember",
+        ),
+        "unlisted, has a quorum": (UNLISTED | ADOPT, "DeleteInspection 1"),
+        "unlisted, unconfirmed": (UNLISTED | NOT_STARTED, "DeleteInspection 1"),
+    }
+)
+def test_a_cluster_reclaims_only_its_own_missing_disks(changes, expected):
+    assert outline(surviving_disks.reclaim(view_of(inspected(disk_of(1)) | changes))) == expected

@@ -7,6 +7,9 @@ from typing import Any
 
 import pytest
 from raftkv_operator.api import constants
+from raftkv_operator.api.location import BackupLocation
+from raftkv_operator.api.recovery import Recovery
+from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide import Stall
 from raftkv_operator.decide.recovery import quorum_loss as recovery
@@ -14,8 +17,10 @@ from raftkv_operator.kubectl import status_text as text
 from raftkv_operator.kubectl.status_document import build_document
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.host_view import HostView
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 
+from tests.support.operator.states import CLUSTER_ID, LONG_AGO, NOW, OTHER_ID, STOPPED, cases, outline, view_of
 from tests.support.operator.world import NAME, ViolationError, World, settled
 
 pytestmark = pytest.mark.slow
@@ -492,3 +497,141 @@ def test_m2_recovery_stops_no_member_if_the_chosen_members_claim_is_being_delete
     decisions = [world.step(loop).decision for _ in range(40)]
     assert "stopping its pod would delete its disk" in str(decisions[-1])
     assert [workload["spec"]["replicas"] for workload in world.of(STATEFUL_SETS)] == [1, 1, 1]
+
+
+REQUESTED = {"spec.recovery": Recovery(CLUSTER_ID, "demo-1")}
+BACKUP = Restore(BackupLocation(claim_name="backups", path="demo.db"))
+IN_PLACE = {"spec.recovery": Recovery(CLUSTER_ID, back_to=BACKUP)}
+NEVER_OPENED = {"cluster_identity.phase": "Latched"}
+SUCCESSOR = {"cluster_identity.cluster_id": OTHER_ID, "cluster_identity.abandoned": CLUSTER_ID}
+SECOND_CHOICE = SUCCESSOR | {"spec.recovery.member": "demo-2"}
+
+
+@cases(
+    {
+        "requested": ({}, True),
+        "no request": ({"spec.recovery": None}, False),
+        "other cluster": ({"spec.recovery": Recovery(OTHER_ID, "demo-2")}, False),
+        "declined": ({"cluster_identity.declined": "demo-1"}, False),
+        "adopted, not started": ({"cluster_identity.awaiting_first_start": True}, False),
+        "never opened": (NEVER_OPENED, False),
+        "successor that never opened": (NEVER_OPENED | {"cluster_identity.abandoned": OTHER_ID}, True),
+        "already applied": (SUCCESSOR, False),
+        "second choice": (SECOND_CHOICE, True),
+        "second choice, successor exists": (SECOND_CHOICE | {"cluster_identity.origin": "demo-1"}, False),
+        "second choice during a restore": (SECOND_CHOICE | NEVER_OPENED, False),
+        "in place, no final backup": (IN_PLACE, False),
+        "in place": (IN_PLACE | {"cluster_identity.restoring_in_place": True}, True),
+    }
+)
+def test_a_request_applies_once_to_the_cluster_that_it_names(changes, expected):
+    assert recovery.is_requested(view_of(REQUESTED | changes)) == expected
+
+
+@cases(
+    {
+        "leader": ({}, "DeclineRecovery"),
+        "hidden leader": (
+            {"configuration": None, "health.call_errors.1": "timeout", "history.unobserved_since": LONG_AGO},
+            "DeclineRecovery",
+        ),
+        "no leader": ({"configuration": None}, ""),
+        "in place": (IN_PLACE, ""),
+        "no request": ({"spec.recovery": None}, ""),
+    }
+)
+def test_any_evidence_of_a_leader_declines_a_request(changes, expected):
+    assert outline(recovery.decline(view_of(REQUESTED | changes))) == expected
+
+
+OUTAGE = REQUESTED | {
+    "configuration": None,
+    "history.leaderless_since": LONG_AGO,
+    "pods.*.ready": False,
+    "sets.*.replicas": 0,
+    "nodes": {},
+}
+ELECTION = {"history.leaderless_since": NOW}
+MISSING_DIRECTORY = {
+    "claims.1.volume": "pv",
+    "health.warning_events.1": 'failed for volume "pv": path "/a" does not exist',
+}
+
+
+@cases(
+    {
+        "outage": ({}, "stopping demo-1"),
+        "election": (ELECTION, "an election may be in progress"),
+        "ready member": ({"pods.2.ready": True}, "demo-2 still reports that it is ready"),
+        "undrained": (
+            {"spec.recovery.member": "demo-2", "pods.2.log_buffer.medium": "Memory", "pods.2.exit_code": 137},
+            "demo-2 to restart",
+        ),
+        "no claim": ({"claims.1": None}, "Members that have a disk: demo-2, demo-3"),
+        "no claims": ({"claims": {}}, "Members that have a disk: none"),
+        "lost volume": ({"claims.1.lost": True}, "which has no disk"),
+        "other cluster's claim": ({"claims.1.cluster_id": OTHER_ID}, "which has no disk"),
+        "removed member's claim": ({"cluster_identity.members.1": None}, "which has no disk"),
+        "deleted claim": ({"claims.1.deleting": True}, "is being deleted"),
+        "missing directory": (MISSING_DIRECTORY, "the directory of the disk of demo-1 is missing"),
+        "empty disk": ({"health.disk_problems.1": {"reason": "Empty"}}, "the disk of demo-1 is empty"),
+        "no source": ({"spec.recovery.member": ""}, "names no backup"),
+        "backup": ({"spec.recovery.member": "", "spec.restore": BACKUP}, "stopping demo-1"),
+        "second choice": (SECOND_CHOICE | ELECTION | {"cluster_identity.members.2": None}, "stopping demo-1"),
+        "in place": (IN_PLACE | ELECTION, "stopping demo-1"),
+        "in place, no backup": (IN_PLACE | {"spec.recovery.back_to.location": None}, "canceling the restore"),
+        "in place, never opened": (
+            IN_PLACE | NEVER_OPENED | {"spec.recovery.back_to.location": None},
+            "unchanged: this namespace has no completed",
+        ),
+    }
+)
+def test_members_are_stopped_only_in_an_outage_with_a_usable_source(changes, expected):
+    (result,) = recovery.abandon(view_of(OUTAGE | {"sets.1.replicas": 1} | changes))
+    assert expected in (getattr(result, "text", "") or result.describe())
+
+
+SWITCHED_OFF = {"pods.1": None, "pods.2.deleting": True, "spec.recovery.switched_off": ("n2",)}
+
+
+@cases(
+    {
+        "stopped": ({"pods": {}}, "RecoverCluster"),
+        "scale-down not observed": ({"pods": {}, "sets.1.generation_observed": False}, "Wait Recovery"),
+        "foreign StatefulSet": ({"pods.2": None, "sets.1.replicas": 1, "sets.1.owner_uid": "other"}, "Wait Recovery"),
+        "deleted StatefulSet": ({"pods.2": None, "sets.1.replicas": 1, "sets.1.deleting": True}, "Wait Recovery"),
+        "listed host, unknown": (SWITCHED_OFF, "RecoverCluster"),
+        "listed host, down": (SWITCHED_OFF | {"placement.hosts.n2": HostView(ready=False)}, "RecoverCluster"),
+        "listed host, up": (SWITCHED_OFF | {"placement.hosts.n2": HostView()}, "Wait Recovery"),
+        "unlisted host": (SWITCHED_OFF | {"spec.recovery.switched_off": ("n1",)}, "Wait Recovery"),
+        "pod not deleted": (SWITCHED_OFF | {"pods.2.deleting": False}, "Wait Recovery"),
+        "pod of the chosen member": (SWITCHED_OFF | {"spec.recovery.member": "demo-2"}, "Wait Recovery"),
+        "deleted claim": ({"claims.1.deleting": True}, "Stall CancelRecovery"),
+        "deleted claim, second choice": (SECOND_CHOICE | {"claims.2.deleting": True}, "Stall RecoveryImpossible"),
+        "no claim": ({"claims.1": None}, "Stall RecoveryImpossible"),
+    }
+)
+def test_a_cluster_is_abandoned_only_when_no_member_can_run(changes, expected):
+    assert outline(recovery.abandon(view_of(OUTAGE | changes, members=2))) == expected
+
+
+@cases(
+    {
+        "pending": ({}, [2]),
+        "no recovery": ({"cluster_identity.abandoned": 0}, []),
+        "finished": ({"cluster_identity.origin": "demo-2"}, []),
+        "from a backup": (NEVER_OPENED, []),
+        "already running": ({"nodes.2.member_id": 12}, []),
+    }
+)
+def test_only_the_chosen_disk_is_rewritten(changes, expected):
+    view = view_of(SUCCESSOR | {"cluster_identity.first_member": 2, "nodes.*.member_id": 0} | changes)
+    assert [member.number for member in view.members if recovery.recovery_preparation(view, member)] == expected
+
+
+@cases({"default": ({}, []), "set": ({"spec.quota_bytes": 4096}, ["--quota-backend-bytes=4096"])})
+def test_the_chosen_disk_is_rewritten_with_the_clusters_quota(changes, expected):
+    view = view_of(SUCCESSOR | STOPPED | changes)
+    assert [
+        flag for flag in recovery.recovery_preparation(view, view.members[0]).arguments if "quota" in flag
+    ] == expected

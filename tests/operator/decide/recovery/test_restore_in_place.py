@@ -8,16 +8,23 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from raftkv_operator.api.last_backup import OPENS, opens
+from raftkv_operator.api.last_backup import OPENS, LastBackup, goal, opens
+from raftkv_operator.api.location import BackupLocation
+from raftkv_operator.api.recovery import Recovery
+from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide import Rest, Stall
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.recovery import restore_in_place
 from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.admin_types import Integrity
+from raftkv_operator.observe.host_view import HostView
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, SCHEDULES, STATEFUL_SETS
+from raftkv_operator.observe.timestamps import format_time
 
 from tests.support.operator.rules import is_saved
 from tests.support.operator.state_machine import SETTINGS, ClusterHistory
+from tests.support.operator.states import CLUSTER_ID, LONG_AGO, OTHER_ID, cases, outline, view_of
 from tests.support.operator.world import NAME, ViolationError, World, settled
 
 pytestmark = pytest.mark.slow
@@ -478,3 +485,102 @@ def test_a_restore_stops_no_member_if_the_cluster_version_is_too_old_to_decrypt_
     run_until_stalled(world)
     assert "raise spec.version" in world.status["message"]
     check_still_serving(world, int(world.status["clusterID"], 16))
+
+
+TARGET = Restore(BackupLocation(claim_name="backups", path="demo/old.db"))
+SAVED = {
+    "spec.recovery": Recovery(CLUSTER_ID, back_to=TARGET),
+    "last_backup": LastBackup(
+        "final",
+        1,
+        TARGET.location.beside(NAME),
+        "Completed",
+        revision=7,
+        created_at=format_time(LONG_AGO),
+        goal=goal(TARGET),
+    ),
+    "nodes.3.revision": 7,
+    "nodes.3.writes_stopped": True,
+}
+WRITABLE = {"nodes.3.writes_stopped": False}
+WRITTEN = {"nodes.3.revision": 8}
+AT_LIMIT = {"last_backup.total": restore_in_place.MAX_BACKUPS}
+
+
+@cases(
+    {
+        "requested": ({}, True),
+        "no request": ({"spec.recovery": None}, False),
+        "forced recovery": ({"spec.recovery.back_to": None}, False),
+        "other cluster": ({"spec.recovery.cluster_id": OTHER_ID}, False),
+        "never opened": ({"cluster_identity.phase": "Latched"}, False),
+    }
+)
+def test_a_restore_applies_only_to_the_opened_cluster_that_it_names(changes, expected):
+    assert (restore_in_place.requested(view_of(SAVED | changes)) is not None) == expected
+
+
+@cases(
+    {
+        "successor": ({}, TARGET),
+        "no request": ({"spec.recovery": None}, None),
+        "other cluster": ({"cluster_identity.abandoned": OTHER_ID}, None),
+        "not in place": ({"cluster_identity.restoring_in_place": False}, Restore(backup="first")),
+    }
+)
+def test_only_the_successor_of_the_named_cluster_starts_from_the_target(changes, expected):
+    successor = {
+        "spec.restore": Restore(backup="first"),
+        "cluster_identity.restoring_in_place": True,
+        "cluster_identity.abandoned": CLUSTER_ID,
+    }
+    assert restore_in_place.source(view_of(SAVED | successor | changes)) == expected
+
+
+@cases(
+    {
+        "complete": ({}, ("StopWrites", "Rewind")),
+        "complete, at the limit": (AT_LIMIT, ("StopWrites", "Rewind")),
+        "behind": (WRITTEN, ("StopWrites", "MakeLastBackup")),
+        "behind, at the limit": (WRITTEN | AT_LIMIT, ("Stall FixBackup", "LetWrite")),
+        "none": ({"last_backup": None}, ("MakeLastBackup", "LetWrite")),
+        "other location": ({"last_backup.to.claim_name": "other"}, ("MakeLastBackup", "LetWrite")),
+        "other target": ({"last_backup.goal": "other"}, ("MakeLastBackup", "LetWrite")),
+        "failed": ({"last_backup.phase": "Failed", "now": LONG_AGO}, ("Stall FixBackup", "LetWrite")),
+        "overdue": ({"last_backup.phase": "Pending"}, ("Stall FixBackup", "LetWrite")),
+        "running": ({"last_backup.phase": "Running"}, ("Wait Rewind", "Wait Rewind")),
+    }
+)
+def test_a_restore_starts_only_with_stopped_writes_and_a_complete_backup(changes, expected):
+    writable, stopped = view_of(SAVED | changes | WRITABLE), view_of(SAVED | changes)
+    assert (outline(restore_in_place.prepare(writable)), outline(restore_in_place.prepare(stopped))) == expected
+
+
+@cases(
+    {
+        "stopped": ({}, "(clients cannot write)"),
+        "writable": (WRITABLE | {"last_backup.message": "retrying"}, "(clients can still write): retrying"),
+        "damaged": (
+            {"last_backup.message": "retrying", "health.integrity.1": Integrity(repair_error="no copy")},
+            restore_in_place.DAMAGE_ADVICE,
+        ),
+    }
+)
+def test_the_wait_for_the_final_backup_reports_its_effect_and_its_problem(changes, expected):
+    assert restore_in_place.prepare(view_of(SAVED | {"last_backup.phase": "Running"} | changes)).text.endswith(expected)
+
+
+@cases(
+    {
+        "unchanged": ({}, ""),
+        "no leader": ({"configuration": None}, ""),
+        "leader stopped": ({"nodes": {}}, ""),
+        "writable again": (WRITABLE, "StayAsIs"),
+        "written": (WRITTEN, "StayAsIs"),
+        "target deleted": ({"spec.recovery.back_to.location": None}, "StayAsIs"),
+        "host down": ({"placement.hosts.n1": HostView(ready=False)}, "StayAsIs"),
+    }
+)
+def test_a_started_restore_is_canceled_if_it_could_lose_writes_or_hang(changes, expected):
+    view = view_of(SAVED | {"cluster_identity.last_revision": 7} | changes)
+    assert outline(restore_in_place.cancellation(view, view.spec.recovery)) == expected

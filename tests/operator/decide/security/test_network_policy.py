@@ -1,13 +1,18 @@
 """``spec.networkPolicy``: which sources the policy admits, and how the operator maintains it."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
 import yaml
+from raftkv_operator.api.types import Names
+from raftkv_operator.compare.network_policy import policy_correction
 from raftkv_operator.observe.interfaces import NETWORK_POLICIES, PODS, KubeError
+from raftkv_operator.resources.common import Owner
 from raftkv_operator.resources.network_policy import OPERATOR_PODS_VARIABLE, operator_peer
 
 from tests.support.operator.fakes import FakeKube
+from tests.support.operator.states import CLUSTER_ID, UID, cases, changed, outline
 from tests.support.operator.world import World, sample, settled
 
 OPERATOR = yaml.safe_load((Path(__file__).parents[4] / "deploy/operator.yaml").read_text())
@@ -117,3 +122,37 @@ def test_missing_rbac_for_network_policies_affects_only_clusters_that_enable_the
 def test_a_malformed_selector_for_the_operator_pods_is_rejected(text):
     with pytest.raises(ValueError, match="NAMESPACE/LABEL=VALUE"):
         operator_peer(text)
+
+
+def corrections(world):
+    """Returns the corrections with and without ``spec.networkPolicy``."""
+    owner = Owner(Names("default", "demo"), UID, CLUSTER_ID)
+    specs = (World(sample() | fields).spec for fields in ({"networkPolicy": {"clients": []}}, {}))
+    return [asyncio.run(policy_correction(world.kube, spec, owner)) for spec in specs]
+
+
+@cases(
+    {
+        "correct": ({}, ["", "Delete"]),
+        "edited": ({"spec.ingress": []}, ["Replace", "Delete"]),
+        "terminating": ({"metadata.deletionTimestamp": "2026-01-01T00:00:00Z"}, ["", ""]),
+        "other owner": ({"metadata.ownerReferences": [{"uid": "other", "controller": True}]}, ["KubeError", ""]),
+    }
+)
+def test_only_the_clusters_own_policy_is_replaced_or_deleted(changes, expected):
+    world = World()
+    create, _ = corrections(world)
+    world.store(NETWORK_POLICIES, changed(create.body, changes))
+    assert list(map(outline, corrections(world))) == expected
+
+
+def test_a_forbidden_read_is_reported_and_any_other_error_is_raised(monkeypatch):
+    async def get(*_):
+        raise error
+
+    world, error = World(), KubeError(403, "Forbidden", "cannot get networkpolicies")
+    monkeypatch.setattr(world.kube, "get", get)
+    assert corrections(world) == [error, None]
+    error = KubeError(500, "InternalError", "timeout")
+    with pytest.raises(KubeError):
+        corrections(world)

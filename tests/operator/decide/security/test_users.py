@@ -16,6 +16,7 @@ from raftkv_operator.decide.security.users import MARKER_ROLE
 from raftkv_operator.observe.interfaces import SECRETS, MemberError
 
 from tests.support.operator.log_buffers import numbers
+from tests.support.operator.states import cases, changed
 from tests.support.operator.world import World, sample, settled
 
 ROLES = [{"name": "shop", "permissions": [{"prefix": "shop/"}]}]
@@ -343,3 +344,22 @@ def test_passwords_of_existing_users_are_reset_before_roles_are_granted_or_auth_
         world.step(loop)
     assert resets == {"root": (False, {"root"}), "shop": (False, set(roles))}
     assert accounts.enabled and "shop" in accounts.users["shop"]
+
+
+@cases(
+    {
+        "generated": ({}, False),
+        "no labels": ({"secret.labels": {}}, True),
+        "other owner": ({"secret.ownerReferences": [{"kind": "Other", "uid": "other", "controller": True}]}, True),
+        "supplies a password": ({"auth.rootPasswordSecretName": "demo-user-shop"}, True),
+        "terminating": ({"secret.deletionTimestamp": "2026-01-01T00:00:00Z", "secret.finalizers": ["other"]}, True),
+    }
+)
+def test_the_secret_of_a_removed_user_is_kept_if_it_is_foreign_or_in_use(changes, expected) -> None:
+    world = _running(AUTH)
+    given = changed({"secret": _secret(world)["metadata"], "auth": {}}, changes)
+    _secret(world)["metadata"] = given["secret"]
+    _edit(world, auth=given["auth"])
+    _run(world, 8)
+    assert "shop" not in world.accounts.users
+    assert (world.get(SECRETS, "demo-user-shop") is not None) == expected

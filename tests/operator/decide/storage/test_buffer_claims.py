@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from raftkv_operator.api import constants
+from raftkv_operator.api.log_buffer import LogBuffer
+from raftkv_operator.decide.storage.buffer_claims import maintain, without_disk
 from raftkv_operator.observe.interfaces import CLAIMS, KubeError
 
 from tests.support.operator.log_buffers import (
@@ -19,6 +22,7 @@ from tests.support.operator.log_buffers import (
 )
 from tests.support.operator.member_faults import claim_uid
 from tests.support.operator.spec_cases import on_claim
+from tests.support.operator.states import BUFFER_CLAIM, cases, outline, state, view_of
 from tests.support.operator.world import NAME, NAMESPACE, World, sample
 
 RETAIN = {"retentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"}}
@@ -174,3 +178,34 @@ def test_a_retained_log_buffer_pvc_is_deleted_only_if_its_data_pvc_is_gone_and_t
     edit(world, storage=sample()["storage"])
     world.settle()
     assert set(_owners(world)) == {1, 2, 3} - {removed}
+
+
+@cases(
+    {
+        "left and marked": ({}, "DeleteBufferClaim 1"),
+        "left": ({"buffer_claims.1.drained": False}, "true"),
+        "policy Retain": ({"spec.when_scaled": "Retain"}, None),
+        "policy Retain, unmarked": ({"spec.when_scaled": "Retain", "buffer_claims.1.drained": False}, ""),
+        "not running": ({"nodes": {}}, None),
+        "no StatefulSet": ({"sets": {}}, None),
+        "no pod": ({"pods": {}}, None),
+        "mounted": ({"pods.1.log_buffer.claim_suffix": "old"}, None),
+        "may hold entries": ({"sets.1.buffers.earlier": (LogBuffer(claim_suffix="old"),)}, None),
+    }
+)
+def test_a_buffer_claim_is_deleted_only_after_its_member_runs_on_another_buffer(changes, expected):
+    """An annotating action is expected as the new value of the mark. None removes the mark."""
+    action = next(maintain(view_of(BUFFER_CLAIM | {"buffer_claims.1.drained": True} | changes)), None)
+    assert getattr(action, "annotations", {}).get(constants.ANNOTATION_DRAINED, outline(action)) == expected
+
+
+def test_a_buffer_claim_is_created_only_for_a_member_that_has_a_disk_and_no_buffer():
+    spec = World({**sample(3), "logBuffer": on_claim()}).spec
+    view = view_of(BUFFER_CLAIM | {"buffer_claims.1.name": f"demo-1-{spec.buffer_claim_suffix}", "claims.2": None})
+    assert outline(maintain(replace(view, spec=spec))) == "CreateBufferClaim 3"
+
+
+@cases({"own": ({}, [1]), "other custom resource": ({"buffer_claims.1.issued_for": "other"}, [])})
+def test_only_an_own_buffer_claim_without_a_disk_is_a_leftover(changes, expected):
+    _, observed = state(BUFFER_CLAIM | {"claims": {}} | changes)
+    assert without_disk(observed) == expected

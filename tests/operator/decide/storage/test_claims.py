@@ -1,9 +1,11 @@
 """Members' claims: their access mode, and their protection from pruning."""
 
 import pytest
+from raftkv_operator.decide.storage.claims import correct_access_mode, record_missing_paths
 from raftkv_operator.observe.interfaces import CLAIMS, PERSISTENT_VOLUMES, PODS, KubeError
 
 from tests.support.operator.fakes import FakeKube
+from tests.support.operator.states import STOPPED, UNBOUND, UNUSED_CLAIM, cases, outline, view_of
 from tests.support.operator.webhooks import enforcing
 from tests.support.operator.world import World, sample, settled
 
@@ -178,3 +180,40 @@ def test_a_claim_that_a_webhook_has_changed_is_not_replaced(change: dict) -> Non
     world.webhooks[CLAIMS] = enforcing(spec=change)
     world.settle(passes=60)
     assert [member["number"] for member in world.status["members"]] == [1]
+
+
+@cases(
+    {
+        "wrong mode": ({}, "DeleteUnboundClaim 1"),
+        "right mode": ({"spec.access_mode": "ReadWriteOncePod"}, ""),
+        "unknown mode": ({"spec.access_mode": ""}, ""),
+        "no claim": ({"claims": {}}, ""),
+        "already deleted": ({"claims.1.deleting": True}, ""),
+        "has a volume": ({"claims.1.volume": "pv"}, ""),
+        "bound member": ({"cluster_identity.members.1.member_id": 11}, ""),
+        "other custom resource": ({"claims.1.issued_for": "other"}, ""),
+    }
+)
+def test_only_a_claim_that_cannot_hold_data_is_recreated_with_another_mode(changes, expected):
+    modes = {"spec.access_mode": "ReadWriteOnce", "claims.1.access_mode": "ReadWriteOncePod"}
+    assert outline(correct_access_mode(view_of(UNBOUND | UNUSED_CLAIM | modes | changes, members=1))) == expected
+
+
+MISSING_DIRECTORY = {
+    "nodes": {},
+    "claims.1.volume": "pv",
+    "health.warning_events.1": 'failed for volume "pv": path "/a" does not exist',
+}
+
+
+@cases(
+    {
+        "missing": (MISSING_DIRECTORY, [True]),
+        "unbound": (MISSING_DIRECTORY | UNBOUND, []),
+        "no claim": ({"claims": {}}, []),
+        "recorded, stopped": (STOPPED | {"claims.1.path_missing": True}, []),
+        "recorded, running": ({"claims.1.path_missing": True}, [False]),
+    }
+)
+def test_a_missing_directory_stays_recorded_until_the_member_runs(changes, expected):
+    assert [action.missing for action in record_missing_paths(view_of(changes))] == expected

@@ -1,0 +1,55 @@
+"""The ownership of credential Secrets."""
+
+import asyncio
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import ClusterSpec, Names
+from raftkv_operator.observe.interfaces import CLAIMS, SECRETS
+from raftkv_operator.observe.secret_reader import SecretReader
+
+from tests.support.operator.states import NOW, UID, cases, changed
+from tests.support.operator.world import World
+
+LABELS = {constants.LABEL_MANAGED_BY: constants.MANAGED_BY, constants.LABEL_CLUSTER: "demo"}
+CLAIM = {"kind": CLAIMS.kind, "name": "data-demo-1", "uid": "claim"}
+CLUSTER = {"kind": constants.KIND, "name": "demo", "uid": UID, "controller": True}
+EARLIER = CLUSTER | {"uid": "earlier"}
+RESTORED = {"ownerReferences": None}
+
+
+def read(changes):
+    """Returns the view of root's Secret, beside one claim of cluster ``c1`` and one without annotations."""
+    world, names = World(), Names("default", "demo")
+    metadata = {"name": names.user_secret("root"), "labels": LABELS, "ownerReferences": [CLAIM]}
+    world.store(SECRETS, {"metadata": changed(metadata, changes)})
+    claims = [{"uid": "claim", "annotations": {constants.ANNOTATION_CLUSTER_ID: "c1"}}, {"uid": "new"}]
+    reader = SecretReader(world.kube, names)
+    asyncio.run(reader.read(ClusterSpec(), {"metadata": {"uid": UID}}, [{"metadata": c} for c in claims], NOW))
+    return reader.views[metadata["name"]]
+
+
+@cases(
+    {
+        "own": ({"ownerReferences": [CLAIM, CLUSTER]}, ["controlled"]),
+        "retained": ({}, ["inherited"]),
+        "owned without control": ({"ownerReferences": [CLUSTER | {"controller": False}]}, []),
+        "earlier custom resource": ({"ownerReferences": [CLAIM, EARLIER]}, ["inherited"]),
+        "controller of another kind": ({"ownerReferences": [CLAIM, EARLIER | {"kind": "ExternalSecret"}]}, []),
+        "controller with another name": ({"ownerReferences": [CLAIM, EARLIER | {"name": "other"}]}, []),
+        "no labels": ({"labels": None}, []),
+        "other manager": ({"labels": LABELS | {constants.LABEL_MANAGED_BY: "Helm"}}, []),
+        "other cluster name": ({"labels": LABELS | {constants.LABEL_CLUSTER: "other"}}, []),
+        "restored": (RESTORED | {"labels": LABELS | {constants.LABEL_CLUSTER_ID: "c1"}}, ["inherited"]),
+        "restored, other cluster ID": (RESTORED | {"labels": LABELS | {constants.LABEL_CLUSTER_ID: "ff"}}, []),
+        "restored, no cluster ID": (RESTORED, []),
+    }
+)
+def test_a_secret_is_inherited_only_together_with_its_disks(changes, expected):
+    view = read(changes)
+    assert [name for name in ("controlled", "inherited") if getattr(view, name)] == expected
+
+
+def test_claims_are_separated_from_the_other_owners():
+    other = {"kind": "ConfigMap", "name": "other", "uid": "other"}
+    view = read({"ownerReferences": [CLAIM, CLUSTER, other]})
+    assert (view.claim_uids, view.other_owners) == ({"claim"}, (other,))
