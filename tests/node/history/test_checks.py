@@ -11,12 +11,18 @@ from contextlib import closing
 import pytest
 from raftkv_node import cli
 from raftkv_node.history import checks
+from raftkv_node.history.cluster import Cluster
 from raftkv_node.history.kubernetes import metadata
+from raftkv_node.history.plan import Header, Plan, Write
+from raftkv_node.history.selection import Selection
+from raftkv_node.pb.kv_pb2 import KeyValue
+from raftkv_node.util.progress import Progress
 
 from tests.support.backup.tenant import Tenant
 from tests.support.polling import wait_until
 from tests.support.server.processes import cluster
 from tests.support.server.users import READWRITE, Client, add_user
+from tests.support.store.remote import StoreRemote
 
 
 def as_protobuf(uid, terminating=False):
@@ -167,3 +173,64 @@ def test_a_plan_conflicts_with_other_data_at_the_same_revision_of_a_second_resto
             shop.run("revert", source, "--allow-other-cluster", shop.apply[1])
         assert shop.run("revert", *shop.apply, "--json", code=1)["counts"] == {"conflict": 1}
         assert shop.state() == {b"a": b"second"}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "flag", "status"),
+    [
+        ({"lease": 1}, {}, "", "leased"),
+        ({}, None, "", "kept"),
+        ({}, None, "--delete", "pending"),
+        (None, {}, "--create-only", "pending"),
+        ({}, {}, "--create-only", "exists"),
+        ({"value": as_json("1", True)}, None, "--create-only", "exists"),
+        ({"value": as_json("1", True)}, {}, "--create-only", "terminating"),
+        (None, {"value": as_json("1", True)}, "", "terminating"),
+        ({"value": as_encrypted("1")}, {"value": as_encrypted("2")}, "", "pending"),
+        ({"value": as_encrypted("1"), "create_revision": 2}, {"value": as_encrypted("2")}, "", "recreated"),
+        ({"value": as_json("1")}, {"value": as_json("2")}, "--allow-recreated", "pending"),
+    ],
+)
+def test_a_write_is_planned_only_if_the_key_and_the_flags_allow_it(old, new, flag, status):
+    old, new = (None if fields is None else KeyValue(**fields) for fields in (old, new))
+    assert checks.planned_write(b"/a", old, new, flag == "--delete", [flag]).status == status
+
+
+OLD, NEW = as_encrypted("old"), as_encrypted("new")
+
+
+@pytest.mark.parametrize(
+    ("write", "status"),
+    [
+        (Write(b"/a", 2, OLD, NEW), "pending"),
+        (Write(b"/a", 2, b"other", NEW), "conflict"),
+        (Write(b"/a", 5, OLD, NEW), "conflict"),
+        (Write(b"/a", 1, NEW, OLD, "written"), "written"),
+        (Write(b"/a", 1, OLD, NEW, "written"), "conflict"),
+        (Write(b"/absent", 0, None, as_protobuf("1", True)), "terminating"),
+        (Write(b"/later", 3, OLD, NEW), "recreated"),
+        (Write(b"/later", 3, OLD, NEW, "exists"), "exists"),
+        (Write(b"/later", 1, NEW, OLD, "sent"), "sent"),
+        (Write(b"/leased", 4, OLD, b""), "conflict"),
+        (Write(b"/missing", 0, None, NEW), "pending"),
+    ],
+)
+def test_a_saved_write_is_skipped_if_the_current_key_makes_it_unsafe(driver, write, status):
+    assert rechecked(driver, write) == status
+
+
+def test_an_undo_may_replace_an_object_that_was_created_after_the_source_revision(driver):
+    assert rechecked(driver, Write(b"/later", 1, NEW, OLD, "written", 3), undo=True) == "pending"
+
+
+def rechecked(driver, write, undo=False):
+    """Returns the status of a saved write that reverts to revision 2, in a store at revision 4."""
+    driver.grant(7)
+    for key, lease in ((b"/a", 0), (b"/later", 0), (b"/leased", 7)):
+        driver.put(key, OLD, lease=lease)
+    with closing(Plan(driver.path / "plan", Header(0, 4, "/", "revision 2 of backup", "[]"))) as plan:
+        plan.add([write])
+        if undo:
+            plan.begin_undo()
+        checks.recheck(plan, Cluster(StoreRemote(driver), Selection([b"/"], "")), Progress())
+        return next(plan.writes()).status

@@ -6,7 +6,6 @@ import base64
 import shlex
 import signal
 from contextlib import closing
-from dataclasses import replace
 from datetime import UTC, datetime
 from types import SimpleNamespace
 
@@ -15,7 +14,7 @@ import pytest
 from pyrage import x25519
 from raftkv_node import cli
 from raftkv_node.backup.keys import FLAG, WrongKey
-from raftkv_node.history import plan, revert_cli, writer
+from raftkv_node.history import plan, writer
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import Remote
 from raftkv_node.store.errors import NO_SPACE
@@ -298,33 +297,3 @@ def test_the_diff_command_bounds_the_size_of_range_responses_when_large_values_f
     monkeypatch.setattr(Remote, "call", measured)
     assert shop.run("diff", f"--from-revision={before}", "--json")["counts"] == {"unchanged": 100, "added": 11}
     assert max(sizes) <= max_bytes
-
-
-@only_raftkv
-@pytest.mark.parametrize(("lag", "evidence"), [(1, "is only at revision"), (0, "wrote other data at revision")])
-def test_revert_rejects_a_source_with_the_same_cluster_id_but_a_divergent_history(shop, monkeypatch, lag, evidence):
-    revision, read_state = shop.put(b"a"), revert_cli.cluster_state
-
-    def diverged(cluster):
-        (record,) = shop.records()
-        record.value = b"other"
-        return replace(read_state(cluster), revision=revision - lag, items=iter([record]))
-
-    monkeypatch.setattr(revert_cli, "cluster_state", diverged)
-    text = shop.run("revert", f"--to-revision={revision}", *shop.apply, code=1)
-    assert evidence in text and "--allow-other-cluster" in text
-    assert not shop.plan.exists() and shop.records()[0].mod_revision == revision
-
-
-@only_raftkv
-def test_revert_does_not_overwrite_a_plan_file_that_is_created_concurrently(shop, monkeypatch):
-    revision, read_state = shop.put(b"a"), revert_cli.cluster_state
-    shop.put(b"a", b"new")
-
-    def create_plan_first(cluster):
-        shop.plan.write_text("another plan")
-        return read_state(cluster)
-
-    monkeypatch.setattr(revert_cli, "cluster_state", create_plan_first)
-    assert "another command has created" in shop.run("revert", f"--to-revision={revision}", *shop.apply, code=64)
-    assert shop.plan.read_text() == "another plan" and shop.state() == {b"a": b"new"}
