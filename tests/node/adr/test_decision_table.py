@@ -6,6 +6,7 @@ import errno
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -105,10 +106,8 @@ def test_row_1_foreign_log_buffer_is_reported_before_a_missing_manifest(member: 
     shutil.copy(path, path.with_name("z.ring"))
     foreign = path.with_name("z.ring")
     header = member.rings()[0].header
-    import dataclasses
-
     with foreign.open("r+b") as file:
-        file.write(dataclasses.replace(header, cluster_id=1, sequence=header.sequence + 2).encode())
+        file.write(replace(header, cluster_id=1, sequence=header.sequence + 2).encode())
     (member.data / MANIFEST_FILE).unlink()
     assert_refused(member, 1, Refusal.MISMATCH)
 
@@ -391,13 +390,16 @@ def test_row_13_matching_log_buffer_and_disk_recover_after_a_crash(member: Membe
 def test_disk_with_a_different_member_id_uuid_or_cluster_name_is_rejected(either: Member) -> None:
     write_and_close(either, clean=True)
     good = either.options().identity
-    for bad in (
-        Identity(good.cluster_id, good.member_id + 1, good.number, good.disk_uuid, "default", "demo"),
-        Identity(good.cluster_id, good.member_id, good.number, b"\x09" * 16, "default", "demo"),
-        Identity(good.cluster_id, good.member_id, good.number, good.disk_uuid, "default", "other"),
+    for change, problem in (
+        ({"cluster_id": good.cluster_id + 1}, "the data directory belongs to member"),
+        ({"member_id": good.member_id + 1}, "the data directory belongs to member"),
+        ({"disk_uuid": bytes(16)}, "the manifest belongs to disk"),
+        ({"cluster_name": "other"}, "not to default/other"),
+        ({"namespace": "other"}, "not to other/demo"),
     ):
-        changed = either.options(identity=bad, adr_path=None)
-        assert_refused(either, 0, Refusal.MISMATCH, "", changed)
+        changed = either.options(identity=replace(good, **change), adr_path=None)
+        assert_refused(either, 0, Refusal.MISMATCH, problem, changed)
+    either.open()[0].close()
 
 
 @pytest.mark.parametrize("first_with_ring", [True, False])
@@ -536,3 +538,25 @@ def test_a_truncated_log_buffer_of_an_interrupted_start_is_abandoned_only_if_dat
     log.close()
     assert recovered.last_index == 3
     assert not ring.path.exists()
+
+
+@pytest.mark.parametrize("change", [{"generation": 0}, {"uuid": bytes(16)}, {"disk_uuid": bytes(16)}])
+def test_row_11_a_log_buffer_that_differs_from_the_manifest_in_one_field_is_not_recovered(
+    member: Member, change: dict
+) -> None:
+    write_and_close(member, clean=False)
+    (ring,) = member.rings()
+    with ring.path.open("r+b") as file:
+        file.write(replace(ring.header, sequence=ring.header.sequence + 2, **change).encode())
+    assert_refused(member, 11, Refusal.ABSENT)
+
+
+@pytest.mark.parametrize("name", ["data/db", "data/backend/db", "log/0.seg"])
+def test_row_2_a_single_file_of_an_earlier_member_prevents_a_new_log(member: Member, name: str) -> None:
+    member.changes["drain_dir"], path = member.folder / "log", member.folder / name
+    path.parent.mkdir(exist_ok=True)
+    for file in (path, member.data / ".bashrc", member.data / "identity.json"):
+        file.touch()
+    assert_refused(member, 2, Refusal.CORRUPT, "no manifest")
+    path.unlink()
+    member.open()[0].close()

@@ -10,6 +10,7 @@ import pytest
 from raftkv_node.adr import Files
 from raftkv_node.adr.ring_cleanup import RETENTION_SECONDS, clean_up_removed_rings, keep_rings
 from raftkv_node.adr.ring_directories import leave_rings, lock, wipe
+from raftkv_node.adr.ring_file import ring_directory
 
 from tests.support.adr.harness import CLUSTER, MEMBER, NUMBER, Member, append_durably, entries
 
@@ -111,3 +112,20 @@ def test_log_buffer_cleanup_can_be_retried_after_an_io_error(member: Member) -> 
     with patch.object(Files, "unlink", side_effect=OSError(errno.EIO, "injected")):
         assert clean_up_removed_rings(Files(), member.pmem, NEXT, {MEMBER}) == []
     assert clean_up_removed_rings(Files(), member.pmem, NEXT, {MEMBER}) == [member.ring_directory]
+
+
+@pytest.mark.parametrize("why", ["renamed copy", "header of another cluster", "no log buffer yet"])
+def test_cleanup_keeps_a_directory_that_is_not_proven_to_belong_to_a_removed_member(member: Member, why: str) -> None:
+    run_and_stop(member)
+    outlast_retention(member)
+    directory, cluster = member.ring_directory, CLUSTER
+    if why == "renamed copy":
+        directory = directory.rename(directory.with_suffix(".bak"))
+    elif why == "header of another cluster":
+        cluster += 1
+        directory = ring_directory(member.pmem, cluster, NUMBER)
+        member.ring_directory.parent.rename(directory.parent)
+    else:
+        member.rings()[0].path.unlink()
+    assert clean_up_removed_rings(Files(), member.pmem, (cluster, NUMBER + 1), {MEMBER}) == []
+    assert directory.exists()

@@ -14,7 +14,7 @@ from raftkv_node.adr import Environment, Files, Identity, Level, Log, Owned, Ref
 from raftkv_node.adr.files import DIRECTORY_MODE
 from raftkv_node.adr.manifest import State, write_manifest
 from raftkv_node.adr.pmem_devices import BadBlocks, Media, file_extents
-from raftkv_node.adr.ring_directories import MAX_FORMER_DIRECTORIES
+from raftkv_node.adr.ring_directories import MAX_FORMER_DIRECTORIES, leave_rings, remove_older
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, find_rings, ring_directory
 from raftkv_node.adr.ring_log import RingLog
 
@@ -688,3 +688,44 @@ def test_d10_accepting_data_loss_after_an_unsafe_shutdown_keeps_a_copy_of_the_lo
     log.close()
     assert (recovered.row, recovered.last_index) == (10, drained)
     assert ring.with_name(ring.name + ".damaged").read_bytes() == before
+
+
+@pytest.mark.parametrize(
+    "change", [{}, {"cluster_id": CLUSTER + 1}, {"member_id": MEMBER + 1}, {"disk_uuid": bytes(16)}, {"generation": 2}]
+)
+def test_d8_cleanup_deletes_only_blank_log_buffers_and_older_ones_of_the_same_disk(
+    member: Member, change: dict[str, Any]
+) -> None:
+    write_and_close(member, clean=True)
+    (ring,) = member.rings()
+    current, blank = ring.path.with_stem("current"), ring.path.with_stem("blank")
+    current.touch()
+    blank.touch()
+    ring.path.write_bytes(replace(ring.header, **change).encode().ljust(DATA_OFFSET_BYTES, b"\0"))
+    remove_older(Files(), member.manifest().replace(generation=2), current, member.machine)
+    assert (current.exists(), blank.exists(), ring.path.exists()) == (True, False, bool(change))
+
+
+def test_d10_deleting_log_buffers_keeps_a_damaged_one(member: Member) -> None:
+    write_and_close(member, clean=True)
+    damaged = member.ring_directory / "0.ring.damaged"
+    damaged.touch()
+    leave_rings(Files(), member.pmem, (CLUSTER, NUMBER))
+    assert list(member.ring_directory.iterdir()) == [damaged]
+
+
+@pytest.mark.parametrize("way", ["cleanup", "wipe"])
+def test_the_deletion_of_a_log_buffer_is_synced(member: Member, way: str) -> None:
+    class Watched(Files):
+        def sync_folder(self, path: Path) -> None:
+            synced.append(path)
+
+    synced: list[Path] = []
+    write_and_close(member, clean=True)
+    for _ in range(2):
+        if way == "wipe":
+            wipe(Watched(), member.data, member.data / "wal", None, (CLUSTER, NUMBER), member.machine)
+        else:
+            manifest = member.manifest().replace(generation=2)
+            remove_older(Watched(), manifest, member.ring_directory / "new.ring", member.machine)
+    assert not member.rings() and synced.count(member.ring_directory) == 1

@@ -156,3 +156,19 @@ def test_d31_a_dispute_cannot_be_resolved_for_an_uncompared_member_or_with_an_ou
     next(disputes.resolve(call, ResolveDisputeRequest(dispute_id=disputed.dispute.id, member_id=kept)), None)
     assert not disputed.dispute.is_decided
     assert error in call.error.call_args.args[0].message
+
+
+def test_d31_a_leader_snapshot_replaces_only_data_that_is_undisputed_or_rejected() -> None:
+    dispute = Dispute(2)
+    assert dispute.may_install_from(1, term=7)
+    compared(dispute, SAME, OTHER)
+    assert not dispute.may_install_from(1, term=7)
+    assert not dispute.may_supply(3, 4), "neither member was compared"
+    dispute.keep(1)
+    assert dispute.may_install_from(1, term=7)
+
+
+def test_d22_a_stored_record_doubts_the_data_of_its_member_after_a_mismatch(tmp_path: Path) -> None:
+    dispute = StoredDispute(tmp_path, 1)
+    compared(dispute, SAME, OTHER)
+    assert dispute.doubts_own_data()

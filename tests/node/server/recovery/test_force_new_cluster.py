@@ -20,10 +20,12 @@ from raftkv_node.adr import (
     hard_state,
     records,
 )
+from raftkv_node.adr.loss import note_loss
 from raftkv_node.config import EXIT_USAGE, NodeConfig, parse_arguments
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.raft import Configuration, ConfigurationChange, EntryType, Raft
 from raftkv_node.server.consensus.replica import initial_state, raft_config
+from raftkv_node.server.datadir import damage
 from raftkv_node.server.datadir.identity import Identity, load_or_format, save
 from raftkv_node.server.member.storage import log_options
 from raftkv_node.server.membership.members import encode_attributes, initial_cluster_of, peer_url
@@ -242,7 +244,9 @@ def test_m6_force_new_cluster_changes_nothing_until_the_user_accepts_the_reporte
 ) -> None:
     config, identity = member
     lines: list[str] = []
-    with pytest.raises(ForceError, match="nothing was changed"):
+    with pytest.raises(ForceError, match="names abc, not cluster"):
+        force(replace(config, force_new_cluster_accept_loss="abc"), identity, print)
+    with pytest.raises(ForceError, match="nothing was changed; to accept this loss"):
         force(config, identity, lines.append)
     (report,) = lines
     for words in ("index 5 of term 3", "known to be committed here: index 4", "1 later entries may never"):
@@ -265,6 +269,8 @@ def test_m6_the_new_cluster_has_new_ids_and_marks_all_old_members_as_removed(
     lines: list[str] = []
     assert force(accepting(config, identity), new, lines.append) == new
     assert "has already run" in lines[0]
+    with pytest.raises(ForceError, match="already the only voter"):
+        force(accepting(config, new), new, print)
 
 
 def test_force_new_cluster_uses_the_latest_peer_url_in_the_raft_log(member: tuple[NodeConfig, Identity]) -> None:
@@ -453,3 +459,39 @@ def test_d15_force_new_cluster_rejects_a_backend_whose_term_differs_from_the_log
     with pytest.raises(Refused, match="entry 4 of term 2, but the log has term 3"):
         force(accepting(config, identity), identity, print)
     assert load_or_format(config.data_dir, 0, "") == identity
+
+
+def test_m6_force_new_cluster_rejects_an_empty_or_damaged_disk(member: tuple[NodeConfig, Identity]) -> None:
+    config, identity = member
+    with pytest.raises(ForceError, match="there is no member"):
+        force(config, Identity(bytes(16)), print)
+    damage.write_marker(config.data_dir, damage.DamageMarker("a page is damaged"))
+    with pytest.raises(ForceError, match="is damaged; use another member"):
+        force(accepting(config, identity), identity, print)
+    assert load_or_format(config.data_dir, 0, "") == identity
+
+
+def test_m6_an_accepted_loss_needs_no_flag_at_the_next_start(member: tuple[NodeConfig, Identity]) -> None:
+    config, identity = member
+    new = force(config, replace(identity, forcing=(5, 6)), print)
+    assert (new.cluster_id, new.member_id) == (5, 6)
+
+
+@pytest.mark.parametrize("loss", ["recorded earlier", "only in its log buffer"])
+def test_m6_the_only_voter_may_force_a_new_cluster_after_a_loss(
+    member: tuple[NodeConfig, Identity], tmp_path: Path, loss: str
+) -> None:
+    config, identity = member
+    identity = replace(identity, founding=single_member_configuration([Configuration()], identity).encode())
+    if loss == "recorded earlier":
+        note_loss(Files(), config.data_dir, identity.member_id, "a reboot")
+    else:
+        Log.open(log_options(config, identity))[0].close()
+        (tmp_path / "buffer").mkdir()
+        config = replace(config, adr_path=tmp_path / "buffer", adr_size=4 << 20)
+        Log.open(log_options(config, identity))[0].close(clean=False)
+        next(tmp_path.rglob("*.ring")).unlink()
+    lines: list[str] = []
+    with pytest.raises(ForceError, match="to accept this loss"):
+        force(config, identity, lines.append)
+    assert loss in lines[0]

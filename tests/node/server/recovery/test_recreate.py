@@ -10,7 +10,7 @@ from typing import Any
 
 import grpc
 import pytest
-from raftkv_node.adr import EXIT_MISMATCH, Files, Log, LogOptions, entry, hard_state
+from raftkv_node.adr import EXIT_MISMATCH, Files, Log, LogOptions, Refused, entry, hard_state
 from raftkv_node.config import NodeConfig, parse_arguments
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import Configuration, EntryType, Raft
@@ -270,6 +270,14 @@ def test_m6_recreation_rejects_an_empty_disk_or_that_of_another_cluster_or_membe
         found_anew(replace(config, number=3), identity, print)
     with pytest.raises(RecreateError, match="this disk is empty"):
         found_anew(config, Identity(bytes(16)), print)
+    with pytest.raises(RecreateError, match="nothing was changed"):
+        found_anew(config, replace(identity, operated=False), print)
+    new = replace(identity, cluster_id=NEW_CLUSTER, member_id=NEW_MEMBER, disk_uuid=NEW_DISK)
+    for change in ({"cluster_id": 1}, {"member_id": 1}, {"disk_uuid": bytes(16)}):
+        with pytest.raises(RecreateError, match="not to the abandoned cluster"):
+            found_anew(config, replace(new, **change), print)
+    for unchanged in (new, replace(identity, forcing=(5, 6))):
+        assert found_anew(config, unchanged, print) is unchanged
     assert RecreateError.exit_code == EXIT_MISMATCH
     assert load_or_format(config.data_dir, 0, "") == identity
     assert found_anew(replace(config, found_anew=None), identity, print) is identity
@@ -286,3 +294,31 @@ def test_m6_recreation_rejects_a_database_that_is_marked_as_damaged(
     with pytest.raises(RecreateError, match="is damaged; use another member"):
         found_anew(config, identity, print)
     assert load_or_format(config.data_dir, 0, "") == identity
+
+
+@pytest.mark.parametrize("cluster_name", ["demo", "copy"])
+def test_m5_recreation_deletes_the_old_log_buffer_unless_the_disk_is_a_copy(
+    member: tuple[NodeConfig, Identity], tmp_path: Path, cluster_name: str
+) -> None:
+    config, identity = member
+    (tmp_path / "buffer").mkdir()
+    config = replace(config, adr_path=tmp_path / "buffer", adr_size=4 << 20)
+    Log.open(log_options(config, identity))[0].close(clean=False)
+    before = list(tmp_path.rglob("*.ring"))
+    config = replace(config, cluster_name=cluster_name)
+    new = found_anew(config, identity, print)
+    interrupted = replace(identity, forcing=(NEW_CLUSTER, NEW_MEMBER), forcing_disk=NEW_DISK)
+    assert found_anew(config, interrupted, print) == new
+    assert list(tmp_path.rglob("*.ring")) == (before if cluster_name == "copy" else [])
+
+
+def test_m6_recreation_rejects_a_disk_without_a_manifest(member: tuple[NodeConfig, Identity]) -> None:
+    config, identity = member
+    (config.data_dir / "manifest.json").unlink()
+    with pytest.raises(Refused, match="no manifest"):
+        found_anew(config, identity, print)
+
+
+def test_m6_recreation_keeps_the_data_of_a_member_without_a_log_buffer(member: tuple[NodeConfig, Identity]) -> None:
+    config, identity = member
+    check_new_cluster(config, found_anew(config, identity, print))

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from raftkv_node.config import ConfigError, check_founding, parse_arguments
 from raftkv_node.server.datadir import etcd_guard, identity, unfinished_restore
+from raftkv_node.server.lifecycle import wipe
 
 from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess, etcd_programs
@@ -218,3 +219,82 @@ def test_hidden_entries_in_a_new_data_directory_are_accepted_and_kept(tmp_path: 
         assert member.stop() == 0
         retire(member)
         assert sorted(path.name for path in member.data_dir.iterdir()) == [".bashrc", ".snapshot"]
+
+
+def write_files(directory: Path, *names: str) -> None:
+    for name in names:
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(name)
+
+
+def test_the_guard_file_of_another_disk_is_rejected_even_at_the_first_start(tmp_path: Path) -> None:
+    stored = identity.load_or_format(tmp_path, 0, "n1")
+    etcd_guard.create(tmp_path)
+    (tmp_path / etcd_guard.SEEN_FILE_NAME).unlink()
+    with pytest.raises(identity.ForeignDirectory, match="was replaced"):
+        etcd_guard.check(tmp_path, replace(stored, disk_uuid=bytes(16)))
+
+
+@pytest.mark.parametrize("name", ["member/snap/db", "member/wal/0.wal"])
+def test_etcd_files_that_replace_the_guard_file_are_rejected_until_they_are_recorded(tmp_path: Path, name: str) -> None:
+    stored = identity.load_or_format(tmp_path, 0, "n1")
+    etcd_guard.create(tmp_path)
+    (tmp_path / "member").unlink()
+    write_files(tmp_path, name)
+    with pytest.raises(identity.ForeignDirectory, match="was replaced"):
+        etcd_guard.check(tmp_path, stored)
+    with pytest.raises(FileExistsError, match="may hold etcd's data"):
+        etcd_guard.create(tmp_path)
+    assert not (tmp_path / "member/snap").is_file()
+    etcd_guard.check(tmp_path, stored)
+
+
+@pytest.mark.parametrize("is_link", [False, True])
+def test_the_guard_file_does_not_overwrite_an_unknown_file_or_a_link(tmp_path: Path, is_link: bool) -> None:
+    stored, path = identity.load_or_format(tmp_path, 0, "n1"), tmp_path / "member"
+    path.symlink_to("unmounted") if is_link else path.write_text("notes")
+    etcd_guard.create(tmp_path)
+    assert path.is_symlink() if is_link else path.read_text() == "notes"
+    path.unlink()
+    write_files(tmp_path, "member/snap/db")
+    with pytest.raises(identity.ForeignDirectory, match="was replaced"):
+        etcd_guard.check(tmp_path, stored)
+
+
+@pytest.mark.parametrize("create", [Path.touch, Path.mkdir])
+def test_an_unreadable_replacement_of_the_guard_file_is_rejected(tmp_path: Path, monkeypatch, create) -> None:
+    stored, path = identity.load_or_format(tmp_path, 0, "n1"), tmp_path / "member"
+    etcd_guard.create(tmp_path)
+    path.unlink()
+    create(path)
+    etcd_guard.check(tmp_path, stored)
+    monkeypatch.setattr("os.access", lambda asked, _mode: asked != path)  # Root can read a file of any mode.
+    with pytest.raises(identity.ForeignDirectory, match="was replaced"):
+        etcd_guard.check(tmp_path, stored)
+
+
+@pytest.mark.parametrize("member_id", [0, 1])
+def test_a_wipe_deletes_only_the_files_of_the_member(tmp_path: Path, member_id: int) -> None:
+    kept = ["data/.bashrc", "data/member/snap/db", "linked/notes"]
+    write_files(tmp_path, *kept, "data/identity", "data/dispute", "data/backend/snap/db", "log/0.seg")
+    (tmp_path / "data/link").symlink_to(tmp_path / "linked")
+    config = parse_arguments([f"--data-dir={tmp_path}/data", f"--adr-drain-dir={tmp_path}/log"], {})
+    wipe(config, identity.Identity(bytes(16), cluster_id=member_id, member_id=member_id))
+    assert sorted(path.name for path in config.data_dir.iterdir()) == [".bashrc", "member"]
+    assert all((tmp_path / name).exists() for name in kept)
+    assert (tmp_path / "log/0.seg").exists() == (not member_id), "a member without IDs has never written a log"
+
+
+def test_a_wipe_deletes_the_identity_last(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write_files(tmp_path, "identity", "member/snap")
+    config, entries, unlink = parse_arguments([f"--data-dir={tmp_path}"], {}), sorted(tmp_path.iterdir()), Path.unlink
+
+    def checked_unlink(path: Path, missing_ok: bool = False) -> None:
+        assert path.name != "identity" or not (tmp_path / "member").exists()
+        unlink(path, missing_ok)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "iterdir", lambda _: iter(entries))
+        patch.setattr(Path, "unlink", checked_unlink)
+        wipe(config, identity.Identity(bytes(16), cluster_id=1, member_id=1))
+    assert not any(tmp_path.iterdir())

@@ -93,8 +93,9 @@ def test_assigning_a_member_identity_is_idempotent_and_a_conflicting_identity_is
         replace(ISSUED, founding=b""),
         replace(ISSUED, peer_url="http://elsewhere:2380"),
     ):
-        with pytest.raises(IdentityError, match="is already member a2"):
+        with pytest.raises(IdentityError, match="is already member a2") as caught:
             issued.issue(other)
+        assert ("different identity details" in str(caught.value)) == (other.member_id == issued.member_id)
 
 
 def test_a_member_rejects_an_identity_issued_for_another_disk_uuid_or_member_ordinal() -> None:
@@ -109,3 +110,18 @@ def test_a_member_rejects_an_identity_issued_for_another_disk_uuid_or_member_ord
 def test_a_retired_member_cannot_be_issued_its_identity_again() -> None:
     with pytest.raises(IdentityError, match="retired"):
         replace(ISSUED, retired=True).issue(ISSUED)
+
+
+@pytest.mark.parametrize("field", ["cluster_id", "member_id"])
+def test_an_identity_requires_both_ids(field: str) -> None:
+    with pytest.raises(IdentityError, match="requires a cluster ID and a member ID"):
+        Identity(DISK).issue(replace(ISSUED, **{field: 0}))
+
+
+def test_a_disk_without_a_number_accepts_any_number() -> None:
+    assert Identity(DISK).issue(ISSUED).number == 2
+
+
+def test_a_directory_with_only_unrelated_entries_counts_as_empty(tmp_path: Path) -> None:
+    (tmp_path / "lost+found").mkdir()
+    assert not load_or_format(tmp_path, 1, "one").issued

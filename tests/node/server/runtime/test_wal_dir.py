@@ -112,3 +112,46 @@ def test_relinking_the_wal_directory_keeps_the_files_in_the_previous_target(tmp_
     (tmp_path / "wal" / "file").touch()
     wal_dir.create_linked(tmp_path, tmp_path / "new")
     assert (tmp_path / "wal").readlink() == tmp_path / "new" and (tmp_path / "old" / "file").exists()
+
+
+@pytest.mark.parametrize(
+    ("file", "name", "is_used"),
+    [("notes", "new", True), ("0.seg", "new", False), ("0.seg", "wal", True), ("0.seg", "", False)],
+)
+def test_wal_dir_is_used_unless_it_would_hide_an_existing_log(tmp_path, file, name, is_used):
+    (tmp_path / "wal").mkdir()
+    (tmp_path / "wal" / file).touch()
+    settings = Settings([f"--data-dir={tmp_path}"], {"ETCD_WAL_DIR": str(tmp_path / name)} if name else {})
+    assert wal_dir.resolve(settings, settings.checked()).adr_drain_dir == (tmp_path / name if is_used else None)
+
+
+@pytest.mark.parametrize("name", ["wal", "wal/nested"])
+def test_a_link_that_leads_to_the_wal_dir_is_kept(tmp_path, name):
+    wal_dir.create_linked(tmp_path, tmp_path / "volume")
+    wal_dir.create_linked(tmp_path, tmp_path / name)
+    assert (tmp_path / "wal").readlink() == tmp_path / "volume"
+
+
+def test_an_empty_mount_point_is_not_replaced_by_a_link(tmp_path, monkeypatch):
+    (tmp_path / "wal").mkdir()
+    monkeypatch.setattr("os.path.ismount", lambda path: path == tmp_path / "wal")
+    wal_dir.create_linked(tmp_path, tmp_path / "new")
+    assert not (tmp_path / "wal").is_symlink()
+
+
+@pytest.mark.parametrize(
+    ("flag", "file", "ignored"),
+    [
+        ("--wal-dir=data/fast", "data/fast/.hidden", {"fast", "wal"}),
+        ("--wal-dir=data/fast", "data/fast/0.seg", set()),
+        ("--wal-dir=backend", "backend/.hidden", {"wal"}),
+        ("--log-outputs=data/member.log,backend", "backend", {"member.log"}),
+    ],
+)
+def test_a_first_start_ignores_only_the_entries_that_its_flags_create(tmp_path, monkeypatch, flag, file, ignored):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "data").mkdir()
+    config = Settings(["--data-dir=data", flag], {}).checked()
+    wal_dir.create(config)
+    (tmp_path / file).touch()
+    assert wal_dir.configured_entries(config) == ignored
