@@ -8,10 +8,13 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from raftkv_node.adr.files import read_document
 from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.archiver import Plan, prune
 from raftkv_node.backup.archive.catalogue import Base, Catalogue, Segment
+from raftkv_node.backup.archive.packed_storage import PackedStorage
 from raftkv_node.backup.archive.segments import Damaged, Entry, Newer, decode, encode
+from raftkv_node.backup.keys import KeyFile, WrongKey
 from raftkv_node.backup.storage import StorageError, open_storage
 
 _ENTRIES = st.lists(
@@ -92,3 +95,34 @@ def test_pruning_deletes_a_disputed_marker_only_with_its_snapshot(tmp_path: Path
     prune(storage, Plan(keep_bases=1))
     left = catalogue.read(storage)
     assert (left.bases, list(left.disputed)) == (bases[2:], bases[3:])
+
+
+@pytest.mark.parametrize("are_disputed", [False, True])
+def test_pruning_by_count_keeps_the_anchors_and_segments_that_may_be_needed(tmp_path: Path, are_disputed: bool) -> None:
+    storage = open_storage(str(tmp_path))
+    catalogue.claim(storage, 7)
+    bases = [Base(1, index, index, int(time.time() * 1000)) for index in (10, 20, 30)]
+    segments = [_segment(1, 10), _segment(11, 15, term=2)]
+    names = [file.name for file in (*bases, *segments)] + [base.anchor_name for base in bases]
+    for name in names + [base.disputed_name for base in bases if are_disputed]:
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    for keep_bases, first in ((3, 0), (2, 1)):
+        prune(storage, Plan(keep_bases=keep_bases))
+        left = catalogue.read(storage)
+        assert (left.bases, sorted(left.anchored), left.segments) == (bases[first:], bases[first:], segments[first:])
+
+
+def test_a_claim_only_raises_the_format_of_an_archive_and_never_removes_its_encryption(tmp_path: Path) -> None:
+    storage, path = open_storage(str(tmp_path)), tmp_path / catalogue.ARCHIVE
+    plain, compressed = PackedStorage(storage), PackedStorage(storage, compress=True)
+    encrypted = PackedStorage(storage, KeyFile("unused"))
+    for writer, expected in ((plain, (1, None)), (compressed, (2, None)), (plain, (2, None)), (encrypted, (2, "age"))):
+        catalogue.claim(writer, 7)
+        document = read_document(path)
+        assert (document["format"], document.get("encryption")) == expected
+    inode = path.stat().st_ino
+    catalogue.claim(encrypted, 7)
+    with pytest.raises(WrongKey):
+        catalogue.claim(compressed, 7)
+    assert path.stat().st_ino == inode, "a locked bucket forbids overwrites"

@@ -183,3 +183,34 @@ def test_e8_restore_and_verify_grant_a_missing_lease_again_and_name_its_key(
         assert (store.leases.ttls, store.leases.keys(77)) == ({5: 60, 77: 3600}, [b"leased"])
     finally:
         store.close(commit=False)
+
+
+@pytest.mark.parametrize("name", ["identity", "notes.txt"])
+def test_a_leftover_restoring_directory_does_not_permit_deleting_other_files(
+    name: str, held: Content, tmp_path: Path
+) -> None:
+    (tmp_path / "a" / RESTORING).mkdir(parents=True)
+    (tmp_path / "a" / name).write_text("precious")
+    with pytest.raises(NotEmpty):
+        restore(held, member(tmp_path))
+    assert (tmp_path / "a" / name).read_text() == "precious"
+
+
+def test_restore_accepts_and_keeps_lost_and_found_directories(held: Content, tmp_path: Path) -> None:
+    for name in ("a", "wal"):
+        (tmp_path / name / "lost+found").mkdir(parents=True)
+    restore(held, replace(member(tmp_path), wal_dir=tmp_path / "wal"))
+    assert len(list(tmp_path.glob("*/lost+found"))) == 2
+
+
+def test_a_restore_that_finishes_before_another_gets_the_lock_is_kept(
+    held: Content, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lock_second(directory: Path, what: str) -> int:
+        (tmp_path / "a/identity").write_text("precious")
+        return lock(directory, what)
+
+    monkeypatch.setattr("raftkv_node.backup.restore.lock", lock_second)
+    with pytest.raises(NotEmpty):
+        restore(held, member(tmp_path))
+    assert (tmp_path / "a/identity").read_text() == "precious"

@@ -10,10 +10,10 @@ from functools import partial, reduce
 from pathlib import Path
 
 import pytest
-from raftkv_node.backup.restore import IssuedMember, is_restored, restore_issued
+from raftkv_node.backup.restore import IssuedMember, NotEmpty, is_restored, restore_issued
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.server.datadir import unfinished_restore
-from raftkv_node.server.datadir.identity import RESTORING, ForeignDirectory, load_or_format
+from raftkv_node.server.datadir.identity import RESTORING, ForeignDirectory, Identity, load_or_format, save
 from raftkv_node.store import StoreCorrupt
 from raftkv_operator.api import constants
 from raftkv_operator.api.location import BackupLocation
@@ -29,7 +29,7 @@ from raftkv_operator.observe.subjects import (
 )
 
 from tests.support.backup.crashes import killed_at
-from tests.support.backup.records import example
+from tests.support.backup.records import Content, example
 from tests.support.polling import wait_until
 from tests.support.server.managed_members import CLUSTER_ID, Cluster, ManagedMember, settings
 from tests.support.server.processes import RAFTKV, cluster
@@ -168,3 +168,42 @@ def test_init_container_command_generated_by_the_operator_restores_the_member(tm
         wait_until("revision", lambda: "etcd_debugging_mvcc_current_revision 6000" in node.get("/metrics")[1])
     finally:
         node.kill()
+
+
+DISK, NO_KEYS = bytes(range(16)), Content([], 1, 0)
+
+
+def first_member(data_dir: Path, formatted: bool = True) -> IssuedMember:
+    identity = admin_pb2.Identity(cluster_id=CLUSTER_ID, member_id=0xA1, number=1, disk_uuid=DISK)
+    request = admin_pb2.BootstrapRequest(identity=identity, settings=settings(1))
+    return IssuedMember(data_dir, request, "default", "demo", formatted=formatted, origin="a.db")
+
+
+@pytest.mark.parametrize("found", [Identity(bytes(16)), Identity(DISK, member_id=1), Identity(DISK, retired=True)])
+def test_m1_restore_refuses_a_disk_that_does_not_wait_for_its_ids(tmp_path: Path, found: Identity) -> None:
+    save(tmp_path, found)
+    for formatted, error in ((True, ForeignDirectory), (False, NotEmpty)):
+        with pytest.raises(error):
+            restore_issued(NO_KEYS, first_member(tmp_path, formatted))
+    assert load_or_format(tmp_path, 1, "") == found
+
+
+def test_m1_restore_requires_that_a_waiting_disk_has_no_other_files(tmp_path: Path) -> None:
+    save(tmp_path, Identity(DISK))
+    (tmp_path / "notes.txt").touch()
+    with pytest.raises(NotEmpty):
+        restore_issued(NO_KEYS, first_member(tmp_path))
+    (tmp_path / "notes.txt").unlink()
+    restore_issued(NO_KEYS, first_member(tmp_path))
+    assert is_restored(first_member(tmp_path))
+
+
+def test_m1_a_disk_counts_as_restored_only_with_the_same_ids_and_origin(tmp_path: Path) -> None:
+    restored = Identity(DISK, cluster_id=CLUSTER_ID, member_id=0xA1, origin="a.db")
+    for change in ({"cluster_id": 1}, {"member_id": 1}, {"disk_uuid": bytes(16)}):
+        save(tmp_path, replace(restored, **change))
+        assert not is_restored(first_member(tmp_path))
+    for origin, shown in (("b.db", "b.db"), ("", "a different backup")):
+        save(tmp_path, replace(restored, origin=origin))
+        with pytest.raises(ForeignDirectory, match=f"already restored from {shown},"):
+            is_restored(first_member(tmp_path))

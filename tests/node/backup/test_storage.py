@@ -173,8 +173,17 @@ def test_unusable_directory_or_file_name_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(StorageError, match="file"):
         open_storage(str(tmp_path / "file" / "x")).put_bytes("a", b"")
-    with pytest.raises(StorageError, match="is not a valid file name"):
-        open_storage(str(tmp_path)).put_bytes("../a", b"")
+    for name in ("../a", ".unfinished-a"):
+        with pytest.raises(StorageError, match="is not a valid file name"):
+            open_storage(str(tmp_path)).put_bytes(name, b"")
+
+
+def test_cleanup_of_a_directory_deletes_only_old_unfinished_files(tmp_path: Path) -> None:
+    for name, changed in (("a.db", 0), (".unfinished-old", 0), (".unfinished-running", time.time())):
+        (tmp_path / name).touch()
+        os.utime(tmp_path / name, (changed, changed))
+    open_storage(str(tmp_path)).clear(3600)
+    assert sorted(path.name for path in tmp_path.iterdir()) == [".unfinished-running", "a.db"]
 
 
 def test_saving_a_snapshot_does_not_replace_a_special_file(tmp_path: Path) -> None:

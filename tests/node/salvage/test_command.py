@@ -72,3 +72,11 @@ def test_salvage_writes_no_snapshot_if_a_file_changes_after_it_was_scanned(tmp_p
     monkeypatch.setattr(procedure, "_choose_base", scan_then_damage)
     assert main(["salvage", str(files.member.data), str(files.output), "--accept-data-loss"]) == EXIT_UNUSABLE
     assert "changed while it was read" in capsys.readouterr().err and set(tmp_path.iterdir()) == names
+
+
+@pytest.mark.parametrize("name", ["out.db", "out.db.root-password"])
+def test_salvage_overwrites_neither_a_snapshot_nor_its_password_file(tmp_path: Path, name: str) -> None:
+    (tmp_path / "data").mkdir()
+    (tmp_path / name).write_text("precious")
+    assert main(["salvage", f"{tmp_path}/data", f"{tmp_path}/out.db"]) == EXIT_USAGE
+    assert (tmp_path / name).read_text() == "precious"

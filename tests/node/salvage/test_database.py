@@ -111,6 +111,19 @@ def test_data_that_differs_between_members_is_reported_as_unverified(tmp_path: P
     stored.merge({MEMBER: dispute.Entry(1, group=1), MEMBER + 1: dispute.Entry(1, group=2)})
     stored.write()
     assert (files.salvage(), files.losses) == ({b"a": b"1"}, {(Kind.UNVERIFIED, b"")})
+    stored.path.write_text("damaged")
+    files.salvage()
+    assert any("dispute is unreadable" in finding.message for finding in files.report.findings)
+
+
+def test_a_database_that_is_ahead_of_the_log_is_reported_as_a_possible_loss(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path)
+    files.store(put(b"a", b"1"))
+    files.driver.put(b"a", b"2")
+    files.driver.commit()
+    files.kill()
+    assert files.salvage() == {b"a": b"2"} and files.report.affects_current_data
+    assert any("older than the database" in finding.message for finding in files.report.findings)
 
 
 @pytest.mark.parametrize("is_completed", [False, True])
@@ -165,6 +178,7 @@ def test_damaged_auth_state_grants_no_access(tmp_path: Path, damage: tuple, drop
     assert set(accounts) == {b"e", b"s", b"rroot", b"rshop", b"uroot", b"ualice"} - dropped
     hashed = auth_pb2.User.FromString(accounts[b"uroot"]).password
     if has_new_root:
+        assert any(str(saved) in finding.message for finding in files.report.findings)
         assert password_matches(saved.read_text().strip(), hashed) and saved.stat().st_mode & 0o777 == 0o600
     else:
         assert hashed == b"root-hash" and not saved.exists()

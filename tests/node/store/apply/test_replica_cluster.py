@@ -14,7 +14,7 @@ from raftkv_node.store import EtcdError
 from raftkv_node.store.apply.replica_cluster import UNKNOWN_LEASE_SECONDS, unconfirmed_leases
 from raftkv_node.store.backend.schema import SECOND_VERSION
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
-from raftkv_node.store.encoding import main_of, record_id
+from raftkv_node.store.encoding import main_of, record, record_id
 from raftkv_node.store.errors import REPLICA_READ_ONLY
 
 from tests.support.store.driver import CLUSTER, TERM, Driver, batch_of
@@ -23,6 +23,7 @@ SOURCE = 0xE7CD
 LOADING, FOLLOWING = admin_pb2.FOLLOW_PHASE_LOADING, admin_pb2.FOLLOW_PHASE_FOLLOWING
 OPENED, TAKING_OVER = admin_pb2.FOLLOW_PHASE_OPENED, admin_pb2.FOLLOW_PHASE_TAKING_OVER
 Record = tuple[bytes, bytes]
+THIRD_REVISION = record_id(3), record(b"k", 3, 3, 1, value=b"", lease=0)
 
 
 def step(driver: Driver, phase: int = FOLLOWING, records: list[Record] = [], **more: Any) -> Any:  # noqa: B006
@@ -306,6 +307,9 @@ def test_skipped_or_duplicated_revisions_are_rejected(
         ("another source", FOLLOWING, [], {"source": 5}),
         ("keys that go while it is read", FOLLOWING, [], {"gone": [b"a"]}),
         ("no accounts", FOLLOWING, [], {"accounts": {"records": [{"key": b"x", "value": b"y"}]}}),
+        ("a promotion with records", OPENED, [THIRD_REVISION], {}),
+        ("a claim during a load", LOADING, [], {"claims": True}),
+        ("records after the source's revision", LOADING, [THIRD_REVISION], {"revision": 2}),
         ("back", LOADING, [], {"revision": 1}),
     ],
 )
@@ -321,12 +325,29 @@ def test_invalid_replication_command_is_rejected_without_effect(
     assert driver.store.following.phase == FOLLOWING
 
 
-def test_only_an_empty_cluster_can_become_a_replica(driver: Driver) -> None:
-    driver.put(b"k")
+@pytest.mark.parametrize("data", ["key", "revision", "lease", "user", "role"])
+def test_only_an_empty_cluster_can_become_a_replica(driver: Driver, data: str) -> None:
+    requests = {
+        "key": [rpc_pb2.PutRequest(key=b"k")],
+        "lease": [rpc_pb2.LeaseGrantRequest(ID=1, TTL=60)],
+        "user": [rpc_pb2.AuthUserAddRequest(name="ann", options={"no_password": True})],
+        "role": [rpc_pb2.AuthRoleAddRequest(name="reader")],
+    }
+    if data == "revision":
+        driver.store.begin_anew(driver.index + 1, TERM, initial_configuration([1]).encode(), [], 9)
+    else:
+        driver.apply(*requests[data])
+    revision = driver.store.revision
     refused = step(driver, LOADING)
     assert isinstance(refused, EtcdError)
     assert "empty" in refused.message
-    assert driver.put(b"k").header.revision == 3
+    assert driver.put(b"k").header.revision == revision + 1
+
+
+def test_the_first_step_must_begin_a_load_without_records(driver: Driver) -> None:
+    for fields in ({"phase": FOLLOWING}, {"records": [THIRD_REVISION]}, {"after": record_id(2)}):
+        assert isinstance(step(driver, **{"phase": LOADING, **fields}), EtcdError)
+    assert not driver.store.following.active
 
 
 def test_replicated_roles_replace_the_existing_roles(make_driver: Callable[..., Driver]) -> None:
