@@ -330,7 +330,7 @@ class Admission:
         if reported is not None and reported[0] >= current[0] and reported != current:
             problem = OLDER_DISK if reported[0] > current[0] else RUNS_TWICE
             self.rejected(by, f"member {own:x} {problem} {reported[0]}")
-        if reported == current:
+        if reported == current and not self._gate.is_open:  # The set would otherwise grow with each new member.
             self._gate.stored_by.add(by)
         if report.configuration_index >= self._latest_report.configuration_index and report.voters:
             self._latest_report = report

@@ -161,3 +161,11 @@ def test_m6_only_a_bootstrapping_member_stops_if_its_id_is_bound_to_another_disk
 @pytest.mark.parametrize("state", [{}, {"fresh": True}, {"began_level": FEATURE_LEVEL}])
 def test_l3_a_member_is_new_unless_an_older_release_wrote_its_log(tmp_path: Path, state) -> None:
     assert Started(tmp_path, **state).admission.hello(OTHER).runs.new == bool(state)
+
+
+def test_a_voting_member_keeps_nothing_of_removed_peers(tmp_path: Path) -> None:
+    member = Started(tmp_path, ring_proof=True)
+    for peer in range(100, 110):
+        member.report(peer)
+        member.admission.forget([peer])
+    assert not member.admission._gate.stored_by
