@@ -32,8 +32,12 @@ DISRUPTIVE = (
 PLAYGROUND_ONLY = {
     "test_chart.py": "requires a cluster without the CRDs; the tasks install, upgrade and uninstall the chart",
     "test_dashboard.py": "runs Prometheus against the playground's loopback addresses",
+    "test_disruptions.py::test_the_cluster_survives_disruptions_through_the_kubernetes_api[the_disks_are_expanded]": (
+        "requires a storage class that can expand volumes"
+    ),
     "test_etcd_migration.py": "runs etcd on loopback; task 12 runs it in pods",
     "test_load.py": "tests the writer, not a cluster",
+    "test_namespaced_operator.py": "installs its own operator on a playground",
     "test_operator_releases.py": "runs operators as local processes",
     "test_control_plane_failures.py": "suspends the playground's operator and API server",
     "test_playground_page.py": "tests the playground's web page",
