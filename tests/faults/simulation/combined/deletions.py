@@ -11,6 +11,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
+from raftkv_node.adr.held_files import MAX_HELD_SEGMENTS
 from raftkv_node.server.integrity.deletions import file_saver
 
 from tests.faults.simulation.combined.calls import SECOND
@@ -35,6 +36,9 @@ class DeletionFault:
         """The time at which each of these members lost its files, or last had a reason not to save them."""
 
     def inject(self, node: CombinedNode) -> None:
+        closed_segments = node.member.log._segments._chain[:-MAX_HELD_SEGMENTS]
+        if any(segment.highest_index > node.member.store.applied_index for segment in closed_segments):
+            return  # The member has no other copy of those entries, so it would have to be replaced (D32).
         root, patterns = (
             node.place.folder,
             self._world.rng.sample([*PATTERNS, ANCHORS[(node.id + self._world.seed) % 2]], 3),
