@@ -73,7 +73,9 @@ def review_crash(config: NodeConfig, marker: DamageMarker) -> DamageMarker | Non
 
 def continues_log(log: Log, recovered: Recovered, index: int, term: int) -> bool:
     """Returns whether the log has all entries after the entry (index, term), up to its own end."""
-    return index == recovered.first_index - 1 or log.term(index) == term
+    # The entry before the log may be uncommitted if its segment was deleted, so a known term must match there too.
+    logged_term = log.term(index)
+    return logged_term == term or (not logged_term and index == recovered.first_index - 1)
 
 
 def replace_log(log: Log, recovered: Recovered, snapshot: Snapshot) -> int:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import grpc
 import pytest
+from raftkv_node.adr.held_files import MAX_HELD_SEGMENTS
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
 from tests.support.polling import wait_until
@@ -95,3 +96,23 @@ def test_d32_a_member_that_cannot_recreate_a_deleted_file_acknowledges_no_writes
         assert member.stop() == 0, "a shutdown checks the files first"
         running.start()
         assert "acknowledged" in keys(member)
+
+
+@pytest.mark.long
+def test_d32_a_member_without_a_copy_of_a_needed_segment_reports_that_and_restarts(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, "disk", ("--election-timeout=3000",)) as running:
+        member = running.leader()
+        put(member, "acknowledged")
+        for follower in (one for one in running.members if one is not member):
+            follower.kill()
+        with pytest.raises(grpc.RpcError):
+            put(member, "only in the log", timeout=1)
+        for _ in range(MAX_HELD_SEGMENTS):  # Each start adds a segment.
+            member.stop()
+            member.start()
+            wait_until("the start", lambda: "etcd_server_has_leader 0" in member.get("/metrics")[1])
+        delete(member, "data/wal")
+        wait_until("report", lambda: "restart this member" in report(member), 20)
+        assert member.stop() == 0
+        running.start()
+        assert keys(member) == {"acknowledged"}
