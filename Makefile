@@ -39,7 +39,8 @@ ON_COMPILED := $(addprefix tests/node/,raft/ store/ server/ bench/ config/ cli/t
 # `make test` omits the compilation, which takes minutes, so it tests Raft and the store on the sources.
 QUICK_ON_SOURCES := $(if $(COMPILED_LATER),,$(if $(filter quick,$(PART)),tests/node/raft/ tests/node/store/))
 LEFT_TO_COMPILED := $(filter-out $(QUICK_ON_SOURCES),$(ON_COMPILED)) tests/faults/simulation/
-HOST_SAMPLE := tests/node/adr/test_log_library.py tests/node/server/test_network_disks.py tests/playground/test_default_directories.py
+HOST_SAMPLE := tests/node/adr/test_log_library.py tests/node/server/test_network_disks.py tests/playground/test_default_directories.py \
+  tests/node/server/metrics/test_busy_time.py tests/node/server/fairness/test_member_shares.py
 ON_TMPFS := tests/deployment/hosts/on_tmpfs.sh
 CLUSTER := $(BIN)/python -m tests.deployment.cluster.real_cluster
 ON_KUBERNETES := $(BIN)/python -m tests.interop.control_plane.whole_cluster

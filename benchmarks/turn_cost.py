@@ -24,6 +24,8 @@ from raftkv_node.server.lifecycle import identity_of
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.runtime.log import Logger
 
+from tests.support.storage import fast_directory
+
 START_SECONDS = 30.0
 KEYS = 20_000
 """The number of distinct keys that are written."""
@@ -140,7 +142,7 @@ class Group:
 
     def __init__(self, size: int = 5) -> None:
         self._directory = Path(tempfile.mkdtemp(prefix="turns-"))
-        self._log_buffers = Path(tempfile.mkdtemp(prefix="turns-", dir="/dev/shm"))
+        self._log_buffers = Path(tempfile.mkdtemp(prefix="turns-", dir=fast_directory()))
         ports: dict[int, LoopTransport] = {}
         ports.update({BASE_PORT + number: LoopTransport(ports) for number in range(size)})
         self._transports = list(ports.values())

@@ -20,13 +20,16 @@ from raftkv_node.server.runtime.log import Logger
 
 from tests.support.polling import wait_until
 from tests.support.server.single_member import Engine
+from tests.support.storage import durability_variables
 
 
 class SteppedNode:
     """The only member of an open cluster. Unary calls that pass all stages are recorded instead of served."""
 
     def __init__(self, directory: Path) -> None:
-        config = parse_arguments(["--data-dir", str(directory), "--memory-limit=256Mi"], {})
+        config = parse_arguments(
+            ["--data-dir", str(directory), "--memory-limit=256Mi"], durability_variables(directory)
+        )
         self.engine: Any = Engine()
         self.engine.stats = lambda: defaultdict(int)
         self.engine.stream_close = lambda *status: self.engine.reply_errors([status])

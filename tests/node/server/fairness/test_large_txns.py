@@ -33,6 +33,7 @@ from tests.support.polling import wait_until
 from tests.support.server.processes import cluster
 from tests.support.server.single_member import Engine
 from tests.support.server.users import READWRITE, SECONDS, Client, add_user, enable
+from tests.support.storage import durability_variables
 
 REQUEST_BYTES = LARGE_BATCH_BYTES + 1
 MAX_WAITING = 20
@@ -204,7 +205,7 @@ def test_a_large_nested_transaction_is_applied_unless_it_has_duplicate_keys(tmp_
 def test_a_member_validates_large_transactions_in_separate_event_loop_iterations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    config = parse_arguments(["--data-dir", str(tmp_path)], {})
+    config = parse_arguments(["--data-dir", str(tmp_path)], durability_variables(tmp_path))
     identity, configuration = identity_of(config, load_or_format(tmp_path, config.number, config.name))
     batches: list[Any] = []
     engine: Any = Engine()
