@@ -301,6 +301,11 @@ class Log(ABC):
         manifest = self._options.data_dir / MANIFEST_FILE
         return found if manifest.exists() else [*found, manifest]
 
+    def lacks_closed_segment(self) -> bool:
+        """Returns whether a segment is missing that `save_missing_files` cannot copy. Raises OSError."""
+        with self._writing:
+            return any(self._segments.held.descriptor(segment.path) is None for segment in self._segments.missing())
+
     def save_missing_files(self, below_index: int) -> None:
         """Writes the missing files again, on any thread. Requires `is_paused`. Raises OSError or `LogError`.
 

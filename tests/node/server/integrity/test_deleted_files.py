@@ -99,11 +99,13 @@ def test_d32_a_member_that_cannot_recreate_a_deleted_file_acknowledges_no_writes
 
 
 @pytest.mark.long
-def test_d32_a_member_without_a_copy_of_a_needed_segment_reports_that_and_restarts(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_d32_a_member_that_cannot_save_a_closed_segment_asks_to_be_replaced(tmp_path: Path, is_killed: bool) -> None:
     with cluster(tmp_path, 3, "disk", ("--election-timeout=3000",)) as running:
         member = running.leader()
         put(member, "acknowledged")
-        for follower in (one for one in running.members if one is not member):
+        followers = [one for one in running.members if one is not member]
+        for follower in followers:
             follower.kill()
         with pytest.raises(grpc.RpcError):
             put(member, "only in the log", timeout=1)
@@ -112,7 +114,18 @@ def test_d32_a_member_without_a_copy_of_a_needed_segment_reports_that_and_restar
             member.start()
             wait_until("the start", lambda: "etcd_server_has_leader 0" in member.get("/metrics")[1])
         delete(member, "data/wal")
-        wait_until("report", lambda: "restart this member" in report(member), 20)
-        assert member.stop() == 0
-        running.start()
-        assert keys(member) == {"acknowledged"}
+        wait_until("report", lambda: "replace this member" in report(member), 20)
+        if is_killed:  # The repair's snapshot has another term at the index of the lost entry.
+            member.kill()
+            running.start()
+            assert keys(member) == {"acknowledged"}
+            return
+        for follower in followers:
+            follower.start()
+        wait_until("a quorum", lambda: all(follower.healthy() for follower in followers))
+        with channel(followers[0].endpoint) as connection:
+            stub = rpc_pb2_grpc.ClusterStub(connection)
+            (listed,) = (one for one in stub.MemberList(rpc_pb2.MemberListRequest()).members if one.name == member.name)
+            stub.MemberRemove(rpc_pb2.MemberRemoveRequest(ID=listed.ID), timeout=30)
+        wait_until("the exit of the removed member", lambda: not member.running)
+        assert keys(followers[0]) == {"acknowledged"}

@@ -33,9 +33,9 @@ from raftkv_node.store.backend.schema import DATA_FILE
 
 CHECK_SECONDS: Final = 1.0
 SAVING_CHECK_SECONDS: Final = 0.1
-NO_COPY: Final = (
-    "this process has no copy, and its database lacks their log entries: once the other members have a leader, "
-    "restart this member to repair it from them"
+SEGMENT_CLOSED: Final = (
+    "a deleted segment is no longer open, and the database lacks its entries: "
+    "if this persists while the other members have a leader, replace this member"
 )
 
 
@@ -60,9 +60,7 @@ class DeletedFiles(FileSaver):
     def may_exit(self) -> bool:
         """Returns whether this process is known to have no file to save."""
         is_checked = not (self._is_check_requested or self._is_busy)
-        return is_checked and (
-            self._member.removed_from_cluster or self._missing == self._lost or not self._must_save()
-        )
+        return is_checked and (self._member.removed_from_cluster or not self._must_save())
 
     def needs_saving_after_failure(self) -> bool:
         """Returns whether `save_after_failure` must run. The event loop must not run again. Raises OSError."""
@@ -125,12 +123,9 @@ class DeletedFiles(FileSaver):
             # The commit index of a snapshot counts only once the snapshot is in place (D14).
             below_index = 0 if member.snapshot_receiver.renaming else member.store.committed_index + 1
             yield from work(partial(self._save_log, below_index))
-            # A segment that is not open can only be released, which requires that the database has its entries.
-            is_unchanged = (yield from work(member.log.missing_files)) == of_log
-            has_stored_all = below_index > member.store.applied_index and not member.replica.committed
-            self._lost = of_log if is_unchanged and has_stored_all else []
-            if self._lost:
-                self._failed(NO_COPY, self._runner.now)
+            # A closed segment cannot be copied. It is released once a commit of the backend includes its entries.
+            if below_index > member.store.applied_index and (yield from work(member.log.lacks_closed_segment)):
+                self._failed(SEGMENT_CLOSED, self._runner.now)
         for path in others:
             yield from work(self._small_files()[path])
         if of_backend:

@@ -66,8 +66,6 @@ class FileSaver:
         self._logger = logger
         self._data_dir = config.data_dir
         self._missing: list[Path] = []
-        self._lost: list[Path] = []
-        """The files that the last save could not bring back."""
         self._error = ""
         self._log_error_at = 0.0
         self._deletions = 0
@@ -133,7 +131,7 @@ class FileSaver:
                 remedy="do not kill this member, because only its process still has their contents",
             )
         elif before and not missing:
-            self._error, self._log_error_at, self._lost = "", 0.0, []
+            self._error, self._log_error_at = "", 0.0
             self._logger.info("the data directory is back" if was_gone else "saved the deleted files")
 
     def _failed(self, reason: str, now: float) -> None:

@@ -31,6 +31,8 @@ class StartFiles(FileSaver):
         super().__init__(config, log, logger)
         self._database = config.data_dir / BACKEND / DATA_FILE
         self._held: dict[Path, DataFile] = {}
+        self._lost: list[Path] = []
+        """The files that the last save could not bring back."""
         self.is_database_loaded = False
         """If true, `DeletedFiles` saves the database, because LMDB would keep writing to the deleted file."""
         self.hold()
