@@ -194,7 +194,7 @@ class ResponseChecks:
             return "a backlog"
         limits = (
             ("the database quota", self._world.was_near_quota, [errors.NO_SPACE]),
-            ("full volumes", call.sent_at <= self._world.lacks_space_until, [errors.NO_SPACE]),
+            ("full volumes", self._world.may_lack_space(call), [errors.NO_SPACE]),
             (
                 "a full queue",
                 node.crowded_at >= call.sent_at,

@@ -107,6 +107,7 @@ class CombinedWorld(LeaseWorld):
         self.was_near_quota = False
         self.lacks_space_until = -math.inf
         """The time until which full volumes explain NOSPACE."""
+        self._has_full_log_until = -math.inf
         self.deletions, self.disputes = DeletionFault(self), DisputeFault(self)
         self._load = Load(self)
         self._held_clients = HeldClients(self)
@@ -302,6 +303,8 @@ class CombinedWorld(LeaseWorld):
     def disturb(self) -> None:
         awake_at = max((self.now, *self.asleep.values()))
         self._settled_at = max(self._settled_at, awake_at + SETTLE_TIMEOUTS * self.election_timeout)
+        if any(node.is_full for node in self.nodes.values()):
+            self._has_full_log_until = self._settled_at
         if self.now <= self.lacks_space_until:  # A fault can keep the member that raised the alarm from clearing it.
             self.lacks_space_until = max(self.lacks_space_until, self._settled_at + DISCONNECTED_SECONDS * SECOND)
 
@@ -320,6 +323,11 @@ class CombinedWorld(LeaseWorld):
         }
         is_voter = not self.checks.members or member in self.checks.members[0]
         return is_voter and member in reached and has_majority(configuration.voters, reached)
+
+    def may_lack_space(self, call: Call) -> bool:
+        """Returns whether no responding quorum may have had room (D26). One full log alone does not explain that."""
+        has_full_log = call.sent_at <= self._has_full_log_until or any(node.is_full for node in self.nodes.values())
+        return call.sent_at <= self.lacks_space_until or (has_full_log and not self.must_serve(call))
 
     def must_serve(self, call: Call) -> bool:
         """Whether no fault excuses a failure of the call."""
