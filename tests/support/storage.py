@@ -21,6 +21,16 @@ def fast_directory() -> Path:
     return Path(tempfile.gettempdir())
 
 
+def reports_deleted_files(directory: Path) -> bool:
+    """Returns whether the link count of an open file becomes 0 when it is replaced. On fuse-overlayfs, it does not."""
+    with tempfile.NamedTemporaryFile(dir=directory) as replaced:
+        other = Path(f"{replaced.name}.new")
+        other.touch()
+        other.rename(replaced.name)
+        replaced.truncate(1)  # The kernel then asks the file system for the count.
+        return os.fstat(replaced.fileno()).st_nlink == 0
+
+
 def disk_level(directory: Path) -> Level:
     """Returns the durability level of disk mode in an existing directory."""
     return Disks().durability(directory).level

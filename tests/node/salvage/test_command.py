@@ -13,8 +13,9 @@ from raftkv_node.salvage import procedure
 from tests.support.salvage.files import MemberFiles, put
 
 
-def _state(*directories: Path) -> dict[Path, tuple[int, bytes | bool]]:
-    paths = [path for directory in directories for path in (directory, *directory.rglob("*"))]
+def _state(data: Path, log_buffers: Path) -> dict[Path, tuple[int, bytes | bool]]:
+    """Omits the time of `log_buffers` itself, which the probe of its medium changes if O_TMPFILE is unsupported."""
+    paths = [data, *data.rglob("*"), *log_buffers.rglob("*")]
     return {path: (path.stat().st_ctime_ns, path.is_file() and path.read_bytes()) for path in paths}
 
 

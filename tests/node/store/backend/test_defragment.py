@@ -27,6 +27,7 @@ from raftkv_node.store.backend.schema import FIRST_VERSION
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 
 from tests.support.polling import wait_until
+from tests.support.storage import reports_deleted_files
 from tests.support.store.driver import CLUSTER, TERM, Driver, batch_of, fast_folder
 
 Contents = dict[bytes, list[tuple[bytes, bytes]]]
@@ -243,7 +244,8 @@ def test_the_old_database_file_is_kept_until_a_snapshot_transfer_finishes(sparse
         assert first + stream(source) == expected
         run(sparse)
         assert task.finished
-        assert os.fstat(original.fileno()).st_size <= 2 * defragment.RELEASE_STEP_BYTES
+        is_truncated = os.fstat(original.fileno()).st_size <= 2 * defragment.RELEASE_STEP_BYTES
+        assert is_truncated == reports_deleted_files(sparse.path)
 
 
 def test_the_old_database_file_is_kept_for_a_reader_that_has_not_begun_its_transaction(sparse: Driver) -> None:
@@ -481,7 +483,8 @@ def test_etcd_14685_a_kill_or_power_cut_at_any_defragmentation_step_preserves_th
     disk.power_off()
     assert task.error is None
     assert list(dict.fromkeys(disk.operations)) == [
-        *("sync the copy", "rename to lock.mdb", "rename to data.mdb", "sync the directory", "truncate")
+        *("sync the copy", "rename to lock.mdb", "rename to data.mdb", "sync the directory"),
+        *(["truncate"] if reports_deleted_files(sparse.path) else []),
     ]
 
 
