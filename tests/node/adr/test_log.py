@@ -112,8 +112,8 @@ def test_compaction_deletes_old_segments_and_the_remaining_entries_survive_a_cra
     before = log.stats()["segments"]
     assert before > 3
     log.release(60)
-    until(lambda: log.stats()["segments"] < before)
-    assert 1 < log.first_index <= 60
+    until(lambda: log.stats()["segments"] <= before - 3)  # Each has 15 entries, and they are deleted one at a time.
+    assert log.first_index == 46
     assert log.read_entries(1, 10, 1 << 20) == []
     first = log.first_index
     assert [item.index for item in log.read_entries(first, 200, 1 << 20)] == list(range(first, 101))

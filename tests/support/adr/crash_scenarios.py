@@ -10,6 +10,7 @@ import errno
 import os
 import random
 import shutil
+import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -219,6 +220,7 @@ class OneSyncFails(Traced):
         self._left -= 1
         if self._left == 0:
             self._failed.add(os.fstat(fd).st_ino)
+            weakref.finalize(self, os.close, os.dup(fd))  # ext4 would give the inode's number to a later file.
             raise SyncFailed(errno.EIO, "Input/output error")
         self.fsync(fd)
 

@@ -45,7 +45,7 @@ def test_d17_members_without_a_value_cache_prefetch_and_stay_consistent(
     script.write_text(WITHOUT_CACHE)
     script.chmod(0o700)
     monkeypatch.setattr(processes, "RAFTKV", str(script))
-    with cluster(tmp_path, size, mode) as made:
+    with cluster(tmp_path, size, mode, ("--memory-limit=0",)) as made:  # A container's limit would resize the cache.
         node = made.members[-1]
         with channel(node.endpoint) as connection, ThreadPoolExecutor(8) as clients:
             kv = rpc_pb2_grpc.KVStub(connection)
