@@ -11,8 +11,8 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
-from raftkv_node.adr.held_files import MAX_HELD_SEGMENTS
 from raftkv_node.server.integrity.deletions import file_saver
+from raftkv_node.server.integrity.deletions.deleted_files import SEGMENT_CLOSED
 
 from tests.faults.simulation.combined.calls import SECOND
 
@@ -36,9 +36,6 @@ class DeletionFault:
         """The time at which each of these members lost its files, or last had a reason not to save them."""
 
     def inject(self, node: CombinedNode) -> None:
-        closed_segments = node.member.log._segments._chain[:-MAX_HELD_SEGMENTS]
-        if any(segment.highest_index > node.member.store.applied_index for segment in closed_segments):
-            return  # The member has no other copy of those entries, so it would have to be replaced (D32).
         root, patterns = (
             node.place.folder,
             self._world.rng.sample([*PATTERNS, ANCHORS[(node.id + self._world.seed) % 2]], 3),
@@ -76,7 +73,10 @@ class DeletionFault:
                 self.pending[member] = world.now
             elif files.describe() or any(files._find_missing()):
                 in_time = world.now < since + SAVE_SECONDS * SECOND
-                world.checks.require("FILES_ARE_SAVED", in_time, f"{member}: {files.describe()}")
+                if not in_time and SEGMENT_CLOSED in files.describe() and world.has_removed(member):
+                    del self.pending[member]  # Its last entries never commit, and it needs its files no longer (D32).
+                else:
+                    world.checks.require("FILES_ARE_SAVED", in_time, f"{member}: {files.describe()}")
             else:
                 del self.pending[member]
                 world.coverage.ran("deleted files", files.metric_values()["raftkv_file_deletions_total"] > 0)
