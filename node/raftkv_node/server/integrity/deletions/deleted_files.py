@@ -122,14 +122,19 @@ class DeletedFiles(FileSaver):
         if of_log:
             # The commit index of a snapshot counts only once the snapshot is in place (D14).
             below_index = 0 if member.snapshot_receiver.renaming else member.store.committed_index + 1
-            yield from work(partial(self._save_log, below_index))
+            lacks_segment = yield from work(partial(self._save_open_log_files, below_index))
             # A closed segment cannot be copied. It is released once a commit of the backend includes its entries.
-            if below_index > member.store.applied_index and (yield from work(member.log.lacks_closed_segment)):
+            if lacks_segment and below_index > member.store.applied_index:
                 self._failed(SEGMENT_CLOSED, self._runner.now)
         for path in others:
             yield from work(self._small_files()[path])
         if of_backend:
             yield from self._save_backend(of_backend)
+
+    def _save_open_log_files(self, below_index: int) -> bool:
+        """Returns whether a closed segment is still missing afterwards."""
+        self._save_log(below_index)
+        return self._log.lacks_closed_segment()
 
     def _find_missing(self) -> tuple[list[Path], list[Path], list[Path]]:
         """Returns the missing files of the log, those of the backend, and the others."""
