@@ -107,6 +107,10 @@ class Probes:
                 node.metrics.health_success += 1
             self._reply(call_id, render_health(reason))
 
+        def after_read(error: EtcdError | None) -> None:
+            # A condition can begin while the read waits. The member would then reject the caller's next request.
+            respond(node.conditions.health_failure if error is None else f"RANGE ERROR:{error.message}")
+
         conditions = node.conditions if member is None else member.current_conditions()
         if member is None or Condition.NOT_OPENED in conditions:
             respond(Condition.NOT_OPENED.value.health)
@@ -119,7 +123,7 @@ class Probes:
         elif not member.leader_id:
             respond("RAFT NO LEADER")
         else:
-            member.reads.add(lambda error: respond("" if error is None else f"RANGE ERROR:{error.message}"), now)
+            member.reads.add(after_read, now)
 
     def _probe(self, call_id: int, query: ProbeQuery, now: float) -> None:
         """Responds to a probe. Local checks run at once, and ``linearizable_read`` waits for quorum confirmation."""
@@ -130,8 +134,8 @@ class Probes:
             return
 
         def respond(error: EtcdError | None) -> None:
-            if error is not None:
-                failures["linearizable_read"] = error.message
+            if reason := self._node.conditions.obstacle(Ability.SERVE) if error is None else error.message:
+                failures["linearizable_read"] = reason
             self._reply(call_id, render_probe(query, failures))
 
         member.reads.add(respond, now)

@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.conditions import Condition, Conditions
 from raftkv_node.server.services.probes import Probes
@@ -30,13 +31,32 @@ def test_a_member_that_has_not_joined_a_cluster_is_unready_but_not_reported_as_c
     assert probe(waiting, "/livez")[0] == 200
 
 
-def test_a_member_is_alive_but_not_ready_during_its_initial_corruption_check() -> None:
+def node_with_quorum(*conditions: Condition) -> Any:
+    """Returns a node whose linearizable reads succeed at once."""
     member = SimpleNamespace(is_learner=False, leader_id=1, log=SimpleNamespace(alarms=dict))
     member.alarms = SimpleNamespace(corrupt=False, names=set())
-    member.conditions, member.current_conditions = Conditions(Condition.INITIAL_CHECK), lambda: member.conditions
+    member.conditions, member.current_conditions = Conditions(*conditions), lambda: member.conditions
     member.reads = SimpleNamespace(add=lambda respond, _now: respond(None))
-    node = SimpleNamespace(member=member, metrics=Metrics(), conditions=member.conditions)
+    return SimpleNamespace(member=member, metrics=Metrics(), conditions=member.conditions)
+
+
+def test_a_member_is_alive_but_not_ready_during_its_initial_corruption_check() -> None:
+    node = node_with_quorum(Condition.INITIAL_CHECK)
     targets = ("/readyz", "/health", "/livez", "/health?serializable=true")
     assert [probe(node, target)[0] for target in targets] == [503, 503, 200, 200]
     node.conditions.report_if(Condition.INITIAL_CHECK, False)
     assert [probe(node, target)[0] for target in targets] == [200] * 4
+
+
+@pytest.mark.parametrize(("target", "reason"), [("/health", "LEFT BEHIND"), ("/readyz", "cannot follow")])
+def test_a_probe_fails_if_the_member_begins_to_refuse_clients_while_its_read_waits(target, reason) -> None:
+    node = node_with_quorum()
+
+    def confirm_late(respond, _now):
+        node.conditions.report_if(Condition.LEFT_BEHIND, True)
+        respond(None)
+
+    node.member.reads.add = confirm_late
+    status, body = probe(node, target)
+    assert status == 503
+    assert reason in body
