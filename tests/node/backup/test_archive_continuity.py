@@ -7,20 +7,23 @@ import random
 import subprocess
 import sys
 import threading
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from raftkv_node.backup.archive import archiver as archiver_module
 from raftkv_node.backup.archive import catalogue, segment_writer
+from raftkv_node.backup.archive.anchors import Position
 from raftkv_node.backup.archive.cluster_client import ClusterError
-from raftkv_node.backup.archive.continuity import OtherHistory
+from raftkv_node.backup.archive.continuity import LiveLog, OtherHistory
 from raftkv_node.backup.archive.replay import MixedHistories
 from raftkv_node.backup.archive.segments import ENTRY, Damaged
 from raftkv_node.backup.restore_cli import verify_main
 from raftkv_node.backup.storage import StorageError, open_storage
 
-from tests.support.backup.archive_world import Endpoints, World, settle
+from tests.support.backup.archive_world import CLUSTER_ID, Endpoints, World, settle
 from tests.support.fixed_seeds import choose_seed
 from tools.releases import commit_of
 
@@ -160,6 +163,131 @@ def test_log_of_another_cluster_is_not_replayed_onto_a_snapshot_whose_last_log_e
     settle(archiver)
     assert world.restore() == (7, second.state)
     assert world.restore(6) == (6, first.state)
+
+
+class AlteredEndpoints(Endpoints):
+    """Overrides the fields in `log` of each ReadLog response, and those in `head` of each snapshot."""
+
+    def __init__(self, cluster, **head):
+        super().__init__(cluster)
+        self.log, self.head = {}, head
+
+    def read_log(self, index, term):
+        response = super().read_log(index, term)
+        for field in self.log.items():
+            setattr(response, *field)
+        return response
+
+    def snapshot(self):
+        snapshot = super().snapshot()
+        for field in self.head.items():
+            setattr(snapshot.head, *field)
+        return snapshot
+
+
+@pytest.mark.parametrize(
+    ("log", "error", "problem"),
+    [
+        ({"cluster_id": 8}, ClusterError, "belong to cluster 8"),
+        ({"applied_index": 6}, OtherHistory, "ends at entry 7"),
+        ({"gone": True, "applied_index": 9, "revision": 5}, OtherHistory, "ends at revision 6"),
+        ({"gone": True, "revision": 7}, OtherHistory, "has revision 6 in the archive"),
+    ],
+)
+def test_archiver_stores_nothing_if_one_field_of_a_response_contradicts_the_archive(world, log, error, problem):
+    endpoints = AlteredEndpoints(archived(world)[0])
+    archiver = settle(world.archiver(endpoints))
+    before, endpoints.log = dict(world.storage.files), log
+    with pytest.raises(error, match=problem):
+        archiver.step()
+    assert world.storage.files == before
+
+
+def test_a_member_that_returns_no_entries_is_not_reported_as_another_history(world):
+    cluster, archiver = archived(world)
+    cluster.answer_entries = 0
+    with pytest.raises(ClusterError, match="not yet written entry 7"):
+        archiver.step()
+
+
+@pytest.mark.parametrize(
+    ("log", "later_writes", "head", "error", "is_stored"),
+    [
+        ("truncated", 0, {}, None, True),
+        ("truncated", 1, {"term": 3}, None, True),
+        ("truncated", 1, {"index": 7}, None, False),
+        ("truncated", 1, {"index": 8}, None, False),
+        ("truncated", 1, {"term": 1}, OtherHistory, False),
+        ("truncated", 0, {"term": 3}, OtherHistory, False),
+        ("complete", 0, {}, None, True),
+        ("complete", 0, {"index": 0}, None, False),
+        ("complete", 0, {"cluster_id": 8}, ClusterError, False),
+    ],
+)
+def test_a_snapshot_is_stored_only_if_it_cannot_join_two_histories(world, log, later_writes, head, error, is_stored):
+    """The archive ends at entry 8 of term 2."""
+    cluster, archiver = archived(world)
+    cluster.elect()
+    archiver.step()
+    cluster.put(*keys("later", later_writes))
+    if log == "truncated":
+        cluster.forget_log()
+    archiver = world.archiver(AlteredEndpoints(cluster, **head), base_every_seconds=0)
+    with pytest.raises(error) if error else nullcontext():
+        archiver.step()
+    archiver.wait_for_snapshot()
+    assert len(world.storage.names(".snapshot")) == 1 + is_stored
+
+
+def test_a_periodic_snapshot_does_not_leave_a_gap_in_the_archived_log(world):
+    class BusyEndpoints(Endpoints):
+        def snapshot(self):
+            self.cluster.put("a", "b")
+            return super().snapshot()
+
+    cluster, _ = archived(world)
+    archiver = world.archiver(BusyEndpoints(cluster), base_every_seconds=0)
+    archiver.step()
+    archiver.wait_for_snapshot()
+    assert world.restore(7) == (7, cluster.states[7])
+
+
+@pytest.mark.parametrize(
+    ("restarts", "writes", "time_marks", "is_refused"), [(True, 1, 1, True), (False, 2, 0, True), (False, 1, 2, False)]
+)
+def test_a_snapshot_without_an_anchor_is_never_extended(world, restarts, writes, time_marks, is_refused):
+    first, second = world.cluster(), world.cluster()
+    first.put("first")
+    first.mark_time()
+    first.forget_log()
+    endpoints = Endpoints(first)
+    archiver = settle(world.archiver(endpoints))
+    second.put(*keys("second", writes))
+    for _ in range(time_marks):
+        second.mark_time()
+    endpoints.cluster = second
+    with pytest.raises(OtherHistory) if is_refused else nullcontext():
+        settle(world.archiver(second) if restarts else archiver)
+    assert not world.storage.names(".entries")
+
+
+def test_an_archive_without_its_snapshot_is_repaired_although_the_log_is_truncated(world):
+    cluster, _ = archived(world)
+    cluster.forget_log()
+    world.storage.delete(*world.storage.names(".snapshot"))
+    settle(world.archiver(cluster))
+    assert world.restore() == (6, cluster.state)
+
+
+@pytest.mark.parametrize("writes", [0, 2])
+def test_new_entries_come_from_the_response_that_proved_the_history(world, writes):
+    """A second request could reach another cluster."""
+    cluster = world.cluster()
+    archived_end = Position(0, 0, None).after(cluster.log)
+    cluster.put(*keys("later", writes))
+    endpoints = Mock(wraps=Endpoints(cluster))
+    _, entries = LiveLog(endpoints, CLUSTER_ID, "memory").read_after(archived_end)
+    assert (len(entries), endpoints.read_log.call_count) == (writes, 1)
 
 
 def test_a_restarted_archiver_continues_without_a_new_snapshot(world):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from time import monotonic
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from raftkv_node.api.methods import Method
@@ -166,3 +167,21 @@ def test_the_internal_watch_of_a_lock_or_election_requires_read_permission(
     assert receives_event(b"x")
     tenants.enable_auth()
     assert receives_event(b"a") and not receives_event(b"x")
+
+
+def test_a_stream_is_closed_if_the_auth_gate_rejects_it(tenants: Tenants) -> None:
+    tenants.enable_auth()
+    assert tenants.error(tenants.stream("ann", Method.SNAPSHOT)) == DENIED
+
+
+def test_a_forwarded_call_requires_the_access_level_of_its_method(stepped: SteppedNode, tenants: Tenants) -> None:
+    tenants.enable_auth()
+    peers, message = stepped.member.peers, rpc_pb2.MemberPromoteRequest(ID=99).SerializeToString()
+    peers.respond = lambda _connection, call_id, code, text: stepped.engine.reply_errors(
+        [(call_id, code, text.decode())]
+    )
+    cases = [("", ANONYMOUS), ("ann", DENIED), ("root", "etcdserver: member not found")]
+    for call_id, (user, error) in enumerate(cases, 100):
+        peers.requests.append(Mock(request_id=call_id, method=Method.MEMBER_PROMOTE, user=user, message=message))
+        stepped.node.calls.dispatch_forwarded(stepped.member, monotonic())
+        assert tenants.error(call_id) == error

@@ -6,7 +6,7 @@ from unittest.mock import MagicMock
 import pytest
 from raftkv_node.pb.admin_pb2 import ResolveDisputeRequest
 from raftkv_node.pb.peer_pb2 import DigestResponse, RecordsResponse
-from raftkv_node.server.datadir.dispute import Dispute, StoredDispute
+from raftkv_node.server.datadir.dispute import MAX_ENTRIES, Dispute, Entry, StoredDispute
 from raftkv_node.server.integrity.damage.records import snapshot_sources
 from raftkv_node.server.integrity.divergence.digests import may_store_checksums
 from raftkv_node.server.integrity.divergence.dispute_groups import regroup
@@ -172,3 +172,20 @@ def test_d22_a_stored_record_doubts_the_data_of_its_member_after_a_mismatch(tmp_
     dispute = StoredDispute(tmp_path, 1)
     compared(dispute, SAME, OTHER)
     assert dispute.doubts_own_data()
+
+
+@pytest.mark.parametrize(
+    ("is_full", "earlier", "is_recorded"), [(False, 1, True), (True, None, True), (True, 2, True), (True, 1, False)]
+)
+def test_d31_a_choice_is_ignored_only_if_a_full_record_already_contains_it(is_full, earlier, is_recorded) -> None:
+    dispute = Dispute()
+    compared(dispute, SAME, OTHER)
+    if earlier:
+        dispute.keep(earlier)
+    withdrawn_markers = dict.fromkeys(range(10, 10 + (MAX_ENTRIES if is_full else 1)), Entry(1))
+    dispute.merge(withdrawn_markers)
+    before, dispute_id = dispute.entries, dispute.id
+    dispute.keep(1)
+    assert (dispute.entries != before) == is_recorded and dispute.id == dispute_id
+    assert (suppliers(dispute, 1), suppliers(dispute, 2)) == ([], [1])
+    assert withdrawn_markers.items() <= dispute.entries.items()

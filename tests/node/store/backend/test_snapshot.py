@@ -27,7 +27,7 @@ from raftkv_node.store import Batch, Store, StoreCorrupt, StoreError, StoreNewer
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend import snapshot as snapshot_module
 from raftkv_node.store.backend.database import Backend
-from raftkv_node.store.backend.schema import CHECKSUMS_VERSION
+from raftkv_node.store.backend.schema import APPLIED, CHECKSUMS_VERSION, VERSION
 from raftkv_node.store.backend.snapshot import CHECK, HEADER, SnapshotInvalid, SnapshotSink, SnapshotSource
 from raftkv_node.store.mvcc import state as mvcc_module
 from raftkv_node.store.mvcc.state import Mvcc
@@ -685,3 +685,38 @@ def test_the_snapshot_receiver_reports_the_thread_limit_as_an_io_error(
         monkeypatch.setattr(made._writer, "submit", Mock(side_effect=RuntimeError("can't start new thread")))
         with pytest.raises(OSError, match="cannot start the thread"):
             made.feed(stream_of(store.backend))
+
+
+@pytest.mark.parametrize(
+    ("change", "problem"),
+    [
+        ({"magic": b"OTHERFMT"}, "does not start with"),
+        ({"index": 2}, "different applied indexes"),
+        ({"count": 3}, "record count"),
+        ({"database": 99}, "invalid record"),
+        ({"order": -1}, "out of order"),
+        ({"digest": bytes(32)}, "digest"),
+        ({"suffix": b"x"}, "data follows the end"),
+    ],
+)
+def test_a_snapshot_with_one_inconsistent_field_is_rejected(tmp_path: Path, change: dict, problem: str) -> None:
+    field, configuration = change.get, REMOVED.encode()
+    head = HEADER.pack(
+        field("magic", snapshot_module.MAGIC), 1, 1, CLUSTER, field("index", 1), 1, 0, len(configuration)
+    )
+    stream = head + configuration + CHECK.pack(crc32c(head + configuration))
+    for key, value in [(b"applied", APPLIED.pack(1, 1)), (b"version", VERSION.pack(1))][:: field("order", 1)]:
+        stream += snapshot_module.RECORD.pack(field("database", 1), len(key), len(value)) + key + value
+    stream += snapshot_module.END.pack(0, field("count", 2))
+    with closing(sink(tmp_path)) as made, pytest.raises(SnapshotInvalid, match=problem):
+        for byte in stream:
+            made.feed(bytes([byte]))
+        made.feed(field("digest", hashlib.sha256(stream).digest()) + field("suffix", b""))
+        made.finish()
+
+
+def test_a_snapshot_cannot_be_finished_before_its_digest_is_verified(tmp_path: Path, store: Store) -> None:
+    with closing(sink(tmp_path)) as made:
+        made.feed(stream_of(store.backend)[:-1])
+        with pytest.raises(AssertionError):
+            made.finish()
