@@ -35,6 +35,10 @@ STOPPED: Changes = {"sets": {}, "pods": {}, "nodes": {}}
 UNBOUND: Changes = {"cluster_identity.members.1": MemberIdentity(1)}
 UNUSED_CLAIM: Changes = {"claims.1": ClaimView("data-demo-1", "claim-1", 1, issued_for=UID)}
 BUFFER_CLAIM: Changes = {"buffer_claims": (BufferClaimView("buffer-demo-1-old", "buffer-1", 1, issued_for=UID),)}
+NO_LEADER: Changes = {"configuration": None}
+UNRESPONSIVE: Changes = {"nodes.1": None, "pods.1.running": False, "configuration.members.1.recent_active": False}
+IN_MEMORY: Changes = {"pods.1.log_buffer.medium": "Memory", "sets.1.buffers.current.medium": "Memory"}
+BEFORE_BOOTSTRAP: Changes = NO_LEADER | {"cluster_identity.phase": "Latched", "nodes.*.phase": NodePhase.WAITING}
 
 
 def cases(table: Mapping[str, tuple[Changes, object]]) -> pytest.MarkDecorator:

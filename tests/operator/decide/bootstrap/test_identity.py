@@ -1,12 +1,13 @@
 """The conditions for issuing or adopting a cluster identity (M1 to M3)."""
 
-from raftkv_operator.api.bootstrap_requests import adopt_key
+from raftkv_operator.api.bootstrap_requests import adopt_key, restore_key
 from raftkv_operator.api.recovery import Recovery
+from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide import Stall
-from raftkv_operator.decide.bootstrap import identity
+from raftkv_operator.decide.bootstrap import identity, repeated_requests
 
-from tests.support.operator.states import CLUSTER_ID, OTHER_ID, STOPPED, UID, UNUSED_CLAIM, cases, state
+from tests.support.operator.states import CLUSTER_ID, OTHER_ID, STOPPED, UID, UNUSED_CLAIM, cases, state, view_of
 
 
 @cases(
@@ -74,3 +75,127 @@ ISSUES = "assigning cluster ID"
 def test_an_identity_is_issued_or_adopted_only_if_the_choice_is_unambiguous(changes, expected):
     result = identity.establish(*state({"cluster_identity": None} | changes))
     assert expected in (result.text if isinstance(result, Stall) else result.describe())
+
+
+NEWER = {"claims.3.configuration.index": 6, "claims.3.configuration.members": frozenset({12, 13})}
+
+
+@cases(
+    {
+        "all claims": ({}, ([1, 2, 3], 4)),
+        "foreign claim": (MIXED, ([2, 3], 4)),
+        "removed member": (NEWER, ([2, 3], 4)),
+        "joining member": (NEWER | {"claims.1.configuration": None}, ([1, 2, 3], 4)),
+        "deleted claims": (MINORITY, ([1], 4)),
+    }
+)
+def test_adoption_takes_only_current_members_and_reuses_no_number(changes, expected):
+    adopted = identity.establish(*state(RETAINED | request("Adopt", CLUSTER_ID) | changes)).cluster_identity
+    assert ([member.number for member in adopted.members], adopted.next_number) == expected
+
+
+@cases(
+    {
+        "release 0.1.0": ({}, ("Off", "")),
+        "later release": ({"claims.*.defaults": {"image": "raftkv"}}, ("", "")),
+        "recorded TLS mode": ({"claims.2.clients": "Required"}, ("", "")),
+        "declined recovery": ({"claims.2.declined": "demo-1"}, ("Off", "demo-1")),
+    }
+)
+def test_adoption_neither_disables_tls_nor_forgets_a_declined_recovery(changes, expected):
+    adopted = identity.establish(*state(RETAINED | changes)).cluster_identity
+    assert (adopted.clients, adopted.declined) == expected
+
+
+def test_a_new_cluster_never_gets_the_id_of_a_retained_claim():
+    action = identity.establish(*state(RETAINED | NEW | {"fresh_ids": (CLUSTER_ID, OTHER_ID)}))
+    assert action.cluster_identity.cluster_id == OTHER_ID
+
+
+RESTORE = {"spec.restore": Restore(backup="nightly")}
+RESTORE_KEY = restore_key("backup nightly")
+CAME_FROM_NEW = {"claims.*.bootstrap_requests": ("New",)}
+ADOPTED_ONCE = {"claims.1.bootstrap_requests": (adopt_key(OTHER_ID),)}
+LAST_ABANDONED = {"claims.3.cluster_id": OTHER_ID, "claims.3.abandoned": True}
+
+
+@cases(
+    {
+        "same request": (CAME_FROM_NEW, "came from this same request (spec.bootstrap.identity: New)"),
+        "same restore": (RESTORE | {"claims.1.bootstrap_requests": (RESTORE_KEY,)}, f"New with {RESTORE_KEY}"),
+        "other request": (SUPERSEDED | CAME_FROM_NEW | RESTORE, ISSUES),
+        "claims of no custom resource": (CAME_FROM_NEW | {"claims.*.issued_for": ""}, ISSUES),
+        "unrecorded": (SUPERSEDED, "may have come"),
+        "unrecorded, abandoned": (SUPERSEDED | {"claims.3.abandoned": True}, ISSUES),
+        "Adopt, never replaced": (MIXED | ADOPTED_ONCE | request("Adopt", OTHER_ID), "adopting"),
+        "Adopt, successor has no record": (SUPERSEDED | ADOPTED_ONCE | request("Adopt", OTHER_ID), "adopting"),
+        "Supersede, current": (LAST_ABANDONED | request("Supersede", CLUSTER_ID), ISSUES),
+        "Supersede, all abandoned": ({"claims.*.abandoned": True} | request("Supersede", CLUSTER_ID), ISSUES),
+    }
+)
+def test_a_request_that_produced_the_retained_claims_is_not_repeated(changes, expected):
+    assert expected in identity.establish(*state(RETAINED | NEW | changes)).describe()
+
+
+def test_a_cluster_without_claims_cannot_be_adopted():
+    assert identity.establish(*state({"claims": {}})).remedy.action == "CreateClaims"
+
+
+LATCHED = {"cluster_identity.phase": "Latched"}
+RESTORED = {"cluster_identity.origin": "backup nightly"}
+RECOVERED = {"cluster_identity.abandoned": OTHER_ID}
+
+
+@cases(
+    {
+        "no request": (LATCHED, []),
+        "New": (LATCHED | NEW, ["New"]),
+        "New, set later": (NEW, []),
+        "New, not started": (LATCHED | NEW | STOPPED, []),
+        "New, adopted": (LATCHED | NEW | {"cluster_identity.first_member": 0}, []),
+        "beside retained claims": ({"cluster_identity.superseded": (OTHER_ID,)}, ["New"]),
+        "Adopt": (request("Adopt", CLUSTER_ID), [adopt_key(CLUSTER_ID)]),
+        "restored": (RESTORED, [RESTORE_KEY]),
+        "recovered": (RECOVERED | RESTORED, []),
+        "recovered from the backup": (RECOVERED | RESTORED | RESTORE, [RESTORE_KEY]),
+        "recovered from a disk": (RECOVERED | RESTORE | {"cluster_identity.origin": "demo-1"}, []),
+        "recovered before any record": (RECOVERED | NEW, ["New"]),
+        "recovered after a record": (RECOVERED | LATCHED | NEW | {"claims.3.bootstrap_requests": ()}, []),
+    }
+)
+def test_claims_record_only_the_requests_that_were_carried_out(changes, expected):
+    action = repeated_requests.record(view_of(changes))
+    assert list(action.requests if action else ()) == expected
+
+
+@cases(
+    {
+        "release 0.1.0": (STOPPED, ("0", "0")),
+        "recorded": (STOPPED | {"claims.2.defaults": {"retentionTime": "9h"}}, ("9h", "1000")),
+        "unknown": (STOPPED | {"claims.*.configuration": None}, ("1h", "1000")),
+        "members never compact": ({"claims.*.configuration": None}, ("0", "0")),
+        "periodic": ({"sets.1.template.settings": {"options.autoCompaction": ("Periodic", "9h")}}, ("9h", "1000")),
+        "by revision": ({"sets.1.template.settings": {"options.autoCompaction": ("Revision", "9")}}, ("1h", "9")),
+    }
+)
+def test_adoption_keeps_the_known_history_retention(changes, expected):
+    adoption = request("Adopt", CLUSTER_ID) | {"defaults": {"retentionTime": "1h", "retentionRevisions": "1000"}}
+    defaults = identity.establish(*state(adoption | changes)).cluster_identity.defaults
+    assert (defaults["retentionTime"], defaults["retentionRevisions"]) == expected
+
+
+@cases(
+    {
+        "nothing to record": ({"claims.3.bootstrap_requests": None}, None),
+        "recovered": (RECOVERED | {"claims.3.bootstrap_requests": None}, (1, ())),
+        "up to date": (CAME_FROM_NEW, None),
+        "incomplete": ({"claims.1.bootstrap_requests": ()}, (1, ("New",))),
+        "order is kept": (RESTORED | {"claims.2.bootstrap_requests": (RESTORE_KEY,)}, (1, (RESTORE_KEY, "New"))),
+        "no claim": ({"claims.1": None}, (2, ("New",))),
+        "deleted claim": ({"claims.1.deleting": True}, (2, ("New",))),
+        "another member's claim": ({"claims.1.member_id": OTHER_ID}, (2, ("New",))),
+    }
+)
+def test_recorded_requests_are_copied_only_to_the_members_own_claims(changes, expected):
+    action = repeated_requests.record(view_of({"claims.3.bootstrap_requests": ("New",)} | changes))
+    assert (action and (action.number, action.requests)) == expected

@@ -9,10 +9,13 @@ from functools import cache
 import pytest
 from raftkv_node.follow.parsers import parser
 from raftkv_operator.api.constants import ANNOTATION_POD
+from raftkv_operator.api.follow import Follow, FollowerPlan
+from raftkv_operator.decide.bootstrap import replica_cluster
 from raftkv_operator.observe.interfaces import DEPLOYMENTS, SECRETS
-from raftkv_operator.observe.replication import FollowPhase
+from raftkv_operator.observe.replication import MAX_CUTOVER_ATTEMPTS, FollowerView, Following, FollowPhase, FollowState
 
 from tests.support.operator.replica_cluster import SOURCE
+from tests.support.operator.states import cases, view_of
 from tests.support.operator.world import World, sample
 
 
@@ -190,3 +193,41 @@ def test_spec_helper_pods_sets_the_service_account_and_annotations_of_the_replic
     world.settle()
     assert template(world)["spec"]["serviceAccountName"] == "mover"
     assert template(world)["metadata"]["annotations"]["sidecar.istio.io/inject"] == "false"
+
+
+PROMOTE = {"spec.follow.promote": True}
+CUTOVER = {"spec.follow.cutover": True}
+EMPTY = {"following.state.phase": FollowPhase.NONE}
+TAKING_OVER = {"following.state.phase": FollowPhase.TAKING_OVER}
+CRASHING = {"following.follower.failures": MAX_CUTOVER_ATTEMPTS}
+ATTEMPTED = CUTOVER | {"following.follower.plan.cutover": True}
+FAILED = ATTEMPTED | CRASHING
+
+
+@cases(
+    {
+        "empty": (EMPTY, {}),
+        "own data": (EMPTY | {"following.state.revision": 2}, None),
+        "unknown state": (PROMOTE | {"following.state": None}, {}),
+        "no request": ({"spec.follow": None}, None),
+        "no request, taking over": (TAKING_OVER | {"spec.follow": None}, {}),
+        "promote": (PROMOTE, {"promote": True}),
+        "promote, empty": (PROMOTE | EMPTY, None),
+        "promote, loading": (PROMOTE | {"following.state.phase": FollowPhase.LOADING}, {}),
+        "promote, taking over": (PROMOTE | TAKING_OVER, {"cutover": True}),
+        "cutover, no follower": (CUTOVER | {"following.follower": None}, {"cutover": True}),
+        "cutover, earlier crashes": (CUTOVER | CRASHING, {"cutover": True}),
+        "cutover in progress": (ATTEMPTED, {"cutover": True}),
+        "failed": (FAILED | {"following.follower.last_failure": "timeout"}, {"failed": "timeout"}),
+        "failed silently": (FAILED, {"failed": "the follower reported no reason"}),
+        "failed, withdrawn": (FAILED | {"spec.follow.cutover": False}, {}),
+        "failed, taking over": (FAILED | TAKING_OVER, {"cutover": True}),
+    }
+)
+def test_the_follower_overwrites_no_data_and_takes_over_only_on_request(changes, expected):
+    members = (1, 2, 3)
+    deployment = FollowerView("uid", "1", FollowerPlan(members=members), outdated=True)
+    following = Following(FollowState(FollowPhase.FOLLOWING), deployment)
+    results = replica_cluster.follower(view_of({"spec.follow": Follow((SOURCE,)), "following": following} | changes))
+    plans = [result.plan for result in results if isinstance(result, replica_cluster.RunFollower)]
+    assert plans == ([] if expected is None else [FollowerPlan(members=members, **expected)])
