@@ -181,7 +181,8 @@ class Identity:
                 "origin": self.origin,
                 "retired": self.retired,
             },
-            indent=1,
+            # `indent` would select an encoder with reference cycles, which the event loop can freeze for ever.
+            separators=(",\n ", ": "),
         ).encode()
         return b"raftkv-identity %d %08x\n" % (FILE_VERSION, zlib.crc32(body)) + body
 

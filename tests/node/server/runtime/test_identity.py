@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from dataclasses import replace
 from pathlib import Path
 
@@ -50,6 +51,15 @@ def test_the_id_of_an_added_member_depends_on_the_time() -> None:
 def test_the_identity_survives_a_save_and_load_round_trip(tmp_path: Path) -> None:
     save(tmp_path, ISSUED)
     assert load_or_format(tmp_path, 9, "other") == ISSUED
+
+
+def test_encoding_an_identity_creates_no_reference_cycle() -> None:
+    def cyclic_objects() -> int:
+        gc.collect(0)
+        ISSUED.encode()
+        return gc.collect(0)
+
+    assert min(cyclic_objects() for _ in range(3)) == 0  # Other threads can add garbage to one sample.
 
 
 def test_an_empty_data_directory_gets_a_disk_uuid_that_later_starts_reuse(tmp_path: Path) -> None:
