@@ -159,6 +159,8 @@ class Churn:
         removed = self.cluster.members.pop()
         removed.kill()
         shutil.rmtree(removed.folder)
+        # Each new leader renews all leases, so quick rounds would let these keys accumulate.
+        wait_until("the lease's expiry", lambda: self._client.get(f"expiring-{self.rounds}") is None)
 
     def _add_member(self, name: str) -> int:
         member = self._make(name, self._root / name, *free_ports(2))
