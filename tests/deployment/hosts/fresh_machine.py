@@ -121,6 +121,8 @@ def python() -> None:
     """The newest Python. It replaces the shared environment, so it runs last."""
     with _machine() as machine:
         machine.run(f"make binaries; .venv/bin/python -m tools.conda {_NEWEST_PYTHON} ~/python; rm -r .venv")
+        # A distribution's Python trusts the system's CAs, which a package mirror may require.
+        machine.run("ln -sf /etc/ssl/certs/ca-certificates.crt ~/python/ssl/cert.pem")
         machine.run('make lint PYTHON="$HOME/python/bin/python3"')
     _follow_readme()
 
