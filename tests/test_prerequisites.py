@@ -29,6 +29,14 @@ def test_the_check_passes_silently_if_all_prerequisites_are_installed():
     assert check(sys.executable) == (0, "")
 
 
+@pytest.mark.parametrize(("minor", "is_required"), [(14, False), (15, True)])
+def test_patch_is_required_only_where_lmdb_is_built_from_source(replace_binary, minor, is_required):
+    replace_binary("patch", "exit 127")
+    replace_binary("other-python", f'exec "{sys.executable}" -c "import sys; sys.version_info = (3, {minor})\n$2"')
+    lacking = check("other-python")[1].partition("\n")[0]
+    assert ("patch" in lacking) is is_required
+
+
 def test_macos_is_refused(replace_binary):
     replace_binary("uname", "echo Darwin")
     code, message = check(sys.executable)
@@ -38,7 +46,7 @@ def test_macos_is_refused(replace_binary):
 @pytest.mark.parametrize(
     ("os_release", "remedy"),
     [
-        ("ID=debian", "libssl-dev pkg-config python3-dev"),
+        ("ID=debian", "libssl-dev patch pkg-config python3-dev"),
         ('ID=ubuntu\nVERSION_ID="22.04"\nID_LIKE=debian', "python3.11-venv"),
         ("ID=fedora", "pkgconf-pkg-config python3-devel"),
         ('ID=rocky\nID_LIKE="rhel centos fedora"', "python3.12-devel"),
