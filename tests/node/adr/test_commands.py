@@ -34,6 +34,7 @@ from raftkv_node.config import EXIT_USAGE
 
 from tests.support.adr.harness import CLUSTER, NUMBER, Machine, Member, append_durably, contents, entries
 from tests.support.adr.sysfs import Sysfs
+from tests.support.storage import disk_level
 
 Cli = Callable[..., tuple[int, list[str]]]
 
@@ -385,7 +386,7 @@ def test_probe_runs_on_the_real_host_and_leaves_no_files(folder: Path, cli: Cli)
     code, lines = cli("probe", folder)
     assert code == 0 and any(line.startswith("as a log buffer:") for line in lines)
     code, lines = cli("probe", folder, "--json")
-    assert json.loads("\n".join(lines))["disk"]["level"] in ("process", "power")
+    assert json.loads("\n".join(lines))["disk"]["level"] == disk_level(folder).value
     assert list(folder.iterdir()) == []
     code, lines = cli("probe", folder / "nowhere")
     assert code == EXIT_UNUSABLE and lines[0].startswith("cannot probe")

@@ -233,7 +233,7 @@ def test_d12_probe_detects_the_durability_of_real_overlay_mounts(tmp_path: Path,
 )
 def test_9p_is_a_network_file_system_except_under_gvisor(tmp_path: Path, options: str, on_network: bool) -> None:
     environment = Environment()
-    environment.mountinfo = tmp_path / "mountinfo"
+    environment.mountinfo, environment.sysfs = tmp_path / "mountinfo", tmp_path / "no-devices"
     environment.mountinfo.write_text(f"16 15 {Disks().device_of(tmp_path)} / / rw - 9p none rw,{options}\n")
     probe = environment.probe_disk(tmp_path)
     assert probe.on_network == on_network == ("cannot be bootstrapped" in probe.because)

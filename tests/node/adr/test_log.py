@@ -33,6 +33,7 @@ from raftkv_node.adr.records import MARK_USER
 from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import KIB, SMALL_RING_BYTES, Machine, Member, append_durably, entries, until
+from tests.support.storage import disk_level
 
 
 def test_a_new_log_is_empty(either: Member) -> None:
@@ -497,6 +498,6 @@ def test_probe_does_not_overstate_the_durability_of_the_real_host(folder: Path, 
         assert probe.level == Level.PROCESS or (probe.map_sync and probe.dax)
         assert probe.level != Level.POWER or probe.persistence_domain
         volatile = probe.file_system in ("tmpfs", "ramfs")
-        assert machine.probe_disk(place).level == (Level.PROCESS if volatile else Level.POWER)
+        assert machine.probe_disk(place).level == (Level.PROCESS if volatile else disk_level(place))
         assert not volatile or machine.boot_id() in probe.identity
         assert list(place.iterdir()) == []
