@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import subprocess
 import threading
 import time
 from collections.abc import Callable
@@ -33,7 +34,6 @@ from raftkv_node.adr.records import MARK_USER
 from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import KIB, SMALL_RING_BYTES, Machine, Member, append_durably, entries, until
-from tests.support.storage import disk_level
 
 
 def test_a_new_log_is_empty(either: Member) -> None:
@@ -498,6 +498,8 @@ def test_probe_does_not_overstate_the_durability_of_the_real_host(folder: Path, 
         assert probe.level == Level.PROCESS or (probe.map_sync and probe.dax)
         assert probe.level != Level.POWER or probe.persistence_domain
         volatile = probe.file_system in ("tmpfs", "ramfs")
-        assert machine.probe_disk(place).level == (Level.PROCESS if volatile else disk_level(place))
+        options = subprocess.check_output(["findmnt", "--noheadings", "--output=OPTIONS", "--target", place], text=True)
+        on_disk = Level.KERNEL if "nobarrier" in options else Level.POWER
+        assert machine.probe_disk(place).level == (Level.PROCESS if volatile else on_disk)
         assert not volatile or machine.boot_id() in probe.identity
         assert list(place.iterdir()) == []
