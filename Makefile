@@ -44,8 +44,8 @@ HOST_SAMPLE := tests/node/adr/test_log_library.py tests/node/server/test_network
 ON_TMPFS := tests/deployment/hosts/on_tmpfs.sh
 CLUSTER := $(BIN)/python -m tests.deployment.cluster.real_cluster
 ON_KUBERNETES := $(BIN)/python -m tests.interop.control_plane.whole_cluster
-# Debian packages that the tests require: etcdctl, h2load, QEMU and tools for its guest, valgrind, a browser and zsh. CI also uses ccache.
-PACKAGES := busybox-static ccache chromium debootstrap e2fsprogs etcd-client fuse3 libpython3-dev libssl-dev ndctl nghttp2-client pkg-config python3-dev python3-venv \
+# Debian packages that the tests require: etcdctl, jq, h2load, QEMU and tools for its guest, valgrind, a browser and zsh. CI also uses ccache.
+PACKAGES := busybox-static ccache chromium debootstrap e2fsprogs etcd-client fuse3 jq libpython3-dev libssl-dev ndctl nghttp2-client pkg-config python3-dev python3-venv \
   qemu-system-x86 valgrind zsh
 # Builds the package with the pip arguments $(3). Prints the output that matches $(2), and writes all of it to build/$(1).log.
 WITH_PROGRESS = set -o pipefail; mkdir -p build; $(PIP_INSTALL) --verbose --no-deps --no-build-isolation $(3) 2>&1 | tee build/$(1).log \

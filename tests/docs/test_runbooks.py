@@ -14,6 +14,7 @@ import pytest
 from raftkv_node.adr import EXIT_CORRUPT
 
 from tests.support import procedures
+from tests.support.machine import free_ports
 from tests.support.polling import wait_until
 from tests.support.procedures import Procedure
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, cluster
@@ -180,6 +181,22 @@ def test_a_lost_member_is_replaced(terminal: Terminal) -> None:
     wait_until("client URL", lambda: lost.endpoint in terminal.attempt(show).stdout)
     assert terminal.run(check).count("is healthy") == 3
     assert "first-value" in terminal.etcdctl("get /config/limit --consistency=s", "n3")
+
+
+def test_a_member_moves_to_another_peer_address(terminal: Terminal) -> None:
+    update, start = procedures.MOVE_ADDRESS.steps()
+    moved = terminal.cluster.members[2]
+    terminal.values["4e95e8bf5c055843"] = _find(r"(\w+), started, n3", terminal.etcdctl("member list"))
+    moved.stop()
+    terminal.cluster.wait_healthy()
+    (moved.peer_port,) = free_ports(1)
+    terminal.values["http://10.0.1.3:2380"] = moved.peer_url
+
+    terminal.run(update)
+    terminal.start(moved, start)
+    terminal.cluster.wait_healthy()
+    assert moved.peer_url in terminal.etcdctl("member list")
+    assert "first-value" in terminal.etcdctl("put /config/limit next --prev-kv", "n3")
 
 
 def test_a_new_cluster_is_forced_from_the_only_survivor(terminal: Terminal) -> None:

@@ -79,6 +79,16 @@ UNBLOCK_REPAIR = Procedure(
 RESOLVE_DISPUTE = Procedure(
     "troubleshoot.md", "## Members hold different data", "raftkv dispute", _SAVE, _SAVE, "raftkv diff", "raftkv dispute"
 )
+ANNOTATE_DISPUTE = Procedure("troubleshoot.md", "## Members hold different data", "kubectl annotate")
+FIND_MESSAGE = Procedure(
+    "troubleshoot.md", "## Find the message", "kubectl raftkv status", "kubectl raftkv logs", "kubectl raftkv report"
+)
+CONNECT_FROM_WORKSTATION = Procedure(
+    "troubleshoot.md", "### Connect from a workstation", "kubectl port-forward", "(umask", "export"
+)
+NO_SPACE = Procedure("alerts.md", "## RaftKVNoSpace", "etcdctl compact", "etcdctl alarm list", _PATCH)
+SHOW_CONTENTS = Procedure("troubleshoot.md", "## What fills the database", "raftkv contents")
+MOVE_ADDRESS = Procedure("troubleshoot.md", "## Move members to other addresses", _ETCDCTL, _START)
 REPLACE_STANDALONE = Procedure(
     "troubleshoot.md",
     "## Replace a standalone member",

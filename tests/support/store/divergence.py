@@ -5,6 +5,7 @@ from pathlib import Path
 import lmdb
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import Batch, Store, commands
+from raftkv_node.store.auth.checks import encode_caller
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.defragment import stable_files
 from raftkv_node.store.backend.environment import read_commit
@@ -28,7 +29,8 @@ def diverge(backend: Path) -> None:
     store = Store.open(backend)
     index, wrong = store.applied_index, rpc_pb2.PutRequest(key=b"bug").SerializeToString()
     store.applied_index -= 1  # The last entry has a second effect on this member.
-    store.apply(index, store.applied_term, Batch(1, 1, bytes([commands.PUT]), [wrong]))
+    caller = encode_caller(store.accounts, "root")
+    store.apply(index, store.applied_term, Batch(1, 1, bytes([commands.CALLER, commands.PUT]), [caller, wrong]))
     store.set_durable_index(index)
     store.close()
 
