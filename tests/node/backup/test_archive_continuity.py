@@ -528,3 +528,44 @@ def test_failed_snapshot_upload_is_cleaned_up_reported_and_retried_after_a_delay
     assert settle(archiver).progress.restorable is None
     now[0] += archiver_module.RETRY_SECONDS
     assert settle(archiver).progress.error is None and world.restore()[1] == cluster.state
+
+
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["extended", "replaced"])
+def test_a_listing_detects_the_files_of_another_history(world, is_replaced):
+    first, archiver = archived(world, 2)
+    if is_replaced:
+        world.storage.files.clear()
+    second = world.cluster(None if is_replaced else first)
+    second.put("a", "b")
+    settle(world.archiver(second))
+    archiver._list_at = 0
+    with pytest.raises(OtherHistory):
+        archiver.step()
+
+
+@pytest.mark.parametrize("lost_segment", [None, 1, 2])
+def test_a_listing_keeps_the_restorable_time_only_if_no_segment_is_lost(world, lost_segment):
+    endpoints, later = AlteredEndpoints(archived(world, 3)[0]), 1 << 42
+    archiver = settle(world.archiver(endpoints))
+    endpoints.log = {"unix_milliseconds": later}
+    archiver.step()
+    if lost_segment:
+        world.storage.delete(world.storage.names(".entries")[lost_segment])
+    endpoints.cluster, archiver._list_at = None, 0
+    with pytest.raises(ClusterError):
+        archiver.step()
+    assert (archiver.progress.restorable.time == later) == (lost_segment is None)
+
+
+@pytest.mark.parametrize(("segment_bytes", "segments"), [(1, 3), (1 << 20, 1)])
+def test_a_log_that_ends_before_the_applied_index_is_stored_in_bounded_segments(
+    world, monkeypatch, segment_bytes, segments
+):
+    monkeypatch.setattr(archiver_module, "SEGMENT_BYTES", segment_bytes)
+    endpoints = AlteredEndpoints(world.cluster())
+    archiver = settle(world.archiver(endpoints))
+    endpoints.cluster.put("a", "b", "c")
+    endpoints.cluster.answer_entries, endpoints.log = 1, {"applied_index": 99}
+    archiver.step()
+    found = catalogue.read(world.storage)
+    assert (len(found.segments), found.last().index) == (segments, 5)

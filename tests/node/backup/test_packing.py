@@ -158,6 +158,20 @@ def test_wrong_or_missing_key_is_reported_and_leaves_the_archive_unchanged(tmp_p
         assert raw.files == before
 
 
+def test_a_chain_is_not_extended_after_the_key_of_its_snapshot_is_removed(tmp_path):
+    first, second = new_key(), new_key()
+    with World(tmp_path) as world:
+        cluster = world.cluster()
+        world.storage = PackedStorage(world.storage, key_file(tmp_path / "keys", first))
+        archiver = settle(world.archiver(cluster))
+        key_file(tmp_path / "keys", second, first)
+        cluster.put("a")
+        archiver.step()
+        key_file(tmp_path / "keys", second)
+        with pytest.raises(WrongKey, match="anchor"):
+            world.archiver(cluster).step()
+
+
 def test_restore_uses_an_older_snapshot_if_the_newest_encrypted_snapshot_is_damaged(tmp_path, keys):
     with World(tmp_path) as world:
         raw, cluster = world.storage, world.cluster()

@@ -69,3 +69,11 @@ def test_the_label_follows_the_spec_unless_a_user_has_exempted_the_object(protec
     ):
         asyncio.run(set_protection(kube, "default", action))
     assert protection_label(kube.claim) == expected
+
+
+def test_a_claim_that_is_re_created_after_a_denial_keeps_its_protection():
+    kube = ContendedApi(ENABLED)
+    kube.world.fail_next.append(DENIAL)
+    with pytest.raises(KubeError, match="Conflict"):
+        asyncio.run(delete_protected(kube, CLAIMS, "default", "data", "earlier-uid"))
+    assert protection_label(kube.claim) == ENABLED

@@ -315,3 +315,39 @@ def test_a_bug_report_redacts_env_values_sidecar_args_and_third_party_annotation
         found = json.dumps(redaction.clean(thing))
         assert "SECRET" not in found and "PASSWORD" in found
     assert "proxy:1" in json.dumps(redaction.clean(pod)) and "kept" in json.dumps(redaction.clean(pod))
+
+
+def test_redaction_removes_only_the_fields_that_may_be_secret() -> None:
+    def objects(value: str, extra: Object) -> list[Object]:
+        node = {"name": "node", "args": ["node"], "env": [{"name": "A", "value": value}, value]}
+        pod = {"nodeName": "n1", "volumes": [], "containers": [node, {"name": "proxy", **extra}], **extra}
+        metadata = {"name": "demo", "annotations": {f"{constants.GROUP}/hash": "1", **extra}, **extra}
+        return [
+            {"metadata": extra, "reason": "Started"},
+            {"metadata": metadata, "spec": pod},
+            {"metadata": {}, "spec": {"replicas": 1, "template": {"metadata": metadata, "spec": pod}}},
+        ]
+
+    assert list(map(redaction.clean, objects("SECRET", {"other": "SECRET"}))) == objects(redaction.LEFT_OUT, {})
+    pod = {"metadata": {}, "spec": {"containers": [], "volumes": [{"name": "keys", "csi": {"key": "SECRET"}}]}}
+    assert redaction.clean(pod)["spec"] == {"volumes": [{"name": "keys", "kind": "csi"}]}
+    empty = redaction.clean({"metadata": {}, "spec": {"template": {"spec": {}}}})
+    assert empty["spec"]["template"] == {"metadata": {}, "spec": {"volumes": []}}
+
+
+def test_the_replace_command_changes_only_the_named_members() -> None:
+    members = [{"name": "demo-1", "id": "a"}, {"name": "demo-2", "id": "b"}, {"name": "demo-3"}]
+    new = {"metadata": {"name": "demo", "namespace": "default"}, "spec": {}}
+    cluster = {**new, "spec": {"replaceMembers": ["a", "removed"]}, "status": {"members": members}}
+    added, kept = edits.replace_members(cluster, ["2"]), edits.replace_members(cluster, [], ["1"])
+    assert added.patch == {"spec": {"replaceMembers": ["a", "b"]}} and "disk is deleted" in added.effect
+    assert kept.patch == {"spec": {"replaceMembers": []}} and "is cancelled" in kept.effect
+    for target, names, problem in (
+        (cluster, ["1"], "needs no change"),
+        (cluster, ["3"], "has not joined"),
+        (cluster, ["4"], "members are: demo-1"),
+        (new, ["1"], "members are: none"),
+        (new, [], "needs no change"),
+    ):
+        with pytest.raises(edits.EditRejectedError, match=problem):
+            edits.replace_members(target, names)

@@ -38,6 +38,8 @@ def test_the_pod_mounts_the_members_volumes_read_only_at_the_same_paths(buffer: 
     assert ("node-2" in str(pod.get("affinity"))) == bool(buffer.host_path)
     assert all(pod[field] == original[field] for field in ("tolerations", "securityContext"))
     assert container["image"] == node["image"]
+    for volume in pod["volumes"][:-1]:
+        assert "persistentVolumeClaim" not in volume or volume["persistentVolumeClaim"]["readOnly"]
 
 
 def test_the_command_requires_a_stopped_member_and_applies_its_flags(

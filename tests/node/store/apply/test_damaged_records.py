@@ -51,6 +51,7 @@ def test_applying_a_request_that_depends_on_a_damaged_value_is_a_fatal_store_err
         damaged.apply(REQUESTS[name])
     assert isinstance(damaged.store.failed, StoreCorrupt)
     assert damaged.index == index
+    assert damaged.store.txns_total == isinstance(REQUESTS[name], TxnRequest)
     assert requires_damaged_value(damaged.store.mvcc, REQUESTS[name])
 
 

@@ -4,11 +4,13 @@ import pytest
 from raftkv_node.follow.target import LOADING
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.store import Batch, commands
+from raftkv_node.store.budget import BYTES_PER_KEY
 from raftkv_node.store.errors import KEY_NOT_FOUND
 from raftkv_node.store.mvcc.compaction import PendingCompaction
+from raftkv_node.store.operations import Txn
 
 from tests.support.store.auth import add_user, grant_role
-from tests.support.store.driver import TERM, batch_of
+from tests.support.store.driver import TERM, AsUser, batch_of
 
 Put, Delete = rpc_pb2.PutRequest, rpc_pb2.DeleteRangeRequest
 
@@ -82,3 +84,31 @@ def test_a_compare_and_put_defers_its_read_on_request(driver):
     batch = batch_of(compare_and_put())
     (result,) = driver.store.apply(driver.index + 1, TERM, batch, must_pause=lambda: False, defer_reads=True).results
     assert rpc_pb2.TxnResponse.FromString(driver.store.start_deferred(result).run()).responses[0].response_range.kvs
+
+
+@pytest.mark.parametrize("write", [Put(key=b"a", value=b"v"), compare_and_put()], ids=["put", "compare-and-put"])
+def test_a_deletion_that_is_encoded_like_a_put_writes_nothing(driver, write):
+    batch = Batch(1, 1, batch_of(Delete()).kinds, [write.SerializeToString()])
+    assert driver.store.apply(driver.index + 1, TERM, batch).revision == 1
+
+
+@pytest.mark.parametrize("auth", [False, True])
+def test_the_fast_paths_count_only_lease_checks_and_large_responses_as_work(driver, auth):
+    driver.grant(7)
+    driver.apply(Put(key=b"x", lease=7), Put(key=b"y", lease=7), *(ENABLE_AUTH if auth else []))
+    store, leased = driver.store, compare_and_put()
+    leased.success[0].request_put.lease = 7
+
+    def work(request, decoded=None):
+        store.apply(driver.index + 1, TERM, batch_of(AsUser("root"), request), [None, decoded])
+        return store.budget.spent_keys - 1, store.txn_operations  # The caller's command counts as one key.
+
+    assert work(leased) == (3 if auth else 0, 0)
+    assert work(Put(key=b"a", value=bytes(2 * BYTES_PER_KEY))) == (0, 0)
+    assert work(compare_and_put()) == (2, 0)
+    assert min(work(leased, Txn(leased))) > 0, "a decoded transaction takes the general path"
+
+
+def test_an_entry_may_pause_after_each_auth_change(driver):
+    driver.store.apply(driver.index + 1, TERM, batch_of(*ENABLE_AUTH), must_pause=lambda: True)
+    assert driver.store.paused

@@ -720,3 +720,10 @@ def test_a_snapshot_cannot_be_finished_before_its_digest_is_verified(tmp_path: P
         made.feed(stream_of(store.backend)[:-1])
         with pytest.raises(AssertionError):
             made.finish()
+
+
+def test_a_complete_snapshot_accepts_no_more_data(tmp_path: Path, store: Store) -> None:
+    with closing(sink(tmp_path)) as made:
+        made.feed(stream_of(store.backend))
+        with pytest.raises(SnapshotInvalid, match="follows the end"):
+            made.feed(b"x")

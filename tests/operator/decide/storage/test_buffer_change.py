@@ -7,6 +7,9 @@ from itertools import permutations
 
 import pytest
 from raftkv_operator.api import constants
+from raftkv_operator.api.log_buffer import BufferState, LogBuffer, UsedBuffers
+from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.decide.storage import buffer_change
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 
 from tests.support.operator.hosts import buffer_volume
@@ -24,6 +27,14 @@ from tests.support.operator.log_buffers import (
 from tests.support.operator.member_faults import claim_uid
 from tests.support.operator.rules import KILLED
 from tests.support.operator.spec_cases import LOCAL_DISK, MEMORY, PMEM
+from tests.support.operator.states import (
+    BUFFER_CLAIM,
+    OTHER_ID,
+    UNRESPONSIVE,
+    cases,
+    state,
+    view_of,
+)
 from tests.support.operator.world import NAME, World, sample
 
 DURABLE_CHANGES = [("disk", "claim"), ("disk", "memory"), ("pmem", "disk"), ("pmem", "local-disk"), ("claim", "pmem")]
@@ -321,3 +332,65 @@ def test_the_request_size_limit_is_lowered_while_a_member_recovers_from_a_smalle
         world.step(loop)
         seen |= _request_limits(world)
     assert seen - {("64Mi", 0)} == {("", 30), ("64Mi", 24)}
+
+
+A, B, NEW = (LogBuffer("LocalDisk", path) for path in ("/a", "/b", "/new"))
+ON_CLAIM = LogBuffer("LocalDisk", claim_suffix="old")
+NOT_STARTED = UNRESPONSIVE | {"pods.1.log_buffer": A, "sets.1.buffers": BufferState(A, (B,))}
+RESPONDING = {"nodes": state({})[1].nodes}
+ABSENT, MISMATCH = ({"pods.1.exit_code": code} for code in (constants.EXIT_ABSENT, constants.EXIT_MISMATCH))
+RETURNED = {"sets.1.buffers": BufferState(A, recovering=True)}
+LEFT_CLAIM = ABSENT | BUFFER_CLAIM | {"sets.1.buffers.earlier": (ON_CLAIM,)}
+RECOVERY = {"cluster_identity.abandoned": OTHER_ID}
+
+
+@cases(
+    {
+        "not started": ({}, (NEW, B)),
+        "only buffer": ({"sets.1.buffers.earlier": ()}, (NEW, A)),
+        "no pod": (RESPONDING | {"pods": {}}, (NEW, B)),
+        "running": (RESPONDING, (NEW, A)),
+        "starting": ({"pods.1.running": True}, (NEW, A, B)),
+        "restarted": ({"pods.1.restarts": 1}, (NEW, A, B)),
+        "crashed": ({"pods.1.exit_code": 1}, (NEW, A, B)),
+        "refused": (ABSENT, (B,)),
+        "refused another buffer": (ABSENT | {"pods.1.log_buffer": B}, (NEW, B)),
+        "refused, but responds": (ABSENT | RESPONDING | {"nodes.1.disk_uuid": "other"}, (NEW, A, B)),
+        "mismatch on the only buffer": (MISMATCH | {"sets.1.buffers.earlier": ()}, (NEW, A)),
+        "returned to a mismatch": (RETURNED | MISMATCH, (NEW,)),
+        "returned to an absent buffer": (RETURNED | ABSENT, (A,)),
+        "returned to a missing claim": (RETURNED | {"sets.1.buffers.current": ON_CLAIM}, (NEW, ON_CLAIM)),
+        "earlier claim": (LEFT_CLAIM, (ON_CLAIM,)),
+        "earlier claim deleted": (LEFT_CLAIM | {"buffer_claims.1.deleting": True}, (A,)),
+        "earlier claim drained": (LEFT_CLAIM | {"buffer_claims.1.drained": True}, (A,)),
+        "recovery": (RECOVERY, (B,)),
+        "recovery without a change": (RECOVERY | {"sets.1.buffers": BufferState(NEW)}, (NEW,)),
+    }
+)
+def test_a_log_buffer_is_remembered_while_it_may_hold_entries(changes, expected) -> None:
+    assert _next_buffers(changes, NEW) == expected
+
+
+def test_a_log_buffer_is_kept_until_the_claim_of_its_successor_exists() -> None:
+    assert _next_buffers(RESPONDING, ON_CLAIM) == (A,)
+
+
+def _next_buffers(changes: dict[str, object], desired: LogBuffer) -> tuple[LogBuffer, ...]:
+    """Returns the first member's next buffer, followed by its earlier buffers."""
+    spec, observed = state(NOT_STARTED | changes)
+    view = ClusterView(spec.with_log_buffer(desired, None), observed, observed.cluster_identity)
+    buffers = buffer_change.next_state(view, view.members[0], observed.sets[1].buffers)
+    return buffers.current, *buffers.earlier
+
+
+@cases(
+    {
+        "not started": ({}, UsedBuffers((B,), "n9")),
+        "no pod": (RESPONDING | {"pods": {}}, UsedBuffers((B,), "n9")),
+        "started": ({"pods.1.running": True}, UsedBuffers((A, B), "n9")),
+        "running on a hostPath": (RESPONDING, UsedBuffers((A,), "n1")),
+        "running on a claim": (RESPONDING | {"pods.1.log_buffer": ON_CLAIM}, UsedBuffers((ON_CLAIM,))),
+    }
+)
+def test_a_claim_records_each_log_buffer_since_its_member_last_ran(changes, expected) -> None:
+    assert buffer_change.used_buffers(view_of(NOT_STARTED | changes).members[0], UsedBuffers((B,), "n9")) == expected
