@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import statistics
 from collections.abc import Callable
 from typing import Any
 
@@ -51,13 +52,19 @@ def test_disks_that_cannot_grow_are_replaced_member_by_member(new_cluster: NewCl
     trial.kubectl.run("delete", "storageclass", "rigid")
 
 
-def test_scale_in_from_eleven_removes_the_newest_member_unless_it_leads(new_cluster: NewCluster) -> None:
+def _zone(trial: Trial, pod: str) -> str:
+    host = trial.host_of(pod)
+    return trial.kubectl.get("node", host)["metadata"]["labels"].get("topology.kubernetes.io/zone", host)
+
+
+def test_scale_in_from_eleven_removes_a_member_of_the_fullest_zone(new_cluster: NewCluster) -> None:
     trial = new_cluster("many", replicas=11, logBuffer=DISK)
     with trial.under_writes():
-        leads = trial.leader() == "many-11-0"
+        zones = {f"data-{pod.removesuffix('-0')}": _zone(trial, pod) for pod in trial.pods()}
         trial.scale(10)
         trial.wait("ten members", trial.matches_spec)
-        assert ("data-many-11" in trial.claims()) == leads
+        (removed,) = zones.keys() - trial.claims().keys()
+        assert zones[removed] in statistics.multimode(zones.values()), (removed, zones)
 
 
 def test_scale_in_removes_the_unhealthy_member_first(new_cluster: NewCluster, own_processes: Kubectl) -> None:
