@@ -44,6 +44,8 @@ HOST_SAMPLE := tests/node/adr/test_log_library.py tests/node/server/test_network
 ON_TMPFS := tests/deployment/hosts/on_tmpfs.sh
 CLUSTER := $(BIN)/python -m tests.deployment.cluster.real_cluster
 ON_KUBERNETES := $(BIN)/python -m tests.interop.control_plane.whole_cluster
+# These scenarios install the chart or use the hosts' files and processes. They would be skipped on that cluster, which fails with CI=true.
+NEED_OWN_CLUSTER := backup_resources chart playground_page pod_moves
 # Debian packages that the tests require: etcdctl, jq, h2load, QEMU and tools for its guest, valgrind, a browser and zsh. CI also uses ccache.
 PACKAGES := busybox-static ccache chromium debootstrap e2fsprogs etcd-client fuse3 jq libpython3-dev libssl-dev ndctl nghttp2-client pkg-config python3-dev python3-venv \
   qemu-system-x86 valgrind zsh
@@ -353,7 +355,7 @@ etcd-e2e: compiled
 	$(WITH_COMPILED) $(BIN)/python -m tests.interop.conformance.etcd_e2e.run $(if $(ONLY),--only '$(ONLY)') \
 	  $(if $(JOBS),--jobs $(JOBS)) $(if $(STORE),--etcd) $(OR_SKIP)
 
-## Run the test suites of third-party clients, and a Patroni failover.
+## Run the test suites of third-party clients, and a Patroni failover. This requires the package postgresql.
 ## ONLY=NAME,...
 clients: venv
 	$(BIN)/python -m tests.interop.applications.run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
@@ -364,7 +366,7 @@ kubernetes: venv
 	$(if $(STORE),STORE=$(STORE)) $(BIN)/python -m pytest tests/interop/control_plane
 	$(if $(STORE),,$(BIN)/python -m tests.interop.control_plane.isolated $(BIN)/python -m pytest tests/interop/control_plane/kubeadm_scenarios.py tests/interop/control_plane/revert_scenarios.py)
 	$(if $(STORE),,$(ON_KUBERNETES) $(BIN)/python -m pytest tests/deployment/e2e/test_chart.py)
-	$(if $(STORE),,$(ON_KUBERNETES) --operator $(BIN)/python -m pytest tests/deployment/e2e)
+	$(if $(STORE),,$(ON_KUBERNETES) --operator $(BIN)/python -m pytest tests/deployment/e2e $(NEED_OWN_CLUSTER:%=--ignore=tests/deployment/e2e/test_%.py))
 
 ## Compare the playground's API server with a recording of a real one.
 ## RECORDING=DIR (required)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import shutil
 import subprocess
 import sys
@@ -97,8 +98,8 @@ class Crate(Suite):
         return ("env", *places, "cargo", "test", "--quiet", "--locked", *tests)
 
     def command(self, results: Path) -> list[str]:
-        run = " ".join(self._cargo()).replace("--quiet", "--offline --no-fail-fast")
-        return ["sh", "-c", f"{run} -- --test-threads=1 2>&1 | tee {results}"]
+        run = shlex.join(self._cargo()).replace("--quiet", "--offline --no-fail-fast")
+        return ["sh", "-c", f"{run} -- --test-threads=1 2>&1 | tee {shlex.quote(str(results))}"]
 
 
 def python_of(name: str) -> Path:

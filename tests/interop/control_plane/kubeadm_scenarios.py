@@ -23,6 +23,7 @@ from tests.deployment.e2e.kube import ROOT, Kubectl, wait_until
 from tests.interop.control_plane.control_plane import START_SECONDS, Process, programs, running
 from tests.interop.control_plane.isolated import isolated
 from tests.support.server.processes import RAFTKV
+from tests.support.storage import durability_variables
 
 HOSTS = ("10.77.0.1", "10.77.0.2", "10.77.0.3")
 _DEPLOY = ROOT / "deploy"
@@ -101,6 +102,12 @@ def _api_server(host: Host) -> Iterator[Kubectl]:
             assert time.monotonic() < deadline, server.log.read_text()[-3000:]
             time.sleep(0.5)
         yield kubectl
+
+
+@pytest.fixture(autouse=True)
+def _durability_of_this_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in durability_variables(tmp_path).items():
+        monkeypatch.setenv(name, value)
 
 
 def test_raftkv_replaces_etcd_in_kubeadms_static_pod(tmp_path: Path) -> None:

@@ -58,7 +58,8 @@ class ContainerMember(NodeProcess):
         python_path = [entry for entry in os.environ.get("PYTHONPATH", "").split(os.pathsep) if entry]
         shared = ["/usr", "/bin", "/lib", "/lib64", sys.base_prefix, sys.prefix, str(_CHECKOUT), *python_path]
         return [
-            *("docker", "run", "--rm", f"--name={self.container}", "--network=host", "--env=PYTHONPATH"),
+            *("docker", "run", "--rm", f"--name={self.container}", "--network=host"),
+            *("--env=PYTHONPATH", "--env=RAFTKV_MINIMUM_DURABILITY"),
             *(f"--volume={path}:{path}:ro" for path in sorted(set(shared)) if Path(path).exists()),
             *(f"--volume={self.folder}:{self.folder}", f"--user={os.getuid()}:{os.getgid()}", *self.limits, self.image),
         ]

@@ -21,6 +21,7 @@ from pathlib import Path
 
 from tests.interop.conformance.etcd_e2e.excluded import EXCLUDED
 from tests.support.server.etcd_process import etcd_programs
+from tests.support.storage import durability_variables
 from tools import EXIT_UNAVAILABLE, conda, debian
 
 ROOT = Path(__file__).parents[4]
@@ -82,7 +83,7 @@ def run_test(test: str, binary: Path, sources: Path, binaries: Path) -> str:
         directory.with_name("fixtures").symlink_to(sources.with_name("fixtures"))
         flags = [f"-test.run=^{test}$", "-test.v", f"-test.timeout={TEST_TIMEOUT_SECONDS}s", f"-bin-dir={binaries}"]
         command = [*ISOLATED, "sh", "-c", 'ip link set lo up && "$@"', "sh", binary, *flags]
-        environment = os.environ | {"TMPDIR": scratch, "EXPECT_DEBUG": "1"}
+        environment = os.environ | {"TMPDIR": scratch, "EXPECT_DEBUG": "1"} | durability_variables(directory)
         subprocess.run(command, cwd=directory, env=environment, stdout=output, stderr=output, check=False)
     found = re.search(rf"^--- (PASS|SKIP): {test} ", log.read_text(errors="replace"), re.MULTILINE)
     result = found[1] if found else "FAIL"
