@@ -49,6 +49,20 @@ def ignore_range_end(node: cst.Arg) -> Iterator[cst.CSTNode]:
         yield node.with_changes(value=cst.SimpleString('b""'))
 
 
+def drop_precondition(node: cst.Dict | cst.List | cst.Call) -> Iterator[cst.CSTNode]:
+    """Lets a Kubernetes request also change an object that was modified or re-created since it was read."""
+    code = cst.Module([]).code_for_node
+    if not isinstance(node, cst.Call):
+        for element in node.elements:
+            first = element.key if isinstance(element, cst.DictElement) else element.value
+            if re.match(r'"(uid|resourceVersion)"|\{"op": "test"', code(first)):
+                yield node.with_changes(elements=[other for other in node.elements if other is not element])
+    elif (
+        re.search(r"(?i)\bdelete\w*$", code(node.func)) and node.args and "version" in code(node.args[-1].value).lower()
+    ):
+        yield node.with_changes(args=node.args[:-1])
+
+
 def _describe(name: str, module: Path) -> str:
     """Returns the function, the old lines and the new lines. Unlike a mutant's number, these survive other edits."""
     lines = mutmut.get_diff_for_mutant(name, path=module).splitlines()[2:]
@@ -86,6 +100,7 @@ def main() -> None:
         (cst.Comparison, "operator", drop_compared_field),
         (cst.Call, "operator", skip_check),
         (cst.Arg, "operator", ignore_range_end),
+        ((cst.Dict, cst.List, cst.Call), "operator", drop_precondition),
     ]
     # With a pattern, mutmut's second run of the unchanged code omits the tests that call no guard.
     mutmut.cli(["run", "--max-children=1", "*"], standalone_mode=False)

@@ -21,6 +21,7 @@ import subprocess
 import sys
 import tempfile
 import tomllib
+from collections import Counter
 from pathlib import Path
 
 from tools import EXIT_UNAVAILABLE, ROOT
@@ -93,7 +94,8 @@ def check(file: str, tests: list[str]) -> bool:
     guard = GUARDS.get(file, {})
     outcomes, harmless = mutate(file, tests or guard["tests"], guard.get("functions", [])), guard.get("harmless", {})
     survivors = [mutant for mutant, outcome in outcomes if outcome not in ("killed", "timeout")]
-    problems = [f"survived: {mutant}" for mutant in survivors if mutant not in harmless]
+    # Two conditions of a function can have the same text. A reason excuses only one of them.
+    problems = [f"survived: {mutant}" for mutant in Counter(survivors) - Counter(harmless.keys())]
     problems += [f"listed as harmless, but did not survive: {mutant}" for mutant in harmless if mutant not in survivors]
     mutated = {mutant.partition(":")[0] for mutant, _ in outcomes}
     problems += [f"listed, but has no mutants: {name}" for name in guard.get("functions", []) if name not in mutated]

@@ -77,3 +77,12 @@ def test_a_claim_that_is_re_created_after_a_denial_keeps_its_protection():
     with pytest.raises(KubeError, match="Conflict"):
         asyncio.run(delete_protected(kube, CLAIMS, "default", "data", "earlier-uid"))
     assert protection_label(kube.claim) == ENABLED
+
+
+def test_a_label_that_a_user_changed_after_the_decision_is_kept():
+    kube = ContendedApi("disabled")
+    claim = Protectable(CLAIMS, "data", "earlier-version", "")
+    (action,) = label_changes(*state({"spec.deletion_protection": True, "objects.protection.objects": (claim,)}))
+    with pytest.raises(KubeError, match="Conflict"):
+        asyncio.run(set_protection(kube, "default", action))
+    assert protection_label(kube.claim) == "disabled"

@@ -11,9 +11,11 @@ from raftkv_operator.backups.attempt import FILE_MISSING, UNVERIFIED
 from raftkv_operator.backups.objects import ANNOTATION_DUE, FINALIZER, Cluster
 from raftkv_operator.backups.record import ANNOTATION_FILE, LABEL_VELERO_RESTORE
 from raftkv_operator.backups.spec import ScheduleSpec
+from raftkv_operator.observe.interfaces import BACKUPS
 from raftkv_operator.observe.timestamps import format_time
+from raftkv_operator.resources.writes import Delete
 
-from tests.support.operator.states import CLUSTER_ID, NOW, OTHER_ID, cases, changed, outline, state
+from tests.support.operator.states import CLUSTER_ID, NOW, OTHER_ID, cases, changed, state
 
 
 def backup(days):
@@ -79,9 +81,10 @@ def test_a_backup_expires_only_if_better_backups_remain(changes, expected):
 def test_an_expired_backup_gets_the_policy_and_the_finalizer_before_its_deletion(changes, expected):
     raw = changed(backup(1), changes)
     patch = retention.expire([retention.ScheduledBackup(raw)], []).body
-    assert patch["metadata"]["finalizers"] == expected
+    uid, version = raw["metadata"]["uid"], raw["metadata"]["resourceVersion"]
+    assert patch["metadata"] == {"uid": uid, "resourceVersion": version, "finalizers": expected}
     patched = {key: fields | patch.get(key, {}) for key, fields in raw.items()}
-    assert outline(retention.expire([retention.ScheduledBackup(patched)], [])) == "Delete"
+    assert retention.expire([retention.ScheduledBackup(patched)], []) == Delete(BACKUPS, "1", uid, version)
 
 
 NEW = {"cluster_identity": None}

@@ -1,6 +1,7 @@
 """The deletion of pods on the wrong host, and the reasons to return a member to the host of its log buffer."""
 
 from raftkv_operator.api.constants import EXIT_ABSENT
+from raftkv_operator.api.log_buffer import LogBuffer
 from raftkv_operator.decide import workloads
 from raftkv_operator.observe.host_view import HostView
 
@@ -9,6 +10,7 @@ from tests.support.operator.states import (
     LONG_AGO,
     NOW,
     OTHER_ID,
+    UNBOUND,
     UNRESPONSIVE,
     cases,
     outline,
@@ -91,3 +93,70 @@ UNKNOWN = {"placement.hosts": {}}
 def test_a_member_waits_for_the_host_of_its_log_buffer_while_it_can_return(changes, expected):
     view = view_of(UNRESPONSIVE | {"pods.1.host": "", "placement.hosts": {"n1": HostView()}} | changes)
     assert workloads._waits_for_host(view, view.members[0], view.observed.sets[1], "n1") == expected
+
+
+NO_SET = UNRESPONSIVE | {"sets.1": None, "pods.1": None}
+
+
+@cases(
+    {
+        "new member": (NO_SET | UNBOUND | {"claims.1": None}, "CreateClaim 1"),
+        "new member with a claim": (NO_SET | UNBOUND, "CreateStatefulSet 1"),
+        "deleted claim": (NO_SET | {"claims.1": None}, ""),
+        "terminating claim": (NO_SET | {"claims.1.deleting": True}, ""),
+        "to be replaced": (NO_SET | {"cluster_identity.members.1.replacement_reason": "Absent"}, ""),
+        "stopped": ({"sets.1.replicas": 0}, "UpdateStatefulSet 1"),
+        "terminating StatefulSet": ({"sets.1.replicas": 0, "sets.1.deleting": True}, ""),
+    }
+)
+def test_a_bound_member_runs_only_on_its_own_claim(changes, expected):
+    view = view_of(changes)
+    assert outline(workloads._workload(view, view.members[0], yields_host=False, displaced=False)) == expected
+
+
+HOST_BUFFER, NO_BUFFER = LogBuffer("PersistentMemory", "/mnt/pmem"), LogBuffer()
+ON_HOST = {
+    "spec.medium": HOST_BUFFER.medium,
+    "spec.log_buffer_path": HOST_BUFFER.host_path,
+    "sets.1.buffers.current": HOST_BUFFER,
+    "claims.1.used_buffers.host": "n8",
+}
+UNDRAINED = {"claims.1.configuration": None}
+
+
+@cases(
+    {
+        "drained": ({}, ""),
+        "undrained": (UNDRAINED, "n8"),
+        "no buffer on a host": (UNDRAINED | {"spec.medium": "Disk", "spec.log_buffer_path": None}, ""),
+    }
+)
+def test_a_new_stateful_set_returns_to_an_undrained_log_buffer(changes, expected):
+    view = view_of(ON_HOST | NO_SET | changes)
+    assert workloads._workload(view, view.members[0], yields_host=False, displaced=False).host == expected
+
+
+PLACED = {"sets.1.host": "n9"}
+OFF_HOST = PLACED | {"sets.1.buffers.current": NO_BUFFER}
+
+
+@cases(
+    {
+        "responding": ({}, ("n1", True)),
+        "responding on another host": (PLACED, ("n1", True)),
+        "leaving": (LEAVING, ("n1", False)),
+        "free to spread": ({"spec.anti_affinity": "Preferred", "placement.can_spread": {1}}, ("n1", False)),
+        "down on another host": (UNRESPONSIVE | PLACED, ("n9", True)),
+        "no pod": (UNRESPONSIVE | PLACED | {"pods.1": None}, ("n9", True)),
+        "first start": (UNRESPONSIVE | {"claims.1.used_buffers.host": ""}, ("n1", True)),
+        "pending": (UNRESPONSIVE | {"claims.1.used_buffers.host": "", "pods.1.host": ""}, ("", False)),
+        "re-created, drained": (UNRESPONSIVE, ("", False)),
+        "re-created, undrained": (UNRESPONSIVE | UNDRAINED, ("n8", True)),
+        "no buffer on a host": (OFF_HOST, ("", False)),
+        "earlier buffer on a host": (OFF_HOST | {"sets.1.buffers.earlier": (HOST_BUFFER,)}, ("n9", False)),
+    }
+)
+def test_the_host_of_a_log_buffer_changes_only_after_its_member_responds(changes, expected):
+    view = view_of(ON_HOST | changes)
+    workload = view.observed.sets[1]
+    assert workloads._placement(view, view.members[0], workload, workload.buffers) == expected

@@ -325,6 +325,7 @@ def test_redaction_removes_only_the_fields_that_may_be_secret() -> None:
         return [
             {"metadata": extra, "reason": "Started"},
             {"metadata": metadata, "spec": pod},
+            {"metadata": {}, "spec": {"nested": [{"extraEnv": node["env"]}]}},
             {"metadata": {}, "spec": {"replicas": 1, "template": {"metadata": metadata, "spec": pod}}},
         ]
 
