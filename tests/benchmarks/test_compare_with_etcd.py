@@ -406,6 +406,7 @@ def test_each_stage_measures_every_value_that_the_report_needs(
     assert min(maybe_none) >= 0 and all(value > 0 for value in found.values())
 
 
+@pytest.mark.long
 def test_slow_disk_stages_measure_every_value_that_the_report_needs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -35,6 +35,7 @@ def members() -> Iterator[RaftKVCluster]:
         yield made
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stage", NODE_STAGES)
 def test_each_stage_measures_every_value_that_the_report_needs(
     stage: str, members: RaftKVCluster, monkeypatch: pytest.MonkeyPatch

@@ -58,6 +58,7 @@ def check_certificates(world: World) -> x509.Name:
     return issuer.subject
 
 
+@pytest.mark.long
 def test_a_cluster_keeps_valid_certificates_and_its_size_for_eleven_years() -> None:
     def spec(replicas: int, user: str) -> dict[str, object]:
         return {**sample(replicas), "tls": {}, "auth": {"users": [{"name": user}]}}

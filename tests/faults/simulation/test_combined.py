@@ -36,14 +36,24 @@ def run_of(seed: int) -> Run:
     return Run("combined", seed, combined(random.Random(seed)))
 
 
-def test_fixed_seeds_violate_no_invariant_and_cover_every_tracked_code_path(monkeypatch: pytest.MonkeyPatch) -> None:
+def play_checked(seed: int, monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     monkeypatch.setattr(threading.Thread, "start", lambda thread: pytest.fail(f"the simulation started {thread}"))
+    outcome = play(run_of(seed))
+    assert not outcome.rule, f"{outcome.text}\nmake soak REPLAY='{outcome.run.line()}'"
+    assert outcome.counts["calls that had to be served"], f"seed {seed} never checked availability"
+    return Counter(outcome.counts)
+
+
+@pytest.mark.parametrize("seed", SEEDS[-6:])
+def test_a_fixed_seed_violates_no_invariant(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    play_checked(seed, monkeypatch)
+
+
+@pytest.mark.long
+def test_fixed_seeds_violate_no_invariant_and_cover_every_tracked_code_path(monkeypatch: pytest.MonkeyPatch) -> None:
     counts: Counter[str] = Counter()
     for seed in SEEDS:
-        outcome = play(run_of(seed))
-        assert not outcome.rule, f"{outcome.text}\nmake soak REPLAY='{outcome.run.line()}'"
-        assert outcome.counts["calls that had to be served"], f"seed {seed} never checked availability"
-        counts.update(outcome.counts)
+        counts.update(play_checked(seed, monkeypatch))
     assert not coverage.never_ran(counts, MECHANISMS), coverage.report(counts, MECHANISMS)
 
 

@@ -38,12 +38,22 @@ FEW_FAULTS = 6
 """The maximum number of faults left after shrinking a failure that needs only one or two."""
 
 
+def play_checked(seed: int) -> Counter[str]:
+    outcome = play(run_of(seed))
+    assert not outcome.rule, f"make soak REPLAY='{outcome.run.line()}'\n{outcome.text}"
+    return Counter(outcome.counts)
+
+
+@pytest.mark.parametrize("seed", range(100, 110))
+def test_a_fixed_seed_violates_no_invariant(seed: int) -> None:
+    play_checked(seed)
+
+
+@pytest.mark.long
 def test_fixed_seeds_violate_no_invariant_and_cover_every_required_fault_and_recovery_event() -> None:
     counts: Counter[str] = Counter()
     for seed in range(100, 140):
-        outcome = play(run_of(seed))
-        assert not outcome.rule, f"make soak REPLAY='{outcome.run.line()}'\n{outcome.text}"
-        counts.update(outcome.counts)
+        counts.update(play_checked(seed))
     for event in (*soak_runs.GOALS, *soak_runs.REQUIRED_EVENTS):
         assert counts[event], f"{event} never happened: {counts}"
 
@@ -210,6 +220,7 @@ def test_voting_twice_in_a_term_after_log_buffer_loss_violates_a_dedicated_invar
         checks.vote(1, 7, 3)
 
 
+@pytest.mark.long
 @pytest.mark.interpreted("plants a bug")
 def test_a_failing_simulation_is_minimized_to_fewer_faults_that_violate_the_same_invariant(
     monkeypatch: pytest.MonkeyPatch,

@@ -84,6 +84,7 @@ def counts_in_any_term(kind: int, payload: bytes, term: int, *rest: Any) -> Any:
 _renew, _apply_lease = Lessor.renew, apply.apply_lease
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("injected", "rules", "first"),
     [

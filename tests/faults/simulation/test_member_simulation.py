@@ -56,6 +56,7 @@ def test_a_member_simulation_is_deterministic_for_a_seed() -> None:
     assert first.checks.counts == second.checks.counts
 
 
+@pytest.mark.long
 def test_seeds_cover_every_crash_point_and_kind_of_recovery() -> None:
     """Covers crashes at each persistence point, power cuts, torn tails, recoveries, stale reads and rejections."""
     died_at: set[str] = set()
@@ -102,6 +103,7 @@ def test_no_invariant_is_violated_if_entries_overflow_the_log_buffer(monkeypatch
     assert sum(world.checks.counts.get("ring full", 0) for world in worlds) > 10
 
 
+@pytest.mark.long
 def test_seeds_cover_a_crash_at_every_step_of_a_snapshot() -> None:
     """Covers snapshots that are sent, abandoned and installed, and a crash at each step."""
     died_at: set[str] = set()
@@ -152,6 +154,7 @@ def test_the_client_history_includes_all_request_types_and_watch_events() -> Non
     assert len(watches) > 2 * len(worlds), "no watch was ever resumed"
 
 
+@pytest.mark.long
 @pytest.mark.interpreted("plants a bug")
 @pytest.mark.parametrize("bug", BUGS, ids=[bug.name for bug in BUGS])
 def test_injected_member_bug_is_found(bug: InjectedBug) -> None:

@@ -245,6 +245,7 @@ FAILURES = (
 )
 
 
+@pytest.mark.long
 @settings(max_examples=60, **SETTINGS)
 @given(
     st.lists(OPERATIONS, max_size=20),

@@ -58,6 +58,7 @@ def test_a_cluster_bootstraps_from_a_backup(replicas: int) -> None:
     assert restarts == [f"delete Pod {NAME}-{world.status['identity']['founder']}-0"], "only the first member restarts"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("moment", ["before", "after"])
 def test_exactly_one_cluster_is_restored_if_the_operator_crashes_at_any_write(moment: str) -> None:
     whole = restorable(restore_spec(replicas=1))

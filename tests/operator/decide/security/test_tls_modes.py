@@ -134,6 +134,7 @@ def test_members_converge_to_the_last_tls_spec_after_random_edits_and_faults(see
         )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.parametrize("switched", ["on", "off"])
 def test_a_tls_mode_change_survives_operator_crashes(switched: str, when: str) -> None:
