@@ -17,14 +17,16 @@ from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess, etcd_programs
 from tests.support.server.force_new_cluster import get, put
 from tests.support.server.processes import RAFTKV, NodeProcess, cluster
-from tools.releases import release
+from tools import releases
+
+WITHOUT_GUARD = "0.3.0"
 
 
 class Released(NodeProcess):
     """A member of the last release that does not know the file."""
 
     def command(self) -> list[str]:
-        return [str(release("0.3.0").raftkv), *super().command()[1:]]
+        return [*releases.program(WITHOUT_GUARD), *super().command()[1:]]
 
 
 @pytest.fixture
@@ -136,7 +138,7 @@ def test_an_earlier_raftkv_release_can_start_wipe_and_restore_a_member_despite_t
 ) -> None:
     with cluster(tmp_path, 1, "disk", make=Released) as running:
         (member,) = running.members
-        snapshot, file = [member.command()[0], "snapshot"], str(tmp_path / "backup.db")
+        snapshot, file = [*releases.program(WITHOUT_GUARD), "snapshot"], str(tmp_path / "backup.db")
         put(member, b"key", b"value")
         subprocess.run([*snapshot, "save", file, f"--endpoints={member.endpoint}"], check=True)
         member.kill()
