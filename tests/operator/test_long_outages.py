@@ -43,7 +43,7 @@ def fail_for_a_week(world, kube, requests, code, step):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(logging.Logger, "isEnabledFor", lambda *_: False)
         for method in REQUESTS[requests]:
-            patch.setattr(kube, method, fail, raising=method != "json_patch")  # Backups use no JSON patch.
+            patch.setattr(kube, method, fail)
         asyncio.run(run())
 
 

@@ -3,7 +3,6 @@
 import asyncio
 from contextlib import nullcontext, suppress
 
-import jsonpatch
 import pytest
 from raftkv_operator.act.executor import ActionDeniedError, Executor, NameTakenError
 from raftkv_operator.api.constants import ANNOTATION_DISPUTE, ANNOTATION_HALTED, ANNOTATION_PATH_MISSING, LABEL_CLUSTER
@@ -72,14 +71,6 @@ class Api(ObjectApi):
     async def evict(self, namespace, name, uid):
         self.world.side_effect("evict", lambda: None)
         await self.delete(PODS, namespace, name, uid)
-
-    async def json_patch(self, resource, namespace, name, patch, subresource):
-        try:
-            self.world.side_effect(
-                "patch", lambda: jsonpatch.apply_patch(self._current(resource, name), patch, in_place=True)
-            )
-        except jsonpatch.JsonPatchTestFailed as error:
-            raise INVALID from error
 
     async def restart_ticket(self, *_):
         return RestartTicket(True, valid_seconds=30.0)

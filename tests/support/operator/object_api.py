@@ -1,9 +1,10 @@
-"""The in-memory Kubernetes API of the operator's tests: selectors, preconditions, merge patches and finalizers."""
+"""The in-memory Kubernetes API of the operator's tests: selectors, preconditions, patches and finalizers."""
 
 from __future__ import annotations
 
 from typing import Any
 
+import jsonpatch
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.interfaces import KubeError, Resource
 from raftkv_operator.observe.timestamps import format_time
@@ -66,6 +67,22 @@ class ObjectApi:
             return copy_of(current)
 
         return self.world.side_effect(f"merge {resource.kind} {name} {subresource}", run)
+
+    async def json_patch(
+        self, resource: Resource, namespace: str, name: str, patch: list[Any], subresource: str = ""
+    ) -> Object:
+        resource = self._resolve(resource, namespace, name)
+
+        def run() -> Object:
+            current = self._current(resource, name)
+            try:
+                jsonpatch.apply_patch(current, patch, in_place=True)
+            except jsonpatch.JsonPatchTestFailed as error:
+                raise KubeError(422, "Invalid", str(error)) from error
+            self.world.touch(current)
+            return copy_of(current)
+
+        return self.world.side_effect(f"patch {resource.kind} {name} {subresource}", run)
 
     async def delete(self, resource: Resource, namespace: str, name: str, uid: str, version: str = "") -> None:
         resource = self._resolve(resource, namespace, name)
