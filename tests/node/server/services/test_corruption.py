@@ -7,6 +7,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from raftkv_node.api.errors import DATA_DISPUTED
 from raftkv_node.pb import health_pb2, health_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.runtime.conditions import Conditions
@@ -102,7 +103,9 @@ def test_the_leader_finds_the_member_whose_data_differ(tmp_path: Path) -> None:
             wait_until("alarm", lambda one=one: alarms(one) == [(number, CORRUPT)])  # type: ignore[misc]
             with channel(one.endpoint) as connection:
                 status = rpc_pb2_grpc.MaintenanceStub(connection).Status(rpc_pb2.StatusRequest(), timeout=30)
-            assert list(status.errors) == [f"memberID:{number} alarm:CORRUPT "]
+            # The comparison of digests can find the same difference at any moment, and then opens a dispute (D22).
+            others = [error for error in status.errors if error != DATA_DISPUTED]
+            assert others == [f"memberID:{number} alarm:CORRUPT "]
             assert one.get("/health") == (503, '{"health":"false","reason":"ALARM CORRUPT"}')
             assert f'raftkv_alarm{{Alarm="CORRUPT",Member="{number:x}"}} 1.0' in one.get("/metrics")[1]
         assert "members hold different data" in three.leader().log_text()
