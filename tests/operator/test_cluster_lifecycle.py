@@ -348,7 +348,7 @@ def _before(replicas: int, then: int | None) -> World:
     return world
 
 
-@pytest.mark.parametrize("when", ["before", "after"])
+@pytest.mark.parametrize("when", [pytest.param("before", marks=pytest.mark.long), "after"])
 @pytest.mark.parametrize(
     ("replicas", "then"),
     [(1, 3), (3, 1), *(pytest.param(*sizes, marks=pytest.mark.long) for sizes in [(3, None), (3, 5), (5, 3)])],

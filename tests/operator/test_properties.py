@@ -6,6 +6,8 @@ once the faults stop.
 
 from __future__ import annotations
 
+import os
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -17,6 +19,11 @@ from tests.support.operator.state_machine import LOG_BUFFERS, MEMBER, OPERATIONS
 from tests.support.operator.world import NAME, World, quorum, raft_voters, sample, settled
 
 pytestmark = pytest.mark.slow
+
+
+def _histories(count: int) -> settings:
+    """Settings for `count` histories with LONG=1, and otherwise for a third of them."""
+    return settings(max_examples=count if os.environ.get("LONG") else count // 3, **SETTINGS)
 
 
 HARDSHIPS = st.one_of(
@@ -68,7 +75,7 @@ def _live(
     return world
 
 
-@settings(max_examples=40, **SETTINGS)
+@_histories(40)
 @given(st.lists(OPERATIONS, max_size=25), st.integers(1, 5))
 def test_a_running_cluster_converges_after_random_edits_and_faults(
     operations: list[tuple[str, int]], replicas: int
@@ -76,7 +83,7 @@ def test_a_running_cluster_converges_after_random_edits_and_faults(
     _live(operations, replicas, created=True)
 
 
-@settings(max_examples=40, **SETTINGS)
+@_histories(40)
 @given(st.lists(OPERATIONS, max_size=25), st.integers(1, 5))
 def test_a_cluster_converges_after_random_edits_and_faults_during_bootstrap(
     operations: list[tuple[str, int]], replicas: int
@@ -84,7 +91,7 @@ def test_a_cluster_converges_after_random_edits_and_faults_during_bootstrap(
     _live(operations, replicas, created=False)
 
 
-@settings(max_examples=60, **SETTINGS)
+@_histories(60)
 @given(st.lists(HARDSHIPS, max_size=25), st.integers(1, 5), st.integers(3, 10), st.booleans())
 def test_only_members_with_lost_data_are_replaced(
     operations: list[tuple[str, int]], replicas: int, hosts: int, local_disks: bool
@@ -95,7 +102,7 @@ def test_only_members_with_lost_data_are_replaced(
 DELETIONS = st.tuples(st.sampled_from(["orphan", "delete_namespace", "protect"]), st.integers(0, 3))
 
 
-@settings(max_examples=20, **SETTINGS)
+@_histories(20)
 @given(st.lists(st.tuples(DELETIONS, st.lists(OPERATIONS, max_size=8)), min_size=1, max_size=3), st.integers(1, 5))
 def test_a_cluster_recovers_with_the_same_cluster_id_after_accidental_object_deletions(
     rounds: list, replicas: int
@@ -118,7 +125,7 @@ BUFFER_CHANGES = st.one_of(
 )
 
 
-@settings(max_examples=25, **SETTINGS)
+@_histories(25)
 @given(st.lists(st.lists(BUFFER_CHANGES, max_size=8), min_size=1, max_size=3), st.permutations(range(len(LOG_BUFFERS))))
 def test_a_cluster_converges_after_log_buffer_spec_changes_unless_most_voters_lose_their_log_buffers(
     rounds: list[list[tuple[str, int]]], buffers: list[int]
@@ -150,7 +157,7 @@ def test_a_new_member_does_not_take_the_host_of_a_hibernated_member() -> None:
     _live([*losses, ("stop_manually", 4), ("hibernate", 1), ("pass", 2)], 5, created=True, hosts=5, local_disks=True)
 
 
-@settings(max_examples=20, **SETTINGS)
+@_histories(20)
 @given(st.lists(OPERATIONS, max_size=15), st.booleans())
 def test_deletion_leaves_no_objects_after_random_edits_and_faults(
     operations: list[tuple[str, int]], created: bool

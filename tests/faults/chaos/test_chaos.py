@@ -142,7 +142,9 @@ FOUND_BY = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", sorted(PLANTS))
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.long if n else ()) for n, name in enumerate(sorted(PLANTS))]
+)
 def test_chaos_finds_the_injected_bug(name: str) -> None:
     only = frozenset({Kind.KILL_ONE, Kind.KILL_ALL, Kind.STOP_LEADER, Kind.STOP_FOLLOWERS, Kind.LINK_SLOW})
     if name == "skips-what-piled-up":

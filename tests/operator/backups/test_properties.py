@@ -241,7 +241,7 @@ def _live(seed):
         raise
 
 
-@pytest.mark.parametrize("runs", [8, pytest.param(100, marks=pytest.mark.long)])
+@pytest.mark.parametrize("runs", [3, pytest.param(100, marks=pytest.mark.long)])
 def test_every_reported_restore_point_is_a_past_state_of_the_cluster(runs):
     first = choose_seed()
     for seed in range(first, first + runs):

@@ -207,7 +207,7 @@ def test_bootstrap_waits_for_the_named_backup_to_complete() -> None:
     assert "restore has no effect" not in world.status["message"]
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [pytest.param(n, marks=() if n < 4 else pytest.mark.long) for n in range(12)])
 def test_the_status_names_the_backup_that_was_actually_restored_after_random_bootstrap_faults(seed: int) -> None:
     """The faults are spec edits, operator crashes, failed requests and deleted pods."""
     chance = random.Random(seed)

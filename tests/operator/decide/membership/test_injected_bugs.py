@@ -166,6 +166,7 @@ def test_each_injected_bug_violates_its_safety_rule(rule: str, monkeypatch: pyte
         run_for_an_hour(world)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rule", MISTAKES)
 def test_the_scenarios_violate_no_rule_without_the_injected_bug(rule: str) -> None:
     world = MISTAKES[rule][0]()

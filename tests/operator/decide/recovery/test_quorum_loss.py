@@ -174,7 +174,7 @@ def test_the_status_lists_the_surviving_disks_and_a_working_recovery_command() -
     assert not world.status.get("recovery")
 
 
-@pytest.mark.parametrize("moment", ["before", "after"])
+@pytest.mark.parametrize("moment", [pytest.param("before", marks=pytest.mark.long), "after"])
 def test_m2_recovery_creates_one_cluster_if_the_operator_crashes_at_any_write(moment: str) -> None:
     start, old = abandoned()
     start.scale(1)  # what follows is scaling out, which has tests of its own
