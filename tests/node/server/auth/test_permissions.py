@@ -83,6 +83,18 @@ def test_a_snapshot_is_denied_if_auth_is_enabled_before_its_request_arrives(tena
     assert tenants.error(stream) == DENIED
 
 
+@pytest.mark.parametrize(("user", "retry_error"), [("", ANONYMOUS), ("ann", "")])
+def test_a_write_that_is_in_flight_when_auth_is_enabled_is_rejected_without_effect(
+    tenants: Tenants, user: str, retry_error: str
+) -> None:
+    enabling = tenants.call("root", Method.AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
+    write = tenants.call(user, Method.PUT, Put(key=b"a/new"))
+    assert (tenants.error(enabling), tenants.error(write)) == ("", ANONYMOUS)
+    read = tenants.call("root", Method.RANGE, rpc_pb2.RangeRequest(key=b"a/new"))
+    assert not rpc_pb2.RangeResponse.FromString(tenants.receive(read)).kvs
+    assert tenants.error(tenants.call(user, Method.PUT, Put(key=b"a/new"))) == retry_error
+
+
 def test_a_user_sees_the_ttl_of_any_lease_and_the_keys_of_readable_leases(tenants: Tenants) -> None:
     tenants.enable_auth()
     for lease, keys in ((OWN_LEASE, [b"a/1"]), (FOREIGN_LEASE, [])):
