@@ -59,6 +59,8 @@ class Churn:
         users.add_user(self._admin, "client")  # The name in the client certificate.
         self._admin.auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="client", role="root"))
         self._admin.auth.AuthEnable(rpc_pb2.AuthEnableRequest())
+        # A follower treats a certificate's calls as anonymous until it has applied that entry.
+        self.cluster.wait_healthy()
         self._client = stack.enter_context(Client(self._voters[0].endpoint, tls=self._tls, timeout=users.SECONDS))
         self._events = stack.enter_context(self._client.watch("counter", previous=True))
         self._revisions: list[int] = []
