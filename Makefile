@@ -36,9 +36,12 @@ UNIT := tests/node/raft tests/node/store tests/operator tests/faults/histories t
 # These tests run on the compiled modules, as wheels and images ship them. With ONCE=1, test-sources leaves them out.
 ON_COMPILED := $(addprefix tests/node/,raft/ store/ server/ bench/ config/ cli/test_completion.py cli/test_main.py \
   util/test_secret_files.py) tests/faults/histories/ tests/faults/chaos/ tests/benchmarks/test_instructions.py
-# `make test` omits the compilation, which takes minutes, so it tests Raft and the store on the sources.
-QUICK_ON_SOURCES := $(if $(COMPILED_LATER),,$(if $(filter quick,$(PART)),tests/node/raft/ tests/node/store/))
-LEFT_TO_COMPILED := $(filter-out $(QUICK_ON_SOURCES),$(ON_COMPILED)) tests/faults/simulation/
+# These tests run the operator on its in-memory model, so they have no deadlines and run with the simulation.
+ON_MODEL := $(addprefix tests/operator/,decide/ status/ test_cluster_lifecycle.py test_long_outages.py test_properties.py)
+IN_IDLE_TIME := TEST_COMPILED=core PYTHONPATH="$(CURDIR)/$(COMPILED_CORE)" chrt --idle 0 $(PYTEST) -n 2 --dist worksteal
+# `make test` omits the compilation, which takes minutes, so it tests Raft, the store and the operator on the sources.
+QUICK_ON_SOURCES := $(if $(COMPILED_LATER),,$(if $(filter quick,$(PART)),tests/node/raft/ tests/node/store/ $(ON_MODEL)))
+LEFT_TO_COMPILED := $(filter-out $(QUICK_ON_SOURCES),$(ON_COMPILED) $(ON_MODEL)) tests/faults/simulation/
 HOST_SAMPLE := tests/node/adr/test_log_library.py tests/node/server/test_network_disks.py tests/playground/test_default_directories.py \
   tests/node/server/metrics/test_busy_time.py tests/node/server/fairness/test_member_shares.py
 ON_TMPFS := tests/deployment/hosts/on_tmpfs.sh
@@ -91,7 +94,7 @@ check: venv
 	@$(RUN_LEVEL)
 
 ## Run the quick tests and the demo. This requires neither root nor Docker.
-## SUITES=NAME,... COMPILED_LATER=1 omits the tests that `make test-ci` repeats on the compiled modules.
+## SUITES=NAME,... COMPILED_LATER=1 omits the tests that `make test-ci` repeats.
 test: venv
 	@$(RUN_LEVEL)
 
@@ -235,7 +238,7 @@ coverage: venv
 	$(BIN)/coverage run -m pytest -q -n $(or $(JOBS),2) --dist loadfile $(or $(TESTS),$(MARKS_quick)); code=$$?; \
 	  $(BIN)/coverage combine --quiet && $(BIN)/coverage report && $(BIN)/coverage html && exit $$code
 
-## Run the node's tests and the simulation on the compiled modules.
+## Run the node's tests and the simulation on the compiled modules, and the operator on its in-memory model.
 test-compiled: test-compiled-node test-compiled-core
 
 test-compiled-node: compiled
@@ -244,7 +247,8 @@ test-compiled-node: compiled
 # The simulation replaces parts of the server, so only the consensus core is compiled for it. It has no deadlines, so it
 # uses the CPU time in which other suites wait (`BACKGROUND` in tools/suites.py).
 test-compiled-core: compiled
-	TEST_COMPILED=core PYTHONPATH="$(CURDIR)/$(COMPILED_CORE)" chrt --idle 0 $(PYTEST) -n 2 --dist worksteal tests/faults/simulation
+	$(IN_IDLE_TIME) tests/faults/simulation
+	$(IN_IDLE_TIME) $(ON_MODEL)
 
 ## Run the Rust unit tests.
 test-rust: binaries
@@ -256,7 +260,7 @@ test-rust: binaries
 package-test: venv
 	$(BIN)/python -m tools.check_package $(OR_SKIP)
 
-## Follow the README on several kinds of hosts, from a tarball of HEAD.
+## Follow the README on several kinds of hosts, from a tarball of HEAD. This requires the package runsc.
 ## ONLY=docker,small,nobarrier,gvisor,windows,arm64,python. SHORT=1 runs test-host-sample instead of test.
 test-fresh-machine: venv
 	$(BIN)/python -m tests.deployment.hosts.fresh_machine $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)

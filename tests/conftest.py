@@ -19,7 +19,7 @@ from tests.support.run_policy import LONGEST
 
 CORE = compiled("raftkv_node.raft.core")
 TESTED_COMPILED = tuple(os.environ.get("TESTED_COMPILED", "").split())
-"""Paths whose tests another command runs on the compiled modules. Only their `interpreted` tests run here."""
+"""Paths whose tests another command runs on the compiled modules, unless marked `interpreted` or `real_time`."""
 
 # Every run uses the same examples, so a failure repeats. FRESH=1 draws new ones.
 settings.register_profile(
@@ -72,4 +72,5 @@ def start_order(item: pytest.Item) -> int:
 
 
 def runs_elsewhere(item: pytest.Item) -> bool:
-    return CORE if item.get_closest_marker("interpreted") else item.nodeid.startswith(TESTED_COMPILED)
+    stays_with_sources = item.get_closest_marker("interpreted") or item.get_closest_marker("real_time")
+    return CORE if stays_with_sources else item.nodeid.startswith(TESTED_COMPILED)

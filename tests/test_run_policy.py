@@ -146,6 +146,16 @@ def test_the_simulation_suite_runs_in_the_background_and_its_failure_fails_the_t
     assert (tmp_path / "simulation.log").read_text() == "message\n"
 
 
+def test_a_suite_in_containers_starts_after_the_simulation_has_finished(tmp_path):
+    finished = str(tmp_path / "finished")
+    commands = {
+        "artifacts": ["true"],
+        "simulation": ["sh", "-c", 'sleep 0.5; touch "$0"', finished],
+        "cluster": ["test", "-e", finished],
+    }
+    assert suites.run(commands, 1, tmp_path) == 0
+
+
 def test_a_suite_without_its_prerequisites_is_not_reported_as_passed(capfd):
     assert suites.run({"dax": ["sh", "-c", 'echo skipped >>"$SKIP_NOTE"']}) == 0
     assert capfd.readouterr().out.splitlines()[-2].split()[:2] == ["dax", "skipped"]

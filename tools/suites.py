@@ -16,7 +16,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
@@ -28,7 +28,9 @@ LOG_DIRECTORY = ROOT / "build" / "suites"
 BUILD = "build"
 ARTIFACTS = "artifacts"
 BACKGROUND = "simulation"
-"""The suite that runs beside all later ones. It has no deadlines, and takes only idle CPU time."""
+"""The suite that runs beside the later ones. It has no deadlines, and takes only idle CPU time."""
+IN_CONTAINERS = ("cluster", "overlap", "fresh-machine")
+"""Suites that wait for `BACKGROUND` to finish, because its idle priority does not yield to other cgroups."""
 START_FIRST = ("cluster", "sources", "compiled", "kubernetes")
 """The longest suites. A parallel run starts them first, so that none of them is left running alone at the end."""
 MAX_FAILURE_LINES = 18
@@ -78,7 +80,7 @@ SUITES = (
         note="simulated power cuts in `tests/faults/simulation`",
     ),
     Suite("cluster", test_ci="e2e-cluster SHORT=1", test_all="e2e-cluster"),
-    Suite("overlap", test_all="test-overlap", note="the in-memory model in `sources`"),
+    Suite("overlap", test_all="test-overlap", note="the in-memory model in `simulation`"),
     Suite("fresh-machine", test_all="test-fresh-machine"),
     Suite("etcd-e2e", test_all="etcd-e2e"),
     Suite("soak", test_all="soak SOAK_SECONDS=600", note="fixed seeds in `simulation`"),
@@ -190,6 +192,8 @@ def run(
                 log_directory.mkdir(parents=True, exist_ok=True)
                 pending.append(background.submit(run_one, name, log_directory / f"{name}.log"))
             else:
+                if name in IN_CONTAINERS:
+                    wait(pending)
                 run_one(name)
         for future in pending:
             future.result()

@@ -590,6 +590,7 @@ def test_leader_preference_is_applied_and_changed_without_a_restart() -> None:
 
 
 @pytest.mark.parametrize("way", ["paused", "waiting"])
+@pytest.mark.real_time
 def test_a_cluster_that_is_paused_or_waits_for_a_dead_host_causes_no_api_requests_until_it_changes(way: str) -> None:
     world = settled(3)
     cache = Cache(lambda _: None)

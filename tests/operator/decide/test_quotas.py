@@ -6,6 +6,7 @@ import asyncio
 from datetime import timedelta
 from pathlib import Path
 
+import pytest
 from raftkv_operator.api.quotas import Quota
 from raftkv_operator.clients.members import Channels
 from raftkv_operator.observe.interfaces import PODS
@@ -86,6 +87,7 @@ def test_quotas_wait_until_the_upgrade_is_finalized_and_do_not_delay_it() -> Non
     assert (list(quotas(world)), condition(world)) == ([b"/a/"], ("True", "Applied"))
 
 
+@pytest.mark.real_time
 def test_a_real_member_reports_the_quotas_that_the_operator_sets(tmp_path: Path) -> None:
     first, second = Quota(b"/a/", max_bytes=1 << 40), Quota("/é/".encode(), max_keys=3)
 

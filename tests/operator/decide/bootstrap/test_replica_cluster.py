@@ -279,6 +279,7 @@ def test_the_replication_pod_has_source_and_replica_credentials_but_no_service_a
     assert "raftkv.dev/cluster" not in body["spec"]["template"]["metadata"]["labels"], "the pod is not a member"
 
 
+@pytest.mark.real_time
 def test_a_member_process_reports_replication_progress_and_is_live_but_unready_during_the_snapshot_load(
     tmp_path: Path,
 ) -> None:

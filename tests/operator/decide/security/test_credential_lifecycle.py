@@ -132,6 +132,7 @@ def test_a_cluster_recreated_without_its_disks_does_not_adopt_old_secrets_that_a
 
 
 @pytest.mark.parametrize(("name", "effect"), [(CA_SECRET, "has a new CA"), ("demo-user-shop", "with a new password")])
+@pytest.mark.real_time
 def test_the_operator_reports_a_deleted_secret_of_an_idle_cluster_within_the_poll_interval(world, name, effect):
     watched = Cache(lambda _: None)
     loop = world.operator(cache=watched)
@@ -263,6 +264,7 @@ def test_auth_that_is_enabled_in_a_restored_backup_but_missing_from_the_spec_is_
     assert condition["reason"] == "AuthNotInSpec" and "restored from s3://backups/a.db" in condition["message"]
 
 
+@pytest.mark.real_time
 def test_the_operator_needs_no_password_to_detect_that_auth_is_enabled_on_a_member_process(tmp_path):
     (tmp_path / "token").write_text("admin")
     enable = (
