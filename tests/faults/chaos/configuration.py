@@ -7,7 +7,7 @@ number are enough to draw the same configuration again.
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from enum import StrEnum
 from typing import Any, TypeVar
 
@@ -47,6 +47,8 @@ class MemberSetup:
     probed: bool = False
     """The member runs the interpreted sources with `thresholds`, and reports the mechanisms that it runs."""
     thresholds: dict[str, float] = field(default_factory=dict, repr=False)
+    value_cache_kib: int = 0
+    """The limit of a probed member's value cache. If 0, the member's own limit applies, which the load never fills."""
 
     def __str__(self) -> str:
         return _describe(self) or "defaults"
@@ -144,7 +146,7 @@ def draw_epoch(seed: int, number: int, has_previous_release: bool) -> Epoch:
 
 def _draw_member(rng: random.Random, previous_release: bool) -> MemberSetup:
     medium = rng.choice(list(Medium))
-    return MemberSetup(
+    setup = MemberSetup(
         medium=medium,
         buffer_mib=rng.choice((4, 256) if medium is Medium.LOCAL_DISK else (4, 16)),
         memory_limit_mib=rng.choice((0, 256, 256, 512)),
@@ -153,5 +155,8 @@ def _draw_member(rng: random.Random, previous_release: bool) -> MemberSetup:
         flags=tuple(flag for group in OPTIONAL_FLAGS if rng.random() < 0.4 for flag in group),
         previous_release=previous_release,
         probed=rng.random() < 0.6 and not previous_release,
-        thresholds=thresholds.draw(random.Random(rng.random())),
+    )
+    sizes = random.Random(rng.random())
+    return replace(
+        setup, thresholds=thresholds.draw(sizes), value_cache_kib=sizes.choice((0, 2, 16)) if setup.probed else 0
     )

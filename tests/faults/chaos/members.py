@@ -129,7 +129,8 @@ class ChaosMember(NodeProcess):
         if not (self.setup.probed or self.reverted_fix):
             return program(PREVIOUS if self.setup.previous_release else "")
         sources = ["env", "--unset=PYTHONPATH", sys.executable, "-m", "tests.faults.chaos.probed_member"]
-        return [*sources, str(self.mechanisms_file), json.dumps(self.setup.thresholds), self.reverted_fix]
+        sizes = [json.dumps(self.setup.thresholds), str(self.setup.value_cache_kib)]
+        return [*sources, str(self.mechanisms_file), *sizes, self.reverted_fix]
 
     def command(self) -> list[str]:
         client = f"http://{self.endpoint}"
