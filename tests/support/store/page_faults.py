@@ -100,6 +100,10 @@ def page_of(path: Path, content: bytes) -> int:
     return min({match.start() // PAGE_BYTES for match in re.finditer(re.escape(content), data)} & set(used_pages(data)))
 
 
-def zero_page(path: Path, page: int) -> None:
+def fill_page(path: Path, page: int, byte: bytes) -> None:
     with path.open("r+b") as file:
-        os.pwrite(file.fileno(), bytes(PAGE_BYTES), page * PAGE_BYTES)
+        os.pwrite(file.fileno(), byte * PAGE_BYTES, page * PAGE_BYTES)
+
+
+def zero_page(path: Path, page: int) -> None:
+    fill_page(path, page, b"\0")

@@ -83,7 +83,8 @@ class Contents:
     def _finish_loading(self, commit: Commit) -> None:
         if not self.damaged_tables:
             self.database.expect(commit.txn_id, self.checksums.root())
-        self.database.last_txn_id, self._is_listed = commit.txn_id, True
+        self.database.committed(commit.txn_id)
+        self._is_listed = True
 
     def _initialize(self, readonly: bool) -> None:
         """Writes the format version to a new backend."""

@@ -36,7 +36,6 @@ import time
 import weakref
 from collections.abc import Iterator
 from pathlib import Path
-from typing import cast
 
 import lmdb
 
@@ -293,14 +292,14 @@ class _Copy:
         commits, self.commits = self.commits, []
         chunks = [chunk for commit in commits for chunk in commit]
         slices = STEP_SLICES + sum(chunk.record_bytes for chunk in chunks) // SLICE_BYTES
-        with self._backend.env.begin() as source, self.database.env.begin(write=True) as target:
+        with self.database.env.begin(write=True) as target:
             for commit in commits:
                 slices += self._repeat(target, commit) // SLICE_RECORDS
             worked_seconds = 0.0
             while self._remaining and slices > 0:
                 self._backend.pause(worked_seconds)
                 began = time.monotonic()
-                self._copy_slice(source, target)
+                self._copy_slice(target)
                 worked_seconds = time.monotonic() - began
                 slices -= 1
         return not self._remaining
@@ -322,13 +321,13 @@ class _Copy:
             write_table(target, copied, self.database.tables[name])
         return later
 
-    def _copy_slice(self, source: lmdb.Transaction, target: lmdb.Transaction) -> None:
+    def _copy_slice(self, target: lmdb.Transaction) -> None:
         name, start, damage = self._remaining[0], self._last_key + b"\0", self._backend.database.damage
         if name in ITEM_TABLES and self._is_repair:
             self._remaining, self._last_key = self._remaining[1:], b""
             return
         with damage.detecting(needs_snapshot=False):
-            piece, is_last = self._read_records(start) if name == REVISIONS_TABLE else self._read_items(source, start)
+            piece, is_last = self._read_records(start) if name == REVISIONS_TABLE else self._read_items(start)
             # Appending fills each page completely.
             _, added = target.cursor(self.database.tables[name]).putmulti(piece, append=True)
         if added != len(piece):
@@ -353,15 +352,17 @@ class _Copy:
         records = backend.reader.read_some(ids, SLICE_BYTES)
         return list(zip(ids, records, strict=False)), is_last and len(records) == len(ids)
 
-    def _read_items(self, source: lmdb.Transaction, start: bytes) -> tuple[list[tuple[bytes, bytes]], bool]:
-        cursor = source.cursor(self._backend.database.tables[self._remaining[0]])
+    def _read_items(self, start: bytes) -> tuple[list[tuple[bytes, bytes]], bool]:
         piece: list[tuple[bytes, bytes]] = []
         size = 0
-        for item in cast(Iterator[tuple[bytes, bytes]], cursor.iternext()) if cursor.set_range(start) else ():
-            piece.append(item)
-            size += len(item[1])
-            if size >= SLICE_BYTES or len(piece) >= SLICE_RECORDS:
-                return piece, False
+        # A repair must not require this transaction, because LMDB cannot begin one on a damaged meta page.
+        with self._backend.env.begin() as source:
+            cursor = source.cursor(self._backend.database.tables[self._remaining[0]])
+            for item in cursor.iternext() if cursor.set_range(start) else ():
+                piece.append(item)
+                size += len(item[1])
+                if size >= SLICE_BYTES or len(piece) >= SLICE_RECORDS:
+                    return piece, False
         return piece, True
 
     def finish(self) -> None:
@@ -374,9 +375,10 @@ class _Copy:
             if self._backend.has_checksums:
                 target.put(ROOT_KEY, checksums.root(), db=copy.tables[CHECKSUMS_TABLE])
                 checksums.store_list(target, copy.tables[CHECKSUMS_TABLE])
-            copy.expect(target.id(), checksums.root())
-            copy.last_txn_id = target.id()
+            txn_id = target.id()
+            copy.expect(txn_id, checksums.root())
             expected, found = len(checksums.records) - len(copy.omitted), target.stat(copy.revisions)["entries"]
+        copy.committed(txn_id)
         if found != expected:
             raise StoreError(f"the copy of the table revisions has {found} keys instead of {expected}")
         try:

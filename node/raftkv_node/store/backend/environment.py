@@ -165,8 +165,21 @@ class Database:
     def revisions(self) -> lmdb._Database:
         return self.tables[REVISIONS_TABLE]
 
+    def try_begin(
+        self, table: lmdb._Database | None = None
+    ) -> contextlib.AbstractContextManager[lmdb.Transaction[memoryview] | None]:
+        """Begins a read transaction. Provides None if LMDB rejects its meta page.
+
+        No commit begins after that (D28), so `page_reader` works without a transaction.
+        """
+        try:
+            return self.env.begin(db=table, buffers=True)
+        except DAMAGE_ERRORS as error:
+            self.damage.block_commits(error)
+            return contextlib.nullcontext()
+
     def page_reader(self, access: Access = Access.CACHE) -> PageReader:
-        """Returns a reader that records the defects that it meets. The caller must hold a read transaction."""
+        """Returns a reader that records the defects that it meets. Use it in a transaction or in `try_begin`."""
         return PageReader(self.file, self.damage.found_defect, access is Access.DEVICE)
 
     def may_commit(self) -> bool:
@@ -176,6 +189,11 @@ class Database:
             damage.checked_defects = len(damage.defects)
             PageReader(self.file, damage.block_commits).visit_writable_pages(REVISIONS_TABLE)
         return not damage.blocks_commits
+
+    def committed(self, txn_id: int) -> None:
+        """Records the file's last commit."""
+        self.file.remember_commit(txn_id)
+        self.last_txn_id = txn_id
 
     def expect(self, txn_id: int, root: bytes) -> None:
         """Records the root of a transaction before any reader can see that transaction."""

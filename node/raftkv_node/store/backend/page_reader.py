@@ -48,6 +48,18 @@ class DataFile:
         self.fd = os.open(path, os.O_RDONLY)
         self.open_path = Path(f"/proc/self/fd/{self.fd}")
         weakref.finalize(self, os.close, self.fd).atexit = False
+        self.last_commit = _Meta()
+        """The substitute for a malformed meta page. The other meta page lacks the records of the last commit."""
+
+    def remember_commit(self, txn_id: int) -> None:
+        """Copies the meta page of a finished commit to `last_commit`, unless that page is already lost."""
+        with suppress(OSError, struct.error):
+            known = self.last_commit if self.last_commit.txn_id else PageReader(self).meta
+            # A commit does not rewrite the magic number, so a page without it can still hold this commit.
+            data = os.pread(self.fd, _META.size, txn_id % 2 * known.page_bytes + known.header_bytes)
+            _, _, free_root, main_root, stored_id = _META.unpack(data)
+            if stored_id == txn_id:
+                self.last_commit = known._replace(txn_id=txn_id, free_root=free_root, main_root=main_root)
 
 
 class RangeReader:
@@ -89,7 +101,7 @@ class _Page(NamedTuple):
 
 
 class PageReader:
-    """Reads the newest commit. If the file has a writer, the caller must first begin an LMDB read transaction."""
+    """Reads the newest commit. If the file can still change, the caller must first begin an LMDB read transaction."""
 
     def __init__(
         self, file: DataFile, on_defect: Callable[[str], object] = lambda _: None, from_device: bool = False
@@ -98,14 +110,14 @@ class PageReader:
         self._parsed: dict[int, _Page] = {}
         metas = self._read_metas()
         for _ in range(META_READ_ATTEMPTS):  # A read may overlap with the write of a commit.
-            self._meta, metas = max(metas), self._read_metas()
-            if self._meta in metas:
+            self.meta, metas = max(metas), self._read_metas()
+            if self.meta in metas:
                 break
-        self.txn_id = self._meta.txn_id
+        self.txn_id = self.meta.txn_id
         self._file_bytes = os.fstat(file.fd).st_size
         self._roots: dict[bytes, int] = {
             name.removesuffix(b"\0"): _TABLE.unpack(value)[0]
-            for name, value in self._items(self._meta.main_root, b"")
+            for name, value in self._items(self.meta.main_root, b"")
             if len(value) == _TABLE.size
         }
 
@@ -130,7 +142,7 @@ class PageReader:
     def visit_writable_pages(self, append_only_table: bytes) -> None:
         """Reads all pages that a commit can touch if it only appends to the given table."""
         self.get(append_only_table, b"\xff" * 512)
-        for root in (self._meta.free_root, *(root for name, root in self._roots.items() if name != append_only_table)):
+        for root in (self.meta.free_root, *(root for name, root in self._roots.items() if name != append_only_table)):
             for _ in self._items(root, b""):
                 pass
 
@@ -160,7 +172,7 @@ class PageReader:
             if magic == _MAGIC and page_bytes.bit_count() == 1 and 512 <= page_bytes <= 1 << 16:
                 return _Meta(txn_id, header_bytes, page_bytes, free_root, main_root)
         self._on_defect(f"meta page {number} is malformed")
-        return _Meta()
+        return self._file.last_commit
 
     def _read(self, number: int, offset: int, size_bytes: int) -> bytes:
         """Returns exactly `size_bytes`, or nothing."""
@@ -175,7 +187,7 @@ class PageReader:
         return b""
 
     def _read_page(self, number: int, skipped_bytes: int, size_bytes: int) -> bytes:
-        offset = number * self._meta.page_bytes + skipped_bytes
+        offset = number * self.meta.page_bytes + skipped_bytes
         if offset + size_bytes > self._file_bytes:
             self._on_defect(f"page {number} extends beyond the end of the file")
             return b""
@@ -184,12 +196,12 @@ class PageReader:
     def _load(self, value: _Value) -> bytes | None:
         if isinstance(value, bytes):
             return value
-        (number, size_bytes), header_bytes = value, self._meta.header_bytes
+        (number, size_bytes), header_bytes = value, self.meta.header_bytes
         if not (header := self._read_page(number, 0, header_bytes)):
             return None
         flags, pages = struct.unpack_from("=HI", header, header_bytes - 6)
         is_overflow = flags == _OVERFLOW and _NUMBER.unpack_from(header)[0] == number
-        if not is_overflow or header_bytes + size_bytes > pages * self._meta.page_bytes:
+        if not is_overflow or header_bytes + size_bytes > pages * self.meta.page_bytes:
             self._on_defect(f"page {number} does not hold a value of {size_bytes} bytes")
             return None
         return self._read_page(number, header_bytes, size_bytes) or None
@@ -198,7 +210,7 @@ class PageReader:
         page = self._parsed.pop(number, None)
         if page is None:
             page = _Page([], [], {})
-            data = b"" if number == _NO_PAGE else self._read_page(number, 0, self._meta.page_bytes)
+            data = b"" if number == _NO_PAGE else self._read_page(number, 0, self.meta.page_bytes)
             if data and not (self._parse(data, page) and _NUMBER.unpack_from(data)[0] == number):
                 self._on_defect(f"page {number} is malformed")
             if len(self._parsed) >= MAX_PARSED_PAGES:
@@ -208,7 +220,7 @@ class PageReader:
 
     def _parse(self, data: bytes, page: _Page) -> bool:
         """Adds the nodes of `data` to the empty `page`. Returns whether they exactly fill the page's used space."""
-        header_bytes = self._meta.header_bytes
+        header_bytes = self.meta.header_bytes
         is_new = header_bytes == _NEW_HEADER_BYTES
         base, reference_bytes = (header_bytes, 24) if is_new else (0, 8)
         flags, lower, upper = struct.unpack_from("=HHH", data, header_bytes - 6)

@@ -45,8 +45,8 @@ def _read_unverified(
     found: list[bytes | None] = []
     remaining_bytes, is_mapped = limit_bytes, access is Access.MAPPED and not database.damage.defects
     try:
-        with database.env.begin(db=database.tables.get(REVISIONS_TABLE), buffers=True) as txn:
-            get = txn.get if is_mapped else partial(database.page_reader(access).get, REVISIONS_TABLE)
+        with database.try_begin(database.tables.get(REVISIONS_TABLE)) as txn:
+            get = txn.get if txn and is_mapped else partial(database.page_reader(access).get, REVISIONS_TABLE)
             for rid in rids:
                 record = get(rid) if rid < first_queued else find(chunks, rid) or get(rid)
                 if isinstance(record, memoryview):

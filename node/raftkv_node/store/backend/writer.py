@@ -78,10 +78,7 @@ class Writer:
         `migrates` returns whether the transaction also stores the next part of a new checksum list.
         """
         database, checksums = self._target, self._contents.checksums
-        if not database.may_commit():
-            raise CommitBlocked
-        with database.env.begin(write=True) as txn:
-            self._check_last_commit(txn)
+        with self._begin() as txn:
             cursor = txn.cursor(self._target.revisions)
             worked_seconds = paused_seconds = 0.0
             for piece in _slices(chunks):
@@ -103,15 +100,30 @@ class Writer:
                 self._write_items(txn, name, changes)
             self._write_checksums(txn, migrates())
             txn_id = txn.id()
-        database.last_txn_id, self._contents.has_checksums = txn_id, self._contents.version >= CHECKSUMS_VERSION
+        database.committed(txn_id)
+        self._contents.has_checksums = self._contents.version >= CHECKSUMS_VERSION
         return paused_seconds
 
-    def _check_last_commit(self, txn: lmdb.Transaction) -> None:
-        """Raises `CommitBlocked` if a stale page makes `txn` build on another commit than the last one (D20)."""
-        applied = txn.get(APPLIED_KEY, db=self._target.tables[META_TABLE])
-        if txn.id() <= self._target.last_txn_id or applied != self._contents.checksums.meta.get(APPLIED_KEY):
-            self._target.damage.block_commits("it no longer holds the last commit")
+    def _begin(self) -> lmdb.Transaction[bytes]:
+        """Begins the write transaction. Raises `CommitBlocked` unless it builds on the intact last commit (D20, D28).
+
+        No state in memory has changed yet, so the member can keep running and repair the file from that state.
+        """
+        database, last_applied = self._target, self._contents.checksums.meta.get(APPLIED_KEY)
+        if not database.may_commit():
             raise CommitBlocked
+        try:
+            with contextlib.ExitStack() as on_error:
+                txn = database.env.begin(write=True)
+                on_error.callback(txn.abort)
+                applied = txn.get(APPLIED_KEY, db=database.tables[META_TABLE])
+                if txn.id() > database.last_txn_id and applied == last_applied:
+                    on_error.pop_all()
+                    return txn
+            database.damage.block_commits("it no longer holds the last commit")
+        except DAMAGE_ERRORS as error:
+            database.damage.block_commits(error)
+        raise CommitBlocked
 
     def _write_items(self, txn: lmdb.Transaction, name: bytes, changes: Changes) -> None:
         self._contents.checksums.update(name, changes.items())

@@ -17,13 +17,14 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED
 from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE
 from raftkv_node.store.backend.defragment import stable_files
+from raftkv_node.store.backend.page_reader import DataFile, PageReader
 
 from tests.support.engine.raw_http2 import Raw
 from tests.support.machine import memory_bytes
 from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 from tests.support.store.divergence import diverge
-from tests.support.store.page_faults import page_of, replace_bytes, zero_page
+from tests.support.store.page_faults import fill_page, page_of, replace_bytes, zero_page
 
 VALUES = {revision: b"balance=%d000" % revision for revision in (2, 3, 4, 5)}
 """The values of the key `account`, by revision. Only the last one is cached before it is read."""
@@ -317,3 +318,17 @@ def test_diverged_member_data_with_valid_checksums_is_reported_and_not_overwritt
     put(leader, b"other", b"accepted")
     assert call(member, rpc_pb2_grpc.KVStub, "Range", rpc_pb2.RangeRequest(key=b"bug")).count == 1
     assert not any(integrity(other).damage or integrity(other).repairs for other in running.members)
+
+
+@pytest.mark.parametrize("running", [1, 3], indirect=True)
+def test_d28_members_that_all_lose_their_newest_meta_page_repair_it_without_a_restart(running: Cluster) -> None:
+    put(running.members[0], b"key", b"last commit")
+    for member in running.members:
+        wait_until("commit", lambda member=member: b"last commit" in file_of(member).read_bytes())
+        # A member restarts in repair mode if it meets the damage in the middle of a commit.
+        wait_until("end of the commit", lambda member=member: not member.metric("raftkv_backend_buffered_bytes"))
+        fill_page(file_of(member), PageReader(DataFile(file_of(member))).txn_id % 2, b"\x08")
+    put(running.members[0], b"key", b"evicts the value of the last commit from the cache")
+    for member in running.members:
+        await_repair(member, 1)
+        assert "repair mode" not in member.log_text()

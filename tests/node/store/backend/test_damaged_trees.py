@@ -13,6 +13,8 @@ from unittest.mock import Mock
 import lmdb
 import pytest
 from raftkv_node.adr import Files
+from raftkv_node.pb.peer_pb2 import RecordsRequest
+from raftkv_node.server.integrity.damage.records import _read_requested
 from raftkv_node.store.backend.checksums import Checksums
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.defragment import rewrite
@@ -25,7 +27,7 @@ from raftkv_node.store.errors import StoreDamaged
 from raftkv_node.store.mvcc.damaged_keys import supply_from_memory
 
 from tests.support.store import auth
-from tests.support.store.page_faults import PAGE_BYTES, page_of, replace_bytes, zero_page
+from tests.support.store.page_faults import PAGE_BYTES, fill_page, page_of, replace_bytes, zero_page
 from tests.support.store.read_errors import ReadErrors
 
 
@@ -80,6 +82,31 @@ def test_d28_a_zeroed_page_of_old_revisions_is_repaired_by_compaction_and_defrag
     assert (backend.damage, len(backend.checksums.records), structure_problems(file)) == (None, 1, [])
     with closing(history.reopen()) as reopened:
         assert reopened.range(b"key").kvs[0].value == b"new"
+
+
+@pytest.mark.parametrize("commits_first", [False, True])
+@pytest.mark.parametrize("pages", [[0], [1], [0, 1]])
+@pytest.mark.parametrize("byte", [b"\0", b"\x08", b"\xff"])
+@pytest.mark.parametrize("is_defragmented", [False, True])
+def test_d28_overwritten_meta_pages_are_repaired_without_a_peer(history, is_defragmented, byte, pages, commits_first):
+    backend, file = history.store.backend, history.path / "data.mdb"
+    if is_defragmented:
+        rewrite(backend, history.path, Files())
+    history.put(b"key", b"queued")
+    history.store.set_durable_index(history.index)
+    expected = history.hash()
+    for page in pages:
+        fill_page(file, page, byte)
+    if commits_first:
+        assert backend.commit_now() or backend.awaits_rewrite
+    find_damage(backend)
+    assert backend.damage and not backend.failure and not backend.damaged_ids()
+    assert _read_requested(RecordsRequest(table=b"meta"), backend).item_keys, "the member still supplies its peers"
+    rewrite(backend, history.path, Files())
+    history.commit()
+    assert (backend.damage, structure_problems(file)) == (None, [])
+    with closing(history.reopen()) as reopened:
+        assert reopened.hash() == expected
 
 
 def test_d28_a_damaged_value_in_an_intact_tree_does_not_keep_compactions_from_freeing_space(history):

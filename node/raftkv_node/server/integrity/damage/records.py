@@ -159,7 +159,7 @@ def _read_requested(request: RecordsRequest, source: Backend | Path) -> RecordsR
             records=[one or b"" for one in source.reader.read_intact(list(request.ids), RESPONSE_BYTES)]
         )
     database = source.database
-    with database.env.begin():
+    with database.try_begin():
         return _read_pages(request, database.page_reader())
 
 
