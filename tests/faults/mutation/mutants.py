@@ -74,7 +74,7 @@ def _describe(name: str, module: Path) -> str:
 def _select(source: str, functions: list[str]) -> str:
     """Returns `source` with all other functions excluded, because generating their mutants takes seconds.
 
-    mutmut skips decorated functions. The others therefore get a decorator, and a listed property's becomes a call.
+    mutmut skips decorated functions. The others therefore get a decorator, and a listed function's becomes a call.
     """
     lines, body = source.split("\n"), ast.parse(source).body
     for node in (child for top in body for child in (top.body if isinstance(top, ast.ClassDef) else [top])):
@@ -83,7 +83,7 @@ def _select(source: str, functions: list[str]) -> str:
         indent, decorators = " " * node.col_offset, [ast.unparse(found) for found in node.decorator_list]
         if node.name not in functions:
             lines[node.lineno - 1] = f"{indent}@(lambda function: function)\n{lines[node.lineno - 1]}"
-        elif decorators in (["property"], ["cached_property"]) and node.end_lineno:
+        elif decorators in (["property"], ["cached_property"], ["contextmanager"]) and node.end_lineno:
             lines[node.decorator_list[0].lineno - 1] = ""
             lines[node.end_lineno - 1] += f"\n{indent}{node.name} = {decorators[0]}({node.name})"
     return "\n".join(lines)

@@ -6,8 +6,8 @@ copy inside bubblewrap, as an unprivileged user, with a read-only host and witho
 The lists in `guards/` have one table for each source file:
 
 - `tests`: the tests that must notice a disabled guard. They must call it in their own process.
-- `functions`: the guards of a file that also has other code. If unset, every function is mutated. A property is
-  mutated only if it is listed.
+- `functions`: the guards of a file that also has other code. If unset, every function is mutated. A property or a
+  context manager is mutated only if it is listed.
 - `harmless`: each surviving mutant, with the reason why it needs no test.
 """
 

@@ -102,6 +102,17 @@ def test_d14_segment_is_deleted_only_if_its_successor_was_synced(either: Member)
     log.close()
 
 
+def test_d14_a_segment_is_kept_while_its_successor_has_no_synced_record(member: Member) -> None:
+    fill_disk(member)
+    log, _ = member.open(drain_interval_seconds=3600)
+    segments, before = log._segments, member.segments()
+    with patch.object(segments._chain[1], "end_lsn", segments._chain[1].start_lsn):
+        segments.release(101, log._index)
+    assert member.segments() == before
+    assert segments.release(101, log._index)
+    log.close()
+
+
 def test_d14_an_open_log_deletes_compacted_segments_while_its_disk_is_full(either: Member) -> None:
     disk = fill_disk(either)
     disk.room_bytes += 2 * SEGMENT_BYTES

@@ -1,18 +1,20 @@
 """The leader's evaluation of the members' digests."""
 
+from operator import attrgetter
 from pathlib import Path
 from unittest.mock import MagicMock
 
 import pytest
 from raftkv_node.pb.admin_pb2 import ResolveDisputeRequest
-from raftkv_node.pb.peer_pb2 import DigestResponse, RecordsResponse
+from raftkv_node.pb.peer_pb2 import DigestRequest, DigestResponse, RecordsResponse
 from raftkv_node.server.datadir.dispute import MAX_ENTRIES, Dispute, Entry, StoredDispute
 from raftkv_node.server.integrity.damage.records import snapshot_sources
-from raftkv_node.server.integrity.divergence.digests import may_store_checksums
+from raftkv_node.server.integrity.divergence.digests import DigestComparison, may_store_checksums
 from raftkv_node.server.integrity.divergence.dispute_groups import regroup
 from raftkv_node.server.integrity.divergence.disputes import DISPUTES_LEVEL, Disputes
 from raftkv_node.server.integrity.service import Integrity
-from raftkv_node.server.integrity.steps import PEER_METHODS, SNAPSHOT
+from raftkv_node.server.integrity.steps import DIGEST, DISPUTE, PEER_METHODS, RECORDS, SNAPSHOT, STORE_CHECKSUMS
+from raftkv_node.server.member.member import Member
 from raftkv_node.store.errors import PERMISSION
 
 SAME = DigestResponse(items=1, history=2, compacted=3)
@@ -145,6 +147,37 @@ def test_d22_a_repair_snapshot_is_served_only_to_a_peer_with_matching_data(
 
 
 @pytest.mark.parametrize(
+    ("method", "handler"),
+    [
+        (RECORDS, "_exchange.serve"),
+        (DIGEST, "_digests.serve"),
+        (DISPUTE, "_disputes.exchange.serve"),
+        (STORE_CHECKSUMS, "_digests.confirm"),
+    ],
+)
+def test_d22_a_peer_with_other_data_may_call_every_method_except_snapshot(
+    disputed: MagicMock, method: int, handler: str
+) -> None:
+    disputed.snapshot_receiver.in_progress = False
+    service, call = MagicMock(_member=disputed, _is_dependable=bool), MagicMock(method=method)
+    service._digests.may_supply.return_value = False
+    Integrity.handle(service, call, 2, b"", 0.0)
+    assert attrgetter(handler)(service).called and not call.error.called
+
+
+@pytest.mark.parametrize("digest", [SAME, None])
+def test_a_member_without_a_digest_responds_with_an_error(disputed: MagicMock, digest: DigestResponse | None) -> None:
+    def await_digest(_request):
+        yield
+        return digest
+
+    comparison, call = DigestComparison(disputed, MagicMock(), list, MagicMock()), MagicMock()
+    comparison._await_digest = await_digest
+    list(comparison.serve(call, DigestRequest()))
+    assert (call.ok.called, call.error.called) == (digest is not None, digest is None)
+
+
+@pytest.mark.parametrize(
     ("kept", "peer_level", "error"),
     [(4, DISPUTES_LEVEL, "was not compared"), (1, DISPUTES_LEVEL - 1, "upgrade it first")],
 )
@@ -166,6 +199,29 @@ def test_d31_a_leader_snapshot_replaces_only_data_that_is_undisputed_or_rejected
     assert not dispute.may_supply(3, 4), "neither member was compared"
     dispute.keep(1)
     assert dispute.may_install_from(1, term=7)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("level", "is_allowed"), [(DISPUTES_LEVEL - 1, True), (DISPUTES_LEVEL, False), (None, False)])
+def test_d31_a_snapshot_replaces_chosen_data_before_the_leaders_record_arrives_only_if_that_release_sends_none(
+    disputed: MagicMock, level: int | None, is_allowed: bool
+) -> None:
+    disputed.dispute.keep(1)
+    disputed.admission.runs = {} if level is None else dict.fromkeys((2, 3), MagicMock(level=level))
+    assert Member._may_install_from(disputed, 3) == is_allowed
+    assert not Member._may_install_from(disputed, 2), "its data was rejected"
+
+
+@pytest.mark.parametrize("is_disputed", [True, False])
+@pytest.mark.parametrize("level", [DISPUTES_LEVEL - 1, DISPUTES_LEVEL, None])
+def test_d22_a_mismatch_reported_by_a_leader_that_records_no_groups_withholds_all_snapshots(
+    tmp_path: Path, level: int | None, is_disputed: bool
+) -> None:
+    member = MagicMock(dispute=StoredDispute(tmp_path, 1), leader_id=2)
+    member.admission.runs = {} if level is None else {2: MagicMock(level=level)}
+    comparison = DigestComparison(member, MagicMock(), list, MagicMock())
+    next(comparison.serve(MagicMock(), DigestRequest(disputed=is_disputed)), None)
+    assert comparison.may_supply(3) == ((level, is_disputed) != (DISPUTES_LEVEL - 1, True))
 
 
 def test_d22_a_stored_record_doubts_the_data_of_its_member_after_a_mismatch(tmp_path: Path) -> None:

@@ -520,6 +520,53 @@ def test_d22_a_data_dispute_cancels_a_running_transfer(
     assert not scene.receiver.restored
 
 
+def chunk(transfer: int, offset: int = 0, is_last: bool = False) -> Message:
+    data = bytes(CHUNK)
+    context = receiving_module.CHUNK_CONTEXT.pack(offset, receiving_module.crc32c(data), is_last)
+    return Message(MessageType.SNAPSHOT, SENDER, RECEIVER, TERM, 100, 3, sequence=transfer, context=context, data=data)
+
+
+@pytest.mark.parametrize(("stage", "transfer"), [("preparing", 2), ("prepared", 1), ("prepared", 2), ("renaming", 2)])
+def test_d15_no_transfer_can_overwrite_a_snapshot_that_is_being_installed(
+    scene: Scene, stage: str, transfer: int
+) -> None:
+    while not getattr(scene.receiving, stage):
+        if scene.arrived:
+            scene.receiving.installed(scene.now, lambda: None)
+        else:
+            assert scene.deliver() or scene.workers.work()
+    scene.network.clear()
+    received_bytes = scene.metrics.snapshots.received_bytes
+    scene.receiving.receive(chunk(transfer), scene.now)
+    assert (scene.metrics.snapshots.received_bytes, scene.network) == (received_bytes, [])
+
+
+@pytest.mark.parametrize(
+    ("chunks", "accepted"),
+    [
+        pytest.param([chunk(2), chunk(1, CHUNK)], 1, id="other transfer"),
+        pytest.param([chunk(1, is_last=True), chunk(1, CHUNK)], 1, id="after the last chunk"),
+        pytest.param([chunk(1, number * CHUNK) for number in range(3)], 2, id="full queue"),
+    ],
+)
+def test_a_chunk_at_the_expected_offset_must_also_belong_to_the_snapshot_and_fit_the_queue(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, chunks: list[Message], accepted: int
+) -> None:
+    monkeypatch.setattr(receiving_module, "QUEUE_BYTES", 2 * CHUNK)
+    for message in chunks:
+        scene.receiving.receive(message, scene.now)
+    assert scene.metrics.snapshots.received_bytes == accepted * CHUNK
+
+
+def test_d22_a_snapshot_is_discarded_if_a_dispute_begins_after_its_last_chunk(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    complete = scene.places.folder / install.COMPLETE
+    monkeypatch.setattr(scene.receiving, "_may_receive_from", lambda _peer: not complete.exists())
+    scene.run()
+    assert scene.places.discarded == 1 and not scene.receiver.restored
+
+
 @pytest.fixture
 def received(tmp_path: Path, scene: Scene) -> Iterator[tuple[MemberStorage, SnapshotSink]]:
     """The storage of a real member, and a sink that has received a whole snapshot."""

@@ -20,7 +20,7 @@ from unittest.mock import Mock, call
 
 import pytest
 from raftkv_node._engine import crc32c
-from raftkv_node.adr import Files
+from raftkv_node.adr import Files, directory_guard
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Snapshot, initial_configuration
 from raftkv_node.store import Batch, Store, StoreCorrupt, StoreError, StoreNewer, commands
@@ -452,6 +452,31 @@ def test_d15_snapshot_not_recorded_in_the_log_is_deleted(tmp_path: Path, mark: t
     receive_snapshot(folder, stream)
     assert not install.recover_interrupted(Files(), folder, mark)
     assert applied(folder) == 10 and not leftovers(folder)
+
+
+def test_d15_a_replaced_backend_is_kept_if_it_is_the_only_one(tmp_path: Path) -> None:
+    (tmp_path / install.REPLACED).mkdir()
+    assert not install.recover_interrupted(Files(), tmp_path, (60, 3))
+    assert (tmp_path / install.REPLACED).exists()
+
+
+def test_d15_a_snapshot_without_a_position_does_not_match_a_log_without_a_marker(tmp_path: Path) -> None:
+    folder, _ = old_and_new(tmp_path)
+    Store.open(folder / install.COMPLETE, start_thread=False).close()
+    assert not install.recover_interrupted(Files(), folder, None)
+    assert applied(folder) == 10
+
+
+def test_d32_a_member_that_has_lost_its_directory_swaps_nothing_at_that_path(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder, stream = old_and_new(tmp_path)
+    receive_snapshot(folder, stream)
+    monkeypatch.setattr(directory_guard, "_GUARDS", [SimpleNamespace(directories=[folder], is_gone=True)])
+    (folder / install.REPLACED).mkdir()
+    with pytest.raises(directory_guard.DirectoryGone):
+        install.swap(Files(), folder)
+    assert (folder / install.REPLACED).exists()
 
 
 def test_d15_recovery_does_not_repeat_a_completed_installation(tmp_path: Path) -> None:
