@@ -6,6 +6,7 @@ import json
 import os
 import re
 import shlex
+import socket
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -58,9 +59,8 @@ class Terminal:
         return done.stdout
 
     def compare(self, command: str, output: str) -> None:
-        """Requires each line that the page prints below `command`. Numbers and IDs may differ."""
-        for line in self.procedure.output(command) if self.procedure else ():
-            assert all(_shape(part) in _shape(output) for part in self.fill(line).split("...")), (line, output)
+        if self.procedure:
+            self.procedure.check_output(command, output, self.fill)
 
     def etcdctl(self, arguments: str, member: str = "n1") -> str:
         return self.run(f"etcdctl --endpoints {member}:2379 {arguments}").strip()
@@ -71,11 +71,6 @@ class Terminal:
         member.arguments = [*usual, *shlex.split(self.fill(command).partition("...")[2])]
         member.start()
         member.arguments = usual
-
-
-def _shape(text: str) -> str:
-    text = text.replace("n3, n2", "n2, n3")  # The order within a group depends on the members' IDs.
-    return " ".join(re.sub(r"\b(?:[0-9a-f]{8,}|\d+)\b", "N", text).split())
 
 
 def _find(pattern: str, text: str) -> str:
@@ -189,13 +184,14 @@ def test_a_member_moves_to_another_peer_address(terminal: Terminal) -> None:
     terminal.values["4e95e8bf5c055843"] = _find(r"(\w+), started, n3", terminal.etcdctl("member list"))
     moved.stop()
     terminal.cluster.wait_healthy()
-    (moved.peer_port,) = free_ports(1)
-    terminal.values["http://10.0.1.3:2380"] = moved.peer_url
+    (port,) = free_ports(1)
+    url = terminal.values["http://10.0.1.3:2380"] = f"http://127.0.0.1:{port}"
 
     terminal.run(update)
     terminal.start(moved, start)
     terminal.cluster.wait_healthy()
-    assert moved.peer_url in terminal.etcdctl("member list")
+    socket.create_connection(("127.0.0.1", port)).close()
+    assert url in terminal.etcdctl("member list")
     assert "first-value" in terminal.etcdctl("put /config/limit next --prev-kv", "n3")
 
 

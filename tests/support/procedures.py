@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import textwrap
+from collections.abc import Callable
 
 from tests.support.manual import ROOT
 
@@ -42,6 +43,16 @@ class Procedure:
         following = self.text().partition(f"$ {command}\n")[2]
         return re.split(r"^ *(?:\$ |```)", following, flags=re.MULTILINE)[0].splitlines()
 
+    def check_output(self, command: str, output: str, fill: Callable[[str], str] = str) -> None:
+        """Requires each line that the section prints below `command`. Numbers and IDs may differ."""
+        for line in self.output(command):
+            assert all(_shape(part) in _shape(output) for part in fill(line).split("...")), (line, output)
+
+
+def _shape(text: str) -> str:
+    text = text.replace("n3, n2", "n2, n3")  # The order within a group depends on the members' IDs.
+    return " ".join(re.sub(r"\b(?:[0-9a-f]{8,}|\d+)\b", "N", text).split())
+
 
 _MANIFEST, _APPLY, _PATCH, _WAIT = "apiVersion:", "kubectl apply", "kubectl patch", "kubectl wait"
 
@@ -76,16 +87,21 @@ FORCE_NEW_CLUSTER = Procedure("troubleshoot.md", "### Standalone members", "cp",
 UNBLOCK_REPAIR = Procedure(
     "troubleshoot.md", "### A repair is blocked", _ETCDCTL, _ETCDCTL, "revision=", _ETCDCTL, _SAVE
 )
+_DISPUTE, _FORWARD, _ANNOTATE = "raftkv dispute", "kubectl port-forward", "kubectl annotate"
 RESOLVE_DISPUTE = Procedure(
-    "troubleshoot.md", "## Members hold different data", "raftkv dispute", _SAVE, _SAVE, "raftkv diff", "raftkv dispute"
+    "troubleshoot.md", "### Choose on standalone members", _DISPUTE, _SAVE, _SAVE, "raftkv diff", _DISPUTE
 )
-ANNOTATE_DISPUTE = Procedure("troubleshoot.md", "## Members hold different data", "kubectl annotate")
+ANNOTATE_DISPUTE = Procedure(
+    "troubleshoot.md",
+    "### Choose under the operator",
+    *(_FORWARD, _DISPUTE, _FORWARD, _SAVE, _SAVE, "raftkv diff", _ANNOTATE),
+)
+APPROVE_RESTART = Procedure("troubleshoot.md", "### `CannotRestart`", "hash=", _ANNOTATE)
+RESUME_HALTED = Procedure("troubleshoot.md", "### `DurabilityTooWeak`", _ANNOTATE)
 FIND_MESSAGE = Procedure(
     "troubleshoot.md", "## Find the message", "kubectl raftkv status", "kubectl raftkv logs", "kubectl raftkv report"
 )
-CONNECT_FROM_WORKSTATION = Procedure(
-    "troubleshoot.md", "### Connect from a workstation", "kubectl port-forward", "(umask", "export"
-)
+CONNECT_FROM_WORKSTATION = Procedure("troubleshoot.md", "### Connect from a workstation", _FORWARD, "(umask", "export")
 NO_SPACE = Procedure("alerts.md", "## RaftKVNoSpace", "etcdctl compact", "etcdctl alarm list", _PATCH)
 SHOW_CONTENTS = Procedure("troubleshoot.md", "## What fills the database", "raftkv contents")
 MOVE_ADDRESS = Procedure("troubleshoot.md", "## Move members to other addresses", _ETCDCTL, _START)

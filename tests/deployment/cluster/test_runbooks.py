@@ -1,4 +1,4 @@
-"""The runbooks that combine kubectl with a forwarded port, run with the pages' own commands and with authentication."""
+"""The runbooks that an administrator follows from a workstation, run with the pages' own commands."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from tests.deployment.e2e.kube import Kubectl, ScenarioError
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.support import procedures
 from tests.support.store.divergence import diverge
+from tests.support.store.page_faults import replace_bytes
 
 _QUOTA_MIB = 16
 
@@ -31,21 +32,26 @@ class Workstation:
         self.run(f"kubectl config set-context --current --namespace={kubectl.namespace}")
 
     def run(self, command: str, placeholders: dict[str, str] | None = None) -> str:
-        return shell("; ".join([*self._prelude, re.sub(r"n\d:2379", "localhost:2379", command)]), placeholders)
+        return shell("; ".join([*self._prelude, command]), placeholders)
+
+    @contextmanager
+    def forwarding(self, command: str) -> Iterator[None]:
+        arguments = [*shlex.split(command.removesuffix("&")), f"--kubeconfig={self._kubeconfig}"]
+        with subprocess.Popen(arguments, stdout=subprocess.PIPE) as process:
+            try:
+                assert b"Forwarding from 127.0.0.1:" in process.stdout.readline()
+                yield
+            finally:
+                process.terminate()
 
     @contextmanager
     def connected_to(self, pod: str) -> Iterator[None]:
         forward, save_token, log_in = procedures.CONNECT_FROM_WORKSTATION.steps()
         self.run(save_token)
-        command = shlex.split(forward.removesuffix("&").replace("demo-1-0", pod))
-        with subprocess.Popen([*command, f"--kubeconfig={self._kubeconfig}"], stdout=subprocess.PIPE) as process:
-            self._prelude.append(log_in.partition("#")[0])
-            try:
-                assert b"Forwarding from 127.0.0.1:2379" in process.stdout.readline()
-                yield
-            finally:
-                self._prelude.pop()
-                process.terminate()
+        self._prelude.append(log_in.partition("#")[0])
+        with self.forwarding(forward.replace("demo-1-0", pod)):
+            yield
+        self._prelude.pop()
 
 
 @pytest.fixture
@@ -63,8 +69,9 @@ def demo(new_cluster: Callable[..., Trial]) -> Trial:
 
 def test_the_runbook_reports_compares_and_ends_a_dispute(demo: Trial, workstation: Workstation, tmp_path: Path) -> None:
     status, logs, report = procedures.FIND_MESSAGE.steps()
-    groups, save_first, save_second, compare, _ = procedures.RESOLVE_DISPUTE.steps()
-    (choose,) = procedures.ANNOTATE_DISPUTE.steps()
+    forward_first, groups, forward_second, save_first, save_second, compare, choose = (
+        procedures.ANNOTATE_DISPUTE.steps()
+    )
     with workstation.connected_to("demo-1-0"):
         workstation.run("etcdctl put /config/limit 100")
     claims, (backend,) = demo.claims(), demo.volume_of("demo-1-0").rglob("backend")
@@ -80,12 +87,12 @@ def test_the_runbook_reports_compares_and_ends_a_dispute(demo: Trial, workstatio
     workstation.run(report)
     assert len(set(tmp_path.iterdir()) - files) == 1
 
-    with workstation.connected_to("demo-1-0"):
-        (dispute,) = re.findall(r"Dispute (\w+)", workstation.run(f"{groups} --admin-token-file token"))
-        workstation.run(f"{save_first} --token-file token")
-    with workstation.connected_to("demo-2-0"):
-        workstation.run(f"{save_second} --token-file token")
-    assert "bug" in workstation.run(compare)
+    with workstation.forwarding(forward_first), workstation.forwarding(forward_second):
+        outputs = {step: workstation.run(f"{step} 2>&1") for step in (groups, save_first, save_second, compare)}
+    for step, output in outputs.items():
+        procedures.ANNOTATE_DISPUTE.check_output(step, output)
+    assert "bug" in outputs[compare]
+    (dispute,) = re.findall(r"Dispute (\w+)", outputs[groups])
     workstation.run(choose, {"5d1c09be": dispute})
     demo.wait("its end", lambda: "the dispute has ended" in workstation.run(logs) and demo.matches_spec())
     with workstation.connected_to("demo-1-0"):
@@ -117,3 +124,38 @@ def test_the_runbook_ends_nospace_by_compacting_or_by_raising_the_quota(demo: Tr
     demo.wait("larger volumes", lambda: claims.isdisjoint(demo.claims()) and demo.matches_spec())
     with workstation.connected_to(demo.leader()):
         assert "100" in workstation.run("etcdctl put /config/limit 200 --prev-kv")
+
+
+def test_the_runbook_starts_a_halted_member_again(new_cluster: Callable[..., Trial], workstation: Workstation) -> None:
+    (resume,) = procedures.RESUME_HALTED.steps()
+    trial = new_cluster("demo", replicas=1)
+    trial.create()
+    trial.patch({"logBuffer": {"minimumDurability": "power"}})
+    trial.wait("the halt", lambda: trial.status_contains("DurabilityTooWeak") and not trial.pods())
+    workstation.run(resume)
+    trial.wait("a new pod", trial.pods)
+
+
+def test_the_runbook_restarts_a_damaged_member(new_cluster: Callable[..., Trial], workstation: Workstation) -> None:
+    read_hash, approve = procedures.APPROVE_RESTART.steps()
+    trial = new_cluster("demo", replicas=1, logBuffer=DISK)
+    trial.create()
+    pods, (database,) = trial.pods(), trial.volume_of("demo-1-0").rglob("data.mdb")
+    with workstation.forwarding(procedures.CONNECT_FROM_WORKSTATION.steps()[0]):
+        workstation.run("etcdctl put /config/limit lost-value$(printf %02000d 0)")
+        # The member would repair a cached value from its memory. These values evict it.
+        workstation.run("for number in $(seq 9); do printf %01048576d 0 | etcdctl put /large/$number; done")
+        for name in ("next-commit", "last-commit"):
+            workstation.run(f"etcdctl role add {name}")
+            trial.wait("the commit", lambda name=name: name.encode() in database.read_bytes())
+        assert replace_bytes(database, b"lost-value", b"lost-vague")
+        with pytest.raises(ScenarioError):
+            workstation.run("etcdctl get /config/limit")
+    trial.wait("the damage", lambda: condition(trial, "DataIntact")["status"] == "False")
+    old_hash = workstation.run(f"{read_hash}; echo $hash")
+    trial.patch({"consensus": {"heartbeatInterval": "150ms"}})
+    trial.wait("the new template", lambda: workstation.run(f"{read_hash}; echo $hash") != old_hash)
+    trial.wait("the stall", lambda: trial.status_contains("CannotRestart"))
+    assert trial.pods() == pods
+    workstation.run(f"{read_hash}; {approve}")
+    trial.wait("the restart", lambda: trial.pods() != pods)
