@@ -172,11 +172,14 @@ class Database:
 
         No commit begins after that (D28), so `page_reader` works without a transaction.
         """
+        # The annotation is for mypyc, whose build environment lacks LMDB's types.
+        txn: contextlib.AbstractContextManager[lmdb.Transaction[memoryview] | None]
         try:
-            return self.env.begin(db=table, buffers=True)
+            txn = self.env.begin(db=table, buffers=True)
         except DAMAGE_ERRORS as error:
             self.damage.block_commits(error)
             return contextlib.nullcontext()
+        return txn
 
     def page_reader(self, access: Access = Access.CACHE) -> PageReader:
         """Returns a reader that records the defects that it meets. Use it in a transaction or in `try_begin`."""
