@@ -128,12 +128,15 @@ def test_the_runbook_ends_nospace_by_compacting_or_by_raising_the_quota(demo: Tr
 
 def test_the_runbook_starts_a_halted_member_again(new_cluster: Callable[..., Trial], workstation: Workstation) -> None:
     (resume,) = procedures.RESUME_HALTED.steps()
-    trial = new_cluster("demo", replicas=1)
+    trial = new_cluster("demo")  # The operator halts no member that the quorum needs (J7).
     trial.create()
+    pods = set(trial.pods())
     trial.patch({"logBuffer": {"minimumDurability": "power"}})
-    trial.wait("the halt", lambda: trial.status_contains("DurabilityTooWeak") and not trial.pods())
-    workstation.run(resume)
-    trial.wait("a new pod", trial.pods)
+    trial.wait("the halt", lambda: trial.status_contains("DurabilityTooWeak", "is stopped"))
+    trial.wait("the pod's deletion", lambda: len(trial.kubectl.pods("raftkv.dev/cluster=demo")) == 2)
+    (halted,) = pods - trial.pods().keys()
+    workstation.run(resume, {"demo-1": halted.removesuffix("-0")})
+    trial.wait("a new pod", lambda: halted in trial.pods())
 
 
 def test_the_runbook_restarts_a_damaged_member(new_cluster: Callable[..., Trial], workstation: Workstation) -> None:
