@@ -37,9 +37,10 @@ class Workstation:
     @contextmanager
     def forwarding(self, command: str) -> Iterator[None]:
         arguments = [*shlex.split(command.removesuffix("&")), f"--kubeconfig={self._kubeconfig}"]
-        with subprocess.Popen(arguments, stdout=subprocess.PIPE) as process:
+        (local_port,) = re.findall(r" (\d+)", command)
+        with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as process:
             try:
-                assert b"Forwarding from 127.0.0.1:" in process.stdout.readline()
+                assert f"Forwarding from 127.0.0.1:{local_port} " in process.stdout.readline()
                 yield
             finally:
                 process.terminate()
@@ -49,9 +50,11 @@ class Workstation:
         forward, save_token, log_in = procedures.CONNECT_FROM_WORKSTATION.steps()
         self.run(save_token)
         self._prelude.append(log_in.partition("#")[0])
-        with self.forwarding(forward.replace("demo-1-0", pod)):
-            yield
-        self._prelude.pop()
+        try:
+            with self.forwarding(forward.replace("demo-1-0", pod)):
+                yield
+        finally:
+            self._prelude.pop()
 
 
 @pytest.fixture
