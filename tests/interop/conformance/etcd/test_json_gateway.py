@@ -27,8 +27,9 @@ from tests.support.server.processes import Cluster, channel, cluster
 HEADERS = ("Access-Control-Allow-Origin", "Content-Type", "Transfer-Encoding", "X-Content-Type-Options")
 """The headers that the recording includes."""
 OWN_NUMBERS = re.compile(
-    r'"(cluster_id|member_id|raft_term|compact_revision)":"\d+"|"(ID|lease)":"\d{5,}"|"(key)":"YS8[^"]*"'
+    r'"(cluster_id|member_id|raft_term|compact_revision)":"\d+"|"(ID|lease)":"\d{5,}"|"(key)":"YS[89][^"]*"'
 )
+"""A lock's key is `a/` and a hexadecimal lease ID. Its Base64 starts with YS8 for a digit and YS9 for a letter."""
 REVISIONS = re.compile(r'"(revision|create_revision|mod_revision)":"(\d+)"')
 
 DIFFERENCES = {
