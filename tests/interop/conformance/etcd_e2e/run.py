@@ -17,6 +17,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatchcase
+from functools import partial
 from pathlib import Path
 
 from tests.interop.conformance.etcd_e2e.excluded import EXCLUDED
@@ -32,6 +33,8 @@ BUILD_TIMEOUT_SECONDS = 1800
 OTHER_ADDRESS = re.compile(r'"\w+://(?!(localhost|127\.0\.0\.\d+|0\.0\.0\.0|etcd\.unix)\b)[\w-]+(\.[\w-]+)+')
 # The process namespace ends the members that a failed test leaves behind.
 ISOLATED = ("unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--fork", "--kill-child")
+RUN_ALONE = "TestWatchDelay*"
+"""Tests that saturate two cores and allow 150 ms of delay. Another test's processes would add to that delay."""
 
 
 def build() -> tuple[Path, Path]:
@@ -116,7 +119,10 @@ def main() -> int:
     LOGS.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="e2e-bin-") as binaries, ThreadPoolExecutor(options.jobs) as pool:
         install_binaries(Path(binaries), options.etcd)
-        results = Counter(pool.map(lambda test: run_test(test, binary, sources, Path(binaries)), chosen))
+        run = partial(run_test, binary=binary, sources=sources, binaries=Path(binaries))
+        alone = [test for test in chosen if fnmatchcase(test, RUN_ALONE)]
+        results = Counter(pool.map(run, (test for test in chosen if test not in alone)))
+        results.update(map(run, alone))
     print(f"\n{results['PASS']} passed, {results['FAIL']} failed, {results['SKIP']} skipped themselves; logs: {LOGS}")
     for reason, count in Counter(why for why in reasons.values() if why and not options.only).items():
         print(f"{count:4} left out: {reason}")
