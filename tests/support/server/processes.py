@@ -65,8 +65,9 @@ class NodeProcess(MemberProcess):
 
     def metric(self, name: str) -> float:
         """The value of a metric without labels."""
-        found = re.search(rf"^{name} (\S+)$", self.get("/metrics")[1], re.MULTILINE)
-        assert found is not None, name
+        status, page = self.get("/metrics")
+        found = re.search(rf"^{name} (\S+)$", page, re.MULTILINE)
+        assert found is not None, self.error(f"has no {name} (HTTP status: {status or None}, running: {self.running})")
         return float(found[1])
 
     def healthy(self) -> bool:
