@@ -20,7 +20,7 @@ from tests.support.polling import wait_until
 from tests.support.server.etcd_process import etcd
 from tests.support.server.processes import RAFTKV, cluster
 from tools.debian import unpacked
-from tools.releases import release
+from tools.releases import program
 
 MARKER = b"a-marker-that-must-stay-secret"
 
@@ -109,9 +109,7 @@ def test_earlier_releases_refuse_an_encrypted_archive_as_a_newer_format(member, 
     archive(member, place, key_flag(tmp_path / "key"))
     before = list(open_storage(place).list())
     for command in (["snapshot", "verify", place], ["archive", place, f"--endpoints={member.endpoint}"]):
-        done = subprocess.run(
-            [release(version).raftkv, *command], capture_output=True, text=True, timeout=60, check=False
-        )
+        done = subprocess.run([*program(version), *command], capture_output=True, text=True, timeout=60, check=False)
         assert done.returncode == 73, done.stderr
     assert list(open_storage(place).list()) == before
 
