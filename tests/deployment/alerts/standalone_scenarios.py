@@ -8,7 +8,7 @@ import signal
 import subprocess
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -175,14 +175,20 @@ def full(stage: Stage) -> None:
         channel(made.members[0].endpoint) as connection,
     ):
         stub = rpc_pb2_grpc.KVStub(connection)  # type: ignore[no-untyped-call]
+        maintenance = rpc_pb2_grpc.MaintenanceStub(connection)  # type: ignore[no-untyped-call]
 
         def fill(share: float) -> None:
             """Writes until this share of the quota is in use or a write is rejected."""
             number = 0
-            with suppress(grpc.RpcError):
-                while made.members[0].metric("etcd_mvcc_db_total_size_in_use_in_bytes") < share * quota:
-                    number += 1
+            # While the other scenarios start, a scrape can take longer than `NodeProcess.metric` waits.
+            while maintenance.Status(rpc_pb2.StatusRequest(), timeout=30).dbSizeInUse < share * quota:
+                number += 1
+                try:
                     stub.Put(rpc_pb2.PutRequest(key=b"%f/%d" % (share, number), value=_VALUE), timeout=30)
+                except grpc.RpcError as error:
+                    if error.code() != grpc.StatusCode.RESOURCE_EXHAUSTED:
+                        raise
+                    return
 
         with stage.expect_firing("the database grows to 90% of its quota", "RaftKVDatabaseNearlyFull", job="full"):
             fill(0.9)
