@@ -13,6 +13,8 @@ use super::{grpc, gzip, http1, peer};
 const MAX_HEADER_BYTES: usize = 8 << 10;
 const MAX_BODY_BYTES: usize = 4 << 10;
 const MAX_FRAME_BYTES: usize = 16 << 10;
+/// A double is printed without an exponent, so the smallest ones have 324 decimal places.
+const MAX_DOUBLE_TEXT_BYTES: usize = "-0.".len() + 324;
 const MAX_STREAMS: u32 = 100;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const BODY: &[u8] = b"0123456789";
@@ -81,7 +83,8 @@ pub fn json(data: &[u8]) {
         let (mut printer, mut text) = (Printer::new(data.len() % 2 == 0), String::new());
         printer.begin(shapes.place("sample.All")?, message.len(), &mut text);
         let all = printer.print(&shapes, message, &mut text, usize::MAX);
-        assert!(text.len() <= 32 * message.len() + 32);
+        let doubles = text.matches(r#""half":"#).count();
+        assert!(text.len() <= 32 * message.len() + 32 + doubles * MAX_DOUBLE_TEXT_BYTES);
         all.ok().map(|_| text)
     };
     for text in read::texts(data).flatten() {
