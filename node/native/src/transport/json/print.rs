@@ -217,7 +217,9 @@ impl Printer {
             Raw::Number(bits) => bits == 0,
             Raw::Length(length) => length == 0,
         };
-        if is_nothing && !field.has_presence && !field.is_list {
+        // Printing the separator for a packed run without numbers would produce `[,1]`.
+        let is_packed = matches!(raw, Raw::Length(_)) && !is_streamed && field.kind != Kind::String;
+        if is_nothing && !field.has_presence && (!field.is_list || is_packed) {
             frame.left -= before;
             return Ok(before);
         }
@@ -448,6 +450,17 @@ mod tests {
             print(b"\xf8\x07\x05\xfa\x07\x02ab\x08\x00", 1, 9).as_deref(),
             Ok("{}")
         );
+    }
+
+    #[test]
+    fn an_empty_packed_run_adds_nothing_to_a_list() {
+        for (message, text) in [
+            (&b"\x4a\x00"[..], "{}"),
+            (b"\x4a\x00\x48\x01", r#"{"numbers":[1]}"#),
+            (b"\x48\x00\x4a\x00", r#"{"numbers":[0]}"#),
+        ] {
+            assert_eq!(print(message, 1, 9).as_deref(), Ok(text));
+        }
     }
 
     #[test]
