@@ -128,10 +128,23 @@ class Changing:
             yield GaugeMetricFamily(f"figure_{one}", "text", value)
 
 
+class Vanishing(Changing):
+    """A collector that loses a key after listing it, as the followers' metrics do when a leader steps down."""
+
+    def collect(self) -> Iterator[Metric]:
+        figures = {1: 1.0, 2: 2.0}
+        for one in sorted(figures):
+            if self.times:
+                self.times -= 1
+                figures.clear()
+            yield GaugeMetricFamily(f"figure_{one}", "text", figures[one])
+
+
+@pytest.mark.parametrize("collector", [Changing, Vanishing])
 @pytest.mark.parametrize(("times", "status"), [(0, 200), (METRICS_ATTEMPTS - 1, 200), (METRICS_ATTEMPTS, 500)])
-def test_a_scrape_is_retried_if_metrics_change_during_collection(times: int, status: int) -> None:
+def test_a_scrape_is_retried_if_metrics_change_during_collection(collector: type, times: int, status: int) -> None:
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(Changing(times))
+    registry.register(collector(times))
     reply = render_metrics(registry)
     assert reply.status == status
     assert (b"figure_2 2.0" in reply.body) == (status == 200)

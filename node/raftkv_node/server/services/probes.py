@@ -36,15 +36,15 @@ METRICS_ATTEMPTS = 5
 def render_metrics(registry: CollectorRegistry) -> HttpReply:
     """Renders all metrics in the Prometheus text format.
 
-    This runs concurrently with the event loop. If a dictionary changes size during collection, the collection is
-    retried. A scrape never stops the node.
+    This runs concurrently with the event loop, which can change any state between two reads, for example when a leader
+    steps down. The collection is therefore retried after any error. An error that escaped would stop the node.
     """
     reason = ""
     for _ in range(METRICS_ATTEMPTS):
         try:
             return HttpReply(200, CONTENT_TYPE_LATEST, generate_latest(registry))
-        except RuntimeError as error:
-            reason = str(error)
+        except Exception as error:
+            reason = repr(error)
     return HttpReply(500, "text/plain; charset=utf-8", f"cannot collect the metrics: {reason}\n".encode())
 
 
