@@ -53,7 +53,7 @@ def test_a_blocked_operator_reports_an_unknown_quorum_and_never_abandons_the_clu
             # The cordon keeps the members down for longer than a request that was still pending would wait.
             kubectl.run("cordon", *workers)
             try:
-                kubectl.run("delete", "pods", f"--selector=raftkv.dev/cluster={trial.name}")
+                kubectl.delete("pods", f"--selector=raftkv.dev/cluster={trial.name}")
                 trial.wait("a lost quorum", lambda: trial.status()["quorum"] == "Lost")
                 time.sleep(1.5 * ELECTION_GRACE_PERIOD.total_seconds())
             finally:

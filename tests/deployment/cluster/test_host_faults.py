@@ -67,7 +67,7 @@ def test_writes_resume_before_cached_dns_answers_expire(kubectl: Kubectl, new_cl
     trial = new_cluster("renumbered", logBuffer=DISK, consensus={})
     with trial.under_writes() as load:
         old = set(member_pods(kubectl, trial.name).values())
-        kubectl.run("delete", "pods", "--all")
+        kubectl.delete("pods", f"--selector=raftkv.dev/cluster={trial.name}")
 
         def all_run() -> bool:
             new = set(member_pods(kubectl, trial.name).values()) - old

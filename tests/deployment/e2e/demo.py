@@ -92,7 +92,7 @@ def lose_the_leaders_pod(kubectl: Kubectl) -> None:
     leader = cluster(kubectl)["status"]["leader"]
     pod = next(name for name in member_pods(kubectl) if name.startswith(f"{leader}-"))
     uid = kubectl.get("pod", pod)["metadata"]["uid"]
-    kubectl.run("delete", "pod", pod)
+    kubectl.delete("pod", pod)
     wait_until(f"another pod {pod}", lambda: kubectl.get("pod", pod)["metadata"]["uid"] != uid, _STEP_SECONDS)
     took = wait_until("five ready members", lambda: settled(kubectl, 5), _STEP_SECONDS)
     print_progress(f"leader's pod {pod} deleted; all five ready again after {took:.1f} s")

@@ -28,6 +28,7 @@ NAME = "demo"
 CLIENT_PORT = 2379
 METRICS_PORT = 2381
 START_SECONDS = 180.0
+_COMMAND_SECONDS = 300.0
 _POLL_SECONDS = 0.5
 
 
@@ -47,11 +48,11 @@ class Kubectl:
         """The directory that holds all files of a playground. Valid only on a playground."""
         return self.kubeconfig.parent
 
-    def run(self, *arguments: str, check: bool = True, timeout_seconds: float = 300) -> str:
+    def run(self, *arguments: str, check: bool = True, timeout_seconds: float = _COMMAND_SECONDS) -> str:
         """Runs kubectl and returns its standard output. On failure, the error includes kubectl's message."""
         return self.everywhere("-n", self.namespace, *arguments, check=check, timeout_seconds=timeout_seconds)
 
-    def everywhere(self, *arguments: str, check: bool = True, timeout_seconds: float = 300) -> str:
+    def everywhere(self, *arguments: str, check: bool = True, timeout_seconds: float = _COMMAND_SECONDS) -> str:
         """Like `run`, but without a namespace."""
         environment = {**os.environ, "KUBECONFIG": str(self.kubeconfig)}
         command = ["kubectl", *arguments]
@@ -84,6 +85,20 @@ class Kubectl:
             yaml.safe_dump_all(objects, file)
             file.flush()
             self.run(verb, "-f", file.name)
+
+    def delete(self, *objects: str, options: tuple[str, ...] = ()) -> None:
+        """Deletes objects that a controller may re-create, and waits until the originals are gone.
+
+        kubectl's own wait can hang on a successor with the same name (kubernetes/kubernetes#135562).
+        """
+
+        def uids() -> set[str]:
+            columns = ("--no-headers", "--output=custom-columns=UID:.metadata.uid")
+            return set(self.run("get", *objects, "--ignore-not-found", *columns).split())
+
+        originals = uids()
+        self.run("delete", *objects, *options, "--wait=false")
+        wait_until(f"the deletion of {' '.join(objects)}", lambda: originals.isdisjoint(uids()), _COMMAND_SECONDS)
 
     def pods(self, selector: str) -> list[dict[str, Any]]:
         """The pods of a label selector."""

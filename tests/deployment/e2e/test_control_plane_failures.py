@@ -131,7 +131,7 @@ def the_operator_is_killed_during_an_operation(trial: Trial) -> None:
 
 def the_operator_is_down_during_pod_loss_and_scaling(trial: Trial) -> None:
     with _suspended(trial.kubectl, _OPERATOR):
-        trial.kubectl.run("delete", "pod", trial.leader())
+        trial.kubectl.delete("pod", trial.leader())
         trial.scale(4)
         time.sleep(AWAY_SECONDS)
         trial.wait_for_writes()

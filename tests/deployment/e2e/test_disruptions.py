@@ -39,7 +39,7 @@ def _recreated(trial: Trial, *pods: str) -> Callable[[], bool]:
 
 def _delete_pods(trial: Trial, *pods: str) -> None:
     anew = _recreated(trial, *pods)
-    trial.kubectl.run("delete", "pod", *pods)
+    trial.kubectl.delete("pod", *pods)
     trial.wait("other pods", anew)
 
 
@@ -108,7 +108,7 @@ def each_host_is_drained(trial: Trial) -> None:
 
 def _comes_back(trial: Trial, kind: str, name: str) -> None:
     uid = trial.kubectl.get(kind, name)["metadata"]["uid"]
-    trial.kubectl.run("delete", kind, name)
+    trial.kubectl.delete(kind, name)
     trial.wait(f"another {kind} {name}", lambda: trial.kubectl.get(kind, name)["metadata"]["uid"] != uid)
 
 
@@ -172,7 +172,7 @@ def the_cluster_scales_to_zero_and_back(trial: Trial) -> None:
 def a_pod_is_lost_while_reconciliation_is_paused(trial: Trial) -> None:
     trial.patch({"paused": True})
     trial.wait("pause", lambda: trial.status()["phase"] == "Paused")
-    trial.kubectl.run("delete", "pod", trial.followers()[0])
+    trial.kubectl.delete("pod", trial.followers()[0])
     trial.patch({"paused": False})
 
 
@@ -188,7 +188,7 @@ def the_leader_is_killed_while_members_restart(trial: Trial) -> None:
     before = trial.pods()
     trial.patch({"resources": {"requests": {"cpu": f"{next(_loads) + 101}m"}}})
     trial.wait("the first restart", lambda: trial.pods() != before)
-    trial.kubectl.run("delete", "pod", trial.leader())
+    trial.kubectl.delete("pod", trial.leader())
     trial.wait("new pods", lambda: not set(before.values()) & set(trial.pods().values()) and trial.matches_spec())
 
 

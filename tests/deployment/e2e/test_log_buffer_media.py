@@ -42,7 +42,7 @@ def _delete_pod(trial: Trial, pod: str, *, drains: bool) -> None:
     before = trial.pods()[pod]
     if not drains:
         trial.signal(pod, signal.SIGSTOP)
-    trial.kubectl.run("delete", "pod", pod, *(() if drains else ("--grace-period=1",)))
+    trial.kubectl.delete("pod", pod, options=() if drains else ("--grace-period=1",))
     trial.wait("the next pod", lambda: trial.pods().get(pod) != before)
 
 
@@ -68,7 +68,7 @@ def test_a_cluster_can_be_recovered_after_a_majority_loses_its_in_memory_log_buf
     survivor, lost = trial.leader(), trial.followers()
     for pod in lost:
         trial.signal(pod, signal.SIGSTOP)
-    trial.kubectl.run("delete", "pod", *lost, "--grace-period=1")
+    trial.kubectl.delete("pod", *lost, options=("--grace-period=1",))
     assert recover_as_offered(trial) == survivor.removesuffix("-0")
     assert media(trial) == {"memory"}
 
@@ -95,7 +95,7 @@ def test_the_medium_changes_although_a_member_is_killed_instead_of_drained(
         trial.signal("changing-1-0", signal.SIGSTOP)
         change_buffer(trial, LOCAL_DISK)
         trial.wait("the new template", lambda: "/mnt/nvme" in kubectl.run("get", "sts", "changing-1", "-o", "json"))
-        kubectl.run("delete", "pod", "changing-1-0", "--grace-period=1")
+        kubectl.delete("pod", "changing-1-0", options=("--grace-period=1",))
         wait_for_medium(trial, "local-disk")
 
         change_buffer(trial, LOCAL_CLAIM)
