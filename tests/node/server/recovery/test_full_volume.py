@@ -10,6 +10,7 @@ from typing import Any
 
 import grpc
 import pytest
+from raftkv_node.adr.volume import BALLAST_FILE
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.space.gate import DELETION_TOO_LARGE
 from raftkv_node.store.errors import NO_SPACE
@@ -117,6 +118,33 @@ def test_d26_puts_are_rejected_when_all_volumes_are_full_until_keys_are_deleted(
         cluster.wait_healthy()
         assert fill(members, make_value) > written / 2
         assert [member.stop() for member in members] == [0] * size
+
+
+@pytest.mark.parametrize(("size", "mode"), [(1, "buffer"), pytest.param(3, "local disk", marks=pytest.mark.long)])
+def test_d27_a_start_without_space_for_the_undrained_log_fails_and_loses_nothing(
+    tmp_path: Path, size: int, mode: str
+) -> None:
+    written = 5
+    with on_volumes(tmp_path, [VOLUME_BYTES] * size, mode) as (cluster, members):
+        cluster.kill_all()
+        for member in members:
+            member.arguments += ["--adr-drain-interval=60s"]
+        cluster.start()
+        assert all(put(members[0], os.urandom(VALUE_BYTES)) for _ in range(written))
+        assert [count(member) for member in members] == [written] * size
+        buffer_bytes = int(members[0].metric("adr_ring_size_bytes"))
+        cluster.kill_all()
+        for member in members:
+            # Imitates a ballast that was mostly released. The rest lets the start copy a part of the log buffer.
+            os.truncate(member.filler.parent / "data" / BALLAST_FILE, 3 * VALUE_BYTES)
+        restart_without_free_space(cluster, members)
+        wait_until("exit", lambda: not any(member.running for member in members))
+        for member in members:
+            assert member.stop() == 70
+            assert f"there is no space for {member.data_dir / 'wal'}" in member.log_text()
+            os.truncate(member.filler, member.filler.stat().st_size - buffer_bytes)
+        cluster.start()
+        assert [count(member) for member in members] == [written] * size
 
 
 def test_d26_a_leader_with_free_space_raises_the_nospace_alarm_if_a_majority_has_full_volumes(tmp_path: Path) -> None:
