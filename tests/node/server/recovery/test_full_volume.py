@@ -111,6 +111,8 @@ def test_d26_puts_are_rejected_when_all_volumes_are_full_until_keys_are_deleted(
         written = fill(members, make_value)
         assert written * VALUE_BYTES > VOLUME_BYTES * 0.55, "the log must give way to the data"
         assert [count(member) for member in members] == [written] * size
+        # The ballast has given up the space for undrained entries. If the filler took it, the start could fail.
+        wait_until("drained logs", lambda: not any(member.metric("adr_drain_lag_bytes") for member in members))
         restart_without_free_space(cluster, members)
         assert [count(member) for member in members] == [written] * size
         delete_and_compact(members[0], **ALL_KEYS)
