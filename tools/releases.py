@@ -21,7 +21,14 @@ from pathlib import Path
 from tools import EXIT_UNAVAILABLE, ROOT, UNOPTIMIZED_ENGINE, PackageUnavailable
 
 BUILD_SECONDS = 1800
-RELEASES = {"0.1.0": "0aa3c5b", "0.2.0": "9df22c3", "0.3.0": "11a0865", "0.4.0": "67de943", "0.5.0": "34f302d"}
+RELEASES = {
+    "0.1.0": "0aa3c5b",
+    "0.2.0": "9df22c3",
+    "0.3.0": "11a0865",
+    "0.4.0": "67de943",
+    "0.5.0": "34f302d",
+    "0.6.0": "3a3d7ff",
+}
 """Maps versions to commits, oldest first. Add a release here once it is published."""
 PREVIOUS = list(RELEASES)[-1]
 
