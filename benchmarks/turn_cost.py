@@ -20,7 +20,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.datadir.identity import load_or_format
-from raftkv_node.server.lifecycle import identity_of
+from raftkv_node.server.lifecycle.start import identity_of
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.runtime.log import Logger
 

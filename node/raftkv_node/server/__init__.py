@@ -2,7 +2,7 @@
 
 A "turn" is one iteration of the event loop. Imports point downwards only, through these layers:
 
-- `lifecycle` starts and stops the process, and `check_config` validates its settings without starting it.
+- `lifecycle/` starts and stops the process, and `check_config` validates its settings without starting it.
 - `recovery/` creates a new cluster from the data of one member.
 - `node` runs the event loop. `repair_mode/` runs instead if the backend cannot be loaded.
 - `services/` holds the services that clients and the operator call.

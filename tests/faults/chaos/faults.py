@@ -30,7 +30,7 @@ from raftkv_node.adr import EXIT_ABSENT, EXIT_UNUSABLE
 from raftkv_node.adr.manifest import State, read_manifest
 from raftkv_node.pb.rpc_pb2 import DefragmentRequest
 from raftkv_node.pb.rpc_pb2_grpc import MaintenanceStub
-from raftkv_node.server.lifecycle import EXIT_FAILED
+from raftkv_node.server.lifecycle.exits import EXIT_FAILED
 from raftkv_node.store.verify import CRASH_SIGNALS
 
 from tests.faults.chaos import data_faults

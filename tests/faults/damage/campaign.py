@@ -20,7 +20,7 @@ from typing import Any
 
 import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server.lifecycle import EXIT_FAILED
+from raftkv_node.server.lifecycle.exits import EXIT_FAILED
 from raftkv_node.store.verify import CRASH_SIGNALS
 
 from tests.faults.damage.members import INTACT, NEXT_DAY, Forked, run_member, verify_copy

@@ -24,7 +24,7 @@ from raftkv_node.adr.manifest import read_manifest
 from raftkv_node.backup.etcd_file import write_snapshot
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.salvage.procedure import password_path, salvage
-from raftkv_node.server.lifecycle import EXIT_FAILED
+from raftkv_node.server.lifecycle.exits import EXIT_FAILED
 from raftkv_node.store.verify import CRASH_SIGNALS
 
 from tests.faults.damage.campaign import FLAGS, MAX_RESTARTS_PER_FAULT, RETRYABLE, ForkedMember

@@ -12,8 +12,8 @@ import pytest
 from raftkv_node.adr.disk_durability import Disks
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import admin_pb2
-from raftkv_node.server import lifecycle
 from raftkv_node.server.datadir.identity import Identity
+from raftkv_node.server.lifecycle import start
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.services.admin import AdminService
 
@@ -30,7 +30,7 @@ def test_d18_a_member_warns_if_the_file_system_block_size_or_page_size_risks_tor
     monkeypatch.setattr(mmap, "PAGESIZE", page_bytes)
     monkeypatch.setattr(Disks, "mount_of", lambda _disks, _path: SimpleNamespace(kind=kind, on_network=False))
     lines = io.StringIO()
-    lifecycle._warn_about_file_systems(config, Logger(stream=lines))
+    start._warn_about_file_systems(config, Logger(stream=lines))
     assert ("units of 65536 bytes" in lines.getvalue(), bool(lines.getvalue())) == (warns, warns)
 
     replies: list[bytes] = []

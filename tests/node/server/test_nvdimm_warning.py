@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from raftkv_node.adr import Environment
 from raftkv_node.config import parse_arguments
-from raftkv_node.server import lifecycle
+from raftkv_node.server.lifecycle import start
 from raftkv_node.server.runtime.log import Logger
 
 from tests.support.adr.sysfs import Sysfs
@@ -26,6 +26,6 @@ def test_an_nvdimm_failure_flag_is_logged_with_the_device_name_and_a_remedy(
     (module / "dirty_shutdown").unlink()
     monkeypatch.setattr(Environment, "sysfs", sysfs.root)
     config, lines = parse_arguments([f"--data-dir={tmp_path}", f"--adr-path={tmp_path}"], {}), io.StringIO()
-    lifecycle._warn_about_file_systems(config, Logger(stream=lines))
+    start._warn_about_file_systems(config, Logger(stream=lines))
     for text in ("the persistent memory reports an earlier failure", f"nmem1 {flag}", "ndctl list -DH"):
         assert (text in lines.getvalue()) == warns

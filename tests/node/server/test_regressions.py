@@ -20,7 +20,7 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import FetchRequest, Raft
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.datadir.identity import IdentityError, load_or_format
-from raftkv_node.server.lifecycle import EXIT_FAILED
+from raftkv_node.server.lifecycle.exits import EXIT_FAILED
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.peers.generations import PeerGenerations
 from raftkv_node.server.runtime.log import Logger

@@ -18,7 +18,7 @@ from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.clients import Clients
 from raftkv_node.server.fairness.queues import Queues
-from raftkv_node.server.lifecycle import identity_of
+from raftkv_node.server.lifecycle.start import identity_of
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger

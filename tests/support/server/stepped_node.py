@@ -14,7 +14,7 @@ from raftkv_node.config import parse_arguments
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.fairness.batch import Calls
-from raftkv_node.server.lifecycle import identity_of
+from raftkv_node.server.lifecycle.start import identity_of
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.runtime.log import Logger
 

@@ -23,7 +23,7 @@ from raftkv_node.server.fairness.clients import Clients
 from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.large_txns import LARGE_BATCH_BYTES, TURN_SECONDS, LargeTxns
 from raftkv_node.server.fairness.queues import CALL_BYTES, Queues
-from raftkv_node.server.lifecycle import identity_of
+from raftkv_node.server.lifecycle.start import identity_of
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.log import Logger

@@ -13,7 +13,7 @@ import pytest
 from raftkv_node.adr import EXIT_UNUSABLE
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.integrity.deletions.last_copies import LastCopies
-from raftkv_node.server.lifecycle import EXIT_FAILED
+from raftkv_node.server.lifecycle.exits import EXIT_FAILED
 from raftkv_node.store.backend.defragment import SwitchFailed
 
 from tests.support.polling import wait_until
@@ -43,14 +43,14 @@ def delete_and_swap(*arguments):
     {deletion}
     swap(*arguments)
 
-def load_and_delete(*arguments, load=lifecycle.MemberEnvironment.open_store, **options):
+def load_and_delete(*arguments, load=lifecycle.signals.MemberEnvironment.open_store, **options):
     store = load(*arguments, **options)
     if (data.parent / "at-start").exists():
         {deletion}
     return store
 
-lifecycle.MemberEnvironment.open_store = load_and_delete
-lifecycle.GarbageCollection.tick, install.swap = fail_on_request, delete_and_swap
+lifecycle.signals.MemberEnvironment.open_store = load_and_delete
+lifecycle.run.GarbageCollection.tick, install.swap = fail_on_request, delete_and_swap
 sys.exit(lifecycle.main(sys.argv[3:]))
 """
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from raftkv_node.config import ConfigError, check_founding, parse_arguments
 from raftkv_node.server.datadir import etcd_guard, identity, unfinished_restore
-from raftkv_node.server.lifecycle import wipe
+from raftkv_node.server.lifecycle.retirement import wipe
 
 from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess, etcd_programs

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from raftkv_node import _engine
 from raftkv_node.config import NodeConfig, parse_arguments, parse_url
-from raftkv_node.server import lifecycle
+from raftkv_node.server.lifecycle import start
 from raftkv_node.server.transport.certificates import Certificates
 from raftkv_node.server.transport.listeners import listen_on_all_addresses
 
@@ -45,7 +45,7 @@ def config(folder: Path, *urls: str) -> NodeConfig:
 
 
 def listen(wanted: NodeConfig, engine: _engine.Engine) -> None:
-    lifecycle._listen(wanted, engine, Certificates(wanted))
+    start._listen(wanted, engine, Certificates(wanted))
 
 
 def accepts(host: str, port: int) -> bool:
@@ -79,7 +79,7 @@ def test_startup_fails_if_the_port_is_in_use_on_any_address_of_the_listen_host(
         other.bind((host, 0))
         other.listen()
         port = other.getsockname()[1]
-        with pytest.raises(lifecycle.StartError, match=f"cannot listen on http://localhost:{port}: .*{host}.*in use"):
+        with pytest.raises(start.StartError, match=f"cannot listen on http://localhost:{port}: .*{host}.*in use"):
             listen(config(tmp_path, f"http://localhost:{port}"), engine)
 
 

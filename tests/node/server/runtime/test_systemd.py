@@ -57,7 +57,7 @@ def test_a_member_without_a_leader_or_published_urls_reports_readiness_after_a_b
     manager, monkeypatch, leader_id, is_published
 ):
     turns = []
-    monkeypatch.setattr(lifecycle, "monotonic", lambda: len(turns))
+    monkeypatch.setattr(lifecycle.run, "monotonic", lambda: len(turns))
 
     def run(until):
         while not until():
@@ -65,8 +65,8 @@ def test_a_member_without_a_leader_or_published_urls_reports_readiness_after_a_b
 
     member = SimpleNamespace(opened=True, leader_id=leader_id, is_published=is_published)
     node = SimpleNamespace(stopping=False, member=member, run=run)
-    lifecycle._notify_ready(node, Logger())
-    assert len(turns) == lifecycle.READY_WAIT_SECONDS
+    lifecycle.run._notify_ready(node, Logger())
+    assert len(turns) == lifecycle.run.READY_WAIT_SECONDS
     assert manager.recv(100) == b"READY=1"
 
 
