@@ -10,7 +10,14 @@
 ARG BASE=debian:trixie-slim
 
 FROM ${BASE} AS python
-RUN apt-get update \
+# A new value makes Docker repeat the next step instead of using its cache. `make image REFRESH=1` passes the time.
+ARG REFRESHED=""
+ARG DEBIAN_MIRROR=""
+RUN if [ -n "$DEBIAN_MIRROR" ]; then \
+      find /etc/apt -path '/etc/apt/sources.list*' -type f -exec sed -Ei "s|https?://deb.debian.org|${DEBIAN_MIRROR%/}|" {} +; \
+    fi \
+ && apt-get update --error-on=any \
+ && DEBIAN_FRONTEND=noninteractive apt-get upgrade --yes --with-new-pkgs --no-install-recommends \
  && apt-get install --yes --no-install-recommends ca-certificates python3 \
  && rm -rf /var/lib/apt/lists/* \
  && useradd --uid 65532 --no-create-home --shell /usr/sbin/nologin raftkv \
@@ -18,13 +25,21 @@ RUN apt-get update \
 
 FROM python AS tools
 RUN apt-get update \
- && apt-get install --yes --no-install-recommends cargo gcc libc6-dev libssl-dev pkg-config python3-dev python3-venv \
+ && apt-get install --yes --no-install-recommends cargo gcc libc6-dev libssl-dev patch pkg-config python3-dev python3-venv \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
-COPY requirements.lock ./
-RUN python3 -m venv /opt/build \
- && /opt/build/bin/pip install --no-cache-dir --no-compile --constraint requirements.lock \
-    setuptools setuptools-rust wheel mypy types-protobuf prometheus-client cyclonedx-python-lib
+# Mirrors of PyPI and crates.io (docs/build.md). The finished images do not derive from this stage, so they contain neither URL.
+ARG PIP_INDEX_URL=""
+ARG CARGO_INDEX_URL=""
+ENV PIP_INDEX_URL=$PIP_INDEX_URL
+RUN if [ -n "$CARGO_INDEX_URL" ]; then \
+      mkdir .cargo && printf '[source]\ncrates-io.replace-with = "mirror"\nmirror.registry = "%s"\n' "$CARGO_INDEX_URL" >.cargo/config.toml; \
+    fi
+COPY requirements-tools.lock tools/prerequisites.sh ./
+RUN sh prerequisites.sh python3 \
+ && python3 -m venv /opt/build \
+ && /opt/build/bin/pip install --no-cache-dir --no-compile --constraint requirements-tools.lock \
+    pip setuptools setuptools-rust mypy types-protobuf prometheus-client cyclonedx-python-lib packageurl-python
 
 # --- The dependencies, as three layers in /layers that add up: node, operator, all. The Kubernetes client alone is
 # larger than everything that a member needs.

@@ -2,12 +2,14 @@
 SHELL := /bin/bash
 # Prefer the distribution's interpreter. The image uses it, and it is built with profile-guided optimization. An interpreter
 # without that runs the event loop about a third slower. Only an interpreter with ensurepip can create a virtual environment.
-PYTHON ?= $(firstword $(foreach minor,13 12 11,$(if $(wildcard /usr/lib*/python3.$(minor)/ensurepip),$(wildcard /usr/bin/python3.$(minor)))) python3)
+PYTHON ?= $(firstword $(foreach minor,13 12 11 14 15,$(if $(wildcard /usr/lib*/python3.$(minor)/ensurepip),$(wildcard /usr/bin/python3.$(minor)))) python3)
 VENV := .venv
 BIN := $(VENV)/bin
 PIP_INSTALL := $(BIN)/python -m pip install --disable-pip-version-check
 export PATH := $(CURDIR)/build/bin:$(PATH)
 DOCS_VENV := build/docs/venv
+TOOLS_VENV := build/tools
+TOOLS := $(TOOLS_VENV)/bin
 NATIVE := $(shell find node/native -name '*.rs' -not -path '*/target/*' 2>/dev/null) node/native/Cargo.toml node/native/Cargo.lock
 CRASH_SECONDS ?= 240
 SECONDS_EACH ?= 20
@@ -159,6 +161,11 @@ $(DOCS_VENV)/.deps: requirements-docs.lock
 	$(DOCS_VENV)/bin/python -m pip install --quiet --requirement requirements-docs.lock
 	touch $@
 
+$(TOOLS_VENV)/.deps: requirements-tools.lock
+	$(PYTHON) -m venv $(TOOLS_VENV)
+	$(TOOLS)/python -m pip install --quiet --disable-pip-version-check --no-compile --requirement requirements-tools.lock
+	touch $@
+
 ## Install the Debian packages that CI and the long suites require. Run it as root.
 packages:
 	command -v apt-get >/dev/null || { echo "apt-get was not found. Install these packages manually: $(PACKAGES)"; exit 1; }
@@ -171,6 +178,20 @@ demo: $(if $(INTERPRETED),venv,compiled)
 	$(if $(INTERPRETED),,$(WITH_COMPILED)) $(BIN)/python -m tests.deployment.e2e.demo
 
 ##@ Build and release
+
+## Regenerate all Python and Rust locks, and keep the locked versions where possible.
+## PACKAGE=NAME or NAME==VERSION upgrades a Python package. CRATE=NAME upgrades a crate. UPGRADE=1 upgrades everything.
+lock: $(TOOLS_VENV)/.deps binaries
+	$(TOOLS)/python -m tools.lock $(CRATES) $(if $(PACKAGE),--package '$(PACKAGE)') $(if $(CRATE),--crate '$(CRATE)') $(if $(UPGRADE),--upgrade)
+
+## Check the locked Python packages for known vulnerabilities. This requires the internet.
+audit-python: $(TOOLS_VENV)/.deps
+	code=0; for lock in requirements*.lock; do $(TOOLS)/pip-audit --strict --disable-pip --no-deps --requirement $$lock || code=1; done; exit $$code
+
+## Check the engine's locked crates for known vulnerabilities. This requires the internet.
+audit-rust:
+	cargo audit --version 2>/dev/null || cargo install --locked --root build cargo-audit
+	cargo audit --file node/native/Cargo.lock
 
 ## Regenerate the protobuf code from node/raftkv_node/pb/*.proto.
 protocol: venv
@@ -193,16 +214,19 @@ $(COMPILED)/.built: $(VENV)/.built $(VENV)/.deps setup.py $(shell find node -nam
 	touch $@
 
 ## Build a wheel for the Python of .venv into dist/, and test it in a fresh environment.
-wheel: venv
+wheel: venv $(TOOLS_VENV)/.deps
 	rm -rf build/wheel && mkdir -p build/wheel dist
 	@echo "Compiling the engine and the mypyc modules. This takes several minutes."
-	$(BIN)/python -m pip wheel --no-deps --no-build-isolation --wheel-dir build/wheel .
-	$(PYTHON) -m venv build/wheel/tools && build/wheel/tools/bin/pip install --quiet auditwheel patchelf
-	PATH="$(CURDIR)/build/wheel/tools/bin:$$PATH" auditwheel repair --exclude libssl.so.3 --exclude libcrypto.so.3 --wheel-dir dist build/wheel/*.whl
+	$(TOOLS)/pip --python $(BIN)/python wheel --no-deps --no-build-isolation --check-build-dependencies --wheel-dir build/wheel .
+	PATH="$(CURDIR)/$(TOOLS):$$PATH" auditwheel repair --exclude libssl.so.3 --exclude libcrypto.so.3 --wheel-dir dist build/wheel/*.whl
 	$(BIN)/python -m tools.check_package --wheel "$$(ls -t dist/*.whl | head -1)"
 
+## Build the wheels of the client and the kubectl plugin into dist/.
+pure-wheels: $(TOOLS_VENV)/.deps
+	$(TOOLS)/pip wheel --no-deps --wheel-dir dist ./client ./operator
+
 ## Build the images raftkv, raftkv-node and raftkv-operator.
-## PUSH=REGISTRY/... PLATFORMS=linux/amd64,linux/arm64 BASE=IMAGE
+## PUSH=REGISTRY/... PLATFORMS=linux/amd64,linux/arm64 BASE=IMAGE. REFRESH=1 updates the base image and its packages.
 image:
 	PUSH="$(PUSH)" PLATFORMS="$(PLATFORMS)" BASE="$(BASE)" packaging/build.sh
 

@@ -124,6 +124,17 @@ BUILDS_THE_ENGINE = BUILDS | {"develop", "dist_info", "editable_wheel", "install
 CARGO_AT_LEAST = (1, 85)
 
 
+def need_supported_python() -> None:
+    """Exits with a clear message if Python is too new or too old. pip checks that only after it has run this file."""
+    bounds = re.findall(r'requires-python = ">=3\.(\d+),<3\.(\d+)"', Path("pyproject.toml").read_text("utf-8"))
+    supported = range(*map(int, bounds[0]))
+    if sys.version_info[1] not in supported:
+        sys.exit(
+            f"This is Python 3.{sys.version_info[1]}, but the packages that RaftKV pins support Python "
+            f"3.{supported[0]} to 3.{supported[-1]}. Create the environment with one of these versions."
+        )
+
+
 def need_cargo() -> None:
     """Exits with a clear message if cargo is missing or too old, before minutes are spent compiling.
 
@@ -168,5 +179,6 @@ class BuildWithData(build_py):
             Path(self.build_lib, "raftkv_node", "THIRD_PARTY_NOTICES.txt").write_bytes(notices)
 
 
+need_supported_python()
 need_cargo()
 setup(ext_modules=extensions(), cmdclass={"build_py": BuildWithData})

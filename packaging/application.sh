@@ -6,7 +6,7 @@ site=$(/opt/raftkv/bin/python -c 'import sysconfig; print(sysconfig.get_path("pu
 # The wheel takes the compiled modules from the build directory. RAFTKV_INTERPRETED only skips compiling them again.
 # cargo rebuilds the engine if the interpreter's path differs from that of the earlier steps, so pip runs as a module.
 RAFTKV_INTERPRETED=1 /opt/build/bin/python -m pip wheel --no-cache-dir --no-deps --no-build-isolation \
-  --wheel-dir /wheels .
+  --check-build-dependencies --wheel-dir /wheels .
 /opt/build/bin/pip --python /opt/raftkv/bin/python install --no-cache-dir --no-deps --no-warn-script-location \
   --root /application/all /wheels/*.whl
 PYTHONPATH="/application/all$site" /opt/raftkv/bin/python -c \

@@ -3,6 +3,8 @@
 #   PUSH=registry.example/team   names them so, and pushes them
 #   PLATFORMS=linux/amd64,linux/arm64   with PUSH, by docker's buildx and an emulator or a builder for each
 #   BASE=...    another base image; BUILD_OPTIONS=...   more options for docker build
+#   REFRESH=1   pulls the base image again, and updates its packages
+#   DEBIAN_MIRROR, PIP_INDEX_URL, CARGO_INDEX_URL   replace the sources of the downloads (docs/build.md)
 #   TAG_SUFFIX=-arm64   is appended to the version in each tag
 #   COSIGN_KEY=FILE   signs what was pushed
 set -euo pipefail
@@ -13,6 +15,17 @@ stop() {
   echo "make image: $2" >&2
   exit "$1"
 }
+registry_digests() {
+  docker image inspect --format '{{range .RepoDigests}}{{println .}}{{end}}' "$1"
+}
+pushed_digest() {
+  if [ -n "${PLATFORMS:-}" ]; then
+    docker buildx imagetools inspect "$1" | sed -n 's/^Digest: *//p'
+  else
+    local repository=${1%:*}
+    registry_digests "$1" | sed -n "s|^${repository#docker.io/}@||p"
+  fi
+}
 if [ -n "${PLATFORMS:-}" ] && [ -z "${PUSH:-}" ]; then
   stop 64 "PLATFORMS needs PUSH=REGISTRY/...: images of several platforms live in a registry only"
 fi
@@ -22,6 +35,24 @@ if [ -n "${PLATFORMS:-}" ] && ! docker buildx version >/dev/null 2>&1; then
 fi
 build=(docker build)
 [ -z "${PLATFORMS:-}" ] || build=(docker buildx build --platform "$PLATFORMS" --push)
+for mirror in DEBIAN_MIRROR PIP_INDEX_URL CARGO_INDEX_URL; do
+  [ -z "${!mirror:-}" ] || build+=(--build-arg "$mirror")
+done
+
+# Later builds pass the same time. Without it, they would return to the outdated layers in Docker's cache.
+refreshed=.cache/image-refreshed
+if [ -n "${REFRESH:-}" ]; then
+  base=${BASE:-$(sed -n 's/^ARG BASE=//p' Dockerfile)}
+  # A base without a repository digest was created locally. The build itself pulls a missing base.
+  if [[ $(registry_digests "$base" 2>/dev/null) == *@* ]] && ! docker pull "$base"; then
+    echo "make image: cannot pull $base. The build uses the local copy, and updates its packages." >&2
+  fi
+  mkdir -p .cache
+  date -u +%Y-%m-%dT%H:%M:%SZ >"$refreshed"
+fi
+[ ! -e "$refreshed" ] || build+=(--build-arg "REFRESHED=$(<"$refreshed")")
+
+built=()
 for target in "" node operator; do
   name="${PUSH:+${PUSH%/}/}raftkv${target:+-$target}:$version${TAG_SUFFIX:-}"
   [ -n "$target" ] || echo "building $name: the engine and the node are compiled once for all images, which takes some minutes"
@@ -31,6 +62,8 @@ for target in "" node operator; do
   if [ -n "${PUSH:-}" ]; then
     [ -n "${PLATFORMS:-}" ] || docker push "$name"
     [ -z "${COSIGN_KEY:-}" ] || cosign sign --yes --key "$COSIGN_KEY" "$name"
+    name+=" with the digest $(pushed_digest "$name")"
   fi
-  echo "built $name"
+  built+=("$name")
 done
+printf 'built %s\n' "${built[@]}"

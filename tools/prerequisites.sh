@@ -9,6 +9,15 @@ if [ "$(uname -s)" != Linux ]; then
   exit 1
 fi
 
+if "$python" -c 'import sys; sys.exit(sys.version_info < (3, 16))' 2>/dev/null; then
+  {
+    echo "$python is too new: the packages that RaftKV pins support Python 3.11 to 3.15."
+    echo "Install one of these versions, delete .venv if it exists, and run make again with, for example, PYTHON=python3.15."
+    echo "To build an image, use a BASE that has one of these versions, such as Debian 13."
+  } >&2
+  exit 1
+fi
+
 missing=
 require() {
   name=$1
