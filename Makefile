@@ -39,7 +39,7 @@ UNIT := tests/node/raft tests/node/store tests/operator tests/faults/histories t
 ON_COMPILED := $(addprefix tests/node/,raft/ store/ server/ bench/ config/ cli/test_completion.py cli/test_main.py \
   util/test_secret_files.py) tests/faults/histories/ tests/faults/chaos/ tests/benchmarks/test_instructions.py
 # These tests run the operator on its in-memory model, so they have no deadlines and run with the simulation.
-ON_MODEL := $(addprefix tests/operator/,decide/ status/ test_cluster_lifecycle.py test_long_outages.py test_properties.py)
+ON_MODEL := $(addprefix tests/operator/,decide/ diagnose/ status/ test_cluster_lifecycle.py test_long_outages.py test_properties.py)
 IN_IDLE_TIME := TEST_COMPILED=core PYTHONPATH="$(CURDIR)/$(COMPILED_CORE)" chrt --idle 0 $(PYTEST) -n 2 --dist worksteal
 # `make test` omits the compilation, which takes minutes, so it tests Raft, the store and the operator on the sources.
 QUICK_ON_SOURCES := $(if $(COMPILED_LATER),,$(if $(filter quick,$(PART)),tests/node/raft/ tests/node/store/ $(ON_MODEL)))

@@ -97,7 +97,7 @@ SLOW = (
     "tests/node/backup/test_operator_commands.py",
     "tests/node/backup/test_save_",
     "tests/node/backup/test_snapshot_rpc.py",
-    "tests/node/server/integrity/test_repair.py",
+    "tests/node/server/repair_mode/test_repair.py",
     "tests/playground/e2e/",
     "tests/faults/simulation/",
 )
