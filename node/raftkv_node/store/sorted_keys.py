@@ -83,8 +83,10 @@ class SortedKeys:
         self._read_lock = threading.Lock()
 
     def __len__(self) -> int:
+        """Stores nothing. Counts that were cached during a write would make later ranges omit keys."""
         with self._read_lock:
-            return self._totals()[-1] + len(self.fresh)
+            ranks = self._ranks
+            return (sum(map(len, self._chunks)) if ranks is None else ranks[-1]) + len(self.fresh)
 
     def __bool__(self) -> bool:
         return bool(self._chunks or self.fresh)

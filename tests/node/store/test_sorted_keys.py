@@ -44,3 +44,17 @@ def test_reading_the_last_n_keys_of_a_range_matches_the_end_of_a_full_scan() -> 
     for start, end in (b"", None), (b"1000", b"1025"), (b"0500", b"2048"), (b"2", b"1"), (b"4", None), (b"", b"0"):
         for limit in 1, 2, 1024, 5000:
             assert keys.tail(start, end, limit) == keys.slice(start, end)[-limit:]
+
+
+def test_taking_the_length_during_an_insertion_leaves_no_outdated_counts() -> None:
+    """The length is taken at each step of `add_run`, as another thread could do."""
+    order = SortedKeys()
+    order.build(b"%04d" % number for number in range(0, 8000, 2))
+
+    class Interrupted(list):
+        def __getitem__(self, position):
+            len(order)
+            return super().__getitem__(position)
+
+    order.add_run(Interrupted([b"0001", b"4001", b"7999"]))
+    assert (len(order), order.count(b"", None), order.count(b"0", b"7")) == (4003, 4003, 3502)
