@@ -13,6 +13,7 @@ PYTHONPATH="/application/all$site" /opt/raftkv/bin/python -c \
   'import raftkv_node, raftkv_node._engine; assert raftkv_node.compiled(), "the wheel lacks the compiled modules"'
 install -D --mode=644 --target-directory=/application/all/usr/share/doc/raftkv \
   "/application/all$site/raftkv_node/THIRD_PARTY_NOTICES.txt"
+install --mode=644 packaging/own-packages-first.pth "/application/all$site"
 cp -a /application/all /application/operator
 rm -r "/application/operator$site/raftkv_playground"
 cp -a /application/operator /application/node

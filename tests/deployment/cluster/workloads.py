@@ -18,6 +18,9 @@ S3_CREDENTIALS = {"AWS_ACCESS_KEY_ID": "tests-only", "AWS_SECRET_ACCESS_KEY": "t
 _PREVIOUS_IMAGE = "raftkv-test-previous:latest"
 _PREVIOUS_DOCKERFILE = """
 FROM raftkv-test-node
+USER 0
+RUN rm /opt/raftkv/lib/python3*/site-packages/own-packages-first.pth
+USER 65532:65532
 ENV PYTHONPATH=/opt/previous
 COPY packages /opt/previous
 COPY raftkv /opt/raftkv/bin/raftkv

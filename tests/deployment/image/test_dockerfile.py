@@ -65,6 +65,17 @@ def test_the_node_and_operator_commands_run_from_the_image(image: str) -> None:
     assert "--kubeconfig" in operator.stdout
 
 
+def test_an_injected_protobuf_does_not_replace_that_of_the_image(node_image: str) -> None:
+    script = """
+        mkdir -p /tmp/injected/google && cd /tmp/injected
+        echo 'raise ImportError("an older protobuf")' >google/protobuf.py
+        echo 'import raftkv_node.pb.rpc_pb2; print("instrumented")' >sitecustomize.py
+        cd / && PYTHONPATH=/tmp/injected raftkv node --help
+    """
+    done = _docker("run", "--rm", "--entrypoint=sh", node_image, "-ec", script)
+    assert done.returncode == 0 and "instrumented" in done.stdout, done.stderr
+
+
 def test_the_image_runs_without_privileges(image: str) -> None:
     done = _docker("run", "--rm", "--entrypoint", "id", image, "-u")
     assert done.stdout.strip() == "65532"
