@@ -4,6 +4,8 @@ import re
 import subprocess
 from pathlib import Path
 
+import yaml
+
 from tests.deployment.hosts import fresh_machine
 from tools.conda import installed
 
@@ -49,3 +51,15 @@ def test_actionlint_accepts_the_workflows() -> None:
 
 def test_a_clone_by_git_for_windows_has_the_same_files() -> None:
     fresh_machine.windows()
+
+
+def test_a_release_publishes_nothing_before_the_compiled_member_has_passed_its_tests() -> None:
+    jobs = {path.stem: yaml.safe_load(path.read_text())["jobs"] for path in WORKFLOWS}
+    assert "test-compiled-node" in jobs["ci"]["make"]["strategy"]["matrix"]["targets"]
+    assert jobs["release"]["ci"]["uses"].endswith("/ci.yaml")
+
+    def follows_ci(job: str) -> bool:
+        needs = jobs["release"][job].get("needs", [])
+        return job == "ci" or any(map(follows_ci, [needs] if isinstance(needs, str) else needs))
+
+    assert [job for job in jobs["release"] if not follows_ci(job)] == ["version"]
