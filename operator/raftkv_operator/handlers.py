@@ -136,6 +136,8 @@ class Health:
         ready."""
         self.stalled = ""
         """A description of the change that a stalled watch has failed to deliver, if any."""
+        self.unwatched = ""
+        """A description of the namespaces that cannot be watched while others are. The operator counts as ready."""
         self.lag_seconds = 0.0
         self._measured = time.monotonic()
 
@@ -157,7 +159,8 @@ class Health:
 
     def message(self) -> str:
         """Returns a one-line description of the operator's state, for the body of probe responses."""
-        return self.problem() or (f"waiting: {self.waiting}" if self.waiting else self.standby or "ok")
+        waiting = f"waiting: {self.waiting}" if self.waiting else ""
+        return self.problem() or waiting or self.standby or self.unwatched or "ok"
 
 
 def register(registry: kopf.OperatorRegistry, clusters: Clusters, configure: Callable[[Any], None]) -> None:

@@ -50,6 +50,7 @@ async def lead(serve: Serve, lease: Lease, guard: WriteGuard, health: handlers.H
         if kept:  # the Lease was still held, so `serve` returned because of a shutdown request
             return
         metrics.forget_clusters()
+        metrics.NAMESPACE_WATCHED.clear()
         log.warning("lost the Lease %s; waiting to acquire it again", lease)
 
 

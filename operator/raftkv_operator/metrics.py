@@ -6,6 +6,8 @@ series are removed when the cluster is deleted.
 
 from __future__ import annotations
 
+import math
+from collections.abc import Collection
 from datetime import datetime
 from importlib.metadata import PackageNotFoundError, version
 from typing import Final
@@ -76,6 +78,12 @@ WATCH_LAST_EVENT = Gauge(
     ["resource"],
     registry=REGISTRY,
 )
+NAMESPACE_WATCHED = Gauge(
+    "raftkv_operator_namespace_watched",
+    "1 if the operator watches the namespace, and 0 if it cannot. The label is empty for all namespaces.",
+    ["watched_namespace"],
+    registry=REGISTRY,
+)
 LOOP_LAG = Gauge(
     "raftkv_operator_event_loop_lag_seconds",
     "Delay with which the operator's event loop ran its most recent timer.",
@@ -100,9 +108,17 @@ _SPEC_REPLICAS = Gauge(
     "raftkv_operator_cluster_spec_replicas", "Desired number of members (spec.replicas).", _CLUSTER, registry=REGISTRY
 )
 _READY_REPLICAS = Gauge(
-    "raftkv_operator_cluster_ready_replicas", "Number of ready members.", _CLUSTER, registry=REGISTRY
+    "raftkv_operator_cluster_ready_replicas",
+    "Number of ready members. NaN if it is unknown.",
+    _CLUSTER,
+    registry=REGISTRY,
 )
-_VOTERS = Gauge("raftkv_operator_cluster_voting_members", "Number of voting members.", _CLUSTER, registry=REGISTRY)
+_VOTERS = Gauge(
+    "raftkv_operator_cluster_voting_members",
+    "Number of voting members. NaN if it is unknown.",
+    _CLUSTER,
+    registry=REGISTRY,
+)
 _CONDITION = Gauge(
     "raftkv_operator_cluster_condition",
     "1 if the cluster's condition has this status, otherwise 0.",
@@ -111,10 +127,12 @@ _CONDITION = Gauge(
 )
 _condition_types: set[str] = set()
 """Every type that was exported. Some conditions are absent while all is well, and their series must then be removed."""
+_margins: dict[tuple[str, str], float] = {}
+"""The last observed quorum margin of every cluster that has series, by namespace and name."""
 _QUORUM_MARGIN = Gauge(
     "raftkv_operator_cluster_quorum_margin",
     "Number of voters that can fail without losing the quorum. -1 if there is no quorum or no leader. NaN while "
-    "the operator cannot query members that are ready.",
+    "the operator cannot observe the cluster, or cannot query members that are ready.",
     _CLUSTER,
     registry=REGISTRY,
 )
@@ -202,6 +220,7 @@ def update_cluster(
     _READY_REPLICAS.labels(namespace, name).set(status.get("readyReplicas", 0))
     _VOTERS.labels(namespace, name).set(status.get("votingMembers", 0))
     _QUORUM_MARGIN.labels(namespace, name).set(margin)
+    _margins[namespace, name] = margin
     _QUORUM_EXPECTED.labels(namespace, name).set(quorum_expected)
     _DELETED_CLAIMS.labels(namespace, name).set(deleted_claims)
     _GENERATION_LAG.labels(namespace, name).set(generation - max(0, status.get("observedGeneration", 0)))
@@ -214,6 +233,7 @@ def update_cluster(
 
 def update_conditions(namespace: str, name: str, status: ClusterStatus) -> None:
     """Updates the gauges of a cluster's conditions."""
+    _margins.setdefault((namespace, name), math.nan)
     present = {entry["type"] for entry in status.get("conditions", ())}
     _condition_types.update(present)
     for kind in _condition_types - present:
@@ -223,14 +243,24 @@ def update_conditions(namespace: str, name: str, status: ClusterStatus) -> None:
             _CONDITION.labels(namespace, name, condition["type"], value).set(condition["status"] == value)
 
 
-def forget_clusters() -> None:
-    """Clears the gauges of all clusters, because another operator now exports them."""
-    for gauge in (*_PER_CLUSTER, _CONDITION, _CERTIFICATE):
-        gauge.clear()
+def mark_unobserved(namespace: str, name: str) -> None:
+    """Sets a cluster's member counts to NaN. A lost quorum stays exported, so that its alert does not resolve."""
+    _READY_REPLICAS.labels(namespace, name).set(math.nan)
+    _VOTERS.labels(namespace, name).set(math.nan)
+    has_lost_quorum = _margins.setdefault((namespace, name), math.nan) < 0
+    if not has_lost_quorum:
+        _QUORUM_MARGIN.labels(namespace, name).set(math.nan)
+
+
+def forget_clusters(keep: Collection[tuple[str, str]] = ()) -> None:
+    """Removes the series of the clusters that this operator no longer watches, which are all except ``keep``."""
+    for key in set(_margins).difference(keep):
+        remove_cluster(*key)
 
 
 def remove_cluster(namespace: str, name: str) -> None:
     """Removes the series of a deleted cluster."""
+    _margins.pop((namespace, name), None)
     for gauge in _PER_CLUSTER:
         gauge.remove_by_labels({"namespace": namespace, "cluster": name})
     for gauge in (_CONDITION, _CERTIFICATE):

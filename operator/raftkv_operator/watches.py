@@ -4,6 +4,9 @@ kopf discovers the available resources only once, at startup. It would never wat
 that is listed without the "patch" verb because its CRD is being deleted. kopf is therefore started only when all
 resources are available. kopf exits when a watch fails permanently, and this module then waits for the resources again.
 
+One forbidden watch stops all of kopf, and deleting a namespace deletes the operator's Role in it. kopf therefore gets
+only the namespaces that the operator can read, and is restarted when that set changes.
+
 A CRD that is being deleted disappears only after its custom resources, whose finalizers wait for the operator to tear
 down their clusters. This module also performs that teardown, without a watch.
 """
@@ -11,6 +14,7 @@ down their clusters. This module also performs that teardown, without a watch.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import signal
 import threading
@@ -20,7 +24,7 @@ from typing import Any, Final
 
 import kopf
 
-from raftkv_operator import handlers
+from raftkv_operator import handlers, metrics
 from raftkv_operator.api import constants
 from raftkv_operator.backups.watches import Backups
 from raftkv_operator.clients.kube import KubeClient
@@ -34,6 +38,9 @@ RETRY_SECONDS: Final = 2.0
 """Polling interval while waiting for the API server or for a resource."""
 COMPARE_SECONDS: Final = 60.0
 """Interval at which the watch cache is compared with a fresh list of the clusters."""
+NAMESPACE_RETRY_SECONDS: Final = 10.0
+"""Interval at which an unreadable namespace is retried while others are watched."""
+ALL_NAMESPACES: Final = ""
 MAX_QUICK_FAILURES: Final = 5
 """The process exits after this many consecutive watch failures that each occur within ``COMPARE_SECONDS`` of
 starting."""
@@ -51,8 +58,14 @@ class WatchSupervisor:
     ) -> None:
         self._kube = kube
         self._members_for = members_for
-        self._namespaces = namespaces
+        self._namespaces = namespaces or (ALL_NAMESPACES,)
         self._health = health
+        self._errors: Mapping[str, str] = {}
+        """The error of each namespace that is not watched."""
+
+    @property
+    def _watched(self) -> list[str]:
+        return [namespace for namespace in self._namespaces if namespace not in self._errors]
 
     async def run(self, stop: asyncio.Event) -> None:
         """Runs the watches, restarting them as needed, until `stop` is set or a signal arrives."""
@@ -62,9 +75,14 @@ class WatchSupervisor:
             install_signal_handlers(stop)
             if not await run_until_stopped(stop, self._until_served(clusters)):
                 return
-            started, ended, backups = time.monotonic(), asyncio.Event(), Backups(self._kube, self._namespaces)
+            started, ended, backups = time.monotonic(), asyncio.Event(), Backups(self._kube, self._watched)
             await backups.look()
-            work = (self._compare(clusters, ended), forward_stop(stop, ended), backups.run(ended))
+            work = (
+                self._compare(clusters, ended),
+                self._retry_namespaces(ended),
+                forward_stop(stop, ended),
+                backups.run(ended),
+            )
             helpers = [asyncio.create_task(coroutine) for coroutine in work]
             try:
                 await self._watch(clusters, backups, ended)
@@ -88,18 +106,19 @@ class WatchSupervisor:
         registry = kopf.OperatorRegistry()
         handlers.register(registry, clusters, handlers.configure)
         backups.register(registry)
-        log.info("watching %s", ", ".join(self._namespaces) if self._namespaces else "all namespaces")
+        clusterwide = ALL_NAMESPACES in self._watched
+        log.info("watching %s", "all namespaces" if clusterwide else ", ".join(self._watched))
         async with handlers.logged_in(registry, self._kube.connection):
             await kopf.operator(
                 registry=registry,
                 standalone=True,
-                clusterwide=not self._namespaces,
-                namespaces=self._namespaces,
+                clusterwide=clusterwide,
+                namespaces=() if clusterwide else self._watched,
                 stop_flag=ended,
             )
 
     async def _compare(self, clusters: handlers.Clusters, ended: asyncio.Event) -> None:
-        """Detects a stalled watch and sets `ended` to restart it.
+        """Detects a stalled watch or a forbidden namespace, and sets `ended` to restart the watches.
 
         A watch is stalled if the cache lacks the same version of a cluster in two consecutive comparisons. The liveness
         probe then fails until a later comparison finds no stalled watch.
@@ -107,11 +126,13 @@ class WatchSupervisor:
         before: Mapping[Key, str] = {}
         while True:
             await asyncio.sleep(COMPARE_SECONDS)
-            try:
-                lists = [await self._kube.versions(CLUSTERS, namespace) for namespace in self._namespaces or ("",)]
-            except KubeError:
-                continue
-            listed = {key: version for found in lists for key, version in found.items()}
+            listed: dict[Key, str] = {}
+            for namespace in self._watched:
+                try:
+                    listed |= await self._kube.versions(CLUSTERS, namespace)
+                except KubeError as error:
+                    if error.code == 403:  # An open watch outlives its permission by up to five minutes.
+                        ended.set()
             missed = {key: version for key, version in listed.items() if clusters.cache.version(key) != version}
             stalled = sorted(key for key, version in missed.items() if before.get(key) == version)
             self._health.stalled = f"the watch has missed a change to {'/'.join(stalled[0])}" if stalled else ""
@@ -119,6 +140,15 @@ class WatchSupervisor:
                 log.warning("%s; restarting the watches", self._health.stalled)
                 ended.set()
             before = missed
+
+    async def _retry_namespaces(self, ended: asyncio.Event) -> None:
+        """Sets `ended` to restart the watches when a namespace becomes readable."""
+        while self._errors:
+            await asyncio.sleep(NAMESPACE_RETRY_SECONDS)
+            for namespace in self._errors:
+                with contextlib.suppress(KubeError):
+                    await self._probe(namespace)
+                    ended.set()
 
     # --- before the watches ---
 
@@ -134,35 +164,70 @@ class WatchSupervisor:
             await asyncio.sleep(RETRY_SECONDS)
 
     async def _missing(self, clusters: handlers.Clusters) -> str:
-        """Returns the reason why the watches cannot start, or an empty string if they can.
+        """Selects the namespaces to watch. If there is none, returns the reason, and otherwise an empty string."""
+        errors: dict[str, str] = {}
+        found: set[Key] = set()
+        if problem := await self._definition_problem(clusters):
+            errors = dict.fromkeys(self._namespaces, problem)
+        else:
+            for namespace in self._namespaces:
+                try:
+                    found |= await self._probe(namespace)
+                except KubeError as error:
+                    errors[namespace] = str(error)
+        self._errors = errors
+        metrics.forget_clusters(keep=found)
+        self._report_namespaces()
+        return "" if self._watched else errors[self._namespaces[0]]
+
+    async def _probe(self, namespace: str) -> set[Key]:
+        """Returns a namespace's clusters. Raises ``KubeError`` if any watched resource is unreadable there."""
+        found = set(await self._kube.versions(CLUSTERS, namespace))
+        for resource in CHILDREN:
+            await self._kube.versions(resource, namespace, limit=1)
+        return found
+
+    def _report_namespaces(self) -> None:
+        for namespace in self._namespaces:
+            metrics.NAMESPACE_WATCHED.labels(namespace).set(namespace not in self._errors)
+        if not self._watched:
+            return  # ``_until_served`` reports the wait.
+        problems = [f"cannot watch namespace {namespace}: {error}" for namespace, error in self._errors.items()]
+        self._health.unwatched = "; ".join(problems)
+        for problem in problems:
+            log.warning("%s. Restore the operator's Role there, or remove the namespace from its settings", problem)
+
+    async def _definition_problem(self, clusters: handlers.Clusters) -> str:
+        """Returns why the custom resource is not served, or an empty string if it is.
 
         If the CRD is being deleted, it also tears down the remaining clusters.
         """
         try:
             verbs = await self._kube.verbs(CLUSTERS)
-            if not verbs:
-                return "the custom resource definition is not installed"
-            if "patch" not in verbs:
-                await self._tear_down(clusters)
-                return "the custom resource definition is being deleted"
-            for resource in (CLUSTERS, *CHILDREN):
-                for namespace in self._namespaces or ("",):
-                    await self._kube.versions(resource, namespace, limit=1)
         except KubeError as error:
             return str(error)
-        return ""
+        if not verbs:
+            return "the custom resource definition is not installed"
+        if "patch" in verbs:
+            return ""
+        problem = "the custom resource definition is being deleted"
+        for namespace in self._namespaces:
+            try:
+                await self._tear_down(clusters, namespace)
+            except KubeError as error:
+                problem = str(error)
+        return problem
 
-    async def _tear_down(self, clusters: handlers.Clusters) -> None:
+    async def _tear_down(self, clusters: handlers.Clusters, namespace: str) -> None:
         """Tears down the clusters that are being deleted together with the CRD, and removes their finalizers."""
-        for namespace in self._namespaces or ("",):
-            for key in await self._kube.versions(CLUSTERS, namespace):
-                if not await self._is_being_deleted(key) or not await clusters.delete(key):
-                    continue
-                meta = ((await self._kube.get(CLUSTERS, *key)) or {"metadata": {}})["metadata"]
-                rest = [finalizer for finalizer in meta.get("finalizers") or [] if finalizer != constants.FINALIZER]
-                if meta:
-                    patch = {"metadata": {"resourceVersion": meta["resourceVersion"], "finalizers": rest}}
-                    await self._kube.merge(CLUSTERS, *key, patch)
+        for key in await self._kube.versions(CLUSTERS, namespace):
+            if not await self._is_being_deleted(key) or not await clusters.delete(key):
+                continue
+            meta = ((await self._kube.get(CLUSTERS, *key)) or {"metadata": {}})["metadata"]
+            rest = [finalizer for finalizer in meta.get("finalizers") or [] if finalizer != constants.FINALIZER]
+            if meta:
+                patch = {"metadata": {"resourceVersion": meta["resourceVersion"], "finalizers": rest}}
+                await self._kube.merge(CLUSTERS, *key, patch)
 
     async def _is_being_deleted(self, key: Key) -> bool:
         """Returns True if a cluster is being deleted and still has the operator's finalizer."""

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import math
+
+import pytest
 from raftkv_operator import metrics
 from raftkv_operator.decide import Rest
+from raftkv_operator.observe.interfaces import KubeError
 
-from tests.support.operator.world import NAME, NAMESPACE, World, settled
+from tests.support.operator.world import NAME, NAMESPACE, World, sample, settled
 
 
 def gauge(name: str, **labels: str) -> float | None:
@@ -40,3 +44,35 @@ def test_an_unparsable_spec_sets_the_metric_of_the_stalled_condition() -> None:
     world.step(world.operator())
     assert world.condition("Stalled")["reason"] == "InvalidSpec"
     assert gauge("condition", type="Stalled", status="True") == 1
+    assert math.isnan(gauge("quorum_margin"))
+
+
+def fail_passes(world, loop, monkeypatch, methods) -> None:
+    async def forbidden(*_):
+        raise KubeError(403, "Forbidden", "the Role was deleted")
+
+    for method in methods:
+        monkeypatch.setattr(loop.kube, method, forbidden)
+    for _ in range(5):
+        assert world.step(loop).error
+    monkeypatch.undo()
+
+
+@pytest.mark.parametrize("methods", [("select",), ("select", "merge"), ("select", "get")])
+def test_j20_a_cluster_that_cannot_be_observed_exports_no_stale_health(methods, monkeypatch) -> None:
+    world = settled(3)
+    loop = world.settle()
+    fail_passes(world, loop, monkeypatch, methods)
+    assert math.isnan(gauge("quorum_margin")) and math.isnan(gauge("ready_replicas"))
+    assert gauge("condition", type="Available", status="Unknown") == 1
+    assert not gauge("condition", type="Ready", status="True")
+    world.settle(loop)
+    assert (gauge("quorum_margin"), gauge("condition", type="Available", status="True")) == (1, 1)
+
+
+def test_j20_a_missing_quorum_stays_exported_while_the_cluster_cannot_be_observed(monkeypatch) -> None:
+    world = World(sample(3))
+    loop = world.operator()
+    world.step(loop)
+    fail_passes(world, loop, monkeypatch, ("select",))
+    assert gauge("quorum_margin") == -1

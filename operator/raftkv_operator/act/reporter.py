@@ -6,6 +6,7 @@ import logging
 import math
 from dataclasses import replace
 from datetime import datetime
+from typing import Final
 
 from raftkv_operator import metrics
 from raftkv_operator.act.backoff import is_rejected
@@ -28,6 +29,11 @@ from raftkv_operator.status.pruned_fields import PrunedFields
 from raftkv_operator.status.report import Report
 
 log = logging.getLogger(__name__)
+
+_UNREADABLE: Final[ClusterStatus] = {
+    "conditions": [{"type": kind, "status": "Unknown"} for kind in ("Available", "QuorumSafe", "Ready")]
+}
+"""The status that the metrics export while not even the custom resource can be read."""
 
 
 class Reporter:
@@ -56,6 +62,7 @@ class Reporter:
         if spec is not None:
             self.update_metrics(spec, observed, {**old, **status})
         else:
+            metrics.mark_unobserved(*self._key)
             metrics.update_conditions(*self._key, status)
         patch = changes(status, old)
         if not patch:
@@ -86,6 +93,8 @@ class Reporter:
 
     async def report_failure(self, message: str, now: datetime) -> None:
         """Tries to report in the status that the cluster cannot be observed. ``message`` is the reason."""
+        metrics.mark_unobserved(*self._key)
+        status = _UNREADABLE
         try:
             raw = await self._kube.get(CLUSTERS, *self._key)
             if raw is None:
@@ -94,7 +103,6 @@ class Reporter:
             observed = await observe(Objects(raw, [], [], []), None, now, OwnedObjects())
             failure, since = failed_pass(message, observed, old), timer_start(observed, old) or now
             status = unobserved_status(observed, failure, since, old)
-            metrics.update_conditions(*self._key, status)
             patch = changes(status, old)
             if patch:
                 answer = await self._kube.merge(CLUSTERS, *self._key, {"status": patch}, "status")
@@ -104,6 +112,7 @@ class Reporter:
         except Exception:
             # The original failure is already logged. An error in reporting it must not stop the loop.
             log.debug("%s/%s: cannot report the failure in the status", *self._key, exc_info=True)
+        metrics.update_conditions(*self._key, status)
 
     async def record(self, event: Event, observed: Observed) -> None:
         """Creates an Event. An API error is logged and not raised."""

@@ -56,7 +56,8 @@ class Api:
 @pytest.fixture
 def api(tmp_path: Path) -> Iterator[Api]:
     state = tmp_path / "api"
-    process = subprocess.Popen([sys.executable, "-m", "raftkv_playground.apiserver", "--state-dir", str(state)])
+    options = (f"--state-dir={state}", "--identity=operator=user:operator")
+    process = subprocess.Popen([sys.executable, "-m", "raftkv_playground.apiserver", *options])
     try:
         wait_until("a kubeconfig", (state / "kubeconfig").is_file)
         found = Api(state / "kubeconfig")
