@@ -132,7 +132,7 @@ help:
 
 ## Check the prerequisites, and download Rust, kubectl and etcdctl into build/ if they are missing.
 binaries: $(VENV)/.runtime
-	@$(BIN)/python -m tools.binaries
+	@$(BIN)/python -m tools.binaries $(if $(filter binaries,$(MAKECMDGOALS)),--retry)
 
 prerequisites:
 	@tools/prerequisites.sh $(if $(wildcard $(VENV)/.runtime),$(BIN)/python,$(PYTHON))

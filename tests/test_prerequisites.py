@@ -3,10 +3,15 @@
 import os
 import subprocess
 import sys
+import threading
+import tomllib
+from functools import partial
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+from packaging.specifiers import SpecifierSet
 
-from tools import ROOT, binaries
+from tools import ROOT, binaries, conda
 
 
 @pytest.fixture
@@ -35,6 +40,23 @@ def test_patch_is_required_only_where_lmdb_is_built_from_source(replace_binary, 
     replace_binary("other-python", f'exec "{sys.executable}" -c "import sys; sys.version_info = (3, {minor})\n$2"')
     lacking = check("other-python")[1].partition("\n")[0]
     assert ("patch" in lacking) is is_required
+
+
+@pytest.mark.parametrize("minor", [10, 11, 15, 16])
+def test_make_accepts_the_versions_of_python_that_the_package_declares(replace_binary, minor):
+    declared = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"])
+    replace_binary("patch", "exit 0")
+    pretend = f"import sys, sysconfig; sysconfig.get_paths(); sys.version_info = (3, {minor})"
+    replace_binary("other-python", f'exec "{sys.executable}" -c "{pretend}\n$2"')
+    code, message = check("other-python")
+    assert (code == 0) is (f"3.{minor}" in declared)
+    assert ("too new" in message and "PYTHON=" in message) is (minor == 16)
+
+
+def test_the_package_build_reports_a_python_that_is_too_new():
+    script = "import runpy, setuptools.command.build_py, sys; sys.version_info = (3, 99); runpy.run_path('setup.py')"
+    done = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 1 and done.stderr.splitlines()[-1].startswith("This is Python 3.99, but")
 
 
 def test_macos_is_refused(replace_binary):
@@ -72,3 +94,34 @@ def test_all_missing_packages_are_listed_with_the_install_command_for_the_linux_
 def test_an_old_or_broken_cargo_is_not_used(replace_binary, script, recent):
     replace_binary("cargo", script)
     assert binaries.has_recent_cargo() is recent
+
+
+@pytest.mark.slow
+def test_a_failed_optional_download_is_repeated_only_on_request_or_from_another_mirror(tmp_path, monkeypatch, capsys):
+    requests = []
+
+    class EmptyMirror(BaseHTTPRequestHandler):
+        def do_GET(self):
+            requests.append(self.path)
+            self.send_error(404)
+
+        do_HEAD = do_GET
+
+    def attempts(mirror, **options):
+        monkeypatch.setenv("CONDA_FORGE_URL", f"http://127.0.0.1:{server.server_port}/{mirror}")
+        binaries.link_clients(**options)
+        output = capsys.readouterr()
+        assert "without kubectl and etcdctl" in output.err and "make binaries" in output.err
+        return output.out.count("Downloading")
+
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("NO_PROXY", "127.0.0.1")
+    monkeypatch.setattr(binaries, "BINARIES", tmp_path / "bin")
+    monkeypatch.setattr(binaries, "installed", partial(conda.installed, cache=tmp_path / "cache"))
+    with ThreadingHTTPServer(("127.0.0.1", 0), EmptyMirror) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            assert [attempts("a"), attempts("a"), attempts("a", retry=True), attempts("b")] == [1, 0, 1, 1]
+        finally:
+            server.shutdown()
+    assert {path.split("/")[1] for path in requests} == {"a", "b"}

@@ -15,6 +15,11 @@ CACHE = DOWNLOADS / "conda"
 _INSTALL_SECONDS = 900
 
 
+def channel() -> str:
+    """Returns conda-forge, or the URL of the mirror that replaces it."""
+    return os.environ.get("CONDA_FORGE_URL") or "conda-forge"
+
+
 def installed(package: str, cache: Path = CACHE) -> Path:
     """Returns the package's bin directory, and installs the package on first use. Raises `PackageUnavailable`."""
     target = cache / package
@@ -40,7 +45,7 @@ async def _install(package: str, target: Path) -> None:
     from rattler import Gateway, VirtualPackage, install, solve
 
     index = Gateway(cache_dir=target.parent / ".index")
-    records = await solve(["conda-forge"], [package], gateway=index, virtual_packages=VirtualPackage.detect())
+    records = await solve([channel()], [package], gateway=index, virtual_packages=VirtualPackage.detect())
     await install(records, target, cache_dir=target.parent / ".packages", show_progress=False)
 
 

@@ -22,7 +22,7 @@ jobs:
       matrix:
         targets: [test, test-compiled-node, lint test-rust, test-upgrade SHORT=1]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # The upgrade tests build earlier releases from the history.
           persist-credentials: false

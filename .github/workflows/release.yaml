@@ -1,4 +1,4 @@
-# Publishes a tag such as v0.3.0 after CI passes: images and chart to GHCR, wheels to a GitHub release.
+# Publishes a tag such as v0.3.0 after CI passes: images and charts to GHCR, wheels to a GitHub release.
 name: Release
 
 on:
@@ -12,7 +12,7 @@ jobs:
   version:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - name: Check that the tag matches the version in pyproject.toml
         run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" pyproject.toml
 
@@ -32,7 +32,7 @@ jobs:
       contents: read
       packages: write
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - name: Log in to GHCR
         env:
           TOKEN: ${{ github.token }}
@@ -46,7 +46,7 @@ jobs:
       contents: read
       packages: write
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - name: Log in to GHCR
         env:
           TOKEN: ${{ github.token }}
@@ -60,11 +60,11 @@ jobs:
             image=$REGISTRY/$name:${GITHUB_REF_NAME#v}
             docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
           done
-      - name: Push the chart, with the pushed image as its default
+      - name: Push the charts, with the pushed image as the operator's default
         run: |
           sed -i "s|^  repository: raftkv\$|  repository: $REGISTRY/raftkv|" charts/raftkv-operator/values.yaml
-          helm package charts/raftkv-operator --destination dist
-          helm push dist/raftkv-operator-*.tgz "oci://$REGISTRY/charts"
+          helm package charts/* --destination dist
+          for chart in dist/*.tgz; do helm push "$chart" "oci://$REGISTRY/charts"; done
 
   wheels:
     needs: ci
@@ -74,9 +74,9 @@ jobs:
         python: ["3.11", "3.12", "3.13", "3.14"] # mypyc's modules fit only the version that compiled them.
     container: python:${{ matrix.python }}-bookworm # The wheels run on this glibc and OpenSSL, and on later ones.
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: make wheel PYTHON=/usr/local/bin/python3
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: wheel-${{ matrix.python }}
           path: dist/*.whl
@@ -87,12 +87,12 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v8
         with:
           path: dist
           merge-multiple: true
-      - run: python3 -m pip wheel --no-deps --wheel-dir dist ./client ./operator
+      - run: make pure-wheels
       - name: Create the release
         env:
           GH_TOKEN: ${{ github.token }}

@@ -18,6 +18,7 @@ from tools import PackageUnavailable
 from tools.conda import installed
 
 CHART = Path(__file__).parents[2] / "charts" / "raftkv-operator"
+CLUSTER_CHART = CHART.with_name("raftkv-cluster")
 _PACKAGE = "kubernetes-helm=4.2"
 
 
@@ -73,12 +74,14 @@ def helm(*arguments: str, kubeconfig: Path | None = None) -> str:
     return done.stdout
 
 
-def render(name: str, namespace: str, values: dict[str, Any] | None = None, *, apis: tuple[str, ...] = ()) -> Release:
+def render(
+    name: str, namespace: str, values: dict[str, Any] | None = None, *, apis: tuple[str, ...] = (), chart: Path = CHART
+) -> Release:
     """Returns the objects that ``helm install`` would send. ``apis`` lists extra server APIs. Raises RenderError."""
     with tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:
         yaml.safe_dump(values or {}, file)
         file.flush()
-        given = (name, str(CHART), "--namespace", namespace, "--values", file.name)
+        given = (name, str(chart), "--namespace", namespace, "--values", file.name)
         if apis:
             found = helm("template", *given, "--no-hooks", "--api-versions", ",".join(apis))
             return Release(_documents(found), [], "")

@@ -6,7 +6,9 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-_READMES = [ROOT / directory / "README.md" for directory in ("", "client", "charts/raftkv-operator")]
+_READMES = [
+    ROOT / directory / "README.md" for directory in ("", "client", "charts/raftkv-operator", "charts/raftkv-cluster")
+]
 PAGES = sorted([*(ROOT / "docs").rglob("*.md"), *_READMES, ROOT / "CONTRIBUTING.md"])
 
 

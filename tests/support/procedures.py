@@ -61,6 +61,11 @@ STALL_DISKS = Procedure("start.md", "## See what the log buffer does", "etcdctl 
 INSTALL = Procedure(
     "install.md", "## On Kubernetes", "make image", "helm install", _MANIFEST, _APPLY, _WAIT, "kubectl get"
 )
+CLUSTER_CHART = Procedure(
+    "../charts/raftkv-cluster/README.md",
+    "## Install, scale and uninstall",
+    *("spec:", "helm install", _WAIT, "helm upgrade", "helm uninstall", "kubectl delete pvc"),
+)
 ONE_NODE = Procedure("install.md", "## On one node", "make image", "kind load", "helm install", _APPLY, _WAIT)
 DOCKER_RUN = Procedure("install.md", "## On macOS or Windows", "docker build", "docker run", "docker run")
 PROBE = Procedure("log-buffer-media.md", "### Persistent memory", "docker run")
@@ -70,6 +75,10 @@ BENCHMARK = Procedure("planning.md", "## Test your cluster", "raftkv bench", "et
 TLS = Procedure("connect.md", "## TLS", _PATCH, _WAIT, "containers:", "https://")
 SCALE = Procedure("scale.md", "## Add or remove members", "kubectl scale", _WAIT, "kubectl get")
 UPGRADE = Procedure("upgrade.md", "## With the operator", "kubectl get", "helm upgrade", _PATCH, _WAIT)
+ROLL_OUT_REBUILD = Procedure("build.md", "## Roll out the rebuilt images", "helm upgrade", _PATCH, _WAIT, "kubectl get")
+RESTART_ON_REBUILD = Procedure(
+    "build.md", "## Roll out without a registry", "kubectl rollout", "kubectl raftkv restart", "kubectl delete"
+)
 BACK_UP = Procedure("backup.md", "## Back up", "kubectl create secret", "kubectl raftkv backup", "kubectl get")
 RESTORE = Procedure("backup.md", "### On Kubernetes", _MANIFEST, _APPLY, _WAIT)
 RECOVER = Procedure(

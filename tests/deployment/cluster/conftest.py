@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.deployment.cluster.shell import Workstation
 from tests.deployment.e2e.host_control import REAL, own_namespace
 from tests.deployment.e2e.kube import Kubectl
 from tests.deployment.e2e.load import REPORT_PROPERTIES
@@ -40,3 +42,8 @@ def new_cluster(kubectl: Kubectl) -> Callable[..., Trial]:
         return Trial(kubectl, name, **{"storage": storage, "nodeLossPolicy": {}, **spec})
 
     return define
+
+
+@pytest.fixture
+def workstation(kubectl: Kubectl, tmp_path: Path) -> Workstation:
+    return Workstation(kubectl, tmp_path)

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import os
+import re
+import shlex
+import shutil
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests.chart.helm import program as helm_program
 from tests.deployment.cluster.hosts import ROOT
-from tests.deployment.e2e.kube import ScenarioError
+from tests.deployment.e2e.kube import Kubectl, ScenarioError
+from tests.support import procedures
 
 _COMMAND_SECONDS = 600
 
@@ -33,3 +38,37 @@ def shell(command: str, placeholders: Mapping[str, str] | None = None) -> str:
     if done.returncode != 0:
         raise ScenarioError(f"{command} failed ({done.returncode}):\n{done.stdout}{done.stderr}")
     return done.stdout
+
+
+class Workstation:
+    """A directory with a kubeconfig whose default namespace is that of the test."""
+
+    def __init__(self, kubectl: Kubectl, directory: Path) -> None:
+        self._kubeconfig = shutil.copy(kubectl.kubeconfig, directory / "kubeconfig")
+        self._prelude = [f"cd {directory}", f"export KUBECONFIG={self._kubeconfig}"]
+        self.run(f"kubectl config set-context --current --namespace={kubectl.namespace}")
+
+    def run(self, command: str, placeholders: dict[str, str] | None = None) -> str:
+        return shell("; ".join([*self._prelude, command]), placeholders)
+
+    @contextmanager
+    def forwarding(self, command: str) -> Iterator[None]:
+        arguments = [*shlex.split(command.removesuffix("&")), f"--kubeconfig={self._kubeconfig}"]
+        (local_port,) = re.findall(r" (\d+)", command)
+        with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as process:
+            try:
+                assert f"Forwarding from 127.0.0.1:{local_port} " in process.stdout.readline()
+                yield
+            finally:
+                process.terminate()
+
+    @contextmanager
+    def connected_to(self, pod: str) -> Iterator[None]:
+        forward, save_token, log_in = procedures.CONNECT_FROM_WORKSTATION.steps()
+        self.run(save_token)
+        self._prelude.append(log_in.partition("#")[0])
+        try:
+            with self.forwarding(forward.replace("demo-1-0", pod)):
+                yield
+        finally:
+            self._prelude.pop()

@@ -3,63 +3,20 @@
 from __future__ import annotations
 
 import re
-import shlex
-import shutil
-import subprocess
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from tests.deployment.cluster.helpers import condition
-from tests.deployment.cluster.shell import shell
-from tests.deployment.e2e.kube import Kubectl, ScenarioError
+from tests.deployment.cluster.shell import Workstation
+from tests.deployment.e2e.kube import ScenarioError
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.support import procedures
 from tests.support.store.divergence import diverge
 from tests.support.store.page_faults import replace_bytes
 
 _QUOTA_MIB = 16
-
-
-class Workstation:
-    """A directory with a kubeconfig whose default namespace is that of the test."""
-
-    def __init__(self, kubectl: Kubectl, directory: Path) -> None:
-        self._kubeconfig = shutil.copy(kubectl.kubeconfig, directory / "kubeconfig")
-        self._prelude = [f"cd {directory}", f"export KUBECONFIG={self._kubeconfig}"]
-        self.run(f"kubectl config set-context --current --namespace={kubectl.namespace}")
-
-    def run(self, command: str, placeholders: dict[str, str] | None = None) -> str:
-        return shell("; ".join([*self._prelude, command]), placeholders)
-
-    @contextmanager
-    def forwarding(self, command: str) -> Iterator[None]:
-        arguments = [*shlex.split(command.removesuffix("&")), f"--kubeconfig={self._kubeconfig}"]
-        (local_port,) = re.findall(r" (\d+)", command)
-        with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as process:
-            try:
-                assert f"Forwarding from 127.0.0.1:{local_port} " in process.stdout.readline()
-                yield
-            finally:
-                process.terminate()
-
-    @contextmanager
-    def connected_to(self, pod: str) -> Iterator[None]:
-        forward, save_token, log_in = procedures.CONNECT_FROM_WORKSTATION.steps()
-        self.run(save_token)
-        self._prelude.append(log_in.partition("#")[0])
-        try:
-            with self.forwarding(forward.replace("demo-1-0", pod)):
-                yield
-        finally:
-            self._prelude.pop()
-
-
-@pytest.fixture
-def workstation(kubectl: Kubectl, tmp_path: Path) -> Workstation:
-    return Workstation(kubectl, tmp_path)
 
 
 @pytest.fixture

@@ -20,7 +20,13 @@ from tests.deployment.cluster import hosts, setup
 from tests.deployment.cluster.helpers import crashed, member_hosts, run_pod
 from tests.deployment.cluster.setup import KUBECTL, NAMESPACE, REGISTRY, VERSION
 from tests.deployment.cluster.shell import shell
-from tests.deployment.cluster.workloads import S3_CREDENTIALS, load_previous_release, start_etcd, start_minio
+from tests.deployment.cluster.workloads import (
+    S3_CREDENTIALS,
+    load_previous_release,
+    start_archive,
+    start_etcd,
+    start_minio,
+)
 from tests.deployment.e2e.host_control import real_hosts
 from tests.deployment.e2e.kube import START_SECONDS, Kubectl, member_pods, settled, wait_until
 from tests.deployment.e2e.load import Load, under_load
@@ -182,24 +188,6 @@ def test_the_procedure_backs_up_to_s3_and_restores(demo: Trial, tmp_path: Path) 
         KUBECTL.run("delete", "statefulset,service", "minio")
 
 
-def _start_archive(trial: Trial) -> str:
-    """Archives the cluster to a new MinIO server. Returns that server's URL for clients outside Kubernetes."""
-    kubectl = trial.kubectl
-    s3 = {"bucket": "backups", "path": "prod", "endpoint": start_minio(kubectl, "backups"), "secretName": "backups"}
-    kubectl.apply(
-        {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "backups"}, "stringData": S3_CREDENTIALS},
-        {
-            "apiVersion": "raftkv.dev/v1alpha1",
-            "kind": "RaftKVBackupSchedule",
-            "metadata": {"name": "continuous"},
-            "spec": {"cluster": trial.name, "to": {"s3": s3}, "archive": {}},
-        },
-    )
-    ready = '--output=jsonpath={.status.conditions[?(@.type=="Archiving")].status}'
-    wait_until("the archive", lambda: "True" in kubectl.run("get", "rkvbs/continuous", ready), START_SECONDS)
-    return f"http://{kubectl.get('pod', 'minio-0')['status']['podIP']}:9000"
-
-
 @pytest.mark.usefixtures("installed")
 def test_the_procedure_restores_a_compacted_prefix_while_another_tenant_writes(
     kubectl: Kubectl, tmp_path: Path
@@ -210,7 +198,7 @@ def test_the_procedure_restores_a_compacted_prefix_while_another_tenant_writes(
     trial = _create(kubectl, "demo", {"replicas": 3, "tls": {}, "auth": auth})
     _wait_for(trial, 3)
     kubectl.run("wait", "rkv/demo", "--for=condition=AuthEnforced", "--timeout=120s")
-    location = {"https://s3.example.com": _start_archive(trial), "9d8d8e4d6b5a3c21": trial.status()["clusterID"]}
+    location = {"https://s3.example.com": start_archive(trial), "9d8d8e4d6b5a3c21": trial.status()["clusterID"]}
     service = kubectl.get("service", "demo")["spec"]["clusterIP"]
     (tmp_path / "hosts").write_text(f"{service} localhost\n")  # This replaces the reader's port forwarding.
 

@@ -9,7 +9,8 @@ from typing import Any
 
 from tests.deployment.cluster import hosts
 from tests.deployment.cluster.setup import VERSION, load_images, tag_image
-from tests.deployment.e2e.kube import START_SECONDS, Kubectl
+from tests.deployment.e2e.kube import START_SECONDS, Kubectl, wait_until
+from tests.deployment.e2e.trials import Trial
 from tests.deployment.image.build import build
 from tools.conda import installed
 from tools.releases import PREVIOUS, release
@@ -105,3 +106,21 @@ def start_etcd(kubectl: Kubectl) -> str:
     )
     _run_binary(kubectl, "etcd", 2, "/usr/bin/etcd", 2379, command=["sh", "-c", script])
     return f"{kubectl.get('pod', 'etcd-0')['status']['podIP']}:2379"
+
+
+def start_archive(trial: Trial) -> str:
+    """Archives the cluster to a new MinIO server. Returns that server's URL for clients outside Kubernetes."""
+    kubectl = trial.kubectl
+    s3 = {"bucket": "backups", "path": "prod", "endpoint": start_minio(kubectl, "backups"), "secretName": "backups"}
+    kubectl.apply(
+        {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "backups"}, "stringData": S3_CREDENTIALS},
+        {
+            "apiVersion": "raftkv.dev/v1alpha1",
+            "kind": "RaftKVBackupSchedule",
+            "metadata": {"name": "continuous"},
+            "spec": {"cluster": trial.name, "to": {"s3": s3}, "archive": {}},
+        },
+    )
+    ready = '--output=jsonpath={.status.conditions[?(@.type=="Archiving")].status}'
+    wait_until("the archive", lambda: "True" in kubectl.run("get", "rkvbs/continuous", ready), START_SECONDS)
+    return f"http://{kubectl.get('pod', 'minio-0')['status']['podIP']}:9000"

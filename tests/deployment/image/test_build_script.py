@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -18,10 +19,14 @@ def _make_image(folder: Path, docker: str, **variables: str) -> tuple[subprocess
     program, notes = folder / "docker", folder / "notes"
     program.write_text(f'#!/bin/sh\necho "$*" >> {notes}\n{docker}\n')
     program.chmod(0o755)
-    notes.touch()
+    notes.write_text("")
+    # A refresh is recorded in the checkout, so the test uses a copy.
+    (folder / "packaging").mkdir(exist_ok=True)
+    for name in ("Makefile", "Dockerfile", "pyproject.toml", "packaging/build.sh"):
+        shutil.copy(_ROOT / name, folder / name)
     environment = {**os.environ, "PATH": f"{folder}:{os.environ['PATH']}"}
     command = ["make", "--no-print-directory", "image", *(f"{name}={value}" for name, value in variables.items())]
-    done = subprocess.run(command, cwd=_ROOT, env=environment, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=60, check=False)
     return done, notes.read_text().splitlines()
 
 
@@ -50,3 +55,37 @@ def test_a_missing_prerequisite_is_reported_before_any_build(
     done, calls = _make_image(tmp_path, docker, **variables)
     assert done.returncode != 0 and says in done.stderr
     assert not [call for call in calls if "--tag" in call]
+
+
+@pytest.mark.parametrize(
+    ("docker", "variables", "pulls"),
+    [
+        ("echo debian@sha256:1", {}, ["pull debian:trixie-slim"]),
+        ("exit 0", {"BASE": "local"}, []),
+        ('echo offline@sha256:1; [ "$1" != pull ]', {"BASE": "offline"}, ["pull offline"]),
+    ],
+    ids=["registry", "local base", "unreachable registry"],
+)
+def test_a_refresh_replaces_the_cached_packages_in_this_and_all_later_builds(
+    tmp_path: Path, docker: str, variables: dict[str, str], pulls: list[str]
+) -> None:
+    done, calls = _make_image(tmp_path, docker, REFRESH="1", **variables)
+    assert done.returncode == 0, done.stderr
+    assert ("cannot pull" in done.stderr) == (pulls == ["pull offline"])
+    calls += _make_image(tmp_path, docker, **variables)[1]
+    assert [call for call in calls if "pull" in call] == pulls
+    times = re.findall(r"--build-arg REFRESHED=(\S+)", "\n".join(calls))
+    assert len(times) == 6 and len(set(times)) == 1
+
+
+def test_the_digest_in_the_target_registry_is_printed(tmp_path: Path) -> None:
+    docker = '[ "$1" != image ] || printf "%s\\n" other/raftkv@sha256:1 team/raftkv@sha256:2'
+    done, _ = _make_image(tmp_path, docker, PUSH="docker.io/team")
+    assert f"built docker.io/team/raftkv:{_VERSION} with the digest sha256:2\n" in done.stdout
+
+
+@pytest.mark.parametrize("name", ["DEBIAN_MIRROR", "PIP_INDEX_URL", "CARGO_INDEX_URL"])
+def test_a_mirror_reaches_the_build_without_appearing_in_its_arguments(tmp_path: Path, name: str) -> None:
+    done, calls = _make_image(tmp_path, f"printenv {name}", **{name: "https://mirror.example"})
+    assert done.stdout.count("https://mirror.example") == 3 == sum(f"--build-arg {name} " in call for call in calls)
+    assert f"\nARG {name}=" in (_ROOT / "Dockerfile").read_text()

@@ -149,5 +149,5 @@ def test_the_operator_image_has_the_operator_status_and_snapshot_commands(operat
 
 def test_each_image_contains_an_sbom(image: str, node_image: str) -> None:
     for one in (image, node_image):
-        assert {"pkg:pypi/lmdb", "pkg:pypi/raftkv", "pkg:cargo/mio"} <= _parts(one)
+        assert {"pkg:pypi/lmdb", "pkg:pypi/raftkv", "pkg:cargo/mio", "pkg:generic/nghttp2"} <= _parts(one)
     assert "pkg:pypi/kubernetes" not in _parts(node_image)

@@ -1,0 +1,16 @@
+# Name of the cluster and of its Service. If empty, the release name is used, or RELEASE-ALIAS if this chart is a
+# dependency. Changing the name deletes the cluster and creates an empty one.
+fullnameOverride: ""
+# Labels added to the RaftKVCluster and the RaftKVBackupSchedule.
+commonLabels: {}
+# Annotations added to the RaftKVCluster.
+annotations: {}
+
+# The spec of the RaftKVCluster, which is passed through unchanged. See `kubectl explain rkv.spec`.
+spec:
+  # Required. The version has no default, so that an upgrade of this chart never upgrades the members.
+  version: ""
+  replicas: 3
+
+# The spec of a RaftKVBackupSchedule, without `cluster`. If empty, no schedule is created. See `kubectl explain rkvbs.spec`.
+backupSchedule: {}
