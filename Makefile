@@ -432,6 +432,7 @@ cluster-down: venv
 ## Compare RaftKV with etcd on each benchmark target. This takes about 30 minutes.
 ## ROWS=NAME,... ROUNDS=N SCALE=0.1 ETCD=BINARY BASELINE=OTHER/build/compiled/bin/raftkv
 ## ROWS=everyday measures small, lightly loaded clusters. ROWS=media compares the log buffer media. ROWS=large measures large databases of pods.
+## ROWS=restarts counts the requests that fail during restarts and crashes.
 bench: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.compare_with_etcd $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE)) \
 	  $(if $(BASELINE),--baseline $(BASELINE))

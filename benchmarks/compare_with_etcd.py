@@ -8,6 +8,7 @@ guarantees are comparable.
     make bench                            the default rows, which take half an hour on a quiet two-core machine
     make bench ROWS=puts-1000,one-client  selected rows, in five rounds; ROWS=all for all rows
     make bench ROWS=everyday              small and lightly loaded clusters, where etcd is closest
+    make bench ROWS=restarts              failed requests during restarts and crashes
     make bench BASELINE=DIR/bin/raftkv    compares with another build of RaftKV
     make bench ETCD=/path/to/etcd         compares with that binary instead of Debian's
     python -m benchmarks.compare_with_etcd --list      lists the rows' names
@@ -36,6 +37,7 @@ from typing import Any
 from benchmarks.clusters import command_of, interrupt_on_sigterm
 from benchmarks.engine_baseline import format_baseline, measure_baseline
 from benchmarks.etcd_binary import etcd_directory, etcd_version
+from benchmarks.restarts.targets import restart_table
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import Figures, Wanted
 from benchmarks.target_types import Row, Setup
@@ -115,7 +117,7 @@ def judge(row: Row, results: Results) -> Judged:
     unsynced = results.of(row, row.unsynced) if row.unsynced else []
     if not subject or (row.base is not None and not base):
         return Judged(row, subject, base, None, "not measured", unsynced)
-    value = statistics.median(subject) / (statistics.median(base) if row.base else 1.0)
+    value = row.summarize(subject) / (statistics.median(base) if row.base else 1.0)
     return Judged(row, subject, base, value, row.verdict(value), unsynced)
 
 
@@ -366,6 +368,8 @@ def main(arguments: list[str]) -> int:
     judged = [judge(row, results) for row in rows]
     seconds = time.monotonic() - began
     print(f"{table(judged)}\n\n{legend(rows, results)}\n\n{format_baseline(results.engine_baseline)}\n")
+    if events := restart_table(results.samples):
+        print(f"{events}\n")
     for failure in results.failures:
         print(f"failed: {failure}")
     if options.scale < 1:

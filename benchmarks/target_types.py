@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
+from statistics import median
 
 from benchmarks.clusters import Cluster
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
@@ -93,6 +94,8 @@ class Row:
     """
     has_target: bool = True
     """False for a ratio that is published for reference. Its ``target`` is not used."""
+    summarize: Callable[[list[float]], float] = median
+    """Reduces the subject's samples to the value that is judged. With ``max``, every round must meet the target."""
 
     @property
     def columns(self) -> list[str]:

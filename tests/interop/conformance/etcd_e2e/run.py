@@ -23,13 +23,11 @@ from pathlib import Path
 from tests.interop.conformance.etcd_e2e.excluded import EXCLUDED
 from tests.support.server.etcd_process import etcd_programs
 from tests.support.storage import durability_variables
-from tools import EXIT_UNAVAILABLE, conda, debian
+from tools import EXIT_UNAVAILABLE, debian, golang
 
 ROOT = Path(__file__).parents[4]
 LOGS = ROOT / "build" / "etcd-e2e"
-PACKAGES = ("golang-etcd-server-dev", "golang-github-stretchr-testify-dev")
 TEST_TIMEOUT_SECONDS = 180
-BUILD_TIMEOUT_SECONDS = 1800
 OTHER_ADDRESS = re.compile(r'"\w+://(?!(localhost|127\.0\.0\.\d+|0\.0\.0\.0|etcd\.unix)\b)[\w-]+(\.[\w-]+)+')
 # The process namespace ends the members that a failed test leaves behind.
 ISOLATED = ("unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--fork", "--kill-child")
@@ -39,19 +37,15 @@ RUN_ALONE = "TestWatchDelay*"
 
 def build() -> tuple[Path, Path]:
     """Returns the compiled tests and the directory of their sources."""
-    root = debian.unpacked(PACKAGES, dependencies="golang-").parents[1].resolve()
-    gopath, binary = root / "usr/share/gocode", root.parent / "e2e.test"
-    sources = gopath / "src/go.etcd.io/etcd/tests/e2e"
+    binary = golang.etcd_root().with_name("e2e.test")
+    sources = golang.gopath() / "src/go.etcd.io/etcd/tests/e2e"
     if not binary.exists():
         print("compiling etcd's tests", flush=True)
         # Debian disables most tests for its own package builds, and turns one failure into a skip.
         for path in sources.glob("*_test.go"):
             text = re.sub(r't\.Skip\("Debian-disabled.*', "", path.read_text())
             path.write_text(text.replace('t.Skip("Debian-Local', 't.Fatal("Debian-Local'))
-        settings = {"GO111MODULE": "off", "GOPATH": str(gopath), "CGO_ENABLED": "0", "GOTOOLCHAIN": "local"}
-        settings["GOCACHE"] = str(ROOT / ".cache" / "go-build")
-        command = [conda.installed("go-nocgo") / "go", "test", "-c", "-vet=off", "-gcflags=all=-N -l", "-o", binary]
-        subprocess.run(command, cwd=sources, env=os.environ | settings, timeout=BUILD_TIMEOUT_SECONDS, check=True)
+        golang.run_go(sources, "test", "-c", "-vet=off", "-gcflags=all=-N -l", "-o", binary)
     return binary, sources
 
 

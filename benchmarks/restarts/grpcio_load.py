@@ -1,0 +1,57 @@
+"""Steady puts from plain grpcio. Unlike etcd's Go client, it uses one connection and does not wait or retry."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+from itertools import pairwise
+from queue import SimpleQueue
+
+import grpc
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from tests.support.steady_client import Report
+
+_PUTS_PER_SECOND = 200
+_TIMEOUT_SECONDS = 5
+_PUT = rpc_pb2.PutRequest(key=b"steady", value=bytes(256))
+
+
+@contextmanager
+def grpcio_load(endpoints: str) -> Iterator[Report]:
+    """Sends puts during the block. The report is filled in afterwards."""
+    report, stop = Report(), threading.Event()
+    with grpc.insecure_channel(f"ipv4:{endpoints}") as channel, ThreadPoolExecutor(1) as pool:
+        grpc.channel_ready_future(channel).result(_TIMEOUT_SECONDS)
+        sender = pool.submit(_send, rpc_pb2_grpc.KVStub(channel), stop, report)
+        try:
+            yield report
+        finally:
+            stop.set()
+        sender.result()
+
+
+def _send(stub: rpc_pb2_grpc.KVStub, stop: threading.Event, report: Report) -> None:
+    finished: SimpleQueue[tuple[float, float, str]] = SimpleQueue()
+
+    def record(sent: float, call: grpc.Future) -> None:
+        finished.put((sent, time.monotonic(), f"put: {call.details()}" if call.exception() else ""))
+
+    began = time.monotonic()
+    calls: list[grpc.Future] = []
+    while not stop.wait(began + len(calls) / _PUTS_PER_SECOND - time.monotonic()):
+        calls.append(stub.Put.future(_PUT, timeout=_TIMEOUT_SECONDS))
+        calls[-1].add_done_callback(partial(record, time.monotonic()))
+    ended = time.monotonic()
+    outcomes = [finished.get() for _ in calls]
+    acknowledged = sorted(min(done, ended) for _, done, error in outcomes if not error)
+    report.succeeded = {"put": len(acknowledged)}
+    report.errors = dict(Counter(error for _, _, error in outcomes if error))
+    report.longest_gap_seconds = max(later - earlier for earlier, later in pairwise([began, *acknowledged, ended]))
+    report.slowest_seconds = max(done - sent for sent, done, _ in outcomes)
+    report.seconds = ended - began
