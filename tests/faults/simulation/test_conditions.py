@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
 import pytest
+from raftkv_node import _engine
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import health_pb2, lock_pb2, rpc_pb2
 from raftkv_node.raft import Config, InitialState, Message, MessageType, Raft
@@ -213,6 +214,58 @@ def test_m20_a_member_that_lags_but_advances_keeps_its_clients() -> None:
                     apply(0.0, node.frontend)
                 assert node.store.applied < stage.leader.store.applied
         assert watch.error is None and not watch.has_goaway
+
+    Stage(script).run()
+
+
+def test_m20_a_member_that_is_busy_with_one_long_entry_keeps_its_clients() -> None:
+    def script(stage: Stage) -> None:
+        node = stage.followers[0]
+        watch, applier = stage.open_watch(node), node.member.applier
+        apply = applier.run
+        puts = [{"request_put": {"key": b"k%d" % number}} for number in range(10)]
+        assert stage.call(node, Method.TXN, rpc_pb2.TxnRequest(success=puts)).response
+        node.member.store.budget.slice_keys = 1
+        with patch.object(applier, "run", return_value=False):
+            deletion = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l")
+            assert stage.call(stage.leader, Method.DELETE_RANGE, deletion).response
+            for _ in range(4):
+                stage.wait(1.5)
+                apply(0.0, node.frontend)
+                assert node.member.store.paused
+        assert watch.error is None and not watch.has_goaway
+        assert stage.write(node).response
+
+    Stage(script).run()
+
+
+def test_m20_a_member_that_is_left_behind_ends_idle_keep_alive_streams() -> None:
+    def script(stage: Stage) -> None:
+        node = stage.followers[0]
+        lease = stage.call(node, Method.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=30)).response.ID
+        stream = Call(Method.LEASE_KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=lease), timeout=30 * SECOND)
+        stage._begin(node, stream)
+        # Unlike the simulated clients, etcd's clients keep the stream open for the next renewal.
+        node.engine.inbox.events.remove((_engine.EV_STREAM_HALF_CLOSE, stream.number))
+        stage.wait(1)
+        assert [response.TTL for response in stream.responses] == [30] and stream.error is None
+        with forced(node, Condition.PAUSED):
+            stage.wait(4)
+            assert stream.error == CANNOT_FOLLOW.message and stream.has_goaway
+
+    Stage(script).run()
+
+
+def test_m20_a_paused_follower_keeps_its_clients_while_the_other_follower_is_silent() -> None:
+    def script(stage: Stage) -> None:
+        node, silent = stage.followers
+        stage.groups = [{stage.leader.id, node.id}, {silent.id}]
+        stage.wait(2)
+        watch = stage.open_watch(node)
+        with forced(node, Condition.PAUSED):
+            stage.wait(5)
+            assert stage.range(node).response
+            assert watch.error is None and not watch.has_goaway, "no member could serve the client better"
 
     Stage(script).run()
 

@@ -139,6 +139,20 @@ def test_following_the_suggested_remedies_makes_the_cluster_ready(
     assert AdvisedUser(world).reach_ready() == steps.split()
 
 
+def test_no_remedy_that_loses_data_is_offered_while_the_quorum_can_still_return() -> None:
+    world = running(3, "0.4.0")
+    user = AdvisedUser(world)
+    world.fill_volumes()
+    user.watch(8)
+    assert world.status["remedy"]["action"] == "GrowVolumes"
+    # The other storage class keeps the operator from expanding the full volumes, although they could grow.
+    user.patch({"storage": {"size": "20Gi", "storageClassName": "fast"}})
+    user.watch()
+    assert world.status["quorum"] == "Lost" and not world.status.get("remedy", {}).get("dataLoss")
+    user.patch({"storage": {"storageClassName": "standard"}})
+    assert user.reach_ready() == []
+
+
 def test_a_denied_volume_expansion_is_not_retried_for_a_member_that_is_marked_for_replacement() -> None:
     world = running(expandable=False)
     user = AdvisedUser(world)

@@ -87,6 +87,20 @@ def test_j3_a_cluster_that_loses_every_directory_stalls_until_they_return(replic
     assert numbers(world) == before
 
 
+def test_j1_a_member_that_moves_to_a_host_without_the_path_is_not_replaced():
+    world = settled_on("pmem")
+    edit(world, nodeLossPolicy={"replaceAfter": "20m"})
+    previous = world.host_of("demo-2")
+    world.cordon(previous)
+    location, error = list(world.directories(world.pod_of(2)).items())[-1]
+    for unprepared in set(HOSTS) - {world.host_of(f"demo-{number}") for number in numbers(world)}:
+        world.lost_directories[location.replace(previous, unprepared)] = error
+    world.end_pod(world.pod_of(2))
+    wait(world, 40)
+    assert numbers(world) == [1, 2, 3] and world.host_of("demo-2") != previous
+    assert "MountVolume" in world.status["message"] and world.condition("Stalled")["status"] == "True"
+
+
 @pytest.mark.parametrize("cause", ["mistyped path", "other error"])
 def test_j1_other_mount_failures_stall_and_replace_no_member(cause):
     if cause == "mistyped path":
