@@ -4,14 +4,28 @@ A password check takes tens of milliseconds, and a caller needs no credentials t
 client that sends wrong passwords would delay or displace every other login. Client hosts therefore take turns, and so
 do the user names within a host. When the queue is full, the name with the most waiting calls on the host with the most
 waiting calls loses its newest call. Failures are not counted, and no user is ever locked.
+
+Two rules let a herd of clients with deadlines drain:
+
+- A login that cannot finish in time loses its turn to one that can. Otherwise each check would go to the oldest login,
+  whose client is about to time out. The skipped login keeps waiting.
+- A successful check also answers the waiting logins that have the same user and password (`take_matching`).
+
+The second rule must not make guessing cheaper. A client can infer from the lack of an answer that its password is
+wrong. The comparison therefore stops at each host's first mismatch, and that login is *pinned*. It keeps its place
+until bcrypt has checked it, even if it is cancelled or late. Every wrong guess thus costs its host one turn.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container
+from collections.abc import Callable, Collection, Container, Iterator
 from dataclasses import dataclass, field
 from functools import partial
+from hashlib import sha256
+from hmac import compare_digest
+from itertools import islice
 from queue import Full
+from time import monotonic
 from typing import Final
 
 from raftkv_node.server.runtime.calls import ClientCall
@@ -21,6 +35,8 @@ from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
 MAX_WAITING_CALLS: Final = 10_000
 """Maximum number of calls that wait for bcrypt. Each further call causes one call to fail with "too many requests"."""
+DEADLINE_MARGIN: Final = 2
+"""A login can finish in time if its deadline is at least this many checks away. Its token must also be replicated."""
 
 Job = Callable[[], Callable[[], None]]
 """Runs bcrypt on the worker thread, and returns the callback that continues the call on the event loop thread."""
@@ -29,10 +45,27 @@ Prepare = Callable[[], Job | EtcdError]
 
 
 @dataclass(slots=True)
+class _Waiting:
+    """A call in the queue."""
+
+    call: ClientCall
+    user: str
+    prepare: Prepare
+    digest: bytes | None
+    """The digest of a login's password. None for a call that sets a password."""
+    is_pinned: bool = False
+
+
+def _digest(password: str) -> bytes:
+    """Returns a value of fixed length, so that the time of a comparison does not reveal a password's length."""
+    return sha256(password.encode()).digest()
+
+
+@dataclass(slots=True)
 class _Host:
     """The waiting calls of one client host."""
 
-    users: dict[str, dict[int, tuple[ClientCall, Prepare]]] = field(default_factory=dict)
+    users: dict[str, dict[int, _Waiting]] = field(default_factory=dict)
     """The calls by user name and call ID. Names are in the order of their turns, and calls in order of arrival."""
     waiting: int = 0
 
@@ -53,86 +86,120 @@ class PasswordQueue:
         self._max_waiting_calls = max_waiting_calls
         self._hosts: dict[str, _Host] = {}
         """The hosts that have waiting calls, in the order of their turns."""
-        self._places: dict[int, tuple[str, str]] = {}
-        """The host and user name of each waiting call."""
-        self._running = False
+        self._calls: dict[int, _Waiting] = {}
+        self._running: Job | None = None
+        """The worker reads the job from here. An idle worker would keep an argument alive, and with it a password."""
+        self._check_seconds = 0.0
+        """The duration of the last job, including its wait for a CPU."""
 
     @property
     def waiting(self) -> int:
         """Number of calls whose job has not started."""
-        return len(self._places)
+        return len(self._calls)
 
-    def submit(self, call: ClientCall, user: str, prepare: Prepare) -> None:
-        """Queues a call that concerns the password of `user`, unless it was cancelled during an earlier wait."""
+    def submit(self, call: ClientCall, user: str, prepare: Prepare, password: str | None = None) -> None:
+        """Queues a call that concerns the password of `user`, unless it was cancelled during an earlier wait.
+
+        `password` is set for a login, which `take_matching` may then return.
+        """
         if call.call_id in self._cancelled:
             return
+        entry = _Waiting(call, user, prepare, None if password is None else _digest(password))
         host = self._hosts.setdefault(call.host, _Host())
-        host.users.setdefault(user, {})[call.call_id] = (call, prepare)
+        host.users.setdefault(user, {})[call.call_id] = self._calls[call.call_id] = entry
         host.waiting += 1
-        self._places[call.call_id] = (call.host, user)
         if self.waiting > self._max_waiting_calls:
-            self._reject_from_longest_queue()
+            self._reject_from_longest_queue(entry)
         self._start_next()
 
     def cancel(self, call_ids: Collection[int]) -> None:
         """Drops cancelled calls. Clients that time out and retry would otherwise leave only useless jobs ahead."""
-        if self._places:
-            for call_id in self._places.keys() & call_ids:
-                self._remove(call_id)
+        if self._calls:
+            for call_id in self._calls.keys() & call_ids:
+                if not (entry := self._calls[call_id]).is_pinned:
+                    self._remove(entry)
 
     def reject(self, call: ClientCall) -> None:
         """Fails and counts a call that cannot wait."""
         self._count_rejected(call.user)
         call.error(TOO_MANY_REQUESTS)
 
-    def _reject_from_longest_queue(self) -> None:
+    def take_matching(self, user: str, password: str, max_calls: int) -> list[ClientCall]:
+        """Removes and returns logins of `user` with this verified password, up to each host's first mismatch."""
+        matching = list(islice(self._compare(user, _digest(password)), max_calls))
+        for entry in matching:
+            self._remove(entry)
+        return [entry.call for entry in matching]
+
+    def _compare(self, user: str, digest: bytes) -> Iterator[_Waiting]:
+        for host in self._hosts.values():
+            for entry in host.users.get(user, {}).values():
+                if entry.digest is None:
+                    continue
+                if not compare_digest(entry.digest, digest):
+                    entry.is_pinned = True
+                    break
+                yield entry
+
+    def _reject_from_longest_queue(self, arrived: _Waiting) -> None:
         host = max(self._hosts.values(), key=lambda candidate: candidate.waiting)
-        calls = max(host.users.values(), key=len)
-        call, _ = self._remove(next(reversed(calls.keys())))
-        self.reject(call)
+        longest_first = sorted(host.users.values(), key=len, reverse=True)
+        unpinned = (entry for calls in longest_first for entry in reversed(calls.values()) if not entry.is_pinned)
+        rejected = next(unpinned, arrived)
+        self._remove(rejected)
+        self.reject(rejected.call)
 
-    def _remove(self, call_id: int) -> tuple[ClientCall, Prepare]:
-        address, user = self._places.pop(call_id)
-        host = self._hosts[address]
-        removed = host.users[user].pop(call_id)
+    def _remove(self, entry: _Waiting) -> None:
+        call, host = entry.call, self._hosts[entry.call.host]
+        del self._calls[call.call_id], host.users[entry.user][call.call_id]
         host.waiting -= 1
-        if not host.users[user]:
-            del host.users[user]
+        if not host.users[entry.user]:
+            del host.users[entry.user]
         if not host.waiting:
-            del self._hosts[address]
-        return removed
+            del self._hosts[call.host]
 
-    def _take_next(self) -> tuple[ClientCall, Prepare]:
-        """Removes the oldest call of the first name on the first host, and moves that name and host to the back."""
-        address = next(iter(self._hosts))
-        host = self._hosts[address] = self._hosts.pop(address)
-        user = next(iter(host.users))
-        calls = host.users[user] = host.users.pop(user)
-        return self._remove(next(iter(calls)))
+    def _in_turn(self) -> Iterator[_Waiting]:
+        return (entry for host in self._hosts.values() for calls in host.users.values() for entry in calls.values())
+
+    def _first_in_time(self) -> _Waiting:
+        """Returns the first call that can finish in time, or else the call that has the most time left."""
+        finished_by = monotonic() + DEADLINE_MARGIN * self._check_seconds
+        in_time = (entry for entry in self._in_turn() if entry.is_pinned or entry.call.deadline >= finished_by)
+        return next(in_time, None) or max(self._in_turn(), key=lambda entry: entry.call.deadline)
+
+    def _use_turn(self, entry: _Waiting) -> None:
+        """Removes a call, and moves its name and its host to the back."""
+        host = self._hosts[entry.call.host] = self._hosts.pop(entry.call.host)
+        host.users[entry.user] = host.users.pop(entry.user)
+        self._remove(entry)
 
     def _start_next(self) -> None:
-        while self._hosts and not self._running:
-            call, prepare = self._take_next()
-            job = prepare()
+        has_searched = False  # A search for each call would take quadratic time if all fail without a check.
+        while self._hosts and self._running is None:
+            entry = next(self._in_turn()) if has_searched else self._first_in_time()
+            has_searched = True
+            self._use_turn(entry)
+            job = entry.prepare()
             if isinstance(job, EtcdError):
-                call.error(job)
+                entry.call.error(job)
                 continue
+            self._running = job
             try:
-                self._workers.submit_long(partial(self._run, call, job))
+                self._workers.submit_long(partial(self._run, entry.call, monotonic()))
             except Full:
-                self.reject(call)
-            else:
-                self._running = True
+                self._running = None
+                self.reject(entry.call)
 
-    def _run(self, call: ClientCall, job: Job) -> None:
-        """Runs one job on the worker thread."""
-        done = self._workers.done
+    def _run(self, call: ClientCall, started_at: float) -> None:
+        """Runs the current job on the worker thread."""
+        job, done = self._running, self._workers.done
+        assert job is not None
         try:
             with fault_guard(call.method, lambda error: done.append(partial(call.error, error))):
                 done.append(job())
         finally:
-            done.append(self._job_finished)
+            done.append(partial(self._job_finished, started_at))
 
-    def _job_finished(self) -> None:
-        self._running = False
+    def _job_finished(self, started_at: float) -> None:
+        self._running, self._check_seconds = None, monotonic() - started_at
         self._start_next()

@@ -23,6 +23,7 @@ from raftkv_node.server.services.auth_gate import (
     AUTHORIZATION,
     CLIENT,
     DEFRAGMENT_TIMEOUT,
+    LOGIN_TIMEOUT,
 )
 from raftkv_node.server.services.unary import UnaryService
 from raftkv_node.store.errors import (
@@ -91,6 +92,8 @@ class UnaryDispatcher:
                 call.reauthorize = partial(node.services.auth_gate.refusal, method, values, has_caught_up=True)
             if method == Method.AUTHENTICATE and values is not None:
                 call.host = host_of(values[CLIENT])
+                if milliseconds := values[LOGIN_TIMEOUT]:
+                    call.deadline = calls.received_at + int(milliseconds) / 1000
             elif method == Method.DEFRAGMENT and values and (milliseconds := values[DEFRAGMENT_TIMEOUT]):
                 call.timeout_seconds = int(milliseconds) / 1000
             if method in ADMIN_METHODS:

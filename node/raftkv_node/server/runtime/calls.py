@@ -43,6 +43,8 @@ class ClientCall:
     forwarded = False
     timeout_seconds = math.inf
     """The time that remained until the call's deadline when it arrived. The engine reports it only for Defragment."""
+    deadline = math.inf
+    """The monotonic time at which the client stops waiting. It is set only for logins."""
     host = ""
     """The client's IP address. It is set only for logins, which take turns by host."""
     reauthorize: Callable[[], EtcdError | None] | None = None

@@ -49,6 +49,9 @@ if TYPE_CHECKING:
 
 MAX_LOGIN_ATTEMPTS = 10
 """A login is checked again if the password was set while it ran, because the new hash may be of the same password."""
+MAX_SHARED_LOGINS = 256
+MAX_SHARED_SIGNED_LOGINS = 32
+"""Maximum numbers of further logins that one check answers. Their tokens are created in one turn of the event loop."""
 TOKEN_BYTES = 16
 LARGE_REQUEST_BYTES = 4096
 MAX_CALLS_AHEAD_OF_LARGE_REQUEST = 100
@@ -161,7 +164,7 @@ class AuthService(MemberService):
         if isinstance(user, EtcdError):
             self._fail_login(call, user)
         else:
-            self._passwords.submit(call, name, partial(self._password_check, call, name, password, attempt))
+            self._passwords.submit(call, name, partial(self._password_check, call, name, password, attempt), password)
 
     def _fail_login(self, call: ClientCall, error: EtcdError) -> None:
         """Lets a released client retry elsewhere (M20). A token that was never returned has no effect."""
@@ -187,11 +190,28 @@ class AuthService(MemberService):
         def job() -> Callable[[], None]:
             if not password_matches(password, user.password):
                 return partial(call.error, AUTH_FAILED)
-            if self._signed_tokens is None:
-                return partial(self._log_in, call, user, password, attempt)
-            return partial(self._sign, call, name, revision)
+            return verified
+
+        def verified() -> None:
+            self._issue_token(call, user, password, revision, attempt)
+            self._share_check(name, password, user.password)
 
         return job
+
+    def _share_check(self, name: str, password: str, checked_hash: bytes) -> None:
+        """Answers the waiting logins that have a password which has just matched `checked_hash`."""
+        user, revision = self._user_with_password(name), self._member.store.accounts.revision
+        if isinstance(user, EtcdError) or user.password != checked_hash:
+            return
+        max_calls = MAX_SHARED_LOGINS if self._signed_tokens is None else MAX_SHARED_SIGNED_LOGINS
+        for call in self._passwords.take_matching(name, password, max_calls):
+            self._issue_token(call, user, password, revision, 1)
+
+    def _issue_token(self, call: ClientCall, user: auth_pb2.User, password: str, revision: int, attempt: int) -> None:
+        if self._signed_tokens is None:
+            self._log_in(call, user, password, attempt)
+        else:
+            self._sign(call, user.name.decode(), revision)
 
     def _sign(self, call: ClientCall, user: str, revision: int) -> None:
         """Responds with a signed token for the auth revision at which the password was checked. Any member can verify

@@ -36,6 +36,7 @@ CAPTURED_METADATA: Final = (
     API_VERSION_HEADER,
     f":timeout{Method.DEFRAGMENT.path}",
     CLIENT_HEADER,
+    f":timeout{Method.AUTHENTICATE.path}",
 )
 """The metadata of a call that the engine captures. `:common-name` is the CN of the client's certificate."""
 HAS_LEADER: Final = 0
@@ -46,6 +47,7 @@ _COMMON_NAME: Final = 4
 API_VERSION: Final = 5
 DEFRAGMENT_TIMEOUT: Final = 6
 CLIENT: Final = 7
+LOGIN_TIMEOUT: Final = 8
 _BEARER: Final = b"Bearer "
 _PER_REQUEST_ERRORS: Final = (INVALID_AUTH_TOKEN, AUTH_OLD_REVISION)
 """Errors that are reported for each request on a stream, instead of rejecting the stream itself."""

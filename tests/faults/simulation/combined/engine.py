@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from raftkv_node import _engine
 from raftkv_node.api.methods import UNARY, Method
-from raftkv_node.server.services.auth_gate import CAPTURED_METADATA, DEFRAGMENT_TIMEOUT
+from raftkv_node.server.services.auth_gate import CAPTURED_METADATA
 from raftkv_node.server.streams import watches
 from raftkv_node.server.streams.range_streams import CALL_ENDED
 
@@ -70,8 +70,8 @@ class LoopEngine:
         """Queues a new call for the next poll."""
         self._outboxes[call.number] = Outbox(call, call.stalls_for, call.request.ByteSize() + CALL_OVERHEAD_BYTES)
         values = {"token": token, ":client": b"127.0.0.1:1"}
-        if call.method == Method.DEFRAGMENT:
-            values[CAPTURED_METADATA[DEFRAGMENT_TIMEOUT]] = b"%d" % ((call.deadline - call.sent_at) * 1000 // SECOND)
+        if call.method in (Method.DEFRAGMENT, Method.AUTHENTICATE):
+            values[f":timeout{call.method.path}"] = b"%d" % ((call.deadline - call.sent_at) * 1000 // SECOND)
         metadata = tuple(map(values.get, CAPTURED_METADATA))
         if call.method.kind != UNARY:
             self.inbox.events.append((_engine.EV_STREAM_OPEN, call.number, call.method, metadata))

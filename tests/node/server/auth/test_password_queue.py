@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+import math
+import weakref
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +17,7 @@ import grpc
 import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.auth import password_queue
 from raftkv_node.server.auth.clients import host_of
 from raftkv_node.server.auth.password_queue import PasswordQueue
 from raftkv_node.server.runtime.calls import ClientCall
@@ -48,16 +52,21 @@ class Logins:
     def reply_errors(self, errors: list[tuple[int, int, str]]) -> None:
         self.errors |= {call_id: message for call_id, _, message in errors}
 
-    def log_in(self, host: str, user: str, prepare: Any = None) -> int:
+    def log_in(
+        self, host: str, user: str, prepare: Any = None, password: str | None = "pw", deadline: float = math.inf
+    ) -> int:
         self._calls += 1
         call = ClientCall(self._calls, Method.AUTHENTICATE, self._answers)
-        call.host = host
+        call.host, call.deadline = host, deadline
 
         def job() -> Callable[[], None]:
             return lambda: self.checked.append(f"{user}@{host}")
 
-        self.queue.submit(call, user, prepare or (lambda: job))
+        self.queue.submit(call, user, prepare or (lambda: job), password)
         return self._calls
+
+    def share(self, user: str, max_calls: int = 100) -> list[int]:
+        return [call.call_id for call in self.queue.take_matching(user, "pw", max_calls)]
 
     def run(self) -> None:
         while self.jobs or self.done:
@@ -115,6 +124,86 @@ def test_a_password_check_that_raises_an_exception_does_not_block_later_logins()
     assert logins.checked == ["eve@a"]
 
 
+def busy(max_waiting_calls: int = 100) -> Logins:
+    """Returns a queue whose worker is checking another login."""
+    logins = Logins(max_waiting_calls)
+    logins.log_in("elsewhere", "first")
+    return logins
+
+
+def test_a_check_answers_each_hosts_logins_of_that_user_up_to_its_first_mismatch() -> None:
+    logins = busy()
+    logins.log_in("a", "bob")
+    logins.log_in("a", "ann", password=None)
+    first = [logins.log_in("a", "ann", password=password) for password in ("pw", "pw", "pw2", "pw")]
+    for password in ("", "pw"):
+        logins.log_in("b", "ann", password=password)
+    last = logins.log_in("c", "ann")
+    assert logins.share("ann", max_calls=1) == first[:1]
+    assert logins.share("ann") == [first[1], last]
+    assert logins.share("ann") == []
+    logins.run()
+    assert sorted(logins.checked[1:]) == ["ann@a"] * 3 + ["ann@b"] * 2 + ["bob@a"]
+
+
+@pytest.mark.parametrize("escape", ["cancellation", "deadline", "full queue"])
+def test_a_wrong_password_that_was_compared_still_costs_its_host_a_check(escape: str) -> None:
+    logins = busy(max_waiting_calls=2)
+    wrong = logins.log_in("a", "ann", password="wrong", deadline=0 if escape == "deadline" else math.inf)
+    assert logins.share("ann") == []
+    logins.log_in("a", "bob")
+    if escape == "cancellation":
+        logins.queue.cancel([wrong])
+    if escape == "full queue":
+        logins.log_in("b", "bob")
+        logins.log_in("c", "bob")
+    logins.run()
+    assert logins.checked[1] == "ann@a"
+
+
+def test_a_login_that_cannot_finish_in_time_is_checked_only_after_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    logins = Logins()
+    monkeypatch.setattr(password_queue, "monotonic", lambda: len(logins.checked))  # A check takes one second.
+    for host, deadline in {"a": 0.1, "b": 1.5, "c": 2.5, "d": 9, "e": math.inf}.items():
+        logins.log_in(host, "ann", deadline=deadline)
+    logins.run()
+    assert ([name[-1] for name in logins.checked], logins.errors) == (list("adecb"), {})
+
+
+def test_a_herd_of_different_users_that_time_out_and_retry_drains(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A check takes 100 steps, and a client waits for 500. Their starts are spread, so one is always about to leave."""
+    logins, now, clients = Logins(400), 0, 400
+    monkeypatch.setattr(password_queue, "monotonic", lambda: now)
+    calls: dict[int, int] = {}
+    admitted: set[int] = set()
+
+    def attempt(client: int, deadline: int) -> int:
+        def finish() -> None:
+            if now < deadline:
+                admitted.add(client)
+
+        return logins.log_in("a", str(client), lambda: lambda: finish, deadline=deadline)
+
+    for now in range(2 * 100 * clients):
+        if (client := now % 500) < clients and client not in admitted:
+            logins.queue.cancel([calls.get(client, 0)])
+            calls[client] = attempt(client, now + 500)
+        if now % 100 == 99 and logins.jobs:
+            logins.jobs.popleft()()
+            while logins.done:
+                logins.done.popleft()()
+    assert len(admitted) == clients
+
+
+def test_neither_the_queue_nor_its_worker_keeps_a_finished_job_with_its_password() -> None:
+    logins, jobs = Logins(), [lambda: lambda: None]
+    job = weakref.ref(jobs[0])
+    logins.log_in("a", "ann", jobs.pop)
+    _kept_by_the_idle_worker = logins.jobs[0]
+    logins.run()
+    assert job() is None
+
+
 @pytest.mark.parametrize(
     ("client", "host"),
     [(b"10.0.0.7:5123", "10.0.0.7"), (b"[fd00::1]:5123 a name: b", "[fd00::1]"), (b"unix", ""), (None, "")],
@@ -130,7 +219,6 @@ def start_logins(client: Client, count: int, name: str, password: str) -> list[A
 
 @pytest.mark.parametrize("cost", [4, pytest.param(10, marks=pytest.mark.long)])
 def test_a_thousand_concurrent_logins_get_their_tokens(tmp_path: Path, cost: int) -> None:
-    """At the default cost of 10, most of them wait longer than the request timeout."""
     with cluster(tmp_path, 1, "adr", ("--bcrypt-cost", str(cost))) as single:
         root = enable(single.members[0])
         tokens = {login.result().token for login in start_logins(root, 1000, "root", "pw")}
@@ -175,3 +263,21 @@ def test_a_login_that_the_worker_rejects_does_not_block_later_logins(monkeypatch
     logins.log_in("a", "bob")
     logins.run()
     assert (logins.errors, logins.checked) == ({rejected: TOO_MANY_REQUESTS.message}, ["bob@a"])
+
+
+@pytest.mark.slow
+def test_logins_that_share_a_check_each_get_a_token_and_an_audit_record(tmp_path: Path) -> None:
+    audit = tmp_path / "audit.log"
+    with cluster(tmp_path, 1, "adr", (f"--audit-log-path={audit}",)) as single:
+        (member,) = single.members
+        root = enable(member)
+        before = member.cpu_seconds()
+        root.log_in("root")
+        one_login_seconds = member.cpu_seconds() - before
+        early, (wrong,), late = (start_logins(root, n, "root", pw) for n, pw in ((200, "pw"), (1, "no"), (200, "pw")))
+        assert len({login.result().token for login in early + late}) == 400
+        assert wrong.details() == AUTH_FAILED.message
+        assert member.cpu_seconds() - before < 200 * one_login_seconds
+        member.stop()
+    methods = [json.loads(line)["method"] for line in audit.read_text().splitlines()]
+    assert sum(method.endswith("Authenticate") for method in methods) == 403

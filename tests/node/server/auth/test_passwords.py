@@ -11,7 +11,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, hash_password
-from raftkv_node.server.services.auth import NO_PASSWORD_USER, AuthService
+from raftkv_node.server.services.auth import MAX_SHARED_LOGINS, MAX_SHARED_SIGNED_LOGINS, NO_PASSWORD_USER, AuthService
 from raftkv_node.store.auth.sessions import hash_token
 from raftkv_node.store.errors import AUTH_FAILED, AUTH_NOT_ENABLED, EtcdError
 
@@ -26,13 +26,14 @@ class Logins:
 
     def __init__(self, directory: Path) -> None:
         self.driver = Driver(directory)
+        self.queue = Mock(take_matching=Mock(return_value=[]))
         self.driver.apply(add_user("root", ""), grant_role("root", "root"), add_user("cert", no_password=True))
         self.driver.apply(add_user("ann", hash_password(PASSWORD, 4)), rpc_pb2.AuthEnableRequest())
 
     def log_in(self, name: str, password: str, in_queue=(), during_check=(), signer=None) -> str | EtcdError | None:
         """Returns the token, the error, or None without a response. Root makes the given changes during the login."""
 
-        def submit(_call, _user, prepare) -> None:
+        def submit(_call, _user, prepare, _password) -> None:
             self.driver.apply(AsUser("root"), *in_queue)
             if isinstance(job := prepare(), EtcdError):
                 call.error(job)
@@ -43,7 +44,8 @@ class Logins:
         member, call = Mock(store=self.driver.store), Mock(method=Method.AUTHENTICATE)
         member.reads.add = lambda caught_up, _now: caught_up(None)
         member.conditions.can.return_value = False
-        service = AuthService(parse_arguments([], {}), member, Mock(), Mock(submit=submit), signer)
+        self.queue.submit = submit
+        service = AuthService(parse_arguments([], {}), member, Mock(), self.queue, signer)
         service.dispatch(call, rpc_pb2.AuthenticateRequest(name=name, password=password).SerializeToString(), 0.0)
         if call.ok.called:
             return rpc_pb2.AuthenticateResponse.FromString(call.ok.call_args.args[0]).token
@@ -79,3 +81,34 @@ def test_the_correct_password_returns_a_token(logins: Logins) -> None:
 def test_a_wrong_or_outdated_password_creates_no_session(logins: Logins, name, password, changes, error) -> None:
     assert logins.log_in(name, password, **changes) == error
     assert not logins.driver.store.accounts.sessions.items()
+
+
+@pytest.mark.parametrize("signer", [None, Mock(sign=lambda *_: "signed")], ids=["simple", "signed"])
+@pytest.mark.parametrize(
+    ("password", "changes"),
+    [
+        ("wrong", []),
+        (PASSWORD, [change_password("ann", "other")]),
+        (PASSWORD, [delete_user("ann")]),
+        (PASSWORD, [delete_user("ann"), add_user("ann", "other")]),
+        (PASSWORD, [rpc_pb2.AuthDisableRequest()]),
+    ],
+)
+def test_a_failed_or_outdated_check_answers_no_other_login(logins: Logins, password, changes, signer) -> None:
+    logins.log_in("ann", password, during_check=changes, signer=signer)
+    logins.queue.take_matching.assert_not_called()
+
+
+def test_each_login_that_shares_a_check_gets_its_own_session(logins: Logins) -> None:
+    logins.queue.take_matching.return_value = [Mock(), Mock()]
+    logins.log_in("ann", PASSWORD)
+    logins.queue.take_matching.assert_called_once_with("ann", PASSWORD, MAX_SHARED_LOGINS)
+    assert len(logins.driver.store.accounts.sessions.items()) == 3
+
+
+def test_a_login_that_shares_a_check_is_signed_for_the_current_auth_revision(logins: Logins) -> None:
+    logins.queue.take_matching.return_value = [other := Mock()]
+    logins.log_in("ann", PASSWORD, during_check=[add_user("bob", "")], signer=Mock(sign="{} {}".format))
+    logins.queue.take_matching.assert_called_once_with("ann", PASSWORD, MAX_SHARED_SIGNED_LOGINS)
+    token = rpc_pb2.AuthenticateResponse.FromString(other.ok.call_args.args[0]).token
+    assert token == f"ann {logins.driver.store.accounts.revision}"
