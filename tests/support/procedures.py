@@ -11,8 +11,10 @@ from collections.abc import Callable
 
 from tests.support.manual import ROOT
 
-_STEP = re.compile(r"^ *```yaml\n((?s:.*?))^ *```|^ *\$ (.+)$|`([^`\n]+)`", re.MULTILINE)
+_STEP = re.compile(r"^ *```yaml\n((?s:.*?))^ *```|^ *(?:\$ |(?=\[toolbox\]\$ ))(.+)$|`([^`\n]+)`", re.MULTILINE)
 """A YAML block, a command of a console block, or a code span."""
+TOOLBOX_PROMPT = "[toolbox]$ "
+"""Begins each step that runs in the toolbox pod."""
 
 
 class Procedure:
@@ -40,8 +42,8 @@ class Procedure:
 
     def output(self, command: str) -> list[str]:
         """Returns the lines that the section prints below a command."""
-        following = self.text().partition(f"$ {command}\n")[2]
-        return re.split(r"^ *(?:\$ |```)", following, flags=re.MULTILINE)[0].splitlines()
+        following = self.text().partition(f"$ {command.removeprefix(TOOLBOX_PROMPT)}\n")[2]
+        return re.split(r"^ *(?:(?:\[toolbox\])?\$ |```)", following, flags=re.MULTILINE)[0].splitlines()
 
     def check_output(self, command: str, output: str, fill: Callable[[str], str] = str) -> None:
         """Requires each line that the section prints below `command`. Numbers and IDs may differ."""
@@ -55,6 +57,7 @@ def _shape(text: str) -> str:
 
 
 _MANIFEST, _APPLY, _PATCH, _WAIT = "apiVersion:", "kubectl apply", "kubectl patch", "kubectl wait"
+_TOOLBOX, _IN_TOOLBOX = "kubectl raftkv toolbox-manifest", f"{TOOLBOX_PROMPT}raftkv"
 
 CONNECT_TO_PLAYGROUND = Procedure("start.md", "## Write and read a key", "export")
 STALL_DISKS = Procedure("start.md", "## See what the log buffer does", "etcdctl put", _PATCH, _WAIT, "etcdctl put")
@@ -71,7 +74,7 @@ DOCKER_RUN = Procedure("install.md", "## On macOS or Windows", "docker build", "
 PROBE = Procedure("log-buffer-media.md", "### Persistent memory", "docker run")
 BENCH_JOB = Procedure("log-buffer-media.md", "## Measure the gain", _APPLY, "kubectl logs", "kubectl delete")
 SIZES = Procedure("planning.md", "# Plan hardware and sizes", "spec:")
-BENCHMARK = Procedure("planning.md", "## Test your cluster", "raftkv bench", "etcdctl")
+BENCHMARK = Procedure("planning.md", "## Test your cluster", _IN_TOOLBOX, "etcdctl")
 TLS = Procedure("connect.md", "## TLS", _PATCH, _WAIT, "containers:", "https://")
 SCALE = Procedure("scale.md", "## Add or remove members", "kubectl scale", _WAIT, "kubectl get")
 UPGRADE = Procedure("upgrade.md", "## With the operator", "kubectl get", "helm upgrade", _PATCH, _WAIT)
@@ -100,19 +103,25 @@ _DISPUTE, _FORWARD, _ANNOTATE = "raftkv dispute", "kubectl port-forward", "kubec
 RESOLVE_DISPUTE = Procedure(
     "troubleshoot.md", "### Choose on standalone members", _DISPUTE, _SAVE, _SAVE, "raftkv diff", _DISPUTE
 )
-ANNOTATE_DISPUTE = Procedure(
-    "troubleshoot.md",
-    "### Choose under the operator",
-    *(_FORWARD, _DISPUTE, _FORWARD, _SAVE, _SAVE, "raftkv diff", _ANNOTATE),
-)
+ANNOTATE_DISPUTE = Procedure("troubleshoot.md", "### Choose under the operator", *[_IN_TOOLBOX] * 4, _ANNOTATE)
 APPROVE_RESTART = Procedure("troubleshoot.md", "### `CannotRestart`", "hash=", _ANNOTATE)
 RESUME_HALTED = Procedure("troubleshoot.md", "### `DurabilityTooWeak`", _ANNOTATE)
 FIND_MESSAGE = Procedure(
     "troubleshoot.md", "## Find the message", "kubectl raftkv status", "kubectl raftkv logs", "kubectl raftkv report"
 )
-CONNECT_FROM_WORKSTATION = Procedure("troubleshoot.md", "### Connect from a workstation", _FORWARD, "(umask", "export")
+CONNECT_FROM_WORKSTATION = Procedure("troubleshoot.md", "### Connect from a workstation", _FORWARD, "export")
+USE_TOOLBOX = Procedure(
+    "toolbox.md",
+    "## Use the toolbox",
+    _TOOLBOX,
+    _WAIT,
+    "kubectl exec",
+    *[_IN_TOOLBOX] * 3,
+    "kubectl cp",
+    "kubectl delete",
+)
 NO_SPACE = Procedure("alerts.md", "## RaftKVNoSpace", "etcdctl compact", "etcdctl alarm list", _PATCH)
-SHOW_CONTENTS = Procedure("troubleshoot.md", "## What fills the database", "raftkv contents")
+SHOW_CONTENTS = Procedure("troubleshoot.md", "## What fills the database", _IN_TOOLBOX)
 MOVE_ADDRESS = Procedure("troubleshoot.md", "## Move members to other addresses", _ETCDCTL, _START)
 REPLACE_STANDALONE = Procedure(
     "troubleshoot.md",
@@ -134,12 +143,7 @@ SALVAGE = Procedure(
     *(_PATCH, "kubectl scale", _WAIT),
     *("kubectl raftkv salvage-manifest", _WAIT, "kubectl logs", "kubectl delete pod", _PATCH, _WAIT),
 )
-REVERT = Procedure(
-    "undo.md",
-    "## Bring back a deleted prefix",
-    *("kubectl get secret", "(umask", "cluster=", "archive="),
-    *("raftkv history", "raftkv revert", "raftkv revert", "raftkv diff"),
-)
+REVERT = Procedure("undo.md", "## Bring back a deleted prefix", _TOOLBOX, *[_IN_TOOLBOX] * 4)
 REVERT_NAMESPACE = Procedure(
     "undo.md",
     "## Bring back a Kubernetes namespace",

@@ -18,6 +18,7 @@ ON_KUBERNETES: Final[Mapping[str, str]] = {
     "move-leader": "transfer leadership to a member or zone",
     "leave-hosts": "move members and their data off the given hosts",
     "salvage-manifest": "print a pod that salvages a stopped member",
+    "toolbox-manifest": "print a pod in which you can run raftkv commands",
     "replace": "replace lost members without waiting for the grace period",
 }
 SUMMARIES: Final[Mapping[str, Mapping[str, str]]] = {

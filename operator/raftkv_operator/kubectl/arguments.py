@@ -13,6 +13,7 @@ _EXAMPLES = {
     "move-leader": "demo demo-2",
     "replace": "demo demo-2 --dry-run",
     "salvage-manifest": "demo demo-1 --size=20Gi",
+    "toolbox-manifest": "demo --schedule=nightly",
 }
 """The arguments in the help's example, for the commands that take more than a cluster's name."""
 
@@ -227,6 +228,21 @@ def salvage_manifest() -> argparse.ArgumentParser:
         action="store_true",
         help="omit a log buffer whose host or volume is lost; the snapshot then lacks its undrained writes",
     )
+    return parser
+
+
+def toolbox_manifest() -> argparse.ArgumentParser:
+    """Builds the argument parser of ``kubectl raftkv toolbox-manifest``."""
+    text = (
+        "Print a pod in which you can run raftkv commands with the cluster's credentials. Pass the output to "
+        "kubectl create, and open a shell with kubectl exec -it NAME-toolbox -- bash. See docs/toolbox.md."
+    )
+    parser = _parser("toolbox-manifest", text)
+    _add_name(parser)
+    parser.add_argument("--user", default="root", metavar="NAME", help="user from spec.auth in $LOGIN (default: root)")
+    parser.add_argument("--schedule", metavar="NAME", help="RaftKVBackupSchedule whose storage the pod can access")
+    parser.add_argument("--size", help="size of a temporary volume for /scratch (default: use the node's disk)")
+    parser.add_argument("--storage-class", metavar="NAME", help="class of that volume (default: the default class)")
     return parser
 
 

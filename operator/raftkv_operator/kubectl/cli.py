@@ -79,6 +79,11 @@ def salvage_manifest(argv: Sequence[str]) -> int:
     return _run(arguments.salvage_manifest(), argv)
 
 
+def toolbox_manifest(argv: Sequence[str]) -> int:
+    """Runs ``kubectl raftkv toolbox-manifest`` and returns the exit code."""
+    return _run(arguments.toolbox_manifest(), argv)
+
+
 def _run(parser: argparse.ArgumentParser, argv: Sequence[str]) -> int:
     """Parses the arguments, runs the command and returns the exit code. The API client is imported after parsing."""
     try:

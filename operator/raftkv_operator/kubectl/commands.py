@@ -14,10 +14,11 @@ from datetime import UTC, datetime
 from typing import Final, TypeVar
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.location import scheduled_encryption
+from raftkv_operator.api.location import BackupLocation, scheduled_encryption
 from raftkv_operator.api.objects import backup_status, cluster_status
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.api.wording import count
+from raftkv_operator.backups.objects import Cluster
 from raftkv_operator.clients.api_connection import KubeconfigError
 from raftkv_operator.kubectl import (
     backups,
@@ -29,6 +30,7 @@ from raftkv_operator.kubectl import (
     salvage,
     staleness,
     status_text,
+    toolbox,
 )
 from raftkv_operator.kubectl.api_client import ApiClient, connect
 from raftkv_operator.kubectl.status_document import build_document, pod_of
@@ -64,7 +66,7 @@ class BackupFailedError(Exception):
 
 FAILURES: Final = (
     *(KubeconfigError, KubeError, NotFoundError, edits.EditRejectedError, bug_report.FileError),
-    *(backups.DestinationError, BackupFailedError, MemberRunningError),
+    *(backups.DestinationError, BackupFailedError, MemberRunningError, toolbox.UnknownUserError),
 )
 _BACKUP_POLL_SECONDS: Final = 1.0
 
@@ -384,6 +386,20 @@ async def _salvage_manifest(client: ApiClient, options: argparse.Namespace) -> N
     print(json.dumps({"apiVersion": "v1", "kind": "List", "items": items}, indent=2))
 
 
+async def _toolbox_manifest(client: ApiClient, options: argparse.Namespace) -> None:
+    raw, storage = await _cluster(client, options), None
+    if options.schedule:
+        schedule = await client.get(SCHEDULES, options.namespace, options.schedule)
+        if schedule is None or schedule["spec"]["cluster"] != options.name:
+            raise NotFoundError(
+                f"{options.schedule} is not a RaftKVBackupSchedule of {options.name}. "
+                f"List the schedules with kubectl get rkvbs -n {options.namespace}"
+            )
+        storage = BackupLocation.parse(schedule["spec"]["to"])
+    cluster = Cluster.read(raw, await client.select(PODS, options.namespace, label_selector(raw)))
+    print(json.dumps(toolbox.pod(cluster, options.user, storage, options.size, options.storage_class), indent=2))
+
+
 async def _cluster(client: ApiClient, options: argparse.Namespace) -> Object:
     found = await client.get(CLUSTERS, options.namespace, options.name)
     if found is None:
@@ -470,4 +486,5 @@ _COMMANDS: Final[dict[str, Callable[[ApiClient, argparse.Namespace], Awaitable[N
     "logs": _logs,
     "report": _report,
     "salvage-manifest": _salvage_manifest,
+    "toolbox-manifest": _toolbox_manifest,
 }

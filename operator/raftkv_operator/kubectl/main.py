@@ -29,6 +29,7 @@ COMMANDS: Final = {
     "leave-hosts": (arguments.leave_hosts, cli.leave_hosts),
     "replace": (arguments.replace, cli.replace),
     "salvage-manifest": (arguments.salvage_manifest, cli.salvage_manifest),
+    "toolbox-manifest": (arguments.toolbox_manifest, cli.toolbox_manifest),
 }
 """The functions that build each command's parser and run the command."""
 EXIT_PIPE: Final = 141

@@ -21,10 +21,16 @@ _CONTAINER_FIELDS: Final = ("image", "imagePullPolicy", "resources", "securityCo
 
 def claim(stateful_set: Object, size: str, storage_class: str | None) -> Object:
     """Builds the claim for the snapshot. Each member gets its own, because a volume may be local to one host."""
+    spec = claim_spec(size, storage_class)
+    return {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": _metadata(stateful_set), "spec": spec}
+
+
+def claim_spec(size: str, storage_class: str | None) -> Object:
+    """Builds the spec of a claim for one pod. If the class is None, the default class applies."""
     spec: Object = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}
     if storage_class is not None:
         spec["storageClassName"] = storage_class
-    return {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": _metadata(stateful_set), "spec": spec}
+    return spec
 
 
 def pod(stateful_set: Object, image: str | None, *, with_log_buffer: bool) -> Object:

@@ -1,4 +1,4 @@
-"""Runs the manual's commands as a user's shell would."""
+"""Runs the manual's commands as a user's shell would. That user has the kubectl plugin, but no `raftkv`."""
 
 from __future__ import annotations
 
@@ -8,8 +8,10 @@ import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 
 from tests.chart.helm import program as helm_program
@@ -18,6 +20,21 @@ from tests.deployment.e2e.kube import Kubectl, ScenarioError
 from tests.support import procedures
 
 _COMMAND_SECONDS = 600
+_EXECUTABLES = {
+    "kubectl-raftkv": f"#!/bin/sh\nexec '{sys.executable}' -c "
+    "'import sys; from raftkv_operator.kubectl.main import main; sys.exit(main())' \"$@\"\n",
+    "raftkv": "#!/bin/sh\necho 'A workstation has no raftkv. Use the toolbox.' >&2; exit 127\n",
+}
+
+
+@cache
+def _executables() -> tempfile.TemporaryDirectory[str]:
+    """Returns a directory for the front of PATH, which is deleted when the process exits."""
+    directory = tempfile.TemporaryDirectory(dir=ROOT / "build")
+    for name, script in _EXECUTABLES.items():
+        Path(directory.name, name).write_text(script)
+        Path(directory.name, name).chmod(0o755)
+    return directory
 
 
 def shell(command: str, placeholders: Mapping[str, str] | None = None) -> str:
@@ -25,7 +42,7 @@ def shell(command: str, placeholders: Mapping[str, str] | None = None) -> str:
     for placeholder, value in (placeholders or {}).items():
         assert placeholder in command, f"{command!r} no longer has {placeholder!r}"
         command = command.replace(placeholder, value)
-    path = os.pathsep.join((str(Path(sys.executable).parent), str(Path(helm_program()).parent), os.environ["PATH"]))
+    path = os.pathsep.join((_executables().name, str(Path(helm_program()).parent), os.environ["PATH"]))
     done = subprocess.run(
         ["bash", "-e", "-c", command],
         cwd=ROOT,
@@ -49,7 +66,21 @@ class Workstation:
         self.run(f"kubectl config set-context --current --namespace={kubectl.namespace}")
 
     def run(self, command: str, placeholders: dict[str, str] | None = None) -> str:
+        if command.startswith(procedures.TOOLBOX_PROMPT):
+            open_shell = procedures.USE_TOOLBOX.steps()[2].replace(" -it ", " ")
+            command = f"{open_shell} -c {shlex.quote(command.removeprefix(procedures.TOOLBOX_PROMPT))}"
         return shell("; ".join([*self._prelude, command]), placeholders)
+
+    @contextmanager
+    def toolbox(self, create: str = "") -> Iterator[None]:
+        """Runs the toolbox pod during the block. `create` replaces the default command that creates it."""
+        default, wait, *_, delete = procedures.USE_TOOLBOX.steps()
+        self.run(create or default)
+        try:
+            self.run(wait)
+            yield
+        finally:
+            self.run(delete)
 
     @contextmanager
     def forwarding(self, command: str) -> Iterator[None]:
@@ -64,8 +95,7 @@ class Workstation:
 
     @contextmanager
     def connected_to(self, pod: str) -> Iterator[None]:
-        forward, save_token, log_in = procedures.CONNECT_FROM_WORKSTATION.steps()
-        self.run(save_token)
+        forward, log_in = procedures.CONNECT_FROM_WORKSTATION.steps()
         self._prelude.append(log_in.partition("#")[0])
         try:
             with self.forwarding(forward.replace("demo-1-0", pod)):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -17,6 +18,7 @@ from tests.support.store.divergence import diverge
 from tests.support.store.page_faults import replace_bytes
 
 _QUOTA_MIB = 16
+_RESTRICTED = "pod-security.kubernetes.io/enforce=restricted"
 
 
 @pytest.fixture
@@ -27,11 +29,27 @@ def demo(new_cluster: Callable[..., Trial]) -> Trial:
     return trial
 
 
+def test_the_toolbox_saves_a_snapshot_of_a_secured_cluster_and_copies_it_out(
+    new_cluster: Callable[..., Trial], workstation: Workstation, tmp_path: Path
+) -> None:
+    create, _wait, _open_shell, list_quotas, save, verify, copy, _delete = procedures.USE_TOOLBOX.steps()
+    secured = {"tls": {"clientCertAuth": True}, "auth": {}, "networkPolicy": {"clients": []}}
+    trial = new_cluster("demo", replicas=1, logBuffer=DISK, quotas=[{"prefix": "/shop/", "maxKeys": 9}], **secured)
+    trial.kubectl.run("label", "--overwrite", "namespace", trial.kubectl.namespace, _RESTRICTED)
+    trial.create()
+    trial.wait("the quota", lambda: condition(trial, "QuotasApplied")["status"] == "True")
+    with workstation.toolbox(create.replace(" |", " --size=1Gi |")):
+        assert "/shop/" in workstation.run(list_quotas)
+        for step in (save, verify, copy):
+            workstation.run(step)
+        original = workstation.run(f"{procedures.TOOLBOX_PROMPT}sha256sum backup.db").split()[0]
+    assert hashlib.sha256((tmp_path / "backup.db").read_bytes()).hexdigest() == original
+    trial.wait("the deletion of the scratch volume", lambda: "toolbox" not in trial.kubectl.run("get", "pvc"))
+
+
 def test_the_runbook_reports_compares_and_ends_a_dispute(demo: Trial, workstation: Workstation, tmp_path: Path) -> None:
     status, logs, report = procedures.FIND_MESSAGE.steps()
-    forward_first, groups, forward_second, save_first, save_second, compare, choose = (
-        procedures.ANNOTATE_DISPUTE.steps()
-    )
+    groups, save_first, save_second, compare, choose = procedures.ANNOTATE_DISPUTE.steps()
     with workstation.connected_to("demo-1-0"):
         workstation.run("etcdctl put /config/limit 100")
     claims, (backend,) = demo.claims(), demo.volume_of("demo-1-0").rglob("backend")
@@ -47,7 +65,7 @@ def test_the_runbook_reports_compares_and_ends_a_dispute(demo: Trial, workstatio
     workstation.run(report)
     assert len(set(tmp_path.iterdir()) - files) == 1
 
-    with workstation.forwarding(forward_first), workstation.forwarding(forward_second):
+    with workstation.toolbox():
         outputs = {step: workstation.run(f"{step} 2>&1") for step in (groups, save_first, save_second, compare)}
     for step, output in outputs.items():
         procedures.ANNOTATE_DISPUTE.check_output(step, output)
@@ -72,8 +90,8 @@ def test_the_runbook_ends_nospace_by_compacting_or_by_raising_the_quota(demo: Tr
 
     with workstation.connected_to("demo-1-0"):
         fill()
-        endpoints = {"10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379": "localhost:2379"}
-        assert "/filler/" in workstation.run(f"{contents} --admin-token-file token", endpoints)
+        with workstation.toolbox():
+            assert "/filler/" in workstation.run(contents)
         workstation.run("etcdctl del --prefix /filler/")
         workstation.run(compact)
         demo.wait("the end of the alarm", lambda: "NOSPACE" not in workstation.run(alarms))

@@ -19,7 +19,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.deployment.cluster import hosts, setup
 from tests.deployment.cluster.helpers import crashed, member_hosts, run_pod
 from tests.deployment.cluster.setup import KUBECTL, NAMESPACE, REGISTRY, VERSION
-from tests.deployment.cluster.shell import shell
+from tests.deployment.cluster.shell import Workstation, shell
 from tests.deployment.cluster.workloads import (
     S3_CREDENTIALS,
     load_previous_release,
@@ -34,7 +34,6 @@ from tests.deployment.e2e.secure_clients import as_user, client_of, tls_client
 from tests.deployment.e2e.trials import Trial
 from tests.deployment.e2e.write_checks import check_writes
 from tests.support import procedures
-from tests.support.backup.s3_server import use_test_credentials
 from tests.support.writer import History, Writer
 from tools.releases import PREVIOUS
 
@@ -97,16 +96,17 @@ def test_the_procedure_reports_that_an_ordinary_directory_is_not_persistent_memo
     assert re.search(r"level\s+process", output), output
 
 
-def test_the_procedure_for_sizing_has_a_valid_manifest_and_a_working_benchmark(demo: Trial) -> None:
+def test_the_procedure_for_sizing_has_a_valid_manifest_and_a_working_benchmark(demo: Trial, tmp_path: Path) -> None:
     (manifest,) = procedures.SIZES.steps()
     sizes = yaml.safe_load(manifest)["spec"]
     # No host has two CPUs to spare, so the API server only validates the sizes.
     KUBECTL.run("patch", "rkv/demo", "--type=merge", "--dry-run=server", "-p", json.dumps({"spec": sizes}))
-    host = {"HOST": KUBECTL.get("service", "demo")["spec"]["clusterIP"]}
     benchmark, clean_up = procedures.BENCHMARK.steps()
-    with _writes(demo):
-        assert "Requests/sec" in shell(benchmark, {**host, "--rate 5000": "--rate 100", "60s": "3s"})
-        assert int(shell(clean_up, host)) > 0
+    workstation, forward = Workstation(KUBECTL, tmp_path), procedures.CONNECT_FROM_WORKSTATION.steps()[0]
+    with _writes(demo), workstation.toolbox():
+        assert "Requests/sec" in workstation.run(benchmark, {"--rate 5000": "--rate 100", "60s": "3s"})
+        with workstation.forwarding(forward.replace("demo-1-0", demo.leader())):
+            assert int(workstation.run(clean_up)) > 0
 
 
 def test_the_procedure_lets_an_application_connect_with_tls(demo: Trial) -> None:
@@ -190,29 +190,24 @@ def test_the_procedure_backs_up_to_s3_and_restores(demo: Trial, tmp_path: Path) 
 
 @pytest.mark.usefixtures("installed")
 def test_the_procedure_restores_a_compacted_prefix_while_another_tenant_writes(
-    kubectl: Kubectl, tmp_path: Path
+    kubectl: Kubectl, workstation: Workstation
 ) -> None:
-    get_ca, get_password, set_cluster, set_archive, history, plan, apply, compare = procedures.REVERT.steps()
+    create_toolbox, history, plan, apply, compare = procedures.REVERT.steps()
     role = {"name": "shop", "permissions": [{"prefix": "/tenants/shop/"}]}
     auth = {"roles": [role], "users": [{"name": "shop", "roles": ["shop"]}]}
     trial = _create(kubectl, "demo", {"replicas": 3, "tls": {}, "auth": auth})
     _wait_for(trial, 3)
     kubectl.run("wait", "rkv/demo", "--for=condition=AuthEnforced", "--timeout=120s")
-    location = {"https://s3.example.com": start_archive(trial), "9d8d8e4d6b5a3c21": trial.status()["clusterID"]}
-    service = kubectl.get("service", "demo")["spec"]["clusterIP"]
-    (tmp_path / "hosts").write_text(f"{service} localhost\n")  # This replaces the reader's port forwarding.
-
-    def run(command: str, placeholders: dict[str, str] | None = None) -> str:
-        script = f"cd {tmp_path}; export RAFTKV_RESOLVER=hosts-file:hosts; {set_cluster}; {set_archive}; {command}"
-        with use_test_credentials(tmp_path):
-            return shell(script, location | (placeholders or {}))
-
-    run(f"{get_ca}; {get_password}", {"kubectl": f"kubectl --namespace={kubectl.namespace}"})
+    start_archive(trial)
+    service, run = kubectl.get("service", "demo")["spec"]["clusterIP"], workstation.run
     as_root, as_shop = client_of(kubectl, "demo"), as_user(kubectl, "demo", "shop", tls_client(kubectl, "demo"))
     root, shop = (rpc_pb2_grpc.KVStub(connect(f"{service}:2379")) for connect in (as_root, as_shop))
     keys = {"key": b"/tenants/shop/", "range_end": b"/tenants/shop0"}
     values = {b"/tenants/shop/%d" % number: b"value %d" % number for number in range(200)}
-    with under_load(kubectl, "demo", prefix="/tenants/neighbour/", connect=as_root):
+    with (
+        under_load(kubectl, "demo", prefix="/tenants/neighbour/", connect=as_root),
+        workstation.toolbox(create_toolbox),
+    ):
         for key, value in values.items():
             shop.Put(rpc_pb2.PutRequest(key=key, value=value), timeout=START_SECONDS)
         deleted = shop.DeleteRange(rpc_pb2.DeleteRangeRequest(**keys), timeout=START_SECONDS).header.revision

@@ -108,8 +108,8 @@ def start_etcd(kubectl: Kubectl) -> str:
     return f"{kubectl.get('pod', 'etcd-0')['status']['podIP']}:2379"
 
 
-def start_archive(trial: Trial) -> str:
-    """Archives the cluster to a new MinIO server. Returns that server's URL for clients outside Kubernetes."""
+def start_archive(trial: Trial) -> None:
+    """Archives the cluster to a new MinIO server."""
     kubectl = trial.kubectl
     s3 = {"bucket": "backups", "path": "prod", "endpoint": start_minio(kubectl, "backups"), "secretName": "backups"}
     kubectl.apply(
@@ -117,10 +117,9 @@ def start_archive(trial: Trial) -> str:
         {
             "apiVersion": "raftkv.dev/v1alpha1",
             "kind": "RaftKVBackupSchedule",
-            "metadata": {"name": "continuous"},
+            "metadata": {"name": "nightly"},
             "spec": {"cluster": trial.name, "to": {"s3": s3}, "archive": {}},
         },
     )
     ready = '--output=jsonpath={.status.conditions[?(@.type=="Archiving")].status}'
-    wait_until("the archive", lambda: "True" in kubectl.run("get", "rkvbs/continuous", ready), START_SECONDS)
-    return f"http://{kubectl.get('pod', 'minio-0')['status']['podIP']}:9000"
+    wait_until("the archive", lambda: "True" in kubectl.run("get", "rkvbs/nightly", ready), START_SECONDS)
