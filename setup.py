@@ -23,6 +23,7 @@ COMPILED = (
     "raft/__init__",
     "raft/configuration",
     "raft/core",
+    "raft/early_elections",
     "raft/elections",
     "raft/errors",
     "raft/invariants",

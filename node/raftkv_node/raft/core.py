@@ -2,13 +2,14 @@
 
 `Raft` is built in layers. Each layer is a class in its own file that adds one concern to the previous one:
 
-    Core         state, log, configurations in the log, roles            core.py
-    Replication  appends, heartbeats, acknowledgements, commit           replication.py
-    Snapshots    sending snapshots to lagging members, installing them   snapshots.py
-    ReadIndex    ReadIndex and forwarding of reads                       read_index.py
-    Membership   configuration changes                                   membership.py
-    Elections    pre-votes, votes, ticks, leadership transfer            elections.py
-    Raft         the public API: step, propose, ready, persisted         raft.py
+    Core            state, log, configurations in the log, roles            core.py
+    Replication     appends, heartbeats, acknowledgements, commit           replication.py
+    Snapshots       sending snapshots to lagging members, installing them   snapshots.py
+    ReadIndex       ReadIndex and forwarding of reads                       read_index.py
+    Membership      configuration changes                                   membership.py
+    Elections       pre-votes, votes, ticks, leadership transfer            elections.py
+    EarlyElections  pre-votes after the leader's connections close          early_elections.py
+    Raft            the public API: step, propose, ready, persisted         raft.py
 
 A lower layer calls a higher one only through the methods that `Core` declares abstract.
 
@@ -117,6 +118,8 @@ class Core(ABC):
         """Whether this member reports to the leader that it has no room for more data. The caller may set it."""
         self.cannot_append = False
         """Whether this member reports to the leader that it accepts no entries. The caller may set it."""
+        self.stopping = False
+        """Whether this member is shutting down, and so never campaigns. It still votes. The caller may set it."""
         self.served_index = 0
         """The index that the leader serves to clients, or 0 unless its quorum is known to work (M20). The caller sets
         it on the leader, and heartbeats copy it to the other members. It has no effect on consensus."""

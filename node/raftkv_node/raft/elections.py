@@ -28,7 +28,7 @@ class Elections(Membership):
         self._expire_reads()
         if self._election_elapsed >= self._election_timeout:
             self.served_index = 0  # A member that never campaigns keeps the ID of a silent leader.
-            if self._promotable():
+            if self._may_campaign():
                 self._election_elapsed = 0
                 self._start_campaign()
 
@@ -67,8 +67,11 @@ class Elections(Membership):
 
         Does nothing if this member is the leader or may not campaign.
         """
-        if self.role is not LEADER and self._promotable():
+        if self.role is not LEADER and self._may_campaign():
             self._start_campaign()
+
+    def _may_campaign(self) -> bool:
+        return not self.stopping and self._promotable()
 
     def _start_campaign(self) -> None:
         if self.config.pre_vote:
@@ -111,7 +114,8 @@ class Elections(Membership):
         configuration = self.configuration
         result = joint_count_votes(configuration.voters, configuration.voters_outgoing, self._votes)
         if result == VoteResult.WON and self.role is Role.PRE_CANDIDATE:
-            self._campaign_vote(force=False)
+            if not self.stopping:
+                self._campaign_vote(force=False)
         elif result == VoteResult.WON:
             self._become_leader()
         elif result == VoteResult.LOST:
@@ -209,5 +213,5 @@ class Elections(Membership):
 
     def _handle_timeout_now(self, _message: Message) -> None:
         """Campaigns immediately at the leader's request, skipping the pre-vote and overriding leader leases."""
-        if self._promotable():
+        if self._may_campaign():
             self._campaign_vote(force=True)

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 from .configuration import Configuration
 from .core import InitialState
-from .elections import Elections
+from .early_elections import EarlyElections
 from .errors import NotLeaderError, ProposalError, ProposalPausedError, ProposalReason
 from .invariants import Invariant, InvariantViolation, invariant
 from .messages import REJECT, Flag, Message, MessageType
@@ -73,7 +73,7 @@ class Status(NamedTuple):
     members: dict[int, MemberStatus]
 
 
-class Raft(Elections):
+class Raft(EarlyElections):
     """One member of a Raft group. See the package's documentation for the contract with the caller."""
 
     def __init__(self, config: Config, initial: InitialState) -> None:
@@ -135,6 +135,7 @@ class Raft(Elections):
             self._respond_to_older_term(message)
             return kind == MessageType.PROPOSE_REJECTED
         if kind in _VOTE_REQUESTS and not message.flags & Flag.FORCE and self._in_lease():
+            self._ignore_vote_request(message)
             return False
         if kind == MessageType.PRE_VOTE:
             return True
@@ -163,6 +164,8 @@ class Raft(Elections):
             self._become_follower(self.term, message.sender)
         elif self.leader_id != message.sender:
             self._set_leader(message.sender)
+        elif self._is_leader_disconnected:
+            self._cancel_early_election()
         self._election_elapsed = 0
 
     def _handle_append_response(self, message: Message) -> None:
@@ -195,31 +198,39 @@ class Raft(Elections):
             raise ProposalPausedError(ProposalReason.UNCOMMITTED_LIMIT, detail)
         return self._append_as_leader(EntryType.NORMAL, data)
 
-    def forward(self, data: bytes, context: bytes) -> None:
-        """Forwards a proposal to the leader. It is sent once and never retransmitted (M16).
+    def forward(self, data: bytes, context: bytes) -> Message | None:
+        """Forwards a proposal to the leader, and returns the message for `repeat_forward`.
 
         If the leader rejects it, a later Ready has a `RejectedProposal` with `context`. Otherwise the outcome is
         visible only in the applied entries. Raises `NotLeaderError` if no leader is known. If this member has become
-        the leader, it calls `propose` and raises the same errors.
+        the leader, it calls `propose`, raises the same errors, and returns None.
         """
         if self.role is LEADER:
             self.propose(data)
-            return
+            return None
         if self.leader_id == NO_MEMBER:
             raise NotLeaderError(NO_MEMBER)
         self._forward_sequence += 1
-        self._send(
-            Message(
-                MessageType.PROPOSE,
-                self.id,
-                self.leader_id,
-                self.term,
-                log_term=self._incarnation,
-                sequence=self._forward_sequence,
-                context=context,
-                data=data,
-            )
+        message = Message(
+            MessageType.PROPOSE,
+            self.id,
+            self.leader_id,
+            self.term,
+            log_term=self._incarnation,
+            sequence=self._forward_sequence,
+            context=context,
+            data=data,
         )
+        self._send(message)
+        return message
+
+    def repeat_forward(self, message: Message) -> None:
+        """Sends a message that `forward` has returned again, unless its term is over (M16).
+
+        The leader drops it if it has seen this or a later one. Repeat the oldest first, and before any new proposal.
+        """
+        if message.term == self.term:
+            self._send(message)
 
     def _handle_propose(self, message: Message) -> None:
         """Appends a forwarded proposal at most once, or sends a rejection with the reason."""
