@@ -286,6 +286,7 @@ def everything(rng: random.Random) -> Setup:
         transfer=0.1,
         power=0.5,
         blackout=0.1,
+        reset=0.4,
         restart=150,
     )
     return Setup(3, rng.random() < 0.5, faults=faults, clients=6, duration=2500)
@@ -313,6 +314,7 @@ def absences(rng: random.Random) -> Setup:
         fragile=rng.choice((10.0, 60.0)),
         restart=150,
         away=0.9,
+        reset=0.1,
         fault_every=70,
     )
     return Setup(

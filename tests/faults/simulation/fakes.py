@@ -33,6 +33,7 @@ class SimPeers:
         self.requests: list[Any] = []
         self.responses: list[Any] = []
         self.dropped: set[int] = set()
+        self.rerouted: set[int] = set()
         self.accepted_peers: set[int] = set()
         """Peers whose handshake this incarnation of the member has accepted."""
 

@@ -23,7 +23,7 @@ from raftkv_node.raft import (
 )
 
 from tests.faults.simulation.node import SimNode
-from tests.faults.simulation.setup import Setup, changes, churn, crashes, freezes, mixed
+from tests.faults.simulation.setup import Setup, changes, churn, crashes, freezes, mixed, resets
 from tests.faults.simulation.storage import ModelLog
 from tests.faults.simulation.world import World
 
@@ -91,6 +91,14 @@ class ResentForward(Raft):
 
     def _is_duplicate_forward(self, message: Message) -> bool:
         return False
+
+
+class RenumberedForward(Raft):
+    """A follower repeats a forwarded proposal under a new sequence number."""
+
+    def repeat_forward(self, message: Message) -> None:
+        if message.term == self.term and self.leader_id:
+            self.forward(message.data, message.context)
 
 
 class AcknowledgeBeforeFence(SimNode):
@@ -178,4 +186,6 @@ BUGS = [
     injected("two changes in flight", "ONE_CHANGE_IN_FLIGHT", raft=TwoChangesInFlight, shape=changes),
     injected("reused read context", "LINEARIZABLE_READ", raft=ReusedReadContext, shape=freezes),
     injected("doubled forwarded proposal", "M16_APPLIED_ONCE", raft=ResentForward),
+    injected("doubled forwarded proposal after a reset", "M16_APPLIED_ONCE", raft=ResentForward, shape=resets),
+    injected("renumbered forwarded proposal", "M16_APPLIED_ONCE", raft=RenumberedForward, shape=resets),
 ]

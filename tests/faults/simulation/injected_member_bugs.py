@@ -28,13 +28,14 @@ from tests.faults.simulation.injected_bugs import (
     ChangeWithoutOwnTermCommit,
     OwnCountBeforeDurable,
     PriorTermCommit,
+    RenumberedForward,
     ResentForward,
     ReusedReadContext,
     TwoChangesInFlight,
     VoteWithoutLogCheck,
 )
 from tests.faults.simulation.member import MemberNode
-from tests.faults.simulation.setup import Setup, changes, churn, freezes
+from tests.faults.simulation.setup import Setup, changes, churn, freezes, resets
 from tests.support.adr.harness import last_lsn
 
 
@@ -246,6 +247,8 @@ BUGS = [
     core("two changes in flight", TwoChangesInFlight, "ONE_CHANGE_IN_FLIGHT", shape=changes),
     core("reused read context", ReusedReadContext, "LINEARIZABLE", shape=freezes),
     core("doubled forwarded proposal", ResentForward, "M16_APPLIED_ONCE", shape=everything),
+    core("doubled forwarded proposal after a reset", ResentForward, "M16_APPLIED_ONCE", shape=resets),
+    core("renumbered forwarded proposal", RenumberedForward, "M16_APPLIED_ONCE", shape=resets),
     bug(
         "durable index never back",
         "D14_COMMIT_BEHIND_LOG",

@@ -334,7 +334,9 @@ class MemberNode:
         if reason is not None:
             self.world.post(self.id, sender, "refused", self.id, reason, said.generation)
             return
-        self._peers.accepted_peers.add(sender)
+        if sender not in self._peers.accepted_peers:
+            self._peers.accepted_peers.add(sender)
+            self._peers.rerouted.add(sender)
         if first:
             self.world.post(
                 self.id, sender, "check_handshake", self.id, self.member.admission.hello(sender).encode(), False
@@ -352,8 +354,14 @@ class MemberNode:
             self.member.admission.rejected(by, reason)
 
     def peer_disconnected(self, other: int) -> None:
-        """Handles a closed peer connection, for example after the peer's process has exited."""
+        """Forgets the handshake of a peer that has exited. The member notices nothing before `connections_closed`."""
         self._peers.accepted_peers.discard(other)
+
+    def connections_closed(self, peer: int) -> None:
+        """Reports to the member that all connections to a peer have closed."""
+        self.peer_disconnected(peer)
+        self._peers.rerouted.add(peer)
+        self.turn()
 
     def handle_generations(self, by: int, openings: bytes) -> None:
         """Handles a peer's report of the generations that it has stored."""

@@ -8,6 +8,7 @@ has one flush in progress at a time while turns continue (disk mode). At every p
 from __future__ import annotations
 
 import random
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -95,6 +96,8 @@ class SimNode:
     own_requests: set[str] = field(default_factory=set)
     reads: list[tuple[int, bytes]] = field(default_factory=list)
     batch: list[str] = field(default_factory=list)
+    forwarded: deque[Message] = field(default_factory=lambda: deque(maxlen=4))
+    """The latest forwarded proposals, including those whose outcome is known. Repeating any of them must be safe."""
 
     # -- life ------------------------------------------------------------------------------------------------
 
@@ -121,6 +124,7 @@ class SimNode:
         self.up = False
         self.waiting, self.flushing, self.unwritten = [], [], None
         self.own_requests, self.reads, self.batch = set(), [], []
+        self.forwarded.clear()
         self.log.crash(self.rng)
         self.store.crash()
 
@@ -140,10 +144,18 @@ class SimNode:
         try:
             if self.raft.is_leader:
                 self.raft.propose(data)
-            else:
-                self.raft.forward(data, data)
+            elif message := self.raft.forward(data, data):
+                self.forwarded.append(message)
         except ProposalError:
             self.refuse(data)
+
+    def connections_closed(self, peer: int) -> None:
+        """Handles the loss of all connections to a peer. New ones are available at once."""
+        if peer == self.raft.leader_id:
+            self.raft.leader_disconnected()
+            for message in self.forwarded:
+                self.raft.repeat_forward(message)
+        self.turn()
 
     def refuse(self, context: bytes) -> None:
         for request in context.decode().split("|"):

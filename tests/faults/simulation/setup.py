@@ -20,6 +20,8 @@ class Faults:
     partition: float = 0.25
     one_way: float = 0.0
     """Some links of a member carry nothing in one direction."""
+    reset: float = 0.0
+    """The connections between a member and its leader close, although both keep running."""
     sleep: float = 0.15
     change: float = 0.3
     transfer: float = 0.1
@@ -142,6 +144,12 @@ def changes(rng: random.Random) -> Setup:
     return Setup(rng.choice((1, 3, 5)), rng.random() < 0.5, faults=faults, duration=4000)
 
 
+def resets(rng: random.Random) -> Setup:
+    """Connections close often. The network duplicates nothing, so each duplicate is a repeated forward."""
+    faults = Faults(lose=0.0, double=0.0, late=0.0, partition=0.0, sleep=0.0, change=0.0, reset=0.9, fault_every=30)
+    return Setup(rng.choice((3, 5)), rng.random() < 0.5, faults=faults, clients=12, duration=2000)
+
+
 def mixed(rng: random.Random) -> Setup:
     """A bit of everything, each fault often switched off altogether (swarm testing)."""
     faults = Faults(
@@ -153,6 +161,7 @@ def mixed(rng: random.Random) -> Setup:
         sleep=rng.choice((0.0, 0.15, 0.3)),
         change=rng.choice((0.0, 0.3, 0.7)),
         transfer=rng.choice((0.0, 0.1, 0.3)),
+        reset=0.3,
     )
     slow = rng.random() < 0.5
     return Setup(rng.choice((1, 3, 3, 5)), slow, slow and rng.random() < 0.5, faults=faults)

@@ -49,6 +49,7 @@ REQUIRED_EVENTS = (
     "full partitions",
     "bridged partitions",
     "one-way cuts",
+    "connections reset",
     "pauses",
     "zones lost",
     "deaths of a process or machine",

@@ -5,31 +5,26 @@ The conditions are forced on a follower, so that every pair occurs. The combined
 
 from __future__ import annotations
 
-import dataclasses
 import itertools
-import random
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
 import pytest
 from raftkv_node import _engine
 from raftkv_node.api.methods import Method
-from raftkv_node.pb import health_pb2, lock_pb2, rpc_pb2
+from raftkv_node.pb import health_pb2, rpc_pb2
 from raftkv_node.raft import Config, InitialState, Message, MessageType, Raft
 from raftkv_node.server.member.left_behind import LeftBehindDetector
 from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW, WRITE_NOT_ACCEPTED, Ability, Condition, Conditions
 from raftkv_node.store.errors import AUTH_NOT_ENABLED
 
-from tests.faults.simulation.combined.calls import SECOND, Call
-from tests.faults.simulation.combined.configuration import combined
 from tests.faults.simulation.combined.node import CombinedNode
-from tests.faults.simulation.combined.world import CombinedWorld
-from tests.faults.simulation.node import Timing
-from tests.faults.simulation.scripted import NO_FAULTS
+from tests.faults.simulation.combined.stage import Stage
 
-FORCED = [one for one in Condition if one not in (Condition.REPAIR_MODE, Condition.NO_IDENTITY, Condition.LEFT_BEHIND)]
-"""A node has no `Member` in the first two conditions, and must detect the third itself."""
+NOT_FORCED = (Condition.REPAIR_MODE, Condition.NO_IDENTITY, Condition.LEFT_BEHIND, Condition.CATCHING_UP)
+"""A node has no `Member` in the first two conditions, and must detect the others itself."""
+FORCED = [one for one in Condition if one not in NOT_FORCED]
 BLOCKING = {
     Condition.FILES_MISSING, Condition.LOG_MISSING, Condition.PAUSED, Condition.STORAGE_BLOCKED,
     Condition.APPLY_BLOCKED,
@@ -38,54 +33,6 @@ CLOSING = {
     Condition.STOPPING, Condition.REMOVED, Condition.LOADING_REPLICA, Condition.INITIAL_CHECK, Condition.NOT_OPENED,
     Condition.REPLAYING,
 }  # fmt: skip
-
-
-class Stage(CombinedWorld):
-    """Runs a script instead of the random clients and faults. The script checks the errors."""
-
-    def __init__(self, script: Callable[[Stage], None], members: int = 3) -> None:
-        timing = Timing(election_ticks=10, heartbeat_ticks=1, max_inflight_messages=256)
-        shape = {"members": members, "clients": 0, "duration": 8 * SECOND, "retention_entries": 5000}
-        setup = dataclasses.replace(combined(random.Random(0)), faults=NO_FAULTS, timing=timing, **shape)
-        super().__init__(0, dataclasses.replace(setup, latencies=dict.fromkeys(setup.latencies, 1)))
-        self._script = script
-
-    def liveness(self) -> None:
-        self.faulty = False
-        (self.leader,) = self.leaders()
-        self.followers = [node for node in self.nodes.values() if node is not self.leader]
-        with patch.object(self._responses, "_is_fault_outcome", return_value=True):
-            self._script(self)
-
-    def must_serve(self, call: Call) -> bool:
-        return False
-
-    def wait(self, seconds: float) -> None:
-        self.run_until(self.now + int(seconds * SECOND))
-
-    def call(self, node: CombinedNode, method: Method, request: object) -> Call:
-        """Sends a call, and waits for as long as a healthy member may need for the response."""
-        call, deadline = Call(method, request, timeout=30 * SECOND), self.now + SECOND // 2
-        self._begin(node, call)
-        while call.error is None and not call.responses and self.now < deadline:
-            self.wait(0.05)
-        return call
-
-    def write(self, node: CombinedNode) -> Call:
-        return self.call(node, Method.PUT, rpc_pb2.PutRequest(key=b"k", value=b"%d" % self.now))
-
-    def range(self, node: CombinedNode, serializable: bool = False) -> Call:
-        return self.call(node, Method.RANGE, rpc_pb2.RangeRequest(key=b"k", serializable=serializable))
-
-    def login(self, node: CombinedNode) -> Call:
-        return self.call(node, Method.AUTHENTICATE, rpc_pb2.AuthenticateRequest(name="root"))
-
-    def open_watch(self, node: CombinedNode) -> Call:
-        return self.call(node, Method.WATCH, rpc_pb2.WatchRequest(create_request={"key": b"k"}))
-
-    def lock(self, node: CombinedNode, name: bytes) -> Call:
-        grant = self.call(self.leader, Method.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=30))
-        return self.call(node, Method.LOCK, lock_pb2.LockRequest(name=name, lease=grant.response.ID))
 
 
 @contextmanager

@@ -64,6 +64,8 @@ class World:
         self.numbers: dict[tuple[int, int], int] = {}
         """Messages that were sent over each link, and the highest number that has arrived there."""
         self.arrived: dict[tuple[int, int], int] = {}
+        self.closed_at: dict[tuple[int, int], int] = {}
+        """The number of the last message that was sent over each link before its connection was reset."""
         self.faulty = True
         self.occurred_faults: list[str] = []
         """The faults that have occurred, each identified by its event number and kind, or by its crash number."""
@@ -147,8 +149,18 @@ class World:
         self.crashes += 1
         self.note(f"{node.id} crashes")
         node.crash()
+        self.report_exit(node)
         self.asleep.pop(node.id, None)
         self.at(restart_after or self.rng.randint(5, self.setup.faults.restart), self.start, node)
+
+    def report_exit(self, node: SimNode) -> None:
+        """Closes the connections of every other crashed process. The remaining crashes are those of whole hosts."""
+        if self.setup.faults.reset and self.crashes % 2:
+            for other in sorted(self.linked(node.id)):
+                self.at(self.delay(node.id, other), self.report_closed, self.nodes[other], node.id)
+
+    def report_closed(self, node: SimNode, peer: int) -> None:
+        self.act(node, node.connections_closed, peer)
 
     def act(self, node: SimNode, action: Callable[..., None], *arguments: Any) -> None:
         """Runs an action on a member, which may crash during it."""
@@ -237,6 +249,8 @@ class World:
     def deliver(self, sender: int, to: int, data: bytes, number: int) -> None:
         node = self.nodes.get(to)
         if node is None or not node.up or not self.passes(sender, to):
+            return
+        if number <= self.closed_at.get((sender, to), 0):
             return
         if number < self.arrived.get((sender, to), 0):
             self.checks.count("messages out of order")
@@ -368,9 +382,25 @@ class World:
             ("freeze", faults.freeze, self.freeze),
             ("change", faults.change, self.change),
             ("transfer", faults.transfer, self.transfer),
+            ("reset", faults.reset, self.reset),
         ):
             if self.fault_occurs(kind, chance):
                 action()
+
+    def reset(self) -> None:
+        """Gives a member the false alarm that its leader has exited."""
+        for leader in self.leaders()[:1]:
+            if others := sorted(self.linked(leader.id)):
+                self.reset_connections(leader, self.nodes[self.rng.choice(others)])
+
+    def reset_connections(self, first: SimNode, second: SimNode) -> None:
+        """Closes the connections between two members, which loses the messages in flight."""
+        self.checks.count("connections reset")
+        self.note(f"the connections between {first.id} and {second.id} are reset")
+        for link in ((first.id, second.id), (second.id, first.id)):
+            self.closed_at[link] = self.numbers.get(link, 0)
+        self.report_closed(first, second.id)
+        self.report_closed(second, first.id)
 
     def sleep(self) -> None:
         """Pauses a process, which later resumes unaware of the pause."""

@@ -11,7 +11,7 @@ from raftkv_node import _engine
 from raftkv_node.api.errors import STOPPED
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server.runtime.conditions import INITIAL_CHECK_PENDING, Condition, Conditions
+from raftkv_node.server.runtime.conditions import INITIAL_CHECK_PENDING, WRITE_NOT_ACCEPTED, Condition, Conditions
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.errors import TOO_MANY_REQUESTS
@@ -74,7 +74,7 @@ def test_waiting_calls_and_streams_are_limited_in_bytes_and_fail_at_a_shutdown(s
     assert starting.errors == {2: INITIAL_CHECK_PENDING.message, 12: TOO_MANY_REQUESTS.message}
     starting.node.conditions.report_if(Condition.STOPPING, True)
     starting.tick(2.0)
-    assert starting.errors[1] == starting.errors[11] == STOPPED.message
+    assert (starting.errors[1], starting.errors[11]) == (WRITE_NOT_ACCEPTED.message, STOPPED.message)
 
 
 @fake_engine

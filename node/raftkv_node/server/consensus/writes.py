@@ -4,7 +4,7 @@ The writes accepted in one turn are proposed as one entry. An entry's requests a
 sequence number. The numbering starts at a random value in each process, so an entry from before a restart matches no
 waiting client.
 
-A proposal whose outcome is unknown is never submitted again (M16). The outcome is known in three cases:
+A proposal whose outcome is unknown never becomes a new proposal (M16). The outcome is known in three cases:
 
 - The proposal is applied.
 - The leader has rejected it.
@@ -30,6 +30,7 @@ from typing import Final, final
 from mypy_extensions import mypyc_attr
 
 from raftkv_node.api.errors import LEADER_CHANGED, TIMEOUT, TIMEOUT_CONNECTION_LOST, TIMEOUT_LEADER_FAILURE
+from raftkv_node.raft import Message
 from raftkv_node.store import commands
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
@@ -65,6 +66,7 @@ class Proposal:
         "call_ids",
         "copied_bytes",
         "first_seq",
+        "forwarded",
         "kinds",
         "payloads",
         "proposed",
@@ -87,6 +89,8 @@ class Proposal:
         """The number of writes, without the commands that only qualify them, such as their caller."""
         self.submitted_term = 0
         """The term in which the proposal was submitted. If it ever becomes an entry, the entry has this term."""
+        self.forwarded: Message | None = None
+        """The message with which a follower has sent the proposal to the leader."""
         self.copied_bytes = 0
         """The expected size of the values that the entry copies with `ignore_value`."""
 
@@ -279,6 +283,10 @@ class Writes:
         self.entries_taken += 1
         self._in_flight[proposal.first_seq] = proposal
         return proposal
+
+    def forwarded(self) -> list[Message]:
+        """Returns the messages of the forwarded proposals in flight, oldest first."""
+        return [proposal.forwarded for proposal in self._in_flight.values() if proposal.forwarded is not None]
 
     def find(self, first_seq: int) -> Proposal | None:
         """Returns the in-flight proposal that starts at `first_seq`, or None."""

@@ -28,6 +28,7 @@ from raftkv_node.raft import (
     Message,
     MessageType,
     Ready,
+    Role,
     SoftState,
 )
 from raftkv_node.releases import FEATURE_LEVEL
@@ -48,6 +49,7 @@ from raftkv_node.server.datadir.dispute import DISPUTES_LEVEL, StoredDispute
 from raftkv_node.server.datadir.feature_level import FeatureLevelFile
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.leases.lessor import Lessor
+from raftkv_node.server.member.catch_up import FirstCatchUp
 from raftkv_node.server.member.configuration import ConfigurationTracker
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
@@ -253,6 +255,7 @@ class Member:
         self.transfers = LeaderTransfers(self.raft, tick)
         self._stall = StorageStall(self.replica, self.store, self.conditions, self.config.election_timeout / 1000)
         self._left_behind = LeftBehindDetector(self.raft, self.conditions, tick)
+        self._catch_up: FirstCatchUp | None = FirstCatchUp(self.raft, self.conditions, tick)
         self.levels = FeatureLevels(
             self.raft,
             self.changes,
@@ -379,12 +382,15 @@ class Member:
         return self.admission.may_vote
 
     @property
-    def _bootstraps_alone(self) -> bool:
-        """Whether this member is the only voter of a cluster that has never held an election.
+    def _has_no_leader_to_wait_for(self) -> bool:
+        """Whether this member is alone, or is the only voter of a cluster that has never held an election.
 
-        There is no leader to wait for in that case, and an election timeout would only delay joining members.
+        A restarted only voter that has peers waits as usual, which gives them time to reject a stale disk (M5).
         """
-        return self.raft.term == 0 and self.raft.configuration.all_voters == {self.identity.member_id}
+        raft = self.raft
+        if self.last_leader_id or raft.role is not Role.FOLLOWER or raft.configuration.all_voters != {raft.id}:
+            return False
+        return raft.term == 0 or len(raft.configuration.ids) == 1
 
     def ask_leader(self, method: int, message: bytes, deadline: float, done: Done, user: str = "") -> bool:
         """Forwards a user's call to the leader, which must be another member.
@@ -480,6 +486,11 @@ class Member:
             self._replay_index = 0
         self.conditions.report_if(Condition.REPLAYING, self._replay_index > 0)
 
+    def _check_catch_up(self, catch_up: FirstCatchUp) -> None:
+        if catch_up.finish_if_caught_up(self.store.applied_index):
+            self._catch_up = None
+        self._proposer.is_held = self._catch_up is not None and catch_up.holds_writes
+
     def _check_store_access(self, listener: Listener) -> None:
         """Reports the conditions that an entry can change. They must take effect before the next call."""
         is_loading = self.store.follows and self.store.following.loading
@@ -502,6 +513,8 @@ class Member:
             self.snapshot_receiver.preparing and Condition.STORAGE_STALLED not in conditions
         )
         self._left_behind.tick(self.store.applied_index, self.metrics.snapshots.received_bytes, is_busy)
+        if self._catch_up is not None:
+            self._catch_up.tick(self.is_learner)
         move = self.transfers.tick(
             self.peers.connected,
             lambda: not self.changes.changing and not self.tickets.held(now),
@@ -527,7 +540,7 @@ class Member:
     def tick(self, now: float) -> None:
         """Runs the member's periodic work. Called once per heartbeat interval."""
         if self.may_vote:
-            if self._bootstraps_alone:
+            if self._has_no_leader_to_wait_for:
                 self.raft.campaign()
             self.raft.tick()
         self.peers.tick(now)
@@ -588,6 +601,10 @@ class Member:
         Returns True if work is left for the next turn.
         """
         leases_left = self.lessor.advance()
+        if self.peers.rerouted:
+            self._handle_new_routes()
+        if self._catch_up is not None:
+            self._check_catch_up(self._catch_up)
         self._proposer.propose(now, self._tracker.feature_level)
         self.raft.eager = bool(self.writes.pending or self.reads.waiting or listener.has_watchers())
         if self.send_commit_at is not None and now >= self.send_commit_at:
@@ -613,6 +630,8 @@ class Member:
             self._check_store_access(listener)
         if self._replay_index:
             self._check_replay()
+        if self._catch_up is not None:
+            self._check_catch_up(self._catch_up)
         if self.raft.has_ready() and not self.replica.blocked:  # A blocked write is retried on a timer.
             for ready in self.replica.advance():
                 self._handle_ready(ready, now)
@@ -639,6 +658,18 @@ class Member:
             self._logger.info("automatic compaction", revision=revision, newest=store.revision)
             request = rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
             self.writes.accept(commands.COMPACT, [NO_CALL], [request], now, self.as_root)
+
+    def _handle_new_routes(self) -> None:
+        """Handles a closed or replaced connection to the leader. This must precede the turn's proposal (M16)."""
+        rerouted, self.peers.rerouted = self.peers.rerouted, set()
+        self.pending_requests.retry_queries_to(rerouted)
+        if self.leader_id in rerouted and self.leader_id not in self.peers.connected:
+            self._logger.info("all connections to the leader have closed", leader=format_id(self.leader_id))
+            self.raft.leader_disconnected()
+        reconnected = rerouted & self.peers.connected
+        for message in self.writes.forwarded():
+            if message.to in reconnected:
+                self.raft.repeat_forward(message)
 
     def _report_dropped(self) -> None:
         """Reports peers whose outgoing messages were dropped to the Raft core as unreachable.
@@ -776,17 +807,25 @@ class Member:
 
     # -- shutdown ------------------------------------------------------------------------------------------------------
 
+    def begin_shutdown(self) -> None:
+        """Fails readiness, and ensures that this member no longer campaigns. It keeps serving and voting."""
+        self.conditions.report_if(Condition.DRAINING, True)
+        self.raft.stopping = self.raft.storage_stalled = True
+
     def transfer_target(self) -> int:
-        """Returns the healthiest, most up-to-date connected voter, or 0 if there is none or this is not the leader."""
+        """Returns the healthiest, most up-to-date connected voter, or 0 if there is none or this is not the leader.
+
+        A transfer in progress keeps its target unless another voter is healthier.
+        """
         if not self.raft.is_leader:
             return 0
         states = self.raft.status().members
         candidates = [
-            (not states[peer].storage_stalled, states[peer].match, -peer)
+            (not states[peer].storage_stalled, peer == self.raft.transferee, states[peer].match, -peer)
             for peer in self.configuration.voters
             if peer != self.identity.member_id and peer in states and peer in self.peers.connected
         ]
-        return -max(candidates)[2] if candidates else 0
+        return -max(candidates)[3] if candidates else 0
 
     def reject_queued_writes(self, error: EtcdError) -> None:
         """Fails the writes that are not proposed. They can never take effect."""

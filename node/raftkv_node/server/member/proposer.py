@@ -52,11 +52,13 @@ class Proposer:
         self.leader_rejects = False
         """True if the leader recently rejected a proposal. Proposing resumes at the next tick or with the next
         leader."""
+        self.is_held = False
+        """Whether proposals wait for this member to catch up after its start."""
 
     @property
     def accepting(self) -> bool:
         """Whether the leader accepts proposals and this member has space. Proposals wait during a leader transfer."""
-        if self.gate is not None and not self.gate.may_propose:
+        if self.is_held or (self.gate is not None and not self.gate.may_propose):
             return False
         return not (self._raft.leader_id == 0 or self.leader_rejects or self._raft.transferee or self._replica.full)
 
@@ -89,7 +91,7 @@ class Proposer:
                 if self.gate is not None:
                     self.gate.proposed(proposal.payloads, proposal.copied_bytes)
             else:
-                self._raft.forward(data, _CONTEXT.pack(proposal.first_seq))
+                proposal.forwarded = self._raft.forward(data, _CONTEXT.pack(proposal.first_seq))
         except ProposalError as error:
             self.fail(writes.refused(proposal.first_seq, refusal(error)))
 

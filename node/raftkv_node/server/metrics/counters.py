@@ -153,6 +153,7 @@ class Metrics:
         self.leader_changes = 0
         self.heartbeat_send_failures = 0
         self.peer_received_bytes: dict[int, int] = {}
+        self.peer_sent_bytes: dict[int, int] = {}
         self.peer_sent_failures: dict[int, int] = {}
         self.peer_disconnections: dict[int, int] = {}
         self.learner_promote_successes = 0
@@ -182,6 +183,7 @@ class Metrics:
             self.quorum_completed,
             self.round_trips,
             self.peer_received_bytes,
+            self.peer_sent_bytes,
             self.peer_sent_failures,
             self.peer_disconnections,
             snapshots.sent,

@@ -1,12 +1,14 @@
 """The first stage of every call and stream: checks that the node's state allows serving it.
 
 Calls wait instead of failing while the member is about to start, and while the feature level is about to rise (L5).
+They also wait briefly before a member that is catching up refuses them (M20).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from raftkv_node import _engine
 from raftkv_node.api.errors import AWAITS_AUTH, NO_LEADER, NOT_OPEN, learner_error
@@ -26,9 +28,9 @@ from raftkv_node.server.fairness.clients import START
 from raftkv_node.server.fairness.queues import FairQueue
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.members import settings
-from raftkv_node.server.node.client_release import is_serializable, redirect
+from raftkv_node.server.node.client_release import is_serializable, needs_current_member, redirect
 from raftkv_node.server.node.state import NodeState
-from raftkv_node.server.runtime.conditions import Ability
+from raftkv_node.server.runtime.conditions import CATCH_UP_PENDING, Ability
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.runtime.responses import Fail
 from raftkv_node.server.services.auth_gate import (
@@ -41,6 +43,9 @@ from raftkv_node.store.errors import (
     EtcdError,
 )
 
+CATCH_UP_HOLD_SECONDS: Final = 0.25
+"""Delay of a refusal during the catch-up. Without it, a client with only this endpoint would use up its retries."""
+
 
 class Availability:
     """Rejects or queues the calls that the node cannot serve now."""
@@ -52,6 +57,7 @@ class Availability:
         timeout = node.config.request_timeout_seconds
         self._for_start = FairQueue(node.queues, START, max_bytes, self._drop, timeout + STARTUP_WAIT_SECONDS)
         self._for_level = FairQueue(node.queues, START, max_bytes, self._drop, timeout)
+        self._for_catch_up = FairQueue(node.queues, START, max_bytes, self._drop, CATCH_UP_HOLD_SECONDS)
         self._level = 0
         """The feature level at the last `release`."""
         self._configuration = b""
@@ -73,8 +79,10 @@ class Availability:
     def _admit_clients(self, calls: Calls) -> bool:
         node, member, method = self._node, self._node.member, calls.method
         refusal = node.refusal()
-        if refusal is not None and member is not None and not node.conditions.can(Ability.KEEP_CLIENTS):
-            self._reject_each(calls, partial(redirect, node, member))
+        if refusal is CATCH_UP_PENDING and member is not None:
+            self._hold_for_catch_up(member, calls)
+        if refusal is not None:
+            self._redirect(calls)
         if refusal is not None and not node.conditions.can(Ability.SERVE_LOCALLY):
             if refusal is NOT_OPEN and node.config.operated and BY_NUMBER[method].service == AUTH:
                 # The operator enables authentication before it opens the cluster (M2).
@@ -93,6 +101,21 @@ class Availability:
             self._reject_each(calls, _error_of_learner)
         return bool(calls.call_ids)
 
+    def _hold_for_catch_up(self, member: Member, calls: Calls) -> None:
+        held: list[int] = []
+        kept: list[int] = []
+        for at in range(len(calls.call_ids)):
+            (held if needs_current_member(member, calls, at) else kept).append(at)
+        if held:
+            self._wait(self._for_catch_up, calls.part(held))
+            calls.keep(kept)
+
+    def _redirect(self, calls: Calls) -> None:
+        """Removes the calls that the member refuses while it releases its clients (M20)."""
+        node, member = self._node, self._node.member
+        if member is not None and not node.conditions.can(Ability.KEEP_CLIENTS):
+            self._reject_each(calls, partial(redirect, node, member))
+
     def _awaits_auth(self, member: Member) -> bool:
         """Whether client calls require the admin token, according to the applied state (M2)."""
         if (encoded := member.applied_configuration) is not self._configuration:
@@ -104,6 +127,8 @@ class Availability:
         """Resumes the calls whose wait is over."""
         while not self._node.is_about_to_serve() and (calls := self._for_start.pop()) is not None:
             calls.received_at = now  # The start may take longer than the request timeout.
+            resume(calls)
+        while self._node.refusal() is not CATCH_UP_PENDING and (calls := self._for_catch_up.pop()) is not None:
             resume(calls)
         member = self._node.member
         if (
@@ -128,6 +153,7 @@ class Availability:
         member, method = self._node.member, calls.method
         if member is not None and member.feature_level < BY_NUMBER[method].level and method not in ADMIN_METHODS:
             error = _level_error(member, method)
+        self._redirect(calls)
         self._reject(calls, self._node.refusal() or error)
 
     def _reject(self, calls: Calls, error: EtcdError) -> bool:

@@ -7,7 +7,6 @@ address would otherwise retry on the same connection.
 
 from __future__ import annotations
 
-import math
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -42,8 +41,7 @@ class ClientRelease:
             node.logger.warn("releasing the clients of this member", reason=reason)
             node.engine.drain_clients()
             member.reads.timeout_seconds = member.writes.timeout_seconds = config.election_timeout / 1000
-            frontend.scheduler.writes.queue.remove(math.inf, WRITE_NOT_ACCEPTED)
-            member.reject_queued_writes(WRITE_NOT_ACCEPTED)
+            frontend.reject_unproposed_writes()
         elif self._is_active and not reason:
             node.logger.info("this member accepts clients again")
             member.reads.timeout_seconds = member.writes.timeout_seconds = config.request_timeout_seconds
@@ -51,8 +49,7 @@ class ClientRelease:
         if reason and error is not None:  # A stream that has waited in the auth gate can open at any later time.
             # A multi-step call ends here before the error of its queued write arrives at the end of the turn.
             frontend.multi_step_calls.abandon_except(Method.SNAPSHOT, error)
-            frontend.watches.abandon(error)
-            frontend.keep_alives.abandon(error)
+            frontend.end_waiting_calls(error)
 
 
 def redirect(node: NodeState, member: Member, calls: Calls, at: int) -> EtcdError | None:
@@ -66,10 +63,17 @@ def redirect(node: NodeState, member: Member, calls: Calls, at: int) -> EtcdErro
     serves_locally = node.conditions.can(Ability.SERVE_LOCALLY)
     if not (is_local and serves_locally) or lacks_token:
         node.engine.drain_callers([calls.call_ids[at]])
-    is_current = member.store.applied_index >= member.raft.served_index
-    if serves_locally and (is_local or method in _ATTEMPTED or (method in _LOGINS and is_current)):
+    if serves_locally and not needs_current_member(member, calls, at):
         return None
     return WRITE_NOT_ACCEPTED if method in RETRIED_LIKE_WRITES else node.conditions.refusal
+
+
+def needs_current_member(member: Member, calls: Calls, at: int) -> bool:
+    """Returns whether a member that serves only locally must refuse a call."""
+    method = BY_NUMBER[calls.method]
+    if method in _LOGINS:
+        return member.store.applied_index < member.raft.served_index
+    return not (method.service == MAINTENANCE or method in _ATTEMPTED or is_serializable(method, calls.messages[at]))
 
 
 def is_serializable(method: int, message: bytes) -> bool:

@@ -59,6 +59,13 @@ class HealthService:
         for call_id in list(self.streams):
             self._send_health(call_id)
 
+    def close_streams(self, error: EtcdError) -> None:
+        """Sends the last status and ends all streams, which would otherwise keep their connections open."""
+        self.broadcast()
+        for call_id in self.streams:
+            self._engine.stream_close(call_id, error.grpc_code, error.message)
+        self.streams.clear()
+
     def _response(self) -> health_pb2.HealthCheckResponse:
         response = health_pb2.HealthCheckResponse
         return response(status=response.SERVING if self._is_healthy() else response.NOT_SERVING)

@@ -303,6 +303,7 @@ class Node(NodeState):
         if now > self._next_tick + self._tick_seconds and self.member is not None and self.member.raft.is_leader:
             self.metrics.heartbeat_send_failures += 1  # etcd also counts heartbeats that a busy leader sends late
         self._next_tick = max(self._next_tick + self._tick_seconds, now)
+        self.resume_waiting(now)  # A call whose wait ended since the last tick must not expire.
         self.queues.tick(now)
         if self.member is not None and self.frontend is not None and self.services is not None:
             self.frontend.tick(now)

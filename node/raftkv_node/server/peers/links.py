@@ -1,8 +1,7 @@
 """Manages the connections to the other members, and encodes and decodes the frames on them.
 
-Each member keeps one outbound connection (a "link") to every other member, and sends on it. Inbound connections are
-normally used only for receiving. If there is no working link to a member, responses use that member's inbound
-connection.
+Each member keeps one outbound connection (a "link") to every other member, so each pair has two connections. A member
+receives on both. It sends on the one that was ready first (the "route"), for as long as that connection stays open.
 
 A frame consists of a kind (one byte) and a body:
 
@@ -229,6 +228,8 @@ class Peers:
         self.dropped: set[int] = set()
         """Members to which messages were lost because of a full queue or a lost connection. They must be reported to
         the Raft core."""
+        self.rerouted: set[int] = set()
+        """Members whose route has closed or is new, so that earlier frames may be lost."""
 
     # -- connections ---------------------------------------------------------------------------------------------------
 
@@ -243,8 +244,12 @@ class Peers:
         return frozenset(self._urls)
 
     def link_ids(self) -> dict[int, int]:
-        """Returns the ID of the outbound link to each member, for looking up the engine's counters."""
+        """Returns the ID of the outbound link to each member."""
         return {link.member_id: link_id for link_id, link in self._links.items()}
+
+    def routes(self) -> dict[int, int]:
+        """Returns the connection that frames to each member use, or its link if the member is not connected."""
+        return self.link_ids() | self._route
 
     def set_members(self, urls: Mapping[int, str]) -> None:
         """Keeps links to exactly the members in `urls`.
@@ -352,13 +357,22 @@ class Peers:
             self._drop_link(member_id)
 
     def _choose_route(self, member_id: int) -> None:
-        """Selects the connection for sending to a member: the outbound link if it is up, or else the inbound one."""
+        """Selects the connection for sending to a member.
+
+        A working route stays. Frames on a second connection would overtake those that are queued on the first. A
+        follower rejects such appends, and the leader would send all of them again.
+        """
         link_id = self._link_of.get(member_id)
-        if link_id is not None and self._links[link_id].up:
-            self._route[member_id] = link_id
-        elif member_id in self._inbound_of:
-            self._route[member_id] = self._inbound_of[member_id]
+        working: list[int] = [link_id] if link_id is not None and self._links[link_id].up else []
+        if member_id in self._inbound_of:
+            working.append(self._inbound_of[member_id])
+        if member_id in self._route and self._route[member_id] in working:
+            return
+        if working:
+            self._route[member_id] = working[0]
+            self.rerouted.add(member_id)
         elif self._route.pop(member_id, None) is not None:
+            self.rerouted.add(member_id)
             self.dropped.add(member_id)
             disconnections = self._metrics.peer_disconnections
             disconnections[member_id] = disconnections.get(member_id, 0) + 1
@@ -625,9 +639,23 @@ class Peers:
         queued = [(routes[to], b"".join(parts)) for to, parts in frames.items()]
         sizes = self._transport.peer_send(queued)
         assert len(sizes) == len(queued)
-        for at, size in enumerate(sizes):
-            if size < 0:
-                self._not_sent(self._sender(queued[at][0]) or 0)
+        for at, to in enumerate(frames):
+            if sizes[at] < 0:
+                self._not_sent(to)
+            else:
+                self._count_sent(to, queued[at][1])
+
+    def _count_sent(self, to: int, frame: bytes) -> None:
+        sent = self._metrics.peer_sent_bytes
+        sent[to] = sent.get(to, 0) + len(frame)
+
+    def _send_frame(self, connection: int, frame: bytes) -> bool:
+        """Returns True if the frame was queued."""
+        is_queued = self._transport.peer_send([(connection, frame)])[0] >= 0
+        to = self._sender(connection)
+        if is_queued and to is not None:
+            self._count_sent(to, frame)
+        return is_queued
 
     def _not_sent(self, to: int) -> None:
         """Records that messages for a member were dropped, because it is disconnected or its queue is full."""
@@ -639,7 +667,7 @@ class Peers:
         """Sends the stored log generations to a member. If the frame is lost, a member that waits for it asks again."""
         connection = self._route.get(to)
         if connection is not None:
-            self._transport.peer_send([(connection, bytes((FrameKind.OPENINGS,)) + generations)])
+            self._send_frame(connection, bytes((FrameKind.OPENINGS,)) + generations)
 
     def forward(self, to: int, request_id: int, method: int, message: bytes, user: str = "") -> bool:
         """Forwards a client's request to a member. Returns True if it was queued.
@@ -655,12 +683,12 @@ class Peers:
             frame = bytes((FrameKind.USERS,)) + _NAME.pack(len(name)) + name + frame
         else:
             frame = bytes((FrameKind.REQUEST,)) + frame
-        return self._transport.peer_send([(connection, frame)])[0] >= 0
+        return self._send_frame(connection, frame)
 
     def respond(self, connection: int, request_id: int, status: int, message: bytes) -> None:
         """Responds to a forwarded request on the connection on which it arrived."""
         frame = bytes((FrameKind.RESPONSE,)) + _RESPONSE.pack(request_id, status) + message
-        self._transport.peer_send([(connection, frame)])
+        self._send_frame(connection, frame)
 
 
 def _take_messages(frame: bytes, sender: int, messages: list[Message]) -> None:

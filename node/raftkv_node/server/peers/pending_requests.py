@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 from typing import Final
 
@@ -52,6 +52,12 @@ class PendingRequests:
                 request.done(response.message)
             else:
                 request.done(EtcdError(response.status, response.message.decode(errors="replace")))
+
+    def retry_queries_to(self, members: Container[int]) -> None:
+        """Makes the callers repeat the queries that may have been lost with a connection to one of `members`."""
+        for number, request in list(self._pending.items()):
+            if request.method in LEADER_QUERIES and request.member in members:
+                self._pending.pop(number).done(NOT_LEADER)
 
     def tick(self, now: float, leader_id: int = 0) -> None:
         """Fails the requests whose deadline has passed, and the queries to a former leader, which may be stalled."""

@@ -23,6 +23,9 @@ INITIAL_CHECK_PENDING: Final = EtcdError(
 )
 REPLAY_PENDING: Final = EtcdError(UNAVAILABLE, "raftkv: this member is still applying its log after a restart")
 CANNOT_FOLLOW: Final = EtcdError(UNAVAILABLE, "raftkv: this member cannot follow the cluster; use another member")
+CATCH_UP_PENDING: Final = EtcdError(
+    UNAVAILABLE, "raftkv: this member is still catching up after its start; use another member"
+)
 WRITE_NOT_ACCEPTED: Final = EtcdError(UNAVAILABLE, "there is no connection available")
 """etcd's client retries a write on another member only after an error with this text."""
 RETRIED_LIKE_WRITES: Final = frozenset(
@@ -39,6 +42,7 @@ RETRIED_LIKE_WRITES: Final = frozenset(
 class Ability(Enum):
     """Something that a healthy member does. The value describes a member that lacks it."""
 
+    READY = "Fails `/readyz` and the gRPC health check, but still serves the calls that reach it"
     SERVE = "Rejects writes, linearizable reads and watches. Fails `/readyz` and the gRPC health check"
     SERVE_LOCALLY = "Also rejects logins, serializable reads, backups and maintenance calls"
     KEEP_CLIENTS = "Ends its streams, sends GOAWAY, and rejects writes with an error that clients retry elsewhere"
@@ -75,7 +79,10 @@ _LEADERSHIP: Final = (Ability.LEAD, Ability.TAKE_OVER)
 class Condition(Enum):
     """An abnormal state. If several apply, the first one provides the error or the reason."""
 
-    STOPPING = Row("the member is shutting down", _ALL_CALLS, STOPPED)
+    DRAINING = Row("the member is shutting down", (Ability.READY, Ability.TAKE_OVER))
+    STOPPING = Row(
+        "the member is shutting down and cannot serve meanwhile", (*_ALL_CALLS, Ability.KEEP_CLIENTS), STOPPED
+    )
     REPAIR_MODE = Row(
         "the member repairs or saves its files without loading its database",
         (*_ALL_CALLS, Ability.KEEP_CLIENTS, Ability.APPEND, *_LEADERSHIP),
@@ -99,6 +106,12 @@ class Condition(Enum):
         CANNOT_FOLLOW,
         health="LEFT BEHIND",
         status=CANNOT_FOLLOW.message,
+    )
+    CATCHING_UP = Row(
+        "the member has not caught up with a working quorum since its start",
+        (Ability.SERVE, Ability.KEEP_CLIENTS),
+        CATCH_UP_PENDING,
+        health="CATCHING UP",
     )
     LOG_MISSING = Row(
         "its deleted log is not saved yet",
@@ -155,5 +168,6 @@ class Conditions:
         rows: list[Row] = [condition.value for condition in active]
         self.refusal = next((row.error for row in rows if row.error is not None), None)
         """The error with which client calls are rejected, or None if the member can serve."""
+        self.readiness_failure = self.obstacle(Ability.SERVE) or self.obstacle(Ability.READY)
         self.health_failure = next((row.health for row in rows if row.health), "")
         self.status_errors = [row.status for row in rows if row.status]

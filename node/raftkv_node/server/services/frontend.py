@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -15,6 +16,7 @@ from raftkv_node.server.fairness.scheduler import Scheduler
 from raftkv_node.server.leases.keep_alives import KeepAlives
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.client_streams import ClientStreams
+from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.kv import KVService
@@ -104,11 +106,16 @@ class Frontend(Listener):
         for streams in self._streams:
             streams.closed(call_id)
 
-    @property
-    def busy(self) -> bool:
-        """Whether any client is waiting for a response."""
-        active = self.range_streams.active or self.chunked_ranges.active
-        return bool(self.scheduler.writes.in_progress or self._member.reads.waiting or active)
+    def end_waiting_calls(self, error: EtcdError) -> None:
+        """Ends the watches, keep-alives and waiting locks, which would never finish by themselves."""
+        self.multi_step_calls.abandon_waiting(error)
+        self.watches.abandon(error)
+        self.keep_alives.abandon(error)
+
+    def reject_unproposed_writes(self) -> None:
+        """Fails the queued writes with the error that clients retry on another member (M20)."""
+        self.scheduler.writes.queue.remove(math.inf, WRITE_NOT_ACCEPTED)
+        self._member.reject_queued_writes(WRITE_NOT_ACCEPTED)
 
     def abandon(self) -> None:
         """Fails all pending requests and closes all streams with `STOPPED`."""

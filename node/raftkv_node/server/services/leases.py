@@ -70,7 +70,10 @@ class LeaseService(UnaryService):
         else:
             message, relay = query.request.SerializeToString(), partial(self._relay, query)
             if not member.ask_leader(call.method, message, query.deadline, relay, call.user):
-                call.error(NO_LEADER)
+                if now < query.deadline:  # The next read waits for a new connection or a new leader.
+                    self._submit(query, now)
+                else:
+                    call.error(NO_LEADER)
 
     def _relay(self, query: _Query, response: bytes | EtcdError) -> None:
         """Relays the leader's response, which has no header. Retries if the recipient was no longer the leader."""

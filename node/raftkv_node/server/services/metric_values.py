@@ -324,12 +324,11 @@ def _quotas(values: Values, quotas: list[Quota]) -> None:
 
 
 def _network(values: Values, member: Member, stats: dict[str, int]) -> None:
-    links = member.peers.link_ids()
-    for name, key in (
-        ("etcd_network_peer_sent_bytes_total", "bytes_out"),
-        ("raftkv_peer_queued_bytes", "queued_bytes"),
-    ):
-        values[name] = _by_member({peer: stats.get(f"link.{link}.{key}", 0) for peer, link in links.items()})
+    routes, sent_bytes = member.peers.routes(), member.metrics.peer_sent_bytes
+    values["etcd_network_peer_sent_bytes_total"] = _by_member({peer: sent_bytes.get(peer, 0) for peer in routes})
+    values["raftkv_peer_queued_bytes"] = _by_member(
+        {peer: stats.get(f"link.{route}.queued_bytes", 0) for peer, route in routes.items()}
+    )
     own = f"{member.identity.member_id:x}"
     active: dict[tuple[str, ...], float] = {}
     for member_id in member.peers.known:

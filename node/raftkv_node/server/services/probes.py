@@ -22,7 +22,7 @@ from raftkv_node.api.http import (
 from raftkv_node.server.consensus import quota
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime import versions
-from raftkv_node.server.runtime.conditions import Ability, Condition
+from raftkv_node.server.runtime.conditions import Condition
 from raftkv_node.server.services.host import NodeContext
 from raftkv_node.store.errors import EtcdError
 
@@ -134,7 +134,7 @@ class Probes:
             return
 
         def respond(error: EtcdError | None) -> None:
-            if reason := self._node.conditions.obstacle(Ability.SERVE) if error is None else error.message:
+            if reason := self._node.conditions.readiness_failure if error is None else error.message:
                 failures["linearizable_read"] = reason
             self._reply(call_id, render_probe(query, failures))
 
@@ -149,7 +149,7 @@ class Probes:
         # another way.
         if check == "data_corruption":
             return "alarm activated: CORRUPT" if member is not None and member.alarms.corrupt else ""
-        obstacle = self._node.conditions.obstacle(Ability.SERVE)
+        obstacle = self._node.conditions.readiness_failure
         if member is None:
             return obstacle
         if check == "linearizable_read":

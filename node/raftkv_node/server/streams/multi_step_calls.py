@@ -159,6 +159,12 @@ class MultiStepCalls(ClientStreams[_RunningCall]):
             if running.call.method != method:
                 self.end(call_id, error)
 
+    def abandon_waiting(self, error: EtcdError) -> None:
+        """Ends the calls that wait for a key to change. Only that step needs a cleanup, and the others finish soon."""
+        for call_id, running in list(self._streams.items()):
+            if running.cancel_step not in (None, no_cleanup):
+                self.end(call_id, error)
+
     def _unregister(self, call_id: int) -> _RunningCall | None:
         running = super()._unregister(call_id)
         if running is not None:

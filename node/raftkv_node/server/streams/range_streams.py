@@ -47,8 +47,6 @@ MAX_WAITING_BYTES = 8 << 20
 """Maximum memory of the requests that wait for a slot."""
 STALL_SECONDS = 30.0
 """Time after which a stream may be evicted if its client has read too little to get another chunk."""
-ACTIVE_SECONDS = 1.0
-"""A stream that got a chunk within this time counts as active. A graceful shutdown waits for active streams."""
 TOTAL_CHUNK_BYTES = 64 << 20
 """Maximum total size of the chunks of all streams. Each chunk may exceed its share by its last record."""
 MIN_CHUNK_BYTES = TOTAL_CHUNK_BYTES // (MAX_RANGE_STREAMS + RESERVED_STREAMS)
@@ -112,12 +110,6 @@ class RangeSender(ClientStreams[Stream]):
         self.waiting: FairQueue[Stream] = FairQueue(jobs.queues, self.queue_name, MAX_WAITING_BYTES, self._fail)
         self._served: dict[int, Stream] = {}
         """The streams that hold a slot."""
-
-    @property
-    def active(self) -> bool:
-        """Whether any stream is reading a chunk or has recently made progress."""
-        since = self._clock() - ACTIVE_SECONDS
-        return any(stream.reading or stream.progressed_at >= since for stream in self._streams.values())
 
     def _enqueue(self, stream: Stream, request: rpc_pb2.RangeRequest, error: EtcdError | None) -> None:
         """Lets a stream that may read the applied state wait for a slot, or fails it if `error` is set."""

@@ -36,6 +36,7 @@ def combined(rng: random.Random) -> Setup:
     if rng.random() < 0.3:
         faults = dataclasses.replace(
             faults, lose=sometimes(0.02), double=sometimes(0.05), late=sometimes(0.03), crash=sometimes(0.0005),
+            reset=0.5,
             change=sometimes(0.3), one_way=sometimes(0.2), blackout=faults.power / 10, fault_every=200 * pace,
         )  # fmt: skip
     delay = rng.randint(15, 22) if is_far else 1

@@ -13,6 +13,7 @@ from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
 from raftkv_node.server.fairness.rate_limits import RATE_LIMITED, WRITE_LIMITED
 from raftkv_node.server.runtime.conditions import (
     CANNOT_FOLLOW,
+    CATCH_UP_PENDING,
     INITIAL_CHECK_PENDING,
     REPLAY_PENDING,
     WAS_REMOVED,
@@ -178,7 +179,9 @@ class ResponseChecks:
             # A call must wait while its member starts, unless the member releases its clients.
             INITIAL_CHECK_PENDING.message: call.has_goaway or world.now - call.sent_at >= STARTUP_WAIT_SECONDS * SECOND,
             **dict.fromkeys(DAMAGE_ERRORS, world.nodes[call.member].damaged_file is not None),
-            **dict.fromkeys(_texts(CANNOT_FOLLOW, REPLAY_PENDING, WRITE_NOT_ACCEPTED), call.has_goaway),
+            **dict.fromkeys(
+                _texts(CANNOT_FOLLOW, CATCH_UP_PENDING, REPLAY_PENDING, WRITE_NOT_ACCEPTED), call.has_goaway
+            ),
             WAS_REMOVED.message: world.has_removed(call.member),
         }
         return requirements.get(call.error or "", call.error in UNAVAILABLE)

@@ -130,13 +130,25 @@ def test_frames_from_a_peer_that_awaits_admission_are_buffered_up_to_a_limit(
     assert fixture.peers.resume_handshakes() == [(link, [frame, frame])]
 
 
-def test_the_outbound_link_is_preferred_until_it_disconnects(fixture: Fixture) -> None:
-    fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER).encode(), "address"))
+def test_frames_stay_on_a_working_connection_and_only_its_loss_is_reported(fixture: Fixture) -> None:
+    peers = fixture.peers
+    peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER).encode(), "address"))
+    peers.rerouted.clear()
     link = fixture.up(OTHER)
+    peers.send([heartbeat(OTHER)])
+    assert not peers.rerouted
+    peers.handle((_engine.EV_PEER_INBOUND_CLOSED, INBOUND))
+    peers.send([heartbeat(OTHER)])
+    assert peers.rerouted == peers.connected == {OTHER}
+    assert [connection for connection, _ in fixture.transport.sent] == [INBOUND, link]
+    assert fixture.metrics.peer_sent_bytes[OTHER] >= sum(len(frame) for _, frame in fixture.transport.sent)
+
+
+def test_a_peer_that_dials_again_has_abandoned_its_earlier_connection(fixture: Fixture) -> None:
+    for connection in (INBOUND, INBOUND + 1):
+        fixture.peers.handle((_engine.EV_PEER_INBOUND, connection, hello(OTHER).encode(), "address"))
     fixture.peers.send([heartbeat(OTHER)])
-    fixture.peers.handle((_engine.EV_PEER_DOWN, link))
-    fixture.peers.send([heartbeat(OTHER)])
-    assert [connection for connection, _ in fixture.transport.sent] == [link, INBOUND]
+    assert [connection for connection, _ in fixture.transport.sent] == [INBOUND + 1]
 
 
 def test_a_peer_is_flagged_if_a_raft_message_to_it_may_have_been_dropped(fixture: Fixture) -> None:

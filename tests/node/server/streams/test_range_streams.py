@@ -277,19 +277,6 @@ def test_the_longest_stalled_stream_is_evicted_so_that_a_queued_stream_can_start
     assert server.answer(1).count == server.answer(3).count == 100, "a slow client loses nothing"
 
 
-def test_shutdown_waits_only_for_streams_that_make_progress(server: Server) -> None:
-    assert not server.streams.active
-    server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
-    server.open(1)
-    assert server.streams.active
-    server.now = 2 * range_streams.ACTIVE_SECONDS
-    assert server.streams.active, "a chunk is being read"
-    server.work()
-    assert not server.streams.active, "the client is not reading"
-    server.streams.drained(1)
-    assert server.streams.active
-
-
 def test_chunks_shrink_as_the_number_of_streams_grows(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """This includes streams that started while there were few."""
     monkeypatch.setattr(range_streams, "TOTAL_CHUNK_BYTES", 2400)

@@ -1,0 +1,128 @@
+"""What clients see when a leader exits, peer connections are reset, or a member returns. Time is simulated."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+import pytest
+from raftkv_node.api.methods import Method
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.runtime.conditions import CATCH_UP_PENDING, WRITE_NOT_ACCEPTED
+
+from tests.faults.simulation.combined.calls import SECOND, Call
+from tests.faults.simulation.combined.stage import Stage
+
+
+def send(stage: Stage, node, method: Method, request) -> Call:
+    call = Call(method, request, timeout=30 * SECOND)
+    stage._begin(node, call)
+    return call
+
+
+def send_put(stage: Stage, node) -> Call:
+    return send(stage, node, Method.PUT, rpc_pb2.PutRequest(key=b"k", value=b"%d" % stage.now))
+
+
+@pytest.mark.parametrize("members", [3, 5])
+def test_a_write_to_an_exited_leader_succeeds_before_the_election_timeout(members: int) -> None:
+    def script(stage: Stage) -> None:
+        write = send_put(stage, stage.followers[-1])
+        stage.crash(stage.leader, 60 * SECOND)
+        for node in stage.followers:
+            stage.report_closed(node, stage.leader.id)
+        stage.wait(0.5)
+        assert write.response
+
+    Stage(script, members).run()
+
+
+def test_a_lone_member_serves_without_an_election_timeout() -> None:
+    def script(stage: Stage) -> None:
+        stage.crash(stage.leader, 1)
+        stage.wait(0.1)
+        assert stage.write(stage.leader).response
+
+    Stage(script, 1).run()
+
+
+def test_m16_a_reset_at_any_moment_fails_no_call_and_doubles_no_write() -> None:
+    def script(stage: Stage) -> None:
+        node = stage.followers[0]
+        watch, before = stage.open_watch(node), (node.raft.term, node.member.metrics.leader_changes)
+        for reset_at in range(8):
+            revision, calls = stage.write(node).response.header.revision, []
+            for moment in range(8):
+                calls.append(send_put(stage, node))
+                calls.append(send(stage, node, Method.RANGE, rpc_pb2.RangeRequest(key=b"k")))
+                calls.append(send(stage, node, Method.LEASE_TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=1)))
+                if moment == reset_at:
+                    stage.reset_connections(stage.leader, node)
+                stage.run_until(stage.now + 1)
+            stage.wait(1.5)
+            assert [call for call in calls if not call.responses] == []
+            assert node.member.store.revision == revision + 8
+        assert (node.raft.term, node.member.metrics.leader_changes) == before
+        assert watch.error is None and not watch.has_goaway
+
+    Stage(script).run()
+
+
+def restart_behind(stage: Stage):
+    """Restarts a follower that lacks entries. Returns it, and a context in which it downloads without applying."""
+    node = stage.followers[0]
+    stage.wait(3)
+    stage.crash(node, 600 * SECOND)
+    assert all(stage.write(stage.leader).response for _ in range(3))
+    stage.start(node)
+    step = node.member.step
+
+    def download(messages) -> None:
+        node.member.metrics.snapshots.received_bytes += 1
+        step([message for message in messages if not message.entries.items])
+
+    return node, patch.object(node.member, "step", download)
+
+
+def test_m20_a_short_catch_up_fails_no_call() -> None:
+    def script(stage: Stage) -> None:
+        node, downloading = restart_behind(stage)
+        with downloading:
+            calls = [stage.write(node), stage.range(node), stage.write(node)]
+            watch = stage.open_watch(node)
+        stage.wait(1)
+        assert all(call.response for call in calls)
+        assert watch.error is None and not watch.has_goaway
+
+    Stage(script).run()
+
+
+def test_m20_a_long_catch_up_refuses_unproposed_calls_only_while_a_quorum_works() -> None:
+    def script(stage: Stage) -> None:
+        node, downloading = restart_behind(stage)
+        revision = stage.leader.member.store.revision
+        with downloading:
+            first = send_put(stage, node)  # The member knows no leader yet.
+            stage.wait(4)
+            held = send_put(stage, node)
+            stage.wait(0.2)
+            assert held.error is None
+            stage.wait(0.3)
+            assert first.error == held.error == WRITE_NOT_ACCEPTED.message and held.has_goaway
+            assert stage.range(node).error == stage.open_watch(node).error == CATCH_UP_PENDING.message
+            assert stage.range(node, serializable=True).response
+            assert not stage.call(node, Method.STATUS, rpc_pb2.StatusRequest()).response.errors
+            assert stage.leader.member.store.revision == revision
+
+            stage.groups = [{node.id}, stage.nodes.keys() - {node.id}]
+            stage.wait(3)
+            assert stage.open_watch(node).error is None
+            stage.groups = []
+        stage.wait(1)
+        assert stage.write(node).response
+        with downloading:
+            watch, write = stage.open_watch(node), stage.write(node)
+            stage.wait(4)
+        stage.wait(1)
+        assert write.response and watch.error is None, "only the first catch-up moves clients"
+
+    Stage(script).run()
