@@ -10,7 +10,7 @@ from grpc import StatusCode
 from raftkv_node.server.consensus.alarms import RETRY_SECONDS
 from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
 from raftkv_node.server.metrics.counters import GRPC_CODES
-from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW, WRITE_NOT_ACCEPTED
+from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW, CATCH_UP_PENDING, WRITE_NOT_ACCEPTED, Condition
 from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE
 from raftkv_node.server.services.locks import SESSION_EXPIRED
 from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
@@ -118,7 +118,12 @@ def explanation(failure: Failure, epoch: Epoch, faults: Sequence[InjectedFault] 
     for beginning, kinds in _LOCAL_CAUSES.items():
         if message.startswith(beginning):
             return "fault of the member's storage" if kinds & local else None
-    if message in (CANNOT_FOLLOW.message, WRITE_NOT_ACCEPTED.message):  # Neither load nor a restart explains these.
+    if message == WRITE_NOT_ACCEPTED.message and Kind.TERMINATE in local:
+        return "member that is shutting down"
+    is_refused = message in (CATCH_UP_PENDING.message, WRITE_NOT_ACCEPTED.message)
+    if is_refused and earlier and Condition.CATCHING_UP.value.meaning in failure.member.log_text():
+        return "member that is catching up"
+    if message in (CANNOT_FOLLOW.message, WRITE_NOT_ACCEPTED.message):  # Load does not explain these.
         return "member that cannot follow" if any(one.kind in REPLICATION_KINDS for one in earlier) else None
     has_large_values = any(one.kind in LARGE_VALUE_KINDS for one in earlier)
     has_full_volume = any(_lacks_space(failure, epoch, one, earlier) for one in earlier if one.kind in SPACE_KINDS)

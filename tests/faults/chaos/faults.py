@@ -14,6 +14,7 @@ from __future__ import annotations
 import os
 import random
 import shutil
+import signal
 import stat
 import threading
 import time
@@ -55,6 +56,7 @@ from tests.support.polling import wait_until
 from tests.support.store.page_faults import replace_bytes
 
 LEADER_WAIT_SECONDS = 3.0
+TERMINATION_GRACE_SECONDS = 60.0
 CLOCK_SHIFTS_SECONDS = (-10 * 365 * 86400, -86400, -3600, -30, 30, 3600, 86400, 10 * 365 * 86400)
 RING_SETTLE_SECONDS = 0.2
 MOVE_CHANCE = 0.3
@@ -154,6 +156,7 @@ class Injector:
             Kind.KILL_ONE: self._kill,
             Kind.KILL_SEVERAL: self._kill,
             Kind.KILL_ALL: self._kill,
+            Kind.TERMINATE: self._terminate,
             Kind.STOP_LEADER: self._stop_leader,
             Kind.STOP_FOLLOWERS: self._stop_followers,
             Kind.DISK_FULL: self._disk,
@@ -311,6 +314,23 @@ class Injector:
                     member.signal(9)
                 for member in members:
                     member.kill()
+                self._hold_fault(planned)
+                for member in members:
+                    member.start()
+
+    def _terminate(self, planned: PlannedFault, rng: random.Random) -> None:
+        """Sends SIGTERM to one member or to all. Each must exit within a pod's grace period."""
+        with ExitStack() as stack:
+            members = self._take(stack, self._shuffled(rng), rng.choice((1, 1, len(self._cluster.members))))
+            if not members:
+                return
+            with self._active_fault(planned.kind, " ".join(one.name for one in members), *members):
+                for member in members:
+                    member.signal(signal.SIGTERM)
+                for member in members:
+                    # A member that has only just started may not have its signal handler yet.
+                    if member.wait(TERMINATION_GRACE_SECONDS) not in (0, -signal.SIGTERM):
+                        self._check_exit(member)
                 self._hold_fault(planned)
                 for member in members:
                     member.start()

@@ -49,6 +49,7 @@ class Kind(StrEnum):
     CERTIFICATES = "certificates renewed"
     FILES_CLOSED = "files of another owner or mode"
     KILL_COPIERS = "kill the archiver and raftkv follow"
+    TERMINATE = "shut down members"
 
 
 SPACE_KINDS = frozenset({Kind.DISK_FULL, Kind.DISKS_FILL})
@@ -60,7 +61,7 @@ REPLICATION_KINDS = DISK_KINDS | LINK_KINDS | {Kind.DAMAGE, Kind.DISPUTE, Kind.F
 """The faults that can keep entries or a snapshot from a running member."""
 DOWNTIME_KINDS = frozenset(
     {Kind.KILL_ONE, Kind.KILL_SEVERAL, Kind.KILL_ALL, Kind.STOP_LEADER, Kind.STOP_FOLLOWERS}
-    | {Kind.RING_LOST, Kind.FILES_CLOSED}
+    | {Kind.RING_LOST, Kind.FILES_CLOSED, Kind.TERMINATE}
 )
 PEER_KINDS = LINK_KINDS | {Kind.KILL_SEVERAL, Kind.STOP_FOLLOWERS, Kind.RING_LOST, Kind.DISPUTE}
 """The faults that require a peer, as their target or for their repair."""
@@ -92,6 +93,7 @@ SECONDS: dict[Kind, tuple[float, float]] = {
     Kind.CERTIFICATES: (0.0, 2.0),
     Kind.FILES_CLOSED: (0.2, 2.0),
     Kind.KILL_COPIERS: (0.0, 6.0),
+    Kind.TERMINATE: (0.0, 3.0),
 }
 """Minimum and maximum duration of each kind of fault."""
 
