@@ -19,6 +19,7 @@ from raftkv_node.server.member.left_behind import LeftBehindDetector
 from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW, WRITE_NOT_ACCEPTED, Ability, Condition, Conditions
 from raftkv_node.store.errors import AUTH_NOT_ENABLED
 
+from tests.faults.simulation.combined.calls import SECOND, Call
 from tests.faults.simulation.combined.node import CombinedNode
 from tests.faults.simulation.combined.stage import Stage
 
