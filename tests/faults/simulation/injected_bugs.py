@@ -185,7 +185,7 @@ BUGS = [
     ),
     injected("two changes in flight", "ONE_CHANGE_IN_FLIGHT", raft=TwoChangesInFlight, shape=changes),
     injected("reused read context", "LINEARIZABLE_READ", raft=ReusedReadContext, shape=freezes),
-    injected("doubled forwarded proposal", "M16_APPLIED_ONCE", raft=ResentForward),
+    injected("doubled forwarded proposal", "M16_APPLIED_ONCE", "M16_REJECTED", raft=ResentForward),
     injected("doubled forwarded proposal after a reset", "M16_APPLIED_ONCE", raft=ResentForward, shape=resets),
     injected("renumbered forwarded proposal", "M16_APPLIED_ONCE", raft=RenumberedForward, shape=resets),
 ]
