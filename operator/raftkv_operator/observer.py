@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import datetime
+from typing import cast
 
 from raftkv_operator.act.executor import Executor
 from raftkv_operator.api.cluster_defaults import initial_defaults
@@ -19,6 +20,7 @@ from raftkv_operator.clients.admin_tokens import Tokens
 from raftkv_operator.compare.follower import FollowerReader
 from raftkv_operator.compare.network_policy import policy_correction
 from raftkv_operator.compare.users import UserReader
+from raftkv_operator.compare.webhook_additions import WebhookAdditions
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.membership.evidence import track_missing_since
 from raftkv_operator.observe.access_modes import AccessModes
@@ -82,6 +84,8 @@ class Observer:
     _policy: Write | KubeError | None = None
 
     def __post_init__(self) -> None:
+        self._additions = WebhookAdditions(self.kube)
+        self.kube = cast(Kube, self._additions)
         self._names = Names(*self.key)
         self._tokens = Tokens()
         self._prober = Prober()
@@ -204,11 +208,12 @@ class Observer:
             return frozenset()
         owner = Owner(self._names, observed.uid, observed.cluster_identity.cluster_id)
         watched = [shared for shared in shared_objects(owner, "", spec.service) if shared.resource is not SECRETS]
-        return frozenset(
-            shared.key
-            for shared in watched
-            if not in_place(self.cache.child(self.key, shared.resource, shared.name), shared)
-        )
+        drift = set()
+        for shared in watched:
+            cached = self.cache.child(self.key, shared.resource, shared.name)
+            if not in_place(self._additions.hide(shared.resource, cached), shared):
+                drift.add(shared.key)
+        return frozenset(drift)
 
     async def _compare_features(self, spec: ClusterSpec, observed: Observed, status: ClusterStatus) -> None:
         """Compares the NetworkPolicy, the follower and the users with the spec."""

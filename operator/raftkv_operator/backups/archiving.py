@@ -25,7 +25,7 @@ from raftkv_operator.observe.interfaces import DEPLOYMENTS
 from raftkv_operator.observe.object_views import blocked_reason, controller_uid, one_line
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.resources import images
-from raftkv_operator.resources.common import covers
+from raftkv_operator.resources.common import covers, includes
 from raftkv_operator.resources.writes import Create, Delete, Replace
 from raftkv_operator.status.condition import Condition
 
@@ -132,7 +132,8 @@ def _up_to_date(actual: Object, body: Object) -> bool:
     wanted["template"]["spec"].pop("tolerations", None)
     for container in wanted["template"]["spec"]["containers"]:
         del container["resources"]
-    return covers(actual.get("spec"), wanted)
+    # A webhook may have added containers, variables or volumes.
+    return includes(actual.get("spec"), wanted)
 
 
 def archiving(schedule: Object, spec: ArchiveSpec, observed: Archive) -> Condition:

@@ -94,3 +94,12 @@ def covers(actual: Any, desired: Any) -> bool:
         same_length = isinstance(actual, list) and len(actual) == len(desired)
         return same_length and all(covers(a, w) for a, w in zip(actual, desired, strict=True))
     return bool(actual == desired)
+
+
+def includes(actual: Any, desired: Any) -> bool:
+    """Like ``covers``, but a list may have further entries in any position, and an empty list may be omitted."""
+    if isinstance(desired, dict):
+        return isinstance(actual, dict) and all(includes(actual.get(key), value) for key, value in desired.items())
+    if isinstance(desired, list):
+        return all(any(includes(entry, wanted) for entry in actual or ()) for wanted in desired)
+    return bool(actual == desired)

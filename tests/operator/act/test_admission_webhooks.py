@@ -49,12 +49,50 @@ def test_fields_that_webhooks_add_cause_no_writes():
     assert not world.writes and not warnings(world)
 
 
+@pytest.mark.parametrize(("resource", "field"), [(SERVICES, "ports"), (NETWORK_POLICIES, "ingress")])
+def test_a_manual_addition_is_reverted_while_that_of_a_webhook_is_kept(resource, field):
+    world = World({**sample(1), "networkPolicy": {"clients": []}})
+    world.webhooks[resource] = add_defaults
+    loop = world.settle()
+    admitted = list(world.of(resource)[0]["spec"][field])
+    world.of(resource)[0]["spec"][field].append({})
+    world.settle(loop)
+    assert world.of(resource)[0]["spec"][field] == admitted
+    world.writes.clear()
+    world.settle(world.operator())
+    assert sum(resource.kind in write for write in world.writes) == len(world.of(resource)), "once after a restart"
+
+
+def test_names_that_a_webhook_adds_to_a_certificate_cause_no_writes():
+    world = World({**sample(1), "tls": {"issuerRef": {"name": "ca"}}})
+    world.webhooks[CERTIFICATES] = add_defaults
+    run(world, world.operator(), 30)
+    assert sum("Certificate" in write for write in world.writes) == len(world.of(CERTIFICATES)) == 2
+
+
+def test_fields_that_webhooks_add_to_backups_and_archivers_cause_no_writes():
+    def writes(webhooks):
+        world = BackupWorld()
+        world.webhooks = webhooks
+        world.schedule(schedule="*/2 * * * *", archive={})
+        world.run(300)
+        assert world.files and world.of(DEPLOYMENTS)
+        return world.writes
+
+    assert writes(dict.fromkeys((BACKUPS, DEPLOYMENTS, PODS), add_defaults)) == writes({})
+
+
 @pytest.mark.parametrize(
     ("resource", "webhook", "settings"),
     [
         *((resource, webhook, {}) for resource, webhook in OVERRIDES),
         (CERTIFICATES, enforcing(spec={"issuerRef": {"name": "other"}}), {"tls": {"issuerRef": {"name": "ca"}}}),
         (NETWORK_POLICIES, enforcing(spec={"policyTypes": ["Ingress", "Egress"]}), {"networkPolicy": {"clients": []}}),
+        (
+            NETWORK_POLICIES,
+            enforcing(spec={"podSelector": {"matchLabels": {"team": "a"}}}),
+            {"networkPolicy": {"clients": []}},
+        ),
         (SECRETS, enforcing(metadata={"labels": {"team": "b"}}), LABELLED_USER),
         (DEPLOYMENTS, enforcing(metadata={"annotations": {constants.ANNOTATION_POD: None}}), FOLLOW),
         (STATEFUL_SETS, enforcing(metadata={"annotations": {constants.ANNOTATION_HOST: None}}), {}),
