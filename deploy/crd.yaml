@@ -1389,6 +1389,33 @@ spec:
                                 properties:
                                   resource: {type: string, minLength: 1, maxLength: 253}
                                   divisor: {type: string, maxLength: 32}
+                commonMetadata:
+                  description: >-
+                    Labels and annotations for the objects that the operator creates, except pods and Events. Changing them
+                    changes no selector or pod template, and restarts no member. The operator's own labels and more
+                    specific fields, such as service.labels, take precedence.
+                  type: object
+                  properties:
+                    labels:
+                      description: Extra labels, for example a label that a policy requires on every StatefulSet.
+                      type: object
+                      maxProperties: 32
+                      additionalProperties: {type: string, maxLength: 63}
+                      x-kubernetes-validations:
+                        - rule: >-
+                            self.all(k, k.matches('^([a-z0-9]([-.a-z0-9]*[a-z0-9])?/)?[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?$') &&
+                            self[k].matches('^([A-Za-z0-9]([-_.A-Za-z0-9]*[A-Za-z0-9])?)?$') && !k.startsWith('raftkv.dev/'))
+                          message: "commonMetadata.labels must be valid Kubernetes labels without the prefix raftkv.dev/"
+                    annotations:
+                      description: Extra annotations.
+                      type: object
+                      maxProperties: 32
+                      additionalProperties: {type: string, maxLength: 4096}
+                      x-kubernetes-validations:
+                        - rule: >-
+                            self.all(k, k.matches('^([a-z0-9]([-.a-z0-9]*[a-z0-9])?/)?[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?$') &&
+                            !k.startsWith('raftkv.dev/'))
+                          message: "commonMetadata.annotations must have valid keys without the prefix raftkv.dev/"
                 helperPods:
                   description: >-
                     Settings for the pods that are not members: backup, backup deletion, archive and follower pods. Changing them

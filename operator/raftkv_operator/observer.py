@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import cast
 
+from raftkv_operator.act.common_metadata import CommonMetadataWriter
 from raftkv_operator.act.executor import Executor
 from raftkv_operator.api.cluster_defaults import initial_defaults
 from raftkv_operator.api.crd_status import (
@@ -17,6 +18,7 @@ from raftkv_operator.api.crd_status import (
 )
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.clients.admin_tokens import Tokens
+from raftkv_operator.compare.common_metadata import outdated_metadata
 from raftkv_operator.compare.follower import FollowerReader
 from raftkv_operator.compare.network_policy import policy_correction
 from raftkv_operator.compare.users import UserReader
@@ -186,6 +188,7 @@ class Observer:
                 orphans=(*observed.objects.orphans, *orphans),
                 protection=self._protection.found,
                 policy_differs=self._policy is not None,
+                outdated_metadata=await outdated_metadata(self.kube, spec, observed, objects) if fresh else (),
             ),
             health=replace(observed.health, read_errors=(*self._optional.errors, *self._follower.read_errors)),
             disks=self.disks.found,
@@ -197,7 +200,8 @@ class Observer:
     def executor(self, spec: ClusterSpec, observed: Observed) -> Executor:
         """Returns the executor for a decision that is based on the last fresh read."""
         prepared = self._tokens.present, self._users.plan, self._policy, self._follower.deployment
-        return Executor(self.kube, self._members(), spec, observed, _leader(spec, observed), *prepared)
+        kube = cast(Kube, CommonMetadataWriter(self.kube, spec))
+        return Executor(kube, self._members(), spec, observed, _leader(spec, observed), *prepared)
 
     def cached_drift(self, spec: ClusterSpec, observed: Observed) -> frozenset[str]:
         """Returns the keys of the shared objects that are missing or drifted according to the watch cache.

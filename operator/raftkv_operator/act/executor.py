@@ -10,6 +10,7 @@ from dataclasses import asdict, dataclass
 
 from raftkv_operator.act import adoption, disruption_budget
 from raftkv_operator.act.certificates import CertificateWriter
+from raftkv_operator.act.common_metadata import update_metadata
 from raftkv_operator.act.deletion_protection import delete_protected, set_protection
 from raftkv_operator.act.users import run_step
 from raftkv_operator.act.writes import send
@@ -54,6 +55,7 @@ from raftkv_operator.decide.actions.objects import (
     WriteCertificate,
 )
 from raftkv_operator.decide.bootstrap.replica_cluster import RunFollower, StopFollower
+from raftkv_operator.decide.common_metadata import ApplyCommonMetadata
 from raftkv_operator.decide.decisions import Action
 from raftkv_operator.decide.deletion_protection import SetDeletionProtection
 from raftkv_operator.decide.dispute import RecordDispute
@@ -141,6 +143,8 @@ class Executor:
             await adoption.run(self.kube, self.spec, self.observed, action)
         elif isinstance(action, SetDeletionProtection):
             await set_protection(self.kube, self.observed.namespace, action)
+        elif isinstance(action, ApplyCommonMetadata):
+            await update_metadata(self.kube, self.spec, self.observed.namespace, action.target)
         elif isinstance(action, SetSecretOwners):
             await self._set_secret_owners(action)
         elif isinstance(action, AllowEvictions):

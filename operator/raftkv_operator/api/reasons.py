@@ -340,6 +340,7 @@ ACTIONS: Final[Mapping[str, str]] = {
     "AdoptObject": "",
     "AllowEvictions": "",
     "AnnotateBufferClaim": "",
+    "ApplyCommonMetadata": "",
     "ApplyShared": "",
     "AskForCertificate": "",
     "BindMember": "",

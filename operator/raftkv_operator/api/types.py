@@ -21,6 +21,7 @@ from raftkv_operator.api import crd_defaults, objects
 from raftkv_operator.api.auth import Auth
 from raftkv_operator.api.claims import ClaimMetadata
 from raftkv_operator.api.cluster_defaults import UNREGISTERED_IMAGE, Defaults, complete, defaulted_settings
+from raftkv_operator.api.common_metadata import CommonMetadata, parse_common_metadata
 from raftkv_operator.api.crd_status import (
     IdentityStatus,
 )
@@ -170,6 +171,7 @@ class ClusterSpec:
     """Desired users and roles. If None, the operator does not manage them."""
     quotas: tuple[Quota, ...] | None = None
     """Desired quotas per key prefix. If None, the operator does not manage them."""
+    common_metadata: CommonMetadata = field(default_factory=dict)
     pod: PodSettings = field(default_factory=PodSettings)
     helper_pods: Object = field(default_factory=dict)
     """``spec.helperPods`` as written. ``resources.helpers.customize`` applies it."""
@@ -254,6 +256,7 @@ class ClusterSpec:
             options=NodeOptions.parse(spec, spec.get("version", cls.version)),
             auth=Auth.parse(spec),
             quotas=parse_quotas(spec),
+            common_metadata=parse_common_metadata(spec),
             pod=PodSettings.parse(spec),
             helper_pods=dict(spec.get("helperPods", {})),
             service=ServiceSettings.parse(spec),

@@ -26,6 +26,7 @@ from raftkv_operator.observe.object_views import blocked_reason, controller_uid,
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.resources import images
 from raftkv_operator.resources.common import covers, includes
+from raftkv_operator.resources.common_metadata import with_common_metadata
 from raftkv_operator.resources.writes import Create, Delete, Replace
 from raftkv_operator.status.condition import Condition
 
@@ -98,7 +99,7 @@ def reconcile(
         return None if actual is None else Delete(DEPLOYMENTS, actual["metadata"]["name"], actual["metadata"]["uid"])
     if cluster is None or not cluster.cluster_id:
         return None
-    body = objects.archive(schedule, spec.to, spec.archive, cluster)
+    body = with_common_metadata(cluster.spec, DEPLOYMENTS, objects.archive(schedule, spec.to, spec.archive, cluster))
     template = body["spec"]["template"]
     annotations = template["metadata"].setdefault("annotations", {})
     # The hash reveals removed fields, which a comparison with the server's defaulted copy cannot.
@@ -111,8 +112,11 @@ def reconcile(
         annotations[ANNOTATION_CREDENTIALS] = credentials
     if actual is None:
         return Create(DEPLOYMENTS, body)
+    if controller_uid(actual) and _up_to_date(actual, body):
+        labelled = with_common_metadata(cluster.spec, DEPLOYMENTS, actual)
+        return Replace(DEPLOYMENTS, labelled) if labelled != actual else None
     # While no member is ready, it is unknown which image runs and whether the members accept TLS.
-    if (controller_uid(actual) and _up_to_date(actual, body)) or not any(item.get("ready") for item in cluster.members):
+    if not any(item.get("ready") for item in cluster.members):
         return None
     body["metadata"]["resourceVersion"] = actual["metadata"]["resourceVersion"]
     return Replace(DEPLOYMENTS, body)

@@ -29,6 +29,7 @@ from raftkv_operator.backups.retention import ScheduledBackup
 from raftkv_operator.backups.spec import ScheduleSpec, duration
 from raftkv_operator.observe.interfaces import BACKUPS
 from raftkv_operator.observe.timestamps import format_time, parse_time
+from raftkv_operator.resources.common_metadata import with_common_metadata
 from raftkv_operator.resources.images import version_of
 from raftkv_operator.resources.writes import Create, Patch, Write
 from raftkv_operator.status.condition import Condition
@@ -105,13 +106,10 @@ def decide(observed: ObservedSchedule) -> Decision:
     archive_conditions, drill = _archive_conditions(observed, spec, state, message)
     ready = _ready(observed, state, message, archive_conditions)
     status: ScheduleStatusPatch = {**_status(observed, [ready, *archive_conditions], next_run), "restoreDrill": drill}
-    starts = (
-        objects.scheduled_backup(observed.raw, spec.backup, due, observed.now) if due and state == "Scheduled" else None
-    )
     # Expiry frees quota for the due backup. A write that is backing off does not delay the others.
     writes: tuple[Write | None, ...] = (
         retention.expire(retention.expired(observed.backups, spec, observed.now), observed.clusters),
-        Create(BACKUPS, starts) if starts else None,
+        _start_backup(observed, spec, due) if due and state == "Scheduled" else None,
         archiving.reconcile(observed.raw, spec, observed.cluster, observed.archive),
         _request_check(observed, spec),
     )
@@ -225,6 +223,13 @@ def _backup_failure(observed: ObservedSchedule) -> str:
     succeeded_since = latest is not None and latest.due == observed.last_run
     still_failing = previous.get("reason") == _BACKUP_FAILED and not succeeded_since
     return str(previous["message"]) if still_failing else ""
+
+
+def _start_backup(observed: ObservedSchedule, spec: ScheduleSpec, due: datetime) -> Create:
+    body = objects.scheduled_backup(observed.raw, spec.backup, due, observed.now)
+    if observed.cluster is not None:
+        body = with_common_metadata(observed.cluster.spec, BACKUPS, body)
+    return Create(BACKUPS, body)
 
 
 def _request_check(observed: ObservedSchedule, spec: ScheduleSpec) -> Patch | None:

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Final
 
 from raftkv_operator.api.remedy import Remedy, patch_spec
-from raftkv_operator.decide import deletion_protection, maintenance
+from raftkv_operator.decide import common_metadata, deletion_protection, maintenance
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import UpdateStatefulSet
 from raftkv_operator.decide.bootstrap import replica_cluster, surviving_disks
@@ -116,6 +116,7 @@ def _is_awake(view: ClusterView, member: MemberView) -> bool:
 HIBERNATED_RULES: Final = (
     maintenance.shared_objects,
     network_policy.sync,
+    common_metadata.sync,
     surviving_disks.reclaim,
     deletion_protection.sync,
     claims.protect,
@@ -131,6 +132,7 @@ HIBERNATED_RULES: Final = (
 WAKING_RULES: Final = (
     maintenance.shared_objects,
     network_policy.sync,
+    common_metadata.sync,
     maintenance.token,
     disruption_budget.hold,
     surviving_disks.reclaim,

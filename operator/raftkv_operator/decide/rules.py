@@ -24,7 +24,15 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec
-from raftkv_operator.decide import deletion, deletion_protection, dispute, hibernation, maintenance, quotas
+from raftkv_operator.decide import (
+    common_metadata,
+    deletion,
+    deletion_protection,
+    dispute,
+    hibernation,
+    maintenance,
+    quotas,
+)
 from raftkv_operator.decide.bootstrap import (
     disk_preparation,
     from_backup,
@@ -53,6 +61,7 @@ Rules = tuple[Rule, ...]
 _PREREQUISITES: Final[Rules] = (
     maintenance.shared_objects,
     network_policy.sync,
+    common_metadata.sync,
     maintenance.token,
     secret_owners.adopt,
     tls_modes.certificates,

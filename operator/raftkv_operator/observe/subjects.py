@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from raftkv_operator.api.auth import AuthProgress
+from raftkv_operator.api.common_metadata import ObjectReference
 from raftkv_operator.api.crd_status import DisputeStatus, MemberDiskProblemStatus
 from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.types import Object
@@ -52,6 +53,8 @@ class OwnedObjects:
     """The evictions that the disruption budget allows. None if they are unknown."""
     policy_differs: bool = False
     """Whether the NetworkPolicy must be created, corrected or deleted."""
+    outdated_metadata: tuple[ObjectReference, ...] = ()
+    """The objects whose labels or annotations differ from ``spec.commonMetadata``."""
     orphans: tuple[Orphan, ...] = ()
     """The cluster's objects that have no controller, in the order in which to adopt them."""
     name_conflict: str = ""

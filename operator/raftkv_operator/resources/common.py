@@ -55,17 +55,20 @@ def custom_metadata(owner: Owner, extra_labels: Mapping[str, str], annotations: 
     return {"labels": {**extra_labels, **labels(owner)}, "annotations": {**annotations, **record}}
 
 
+def recorded_keys(metadata: Object, annotation: str, part: str) -> set[str]:
+    """Returns the keys that an annotation lists for ``part``, which is "labels" or "annotations"."""
+    try:
+        return set(map(str, json.loads(metadata["annotations"][annotation])[part]))
+    except (KeyError, TypeError, ValueError):
+        return set()  # The annotation is absent, or malformed after a manual edit.
+
+
 def metadata_patch(actual: Object, desired: Object) -> Object:
     """Returns the merge patch that corrects an object's labels and annotations. Keys that others added are kept."""
     found, patch = actual["metadata"], {}
-    record = (found.get("annotations") or {}).get(constants.ANNOTATION_SERVICE_KEYS)
-    try:
-        keys = {**json.loads(record)} if record else {}
-    except (TypeError, ValueError):
-        keys = {}  # The annotation is malformed, from a manual edit.
-    keys["annotations"] = [*keys.get("annotations", ()), constants.ANNOTATION_SERVICE_KEYS]
     for part in ("labels", "annotations"):
-        wanted = {**dict.fromkeys(keys.get(part, ())), **desired["metadata"].get(part, {})}
+        previous = {*recorded_keys(found, constants.ANNOTATION_SERVICE_KEYS, part), constants.ANNOTATION_SERVICE_KEYS}
+        wanted = {**dict.fromkeys(previous), **desired["metadata"].get(part, {})}
         if changed := {key: value for key, value in wanted.items() if (found.get(part) or {}).get(key) != value}:
             patch[part] = changed
     return patch

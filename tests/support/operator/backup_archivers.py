@@ -61,7 +61,7 @@ class Archivers:
     async def probe(self, host, _port):
         if self.unreachable:
             raise ProbeError("timed out")
-        now, (container,) = self._world.now, self._world.of(PODS)[host]["spec"]["containers"]
+        now, (container, *_) = self._world.now, self._world.of(PODS)[host]["spec"]["containers"]
         reloads = any(one["name"] == "RAFTKV_S3_CREDENTIALS_DIR" for one in container["env"])
         key = self._key() if reloads else self._keys_at_start[host]
         error = self.error or ("" if key == self.accepted_key else "storage: access denied")

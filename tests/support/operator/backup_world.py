@@ -190,7 +190,7 @@ class BackupWorld(ObjectApi):
         for body in self.of(PODS).values():
             if LABEL_TASK not in (body["metadata"].get("labels") or {}) or finished(body):
                 continue
-            (container,) = body["spec"]["containers"]
+            (container, *_) = body["spec"]["containers"]
             fate = "unpullable" if container["image"] in self.unpullable else self.pod_outcome(body)
             if fate == "unpullable":
                 phase, state = "Pending", {"waiting": {"reason": "ImagePullBackOff"}}

@@ -84,3 +84,5 @@ MESSAGE_RETENTION_RANGE: Final = "options.autoCompaction.retention must be from 
 MESSAGE_HELPER_ENV: Final = "helperPods.env: a variable has both value and valueFrom; remove one of them"
 MESSAGE_CLAIM_ANNOTATIONS: Final = "storage.annotations must not have the prefix raftkv.dev/"
 MESSAGE_DATA_CLAIM_LABELS: Final = "storage.labels must be valid Kubernetes labels without the prefix raftkv.dev/"
+MESSAGE_COMMON_LABELS: Final = "commonMetadata.labels must be valid Kubernetes labels without the prefix raftkv.dev/"
+MESSAGE_COMMON_ANNOTATIONS: Final = "commonMetadata.annotations must have valid keys without the prefix raftkv.dev/"

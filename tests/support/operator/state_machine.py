@@ -41,6 +41,7 @@ OPERATIONS = st.one_of(
     st.tuples(st.just("decide_and_suspend"), st.just(0)),
     st.tuples(st.just("act_late"), st.just(0)),
     st.tuples(st.just("install_webhook"), st.integers(0, len(OVERRIDES) - 1)),
+    st.tuples(st.just("label"), st.integers(0, 2)),
     st.tuples(st.just("request_fails"), st.integers(1, 3)),
 )
 
@@ -330,6 +331,10 @@ class ClusterHistory:
         self.world.webhooks[resource] = webhook
         for body in self.world.of(resource):
             self.world.touch(body)
+
+    def _label(self, count: int) -> None:
+        labels = {f"label-{number}": str(count) for number in range(count)}
+        self.world.apply({**self.world.cluster["spec"], "commonMetadata": {"labels": labels}})
 
     def _request_fails(self, times: int) -> None:
         self.world.fail_next = [KubeError(500, "InternalError", "x")] * times
