@@ -4,17 +4,18 @@
 wrappers. Each operation is implemented once, as a "flow": a generator that yields I/O steps and does no I/O itself (see
 `steps`).
 
-`members` selects the member for each request and decides on retries. `resumable`, `leases` and `locks` implement the
-features that outlive a single request. `threads` and `tasks` execute the steps.
+`members` selects the member for each request and decides on retries. `watching`, `caching`, `leases` and `locks`
+implement the features that outlive a single request. `threads` and `tasks` execute the steps on the pool in `channels`.
 """
 
-from raftkv_client.client import Client, Leaders, Leadership, Lease, Lock, Watch
+from raftkv_client.client import Cache, Client, Leaders, Leadership, Lease, Lock, Watch
 from raftkv_client.connections import Tls
 from raftkv_client.errors import Compacted, DeadlineExceeded, Error, LeaseLost, PermissionDenied, Unavailable
 from raftkv_client.transactions import Compare, Delete, Get, Key, Operation, Put, Txn, TxnResult
-from raftkv_client.values import Deleted, Event, KeyValue, Range, Written
+from raftkv_client.values import Deleted, Event, KeyValue, Range, Snapshot, Written
 
 __all__ = [
+    "Cache",
     "Client",
     "Compacted",
     "Compare",
@@ -35,6 +36,7 @@ __all__ = [
     "PermissionDenied",
     "Put",
     "Range",
+    "Snapshot",
     "Tls",
     "Txn",
     "TxnResult",

@@ -7,8 +7,10 @@ from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Self
 
-from raftkv_client import keys, requests
+from raftkv_client import keys, leases, requests
+from raftkv_client.caching import CacheKeeper
 from raftkv_client.connections import Tls, targets
+from raftkv_client.deadlines import UNLIMITED, TotalTimeout
 from raftkv_client.leases import LeaseKeeper
 from raftkv_client.locks import Claim, LeaderObserver, holder
 from raftkv_client.members import Members, Observer
@@ -21,6 +23,7 @@ from raftkv_client.values import (
     KeyValue,
     LeaseId,
     Range,
+    Snapshot,
     Written,
     as_bytes,
     prefix_end,
@@ -36,6 +39,9 @@ class Client:
 
     Each request takes a `timeout` in seconds, which defaults to the client's timeout. Keys and values are bytes or
     strings. Strings are encoded as UTF-8. Responses always contain bytes.
+
+    The `timeout` covers the retries of one request. A call that sends several requests also takes a `total_timeout`,
+    which limits the whole call. With `random_start`, the client starts at a random endpoint instead of the first.
     """
 
     def __init__(
@@ -47,9 +53,12 @@ class Client:
         tls: Tls | None = None,
         timeout: float = TIMEOUT_SECONDS,
         observer: Observer | None = None,
+        random_start: bool = False,
     ) -> None:
         self._endpoints, tls = targets(endpoints, tls)
-        self._members = Members(len(self._endpoints), timeout, user, password, observer)
+        self._members = Members(
+            len(self._endpoints), timeout, user, password, observer, names=self._endpoints, random_start=random_start
+        )
         self._threads = Threads(self._endpoints, tls)
 
     def __enter__(self) -> Self:
@@ -89,6 +98,7 @@ class Client:
         serializable: bool = False,
         keys_only: bool = False,
         timeout: float | None = None,
+        total_timeout: float | None = None,
     ) -> Range:
         """Returns all keys that start with `prefix`, read at a single revision. An empty prefix matches every key."""
         first = as_bytes(prefix)
@@ -100,6 +110,7 @@ class Client:
             serializable=serializable,
             keys_only=keys_only,
             timeout=timeout,
+            total_timeout=total_timeout,
         )
 
     def get_range(
@@ -112,10 +123,11 @@ class Client:
         serializable: bool = False,
         keys_only: bool = False,
         timeout: float | None = None,
+        total_timeout: float | None = None,
     ) -> Range:
         """Returns all keys from `first` (inclusive) to `end` (exclusive), read at a single revision."""
         span = keys.Span(as_bytes(first), as_bytes(end), limit, revision, serializable, keys_only)
-        return self._threads.run(keys.get_range(self._members, span, timeout))
+        return self._threads.run(keys.get_range(self._members, span, timeout, TotalTimeout(total_timeout)))
 
     def put(
         self, key: Data, value: Data, *, lease: LeaseId = 0, previous: bool = False, timeout: float | None = None
@@ -153,13 +165,22 @@ class Client:
         """
         return self._threads.run(keys.remove(self._members, key, revision, timeout))
 
-    def modify(self, key: Data, change: Callable[[bytes | None], Data], *, timeout: float | None = None) -> KeyValue:
+    def modify(
+        self,
+        key: Data,
+        change: Callable[[bytes | None], Data],
+        *,
+        timeout: float | None = None,
+        total_timeout: float | None = None,
+    ) -> KeyValue:
         """Updates a key with a read-modify-write loop and returns the key's new state.
 
         `change` receives the current value, or None if the key does not exist, and returns the new value. It is called
-        again whenever another writer modified the key in the meantime. The key keeps its lease.
+        again, after a random pause, whenever another writer modified the key in the meantime. The key keeps its lease.
+
+        `timeout` limits each read and each write. `total_timeout` limits the whole loop.
         """
-        return self._threads.run(keys.modify(self._members, key, change, timeout))
+        return self._threads.run(keys.modify(self._members, key, change, timeout, TotalTimeout(total_timeout)))
 
     def txn(
         self,
@@ -191,28 +212,61 @@ class Client:
         span = first or b"\0", prefix_end(first)
         return Watch(self._threads, ResumableWatch(self._members, *span, start_revision, previous, timeout))
 
+    def cache(self, prefix: Data, *, total_timeout: float | None = None) -> Cache:
+        """Returns a local copy of the keys that start with `prefix`. `total_timeout` limits the time to open it."""
+        keeper = CacheKeeper(self._members, as_bytes(prefix), threading.RLock())
+        return Cache(self._threads, keeper, total_timeout)
+
     def grant(self, ttl: int, *, timeout: float | None = None) -> int:
         """Grants a lease and returns its ID. The lease is not renewed, so its keys are deleted after `ttl` seconds."""
         return self._threads.run(self._members.send(requests.grant(ttl), timeout))[0]
+
+    def renew(self, lease: LeaseId, *, timeout: float | None = None) -> int:
+        """Renews a lease once and returns its TTL in seconds. Raises LeaseLost if it has expired or was revoked."""
+        return self._threads.run(leases.renew(self._members, lease, timeout))
+
+    def time_to_live(self, lease: LeaseId, *, timeout: float | None = None) -> int:
+        """Returns a lease's remaining time in whole seconds. Raises LeaseLost if it has expired or was revoked."""
+        return self._threads.run(leases.time_to_live(self._members, lease, timeout))
 
     def revoke(self, lease: LeaseId, *, timeout: float | None = None) -> None:
         """Revokes a lease, which deletes its keys."""
         self._threads.run(self._members.send(requests.revoke(lease), timeout))
 
-    def lease(self, ttl: int = LEASE_SECONDS, *, on_lost: Callable[[], object] | None = None) -> Lease:
-        """Returns a lease that is granted when it is opened and is renewed until it is closed."""
-        return Lease(self._threads, LeaseKeeper(self._members, ttl), on_lost)
+    def lease(
+        self,
+        ttl: int = LEASE_SECONDS,
+        *,
+        on_lost: Callable[[], object] | None = None,
+        total_timeout: float | None = None,
+    ) -> Lease:
+        """Returns a lease that is granted when it is opened and is renewed until it is closed.
 
-    def lock(self, name: Data, *, ttl: int = LEASE_SECONDS, timeout: float | None = None) -> Lock:
+        `total_timeout` limits the time to open it.
+        """
+        return Lease(self._threads, LeaseKeeper(self._members, ttl), on_lost, total_timeout)
+
+    def lock(
+        self, name: Data, *, ttl: int = LEASE_SECONDS, timeout: float | None = None, total_timeout: float | None = None
+    ) -> Lock:
         """Returns a distributed lock that is not yet acquired.
 
         `timeout` limits how long acquiring waits for other holders. If it is unset, acquiring waits indefinitely.
+        `total_timeout` also covers the requests. A failed attempt may take one more second to leave the queue.
         """
-        return Lock(self, Claim(self._members, name, b"", timeout), ttl)
+        return Lock(self, Claim(self._members, name, b"", timeout), ttl, total_timeout)
 
-    def elect(self, name: Data, value: Data, *, ttl: int = LEASE_SECONDS, timeout: float | None = None) -> Leadership:
+    def elect(
+        self,
+        name: Data,
+        value: Data,
+        *,
+        ttl: int = LEASE_SECONDS,
+        timeout: float | None = None,
+        total_timeout: float | None = None,
+    ) -> Leadership:
         """Returns a candidate for the election `name`. Entering it as a context manager waits until it is elected."""
-        return Leadership(self, Claim(self._members, name, value, timeout), ttl)
+        return Leadership(self, Claim(self._members, name, value, timeout), ttl, total_timeout)
 
     def leader(self, name: Data, *, timeout: float | None = None) -> KeyValue | None:
         """Returns the key and proclaimed value of the leader of the election `name`, or None if there is no leader."""
@@ -228,7 +282,7 @@ class Watch:
 
     The watch reconnects automatically when a member or a connection fails, without losing or repeating events. It
     starts when it is entered as a context manager or when the first event is requested. Iteration raises Compacted if
-    the watch has to resume from a revision that has been compacted.
+    the watch has to resume from a revision that has been compacted, or if a restore has lowered the cluster's revision.
     """
 
     def __init__(self, threads: Threads, resumable: ResumableWatch) -> None:
@@ -252,6 +306,11 @@ class Watch:
         return event
 
     @property
+    def connected(self) -> bool:
+        """Whether a member currently serves the watch. A watch reconnects only while it is being iterated."""
+        return self._resumable.connected
+
+    @property
     def revision(self) -> int:
         """The revision up to which all events have been delivered. A later watch can start at the next revision."""
         return self._resumable.revision
@@ -259,6 +318,65 @@ class Watch:
     def close(self) -> None:
         """Cancels the watch and stops any iteration that is waiting for an event."""
         self._resumable.close()
+
+
+class Cache:
+    """A local copy of the keys under a prefix, which a background thread updates for the duration of its context.
+
+    The cache lists the keys again after a compaction or a restore. Reads send no request. They may lag behind the
+    cluster, and they return the last known state while the cache is disconnected or closed.
+    """
+
+    def __init__(self, threads: Threads, keeper: CacheKeeper, total_timeout: float | None) -> None:
+        self._threads = threads
+        self._keeper = keeper
+        self._total_timeout = total_timeout
+        self._thread: threading.Thread | None = None
+
+    def __enter__(self) -> Self:
+        self.open()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+        self.close()
+
+    @property
+    def connected(self) -> bool:
+        """Whether the cache currently receives changes from a member."""
+        is_running = self._thread is not None and self._thread.is_alive()  # The thread does not survive a fork.
+        return is_running and self._keeper.connected
+
+    def get(self, key: Data) -> KeyValue | None:
+        """Returns the cached key, or None if it does not exist. Raises ValueError for a key outside the prefix."""
+        return self._keeper.get(key)
+
+    def snapshot(self) -> Snapshot:
+        """Returns all cached keys at one revision. The first call after a change copies the mapping."""
+        return self._keeper.snapshot()
+
+    def open(self) -> None:
+        """Lists the keys and starts updating them. Raises RuntimeError if the cache is already open."""
+        keeper = self._keeper = self._keeper.successor()
+        total = TotalTimeout(self._total_timeout)
+        timer = threading.Timer(total.left_seconds(), keeper.close)  # The watch's stream must not have a deadline.
+        try:
+            if self._total_timeout is not None:
+                timer.start()
+            self._threads.run(keeper.load(total))
+            timer.cancel()
+            total.check()
+        except BaseException:
+            timer.cancel()
+            keeper.close()
+            raise
+        self._thread = threading.Thread(
+            target=self._threads.run, args=(keeper.keep(),), name="raftkv-cache", daemon=True
+        )
+        self._thread.start()
+
+    def close(self) -> None:
+        """Stops updating the cache."""
+        self._keeper.close()
 
 
 class _Lost(threading.Event):
@@ -285,10 +403,17 @@ class Lease:
         lost: an event that is set if the lease is lost before it is closed. Its keys are then deleted, or soon will be.
     """
 
-    def __init__(self, threads: Threads, keeper: LeaseKeeper, on_lost: Callable[[], object] | None) -> None:
+    def __init__(
+        self,
+        threads: Threads,
+        keeper: LeaseKeeper,
+        on_lost: Callable[[], object] | None,
+        total_timeout: float | None = None,
+    ) -> None:
         self._threads = threads
         self._keeper = keeper
         self._on_lost = on_lost
+        self._total_timeout = total_timeout
         self._changed = threading.Condition()
         """Guards the replacement of the keeper, and wakes the renewing thread when its keeper is closed."""
         self.lost: threading.Event = _Lost(lambda: self._keeper.is_lost())  # noqa: PLW0108 (the keeper changes)
@@ -311,13 +436,13 @@ class Lease:
 
     def open(self) -> None:
         """Grants the lease and starts renewing it. Raises RuntimeError if it is already open."""
-        self._open()
+        self._open(TotalTimeout(self._total_timeout))
 
-    def _open(self) -> LeaseKeeper:
+    def _open(self, total: TotalTimeout) -> LeaseKeeper:
         with self._changed:
             keeper = self._keeper = self._keeper.successor()
             self.lost.clear()
-        self._threads.run(keeper.grant())
+        self._threads.run(keeper.grant(total))
         threading.Thread(target=self._keep, args=(keeper,), name=f"raftkv-lease-{keeper.id:x}", daemon=True).start()
         return keeper
 
@@ -339,11 +464,11 @@ class Lease:
         """Stops renewing the lease and revokes it, which deletes its keys."""
         self._close(self._keeper)
 
-    def _close(self, keeper: LeaseKeeper) -> None:
+    def _close(self, keeper: LeaseKeeper, total: TotalTimeout = UNLIMITED) -> None:
         with self._changed:
             keeper.close()
             self._changed.notify_all()
-        self._threads.run(keeper.revoke())
+        self._threads.run(keeper.revoke(total))
 
 
 class Lock:
@@ -354,7 +479,8 @@ class Lock:
     reject any token lower than the highest that it has seen.
     """
 
-    def __init__(self, client: Client, claim: Claim, ttl: int) -> None:
+    def __init__(self, client: Client, claim: Claim, ttl: int, total_timeout: float | None = None) -> None:
+        self._total_timeout = total_timeout
         self._claim = claim
         self._threads = client._threads
         self.lease = client.lease(ttl)
@@ -386,20 +512,24 @@ class Lock:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         self.release()
 
-    def acquire(self) -> None:
-        """Waits until the lock is acquired. Each acquisition has its own lease, key and fencing token.
+    def acquire(self) -> bool:
+        """Waits until the lock is acquired, and returns True.
+
+        Each acquisition has its own lease, key and fencing token.
 
         Raises:
             DeadlineExceeded: if the lock is not acquired within its timeout.
             RuntimeError: if this object is already acquired or waiting. The lock is not reentrant.
         """
-        keeper = self.lease._open()
+        total = TotalTimeout(self._total_timeout)
+        keeper = self.lease._open(total)
         try:
             claim = self._claim = self._claim.successor()
-            self._threads.run(claim.acquire(keeper))
+            self._threads.run(claim.acquire(keeper, total))
         except BaseException:
-            self.lease._close(keeper)
+            self.lease._close(keeper, total)
             raise
+        return True
 
     def release(self) -> None:
         self.lease.close()
@@ -408,9 +538,9 @@ class Lock:
 class Leadership(Lock):
     """Leadership of an election, held for the duration of its context or until its lease is lost."""
 
-    def proclaim(self, value: Data) -> None:
+    def proclaim(self, value: Data, *, timeout: float | None = None) -> None:
         """Updates the leader's value. Raises LeaseLost if another candidate may have been elected."""
-        self._threads.run(self._claim.proclaim(value, self.lease.id))
+        self._threads.run(self._claim.proclaim(value, self.lease.id, timeout))
 
 
 class Leaders:
@@ -438,6 +568,11 @@ class Leaders:
         if leader is None:
             raise StopIteration
         return leader
+
+    @property
+    def connected(self) -> bool:
+        """Whether a member currently serves the watch on the election, which starts with the wait for a change."""
+        return self._leader_observer.connected
 
     def close(self) -> None:
         self._leader_observer.close()

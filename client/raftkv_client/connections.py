@@ -1,13 +1,11 @@
-"""Endpoint parsing, TLS credentials and gRPC channel options."""
+"""Endpoint parsing, TLS settings and gRPC channel options."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeAlias
-
-import grpc
+from typing import TypeAlias
 
 Option: TypeAlias = tuple[str, int | str]
 
@@ -31,7 +29,7 @@ OPTIONS: tuple[Option, ...] = (
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """TLS settings. All files are in PEM format.
+    """TLS settings. All files are in PEM format, and are read again for each new connection.
 
     Attributes:
         ca_file: the CA certificates to trust. If unset, gRPC's default roots are used.
@@ -66,14 +64,6 @@ def targets(endpoints: str | Sequence[str], tls: Tls | None) -> tuple[list[str],
     if len(schemes) > 1 or (tls and "http" in schemes):
         raise ValueError("TLS and plaintext endpoints cannot be mixed, and `tls` cannot be used with http://")
     return found, tls or (Tls() if "https" in schemes else None)
-
-
-def credentials(tls: Tls) -> Any:
-    """Reads the current contents of the PEM files and returns gRPC channel credentials."""
-    if (tls.cert_file is None) != (tls.key_file is None):
-        raise ValueError("cert_file and key_file must be set together")
-    ca, key, cert = (Path(item).read_bytes() if item else None for item in (tls.ca_file, tls.key_file, tls.cert_file))
-    return grpc.ssl_channel_credentials(ca, key, cert)
 
 
 def options(tls: Tls | None) -> tuple[Option, ...]:

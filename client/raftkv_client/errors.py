@@ -36,11 +36,12 @@ class LeaseLost(Error):
 
 
 class Compacted(Error):
-    """The requested revision has been compacted.
+    """The requested revision has been compacted, or a watch has found that the cluster was restored from a backup.
 
     Attributes:
         compact_revision: the oldest revision that can still be read, or 0 if the member did not report it. Members
-            report it only for watches. To recover, read the keys again and watch from the revision of that read.
+            report it only for watches. After a restore that lowered the revision, it is the cluster's current revision.
+            To recover, read the keys again and watch from the revision of that read.
     """
 
     def __init__(self, text: str, compact_revision: int = 0) -> None:

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import random
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from raftkv_client import requests
+from raftkv_client.deadlines import TotalTimeout
 from raftkv_client.errors import Compacted
 from raftkv_client.members import Members
-from raftkv_client.steps import Flow
+from raftkv_client.steps import Flow, Pause
 from raftkv_client.transactions import Delete, Key, Put, Txn
 from raftkv_client.values import Data, KeyValue, LeaseId, Range, as_bytes
 
 PAGE_KEYS = 1000
 COMPACTED_READS = 3
 """Maximum attempts to read a range. The read restarts if its revision is compacted between two pages."""
+MIN_CONFLICT_BACKOFF_SECONDS = 0.01
+MAX_CONFLICT_BACKOFF_SECONDS = 1.0
 
 
 def get(members: Members, key: Data, revision: int, serializable: bool, timeout: float | None) -> Flow[KeyValue | None]:
@@ -35,25 +40,25 @@ class Span:
     keys_only: bool
 
 
-def get_range(members: Members, span: Span, timeout: float | None) -> Flow[Range]:
+def get_range(members: Members, span: Span, timeout: float | None, total: TotalTimeout) -> Flow[Range]:
     """Reads a range page by page, all at the same revision. The timeout applies to each page separately."""
     for _ in range(COMPACTED_READS - 1):
         try:
-            return (yield from _pages(members, span, timeout))
+            return (yield from _pages(members, span, timeout, total))
         except Compacted:
             if span.revision:
                 raise
-    return (yield from _pages(members, span, timeout))
+    return (yield from _pages(members, span, timeout, total))
 
 
-def _pages(members: Members, span: Span, timeout: float | None) -> Flow[Range]:
+def _pages(members: Members, span: Span, timeout: float | None, total: TotalTimeout) -> Flow[Range]:
     kvs: list[KeyValue] = []
     key, revision, count = span.first, span.revision, None
     settings = {"serializable": span.serializable, "keys_only": span.keys_only}
     while True:
         size = min(PAGE_KEYS, span.limit - len(kvs)) if span.limit else PAGE_KEYS
         request = requests.read(key, span.end, limit=size, revision=revision, **settings)
-        page = yield from members.send(request, timeout)
+        page = yield from members.send(request, timeout, total)
         kvs += page.kvs
         count = page.count if count is None else count
         revision = revision or page.revision
@@ -85,17 +90,23 @@ def _if(members: Members, txn: Txn, timeout: float | None) -> Flow[int | None]:
 
 
 def modify(
-    members: Members, key: Data, change: Callable[[bytes | None], Data], timeout: float | None
+    members: Members, key: Data, change: Callable[[bytes | None], Data], timeout: float | None, total: TotalTimeout
 ) -> Flow[KeyValue]:
     """Reads a key, applies `change` and writes the result, retrying on concurrent writes. The key keeps its lease."""
+    backoff = MIN_CONFLICT_BACKOFF_SECONDS
     while True:
-        old = yield from get(members, key, 0, False, timeout)
+        begin = time.monotonic()
+        found = yield from members.send(requests.read(as_bytes(key)), timeout, total)
+        old = found.kvs[0] if found.kvs else None
         if (changed := change(old.value if old else None)) is None:
             raise TypeError("the callback of modify() returned None, so nothing was written. Return the new value.")
         value = as_bytes(changed)
         unchanged = Key(key).mod_revision == (old.mod_revision if old else 0)
         put = Put(key, value, old.lease if old else 0)
-        done = yield from members.send(requests.txn(Txn([unchanged], [put])), timeout)
+        done = yield from members.send(requests.txn(Txn([unchanged], [put])), timeout, total)
         if done.succeeded:
             created, version = (old.create_revision, old.version + 1) if old else (done.revision, 1)
             return KeyValue(as_bytes(key), value, created, done.revision, version, old.lease if old else 0)
+        # Attempts conflict when they overlap, so a pause helps only if it can be longer than an attempt.
+        backoff = min(2 * max(backoff, time.monotonic() - begin), MAX_CONFLICT_BACKOFF_SECONDS)
+        yield Pause(min(random.uniform(0, backoff), total.left_seconds()))

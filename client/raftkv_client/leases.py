@@ -12,14 +12,36 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from raftkv_client import requests
+from raftkv_client.deadlines import UNLIMITED, TotalTimeout
 from raftkv_client.errors import Error, LeaseLost
 from raftkv_client.members import Members
+from raftkv_client.outages import OutageLog, log
 from raftkv_client.steps import Flow, Pause
+from raftkv_client.values import LeaseId, lease_id
 
 RENEWALS_PER_TTL = 3
 RETRIES_PER_TTL = 20
 TRUSTED_TTL_FRACTION = 0.9
 """Fraction of the TTL for which a lease is considered valid. The margin warns the owner before the lease expires."""
+CLEANUP_SECONDS = 1.0
+"""Time for revoking the lease of a call whose total timeout has expired. Its key would block a lock for a whole TTL."""
+_NOT_FOUND = "etcdserver: requested lease not found"
+
+
+def renew(members: Members, lease: LeaseId, timeout: float | None) -> Flow[int]:
+    """Renews a lease once and returns its TTL. Raises LeaseLost if the lease does not exist."""
+    ttl = yield from members.send(requests.keep_alive(lease_id(lease)), timeout)
+    if ttl <= 0:
+        raise LeaseLost(_NOT_FOUND, "NOT_FOUND")
+    return ttl
+
+
+def time_to_live(members: Members, lease: LeaseId, timeout: float | None) -> Flow[int]:
+    """Returns a lease's remaining seconds. Raises LeaseLost if the lease does not exist."""
+    seconds = yield from members.send(requests.time_to_live(lease_id(lease)), timeout)
+    if seconds < 0:
+        raise LeaseLost(_NOT_FOUND, "NOT_FOUND")
+    return seconds
 
 
 class LeaseKeeper:
@@ -35,6 +57,7 @@ class LeaseKeeper:
         self._members = members
         self._until = self._renew_at = math.inf
         self._lost = False
+        self._loss_reason = "no renewal was acknowledged in time, because the cluster or this process was unavailable"
         self._in_use = False
         self.id = 0
         self.ttl = ttl
@@ -61,15 +84,15 @@ class LeaseKeeper:
         if self.is_lost() or self.closed:
             raise LeaseLost("the lease was lost or closed before it could be used")
 
-    def grant(self) -> Flow[None]:
+    def grant(self, total: TotalTimeout = UNLIMITED) -> Flow[None]:
         """Grants the lease. The keeper is closed if that fails or is cancelled, and the unused lease then expires."""
         try:
             begin = time.monotonic()
-            lease, self.ttl = yield from self._members.send(requests.grant(self.ttl))
+            lease, self.ttl = yield from self._members.send(requests.grant(self.ttl), total=total)
             ttl = self.ttl
             if time.monotonic() >= begin + ttl / RENEWALS_PER_TTL:  # A failover may have taken longer than the TTL.
                 begin = time.monotonic()
-                ttl = yield from self._members.send(requests.keep_alive(lease))
+                ttl = yield from self._members.send(requests.keep_alive(lease), total=total)
             self._extend(begin, ttl)
             self.id = lease
             self.check()
@@ -84,23 +107,32 @@ class LeaseKeeper:
 
     def keep(self) -> Flow[bool]:
         """Renews the lease periodically. Returns True when the lease is lost, or False when it is closed."""
+        outage = OutageLog(f"the renewal of lease {self.id:x}")
         while not (self.is_lost() or self.closed):
             begin = time.monotonic()
             if begin < self._renew_at:
                 yield Pause(self._renew_at - begin)
                 continue
             try:
-                ttl = yield from self._members.send(requests.keep_alive(self.id), self._until - begin)
-            except Error:
+                ttl = yield from self._members.send(requests.keep_alive(self.id), self._until - begin, outage=outage)
+            except Error as error:
+                if not (self.closed or self._members.closed):
+                    outage.failed(str(error))
                 self._renew_at = min(self._until, time.monotonic() + self.ttl / RETRIES_PER_TTL)
             else:
                 self._extend(begin, ttl)
+                if ttl <= 0:
+                    self._loss_reason = "it has expired or was revoked"
+                elif not self.is_lost():
+                    outage.recovered()
         return self._lost
 
     def stopped(self) -> bool:
         """Records that the renewals have stopped, for whatever reason. Returns whether the lease is lost."""
         self._until = -math.inf
         self.interrupt()
+        if self.is_lost() and not self._members.closed:
+            log.warning("lease %x is lost: %s", self.id, self._loss_reason)
         return self.is_lost()
 
     def close(self) -> None:
@@ -108,8 +140,9 @@ class LeaseKeeper:
         self.is_lost()
         self.closed = True
 
-    def revoke(self) -> Flow[None]:
+    def revoke(self, total: TotalTimeout = UNLIMITED) -> Flow[None]:
         """Revokes the lease, which deletes its keys. Errors are ignored, because the lease then expires anyway."""
         if self.id:
+            seconds = min(self.ttl, self._members.timeout, total.left_seconds() + CLEANUP_SECONDS)
             with suppress(Error):
-                yield from self._members.send(requests.revoke(self.id), min(self.ttl, self._members.timeout))
+                yield from self._members.send(requests.revoke(self.id), seconds)

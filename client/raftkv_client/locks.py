@@ -6,9 +6,11 @@ leader, when no older key remains under NAME/.
 
 from __future__ import annotations
 
+import math
 import time
 
 from raftkv_client import requests
+from raftkv_client.deadlines import UNLIMITED, TotalTimeout
 from raftkv_client.errors import Compacted, DeadlineExceeded, LeaseLost
 from raftkv_client.leases import LeaseKeeper
 from raftkv_client.members import Members
@@ -31,7 +33,7 @@ class Claim:
         self._prefix = as_bytes(name) + b"/"
         self._value = as_bytes(value)
         self._timeout = timeout
-        self._deadline: float | None = None
+        self._deadline = math.inf
         self._resumable: ResumableWatch | None = None
         self._lost = False
         self.key = b""
@@ -52,45 +54,45 @@ class Claim:
         if self._resumable is not None:
             self._resumable.close()
 
-    def acquire(self, keeper: LeaseKeeper) -> Flow[None]:
+    def acquire(self, keeper: LeaseKeeper, total: TotalTimeout = UNLIMITED) -> Flow[None]:
         """Joins the queue and waits until this claim is the oldest.
 
         Raises:
             LeaseLost: if the lease is lost first.
-            DeadlineExceeded: if the timeout expires first.
+            DeadlineExceeded: if the timeout or the total timeout expires first.
         """
-        if self._timeout is not None:
-            self._deadline = time.monotonic() + self._timeout
+        self._deadline = min(total.deadline, math.inf if self._timeout is None else time.monotonic() + self._timeout)
         lease, keeper.interrupt = keeper.id, self._interrupt
         keeper.check()
         self.key = self._prefix + b"%x" % lease
         put, missing = Put(self.key, self._value, lease), Key(self.key).missing
         # Safe to retry: no other client writes this key, and a retry reads the key that the first attempt wrote.
-        queued = yield from self._members.send(requests.txn(Txn([missing], [put], [Get(self.key)]), repeatable=True))
+        enqueue = requests.txn(Txn([missing], [put], [Get(self.key)]), repeatable=True)
+        queued = yield from self._members.send(enqueue, total=total)
         fence = queued.revision if queued.succeeded else queued.found[0].create_revision
         while True:
-            predecessor = yield from self._predecessor(fence)
+            predecessor = yield from self._predecessor(fence, total)
             if not predecessor.kvs:
                 break
             yield from self._wait(predecessor.kvs[0].key, predecessor.revision)
-        own_key = yield from self._members.send(requests.read(self.key))
+        own_key = yield from self._members.send(requests.read(self.key), total=total)
         if not own_key.kvs or own_key.kvs[0].create_revision != fence:
             raise LeaseLost("the lease was lost while waiting for the lock or election")
         keeper.check()
         self.fence = fence
 
-    def _predecessor(self, fence: int) -> Flow[Range]:
+    def _predecessor(self, fence: int, total: TotalTimeout) -> Flow[Range]:
         """Reads the claim immediately before this one in the queue. The result is empty if there is none."""
         newest = {"sort_target": "CREATE", "sort_order": "DESCEND", "limit": 1}
         request = requests.read(self._prefix, prefix_end(self._prefix), max_create_revision=fence - 1, **newest)
-        return (yield from self._members.send(request))
+        return (yield from self._members.send(request, total=total))
 
     def _wait(self, key: bytes, revision: int) -> Flow[None]:
         """Waits until `key` is deleted after `revision`. Also returns if that revision has been compacted."""
-        left = None if self._deadline is None else self._deadline - time.monotonic()
+        left = None if self._deadline == math.inf else self._deadline - time.monotonic()
         if left is not None and left <= 0:
             raise DeadlineExceeded("timed out waiting for another holder", "DEADLINE_EXCEEDED")
-        resumable = self._resumable = ResumableWatch(self._members, key, start_revision=revision + 1, timeout=left)
+        resumable = self._resumable = ResumableWatch.after(self._members, key, b"", revision, timeout=left)
         if self._lost:
             resumable.close()
         try:
@@ -105,14 +107,14 @@ class Claim:
             resumable.close()
         raise LeaseLost("the lease was lost while waiting for the lock or election")
 
-    def proclaim(self, value: Data, lease: int) -> Flow[None]:
+    def proclaim(self, value: Data, lease: int, timeout: float | None) -> Flow[None]:
         """Updates the value of this claim's key, provided that the claim still holds the leadership.
 
         Raises:
             LeaseLost: if the claim no longer holds the leadership.
         """
         txn = Txn([self.held], [Put(self.key, value, lease)])
-        done = yield from self._members.send(requests.txn(txn, repeatable=True))
+        done = yield from self._members.send(requests.txn(txn, repeatable=True), timeout)
         if not done.succeeded:
             raise LeaseLost("leadership was lost, and another candidate may have been elected")
 
@@ -139,6 +141,10 @@ class LeaderObserver:
         """Whether the leader must be read. It stays set if the read fails or is cancelled."""
         self.closed = False
 
+    @property
+    def connected(self) -> bool:
+        return (resumable := self._resumable) is not None and resumable.connected
+
     def close(self) -> None:
         self.closed = True
         if self._resumable is not None:
@@ -164,7 +170,7 @@ class LeaderObserver:
         """
         if self._resumable is None:
             end = prefix_end(self._prefix)
-            self._resumable = ResumableWatch(self._members, self._prefix, end, start_revision=self._seen + 1)
+            self._resumable = ResumableWatch.after(self._members, self._prefix, end, self._seen)
         if self.closed:  # Another thread may have called `close` before the watch existed.
             return False
         try:

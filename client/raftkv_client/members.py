@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TypeAlias, TypeVar
 
+from raftkv_client.deadlines import UNLIMITED, TotalTimeout
 from raftkv_client.errors import Error, error_of
+from raftkv_client.outages import OutageLog
 from raftkv_client.protocol import response_type
 from raftkv_client.requests import Request, authenticate
 from raftkv_client.steps import Failure, Flow, Metadata, Pause, Send
@@ -55,6 +57,12 @@ def backoff_seconds(failures: int, members: int) -> float:
     return min(backoff, MAX_BACKOFF_SECONDS) * random.uniform(0.5, 1)
 
 
+class _Outcome:
+    """Records whether any attempt of a request may have been applied. A later rejection does not change that."""
+
+    is_unknown = False
+
+
 class Members:
     """Routes requests to the members of a cluster. The same member is used until a request to it fails."""
 
@@ -65,6 +73,9 @@ class Members:
         user: str | None,
         password: str | None,
         observer: Observer | None,
+        *,
+        names: Sequence[str] = (),
+        random_start: bool = False,
     ) -> None:
         if (user is None) != (password is None):
             raise ValueError("user and password must be set together")
@@ -72,7 +83,9 @@ class Members:
             raise ValueError("the timeout must be positive")
         self.count = count
         self.timeout = timeout
-        self.current = 0
+        # The replicas of an application may all seed the default generator with the same number.
+        self.current = random.SystemRandom().randrange(count) if random_start else 0
+        self._names = names or [f"endpoint {index}" for index in range(count)]
         self.closed = False
         self._user = None if user is None or password is None else (user, password)
         self._token: str | None = None
@@ -87,7 +100,11 @@ class Members:
         if self._observer is not None:
             self._observer(method, time.monotonic() - begin, outcome)
 
-    def metadata(self, local: bool, deadline: float) -> Flow[Metadata]:
+    def describe(self, member: int, failure: Failure) -> str:
+        """Returns the cause of a failure for the log."""
+        return f"{self._names[member]}: {failure.text or failure.code}"
+
+    def metadata(self, local: bool, deadline: float, outage: OutageLog | None = None) -> Flow[Metadata]:
         """Returns the gRPC metadata for a call, authenticating first if a token is needed.
 
         Unless `local` is set, the metadata requires the member to have a leader.
@@ -98,7 +115,7 @@ class Members:
         token = self._token
         if token is None:
             try:
-                token = yield from self._send_with_retries(authenticate(*self._user), deadline, leader)
+                token = yield from self._send_with_retries(authenticate(*self._user), deadline, leader, outage)
             except Failure as failure:
                 if _AUTH_DISABLED not in failure.text:
                     raise error_of(failure) from None
@@ -116,29 +133,45 @@ class Members:
             self._token = None
         return True
 
-    def send(self, request: Request[T], timeout: float | None = None) -> Flow[T]:
+    def send(
+        self,
+        request: Request[T],
+        timeout: float | None = None,
+        total: TotalTimeout = UNLIMITED,
+        outage: OutageLog | None = None,
+    ) -> Flow[T]:
         """Sends the request to an available member and returns the parsed response.
 
-        A request that is not `repeatable` is retried only if it certainly had no effect.
+        A request that is not `repeatable` is retried only if it certainly had no effect. `total` is the limit of the
+        call that the request is a part of. `outage` receives the failures that are retried.
 
         Raises:
             Error: if the request is rejected or times out.
         """
-        deadline = time.monotonic() + (self.timeout if timeout is None else timeout)
-        logins = 0
-        while True:
-            metadata = yield from self.metadata(request.local, deadline)
-            try:
-                return (yield from self._send_with_retries(request, deadline, metadata))
-            except Failure as failure:
-                logins += 1
-                if logins > LOGINS_PER_CALL or not self.should_reauthenticate(failure.text, metadata):
-                    outcome_unknown = (
-                        not request.repeatable and failure.code in _UNKNOWN_OUTCOME_CODES and not had_no_effect(failure)
-                    )
-                    raise error_of(failure, outcome_unknown) from None
+        total.check()
+        deadline = min(total.deadline, time.monotonic() + (self.timeout if timeout is None else timeout))
+        logins, outcome = 0, _Outcome()
+        try:
+            while True:
+                metadata = yield from self.metadata(request.local, deadline, outage)
+                try:
+                    return (yield from self._send_with_retries(request, deadline, metadata, outage, outcome))
+                except Failure as failure:
+                    logins += 1
+                    if logins > LOGINS_PER_CALL or not self.should_reauthenticate(failure.text, metadata):
+                        raise error_of(failure) from None
+        except Error as error:
+            error.may_have_happened = request.writes and outcome.is_unknown
+            raise
 
-    def _send_with_retries(self, request: Request[T], deadline: float, metadata: Metadata) -> Flow[T]:
+    def _send_with_retries(
+        self,
+        request: Request[T],
+        deadline: float,
+        metadata: Metadata,
+        outage: OutageLog | None,
+        outcome: _Outcome | None = None,
+    ) -> Flow[T]:
         """Tries the members in turn until one responds, the failure cannot be retried, or the deadline passes."""
         failures = 0
         message = request.message.SerializeToString()
@@ -151,6 +184,8 @@ class Members:
                 response = yield Send(member, request.method, message, metadata, seconds)
             except Failure as failure:
                 self.observe(request.method, begin, failure.code)
+                if outcome is not None and failure.code in _UNKNOWN_OUTCOME_CODES and not had_no_effect(failure):
+                    outcome.is_unknown = True
                 retry = had_no_effect(failure) or (request.repeatable and failure.code in _FAILOVER_CODES)
                 if retry or failure.code in _FAILOVER_CODES:
                     self.fail_over_from(member)
@@ -158,6 +193,8 @@ class Members:
                 pause = backoff_seconds(failures, self.count)
                 if not retry or time.monotonic() + pause >= deadline:
                     raise
+                if outage is not None:
+                    outage.failed(self.describe(member, failure))
                 if pause:
                     yield Pause(pause)
             else:

@@ -20,6 +20,7 @@ class Request(Generic[T]):
     Attributes:
         repeatable: True if executing the request twice is harmless, so it can be retried when no response arrives.
         local: True if a member without a leader may serve the request.
+        writes: True if the request may change keys, so that an unknown outcome sets `may_have_happened`.
     """
 
     method: str
@@ -27,6 +28,7 @@ class Request(Generic[T]):
     parse: Callable[[Any], T]
     repeatable: bool = False
     local: bool = False
+    writes: bool = False
 
 
 def key_value(kv: Any) -> KeyValue:
@@ -68,18 +70,25 @@ def read(key: bytes, end: bytes = b"", **fields: Any) -> Request[Range]:
     return Request("KV/Range", body, _range, repeatable=True, local=body.serializable)
 
 
+def header(key: bytes) -> Request[Any]:
+    """Builds a linearizable read of `key`, whose result is the header with the `cluster_id` and the `revision`."""
+    body = message("RangeRequest")(key=key, count_only=True)
+    return Request("KV/Range", body, lambda response: response.header, repeatable=True)
+
+
 def put(key: Data, value: Data, lease: LeaseId, previous: bool) -> Request[Written]:
     body = message("PutRequest")(key=as_bytes(key), value=as_bytes(value), lease=lease_id(lease), prev_kv=previous)
-    return Request("KV/Put", body, _written)
+    return Request("KV/Put", body, _written, writes=True)
 
 
 def delete(key: bytes, end: bytes, previous: bool) -> Request[Deleted]:
     body = message("DeleteRangeRequest")(key=key, range_end=end, prev_kv=previous)
-    return Request("KV/DeleteRange", body, _deleted)
+    return Request("KV/DeleteRange", body, _deleted, writes=True)
 
 
 def txn(transaction: Txn, *, repeatable: bool = False) -> Request[TxnResult]:
-    return Request("KV/Txn", txn_message(transaction), _txn_result, repeatable or only_reads(transaction))
+    writes = not only_reads(transaction)
+    return Request("KV/Txn", txn_message(transaction), _txn_result, repeatable or not writes, writes=writes)
 
 
 def grant(ttl: int) -> Request[tuple[int, int]]:
@@ -93,7 +102,7 @@ def grant(ttl: int) -> Request[tuple[int, int]]:
 
 def revoke(lease: LeaseId) -> Request[None]:
     body = message("LeaseRevokeRequest")(ID=lease_id(lease))
-    return Request("Lease/LeaseRevoke", body, lambda response: None, repeatable=True)
+    return Request("Lease/LeaseRevoke", body, lambda response: None, repeatable=True, writes=True)
 
 
 def keep_alive(lease: int) -> Request[int]:
@@ -103,6 +112,12 @@ def keep_alive(lease: int) -> Request[int]:
     """
     body = message("LeaseKeepAliveRequest")(ID=lease)
     return Request("Lease/LeaseKeepAlive", body, lambda response: int(response.TTL), repeatable=True)
+
+
+def time_to_live(lease: int) -> Request[int]:
+    """Builds a LeaseTimeToLive request, whose result is the remaining seconds, or is negative for a missing lease."""
+    body = message("LeaseTimeToLiveRequest")(ID=lease)
+    return Request("Lease/LeaseTimeToLive", body, lambda response: int(response.TTL), repeatable=True)
 
 
 def authenticate(name: str, password: str) -> Request[str]:

@@ -24,6 +24,8 @@ class Stream(Protocol):
 
     def cancelled(self) -> bool: ...
 
+    def done(self) -> bool: ...
+
 
 @dataclass(frozen=True, slots=True)
 class Send:

@@ -9,8 +9,9 @@ from typing import Any, TypeVar
 import grpc
 import grpc.aio
 
-from raftkv_client.connections import Tls, credentials, options
-from raftkv_client.steps import Failure, Flow, Open, Pause, Receive, Send, Step
+from raftkv_client.channels import Call, Channels
+from raftkv_client.connections import Tls
+from raftkv_client.steps import Failure, Flow, Open, Pause, Receive, Step
 
 T = TypeVar("T")
 
@@ -18,40 +19,47 @@ T = TypeVar("T")
 class _Stream:
     """A response stream that survives the cancellation of a waiting task. gRPC itself would cancel the call."""
 
-    def __init__(self, call: Any) -> None:
+    def __init__(self, call: Call, step: Open) -> None:
         self._call = call
+        self._responses = call.start(step)
         self._reading: asyncio.Task[Any] | None = None
 
     def cancel(self) -> None:
-        self._call.cancel()
+        self._responses.cancel()
+        self._call.finish()
 
     def cancelled(self) -> bool:
-        return bool(self._call.cancelled())
+        return bool(self._responses.cancelled())
+
+    def done(self) -> bool:
+        return bool(self._responses.done())
 
     async def read(self) -> Any:
         while True:
             if self._reading is None:
-                self._reading = asyncio.create_task(self._call.read())
+                self._reading = asyncio.create_task(self._responses.read())
                 # Retrieving the exception keeps asyncio from logging it if no task waits again.
                 self._reading.add_done_callback(lambda task: task.cancelled() or task.exception())
             if self._reading.done():
                 finished, self._reading = self._reading, None
-                return finished.result()
+                response = finished.result()
+                self._call.responded()
+                return response
             await asyncio.wait([self._reading])
+
+
+def _is_connected(channel: Any) -> bool:
+    return channel.get_state() is grpc.ChannelConnectivity.READY
 
 
 class Tasks:
     """Holds the gRPC channels to all members and runs flows. It is bound to the event loop of its first call."""
 
     def __init__(self, targets: Sequence[str], tls: Tls | None) -> None:
-        self._targets = targets
-        self._options = options(tls)
-        self._credentials = credentials(tls) if tls else None
-        self._channels: dict[int, Any] = {}
-        self._methods: dict[tuple[int, str, bool], Any] = {}
+        self._channels = Channels(grpc.aio, _is_connected, targets, tls)
 
     async def close(self) -> None:
-        for item in self._channels.values():
+        for item in self._channels.close():
             await item.close()
 
     async def run(self, flow: Flow[T]) -> T:
@@ -73,14 +81,23 @@ class Tasks:
     async def _do(self, step: Step) -> Any:
         if isinstance(step, Pause):
             return await asyncio.sleep(step.seconds)
+        for channel in self._channels.take_unused():
+            await channel.close()
         try:
             if isinstance(step, Receive):
                 response = await step.stream.read()  # type: ignore[attr-defined]
                 if response is grpc.aio.EOF:
                     raise Failure("UNAVAILABLE", "the member closed the stream")
                 return response
-            call = self._method(step)(step.message, timeout=step.timeout, metadata=step.metadata)
-            return _Stream(call) if isinstance(step, Open) else await call
+            call = self._channels.call(step.member)
+            if isinstance(step, Open):
+                return _Stream(call, step)
+            try:
+                response = await call.start(step)
+                call.responded()
+                return response
+            finally:
+                call.finish()
         except grpc.aio.AioRpcError as error:
             raise Failure(error.code().name, error.details() or "") from None
         except grpc.aio.UsageError as error:  # the channel is closed
@@ -91,22 +108,3 @@ class Tasks:
                 raise
             # The task was not cancelled, so the client cancelled the gRPC call itself.
             raise Failure("CANCELLED", "the call was cancelled") from None
-
-    def _method(self, step: Send | Open) -> Any:
-        streaming = isinstance(step, Open)
-        known = self._methods.get((step.member, step.method, streaming))
-        if known is None:
-            channel = self._channel(step.member)
-            kind = channel.unary_stream if streaming else channel.unary_unary
-            known = self._methods[step.member, step.method, streaming] = kind(f"/etcdserverpb.{step.method}")
-        return known
-
-    def _channel(self, member: int) -> Any:
-        """Returns the member's channel. It is created on first use, because a channel is bound to the running loop."""
-        if member not in self._channels:
-            target = self._targets[member]
-            if self._credentials is None:
-                self._channels[member] = grpc.aio.insecure_channel(target, options=self._options)
-            else:
-                self._channels[member] = grpc.aio.secure_channel(target, self._credentials, options=self._options)
-        return self._channels[member]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Literal, Protocol, TypeAlias
 
@@ -70,6 +70,30 @@ class Range:
 
     def __len__(self) -> int:
         return len(self.kvs)
+
+
+class Snapshot(Mapping[bytes, KeyValue]):
+    """The keys of a cache at one revision, as a mapping that never changes. It iterates in key order.
+
+    Attributes:
+        revision: a revision at which the prefix had exactly these keys and values.
+    """
+
+    def __init__(self, kvs: Mapping[bytes, KeyValue], revision: int) -> None:
+        self._kvs = dict(kvs)
+        self.revision = revision
+
+    def __getitem__(self, key: Data) -> KeyValue:
+        return self._kvs[as_bytes(key)]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(sorted(self._kvs))
+
+    def __len__(self) -> int:
+        return len(self._kvs)
+
+    def __repr__(self) -> str:
+        return f"<Snapshot of {len(self)} keys at revision {self.revision}>"
 
 
 @dataclass(frozen=True, slots=True)

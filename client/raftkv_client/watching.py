@@ -1,15 +1,21 @@
-"""A watch that resumes from its last revision when its connection breaks."""
+"""A watch that resumes from its last revision when its connection breaks.
+
+A cluster that was restored from a backup may be at a lower revision than the watch, which would then wait silently and
+skip the new history. A lagging member also reports a lower revision, so only a linearizable read can prove a restore.
+"""
 
 from __future__ import annotations
 
 import time
 from collections import deque
-from typing import Any
+from enum import Enum, auto
+from typing import Any, Self
 
 from raftkv_client.errors import COMPACTED, Compacted, DeadlineExceeded, Error, Unavailable, error_of
 from raftkv_client.members import Members, backoff_seconds
+from raftkv_client.outages import OutageLog
 from raftkv_client.protocol import message, response_type
-from raftkv_client.requests import event
+from raftkv_client.requests import event, header
 from raftkv_client.steps import Failure, Flow, Metadata, Open, Pause, Receive, Stream
 from raftkv_client.values import Event
 
@@ -17,6 +23,15 @@ _METHOD = "Watch/Watch"
 _RECONNECT_CODES = ("UNAVAILABLE", "INTERNAL", "CANCELLED")
 """Status codes on which the watch reconnects: the member stopped, the connection broke, or the leader was lost."""
 _BUSY = "etcdserver: too many requests"
+
+
+class _State(Enum):
+    """The state of a watch's current stream."""
+
+    CONNECTING = auto()
+    BEHIND = auto()
+    """The member has created the watch at a lower revision than the cluster had before."""
+    CONNECTED = auto()
 
 
 class ResumableWatch:
@@ -37,7 +52,16 @@ class ResumableWatch:
     ) -> None:
         self._members = members
         self._create_fields = {"key": key, "range_end": end, "prev_kv": previous, "progress_notify": True}
+        self._key = key
         self._next = start_revision
+        self._highest_revision = 0
+        """The highest revision that the cluster has reported. The caller's start revision may be in the future."""
+        self._cluster_id = 0
+        """If set, the watch does not continue on a cluster with another ID."""
+        self._restore: tuple[str, int] | None = None
+        """The arguments of Compacted after a restore. They are kept, because the new history may overtake the old."""
+        self._state = _State.CONNECTING
+        self._outage = OutageLog(f"the watch on {key!r}")
         self._deadline = None if timeout is None else time.monotonic() + timeout
         self._pending: deque[Event] = deque()
         self._delivered = start_revision - 1
@@ -48,6 +72,22 @@ class ResumableWatch:
         self.created = False
         self.closed = False
         self.member = members.current
+
+    @classmethod
+    def after(
+        cls, members: Members, key: bytes, end: bytes, revision: int, timeout: float | None = None, cluster_id: int = 0
+    ) -> Self:
+        """Returns a watch that continues a read at `revision`. It also detects a restore since that read."""
+        watch = cls(members, key, end, revision + 1, timeout=timeout)
+        watch._highest_revision, watch._cluster_id = revision, cluster_id
+        return watch
+
+    @property
+    def connected(self) -> bool:
+        """Whether a member has created the watch on a stream that is still open."""
+        stream = self._stream
+        is_open = stream is not None and not stream.done() and not self._members.closed
+        return is_open and self._state is _State.CONNECTED
 
     @property
     def revision(self) -> int:
@@ -90,17 +130,30 @@ class ResumableWatch:
             self._delivered = found.kv.mod_revision
         return found
 
+    def next_revisions(self) -> Flow[list[Event]]:
+        """Returns all events of the next one or more revisions, or no events if the watch was closed."""
+        if (first := (yield from self.next())) is None:
+            return []
+        events = [first, *self._pending]
+        self._pending.clear()
+        self._delivered = events[-1].kv.mod_revision
+        return events
+
     def _advance(self, open_deadline: float | None) -> Flow[None]:
         """Receives and processes one response, connecting first if necessary, or handles one failure."""
+        if self._restore is not None:
+            raise Compacted(*self._restore)
         try:
             if self._stream is None or self._stream.cancelled():
                 yield from self._connect()
+            if self._state is _State.BEHIND:
+                yield from self._check_for_restore()
+                return
             assert self._stream is not None
             response = response_type(_METHOD).FromString((yield Receive(self._stream)))
             if response.canceled:
                 self._disconnect()
                 self._raise_cancelled(response)
-            self._failures = 0
             self._handle_response(response)
         except Failure as failure:
             self._disconnect()
@@ -110,11 +163,13 @@ class ResumableWatch:
     def _connect(self) -> Flow[None]:
         if self._members.closed:
             raise Error("the client is closed", "CANCELLED")
-        now = time.monotonic()
+        self._state, self.member = _State.CONNECTING, self._members.current
         try:
-            self._metadata = yield from self._members.metadata(False, now + self._members.timeout)
+            deadline = time.monotonic() + self._request_seconds()
+            self._metadata = yield from self._members.metadata(False, deadline, self._outage)
         except (Unavailable, DeadlineExceeded) as error:
             raise Failure("UNAVAILABLE", str(error)) from None
+        now = time.monotonic()
         left = None if self._deadline is None else max(0.0, self._deadline - now)
         create = message("WatchCreateRequest")(start_revision=self._next, **self._create_fields)
         request = message("WatchRequest")(create_request=create).SerializeToString()
@@ -123,10 +178,47 @@ class ResumableWatch:
         if self.closed:
             self._stream.cancel()
 
+    def _request_seconds(self) -> float:
+        """Returns the timeout of a login or a read, which must not outlast the watch's own timeout."""
+        timeout = self._members.timeout
+        return timeout if self._deadline is None else min(timeout, self._deadline - time.monotonic())
+
+    def _check_for_restore(self) -> Flow[None]:
+        """Reads the cluster's revision. The read names the watched key, because the user may read no other key."""
+        try:
+            current = yield from self._members.send(header(self._key), self._request_seconds(), outage=self._outage)
+        except Error as error:
+            raise Failure("UNAVAILABLE" if isinstance(error, DeadlineExceeded) else error.code, str(error)) from None
+        if current.revision < self._highest_revision:
+            self._set_restored(f"revision fell from {self._highest_revision} to {current.revision}", current.revision)
+        else:
+            self._set_connected()
+
+    def _set_restored(self, evidence: str, revision: int) -> None:
+        self._disconnect()
+        self._restore = (
+            f"etcdserver: mvcc: {COMPACTED} (the cluster was restored or replaced: its {evidence})",
+            revision,
+        )
+
+    def _set_connected(self) -> None:
+        self._state, self.created, self._failures = _State.CONNECTED, True, 0
+        self._outage.recovered()
+
+    def _handle_created(self, cluster_id: int, revision: int) -> None:
+        starts_in_future = self._next > self._highest_revision + 1
+        if self._cluster_id and cluster_id not in (0, self._cluster_id):  # A proxy may omit the ID.
+            self._set_restored(f"ID changed from {self._cluster_id:x} to {cluster_id:x}", revision)
+        elif revision < self._highest_revision and not starts_in_future:
+            self._state = _State.BEHIND
+        else:
+            self._set_connected()
+
     def _handle_response(self, response: Any) -> None:
         revision = response.header.revision
+        self._highest_revision = max(self._highest_revision, revision)
         if response.created:
-            self.created = True
+            self._handle_created(response.header.cluster_id, revision)
             if not self._next:
                 # Without a start revision, the watch starts after the member's current revision.
                 self._next, self._delivered = revision + 1, revision
@@ -163,4 +255,7 @@ class ResumableWatch:
             self._members.fail_over_from(self.member)
         if not retry or (open_deadline is not None and now >= open_deadline):
             raise error_of(failure)
+        is_routine_login = login and self._failures == 1
+        if not is_routine_login:
+            self._outage.failed(self._members.describe(self.member, failure))
         yield Pause(backoff_seconds(self._failures, self._members.count))

@@ -7,7 +7,9 @@ from collections.abc import Iterator
 import pytest
 from raftkv_client import Client
 
+from tests.support.client.blocking import blocking_aio_client
 from tests.support.client.clusters import endpoints, members
+from tests.support.client.fake_member import FakeMember
 from tests.support.server.processes import Cluster
 
 
@@ -22,3 +24,24 @@ def client(three: Cluster) -> Iterator[Client]:
     with Client(endpoints(three)) as made:
         yield made
         made.delete_prefix("")
+
+
+@pytest.fixture
+def aio_client():
+    """The asyncio client's class, with the synchronous API."""
+    with blocking_aio_client() as kind:
+        yield kind
+
+
+@pytest.fixture(params=["threads", "asyncio"])
+def connect(request):
+    """The class of each client."""
+    return Client if request.param == "threads" else request.getfixturevalue("aio_client")
+
+
+@pytest.fixture
+def fake() -> Iterator[FakeMember]:
+    member = FakeMember()
+    member.start()
+    yield member
+    member.stop()

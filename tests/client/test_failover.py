@@ -244,3 +244,9 @@ def test_a_lease_is_renewed_before_use_if_granting_it_took_longer_than_its_ttl(m
     keeper = LeaseKeeper(Members(2, 10, None, None, None), 3)
     assert len(run_flow(keeper.grant(), answers())) == 2
     assert not keeper.is_lost()
+
+
+def test_clients_start_at_the_first_endpoint_unless_random_start_is_set(connect) -> None:
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
+    assert {connect(addresses).endpoint for _ in range(20)} == {addresses[0]}
+    assert {connect(addresses, random_start=True).endpoint for _ in range(100)} == set(addresses)

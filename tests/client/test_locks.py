@@ -182,9 +182,9 @@ def test_locks_and_elections_interoperate_with_etcdctl(
 
 def test_lock_waiter_keeps_waiting_for_the_holder_after_its_watch_is_compacted(three, client, monkeypatch):
     client.put("queue/holder", "")
-    watch, watched = locks.ResumableWatch, []
+    watch, watched = locks.ResumableWatch.after, []
 
-    def compact_then_release(members, key, **options):
+    def compact_then_release(members, key, *arguments, **options):
         watched.append(key)
         if len(watched) == 1:
             client.put("other", "1")
@@ -192,8 +192,29 @@ def test_lock_waiter_keeps_waiting_for_the_holder_after_its_watch_is_compacted(t
             client.get("other")  # A linearizable read waits until the client's member has applied the compaction.
         else:
             client.delete(key)
-        return watch(members, key, **options)
+        return watch(members, key, *arguments, **options)
 
-    monkeypatch.setattr(locks, "ResumableWatch", compact_then_release)
+    monkeypatch.setattr(locks.ResumableWatch, "after", compact_then_release)
     with client.lock("queue", timeout=START_SECONDS):
         assert watched == [b"queue/holder"] * 2
+
+
+def test_acquire_returns_true_and_a_waiter_leaves_the_queue_at_its_total_timeout(connect, three: Cluster) -> None:
+    with connect(endpoints(three)) as client:
+        for lock in (client.lock("true"), client.elect("true", "v")):
+            assert lock.acquire() is True
+            with pytest.raises(DeadlineExceeded):
+                client.lock("true", total_timeout=0.1).acquire()
+            wait_until("an empty queue", lambda: client.get_prefix("true/").count == 1)
+            lock.release()
+
+
+def test_a_lease_can_be_inspected_and_renewed_by_its_id(connect, three: Cluster) -> None:
+    with connect(endpoints(three)) as client:
+        lease = client.grant(600)
+        wait_until("a lower remaining time", lambda: 0 < client.time_to_live(lease) < 599)
+        wait_until("the whole TTL", lambda: client.renew(lease) == 600 and client.time_to_live(lease) >= 599)
+        client.revoke(lease)
+        for call in (client.renew, client.time_to_live):
+            with pytest.raises(LeaseLost):
+                call(lease)

@@ -130,7 +130,7 @@ def test_watch_resumes_from_the_last_progress_notification_when_the_server_close
     def serve(request: bytes, _: object) -> Iterator[bytes]:
         start_revisions.append(message("WatchRequest").FromString(request).create_request.start_revision)
         response = message("WatchResponse")
-        yield response(created=True, header={"revision": 5}).SerializeToString()
+        yield response(created=True, header={"revision": start_revisions[-1] or 5}).SerializeToString()
         if len(start_revisions) == 1:
             for revision in (20, 10):  # The outdated notification must be ignored.
                 yield response(header={"revision": revision}).SerializeToString()

@@ -23,3 +23,10 @@ def anchors(page: Path) -> set[str]:
     titles = re.findall(r"^#+ (.+)$", text, flags=re.MULTILINE)
     derived = {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
     return derived | set(re.findall(r'<a id="([^"]+)"></a>', text))
+
+
+def python_example(page: str, fragment: str) -> str:
+    """Returns the only Python example on a page that contains `fragment`."""
+    examples = re.findall(r"^```python\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
+    (found,) = (example for example in examples if fragment in example)
+    return found

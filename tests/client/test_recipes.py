@@ -1,0 +1,63 @@
+"""The manual's Python examples run as printed. `test_long_running_service.py` runs the registration recipes."""
+
+import os
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+
+from tests.support.client.clusters import endpoints
+from tests.support.manual import ROOT, python_example
+from tests.support.polling import wait_until
+
+pytestmark = pytest.mark.slow
+RECIPES = "docs/python-recipes.md"
+ENVIRONMENT = {"PYTHONPATH": str(ROOT / "client"), "PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
+
+
+def test_the_example_of_the_connection_guide_runs(three, client, capsys):
+    exec(python_example("docs/connect.md", "raftkv_client").replace("demo:2379", ",".join(endpoints(three))), {})
+    assert capsys.readouterr().out == "b'config/colour' b'blue'\n"
+
+
+def test_the_pytest_fixture_runs_a_member(tmp_path):
+    (tmp_path / "test_example.py").write_text(python_example(RECIPES, "pytest.fixture"))
+    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", f"--basetemp={tmp_path / 'tmp'}"]
+    subprocess.run(command, cwd=tmp_path, env=ENVIRONMENT, timeout=120, check=True)
+
+
+@pytest.mark.parametrize("flags", [[], pytest.param(["--preload"], marks=pytest.mark.long)])
+def test_a_gevent_worker_serves_requests_and_renews_its_lease_while_it_waits_for_a_lock(three, client, tmp_path, flags):
+    (tmp_path / "gunicorn.conf.py").write_text(python_example(RECIPES, "init_gevent"))
+    source = python_example(RECIPES, "start_response").replace("demo:2379", ",".join(endpoints(three)))
+    (tmp_path / "service.py").write_text(source)
+
+    def get(path):
+        with closing(HTTPConnection(*listener.getsockname(), timeout=60)) as connection:
+            connection.request("GET", path)
+            return connection.getresponse().read()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as threads:
+        command = [sys.executable, "-m", "gunicorn", f"--bind=fd://{listener.fileno()}", *flags, "service:app"]
+        environment = {**ENVIRONMENT, "HOME": str(tmp_path)}
+        server = subprocess.Popen(command, cwd=tmp_path, env=environment, pass_fds=[listener.fileno()])
+        try:
+            with client.lock("jobs/report") as lock:
+                waiter = threads.submit(get, "/report")
+                (queued,) = wait_until(
+                    "the waiter", lambda: [kv for kv in client.get_prefix("jobs/") if kv.key != lock.key]
+                )
+                client.put("config/colour", "green")
+                wait_until("the cached value", lambda: get("/") == b"green")
+                wait_until("an older lease", lambda: client.time_to_live(queued.lease) <= 7)
+                wait_until("a renewal", lambda: client.time_to_live(queued.lease) > 7)
+                assert not waiter.done()
+            assert waiter.result(60) == b"green" and client.get("report").value == b"done"
+        finally:
+            server.terminate()
+            server.wait(60)
