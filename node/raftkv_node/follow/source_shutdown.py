@@ -12,12 +12,13 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 from urllib.parse import urlsplit
 
 import grpc
 
-from raftkv_node.remote.client import Access, connect
+from raftkv_node.remote.client import Access, Remote
 
 _PROBE_TIMEOUT_SECONDS: Final = 1.0
 _PROBE_INTERVAL_SECONDS: Final = 0.5
@@ -30,7 +31,7 @@ class Endpoint:
 
     def __init__(self, url: str, access: Access) -> None:
         self.url = url
-        self._channel = connect(url, access.cacert, access.cert, access.key)
+        self._remote = Remote(replace(access, endpoints=(url,)))
         self._was_connected = False
         self.answers = False
         """Whether the last probe got a response."""
@@ -55,11 +56,12 @@ class Endpoint:
             if other:
                 return f"it cannot be reached: {other[0]}"
             return "" if self._was_connected else "it refuses connections, but this command never saw it stop"
+        self._remote.close()  # The handshake may have failed. The next probe reads the TLS files again.
         return "it accepts connections"
 
     def _call(self) -> grpc.StatusCode:
         try:
-            self._channel.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=_PROBE_TIMEOUT_SECONDS)
+            self._remote.channel().unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=_PROBE_TIMEOUT_SECONDS)
         except grpc.RpcError as error:
             return error.code()
         return grpc.StatusCode.OK

@@ -23,6 +23,7 @@ from raftkv_node.remote.failures import (
     needs_login,
 )
 from raftkv_node.remote.flags import endpoint_urls
+from raftkv_node.remote.tls_files import TlsFiles
 from raftkv_node.util import signals
 from raftkv_node.util.addresses import grpc_target
 from raftkv_node.util.secret_files import read_password, read_token
@@ -118,6 +119,7 @@ class Remote:
     def __init__(self, access: Access, *, grpc_retries: bool = True) -> None:
         """A caller that repeats its failed calls can disable `grpc_retries`, which cost CPU time in every call."""
         self.access = access
+        self._tls_files = TlsFiles(access.cacert, access.cert, access.key)
         self._endpoint_index = 0
         self._has_responded = False
         self._options = {"grpc.enable_retries": int(grpc_retries)}
@@ -149,8 +151,8 @@ class Remote:
 
     def _connect(self) -> grpc.Channel:
         if self._channel is None:
-            access = self.access
-            files, fails_over = (access.cacert, access.cert, access.key), len(access.endpoints) > 1
+            files = self._tls_files.current() if self.endpoint.startswith("https://") else (None, None, None)
+            fails_over = len(self.access.endpoints) > 1
             self._channel = connect(self.endpoint, *files, fails_over, self._options)
         return self._channel
 
@@ -277,20 +279,19 @@ class Remote:
 
 def connect(
     url: str,
-    cacert: Path | None,
-    cert: Path | None,
-    key: Path | None,
+    cacert: bytes | None,
+    cert: bytes | None,
+    key: bytes | None,
     fails_over: bool = False,
     overrides: Mapping[str, int] | None = None,
 ) -> grpc.Channel:
-    """Returns a channel to one endpoint. Raises `OSError` if a certificate or the key cannot be read."""
+    """Returns a channel to one endpoint. The CA, the certificate and the key are in PEM format."""
     address, named = grpc_target(url.partition("://")[2].rstrip("/") if "://" in url else url)
     defaults = dict(_OPTIONS + _FAILOVER_OPTIONS if fails_over else _OPTIONS)
     options = list({**defaults, **(overrides or {})}.items())
     if not url.startswith("https://"):
         return grpc.insecure_channel(address, options)
-    files = [None if path is None else path.read_bytes() for path in (cacert, key, cert)]
-    return grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), [*options, *named])
+    return grpc.secure_channel(address, grpc.ssl_channel_credentials(cacert, key, cert), [*options, *named])
 
 
 def system_ca_file() -> Path:

@@ -221,9 +221,8 @@ def test_a_comparison_of_changes_must_reach_its_last_revision(last, problem):
 
 @pytest.mark.parametrize("url", ["member:1234", "https://member:1234", "member"])
 def test_an_endpoint_is_closed_only_if_it_has_answered_and_now_refuses_all_connections(monkeypatch, url):
-    monkeypatch.setattr(source_shutdown, "connect", Mock())
     monkeypatch.setattr(source_shutdown, "socket", sockets := Mock(gaierror=source_shutdown.socket.gaierror))
-    endpoint, refused = source_shutdown.Endpoint(url, Mock()), ConnectionRefusedError()
+    endpoint, refused = source_shutdown.Endpoint(url, Access("source", (url,))), ConnectionRefusedError()
     for code, errors, is_closed in (
         ("UNAVAILABLE", [refused], False),
         ("OK", [refused], False),
