@@ -2,7 +2,8 @@
 
 The ``kubernetes`` package reads the kubeconfig or the pod's service account. An aiohttp middleware applies the result
 to each request. When the API server answers 401, the middleware reads the credentials again, which runs an exec plugin
-again, and repeats the request once. The server has not processed a request that it answered with 401.
+again, and repeats the request once. The server has not processed a request that it answered with 401. The same
+applies after a failed TLS handshake, because the CA may have been rotated.
 """
 
 from __future__ import annotations
@@ -84,7 +85,13 @@ class ApiConnection:
         self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
     ) -> aiohttp.ClientResponse:
         used = self._credentials
-        response = await send(await self._prepare(request, used))
+        try:
+            response = await send(await self._prepare(request, used))
+        except aiohttp.ClientSSLError:
+            if not await self._reload(used):
+                raise
+            used = self._credentials
+            response = await send(await self._prepare(request, used))
         if response.status == 401 and await self._reload(used):
             response.close()
             response = await send(await self._prepare(request, self._credentials))
@@ -114,7 +121,7 @@ class ApiConnection:
                     if loaded.settings.host.rstrip("/") != self.server:
                         raise KubeconfigError("the kubeconfig now names another server; restart to use it")
                     self._credentials = loaded
-                except KubeconfigError as error:
+                except (KubeconfigError, OSError) as error:  # The CA file of a pod may be incomplete.
                     log.warning("cannot renew the credentials for the API server: %s", error)
                 self._next_reload = time.monotonic() + RELOAD_INTERVAL_SECONDS
             return self._credentials is not used

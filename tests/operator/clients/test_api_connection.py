@@ -238,6 +238,19 @@ def test_a_renewed_client_certificate_is_used_at_once(server):
     assert len(server.served) == 2
 
 
+def test_a_changed_ca_of_the_api_server_is_read_without_a_restart(server):
+    trusted = server.directory / "trusted.crt"
+    trusted.write_bytes(Certificate(server.directory, "previous").path.read_bytes())
+    server.cluster["certificate-authority"] = str(trusted)
+
+    async def rotate(kube):
+        trusted.write_bytes(server.ca.path.read_bytes())
+        await kube.create(PODS, "default", {"n": 1})
+
+    server.run(rotate)
+    assert [json.loads(body) for _, body in server.served] == [{"n": 1}]
+
+
 def test_kopf_stops_instead_of_looping_when_the_credentials_stay_rejected(server):
     async def watch(kube):
         server.accepted = "nobody"
