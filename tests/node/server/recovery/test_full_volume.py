@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -15,6 +16,7 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.space.gate import DELETION_TOO_LARGE
 from raftkv_node.store.errors import NO_SPACE
 
+from tests.support.manual import python_example
 from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel
 from tests.support.server.startup_errors import _read_only_mounts
@@ -174,6 +176,34 @@ def test_d26_a_leader_with_a_full_volume_transfers_leadership_and_catches_up_onc
         full.filler.unlink()
         cluster.wait_healthy()
         assert count(full) == 20
+
+
+@pytest.mark.slow
+def test_m20_plain_grpc_avoids_a_full_follower_with_health_checks_or_once_it_is_stopped(tmp_path: Path) -> None:
+    """The channel with health checks is that of the connection guide. Stopping the member is the runbook's remedy."""
+
+    def write_and_read(connection: grpc.Channel) -> None:
+        kv = rpc_pb2_grpc.KVStub(connection)
+        for _ in range(10):
+            kv.Put(rpc_pb2.PutRequest(key=b"k"), timeout=30)
+            assert kv.Range(rpc_pb2.RangeRequest(key=b"k"), timeout=30).count == 1
+            assert list(kv.RangeStream(rpc_pb2.RangeRequest(key=b"k"), timeout=30))
+
+    with on_volumes(tmp_path, [VOLUME_BYTES] * 3, "disk") as (cluster, members):
+        full = members.pop(cluster.members.index(cluster.leader()) - 1)
+        addresses = ",".join(member.endpoint for member in (full, *members))
+        example, names = python_example("docs/connect.md", "healthCheckConfig"), {}
+        exec(re.sub(r'ipv4:[^"]+', f"ipv4:{addresses}", example), names)
+        with names["channel"] as checked, channel(f"ipv4:{addresses}") as plain:
+            write_and_read(checked)
+            write_and_read(plain)
+            starve(full)
+            wait_until("the release", lambda: put(members[0], b"") and "releasing the clients" in full.log_text())
+            with channel(full.endpoint) as direct, pytest.raises(grpc.RpcError, match="no connection available"):
+                write_and_read(direct)
+            write_and_read(checked)
+            full.stop()
+            write_and_read(plain)
 
 
 @pytest.mark.long
