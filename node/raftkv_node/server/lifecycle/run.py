@@ -20,10 +20,10 @@ from raftkv_node.server.datadir import damage
 from raftkv_node.server.integrity.deletions.deleted_files import DeletedFiles
 from raftkv_node.server.integrity.divergence.disputes import DataRejected
 from raftkv_node.server.lifecycle.exits import EXIT_FAILED, crash, newer_configuration, record_loss
+from raftkv_node.server.lifecycle.readiness import Readiness
 from raftkv_node.server.lifecycle.shutdown import TRANSFER_SECONDS, shut_down, shutdown_step_seconds
 from raftkv_node.server.lifecycle.signals import handle_signals
 from raftkv_node.server.member.failure import Failure
-from raftkv_node.server.membership.members import attributes
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.repair_mode.offline_responder import OfflineResponder, poll_during
 from raftkv_node.server.repair_mode.restart import hand_over, restart_process
@@ -34,8 +34,6 @@ from raftkv_node.server.runtime.huge_pages import HugePages
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store.errors import StoreError
 
-READY_WAIT_SECONDS = 10.0
-"""Maximum wait for a leader before systemd is notified. The first member of a cluster must not time out alone."""
 SWITCH_SECONDS = 0.0005
 """Maximum time for which another thread may hold the GIL while the event loop waits. Python's default is 5 ms."""
 
@@ -49,11 +47,12 @@ def run_node(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
         HugePages(logger, node.metrics).start()
     try:
         with _saving_files_on_failure(node, logger):
-            if systemd.expects_notifications():
-                _notify_ready(node, logger)
+            readiness = Readiness(node, logger, monotonic())
             while not node.stopping:
                 node.turn()
                 now = monotonic()
+                if not readiness.is_announced:
+                    readiness.check(now)
                 collector.tick(now)
                 trimmer.tick(now)
             systemd.notify("STOPPING=1", logger)
@@ -132,23 +131,3 @@ def _restart_if_damaged(node: Node, logger: Logger) -> None:
         logger.error("cannot restart in repair mode", reason=str(failure))
     else:
         restart_process(lambda: node.stopping)
-
-
-def _notify_ready(node: Node, logger: Logger) -> None:
-    """Serves until the member has joined, so that a rolling restart with systemctl waits for each member.
-
-    As in etcd, the member list then has the member's client URLs, which scripts read right after the start.
-    """
-    deadline = monotonic() + READY_WAIT_SECONDS
-
-    def has_joined() -> bool:
-        member = node.member
-        if member is None or not (member.opened and member.leader_id and member.is_published):
-            return False
-        # A member that was added as a voter rejects clients until the leader has promoted it.
-        own = member.configuration.members.get(member.identity.member_id)
-        return own is not None and not (member.is_learner and attributes(own).voter_wished)
-
-    node.run(until=lambda: node.stopping or has_joined() or monotonic() >= deadline)
-    if not node.stopping:
-        systemd.notify("READY=1", logger)

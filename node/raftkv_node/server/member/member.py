@@ -377,6 +377,11 @@ class Member:
         return not self.is_voter and not self.is_standby
 
     @property
+    def has_caught_up(self) -> bool:
+        """Whether this member has caught up with a working quorum since its start."""
+        return self._catch_up is None
+
+    @property
     def may_vote(self) -> bool:
         """Whether this member may take part in consensus at all (M5, M6)."""
         return self.admission.may_vote

@@ -1,18 +1,21 @@
-"""Notifications for a unit with ``Type=notify``."""
+"""Notifications for a unit with ``Type=notify``, and the log line that announces readiness."""
 
 import io
 import os
+import select
 import socket
 from types import SimpleNamespace
 
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server import lifecycle
+from raftkv_node.server.lifecycle.readiness import READY_WAIT_SECONDS, Readiness
+from raftkv_node.server.runtime.conditions import INITIAL_CHECK_PENDING
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.systemd import notify
 
+from tests.support.polling import wait_until
 from tests.support.server.added_member import add_member
-from tests.support.server.processes import START_SECONDS, NodeProcess, channel, cluster, free_ports
+from tests.support.server.processes import START_SECONDS, Cluster, NodeProcess, channel, cluster, free_ports
 
 
 @pytest.fixture
@@ -52,22 +55,42 @@ def test_a_new_member_reports_readiness_only_once_it_is_a_voter_unless_it_was_ad
         assert added.metric("etcd_server_is_learner") == is_learner
 
 
-@pytest.mark.parametrize(("leader_id", "is_published"), [(0, True), (1, False)])
-def test_a_member_without_a_leader_or_published_urls_reports_readiness_after_a_bounded_wait(
-    manager, monkeypatch, leader_id, is_published
-):
-    turns = []
-    monkeypatch.setattr(lifecycle.run, "monotonic", lambda: len(turns))
+@pytest.mark.parametrize("lacking", ["leader_id", "is_published", "has_caught_up", "nothing but a refusal"])
+def test_a_member_that_cannot_serve_notifies_systemd_after_a_bounded_wait_but_logs_no_readiness(manager, lacking):
+    member = SimpleNamespace(**{name: name != lacking for name in ("leader_id", "is_published", "has_caught_up")})
+    refusal, log = None if hasattr(member, lacking) else INITIAL_CHECK_PENDING, io.StringIO()
+    node = SimpleNamespace(stopping=False, member=member, refusal=lambda: refusal)
+    readiness = Readiness(node, Logger(stream=log), 0.0)
+    for seconds in (-1, 0, 1):
+        readiness.check(READY_WAIT_SECONDS + seconds)
+        received = [ready.recv(100) for ready in select.select([manager], [], [], 0)[0]]
+        assert received == ([b"READY=1"] if seconds == 0 else [])
+    assert not log.getvalue()
 
-    def run(until):
-        while not until():
-            turns.append(None)
 
-    member = SimpleNamespace(opened=True, leader_id=leader_id, is_published=is_published)
-    node = SimpleNamespace(stopping=False, member=member, run=run)
-    lifecycle.run._notify_ready(node, Logger())
-    assert len(turns) == lifecycle.run.READY_WAIT_SECONDS
-    assert manager.recv(100) == b"READY=1"
+@pytest.mark.slow
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_put_succeeds_right_after_the_ready_line_that_etcds_fixtures_wait_for(tmp_path, size):
+    made = Cluster(tmp_path, size, None)
+    member, line = made.members[0], " ready to serve client requests\n"
+
+    def put_after_line(count):
+        wait_until("the ready line", lambda: member.log_text().count(line) == count, interval_seconds=0.002)
+        with channel(member.endpoint) as connection:
+            put = rpc_pb2_grpc.KVStub(connection).Put
+            put(rpc_pb2.PutRequest(key=b"k"), timeout=START_SECONDS, metadata=[("hasleader", "true")])
+
+    try:
+        for one in made.members:
+            one.start()
+        put_after_line(1)
+        made.wait_healthy()
+        member.stop()
+        member.start()
+        put_after_line(2)
+    finally:
+        made.kill_all()
+    assert member.log_text().count(line) == 2
 
 
 def test_a_missing_notify_socket_is_logged_and_is_not_fatal(tmp_path, monkeypatch):
