@@ -5,6 +5,7 @@ member would not drain its log buffer (D9). A blocked signal stays pending inste
 blocks SIGTERM before Python starts, and `server.lifecycle` unblocks it once the member has a handler.
 """
 
+import faulthandler
 import os
 import signal
 import sys
@@ -18,6 +19,8 @@ def main() -> int:
         if os.getpid() == 1:  # Exit like any other process, until the command installs its own handler.
             signal.signal(signal.SIGTERM, lambda number, _frame: os._exit(128 + number))
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
+        if sys.__stderr__ is not None:
+            faulthandler.register(signal.SIGQUIT, sys.__stderr__, chain=True)
     from raftkv_node.cli import main as run_command
     from raftkv_node.util.signals import exit_if_interrupted
 

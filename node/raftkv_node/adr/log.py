@@ -35,7 +35,7 @@ from raftkv_node.adr.records import Record, StoredEntry
 from raftkv_node.adr.ring_directories import RingDirectory, lock, wipe
 from raftkv_node.adr.ring_file import LSN_LIMIT
 from raftkv_node.adr.segments import Generation, Segments
-from raftkv_node.util.threads import Wakeup, daemon
+from raftkv_node.util.threads import Wakeup, daemon, run_or_report
 
 #: Fill ratio of the log buffer at which the member starts to propose smaller entries (D6).
 PRESSURE_SHRINK: Final = 0.75
@@ -418,7 +418,7 @@ class Log(ABC):
                 self.on_failed(error)
 
     def _start_thread(self, name: str, target: Callable[[], None]) -> None:
-        thread = daemon(name, target)
+        thread = daemon(name, lambda: run_or_report(target, self._fail))
         thread.start()
         self._threads.append(thread)
 

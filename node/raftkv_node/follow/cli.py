@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import signal
+import threading
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Final
@@ -50,6 +51,7 @@ def _replicate(options: argparse.Namespace) -> int:
     try:
         replica_access = access_from(options, one_scheme=True)
         progress, target = Progress(options.listen), Target(Remote(replica_access))
+        threading.excepthook = progress.report_thread
         if options.promote:
             promote(target, progress, options.buffer)
             return 0

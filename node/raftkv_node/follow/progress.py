@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from typing import Final
 
@@ -25,6 +26,9 @@ class Progress:
             "Time since the replica cluster was last known to be up to date with its source",
             registry=registry,
         )
+        self._errors = Counter(
+            "raftkv_follow_internal_errors", "Bugs after which a thread was restarted", registry=registry
+        )
         self._lag.set_function(lambda: self.lag_seconds)
         self.source_revision = 0
         self.revision = 0
@@ -40,6 +44,11 @@ class Progress:
         """The time for which the source has had, or may have had, changes that the replica cluster lacks."""
         seconds = time.monotonic() - self._up_to_date_at
         return 0.0 if self.revision >= self.source_revision and seconds < SILENT_SECONDS else seconds
+
+    def report_thread(self, failure: threading.ExceptHookArgs) -> None:
+        """Counts and prints a thread's exception, as `threading.excepthook`."""
+        self._errors.inc()
+        threading.__excepthook__(failure)
 
     def source_at(self, revision: int) -> None:
         """Records a revision that the source has reported."""

@@ -106,7 +106,11 @@ class Watch:
             self.ended = stream_error(error, self._remote.access)
         except OSError as error:
             self.ended = RemoteError(f"the source's changes cannot be written to --buffer: {error}")
-        self._created.set()
+        except Exception as error:  # The replicator opens another watch, as after a lost connection.
+            self.ended = Unreachable(f"{self._remote.access.name}: internal error in the watch: {error!r}")
+            raise
+        finally:
+            self._created.set()
 
 
 class Source:

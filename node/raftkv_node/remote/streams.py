@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import grpc
 
-from raftkv_node.util.threads import daemon
+from raftkv_node.util.threads import side_job
 
 SNAPSHOT_STALL_SECONDS: Final = 120.0
 """Timeout for each part of a snapshot, in addition to the time that a scan of the member's database may take."""
@@ -40,7 +40,7 @@ def responses(call: Any, stall_seconds: float) -> Generator[Any, None, None]:
                 stalled.set()
                 call.cancel()
 
-    daemon("stream-timeout", cancel_if_stalled).start()
+    side_job("stream-timeout", cancel_if_stalled).start()
     try:
         for response in call:
             waiting_since = None

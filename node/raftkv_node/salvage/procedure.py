@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import os
 from collections.abc import Iterable
@@ -24,6 +25,7 @@ from raftkv_node.salvage.commits import Commit, Items, find_commits
 from raftkv_node.salvage.log import SalvagedLog
 from raftkv_node.salvage.replay import misses_revocation, replay
 from raftkv_node.salvage.report import Finding, Kind, Report
+from raftkv_node.server.consensus.failed_entry import EntryFailed
 from raftkv_node.server.datadir import identity
 from raftkv_node.server.datadir.dispute import StoredDispute
 from raftkv_node.server.recovery.recreate import REVISION_STEP
@@ -76,7 +78,15 @@ def salvage(
         if commits and log.last_index < commits[0].index:
             log.open_end = log.open_end or "the log is older than the database"
         scratch = stack.enter_context(scratch_directory("salvage", output.parent))
-        password = _build(scratch, commits, log, report)
+        earlier_findings = list(report.findings)
+        try:
+            password = _build(scratch, commits, log, report)
+        except EntryFailed as failed:  # The entry is partly applied, so the state before it must be built again.
+            report = Report(earlier_findings)
+            scratch.joinpath(schema.DATA_FILE).unlink()
+            failed.__traceback__ = failed.__cause__ = failed.__context__ = None  # They hold the first store's index.
+            gc.collect()
+            password = _build(scratch, commits, log, report, failed)
         if password:
             report.add(Kind.AUTH, f"root gets a new password, which is saved as {password_path(output)}")
         if accept_data_loss or not report.affects_current_data:
@@ -128,7 +138,9 @@ def _choose_base(commits: list[Commit], log: SalvagedLog) -> Base | None:
     return None if log.reach(0, 0) >= (1 if is_useless else max(newest, 1)) else best
 
 
-def _build(scratch: Path, commits: list[Commit], log: SalvagedLog, report: Report) -> str:
+def _build(
+    scratch: Path, commits: list[Commit], log: SalvagedLog, report: Report, failed: EntryFailed | None = None
+) -> str:
     """Creates the backend of the snapshot in `scratch`. Returns the new password of root, if it needs one."""
     base = _choose_base(commits, log)
     if base is None:
@@ -138,7 +150,7 @@ def _build(scratch: Path, commits: list[Commit], log: SalvagedLog, report: Repor
     auth = base.accounts if base is not None else Items({}, {})
     with closing(open_store(scratch, start_thread=False)) as store:
         store.set_durable_index(store.applied_index)
-        replay(store, base, log, report)
+        replay(store, base, log, report, failed)
         while store.backend.commit_now():
             pass
         if store.failed is not None:

@@ -1,7 +1,7 @@
 """Applies the log to the salvaged state, and reports the entries that are not applied or may be uncommitted.
 
-The replay ends at the first entry that is missing or whose effect depends on lost data. Skipping that entry would
-shift all later revisions, and could apply writes whose conditions never held.
+The replay ends at the first entry that is missing, that cannot be applied, or whose effect depends on lost data.
+Skipping that entry would shift all later revisions, and could apply writes whose conditions never held.
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ from raftkv_node.raft import Entry
 from raftkv_node.salvage.base import Base
 from raftkv_node.salvage.log import SalvagedLog
 from raftkv_node.salvage.report import Finding, Kind, Report
-from raftkv_node.salvage.requests import commands_of, operations_of
+from raftkv_node.salvage.requests import commands_of, decode, operations_of
 from raftkv_node.server.consensus.applier import apply_offline
+from raftkv_node.server.consensus.failed_entry import EntryFailed, raise_for
 from raftkv_node.store import Store, commands
 from raftkv_node.store.lease.apply import named_leases
 
@@ -28,16 +29,25 @@ _SUBJECTS = {
 _REVOKING_KINDS = commands.AUTH_KINDS - {commands.LOG_IN, commands.USER_ADD, commands.ROLE_ADD}
 
 
-def replay(store: Store, base: Base | None, log: SalvagedLog, report: Report) -> None:
-    """Applies as much of the log as is certain. `base` is None for the empty state before the first entry."""
+def replay(store: Store, base: Base | None, log: SalvagedLog, report: Report, failed: EntryFailed | None) -> None:
+    """Applies as much of the log as is certain. `base` is None for the empty state before the first entry.
+
+    Raises `EntryFailed`. The store is then unusable, and the caller starts again with that error as `failed`.
+    """
     first = store.applied_index
     last = log.reach(first, store.applied_term) if base is None or base.can_replay else first
+    if failed is not None:
+        last = min(last, failed.index - 1)
+        report.add(Kind.NOT_REPLAYED, f"{failed.problem}. The snapshot has the state before that entry")
     for entry in takewhile(lambda entry: entry.index <= last, log.entries(first)):
-        if base is not None and not _is_certain(entry, base, store):
-            break
-        if entry.index > log.commit_index and not log.is_sole_voter:  # A sole voter commits its whole log at startup.
-            report.findings += _effects([entry], Kind.UNCOMMITTED, "is included but may be uncommitted", store)
-        apply_offline(store, entry)
+        try:
+            if base is not None and not _is_certain(entry, base, store):
+                break
+            if entry.index > log.commit_index and not log.is_sole_voter:  # A sole voter commits its whole log.
+                report.findings += _effects([entry], Kind.UNCOMMITTED, "is included but may be uncommitted", store)
+            apply_offline(store, entry)
+        except Exception as error:
+            raise_for(entry, error)
         while store.backpressure or store.compacting:
             if not store.background():
                 store.backend.commit_now()
@@ -48,6 +58,8 @@ def replay(store: Store, base: Base | None, log: SalvagedLog, report: Report) ->
     if index < last:
         report.add(Kind.NOTE, f"the replay ends before log entry {index + 1}, whose effect depends on lost data")
     report.findings += _effects(log.entries(index), Kind.NOT_REPLAYED, "is not replayed", store)
+    if (unknown := next((entry for entry in log.entries(index) if decode(entry) is None), None)) is not None:
+        log.open_end = log.open_end or f"log entry {unknown.index} cannot be decoded"  # It counts as lost.
     reasons = [log.open_end] if log.open_end else []
     if (reach := log.reach(index, store.applied_term)) < log.last_index:
         reasons.append(f"log entry {reach + 1} of {log.last_index} is lost")

@@ -10,15 +10,26 @@ from google.protobuf.message import DecodeError
 from raftkv_node.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, TxnRequest
 from raftkv_node.raft import Entry, EntryType
 from raftkv_node.store import commands
+from raftkv_node.store.errors import UnknownCommand
 
 Operation = PutRequest | DeleteRangeRequest | Compare
 
 
 def commands_of(entry: Entry) -> list[tuple[int, bytes]]:
-    """Returns the kind and the payload of each command. Raises `UnknownCommand` for a command of a newer release."""
+    """Returns the result of `decode`, or no commands for an entry that cannot be decoded."""
+    return decode(entry) or []
+
+
+def decode(entry: Entry) -> list[tuple[int, bytes]] | None:
+    """Returns the kind and the payload of each command, or None. Raises `UnknownCommand` for a newer release's."""
     if entry.type == EntryType.CONFIG or not entry.data:
         return []
-    batch = commands.decode_batch(entry.data)
+    try:
+        batch = commands.decode_batch(entry.data)
+    except (MemoryError, UnknownCommand):
+        raise
+    except Exception:  # The replay fails on the same entry, and reports it.
+        return None
     commands.check_known(batch.kinds)
     return list(zip(batch.kinds, batch.payloads, strict=True))
 

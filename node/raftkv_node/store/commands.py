@@ -115,6 +115,39 @@ LEVELS: Final[Mapping[int, int]] = {
 """The minimum feature level at which each kind may be proposed (L5). A member stops at a kind that it does not know."""
 HIGHEST_LEVEL: Final = max(LEVELS.values())
 """The feature level at which every kind may be proposed."""
+NAMES: Final[Mapping[int, str]] = {
+    PUT: "Put",
+    DELETE_RANGE: "DeleteRange",
+    TXN: "Txn",
+    COMPACT: "Compact",
+    MEMBER_ATTRIBUTES: "MemberAttributes",
+    LEASE_GRANT: "LeaseGrant",
+    LEASE_GRANT_WITH_ID: "LeaseGrantWithId",
+    LEASE_REVOKE: "LeaseRevoke",
+    LEASE_EXPIRE: "LeaseExpire",
+    LEASE_CHECKPOINT: "LeaseCheckpoint",
+    USER_ADD: "UserAdd",
+    USER_DELETE: "UserDelete",
+    USER_CHANGE_PASSWORD: "UserChangePassword",
+    USER_GRANT_ROLE: "UserGrantRole",
+    USER_REVOKE_ROLE: "UserRevokeRole",
+    ROLE_ADD: "RoleAdd",
+    ROLE_DELETE: "RoleDelete",
+    ROLE_GRANT_PERMISSION: "RoleGrantPermission",
+    ROLE_REVOKE_PERMISSION: "RoleRevokePermission",
+    AUTH_ENABLE: "AuthEnable",
+    AUTH_DISABLE: "AuthDisable",
+    LOG_IN: "LogIn",
+    CALLER: "Caller",
+    ALARM: "Alarm",
+    AUTOMATIC_ALARM: "AutomaticAlarm",
+    FOLLOW: "Follow",
+    TIME: "Time",
+    QUOTA_SET: "QuotaSet",
+    QUOTA_DELETE: "QuotaDelete",
+    COPY_LIMIT: "CopyLimit",
+}
+"""The name of each kind in messages."""
 _KNOWN: Final = bytes(sorted(LEVELS))
 
 _HEADER: Final = struct.Struct(">BQQI")

@@ -80,6 +80,10 @@ class StoreNewer(Newer, StoreUnusable):
     """The store's files, or a snapshot to be installed, were written by a newer release."""
 
 
+class IndexBroken(StoreError):
+    """An exception has interrupted a change of the index in memory, which may now lack keys."""
+
+
 class CommandError(StoreError):
     """A log entry's bytes are not a command batch."""
 

@@ -18,7 +18,9 @@ import threading
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, chain, islice
-from typing import Final
+from typing import Final, NoReturn
+
+from raftkv_node.store.errors import IndexBroken
 
 CHUNK_KEYS: Final = 1024
 """A chunk is split at twice this length."""
@@ -69,7 +71,7 @@ class SortedKeys:
     handles that, because the event loop reads without the store's lock while workers read with it.
     """
 
-    __slots__ = ("_chunks", "_firsts", "_ranks", "_read_lock", "_unsorted", "fresh")
+    __slots__ = ("_chunks", "_failure", "_firsts", "_ranks", "_read_lock", "_unsorted", "fresh")
 
     def __init__(self) -> None:
         self._chunks: list[list[bytes]] = []
@@ -81,6 +83,8 @@ class SortedKeys:
         hot path inserts here directly. The keys must not already be in the set."""
         self._ranks: list[int] | None = None
         self._read_lock = threading.Lock()
+        self._failure: Exception | None = None
+        """The exception that interrupted a merge or a sort. Reads do both, and must not continue on a partial set."""
 
     def __len__(self) -> int:
         """Stores nothing. Counts that were cached during a write would make later ranges omit keys."""
@@ -140,14 +144,21 @@ class SortedKeys:
         chunk, unsorted = self._chunks[i], self._unsorted[i]
         if unsorted:
             self._unsorted[i] = 0
-            if unsorted * _BISECTED_SHARE >= len(chunk):
-                chunk.sort()
-            else:
-                keys = chunk[-unsorted:]
-                del chunk[-unsorted:]
-                for key in keys:
-                    insort(chunk, key)
+            try:
+                if unsorted * _BISECTED_SHARE >= len(chunk):
+                    chunk.sort()
+                else:
+                    keys = chunk[-unsorted:]
+                    del chunk[-unsorted:]
+                    for key in keys:
+                        insort(chunk, key)
+            except Exception as error:
+                self._fail(error)
         return chunk
+
+    def _fail(self, error: Exception) -> NoReturn:
+        self._failure = error
+        raise IndexBroken(f"a change of the key index was interrupted by {type(error).__name__}") from error
 
     def copy_chunks(self) -> list[list[bytes]]:
         """Returns a copy of the keys in short lists. The lists are in order, but the keys within a list are not."""
@@ -162,12 +173,17 @@ class SortedKeys:
         self._firsts, self._unsorted = [], []
 
     def merge(self) -> None:
-        """Moves the keys in `fresh` into their chunks."""
+        """Moves the keys in `fresh` into their chunks. Raises `IndexBroken` if this or an earlier change fails."""
+        if self._failure is not None:
+            self._fail(self._failure)
         if not self.fresh:
             return
         keys = sorted(self.fresh)
         self.fresh.clear()
-        self.add_run(keys)
+        try:
+            self.add_run(keys)
+        except Exception as error:
+            self._fail(error)
 
     def add_run(self, keys: list[bytes]) -> None:
         """Adds a sorted list of keys that are not in the set."""

@@ -435,7 +435,7 @@ class Store(StateMachine):
         Call it only while no entry waits to be applied, because that entry's prefetch relies on the cache (D17).
         """
         cache = self.mvcc.cache
-        if cache.used_bytes > cache.capacity_bytes and not self.paused:
+        if (cache.used_bytes > cache.capacity_bytes or cache.is_suspect) and not self.paused:
             with self.mvcc.lock:
                 cache.evict()
 

@@ -1,4 +1,4 @@
-"""A histogram of constant size. One thread adds to it, and any thread may read it."""
+"""A histogram of constant size. One thread adds to it, and any thread may copy it."""
 
 from __future__ import annotations
 
@@ -31,6 +31,11 @@ class Histogram:
         self._bucket = bucket
         self.counts[bucket] += weight
         self.total += value * weight
+
+    def copy(self) -> Histogram:
+        copied = Histogram(self.bounds)
+        copied.counts, copied.total = list(self.counts), self.total
+        return copied
 
     @property
     def count(self) -> int:

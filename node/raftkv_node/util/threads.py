@@ -18,6 +18,7 @@ import contextlib
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from pathlib import Path
@@ -30,6 +31,9 @@ _NAME_BYTES = 15
 """The maximum length of a thread name in the kernel (proc(5))."""
 NICE = 10
 """The amount added to the process's nice value for low-priority threads."""
+FIRST_RESTART_SECONDS = 0.1
+MAX_RESTART_SECONDS = 30.0
+"""The delay before a failed side job starts again doubles up to this maximum. A run of this length resets it."""
 
 
 def lower_priority(by: int = NICE) -> None:
@@ -54,6 +58,38 @@ def daemon(name: str, target: Callable[[], None]) -> threading.Thread:
         target()
 
     return threading.Thread(target=run, name=name, daemon=True)
+
+
+def side_job(name: str, target: Callable[[], None]) -> threading.Thread:
+    """Returns a `daemon` that passes each exception to `threading.excepthook`, and starts again with backoff."""
+
+    def run() -> None:
+        delay_seconds = FIRST_RESTART_SECONDS
+        while True:
+            started_at = time.monotonic()
+            try:
+                return target()
+            except BaseException as error:  # A panic of the engine is not an `Exception`.
+                failure = type(error), error, error.__traceback__, threading.current_thread()
+                threading.excepthook(threading.ExceptHookArgs(failure))
+            if time.monotonic() - started_at >= MAX_RESTART_SECONDS:
+                delay_seconds = FIRST_RESTART_SECONDS
+            time.sleep(delay_seconds)
+            delay_seconds = min(2 * delay_seconds, MAX_RESTART_SECONDS)
+
+    return daemon(name, run)
+
+
+def run_or_report(target: Callable[[], None], on_failure: Callable[[Exception], None]) -> None:
+    """Runs `target`, and passes any exception to the owner of the work, which would otherwise wait forever."""
+    try:
+        target()
+    except Exception as error:
+        on_failure(error)
+    except BaseException as panic:
+        failure = RuntimeError(repr(panic))
+        failure.__cause__ = panic
+        on_failure(failure)
 
 
 class Wakeup:

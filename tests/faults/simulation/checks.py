@@ -11,12 +11,13 @@ from typing import NamedTuple
 
 from raftkv_node.raft import Configuration, Entry, EntryType, Message, MessageType, Ready, Role
 from raftkv_node.raft.quorum import has_majority
+from raftkv_node.server.runtime.faults import Fatal
 
 from tests.faults.simulation.node import SimNode
 from tests.support.adr.invariants import NO_VOTE_TWICE_AFTER_RING_LOSS
 
 
-class Violation(Exception):
+class Violation(Fatal):
     """A rule does not hold."""
 
     def __init__(self, rule: str, detail: str) -> None:

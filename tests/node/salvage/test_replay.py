@@ -2,14 +2,19 @@
 
 from pathlib import Path
 
+import lmdb
 import pytest
 from raftkv_node.adr import records
 from raftkv_node.adr.environment import Medium
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.rpc_pb2 import Compare
+from raftkv_node.salvage import replay
 from raftkv_node.salvage.procedure import password_path
 from raftkv_node.salvage.report import Kind
+from raftkv_node.server.consensus.applier import apply_offline
+from raftkv_node.store import commands
+from raftkv_node.store.errors import IndexBroken
 
 from tests.support.adr.harness import append_durably
 from tests.support.salvage.files import MemberFiles, put
@@ -245,3 +250,48 @@ def test_salvage_reports_the_keys_of_a_lease_revocation_that_it_cannot_replay(tm
     files.kill()
     files.damage(b"lost value")
     assert b"leased" in files.salvage() and (Kind.NOT_REPLAYED, b"leased") in files.losses
+
+
+def _files_with_failing_entry(directory: Path, monkeypatch: pytest.MonkeyPatch, error: Exception) -> MemberFiles:
+    """The entry that writes `c` raises `error` after it has changed the store."""
+    files = MemberFiles(directory)
+    files.store(put(b"a", b"1"))
+    for request in (put(b"b", b"1"), put(b"c", b"secret"), put(b"d", b"1")):
+        files.append(request)
+    files.kill()
+
+    def apply(store, entry) -> None:
+        apply_offline(store, entry)
+        if b"secret" in entry.data:
+            raise error
+
+    monkeypatch.setattr(replay, "apply_offline", apply)
+    return files
+
+
+def test_the_snapshot_has_the_state_before_an_entry_that_cannot_be_applied(tmp_path: Path, monkeypatch) -> None:
+    files = _files_with_failing_entry(tmp_path, monkeypatch, KeyError())
+    assert files.salvage() == {b"a": b"1", b"b": b"1"}
+    assert files.losses == {(Kind.NOT_REPLAYED, key) for key in (b"", b"c", b"d")}
+
+
+def test_an_entry_that_cannot_be_decoded_counts_as_lost(tmp_path: Path, monkeypatch) -> None:
+    files, decode = _files_with_failing_entry(tmp_path, monkeypatch, KeyError()), commands.decode_batch
+    monkeypatch.setattr(commands, "decode_batch", lambda data: 1 / 0 if b"secret" in data else decode(data))
+    assert files.salvage() == {b"a": b"1", b"b": b"1"}
+    assert files.losses == {LATER_WRITES, (Kind.NOT_REPLAYED, b""), (Kind.NOT_REPLAYED, b"d")}
+
+
+@pytest.mark.parametrize("is_wrapped", [False, True])
+@pytest.mark.parametrize("kind", [MemoryError, OSError, lmdb.DiskError])
+def test_memory_and_disk_errors_never_count_as_a_bad_entry(tmp_path: Path, monkeypatch, kind, is_wrapped) -> None:
+    error = kind("failed")
+    if is_wrapped:
+        error = IndexBroken()
+        error.__cause__ = kind("failed")
+    with pytest.raises(type(error)):
+        _files_with_failing_entry(tmp_path, monkeypatch, error).salvage()
+
+
+def test_every_command_kind_has_a_name_for_the_report() -> None:
+    assert commands.NAMES.keys() == commands.LEVELS.keys()

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import io
 import json
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from prometheus_client import CollectorRegistry
-from prometheus_client.core import GaugeMetricFamily, Metric
 from raftkv_node.api.http import (
     HealthQuery,
     HttpReply,
@@ -26,7 +23,6 @@ from raftkv_node.api.http import (
 )
 from raftkv_node.server.peers.resolver import make_resolver, parse_hosts
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.services.probes import METRICS_ATTEMPTS, render_metrics
 from raftkv_node.util.histogram import Histogram
 
 
@@ -111,43 +107,6 @@ def test_health_probe_and_version_responses_match_etcd() -> None:
     assert json.loads(render_version("3.6.5", "3.6.0").body) == {
         "etcdserver": "3.6.5", "etcdcluster": "3.6.0", "storage": "3.6.0",
     }  # fmt: skip
-
-
-class Changing:
-    """A collector whose metrics change during the first `times` collections."""
-
-    def __init__(self, times: int) -> None:
-        self.times = times
-
-    def collect(self) -> Iterator[Metric]:
-        figures = {1: 1.0, 2: 2.0}
-        for one, value in figures.items():
-            if self.times:
-                self.times -= 1
-                figures[3] = 3.0
-            yield GaugeMetricFamily(f"figure_{one}", "text", value)
-
-
-class Vanishing(Changing):
-    """A collector that loses a key after listing it, as the followers' metrics do when a leader steps down."""
-
-    def collect(self) -> Iterator[Metric]:
-        figures = {1: 1.0, 2: 2.0}
-        for one in sorted(figures):
-            if self.times:
-                self.times -= 1
-                figures.clear()
-            yield GaugeMetricFamily(f"figure_{one}", "text", figures[one])
-
-
-@pytest.mark.parametrize("collector", [Changing, Vanishing])
-@pytest.mark.parametrize(("times", "status"), [(0, 200), (METRICS_ATTEMPTS - 1, 200), (METRICS_ATTEMPTS, 500)])
-def test_a_scrape_is_retried_if_metrics_change_during_collection(collector: type, times: int, status: int) -> None:
-    registry = CollectorRegistry(auto_describe=False)
-    registry.register(collector(times))
-    reply = render_metrics(registry)
-    assert reply.status == status
-    assert (b"figure_2 2.0" in reply.body) == (status == 200)
 
 
 def test_a_histogram_counts_weighted_observations_in_buckets_with_inclusive_upper_bounds() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from raftkv_node.store.errors import IndexBroken
 from raftkv_node.store.sorted_keys import SortedKeys
 
 
@@ -58,3 +59,13 @@ def test_taking_the_length_during_an_insertion_leaves_no_outdated_counts() -> No
 
     order.add_run(Interrupted([b"0001", b"4001", b"7999"]))
     assert (len(order), order.count(b"", None), order.count(b"0", b"7")) == (4003, 4003, 3502)
+
+
+def test_no_read_succeeds_after_a_read_has_failed_while_it_merged_new_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    order = SortedKeys()
+    order.add(b"new")
+    monkeypatch.setattr(SortedKeys, "add_run", lambda *_: 1 / 0)
+    for _ in range(2):
+        with pytest.raises(IndexBroken):
+            order.slice(b"", None)
+        monkeypatch.undo()

@@ -12,6 +12,7 @@ class Workers:
     def __init__(self) -> None:
         self.jobs: deque[Callable[[], None]] = deque()
         self.done: deque[Callable[[], None]] = deque()
+        self.failures: deque[Exception] = deque()
 
     def submit(self, job: Callable[[], None]) -> None:
         self.jobs.append(job)

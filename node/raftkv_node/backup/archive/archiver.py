@@ -17,10 +17,12 @@ Several archivers of one cluster can share an archive.
 from __future__ import annotations
 
 import threading
+import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from io import BufferedReader
 from time import monotonic, time
 from typing import Final
@@ -29,6 +31,7 @@ from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterErro
 from raftkv_node.backup.storage import Deleted, Denied, NotStored, Storage, StorageError
 from raftkv_node.backup.stored import DISPUTED_WARNING
 from raftkv_node.pb import admin_pb2
+from raftkv_node.util.threads import daemon, run_or_report
 
 from . import catalogue
 from .anchors import Position, base_position, store_base_anchor
@@ -325,8 +328,8 @@ class Archiver:
             self._last, self._end, self._trusted, self._refused = base, position, True, False
             self._writer.begin_run(position)
         self._upload = upload = Future[None]()
-        arguments = (snapshot, base, position, upload)
-        threading.Thread(target=self._upload_snapshot, args=arguments, name="snapshot", daemon=True).start()
+        store = partial(self._upload_snapshot, snapshot, base, position, upload)
+        daemon("snapshot", partial(run_or_report, store, upload.set_exception)).start()
         return True
 
     def _may_start_chain(self, head: admin_pb2.ReadSnapshotResponse) -> bool:
@@ -367,6 +370,11 @@ class Archiver:
             upload.result()
         except (ClusterError, StorageError) as error:
             self._snapshot_error = self._failed(error)
+            self._snapshot_retry_at = monotonic() + RETRY_SECONDS
+        except Exception as error:  # A bug in the upload's thread must not stop the archiving of the log.
+            traceback.print_exc()
+            self.progress.internal_errors += 1
+            self._snapshot_error = self._failed(StorageError(f"internal error while storing a snapshot: {error!r}"))
             self._snapshot_retry_at = monotonic() + RETRY_SECONDS
 
 

@@ -18,6 +18,7 @@ from raftkv_node.backup.storage import Deleted, NotStored, open_storage
 from raftkv_node.remote import flags
 from raftkv_node.remote.connection import access_from
 from raftkv_node.util import signals
+from raftkv_node.util.threads import side_job
 
 from . import catalogue
 from .archiver import Archiver, Plan
@@ -51,12 +52,13 @@ def _archive(args: argparse.Namespace) -> None:
     archiver = Archiver(ClusterClient(access), storage, plan, log)
     archiver.progress.drill_every_seconds = args.drill_every
     drill = Drill(ClusterClient(access), storage, archiver.progress, log, archiver.report_damage)
+    threading.excepthook = archiver.progress.report_thread
     if args.listen is not None:
         serve(archiver.progress, *args.listen)
     stop = threading.Event()
     with signals.handled(lambda _: stop.set(), (signal.SIGTERM, signal.SIGINT), STOP_SECONDS, exit_code=0):
         if args.drill_every:
-            threading.Thread(target=drill.run, args=(stop,), name="drill", daemon=True).start()
+            side_job("drill", partial(drill.run, stop)).start()
         archiver.run(stop)
         drill.close()
 

@@ -14,6 +14,8 @@ from wsgiref.simple_server import WSGIRequestHandler, make_server
 from prometheus_client.core import CollectorRegistry, CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.exposition import ThreadingWSGIServer, make_wsgi_app
 
+from raftkv_node.util.threads import side_job
+
 from .catalogue import format_time
 
 
@@ -57,6 +59,7 @@ class Progress:
     cluster_id: int = 0
     restorable: Restorable | None = None
     error: Failure | None = None
+    internal_errors: int = 0
     failures: dict[str, int] = field(default_factory=lambda: dict.fromkeys(("cluster", "storage"), 0))
     repairs: int = 0
     drill_every_seconds: float = 0.0
@@ -85,6 +88,11 @@ class Progress:
             "drill": drill_document if self.drill_every_seconds else None,
         }
 
+    def report_thread(self, failure: threading.ExceptHookArgs) -> None:
+        """Counts and prints a thread's exception, as `threading.excepthook`."""
+        self.internal_errors += 1
+        threading.__excepthook__(failure)
+
     def collect(self) -> Iterator[Metric]:
         """Yields the metrics, as a Prometheus collector."""
         newest, drill = self.restorable or Restorable(0, 0, 0), self.drill
@@ -101,6 +109,9 @@ class Progress:
         yield GaugeMetricFamily("raftkv_archive_revision", "The newest archived revision", newest.revision)
         yield _counters("raftkv_archive_failures", "Failed attempts, which are retried", "of", self.failures)
         yield CounterMetricFamily("raftkv_archive_repairs", "Repairs of missing or damaged files", self.repairs)
+        yield CounterMetricFamily(
+            "raftkv_archive_internal_errors", "Bugs after which a thread was restarted", self.internal_errors
+        )
         if not self.drill_every_seconds:
             return
         yield GaugeMetricFamily(
@@ -159,4 +170,4 @@ def serve(progress: Progress, host: str, port: int) -> None:
         address_family = family
 
     server = make_server(str(address[0]), port, application, Server, _QuietHandler)
-    threading.Thread(target=server.serve_forever, name="http", daemon=True).start()
+    side_job("http", server.serve_forever).start()

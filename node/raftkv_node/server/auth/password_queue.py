@@ -29,7 +29,7 @@ from time import monotonic
 from typing import Final
 
 from raftkv_node.server.runtime.calls import ClientCall
-from raftkv_node.server.runtime.faults import fault_guard
+from raftkv_node.server.runtime.faults import contain, fault_guard, guarded
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
@@ -179,7 +179,10 @@ class PasswordQueue:
             entry = next(self._in_turn()) if has_searched else self._first_in_time()
             has_searched = True
             self._use_turn(entry)
-            job = entry.prepare()
+            try:
+                job = entry.prepare()
+            except Exception as fault:
+                job = contain(self._workers, entry.call.method, fault, entry.call.user)
             if isinstance(job, EtcdError):
                 entry.call.error(job)
                 continue
@@ -195,8 +198,8 @@ class PasswordQueue:
         job, done = self._running, self._workers.done
         assert job is not None
         try:
-            with fault_guard(call.method, lambda error: done.append(partial(call.error, error))):
-                done.append(job())
+            with fault_guard(call.method, lambda error: done.append(partial(call.error, error)), call.user):
+                done.append(guarded(self._workers, call, job()))
         finally:
             done.append(partial(self._job_finished, started_at))
 

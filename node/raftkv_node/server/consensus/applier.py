@@ -12,6 +12,7 @@ from mypy_extensions import mypyc_attr
 from raftkv_node.api.methods import Method
 from raftkv_node.raft import Configuration, Entry
 from raftkv_node.raft.types import CONFIG
+from raftkv_node.server.consensus.failed_entry import raise_for
 from raftkv_node.server.consensus.prefetch import MAX_PREFETCH_ENTRIES, Prefetcher
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.consensus.writes import NO_CALL, Proposal, Writes
@@ -148,16 +149,20 @@ class Applier:
             if entry.type > CONFIG:
                 raise UnknownCommand("an entry of the log", f"type {entry.type}")
             resumes = store.paused
-            if resumes:
-                self._handle_result(store.resume(), committed_at, listener)
-                listener.entry_applied(commands.origin_of(entry.data)[0], [], store.txn_operations)
-            elif self.prefetcher.ready(entry):
-                self._entry_started = now
-                self._apply(entry, committed_at, listener)
-            else:
+            try:
+                if resumes:
+                    self._handle_result(store.resume(), committed_at, listener)
+                    listener.entry_applied(commands.origin_of(entry.data)[0], [], store.txn_operations)
+                elif self.prefetcher.ready(entry):
+                    self._entry_started = now
+                    self._apply(entry, committed_at, listener)
+                else:
+                    blocked = True
+            except Exception as fault:
+                raise_for(entry, fault)
+            if blocked:
                 # Prefetch for the following entries during the wait, so that their fetches overlap.
                 self.prefetcher.examine([item for item, _ in islice(committed, 1, MAX_PREFETCH_ENTRIES)], waiting=True)
-                blocked = True
                 break
             now = self._clock()
             if store.applied_index < entry.index:

@@ -11,6 +11,7 @@ from raftkv_node.adr.segments import READ_CHUNK_BYTES
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Entry
 from raftkv_node.server.consensus.applier import apply_offline
+from raftkv_node.server.consensus.failed_entry import raise_for
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.store.store import Store
 
@@ -39,4 +40,8 @@ def replay_log(store: Store, log: Log, last_index: int) -> None:
                 if store.failed is not None:
                     raise store.failed
                 sleep(BACKPRESSURE_POLL_SECONDS)
-            apply_offline(store, Entry(item.term, item.index, item.kind, item.payload))
+            entry = Entry(item.term, item.index, item.kind, item.payload)
+            try:
+                apply_offline(store, entry)
+            except Exception as error:
+                raise_for(entry, error)

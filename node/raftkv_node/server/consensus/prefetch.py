@@ -20,6 +20,7 @@ from time import monotonic
 from typing import Final
 
 from raftkv_node.raft import Entry, EntryType
+from raftkv_node.server.consensus.failed_entry import raise_for
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store import commands
@@ -182,7 +183,10 @@ class Prefetcher:
 
     def _plan(self, entry: Entry) -> _Plan:
         prev = self._store.mvcc.collect_prev
-        plan = _Plan(entry.term, prev, self._needs(entry))
+        try:
+            plan = _Plan(entry.term, prev, self._needs(entry))
+        except Exception as fault:
+            raise_for(entry, fault)
         old = self._plans.get(entry.index)
         if old is not None:
             self._drop(old)

@@ -9,6 +9,7 @@ from queue import Full
 from raftkv_node.adr import Files
 from raftkv_node.adr.feature_level import read_feature_level, write_feature_level
 from raftkv_node.adr.os_errors import describe_error
+from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 
@@ -53,6 +54,9 @@ class FeatureLevelFile:
             write_feature_level(Files(), self._data_dir, level)
         except OSError as error:
             failure = describe_error(error)
+        except Exception as fault:
+            contain(self._workers, "feature-level-file", fault)
+            failure = "internal error"
         self._workers.done.append(partial(self._written, level, failure))
 
     def _written(self, level: int, failure: str) -> None:

@@ -108,9 +108,9 @@ class LargeTxns:
     def _check(self, call_id: int) -> None:
         """Validates a transaction on a worker thread, unless it has expired or was cancelled."""
         if (txn := self.queue.held.get(call_id)) is not None:
-            with fault_guard(Method.TXN, partial(self._return, call_id)):
+            with fault_guard(Method.TXN, partial(self._return, call_id), txn.user):
                 txn.messages = [checked(txn.messages[0], self._config.max_txn_ops)]
-            self._return(call_id, None)
+                self._return(call_id, None)
 
     def _return(self, call_id: int, error: EtcdError | None) -> None:
         """Hands a transaction back to the event loop, which queues it again or fails it."""

@@ -43,7 +43,7 @@ class Integrity:
             member, runner, self._exchange, report, logger, partial(self._obstacle, Ability.REPLACE_DATA)
         )
         self.deleted_files = DeletedFiles(member, runner, logger, defragment)
-        runner.start(self._digests.run())
+        runner.keep_running("digest-comparison", self._digests.run)
         repair_obstacle = partial(self._obstacle, Ability.ENTER_REPAIR_MODE)
         runner.start(OnlineRepair(member, runner, self._exchange, report, defragment, repair_obstacle).run())
 

@@ -16,8 +16,10 @@ from google.protobuf.message import DecodeError, Message
 
 from raftkv_node.server.peers.links import Peers
 from raftkv_node.server.peers.pending_requests import PendingRequests
+from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.errors import EtcdError
+from raftkv_node.util.threads import FIRST_RESTART_SECONDS, MAX_RESTART_SECONDS
 
 T = TypeVar("T")
 M = TypeVar("M", bound=Message)
@@ -52,6 +54,21 @@ class Runner:
             if not is_ready():
                 self._waiting[procedure] = is_ready
                 return
+
+    def keep_running(self, name: str, procedure: Callable[[], Steps[None]]) -> None:
+        """Runs a periodic check, and starts it again with backoff after an exception that is not fatal."""
+
+        def attempts() -> Steps[None]:
+            delay_seconds = FIRST_RESTART_SECONDS
+            while True:
+                try:
+                    return (yield from procedure())
+                except Exception as error:
+                    contain(self.workers, name, error)
+                yield from self.sleep(delay_seconds)
+                delay_seconds = min(2 * delay_seconds, MAX_RESTART_SECONDS)
+
+        self.start(attempts())
 
     def tick(self, now: float) -> None:
         self.now = now

@@ -163,6 +163,9 @@ class KeepAlives(ClientStreams[_Stream]):
             if not stream.waiting:
                 self.end(call_id)
 
+    def _caller(self, stream: _Stream) -> tuple[int, str]:
+        return int(Method.LEASE_KEEP_ALIVE), self._store.accounts.sessions.user_of(stream.token)
+
     def _ended_by_server(self, call_id: int, stream: _Stream, error: EtcdError | None) -> None:
         send_status(self._transport, call_id, error)
 

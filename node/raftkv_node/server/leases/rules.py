@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from enum import Enum
 
+from raftkv_node.server.runtime.faults import Fatal
+
 
 class Rule(Enum):
     """A lease rule. Its value is the sentence that is reported when the rule is violated."""
@@ -17,7 +19,7 @@ class Rule(Enum):
     E7_ONE_AFTER_THE_OTHER = "leases that expire together do not delay other leases"
 
 
-class LeaseRuleViolation(Exception):
+class LeaseRuleViolation(Fatal):
     """Raised when a lease rule is violated. The node must stop before it expires a lease that a client relies on."""
 
     def __init__(self, rule: Rule, detail: str) -> None:

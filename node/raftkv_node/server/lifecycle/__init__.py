@@ -24,6 +24,7 @@ from raftkv_node.adr import (
     EXIT_NEWER,
     EXIT_UNUSABLE,
     LogError,
+    LogFailed,
     os_errors,
 )
 from raftkv_node.config import (
@@ -41,17 +42,16 @@ from raftkv_node.server.datadir.identity import (
     IdentityError,
     has_member,
 )
-from raftkv_node.server.lifecycle.exits import EXIT_FAILED, newer_configuration
+from raftkv_node.server.lifecycle.exits import EXIT_FAILED, newer_configuration, print_traceback, reason_of
 from raftkv_node.server.lifecycle.run import run_node
-from raftkv_node.server.lifecycle.signals import DeferredSigterm
+from raftkv_node.server.lifecycle.signals import DeferredSigterm, print_stacks_on_signals
 from raftkv_node.server.lifecycle.start import StartError, start_node
-from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.runtime.descriptors import raise_limit
 from raftkv_node.server.runtime.heap import keep_free_blocks
 from raftkv_node.server.runtime.log_outputs import open_logger
 from raftkv_node.server.runtime.memory_limit import MemoryBudget, cgroup_memory_limit
 from raftkv_node.server.runtime.output import outputs
-from raftkv_node.store.errors import StoreError, StoreUnusable
+from raftkv_node.store.errors import IndexBroken, StoreError, StoreUnusable
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -79,6 +79,7 @@ def _main(arguments: Sequence[str]) -> int:
         return _fail_start(str(error), EXIT_USAGE)
     except OSError as error:
         return _fail_start(os_errors.describe_error(error), EXIT_UNUSABLE)
+    print_stacks_on_signals()
     logger = open_logger(config)
     for warning in warnings:
         logger.warn("a setting has no effect", setting=",".join(warning.names), reason=warning.reason)
@@ -91,12 +92,13 @@ def _main(arguments: Sequence[str]) -> int:
     try:
         with deferred.holding_files():
             node = start_node(config, logger, deferred)
+    except (LogFailed, IndexBroken) as error:
+        print_traceback(error)
+        return _fail_start(str(error), error.exit_code if isinstance(error, LogFailed) else EXIT_FAILED)
     except (StartError, LogError, IdentityError) as error:
         return _fail_start(str(error), error.exit_code, config)
     except ConfigError as error:
         return _fail_start(str(error), EXIT_USAGE)
-    except Failure as error:
-        return _fail_start(str(error), EXIT_FAILED)
     except StoreUnusable as error:
         return _fail_start(str(error), EXIT_UNUSABLE)
     except StoreError as error:
@@ -110,7 +112,11 @@ def _main(arguments: Sequence[str]) -> int:
     except ConfigurationTooNew as error:
         return _fail_start(str(newer_configuration(error)), EXIT_NEWER)
     except (InvariantViolation, LostLogError) as error:
+        print_traceback(error)
         return _fail_start(f"the log and the backend are inconsistent: {error}", EXIT_CORRUPT, config)
+    except Exception as error:
+        print_traceback(error)
+        return _fail_start(reason_of(error), EXIT_FAILED)
     if node is None:
         return 0
     # Logged only after a successful start, so that a failed start prints a single sentence.

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import sys
+import traceback
 
 from raftkv_node.adr import (
     Newer,
@@ -12,12 +15,16 @@ from raftkv_node.config import (
     NodeConfig,
 )
 from raftkv_node.raft import ConfigurationTooNew
+from raftkv_node.server.consensus.failed_entry import EntryFailed
 from raftkv_node.server.datadir import data_loss
 from raftkv_node.server.datadir.identity import (
     Identity,
 )
+from raftkv_node.server.member.failure import Failure
+from raftkv_node.server.runtime.faults import is_fatal
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.output import drain
+from raftkv_node.store.errors import StoreError
 
 EXIT_FAILED = 72
 """Exit code of a node that stopped because it could not continue safely."""
@@ -27,6 +34,33 @@ def crash(code: int) -> int:
     """Exits immediately, like a crash. Nothing is marked clean, and only pending log lines are flushed."""
     drain()
     os._exit(code)
+
+
+def print_traceback(error: BaseException) -> None:
+    """Prints the traceback of an unexpected exit. The reason must follow, because the operator reads the last line."""
+    if isinstance(error, Failure) and error.__cause__ is None:
+        return  # The member has decided to stop, and the message is complete.
+    with contextlib.suppress(OSError):
+        if not isinstance(error, EntryFailed):
+            traceback.print_exception(error)
+            return
+        cause = error.__cause__
+        while cause is not None:  # The messages are omitted, because they may quote a value.
+            frames = "".join(traceback.format_tb(cause.__traceback__))
+            print(f"Traceback (most recent call last):\n{frames}{type(cause).__name__}", file=sys.stderr)
+            cause = cause.__cause__
+
+
+def reason_of(error: BaseException) -> str:
+    """Returns the message of an error that stops the member, or also the type of an unforeseen one."""
+    return str(error) if is_fatal(error) or isinstance(error, StoreError) else repr(error)
+
+
+def exit_after(error: BaseException, logger: Logger) -> int:
+    """Exits with `EXIT_FAILED`, after printing the traceback and logging the reason."""
+    print_traceback(error)
+    logger.error("exiting after a fatal error", reason=reason_of(error))
+    return crash(EXIT_FAILED)
 
 
 def newer_configuration(error: ConfigurationTooNew) -> Newer:

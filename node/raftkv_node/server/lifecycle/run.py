@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
-import traceback
+import threading
 from collections.abc import Iterator, Sequence
 from time import monotonic
 
@@ -15,11 +15,11 @@ from raftkv_node.adr import (
     LogFailed,
 )
 from raftkv_node.pb import admin_pb2
-from raftkv_node.raft import ConfigurationTooNew, InvariantViolation, LostLogError
+from raftkv_node.raft import ConfigurationTooNew, LostLogError
 from raftkv_node.server.datadir import damage
 from raftkv_node.server.integrity.deletions.deleted_files import DeletedFiles
 from raftkv_node.server.integrity.divergence.disputes import DataRejected
-from raftkv_node.server.lifecycle.exits import EXIT_FAILED, crash, newer_configuration, record_loss
+from raftkv_node.server.lifecycle.exits import EXIT_FAILED, crash, exit_after, newer_configuration, record_loss
 from raftkv_node.server.lifecycle.readiness import Readiness
 from raftkv_node.server.lifecycle.shutdown import TRANSFER_SECONDS, shut_down, shutdown_step_seconds
 from raftkv_node.server.lifecycle.signals import handle_signals
@@ -40,6 +40,7 @@ SWITCH_SECONDS = 0.0005
 
 def run_node(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
     """Runs the event loop until a signal or an error stops it. Returns the exit code."""
+    threading.excepthook = node.internal_errors.report_thread
     handle_signals(node, logger, pending_signals)
     collector, trimmer = GarbageCollection(monotonic()), HeapTrimmer(monotonic())
     sys.setswitchinterval(SWITCH_SECONDS)
@@ -68,8 +69,7 @@ def run_node(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
         logger.error("the log of this member is proven lost", reason=str(error))
         return crash(EXIT_PROVEN_LOST)
     except LogFailed as error:
-        logger.error("exiting after a fatal error", reason=str(error))
-        return crash(EXIT_FAILED)
+        return exit_after(error, logger)
     except LogError as error:  # opening the log for a newly issued identity failed, or peers rejected this disk
         if error.exit_code == EXIT_PROVEN_LOST:
             record_loss(node.config, node.identity, str(error), logger)
@@ -80,15 +80,11 @@ def run_node(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
             "exiting because this member cannot safely join its cluster", reason=str(newer_configuration(error))
         )
         return crash(EXIT_NEWER)
-    except (InvariantViolation, Failure, StoreError) as error:
-        if not isinstance(error, InvariantViolation):
-            _restart_if_damaged(node, logger)
-        logger.error("exiting after a fatal error", reason=str(error))
-        return crash(EXIT_FAILED)
-    except Exception as error:
-        logger.error("exiting after a fatal error", reason=repr(error))
-        traceback.print_exc()
-        return crash(EXIT_FAILED)
+    except (Failure, StoreError) as error:
+        _restart_if_damaged(node, logger)
+        return exit_after(error, logger)
+    except BaseException as error:  # A panic of the engine is not an `Exception`.
+        return exit_after(error, logger)
 
 
 @contextlib.contextmanager
@@ -115,6 +111,7 @@ def _save_after_failure(node: Node, files: DeletedFiles, logger: Logger, failure
             node.engine,
             lambda _request: admin_pb2.Integrity(missing_files=files.describe()),
             files.metric_values,
+            node.internal_errors,
         )
         poll_during(files.save_after_failure, responder.poll)
 

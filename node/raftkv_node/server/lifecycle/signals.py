@@ -19,7 +19,7 @@ from raftkv_node.config import (
     NodeConfig,
 )
 from raftkv_node.server.integrity.deletions.start_files import StartFiles
-from raftkv_node.server.lifecycle.exits import EXIT_FAILED, crash
+from raftkv_node.server.lifecycle.exits import exit_after
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.runtime.log import Logger
@@ -102,8 +102,7 @@ class DeferredSigterm(MemberEnvironment):
         try:
             log.close(clean=True)
         except LogError as error:
-            self._logger.error("exiting after a fatal error", reason=str(error))
-            crash(EXIT_FAILED)
+            exit_after(error, self._logger)
         self._logger.info("stopped before the database was loaded")
         drain()
         os._exit(0)  # Another thread may still be loading the store.
@@ -121,5 +120,11 @@ def handle_signals(node: Node, logger: Logger, pending_signals: Sequence[int]) -
     signal.signal(signal.SIGINT, stop)
     if pending_signals:
         stop(pending_signals[0], None)
-    with contextlib.suppress(ValueError, OSError):
-        faulthandler.register(signal.SIGUSR1, non_blocking_descriptor(sys.stderr))
+
+
+def print_stacks_on_signals() -> None:
+    """Makes SIGUSR1 and SIGQUIT print the stacks of all threads, even if the event loop hangs. SIGQUIT then exits."""
+    with contextlib.suppress(AttributeError, ValueError, OSError):  # Standard error may be closed.
+        descriptor = non_blocking_descriptor(sys.stderr)
+        faulthandler.register(signal.SIGUSR1, descriptor)
+        faulthandler.register(signal.SIGQUIT, descriptor, chain=True)

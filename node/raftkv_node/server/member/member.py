@@ -126,6 +126,7 @@ class Member:
         self.identity = identity
         self._identity_lock = threading.Lock()
         self.metrics = metrics
+        self.workers = workers
         self._transport = transport
         self._logger = logger
         self._publish_at = 0.0

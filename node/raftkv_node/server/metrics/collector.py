@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
-from prometheus_client import ProcessCollector
+from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector as PrometheusCollector
 
@@ -20,14 +20,19 @@ _PROCESS = ProcessCollector(registry=None)
 _PROCESS_ALIASES = {"process_open_fds": "os_fd_used", "process_max_fds": "os_fd_limit"}
 
 
-class Collector(PrometheusCollector):
-    """The Prometheus collector of a member. It calls `read_values` once per scrape."""
+def render(values: Values) -> bytes:
+    """Returns `values` and the metrics of the process in the Prometheus text format."""
+    registry = CollectorRegistry(auto_describe=False)
+    registry.register(_Collector(values))
+    return generate_latest(registry)
 
-    def __init__(self, read_values: Callable[[], Values]) -> None:
-        self._read_values = read_values
+
+class _Collector(PrometheusCollector):
+    def __init__(self, values: Values) -> None:
+        self._values = values
 
     def collect(self) -> Iterator[Metric]:
-        values, process = self._read_values(), list(_PROCESS.collect())
+        values, process = dict(self._values), list(_PROCESS.collect())
         for family in process:
             if alias := _PROCESS_ALIASES.get(family.name):
                 values[alias] = family.samples[0].value

@@ -1,7 +1,7 @@
 """The counters and histograms that the event loop maintains.
 
 The event loop only adds to plain integers and floats, once per batch. It needs no lock, no label lookup and no object
-per observation. Another thread reads the values at scrape time. `table.py` defines the exported metrics. RaftKV's own
+per observation. It copies the values when a scrape arrives. `table.py` defines the exported metrics. RaftKV's own
 histograms have buckets that start at microseconds.
 """
 

@@ -382,6 +382,11 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         ),
         _counter("raftkv_huge_page_collapse_seconds_total", "Time spent creating huge pages."),
         _counter(
+            "raftkv_internal_errors_total",
+            "Bugs that the member has survived, by RPC, thread or job. A series appears with its first error.",
+            "source",
+        ),
+        _counter(
             "raftkv_log_dropped_lines_total",
             "Log lines that were dropped because the member's log output was not read in time.",
         ),

@@ -16,7 +16,6 @@ from raftkv_node.server.fairness.queues import CALL_BYTES
 from raftkv_node.server.node.availability import Availability, requires_leader
 from raftkv_node.server.node.state import NodeState
 from raftkv_node.server.request_logs.observer import RequestLogs
-from raftkv_node.server.runtime.faults import REQUEST_FAULTS, error_for
 from raftkv_node.server.services.probes import Probes
 from raftkv_node.server.streams.multi_step_calls import ServerStream
 from raftkv_node.store.errors import (
@@ -65,14 +64,26 @@ class EventDispatcher:
         """Handles one event. An internal error in a client's event fails only that stream or HTTP request."""
         try:
             self._handle(event, now)
-        except REQUEST_FAULTS as error:
+        except Exception as error:
             if event[0] not in _CLIENT_EVENTS:
                 raise
-            self._node.log_fault(error, event[0])
             if event[0] == _engine.EV_HTTP:
+                self._node.contain(error, "http")
                 self._node.engine.http_reply(event[1], 500, "text/plain", b"internal error\n")
+            elif event[0] == _engine.EV_CALL_ENDED:
+                self._node.contain(error, "request-logs")
             else:
-                self._close_streams([event[1]], error_for(error))
+                method, user = (event[2], "") if event[0] == _engine.EV_STREAM_OPEN else self._caller_of(event[1])
+                self._close_streams([event[1]], self._node.contain(error, method, user))
+
+    def _caller_of(self, call_id: int) -> tuple[int | str, str]:
+        """Returns the method and the user of a stream, as far as they are known."""
+        if call_id in self._health.streams:
+            return int(Method.HEALTH_WATCH), ""
+        caller = self._node.frontend.caller_of(call_id) if self._node.frontend is not None else None
+        if caller is None:
+            return "stream", ""
+        return caller[0], caller[1]
 
     def _handle(self, event: tuple[Any, ...], now: float) -> None:
         kind, number = event[0], event[1]
@@ -137,9 +148,8 @@ class EventDispatcher:
         """Runs a step that may follow a wait, and so be outside `dispatch`. An internal error fails only the stream."""
         try:
             step(stream, *arguments)
-        except REQUEST_FAULTS as error:
-            self._node.log_fault(error, stream.method)
-            self._close_streams(stream.call_ids, error_for(error))
+        except Exception as error:
+            self._close_streams(stream.call_ids, self._node.contain(error, stream.method, stream.user))
 
     def _resume_request(self, request: Calls) -> None:
         assert self._node.frontend is not None

@@ -11,8 +11,6 @@ from collections.abc import Callable
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
-from prometheus_client import CollectorRegistry
-
 from raftkv_node import _engine
 from raftkv_node.adr import Newer, os_errors
 from raftkv_node.api.methods import BY_NUMBER, UNARY
@@ -27,7 +25,6 @@ from raftkv_node.server.fairness.jobs import CLIENT_THREADS
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.member.member import Member
-from raftkv_node.server.metrics.collector import Collector
 from raftkv_node.server.node.client_release import ClientRelease
 from raftkv_node.server.node.events import EventDispatcher
 from raftkv_node.server.node.services import Services
@@ -49,7 +46,6 @@ from raftkv_node.server.services.auth_gate import (
     API_VERSION_HEADER,
 )
 from raftkv_node.server.services.frontend import Frontend
-from raftkv_node.server.services.metric_values import metric_values
 from raftkv_node.server.services.probes import Probes
 from raftkv_node.server.transport.certificates import Certificates
 
@@ -98,8 +94,6 @@ class Node(NodeState):
         self.admin = AdminService(self)
         self.request_logs: RequestLogs = RequestLogs(self, audit_output)
         self.audit = self.request_logs.audit
-        self.registry = CollectorRegistry(auto_describe=False)
-        self.registry.register(Collector(lambda: metric_values(self)))
         self.probes = Probes(self)
         self._client_limit = ConnectionLimitLog(engine, logger)
         self._memory_monitor = MemoryMonitor(logger)
@@ -345,7 +339,7 @@ class Node(NodeState):
             if isinstance(failure, EntriesUnavailable):
                 self.logger.warn("cannot read old log entries for a lagging member", error=str(failure))
             elif isinstance(failure, RequestFault):
-                self.log_fault(failure.error, failure.method)
+                self.log_fault(failure.error, failure.method, failure.user)
             elif isinstance(failure, Newer):
                 raise failure
             else:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import traceback
-from pathlib import Path
-
 from raftkv_node import _engine
 from raftkv_node.api.errors import NOT_OPEN
+from raftkv_node.api.methods import BY_NUMBER
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.fairness.clients import Clients
 from raftkv_node.server.fairness.queues import Queues
@@ -24,6 +22,8 @@ from raftkv_node.server.runtime.conditions import (
     Condition,
     Conditions,
 )
+from raftkv_node.server.runtime.faults import error_for
+from raftkv_node.server.runtime.internal_errors import InternalErrors
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.admin import TokenFile
@@ -45,6 +45,7 @@ class NodeState:
         self.engine = engine
         self.logger = logger
         self.metrics = Metrics()
+        self.internal_errors = InternalErrors(logger)
         self.answers = Responses(engine)
         limited_users = [*config.user_rate_limits, *config.user_write_limits]
         self.queues = Queues(Clients(engine, self.metrics, config.user_weights, limited_users))
@@ -97,13 +98,17 @@ class NodeState:
         """Returns the user whose valid credentials a call carries, or an empty string."""
         return self.services.auth_gate.user_of(metadata) if self.services is not None else ""
 
-    def log_fault(self, error: Exception, number: int) -> None:
-        """Logs an internal error that a request triggered, with its source location.
+    def contain(self, error: Exception, method: int | str, user: str = "") -> EtcdError:
+        """Logs `error` and returns the error for the caller, or raises `error` if it is fatal."""
+        response = error_for(error)
+        self.log_fault(error, method, user)
+        return response
 
-        The request's caller receives INTERNAL, and the node continues to serve other clients.
-        """
+    def log_fault(self, error: Exception, method: int | str, user: str = "") -> None:
+        """Logs and counts a contained exception. `method` is an RPC's number, or the name of other work."""
         if isinstance(error, StoreDamaged):
             return  # The repair logs it once.
-        frames = traceback.extract_tb(error.__traceback__)[-4:]
-        where = " ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
-        self.logger.error("internal error while handling a request", error=repr(error), kind=number, where=where)
+        if self.member is not None:
+            self.member.store.mvcc.totals.clear()  # A failed range may have stored a wrong count for its next page.
+        is_rpc = isinstance(method, int) and method in BY_NUMBER
+        self.internal_errors.report(BY_NUMBER[int(method)].path if is_rpc else str(method), error, user)

@@ -17,7 +17,7 @@ from raftkv_node.server.node.state import NodeState
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.request_logs.audit_log import AuditLog
 from raftkv_node.server.runtime.calls import ClientCall
-from raftkv_node.server.runtime.faults import REQUEST_FAULTS, error_for
+from raftkv_node.server.runtime.faults import guarded
 from raftkv_node.server.services.admin import AdminService
 from raftkv_node.server.services.auth_gate import (
     AUTHORIZATION,
@@ -45,11 +45,13 @@ class UnaryDispatcher:
         """Serves a batch of calls. An internal error fails only these calls."""
         try:
             self._run_stages(calls)
-        except REQUEST_FAULTS as error:
-            if calls.method in ADMIN_METHODS:
-                raise  # admin calls change the node's identity or state, and must not be left half done
-            self._node.log_fault(error, calls.method)
-            self._node.answers.fail(calls.call_ids, error_for(error))
+        except Exception as error:
+            self._fail(calls, calls.call_ids, error)
+
+    def _fail(self, calls: Calls, call_ids: list[int], error: Exception) -> None:
+        if calls.method in ADMIN_METHODS and BY_NUMBER[calls.method].writes:
+            raise error  # These calls change the node's identity or state, and must not be left half done.
+        self._node.answers.fail(call_ids, self._node.contain(error, calls.method, calls.user))
 
     def _run_stages(self, batch: Calls) -> None:
         """The stages of a unary call, in order. Each stage takes out the calls that it rejects or queues.
@@ -79,7 +81,10 @@ class UnaryDispatcher:
                 continue
             # 5. The service takes over, and responds through `Responses`.
             if calls.method in KEY_SPACE:
-                frontend.kv.handle(calls)
+                try:
+                    frontend.kv.handle(calls)
+                except Exception as error:
+                    self._fail(calls, calls.call_ids, error)
             else:
                 self._serve_each(calls)
 
@@ -96,13 +101,16 @@ class UnaryDispatcher:
                     call.deadline = calls.received_at + int(milliseconds) / 1000
             elif method == Method.DEFRAGMENT and values and (milliseconds := values[DEFRAGMENT_TIMEOUT]):
                 call.timeout_seconds = int(milliseconds) / 1000
-            if method in ADMIN_METHODS:
-                self._admin.handle(call, message, values[AUTHORIZATION] if values else None, calls.received_at)
-            elif method == Method.HEALTH_CHECK:
-                node.health.check(call, message)
-            else:
-                assert node.services is not None
-                node.services.by_method[method].dispatch(call, message, calls.received_at)
+            try:
+                if method in ADMIN_METHODS:
+                    self._admin.handle(call, message, values[AUTHORIZATION] if values else None, calls.received_at)
+                elif method == Method.HEALTH_CHECK:
+                    node.health.check(call, message)
+                else:
+                    assert node.services is not None
+                    node.services.by_method[method].dispatch(call, message, calls.received_at)
+            except Exception as error:
+                self._fail(calls, [call.call_id], error)
 
     def dispatch_forwarded(self, member: Member, now: float) -> None:
         """Serves the calls that other members have forwarded to this member."""
@@ -115,7 +123,7 @@ class UnaryDispatcher:
                 services.integrity.handle(call, request.sender, request.message, now)
                 continue
             if request.method == Method.HASH_KV:
-                services.corruption.handle_hash_request(call, request.message, now)
+                guarded(member.workers, call, services.corruption.handle_hash_request)(call, request.message, now)
                 continue
             if request.method != Method.LEASE_KEEP_ALIVE and request.method not in services.of_leader:
                 call.error(MALFORMED_REQUEST)
@@ -127,7 +135,9 @@ class UnaryDispatcher:
                 frontend.keep_alives.renew_forwarded(call, request.message, now)
             else:
                 admitted = partial(_serve_forwarded, services.of_leader[method], call, request.message, now)
-                services.auth_gate.admit(method, request.message, request.user, now, admitted)
+                services.auth_gate.admit(
+                    method, request.message, request.user, now, guarded(member.workers, call, admitted)
+                )
 
 
 def _serve_forwarded(

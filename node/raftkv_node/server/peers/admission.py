@@ -40,6 +40,7 @@ from raftkv_node.server.peers.hello import (
 )
 from raftkv_node.server.peers.links import members_frame
 from raftkv_node.server.peers.vote_gate import Gate, Reason, VoterSets
+from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as format_member
 from raftkv_node.server.runtime.versions import RAFTKV_VERSION
@@ -262,6 +263,9 @@ class Admission:
             self._host.update_identity(partial(_with_binding, hello))
         except OSError as error:
             failure = error.strerror or repr(error)
+        except Exception as fault:
+            contain(self._workers, "identity-file", fault)
+            failure = "internal error"
         self._workers.done.append(partial(self._binding_saved, hello, failure))
 
     def _binding_saved(self, hello: Hello, failure: str) -> None:

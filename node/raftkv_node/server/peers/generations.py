@@ -28,6 +28,7 @@ from typing import Protocol
 from raftkv_node.adr.files import Files, check_format, read_document, write_document
 from raftkv_node.server.datadir.identity import IdentityError
 from raftkv_node.server.peers.hello import HelloError
+from raftkv_node.server.runtime.faults import FaultQueue, contain
 
 FILE_NAME = "openings"
 FILE_FORMAT = 1
@@ -92,7 +93,7 @@ def _read_count(data: bytes, offset: int) -> int:
     return int(number)
 
 
-class Jobs(Protocol):
+class Jobs(FaultQueue, Protocol):
     """The part of the worker pool that `PeerGenerations` needs."""
 
     done: deque[Callable[[], None]]
@@ -164,6 +165,9 @@ class PeerGenerations:
                 self._store(generations)
             except OSError as error:
                 failure = str(error)
+            except Exception as fault:
+                contain(self._workers, "generations-file", fault)
+                failure = "internal error"
         self._workers.done.append(partial(self._written, generations, failure))
 
     def write_again(self) -> None:

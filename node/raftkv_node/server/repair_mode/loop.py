@@ -39,7 +39,8 @@ from raftkv_node.server.repair_mode.handshake import RepairHandshake
 from raftkv_node.server.repair_mode.offline_repair import OfflineRepair, confirm_crash, review_crash
 from raftkv_node.server.repair_mode.offline_responder import OfflineResponder, poll_during
 from raftkv_node.server.runtime import systemd
-from raftkv_node.server.runtime.faults import DAMAGED
+from raftkv_node.server.runtime.faults import DAMAGED, RequestFault
+from raftkv_node.server.runtime.internal_errors import InternalErrors
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.transport.certificates import Certificates
@@ -76,8 +77,14 @@ class RepairMode:
         self._workers = workers = Workers(WORKER_THREADS, engine.wake)
         self._report = Report(config.data_dir, logger)
         self._files = files
+        self._errors = InternalErrors(logger)
         self._responder = OfflineResponder(
-            config, identity, engine, self._describe, lambda: {**self._report.metric_values(), **files.metric_values()}
+            config,
+            identity,
+            engine,
+            self._describe,
+            lambda: {**self._report.metric_values(), **files.metric_values()},
+            self._errors,
         )
         encoded = identity.founding if recovered.configuration is None else recovered.configuration.payload
         configuration = Configuration.decode(encoded) if encoded else Configuration()
@@ -178,7 +185,11 @@ class RepairMode:
         self._poll()
         self._save_deleted_files()
         if self._log.failed is not None:
-            raise Failure(f"the log failed: {self._log.failed}")
+            raise Failure(f"the log failed: {self._log.failed}") from self._log.failed
+        while self._workers.failures:
+            if not isinstance(failure := self._workers.failures.popleft(), RequestFault):
+                raise failure
+            self._errors.report(str(failure.method), failure.error)
         self._requests.deliver_responses()
         while self._workers.done:
             self._workers.done.popleft()()

@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
-from prometheus_client import CollectorRegistry
 
 from raftkv_node import _engine
 from raftkv_node.api import http
@@ -16,13 +15,15 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import to_proto
-from raftkv_node.server.metrics.collector import Collector, Values
+from raftkv_node.server.metrics.collector import Values
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.conditions import RETRIED_LIKE_WRITES, WRITE_NOT_ACCEPTED, Condition
-from raftkv_node.server.runtime.faults import DAMAGED
+from raftkv_node.server.runtime.faults import DAMAGED, INTERNAL_FAULT
+from raftkv_node.server.runtime.internal_errors import InternalErrors
 from raftkv_node.server.services.admin import TokenFile
 from raftkv_node.server.services.auth_gate import AUTHORIZATION
-from raftkv_node.server.services.probes import render_metrics
+from raftkv_node.server.services.probes import INTERNAL_ERROR
+from raftkv_node.server.services.scrapes import render_metrics
 from raftkv_node.store.errors import MALFORMED_REQUEST
 
 POLL_SECONDS: Final = 0.05
@@ -50,11 +51,11 @@ class OfflineResponder:
         engine: _engine.Engine,
         integrity: Callable[[admin_pb2.DescribeRequest], admin_pb2.Integrity],
         metric_values: Callable[[], Values],
+        errors: InternalErrors,
     ) -> None:
         self._identity, self._engine, self._integrity = identity, engine, integrity
         self._token = TokenFile(config.admin_token_file)
-        self._registry = CollectorRegistry(auto_describe=False)
-        self._registry.register(Collector(metric_values))
+        self._metric_values, self._errors = metric_values, errors
 
     def poll(self) -> _engine.Batch:
         """Responds to the clients in the next batch. Returns the batch, which may also have input from peers."""
@@ -67,7 +68,11 @@ class OfflineResponder:
                 self._engine.drain_callers([event[1]])
                 self._engine.stream_close(event[1], DAMAGED.grpc_code, DAMAGED.message)
             elif event[0] == _engine.EV_HTTP:
-                reply = self._respond_to(http.parse(event[2], event[3]))
+                try:
+                    reply = self._respond_to(http.parse(event[2], event[3]))
+                except Exception as fault:
+                    self._errors.report("http", fault)
+                    reply = INTERNAL_ERROR
                 self._engine.http_reply(event[1], reply.status, reply.content_type, reply.body, reply.headers)
         return batch
 
@@ -80,6 +85,9 @@ class OfflineResponder:
                 return
             except DecodeError:
                 error = MALFORMED_REQUEST
+            except Exception as fault:
+                self._errors.report(Method.DESCRIBE.path, fault)
+                error = INTERNAL_FAULT
         self._engine.drain_callers([call_id])  # M20
         self._engine.reply_errors([(call_id, error.grpc_code, error.message)])
 
@@ -96,7 +104,7 @@ class OfflineResponder:
             case http.VersionQuery():
                 return http.render_version(versions.ETCD_VERSION, versions.CLUSTER_VERSION)
             case http.MetricsQuery():
-                return render_metrics(self._registry)
+                return render_metrics(self._metric_values())
             case http.HealthQuery():
                 return http.render_health("" if query.serializable else Condition.REPAIR_MODE.value.health)
             case http.ProbeQuery():

@@ -11,9 +11,9 @@ from raftkv_node.api.methods import Method
 from raftkv_node.server.request_logs.audit_log import AuditLog
 from raftkv_node.server.request_logs.audit_policy import AuditPolicy
 from raftkv_node.server.request_logs.slow_requests import TIMED_METHODS, SlowRequestLog
-from raftkv_node.server.runtime.faults import REQUEST_FAULTS
 from raftkv_node.server.runtime.output import Output
 from raftkv_node.server.services.host import NodeContext
+from raftkv_node.store.errors import EtcdError
 
 
 class ObservedNode(NodeContext, Protocol):
@@ -21,7 +21,7 @@ class ObservedNode(NodeContext, Protocol):
 
     def user_of(self, metadata: _engine.Metadata) -> str: ...
 
-    def log_fault(self, error: Exception, number: int) -> None: ...
+    def contain(self, error: Exception, method: int | str, user: str = "") -> EtcdError: ...
 
     def has_admin_token(self, metadata: _engine.Metadata) -> bool:
         """Returns whether a call carries the admin token."""
@@ -61,7 +61,7 @@ class RequestLogs:
     def flush_audit(self) -> None:
         """Passes the audit records of this turn to the writer thread, and updates the audit metrics."""
         assert self.audit is not None
-        self.audit.flush()
+        self._contained(self.audit.flush)
         metrics = self._node.metrics
         metrics.audit_records, metrics.audit_dropped_records = self.audit.records, self.audit.dropped_records
 
@@ -69,8 +69,8 @@ class RequestLogs:
         """Calls `function`. A bug that one request triggers is logged, and does not stop the member."""
         try:
             function(*arguments)
-        except REQUEST_FAULTS as error:
-            self._node.log_fault(error, _engine.EV_CALL_ENDED)
+        except Exception as error:
+            self._node.contain(error, "request-logs")
 
     def call_ended(self, event: tuple[Any, ...]) -> None:
         """Handles an `EV_CALL_ENDED` event."""
@@ -109,7 +109,7 @@ class RequestLogs:
         if user or member is None or not member.store.accounts.enabled:
             done(user)
         else:
-            member.reads.add(lambda _error: done(self.user_of(metadata)), monotonic())
+            member.reads.add(lambda _error: self._contained(lambda: done(self.user_of(metadata))), monotonic())
 
     def has_admin_token(self, metadata: _engine.Metadata) -> bool:
         """Returns whether a call carries the token from `--admin-token-file`."""

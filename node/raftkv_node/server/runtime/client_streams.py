@@ -45,6 +45,11 @@ class ClientStreams(Generic[State]):
         """Number of open streams."""
         return len(self._streams)
 
+    def caller_of(self, call_id: int) -> tuple[int, str] | None:
+        """Returns the method and the user of a stream, or None if it is not one of these streams."""
+        stream = self._streams.get(call_id)
+        return None if stream is None else self._caller(stream)
+
     def end(self, call_id: int, error: EtcdError | None = None) -> None:
         """Closes a stream from the server side, with `error` or with status OK. Ignores an unknown call ID."""
         stream = self._unregister(call_id)
@@ -77,6 +82,9 @@ class ClientStreams(Generic[State]):
     def _unregister(self, call_id: int) -> State | None:
         self._needing_leader.discard(call_id)
         return self._streams.pop(call_id, None)
+
+    def _caller(self, stream: State) -> tuple[int, str]:
+        raise NotImplementedError
 
     def _ended_by_server(self, call_id: int, stream: State, error: EtcdError | None) -> None:
         """Releases the stream's resources and sends its status. Every subclass implements this."""

@@ -1,14 +1,26 @@
-"""Contains internal errors in the handling of one request. Its caller gets an error, and other clients are
-unaffected."""
+"""Decides which exceptions stop a member, and contains all others.
+
+A bug in the handling of one request must not stop the member, because the client would retry the request on every other
+member. Each step of a request therefore runs in one of the guards below, also when it follows a wait. The caller gets
+an error, and the event loop logs and counts the exception (`internal_errors.py`).
+"""
 
 from __future__ import annotations
 
+import errno
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Protocol
 
-from google.protobuf.message import DecodeError
+import lmdb
 
-from raftkv_node.store.errors import DATA_LOSS, INTERNAL, UNAVAILABLE, EtcdError, StoreDamaged
+from raftkv_node._engine import LogCorrupt
+from raftkv_node.adr import LogError
+from raftkv_node.raft import ConfigurationTooNew, InvariantViolation, LostLogError
+from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.workers import ShuttingDown
+from raftkv_node.store.errors import DATA_LOSS, INTERNAL, UNAVAILABLE, EtcdError, StoreDamaged, StoreError
 
 INTERNAL_FAULT = EtcdError(INTERNAL, "raftkv: internal error while handling this request; see the member's log")
 DAMAGED = EtcdError(UNAVAILABLE, "raftkv: this member is repairing its damaged database; retry or use another member")
@@ -22,46 +34,80 @@ APPLIED_BUT_DAMAGED = EtcdError(
     "raftkv: the request was applied, but its response needs a value that is damaged on this member; read the keys "
     "instead of repeating the request",
 )
-REQUEST_FAULTS = (ArithmeticError, AttributeError, DecodeError, LookupError, TypeError, ValueError, StoreDamaged)
-"""Exception types that indicate a bug in the handling of one request. Before a write is proposed, such a bug affects
-only its caller. It must not stop the node, because the client would retry the request on every other member. A broken
-invariant, log or store raises none of these types, and does stop the node. A read of damaged data also fails only its
-request, and the backend has already recorded the damage for the repair."""
+
+
+class Fatal(Exception):
+    """Base class of the server's own errors that no guard contains."""
+
+
+_VIOLATED_INVARIANTS = (InvariantViolation, LostLogError)
+_FAILED_STORAGE = (LogError, LogCorrupt, StoreError, lmdb.Error)
+"""This includes `IndexBroken`, an error while the index changes."""
+_REASONS_TO_EXIT = (Fatal, ConfigurationTooNew, ShuttingDown)
+
+
+def is_fatal(error: BaseException) -> bool:
+    """Returns whether the member must not continue after `error`."""
+    if isinstance(error, StoreDamaged):
+        return False  # The backend has already recorded the damage for the repair (D19).
+    if isinstance(error, OSError):
+        return error.errno == errno.EIO
+    return isinstance(error, (*_VIOLATED_INVARIANTS, *_FAILED_STORAGE, *_REASONS_TO_EXIT))
 
 
 def error_for(fault: Exception) -> EtcdError:
-    """Returns the error for the caller whose request has raised one of `REQUEST_FAULTS`."""
+    """Returns the error for the caller whose request has raised `fault`. Raises `fault` instead if it is fatal."""
+    if is_fatal(fault):
+        raise fault
     return DAMAGED if isinstance(fault, StoreDamaged) else INTERNAL_FAULT
 
 
 class RequestFault(Exception):
-    """Reports that a worker hit one of `REQUEST_FAULTS`. The request's caller has already received an error."""
+    """Reports a contained exception to the event loop. `method` is an RPC's number, or the name of other work."""
 
-    def __init__(self, method: int, error: Exception) -> None:
+    def __init__(self, method: int | str, error: Exception, user: str = "") -> None:
         super().__init__(method, error)
         self.method = method
         self.error = error
+        self.user = user
+
+
+class FaultQueue(Protocol):
+    """The part of `Workers` that passes exceptions to the event loop."""
+
+    failures: deque[Exception]
+
+
+def contain(workers: FaultQueue, method: int | str, error: Exception, user: str = "") -> EtcdError:
+    """Reports `error` and returns the error for the caller, or raises `error` if it is fatal. Safe on any thread."""
+    response = error_for(error)
+    workers.failures.append(RequestFault(method, error, user))
+    return response
+
+
+def guarded(workers: FaultQueue, call: Call, step: Callable[..., None]) -> Callable[..., None]:
+    """Wraps a step that the event loop runs after a wait, so that an exception fails only `call`."""
+
+    def run(*arguments: object) -> None:
+        try:
+            step(*arguments)
+        except Exception as error:
+            call.error(contain(workers, call.method, error, call.user))
+
+    return run
 
 
 @contextmanager
-def fault_guard(method: int, respond: Callable[[EtcdError], object]) -> Iterator[None]:
+def fault_guard(method: int, respond: Callable[[EtcdError], object], user: str = "") -> Iterator[None]:
     """Context manager for the code that handles one request on a worker thread.
 
-    On one of `REQUEST_FAULTS`, it passes an error to `respond` for the request's caller, and raises
-    `RequestFault`.
+    It passes an `EtcdError` to `respond`. After any other exception that is not fatal, it passes the caller's error to
+    `respond`, and raises `RequestFault`.
     """
     try:
         yield
-    except REQUEST_FAULTS as error:
+    except EtcdError as error:
+        respond(error.fresh())
+    except Exception as error:
         respond(error_for(error))
-        raise RequestFault(method, error) from error
-
-
-@contextmanager
-def read_guard(method: int, respond: Callable[[EtcdError], object]) -> Iterator[None]:
-    """A `fault_guard` that also passes an `EtcdError` to `respond`. Every read of keys on a worker runs inside it."""
-    with fault_guard(method, respond):
-        try:
-            yield
-        except EtcdError as error:
-            respond(error.fresh())
+        raise RequestFault(method, error, user) from error

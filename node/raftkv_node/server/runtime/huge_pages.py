@@ -27,7 +27,7 @@ from time import perf_counter, process_time, sleep
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.heap import BUSY_CPUS
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.util.threads import daemon
+from raftkv_node.util.threads import side_job
 
 ENABLED = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 HUGE_BYTES = 2 << 20
@@ -102,7 +102,7 @@ class HugePages:
     def start(self) -> None:
         """Starts the background thread if the system has 4 KiB pages and transparent huge pages."""
         if os.sysconf("SC_PAGE_SIZE") == PAGE_BYTES and ENABLED.exists():
-            daemon("huge-pages", self._run).start()
+            side_job("huge-pages", self._run).start()
 
     def _run(self) -> None:
         while True:

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from time import monotonic
 from typing import TYPE_CHECKING, TextIO
 
-from raftkv_node.util.threads import daemon
+from raftkv_node.util.threads import side_job
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -56,7 +56,7 @@ class Output(io.RawIOBase):
         """Total number of lines that were dropped."""
         self.drop_notice: Callable[[int], str] = _default_drop_notice
         """Formats the line that reports the number of dropped lines."""
-        daemon("output", self._run).start()
+        side_job("output", self._run).start()
 
     # The methods that a text stream requires of its underlying buffer.
 
@@ -123,10 +123,12 @@ class Output(io.RawIOBase):
                     self._write_all(f"{self.drop_notice(unreported)}\n".encode(errors="backslashreplace"))
                     unreported = 0
                 self._write_all(data)
-            except OSError:  # A closed pipe or a full disk must not stop the node, and the next write may succeed.
+            except Exception as error:
                 with self._changed:
                     self._unreported_lines += unreported
                     self._drop(data)
+                if not isinstance(error, OSError):  # After a closed pipe or a full disk, the next write may succeed.
+                    raise
 
     def _drop(self, data: bytes) -> None:
         self.count_dropped(data.count(b"\n"))

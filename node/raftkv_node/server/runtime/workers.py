@@ -17,7 +17,7 @@ from functools import partial
 from queue import Full, SimpleQueue
 from threading import Event, Lock, Thread
 
-from raftkv_node.util.threads import NICE, daemon, lower_priority
+from raftkv_node.util.threads import NICE, daemon, lower_priority, run_or_report, side_job
 
 MAX_QUEUED_JOBS = 10_000
 """Maximum number of queued jobs. Submitting another one raises ``queue.Full``."""
@@ -81,7 +81,7 @@ class Workers:
         """Unexpected exceptions that jobs have raised, for the event loop to handle."""
         self.done: deque[Callable[[], None]] = deque()
         """Callbacks that jobs have queued to run on the event loop thread."""
-        self._threads = [daemon(f"worker-{number}", partial(self._run, self._queue)) for number in range(threads)]
+        self._threads = [side_job(f"worker-{number}", partial(self._run, self._queue)) for number in range(threads)]
         for thread in self._threads:
             thread.start()
 
@@ -99,7 +99,7 @@ class Workers:
         if self._long_queue.qsize() >= MAX_QUEUED_LONG_JOBS:
             raise Full
         if self._long_thread is None:
-            thread = daemon("worker-long", self._run_long)
+            thread = side_job("worker-long", self._run_long)
             try:
                 thread.start()
             except RuntimeError as error:
@@ -115,10 +115,7 @@ class Workers:
 
         def run() -> None:
             lower_priority(nice)
-            try:
-                job()
-            except Exception as error:
-                self.failures.append(error)
+            run_or_report(job, self.failures.append)
             self._wake()
 
         thread = daemon("worker-apart", run)
@@ -132,7 +129,7 @@ class Workers:
         `RuntimeError` if no thread can be started.
         """
         queue: Queue = SimpleQueue()
-        thread = daemon("worker-private", partial(self._run, queue))
+        thread = side_job("worker-private", partial(self._run, queue))
         thread.start()
         self._private = {other: jobs for other, jobs in self._private.items() if other.is_alive()} | {thread: queue}
         return queue.put
@@ -148,10 +145,7 @@ class Workers:
 
     def _run(self, queue: Queue | _SharedQueue) -> None:
         while (job := queue.get()) is not None:
-            try:
-                job()
-            except Exception as error:
-                self.failures.append(error)
+            run_or_report(job, self.failures.append)
             self._wake()
 
     def close(self, timeout_seconds: float = 5.0) -> None:

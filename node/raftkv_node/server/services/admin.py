@@ -39,6 +39,7 @@ from raftkv_node.server.membership.roles import desired_voter_count
 from raftkv_node.server.membership.tickets import HOLD_SECONDS, VALID_SECONDS
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.faults import guarded
 from raftkv_node.server.services import follow, prefix_quotas
 from raftkv_node.server.services.defragmentation import describe_defragmentation
 from raftkv_node.server.services.host import NodeContext
@@ -223,7 +224,7 @@ class AdminService(UnaryService):
             else:
                 call.ok(configuration_response(member, now).SerializeToString())
 
-        member.reads.add(respond, now)
+        member.reads.add(guarded(member.workers, call, respond), now)
 
     def _read_log(self, call: Call, request: admin_pb2.ReadLogRequest, now: float) -> None:
         """Returns log entries for a backup after a linearizable read, without which the archive's age would be
@@ -243,7 +244,7 @@ class AdminService(UnaryService):
             else:
                 member.admin_reads.entries(call, request, member.store, milliseconds)
 
-        member.reads.add(respond, now)
+        member.reads.add(guarded(member.workers, call, respond), now)
 
     def _read_snapshot(self, call: Call, request: admin_pb2.ReadSnapshotRequest, now: float) -> None:
         member = self._host.member

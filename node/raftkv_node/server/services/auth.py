@@ -22,6 +22,7 @@ from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, PASSWORD_TOO_L
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import ClientCall
 from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED, Ability
+from raftkv_node.server.runtime.faults import guarded
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.member_service import MemberService
 from raftkv_node.store import commands
@@ -155,7 +156,9 @@ class AuthService(MemberService):
         """Checks a password after a linearizable read. Neither the password nor the token is ever stored."""
         # An overlong password never matches, so a waiting call does not need to keep all of it.
         name, password = request.name, request.password[: MAX_PASSWORD_BYTES + 1]
-        self._member.reads.add(partial(self._queue_login, call, name, password), now)
+        self._member.reads.add(
+            guarded(self._member.workers, call, partial(self._queue_login, call, name, password)), now
+        )
 
     def _queue_login(
         self, call: ClientCall, name: str, password: str, error: EtcdError | None, attempt: int = 1

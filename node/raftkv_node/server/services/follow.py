@@ -15,6 +15,7 @@ from typing import Final
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call, ClientCall
+from raftkv_node.server.runtime.faults import guarded
 from raftkv_node.store import commands
 from raftkv_node.store.apply.replica_cluster import (
     CONFIRMED_TTLS_LEVEL,
@@ -87,4 +88,6 @@ def list_leases(member: Member, call: Call, now: float) -> None:
 
 
 def _read_linearizably(member: Member, call: Call, respond: Callable[[], None], now: float) -> None:
-    member.reads.add(lambda error: respond() if error is None else call.error(error), now)
+    member.reads.add(
+        guarded(member.workers, call, lambda error: respond() if error is None else call.error(error)), now
+    )

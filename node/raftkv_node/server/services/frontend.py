@@ -100,6 +100,13 @@ class Frontend(Listener):
             for streams in self._streams:
                 streams.cancel_without_leader(NO_LEADER)
 
+    def caller_of(self, call_id: int) -> tuple[int, str] | None:
+        """Returns the method and the user of an open stream."""
+        for streams in self._streams:
+            if (caller := streams.caller_of(call_id)) is not None:
+                return caller
+        return None
+
     def stream_closed(self, call_id: int) -> None:
         """Handles the end of a call, if it is a stream or a read on a worker."""
         self._worker_reads.cancel(call_id)

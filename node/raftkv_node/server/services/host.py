@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from prometheus_client import CollectorRegistry
-
 from raftkv_node import _engine
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.datadir.identity import Identity
@@ -13,6 +11,7 @@ from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.conditions import Conditions
+from raftkv_node.server.runtime.internal_errors import InternalErrors
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.frontend import Frontend
@@ -31,7 +30,7 @@ class NodeContext(Protocol):
     engine: _engine.Engine
     logger: Logger
     metrics: Metrics
-    registry: CollectorRegistry
+    internal_errors: InternalErrors
     workers: Workers
 
     @property

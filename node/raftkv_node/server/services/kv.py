@@ -24,6 +24,7 @@ from raftkv_node.server.fairness.queues import CALL_BYTES
 from raftkv_node.server.fairness.scheduler import Scheduler
 from raftkv_node.server.fairness.write_cost import deletion_cost, revocation_cost, txn_costs
 from raftkv_node.server.member.member import Member
+from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.damage_gate import without_damaged_values
 from raftkv_node.server.services.reads import Read, ReadService
@@ -71,15 +72,33 @@ class KVService:
             self._write(commands.LEASE_REVOKE, revokes, calls, self._costs(revokes, revocation_cost))
 
     def _ranges(self, calls: Calls) -> None:
-        ranges = admit_ranges(calls.call_ids, calls.messages, self._config.max_request_bytes)
+        try:
+            ranges = admit_ranges(calls.call_ids, calls.messages, self._config.max_request_bytes)
+        except Exception as error:
+            self._isolate(calls, error)
+            return
         self._answers.errors(ranges.errors)
         self._read(calls, ranges.serializable, ranges.linearizable)
 
     def _txns(self, calls: Calls) -> None:
-        txns = admit_txns(calls.call_ids, calls.messages, self._config.max_request_bytes, self._config.max_txn_ops)
+        try:
+            txns = admit_txns(calls.call_ids, calls.messages, self._config.max_request_bytes, self._config.max_txn_ops)
+        except Exception as error:
+            self._isolate(calls, error)
+            return
         if txns.writes.call_ids or txns.writes.errors:
             self._write(commands.TXN, txns.writes, calls, txn_costs(self._member.store, txns))
         self._read(calls, txns.serializable, txns.linearizable)
+
+    def _isolate(self, calls: Calls, error: Exception) -> None:
+        """Fails only the call whose validation raises an exception. Validation has no effect, so it can be repeated."""
+        if len(calls.call_ids) == 1:
+            self._answers.fail(calls.call_ids, contain(self._member.workers, calls.method, error, calls.user))
+            return
+        for at in range(len(calls.call_ids)):
+            call = calls.part([at])
+            call.current_user_of = calls.current_user_of
+            self.handle(call)
 
     def _read(self, calls: Calls, serializable: Sequence[Read], linearizable: Sequence[Read]) -> None:
         """Passes reads to `ReadService`: serializable ones at once, and the others after the read index is applied."""

@@ -19,6 +19,7 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.faults import contain, guarded
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.unary import UnaryService
 from raftkv_node.store.auth.checks import permissions_of, require_lease_read
@@ -56,7 +57,7 @@ class LeaseService(UnaryService):
 
     def _submit(self, query: _Query, now: float) -> None:
         """Waits until a quorum has confirmed the leader, then answers the query here or forwards it."""
-        self._member.reads.add(partial(self._confirmed, query), now)
+        self._member.reads.add(guarded(self._workers, query.call, partial(self._confirmed, query)), now)
 
     def _confirmed(self, query: _Query, error: EtcdError | None) -> None:
         member, call, now = self._member, query.call, monotonic()
@@ -68,7 +69,10 @@ class LeaseService(UnaryService):
         elif call.forwarded:
             call.error(NOT_LEADER)
         else:
-            message, relay = query.request.SerializeToString(), partial(self._relay, query)
+            message, relay = (
+                query.request.SerializeToString(),
+                guarded(self._workers, call, partial(self._relay, query)),
+            )
             if not member.ask_leader(call.method, message, query.deadline, relay, call.user):
                 if now < query.deadline:  # The next read waits for a new connection or a new leader.
                     self._submit(query, now)
@@ -135,10 +139,14 @@ class LeaseService(UnaryService):
 
     def _build(self, call: Call, build: Callable[[], bytes | EtcdError]) -> None:
         """Builds a large response. Runs on a worker thread."""
-        self._workers.done.append(partial(self._built, call, build()))
+        try:
+            response = build()
+        except Exception as fault:
+            response = contain(self._workers, call.method, fault, call.user)
+        self._workers.done.append(partial(self._built, call, response))
 
     def _built(self, call: Call, response: bytes | EtcdError) -> None:
-        self._respond(call, response)
+        guarded(self._workers, call, self._respond)(call, response)
         waiting, self._waiting = self._waiting or [], None
         now = monotonic()
         for query in waiting:

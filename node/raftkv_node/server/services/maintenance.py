@@ -28,8 +28,8 @@ from raftkv_node.server.consensus.alarms import alarm_name
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.members import settings
 from raftkv_node.server.runtime import versions
-from raftkv_node.server.runtime.calls import Call, ClientCall
-from raftkv_node.server.runtime.faults import fault_guard
+from raftkv_node.server.runtime.calls import Call, ClientCall, respond_with
+from raftkv_node.server.runtime.faults import fault_guard, guarded
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.defragmentation import Defragmenter
@@ -125,13 +125,12 @@ class MaintenanceService(MemberService):
             call.error(error)
             return
 
+        def finish(result: bytes | EtcdError) -> None:
+            self._workers.done.append(guarded(self._workers, call, partial(respond_with, call, result)))
+
         def job() -> None:
-            try:
-                with fault_guard(call.method, lambda e: self._workers.done.append(partial(call.error, e))):
-                    done = partial(call.ok, convert(cold.run()))
-            except EtcdError as error:
-                done = partial(call.error, error)
-            self._workers.done.append(done)
+            with fault_guard(call.method, finish, call.user):
+                finish(convert(cold.run()))
 
         try:
             self._workers.submit(job)

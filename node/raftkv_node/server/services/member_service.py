@@ -9,6 +9,7 @@ from google.protobuf.message import Message
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.faults import guarded
 from raftkv_node.server.services.unary import UnaryService
 from raftkv_node.store.errors import EtcdError
 
@@ -37,4 +38,4 @@ class MemberService(UnaryService):
             else:
                 call.ok(self.respond(result))
 
-        self._member.reads.add(confirmed, now)
+        self._member.reads.add(guarded(self._member.workers, call, confirmed), now)

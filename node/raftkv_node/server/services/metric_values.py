@@ -1,12 +1,15 @@
 """Reads the values of the metrics that `metrics/table.py` defines.
 
-This runs on a worker thread at scrape time, and only reads the node's state.
+The event loop copies its own state, because another thread could see that state in the middle of a change. The copy
+must visit no single key or watcher, read no file, and wait for no lock that is held during I/O. A worker adds the rest.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from operator import attrgetter
 from time import monotonic
+from typing import NamedTuple
 
 from raftkv_node.adr import ALARM_STALLED, Medium
 from raftkv_node.api.methods import BY_NUMBER
@@ -24,7 +27,6 @@ from raftkv_node.server.runtime.memory_limit import resident_bytes
 from raftkv_node.server.services.admin import log_buffer_bytes, own_role
 from raftkv_node.server.services.host import NodeContext
 from raftkv_node.store.backend.prefix_metrics import PrefixStats
-from raftkv_node.store.mvcc.quotas import Quota
 from raftkv_node.store.reads.prefix_stats import prefix_stats
 from raftkv_node.store.watch.hub import WatchHub
 from raftkv_node.util.histogram import Histogram
@@ -45,8 +47,39 @@ _START_AT_ZERO = (
 """Counters that are reported as 0 while the node waits for its identity, because rates need a starting value."""
 
 
+class _Quota(NamedTuple):
+    prefix: bytes
+    used_keys: int
+    max_keys: int
+    used_bytes: int
+    max_bytes: int
+    rejected_total: int
+
+
+_QUOTA_FIELDS = attrgetter(*_Quota._fields)
+
+
+def start_scrape(node: NodeContext) -> Callable[[], Values]:
+    """Copies the event loop's values. Returns the function with which a worker completes them."""
+    values = metric_values(node)
+    store = node.member.store if node.member is not None else None
+    listed, mvcc = (store.listed, store.mvcc) if store is not None else (None, None)
+    quotas = list(map(_QUOTA_FIELDS, store.quotas.ordered)) if store is not None else None
+
+    def complete() -> Values:
+        values["raftkv_memory_used_bytes"] = float(resident_bytes())
+        if listed is not None and mvcc is not None:
+            # Counting sorts keys. Like a range on a worker, it takes the store's lock.
+            _prefixes(values, prefix_stats(listed, mvcc))
+        if quotas is not None:
+            _quotas(values, list(map(_Quota._make, quotas)))
+        return values
+
+    return complete
+
+
 def metric_values(node: NodeContext) -> Values:
-    """Returns the current values of the node's metrics."""
+    """Returns a copy of the event loop's values, which shares no mutable object with the node."""
     values = _event_loop(node.metrics) | _snapshots(node.metrics.snapshots) | _grpc(node)
     stats = node.engine.stats()
     if node.integrity is not None:
@@ -58,7 +91,9 @@ def metric_values(node: NodeContext) -> Values:
     values["raftkv_build_info"] = {build: 1.0}
     values["raftkv_highest_feature_level"] = float(FEATURE_LEVEL)
     values["raftkv_memory_limit_bytes"] = float(node.config.memory_limit or 0)
-    values["raftkv_memory_used_bytes"] = float(resident_bytes())
+    values["raftkv_internal_errors_total"] = {
+        (source,): total for source, total in node.internal_errors.totals().items()
+    }
     values["raftkv_connections"] = float(stats.get("connections", 0))
     values["raftkv_streams_queued_bytes"] = float(stats.get("streams_queued_bytes", 0))
     values["raftkv_partial_requests_cancelled_total"] = float(stats.get("partial_requests_cancelled", 0))
@@ -79,12 +114,18 @@ def metric_values(node: NodeContext) -> Values:
         _log(values, member)
         _store(values, member, frontend.watches.hub)
         _network(values, member, stats)
-    return values
+    return {name: _copy(value) for name, value in values.items()}
+
+
+def _copy(value: float | Histogram | Series) -> float | Histogram | Series:
+    if isinstance(value, dict):
+        return {labels: item.copy() if isinstance(item, Histogram) else item for labels, item in value.items()}
+    return value.copy() if isinstance(value, Histogram) else value
 
 
 def _by_member(values: Mapping[int, float | Histogram]) -> Series:
-    """Labels each value with its member ID. Copies the items first, because the event loop may add some."""
-    return {(f"{member_id:x}",): value for member_id, value in list(values.items())}
+    """Labels each value with its member ID."""
+    return {(f"{member_id:x}",): value for member_id, value in values.items()}
 
 
 def _event_loop(metrics: Metrics) -> Values:
@@ -120,12 +161,12 @@ def _event_loop(metrics: Metrics) -> Values:
         "etcd_network_peer_round_trip_time_seconds": _by_member(metrics.round_trips),
         "etcd_network_peer_sent_failures_total": _by_member(metrics.peer_sent_failures),
         "etcd_network_disconnected_peers_total": _by_member(metrics.peer_disconnections),
-        "raftkv_throttle_delayed_requests_total": dict(list(metrics.delayed_requests.items())),
-        "raftkv_throttle_rejected_requests_total": dict(list(metrics.rejected_requests.items())),
+        "raftkv_throttle_delayed_requests_total": dict(metrics.delayed_requests.items()),
+        "raftkv_throttle_rejected_requests_total": dict(metrics.rejected_requests.items()),
         "raftkv_throttle_waiting_requests": {(queue,): length for queue, length in metrics.waiting_requests.items()},
         "raftkv_huge_page_bytes": metrics.huge_page_bytes,
         "raftkv_huge_page_collapse_seconds_total": metrics.collapse_seconds,
-        "raftkv_certificate_expiration_timestamp_seconds": dict(list(metrics.certificates.items())),
+        "raftkv_certificate_expiration_timestamp_seconds": dict(metrics.certificates.items()),
     }
 
 
@@ -149,7 +190,7 @@ def _snapshots(snapshots: SnapshotMetrics) -> Values:
 
 def _grpc(node: NodeContext) -> Values:
     names = {number: (method.kind, method.service, method.rpc) for number, method in BY_NUMBER.items()}
-    by_method = {names[number]: counters for number, counters in list(node.metrics.methods.items())}
+    by_method = {names[number]: counters for number, counters in node.metrics.methods.items()}
     handled = node.engine.handled_calls()
     sent: dict[tuple[str, ...], int] = {labels: counters.sent for labels, counters in by_method.items()}
     # A successful unary call has sent exactly one message.
@@ -286,9 +327,6 @@ def _store(values: Values, member: Member, hub: WatchHub) -> None:
             "etcd_mvcc_range_total": float(store.ranges_total),
         }
     )
-    if store.listed is not None:
-        _prefixes(values, prefix_stats(store.listed, store.mvcc))
-    _quotas(values, store.quotas.ordered)
     values["raftkv_follows"] = float(store.follows)
     behind = max(0, store.following.source_revision - store.revision) if store.follows else 0
     values["raftkv_follows_revisions_behind"] = float(behind)
@@ -314,7 +352,7 @@ def _prefixes(values: Values, stats: dict[bytes, PrefixStats]) -> None:
     values["raftkv_prefix_written_bytes_total"] = {labels: totals.written_bytes for labels, totals in by_prefix.items()}
 
 
-def _quotas(values: Values, quotas: list[Quota]) -> None:
+def _quotas(values: Values, quotas: list[_Quota]) -> None:
     labelled = [((key_text(quota.prefix),), quota) for quota in quotas]
     values["raftkv_quota_used_keys"] = {labels: quota.used_keys for labels, quota in labelled}
     values["raftkv_quota_max_keys"] = {labels: quota.max_keys for labels, quota in labelled if quota.max_keys}

@@ -13,6 +13,7 @@ from raftkv_node.api.methods import BY_NUMBER
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call, ClientCall
+from raftkv_node.server.runtime.faults import guarded
 from raftkv_node.store import commands
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.mvcc.quotas import check_limits, check_prefix
@@ -58,7 +59,7 @@ def list_quotas(member: Member | None, call: Call, now: float) -> None:
     if member is None:
         call.error(NO_LEADER)
     else:
-        member.reads.add(partial(_respond_with_quotas, member, call), now)
+        member.reads.add(guarded(member.workers, call, partial(_respond_with_quotas, member, call)), now)
 
 
 def _respond_with_quotas(member: Member, call: Call, error: EtcdError | None) -> None:

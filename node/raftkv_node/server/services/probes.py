@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from queue import Full
-
-from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
+from collections.abc import Callable
+from functools import partial
 
 from raftkv_node.adr import ALARM_FULL, ALARM_NO_SPACE
 from raftkv_node.api.http import (
@@ -23,29 +22,12 @@ from raftkv_node.server.consensus import quota
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.conditions import Condition
+from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.services.host import NodeContext
+from raftkv_node.server.services.scrapes import Scrapes
 from raftkv_node.store.errors import EtcdError
 
-BUSY = HttpReply(503, "text/plain; charset=utf-8", b"too many requests\n")
-
-
-METRICS_ATTEMPTS = 5
-"""Maximum number of attempts to collect the metrics. An attempt can fail if the event loop changes them meanwhile."""
-
-
-def render_metrics(registry: CollectorRegistry) -> HttpReply:
-    """Renders all metrics in the Prometheus text format.
-
-    This runs concurrently with the event loop, which can change any state between two reads, for example when a leader
-    steps down. The collection is therefore retried after any error. An error that escaped would stop the node.
-    """
-    reason = ""
-    for _ in range(METRICS_ATTEMPTS):
-        try:
-            return HttpReply(200, CONTENT_TYPE_LATEST, generate_latest(registry))
-        except Exception as error:
-            reason = repr(error)
-    return HttpReply(500, "text/plain; charset=utf-8", f"cannot collect the metrics: {reason}\n".encode())
+INTERNAL_ERROR = HttpReply(500, "text/plain", b"internal error\n")
 
 
 def _write_alarms(member: Member) -> set[str]:
@@ -65,6 +47,7 @@ class Probes:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
+        self._scrapes = Scrapes(node)
 
     def handle(self, call_id: int, method: str, target: str, now: float) -> None:
         """Parses and dispatches one HTTP request."""
@@ -75,7 +58,7 @@ class Probes:
             case VersionQuery():
                 self._reply(call_id, render_version(versions.ETCD_VERSION, versions.CLUSTER_VERSION))
             case MetricsQuery():
-                self._metrics(call_id)
+                self._scrapes.add(call_id)
             case HealthQuery():
                 self._health(call_id, query, now)
             case ProbeQuery():
@@ -84,18 +67,13 @@ class Probes:
     def _reply(self, call_id: int, reply: HttpReply) -> None:
         self._node.engine.http_reply(call_id, reply.status, reply.content_type, reply.body, reply.headers)
 
-    def _metrics(self, call_id: int) -> None:
-        """Renders and sends the metrics on a worker thread, because rendering takes milliseconds."""
-        node = self._node
-
-        def job() -> None:
-            reply = render_metrics(node.registry)
-            node.engine.http_reply(call_id, reply.status, reply.content_type, reply.body, reply.headers)
-
+    def _guarded(self, call_id: int, respond: Callable[[EtcdError | None], None], error: EtcdError | None) -> None:
+        """Continues a request after its read. An internal error fails only that request."""
         try:
-            node.workers.submit(job)
-        except Full:
-            self._reply(call_id, BUSY)
+            respond(error)
+        except Exception as fault:
+            contain(self._node.workers, "http", fault)
+            self._reply(call_id, INTERNAL_ERROR)
 
     def _health(self, call_id: int, query: HealthQuery, now: float) -> None:
         node, member = self._node, self._node.member
@@ -123,7 +101,7 @@ class Probes:
         elif not member.leader_id:
             respond("RAFT NO LEADER")
         else:
-            member.reads.add(after_read, now)
+            member.reads.add(partial(self._guarded, call_id, after_read), now)
 
     def _probe(self, call_id: int, query: ProbeQuery, now: float) -> None:
         """Responds to a probe. Local checks run at once, and ``linearizable_read`` waits for quorum confirmation."""
@@ -138,7 +116,7 @@ class Probes:
                 failures["linearizable_read"] = reason
             self._reply(call_id, render_probe(query, failures))
 
-        member.reads.add(respond, now)
+        member.reads.add(partial(self._guarded, call_id, respond), now)
 
     def _local_failure(self, check: str) -> str:
         """Returns the reason why `check` fails according to local state, or an empty string if it passes."""

@@ -10,10 +10,12 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import Final, final
 
+from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.queues import FairQueue, Queues, Waiting
 from raftkv_node.server.metrics.counters import READ_STAGES
+from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.worker_reads import SMALL_RESPONSE_BYTES, WorkerReads
 from raftkv_node.store.auth.checks import authorize_read
@@ -140,26 +142,29 @@ class ReadService:
                     has_time = monotonic() < range_deadline
                     continue
                 result = store.start_one_of_many(request)
+                if isinstance(result, bytes):
+                    is_large = len(result) > SMALL_RESPONSE_BYTES
+                    if is_large or request.range_end:  # A single range can take as long as a slice of keys.
+                        has_time = monotonic() < range_deadline
+                    if not (is_large and workers.divert(call_id, request, user, calls.current_user_of)):
+                        ids.append(call_id)
+                        messages.append(result)
+                elif not isinstance(result, Entry):
+                    workers.submit(calls.method, call_id, result, request, user, calls.current_user_of)
+                elif store.mvcc.index.live_bytes(result) > SMALL_RESPONSE_BYTES:
+                    workers.submit(
+                        calls.method, call_id, store.start_keys([result]), request, user, calls.current_user_of
+                    )
+                else:
+                    if user != self._cold_user or len(self._cold_ids) >= KEYS_PER_JOB:
+                        self._submit_keys()
+                        self._cold_user = user
+                    self._cold_ids.append(call_id)
+                    self._cold_entries.append(result)
             except EtcdError as error:
                 self._answers.error(call_id, error)
-                continue
-            if isinstance(result, bytes):
-                is_large = len(result) > SMALL_RESPONSE_BYTES
-                if is_large or request.range_end:  # A single range can take as long as a slice of keys.
-                    has_time = monotonic() < range_deadline
-                if not (is_large and workers.divert(call_id, request, user, calls.current_user_of)):
-                    ids.append(call_id)
-                    messages.append(result)
-            elif not isinstance(result, Entry):
-                workers.submit(calls.method, call_id, result, request, user, calls.current_user_of)
-            elif store.mvcc.index.live_bytes(result) > SMALL_RESPONSE_BYTES:
-                workers.submit(calls.method, call_id, store.start_keys([result]), request, user, calls.current_user_of)
-            else:
-                if user != self._cold_user or len(self._cold_ids) >= KEYS_PER_JOB:
-                    self._submit_keys()
-                    self._cold_user = user
-                self._cold_ids.append(call_id)
-                self._cold_entries.append(result)
+            except Exception as fault:
+                self._answers.error(call_id, contain(workers.pool, calls.method, fault, user))
         self._answers.ok(ids, messages)
         batch.call_ids, batch.reads = batch.call_ids[started:], batch.reads[started:]
         return has_time
@@ -175,9 +180,15 @@ class ReadService:
         return response
 
     def _submit_keys(self) -> None:
-        if self._cold_ids:
+        if not self._cold_ids:
+            return
+        try:
             self._worker_reads.submit_keys(self._cold_ids, self._store.start_keys(self._cold_entries), self._cold_user)
-            self._cold_ids, self._cold_entries = [], []
+        except Exception as fault:
+            self._answers.fail(
+                self._cold_ids, contain(self._worker_reads.pool, int(Method.RANGE), fault, self._cold_user)
+            )
+        self._cold_ids, self._cold_entries = [], []
 
     def _fail(self, batch: _Reads, error: EtcdError) -> None:
         self._answers.fail(batch.call_ids, error)

@@ -29,7 +29,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.conditions import Ability
-from raftkv_node.server.runtime.faults import fault_guard
+from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Job, Workers
 from raftkv_node.server.streams.multi_step_calls import Cancel, MultiStepCalls, Resume, ServerStream, Steps, no_cleanup
@@ -218,12 +218,13 @@ class SnapshotService:
         def work() -> None:
             result: bytes | EtcdError
             try:
-                with fault_guard(Method.SNAPSHOT, lambda error: self._workers.done.append(partial(resume, error))):
-                    result = job()
+                result = job()
             except EtcdError as error:
                 result = error
             except OSError as error:
                 result = EtcdError(UNAVAILABLE, f"raftkv: cannot create the snapshot: {error}")
+            except Exception as fault:
+                result = contain(self._workers, Method.SNAPSHOT, fault)
             self._workers.done.append(partial(resume, result))
 
         submit(work)

@@ -23,7 +23,7 @@ from raftkv_node.api.http import TEXT
 from raftkv_node.config import NodeConfig
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.schema import DATA_FILE
-from raftkv_node.util.threads import daemon
+from raftkv_node.util.threads import side_job
 
 LARGE_BYTES: Final = 1 << 30
 """The database size from which probes are answered during the start. A smaller one loads in time on any usable disk."""
@@ -68,7 +68,7 @@ def listening_during_start(
     temporary, loaded = _engine.Engine(), threading.Event()
     listen(metrics_only, temporary)
     temporary.start()
-    thread = daemon("startup-probes", lambda: _answer(temporary, loaded))
+    thread = side_job("startup-probes", lambda: _answer(temporary, loaded))
     thread.start()
     try:
         yield

@@ -24,7 +24,7 @@ from raftkv_node.server.fairness.clients import MEMORY, Client
 from raftkv_node.server.fairness.jobs import CLIENT_THREADS, ClientJobs
 from raftkv_node.server.fairness.queues import FairQueue, Waiting
 from raftkv_node.server.fairness.unread import UnreadResponses
-from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, read_guard
+from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, contain, fault_guard
 from raftkv_node.server.runtime.memory_limit import MemoryBudget, resident_bytes
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
@@ -78,6 +78,7 @@ class WorkerReads:
     ) -> None:
         self._budget = budget
         self._jobs = jobs
+        self.pool = workers
         self._on_event_loop = workers.done.append
         self._answers = answers
         self._chunked = chunked_ranges
@@ -105,7 +106,7 @@ class WorkerReads:
                 self._answers.error_now(call_id, error)
 
         def job() -> None:
-            with read_guard(Method.RANGE, fail):
+            with fault_guard(Method.RANGE, fail, user):
                 for messages in cold.responses():
                     self._answers.many_ok_now(remaining[: len(messages)], messages)
                     del remaining[: len(messages)]
@@ -157,7 +158,7 @@ class WorkerReads:
         if read.call_id in self._jobs.queues.cancelled:
             fail(REQUEST_CANCELED)
         else:
-            self._jobs.submit(read.client, partial(run, read), read.call_ids, read.request_bytes, fail)
+            self._jobs.submit(read.client, partial(self._guarded, run, read), read.call_ids, read.request_bytes, fail)
 
     def _run_shared(self, read: _Read) -> None:
         """Runs a read on a worker, with the allowance that all client threads can use at the same time."""
@@ -169,18 +170,27 @@ class WorkerReads:
         """Runs a read on a worker, with all memory that neither the member nor the other client threads need."""
         budget, started = self._budget, self._clock()
         free_bytes = budget.limit_bytes - self._used_bytes() - budget.read_bytes
-        self._run(read, max(free_bytes, budget.read_bytes) // COPIES, self._reject)
+        allowance_bytes = max(free_bytes, budget.read_bytes) // COPIES
+        self._guarded(partial(self._run, allowance_bytes=allowance_bytes, on_exceeded=self._reject), read)
         self._on_event_loop(partial(self.waiting.charge, read.client, self._clock() - started))
         self._on_event_loop(self.advance)
 
     def _run(self, read: _Read, allowance_bytes: int, on_exceeded: Callable[[_Read], None]) -> None:
-        with read_guard(read.method, partial(self._fail, read)):
-            parts = read.cold.parts_within(allowance_bytes)
-            if parts is None:
-                self._on_event_loop(partial(on_exceeded, read))
-            else:
-                self._answers.ok_now(read.call_id, parts)
-                self._close(read)
+        parts = read.cold.parts_within(allowance_bytes)
+        if parts is None:
+            self._on_event_loop(partial(self._guarded, on_exceeded, read))
+        else:
+            self._answers.ok_now(read.call_id, parts)
+            self._close(read)
+
+    def _guarded(self, step: Callable[[_Read], None], read: _Read) -> None:
+        """Runs a step of a read on any thread. An error fails only that read."""
+        try:
+            step(read)
+        except EtcdError as error:
+            self._fail(read, error.fresh())
+        except Exception as fault:
+            self._fail(read, contain(self.pool, read.method, fault, read.user))
 
     def _postpone(self, read: _Read) -> None:
         """Continues a read that has exceeded the shared allowance."""

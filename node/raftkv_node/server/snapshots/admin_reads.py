@@ -16,6 +16,7 @@ from typing import Final
 from raftkv_node.adr import Log
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.faults import contain, guarded, is_fatal
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.snapshots.sender import transfer_timeout_seconds
 from raftkv_node.server.snapshots.usage import Watched, fill
@@ -89,12 +90,13 @@ class AdminReads:
 
         def finish(callback: Callable[[], None]) -> None:
             self._reads -= 1
-            callback()
+            guarded(self._workers, call, callback)()
 
         def run() -> None:
             try:
                 callback = work()
             except Exception as error:
+                self._report(call, error)
                 failure = EtcdError(UNAVAILABLE, f"raftkv: cannot read the log or snapshot: {error}")
                 self._workers.done.append(lambda: finish(lambda: call.error(failure)))
             else:
@@ -107,6 +109,11 @@ class AdminReads:
             return False
         self._reads += 1
         return True
+
+    def _report(self, call: Call, error: Exception) -> None:
+        """Has a bug logged and counted. The log and the backend report a failing disk themselves."""
+        if not (is_fatal(error) or isinstance(error, OSError)):
+            contain(self._workers, call.method, error, call.user)
 
     def respond(self, call: Call, build: Callable[[], bytes]) -> None:
         """Responds with the result of `build`, which runs on a worker thread."""
@@ -165,6 +172,7 @@ class AdminReads:
                 fill(response, request, store, self._log, watched, self._workers.pause)
                 callback = partial(call.ok, response.SerializeToString())
             except Exception as error:
+                self._report(call, error)
                 callback = partial(
                     call.error, EtcdError(UNAVAILABLE, f"raftkv: cannot compute the usage statistics: {error}")
                 )
@@ -214,6 +222,7 @@ class AdminReads:
             try:
                 source = self._open_source()
             except Exception as error:
+                self._report(call, error)
                 reason = str(error)
                 self._workers.done.append(lambda: failed(reason))
             else:
@@ -245,9 +254,11 @@ class AdminReads:
                 revision=source.revision,
                 data=snapshot.chunk,
                 last=source.done,
-                disputed=self._is_disputed(),
             ).SerializeToString()
-            return lambda: call.ok(response)
+            # Only the event loop may read the dispute. Concatenating two messages merges their fields.
+            return lambda: call.ok(
+                response + admin_pb2.ReadSnapshotResponse(disputed=self._is_disputed()).SerializeToString()
+            )
 
         snapshot.busy = self._submit(call, work)
 

@@ -24,6 +24,7 @@ from raftkv_node._engine import crc32c
 from raftkv_node.adr import Newer
 from raftkv_node.raft import Message, Raft, Snapshot
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.log import Logger, member
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.snapshots.sender import (
@@ -264,10 +265,16 @@ class SnapshotReceiver:
                 incoming.sink.feed(message.data)
         except Newer:
             raise
-        except FAULTS as error:
-            reason = str(error)
+        except Exception as error:
+            reason = self._reason(error)
             return lambda: self._failed(incoming, messages[-1], reason)
         return lambda: self._written(incoming, messages[-1], sum(len(message.data) for message in messages))
+
+    def _reason(self, error: Exception) -> str:
+        """Returns the text of an error that fails the transfer, which the leader then repeats. Also reports a bug."""
+        if not isinstance(error, FAULTS):
+            contain(self._workers, "snapshot-receiver", error)
+        return str(error)
 
     def _failed(self, incoming: IncomingTransfer, message: Message, reason: str) -> None:
         if incoming.closed:
@@ -310,9 +317,9 @@ class SnapshotReceiver:
         def prepare() -> Callable[[], None]:
             try:
                 prepared = self._storage.complete(sink)
-            except FAULTS as error:
+            except Exception as error:
                 sink.close()
-                reason = str(error)
+                reason = self._reason(error)
                 return lambda: self._prepare_failed(incoming, message, reason)
             return lambda: self._ready(prepared, message.sender)
 

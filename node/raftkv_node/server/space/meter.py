@@ -11,6 +11,7 @@ from raftkv_node.adr.free_space import Usage
 from raftkv_node.adr.options import SEGMENT_DIRECTORY
 from raftkv_node.adr.volume import BALLAST_UNITS, Volume
 from raftkv_node.config import NodeConfig
+from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.space.budget import Space
 from raftkv_node.store.backend.environment import file_bytes
@@ -76,9 +77,16 @@ class Meter:
         if self._volumes and not self._is_measuring and (is_urgent or now - self._measured_at >= INTERVAL_SECONDS):
             self._is_measuring, self._measured_at = True, now
             try:
-                self._workers.submit(self._measure)
+                self._workers.submit(self._run)
             except Full:
                 self._is_measuring = False
+
+    def _run(self) -> None:
+        try:
+            self._measure()
+        except Exception as error:  # The last readings stay in effect until the next measurement.
+            contain(self._workers, "volume-meter", error)
+        self._is_measuring = False
 
     def _measure(self) -> None:
         readings = []
@@ -86,7 +94,6 @@ class Meter:
             with contextlib.suppress(OSError):
                 readings.append(self._read(volume))
         self.readings = [reading for reading in readings if reading.usage.total_bytes]
-        self._is_measuring = False
 
     def _read(self, volume: Volume) -> Reading:
         usage, has_log = volume.usage(), volume is self._volumes[-1]

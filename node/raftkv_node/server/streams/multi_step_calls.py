@@ -17,7 +17,7 @@ from typing import Final, Protocol, TypeAlias, TypeVar
 from raftkv_node.server.fairness.clients import Client, Clients, Shares
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
-from raftkv_node.server.runtime.faults import REQUEST_FAULTS, RequestFault, error_for
+from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.errors import MALFORMED_REQUEST, REQUEST_CANCELED, RESOURCE_EXHAUSTED, EtcdError
@@ -185,9 +185,8 @@ class MultiStepCalls(ClientStreams[_RunningCall]):
             self._finish(running, stop.value)
         except EtcdError as error:
             self._finish(running, error)
-        except REQUEST_FAULTS as error:
-            self._workers.failures.append(RequestFault(running.call.method, error))
-            self._finish(running, error_for(error))
+        except Exception as error:
+            self._finish(running, contain(self._workers, running.call.method, error, running.call.user))
         else:
             if running.disconnected:
                 self._cancel(running)
@@ -215,6 +214,9 @@ class MultiStepCalls(ClientStreams[_RunningCall]):
     def _closed_by_client(self, stream: _RunningCall) -> None:
         stream.disconnected = True
         self._cancel(stream)
+
+    def _caller(self, stream: _RunningCall) -> tuple[int, str]:
+        return int(stream.call.method), stream.call.user
 
     def _ended_by_server(self, call_id: int, stream: _RunningCall, error: EtcdError | None) -> None:
         """Stops the call. Its writes are not undone, so a client that retries elsewhere finds them."""

@@ -26,7 +26,7 @@ from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.queues import FairQueue, Waiting
 from raftkv_node.server.fairness.rate_limits import LimitRate
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
-from raftkv_node.server.runtime.faults import read_guard
+from raftkv_node.server.runtime.faults import contain, fault_guard
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
@@ -81,6 +81,10 @@ class Stream(Waiting):
         self.drained = False
         """Whether the engine reported a drained queue during the read. That can precede the worker's result."""
 
+    @property
+    def user(self) -> str:
+        return self.client if isinstance(self.client, str) else ""
+
 
 class RangeSender(ClientStreams[Stream]):
     """Base class that gives calls a slot, and sends their ranges in chunks."""
@@ -104,6 +108,7 @@ class RangeSender(ClientStreams[Stream]):
         self._transport = transport
         self._on_event_loop = workers.done.append
         self._jobs = jobs
+        self._workers = workers
         self._memory = memory
         self._max_request_bytes = max_request_bytes
         self._clock = clock
@@ -132,7 +137,14 @@ class RangeSender(ClientStreams[Stream]):
                 return
             if stream.waiting_request is not None:
                 self.waiting.charge(stream.client, 1.0)
-                self._start(stream, stream.waiting_request)
+                self._guarded(self._start, stream, stream.waiting_request)
+
+    def _guarded(self, step: Callable[..., None], stream: Stream, *arguments: object) -> None:
+        """Runs a step that follows a wait. An internal error fails only the stream."""
+        try:
+            step(stream, *arguments)
+        except Exception as fault:
+            self._fail(stream, contain(self._workers, self.method, fault, stream.user))
 
     def _evict_if_full(self, streams: dict[int, Stream], limit: int) -> bool:
         """Returns True if there are fewer than `limit` of `streams`, after evicting a stalled one if necessary."""
@@ -176,9 +188,9 @@ class RangeSender(ClientStreams[Stream]):
             self._on_event_loop(partial(self._fail, stream, error))
 
         def job() -> None:
-            with read_guard(self.method, fail):
+            with fault_guard(self.method, fail, stream.user):
                 queued_bytes = self._send_chunk(stream, pieces, chunk.run())
-                self._on_event_loop(partial(self._chunk_sent, stream, pieces, queued_bytes))
+                self._on_event_loop(partial(self._guarded, self._chunk_sent, stream, pieces, queued_bytes))
 
         stream.reading, stream.drained, stream.progressed_at = chunk, False, self._clock()
         self._jobs.submit(stream.client, job, stream.call_ids, fail=fail)
@@ -206,6 +218,9 @@ class RangeSender(ClientStreams[Stream]):
             stream.drained = True
         elif stream.pieces is not None:
             self._read_next_chunk(stream, stream.pieces)
+
+    def _caller(self, stream: Stream) -> tuple[int, str]:
+        return int(self.method), stream.user
 
     def _ended_by_server(self, call_id: int, stream: Stream, error: EtcdError | None) -> None:
         send_status(self._transport, call_id, error)
@@ -272,8 +287,7 @@ class RangeStreams(RangeSender):
         stream.has_request = True
         self._jobs.clients.metrics.method(Method.RANGE_STREAM).received += 1
         try:
-            user = stream.client if isinstance(stream.client, str) else ""
-            if self._limit_rate(user, Method.RANGE_STREAM, call_id, message):
+            if self._limit_rate(stream.user, Method.RANGE_STREAM, call_id, message):
                 self.resume(call_id, message, now)
         except EtcdError as error:
             self.end(call_id, error)
@@ -289,7 +303,7 @@ class RangeStreams(RangeSender):
         elif request.serializable:
             self._enqueue(stream, request, None)
         else:
-            self._reads.add(partial(self._enqueue, stream, request), now, len(message), stream.client)
+            self._reads.add(partial(self._guarded, self._enqueue, stream, request), now, len(message), stream.client)
 
     def half_closed(self, call_id: int) -> None:
         """Handles a half-close by the client, which is an error if it has not sent a request."""

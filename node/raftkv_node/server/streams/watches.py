@@ -22,7 +22,7 @@ from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.rate_limits import LimitRate
 from raftkv_node.server.metrics.counters import GRPC_CODES, Metrics
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
-from raftkv_node.server.runtime.faults import DAMAGED, REQUEST_FAULTS, RequestFault, error_for
+from raftkv_node.server.runtime.faults import DAMAGED, contain, error_for
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.auth.checks import permissions_of, require_read, user_for_key_access
@@ -128,9 +128,28 @@ class Watches(ClientStreams[WatchStream]):
 
     def notify(self, events: Sequence[RevisionEvents]) -> None:
         """Publishes applied events to the watchers, after rechecking permissions if they have changed."""
-        if self._store.accounts.epoch is not self._checked_permissions:
-            self._recheck_permissions()
-        self.hub.publish(events)
+        try:
+            if self._store.accounts.epoch is not self._checked_permissions:
+                self._recheck_permissions()
+            self.hub.publish(events)
+        except Exception as fault:
+            self._fail_all(fault)
+
+    def _fail_all(self, fault: Exception) -> None:
+        """Closes all streams, because any of them may have lost events. Clients resume after their last event."""
+        error = contain(self._workers, int(Method.WATCH), fault)
+        for call_id in self._streams:
+            send_status(self._transport, call_id, error)
+            self._workers.done.append(partial(self.end, call_id, error))  # The hub may be iterating over its watchers.
+        self._listener_responses += [(stream, b"") for stream in self._listeners]
+
+    def _fail_replay(self, fault: Exception) -> None:
+        """Cancels the watches whose replay has raised `fault`. Other watches continue, even on the same stream."""
+        failed = self.hub.cancel_failed(cancel_reason(error_for(fault)))
+        if failed is None:
+            self._fail_all(fault)
+        else:
+            contain(self._workers, int(Method.WATCH), fault, self._users.get(failed[0].stream, "") if failed else "")
 
     def open(self, call_id: int, needs_leader: bool, now: float, token: bytes = b"") -> None:
         """Registers a stream that a client has opened."""
@@ -240,6 +259,9 @@ class Watches(ClientStreams[WatchStream]):
             stream.drained = True
             stream.set_queued(0)
 
+    def _caller(self, stream: WatchStream) -> tuple[int, str]:
+        return int(Method.WATCH), self._store.accounts.sessions.user_of(self._tokens.get(stream, b""))
+
     def _ended_by_server(self, call_id: int, stream: WatchStream, error: EtcdError | None) -> None:
         self._release(stream)
         send_status(self._transport, call_id, error)
@@ -303,18 +325,27 @@ class Watches(ClientStreams[WatchStream]):
         Returns True if an internal listener was notified, which may create more work.
         """
         hub = self.hub
-        if self._store.accounts.epoch is not self._checked_permissions:
-            self._recheck_permissions()
-        if hub.unsynced:
-            self._catch_up()
-        if hub.with_output or hub.output.congested:
-            self._send()
-        if hub.output.sending:
-            self._send_chunks()
+        try:
+            if self._store.accounts.epoch is not self._checked_permissions:
+                self._recheck_permissions()
+            if hub.unsynced:
+                self._catch_up()
+            if hub.with_output or hub.output.congested:
+                self._send()
+            if hub.output.sending:
+                self._send_chunks()
+        except Exception as fault:
+            self._fail_all(fault)
         return bool(self._listener_responses) and self._notify_listeners()
 
     def _send(self) -> None:
         """Passes the hub's pending responses to the engine, and updates each stream's queue size."""
+        try:
+            self._send_output()
+        except Exception as fault:  # The hub also calls this method during the replay of a single watch.
+            self._fail_all(fault)
+
+    def _send_output(self) -> None:
         messages: list[tuple[int, bytes]] = []
         last_messages: list[tuple[WatchStream, int]] = []
         for stream, responses in self.hub.take_output():
@@ -332,8 +363,12 @@ class Watches(ClientStreams[WatchStream]):
         self.hub.output.set_congested(self._transport.streams_queued_bytes() >= MAX_QUEUED_BYTES)
 
     def _catch_up(self) -> None:
-        self.hub.resync_from_memory()
-        job = self.hub.start_resync(self.short_replays)
+        try:
+            self.hub.resync_from_memory()
+            job = self.hub.start_resync(self.short_replays)
+        except Exception as fault:
+            self._fail_replay(fault)
+            return
         if job is None:
             return
 
@@ -349,7 +384,10 @@ class Watches(ClientStreams[WatchStream]):
 
     def _finish_catch_up(self, job: ResyncJob) -> None:
         """Delivers a job's events. Clients that need a damaged record must resume their watches instead."""
-        self.hub.finish_resync(job)
+        try:
+            self.hub.finish_resync(job)
+        except Exception as fault:
+            self._fail_replay(fault)
         for stream in dict.fromkeys(cast(Watcher, spec.watcher).stream for spec in job.blocked_by_damage()):
             if stream in self._listeners:
                 self._listener_responses.append((stream, b""))
@@ -373,9 +411,11 @@ class Watches(ClientStreams[WatchStream]):
             message_bytes, part = chunk.run()
         except HistoryCompacted:
             self._workers.done.append(partial(self._chunk_compacted, stream, call_id))
-        except REQUEST_FAULTS as error:  # not raised, because this may run on the event loop thread
-            self._workers.failures.append(RequestFault(Method.WATCH, error))
-            self._workers.done.append(partial(self.end, call_id, error_for(error)))
+        except Exception as fault:
+            user = stream.client if isinstance(stream.client, str) else ""
+            self._workers.done.append(
+                partial(self.end, call_id, contain(self._workers, int(Method.WATCH), fault, user))
+            )
         else:
             if message_bytes > MAX_MESSAGE_BYTES:
                 self._workers.done.append(partial(self.end, call_id, REVISION_TOO_LARGE))

@@ -23,7 +23,7 @@ from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.transport.failures import FailureLog
 from raftkv_node.server.transport.tls_settings import TlsSettings, client_settings, metrics_settings, peer_settings
-from raftkv_node.util.threads import daemon
+from raftkv_node.util.threads import side_job
 
 CHECK_INTERVAL_SECONDS: Final = 2.0
 GRACE_SECONDS: Final = 10.0
@@ -199,8 +199,9 @@ class Certificates:
                 now = monotonic()
                 for port in certificates:
                     port.check(now, logger)
-                    metrics.certificates.update({(port.port, kind): until for kind, until in port.expirations()})
+                    expirations = {(port.port, kind): until for kind, until in port.expirations()}
+                    metrics.certificates = metrics.certificates | expirations  # The event loop may be iterating.
                 failures.check(now)
                 sleep(CHECK_INTERVAL_SECONDS)
 
-        daemon("certificates", run).start()
+        side_job("certificates", run).start()

@@ -57,7 +57,7 @@ from raftkv_node.store.backend.schema import (
 from raftkv_node.store.backend.writer import TRANSACTION_BYTES, CommitBlocked, Writer, commit_failure
 from raftkv_node.store.errors import StoreDamaged
 from raftkv_node.util.histogram import ETCD_BUCKETS, Histogram
-from raftkv_node.util.threads import daemon, lower_priority
+from raftkv_node.util.threads import daemon, lower_priority, run_or_report
 
 DEFAULT_QUOTA_BYTES = 2 << 30
 UNLIMITED_QUOTA_BYTES = 1 << 40
@@ -240,7 +240,7 @@ class Backend:
 
     def start(self) -> None:
         """Starts the writing thread."""
-        self._thread = daemon("store-backend", self._run)
+        self._thread = daemon("store-backend", lambda: run_or_report(self._run, self._fail))
         self._thread.start()
 
     def close(self, commit: bool = True) -> None:
@@ -277,6 +277,9 @@ class Backend:
         """
         assert self._thread is None
         return self._commit_once()
+
+    def _fail(self, error: Exception) -> None:
+        self.failure = self.failure or error
 
     def _run(self) -> None:
         lower_priority()

@@ -60,6 +60,7 @@ class ValueCache:
         "_past_bytes",
         "capacity_bytes",
         "evicted",
+        "is_suspect",
         "limit_bytes",
         "queue",
         "records",
@@ -74,6 +75,8 @@ class ValueCache:
         self.records = 0
         self.evicted = False
         """Whether a record was ever evicted. Until then, the newest record of every live key is cached."""
+        self.is_suspect = False
+        """Whether an exception has interrupted `offer`. The next `evict` then drops all records."""
         self.queue: Final[list[Entry]] = []
         """Entries in insertion order from `_first` on, without duplicates. An entry whose record was removed keeps its
         slot for a while."""
@@ -149,6 +152,13 @@ class ValueCache:
 
     def offer(self, entries: dict[bytes, Entry], rids: list[bytes], records: list[bytes]) -> None:
         """Handles the misses of a read. The records must be verified (D19), and must not be tombstones."""
+        try:
+            self._offer(entries, rids, records)
+        except Exception:
+            self.is_suspect = True
+            raise
+
+    def _offer(self, entries: dict[bytes, Entry], rids: list[bytes], records: list[bytes]) -> None:
         for i, record in enumerate(records):
             if i >= MAX_OFFERED_RECORDS and not self.has_space(record):
                 return
@@ -181,6 +191,8 @@ class ValueCache:
 
     def evict(self) -> None:
         """Evicts the oldest records until the cache fits its current capacity, and trims the queue."""
+        if self.is_suspect:
+            self._drop_all()
         queue = self.queue
         while self.used_bytes > self.capacity_bytes:
             self.evicted = True
@@ -195,6 +207,14 @@ class ValueCache:
             # Trim often and in small steps, because releasing each entry causes a CPU cache miss.
             del queue[: self._first]
             self._first = 0
+
+    def _drop_all(self) -> None:
+        for entry in self.queue:
+            entry.record, entry.queued = None, False
+        self.queue.clear()
+        self._missed, self._past, self._older_past = {}, {}, {}
+        self._first = self.records = self.used_bytes = self._missed_bytes = self._past_bytes = 0
+        self.evicted, self.is_suspect = True, False
 
     def _drop_forgotten(self, slots: int) -> None:
         """Drops entries without a cached record from the first `slots` queue slots, and requeues the others.

@@ -38,3 +38,6 @@ class RangeCounts:
         cache_key = (key, end, revision)
         found = self._new.get(cache_key)
         return self._old.get(cache_key) if found is None else found
+
+    def clear(self) -> None:
+        self._old, self._new, self._new_bytes = {}, {}, 0

@@ -13,7 +13,7 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
-from raftkv_node.store.errors import StoreDamaged, StoreError
+from raftkv_node.store.errors import StoreDamaged
 from raftkv_node.store.mvcc.state import RevisionEvents
 from raftkv_node.store.store import Store
 from raftkv_node.store.watch.cached_history import MAX_CACHED_EVENTS, cached_events, next_change
@@ -63,6 +63,10 @@ class CatchUp:
         """The request and store state of the last delivery from memory. An equal watcher reuses its encoded events."""
         self._last_events: Encoded = []
         self._last_plans: dict[int, ResponsePlan] = {}
+        self._serving: list[Watcher] | None = None
+        """The watchers that an exception in the current step would affect, or None if they are unknown."""
+        self._suspects: set[Watcher] = set()
+        """The watchers whose shared job has failed. Each gets its own job next, which finds those that must end."""
         self._far_next = False
         self._far_jobs = 0
         self._turn_of_client: dict[str | int, int] = {}
@@ -81,6 +85,7 @@ class CatchUp:
     def remove(self, watcher: Watcher) -> None:
         """Removes a watcher that was cancelled or has caught up."""
         self.unsynced.pop(watcher, None)
+        self._suspects.discard(watcher)
         self._unexamined.pop(watcher, None)
         self._shared.ready.pop(watcher, None)
         watcher.stream.waiting.pop(watcher, None)
@@ -91,6 +96,11 @@ class CatchUp:
         if self._job is not None:
             self._job.stale = True
         self._job, self._in_job, self._retained = None, [], None
+
+    def take_failed(self) -> list[Watcher] | None:
+        """Returns the watchers that must end because a step has raised an exception, or None if they are unknown."""
+        failed, self._serving, self._last_query = self._serving, None, None
+        return failed
 
     def retain(self, events: Sequence[RevisionEvents]) -> None:
         """Retains events that are applied while a job is running. Discards them all if the limits are exceeded."""
@@ -115,6 +125,7 @@ class CatchUp:
         limit_bytes = min(CACHED_WATCHER_BYTES, self._sizes.large_revision_bytes)
         while self._unexamined and budget > 0 and self._shared.budget_bytes >= limit_bytes:
             watcher = self._unexamined.popitem()[0]
+            self._serving = [watcher]
             budget -= 1
             if watcher.next_revision <= mvcc.compact_revision or not watcher.stream.has_capacity:
                 continue
@@ -129,6 +140,7 @@ class CatchUp:
                     continue
                 self._last_query, self._last_events, self._last_plans = query, select(events, watcher.variant, {}), {}
             self._deliver([watcher], {watcher: self._last_events}, mvcc.revision, self._last_plans)
+        self._serving = None
         return len(self.unsynced) < unsynced
 
     def start(self, short: bool = False) -> ResyncJob | None:
@@ -142,11 +154,15 @@ class CatchUp:
         chosen = self._choose(revision)
         if not chosen:
             return None
-        self._in_job = chosen
+        if suspects := [watcher for watcher in chosen if watcher in self._suspects]:
+            chosen = suspects[:1]
+            self._suspects.remove(chosen[0])
+        self._in_job = self._serving = chosen
         for watcher in chosen:
             self._unexamined.pop(watcher, None)
         self._job = ResyncJob(self._store, _specs(chosen), revision, self._sizes, short)
         self._retained, self._retained_events, self._retained_bytes = [], 0, 0
+        self._serving = None
         return self._job
 
     def _choose(self, revision: int) -> list[Watcher]:
@@ -195,7 +211,7 @@ class CatchUp:
     def finish(self, job: ResyncJob) -> None:
         """Delivers a job's events and moves watchers that have caught up to the synced set. Runs on the apply thread.
 
-        Raises `StoreError` if the history could not be read.
+        Raises the exception on which the job has failed, unless the cause is damage.
         """
         if job.stale:
             job.close()
@@ -208,7 +224,10 @@ class CatchUp:
         if isinstance(job.failed, StoreDamaged):
             return  # The watchers stay unsynced, and the caller closes their streams.
         if job.failed is not None:
-            raise StoreError(f"failed to read past events for a watch: {job.failed}") from job.failed
+            if len(waiting) > 1:
+                self._suspects.update([watcher for watcher in waiting if watcher in self.unsynced])
+            self._serving = waiting if len(waiting) == 1 else []
+            raise job.failed
         # Some watchers may have been cancelled meanwhile. Nothing else changes an unsynced watcher during a job.
         waiting = [watcher for watcher in waiting if watcher in self.unsynced]
         self._deliver([watcher for watcher in waiting if watcher not in job.large], job.found, job.through, {})
@@ -220,12 +239,14 @@ class CatchUp:
         if retained is None or job.through < job.target:
             return
         bridged = [watcher for watcher in waiting if watcher in self.unsynced and watcher.next_revision > job.through]
+        self._serving = []  # After an exception, the next job reads these events from the history.
         matcher = Matcher(_specs(bridged))
         for revision, events in retained:
             for event in events:
                 matcher.add(revision, event, matcher.intervals(event.key))
         if retained:
             self._deliver(bridged, matcher.found(), retained[-1][0], {})
+        self._serving = None
 
     def _deliver(
         self, watchers: Iterable[Watcher], found: dict[Hashable, Encoded], through: int, plans: dict[int, ResponsePlan]
@@ -238,6 +259,7 @@ class CatchUp:
         shared = self._shared
         delivered = False
         for watcher in watchers:
+            self._serving = [watcher]
             selected = found.get(watcher)
             if selected:
                 if watcher.stream.full:
@@ -263,6 +285,7 @@ class CatchUp:
                 self._caught_up(watcher)
             else:
                 self._requeue(watcher)
+        self._serving = None
 
     def _caught_up(self, watcher: Watcher) -> None:
         self.remove(watcher)

@@ -379,5 +379,19 @@ class WatchHub:
         return self._catch_up.start(short)
 
     def finish_resync(self, job: ResyncJob) -> None:
-        """Delivers a resync job's events, on the apply thread. Raises `StoreError` if history could not be read."""
+        """Delivers a resync job's events, on the apply thread. Raises the exception of a failed job."""
         self._catch_up.finish(job)
+
+    def cancel_failed(self, reason: str) -> list[Watcher] | None:
+        """Cancels and returns the watchers for which a resync step has just raised an exception.
+
+        Returns None if they are unknown. The caller must then close all streams.
+        """
+        failed = self._catch_up.take_failed()
+        for watcher in failed or []:
+            if watcher.stream.watchers.get(watcher.id) is watcher:
+                self._drop(watcher)
+                response = rpc_pb2.WatchResponse(watch_id=watcher.id, canceled=True, cancel_reason=reason)
+                # A client that resumed at the current revision would skip events.
+                watcher.stream.send([self.store.header(0) + response.SerializeToString()])
+        return failed

@@ -55,9 +55,9 @@ UNIX_EPOCH_SECONDS = 1_800_000_000
 class StrictNode(node_module.Node):
     """A `Node` on which an internal error fails the run instead of one request."""
 
-    def log_fault(self, error: Exception, number: int) -> None:
+    def log_fault(self, error: Exception, method: int | str, user: str = "") -> None:
         if not isinstance(error, StoreDamaged):
-            raise Violation("INTERNAL_ERROR", f"{error!r} in method or event {number}") from error
+            raise Violation("INTERNAL_ERROR", f"{error!r} in {method}") from error
 
 
 class CombinedNode(LeaseNode):

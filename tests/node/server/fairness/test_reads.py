@@ -282,8 +282,11 @@ def test_an_exception_in_a_worker_job_fails_only_its_unanswered_reads(
     monkeypatch.setattr(cold, "PART_BYTES", 1)
     before_backend_read(server, 2, lambda: int("a bug"))
     server.send(1, read, calls=3)
-    with pytest.raises(RequestFault):
+    try:
         server.finish()
+    except RequestFault as fault:
+        server.workers.failures.append(fault)
+    assert [type(fault) for fault in server.workers.failures] == [RequestFault]
     server.finish()
     assert server.engine.errors == dict.fromkeys(failed, INTERNAL_FAULT.message)
     assert set(server.engine.responses) == {1, 2, 3} - failed

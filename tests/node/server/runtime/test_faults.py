@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
+import errno
+import io
+import re
 from typing import Any
 
 import pytest
 from raftkv_node import _engine
-from raftkv_node.api.methods import Method
+from raftkv_node.api.methods import ADMIN, Method
+from raftkv_node.pb.rpc_pb2 import RangeRequest
 from raftkv_node.raft import Invariant, InvariantViolation
+from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT
-from raftkv_node.store.errors import EtcdError, StoreError
+from raftkv_node.server.runtime.internal_errors import LOG_INTERVAL_SECONDS, InternalErrors
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.services import kv
+from raftkv_node.store.errors import StoreError
 
+from tests.support.polling import wait_until
 from tests.support.server.stepped_node import SteppedNode
+from tests.support.server.workers import Workers
 
 pytestmark = pytest.mark.interpreted("a stand-in for the member")
 
@@ -49,8 +59,8 @@ def test_an_exception_in_an_http_handler_returns_500(stepped: SteppedNode) -> No
 
 @pytest.mark.parametrize(
     "error",
-    [StoreError("the backend failed"), InvariantViolation(Invariant.COMMIT_MONOTONIC, "back"), EtcdError(2, "stray")],
-    ids=["store", "invariant", "stray answer"],
+    [StoreError("failed"), InvariantViolation(Invariant.COMMIT_MONOTONIC, "back"), OSError(errno.EIO, "failed")],
+    ids=["store", "invariant", "disk"],
 )
 def test_errors_in_a_call_handler_are_fatal_if_they_indicate_broken_member_state(
     stepped: SteppedNode, error: Exception
@@ -60,9 +70,52 @@ def test_errors_in_a_call_handler_are_fatal_if_they_indicate_broken_member_state
         stepped.call(Method.PUT, 7)
 
 
-def test_exceptions_in_peer_and_admin_handlers_are_fatal(stepped: SteppedNode) -> None:
+def test_exceptions_in_peer_handlers_and_admin_writes_are_fatal(stepped: SteppedNode) -> None:
     break_handlers(stepped, ValueError("a mistake"))
     with pytest.raises(ValueError, match="a mistake"):
         stepped.event(_engine.EV_PEER_UP, 1, b"")
-    with pytest.raises(ValueError, match="a mistake"):
-        stepped.call(Method.DESCRIBE, 7)
+    for method in Method:
+        if method.service == ADMIN and method.writes:
+            with pytest.raises(ValueError, match="a mistake"):
+                stepped.call(method, 7)
+
+
+def test_a_request_that_breaks_validation_fails_no_other_call_of_its_batch(stepped: SteppedNode, monkeypatch) -> None:
+    good, bad = (RangeRequest(key=key, serializable=True).SerializeToString() for key in (b"good", b"bad"))
+    admit = kv.admit_ranges
+    monkeypatch.setattr(
+        kv, "admit_ranges", lambda ids, batch, limit: 1 / 0 if bad in batch else admit(ids, batch, limit)
+    )
+    del stepped.node.frontend.kv.handle
+    stepped.node.calls.dispatch(Calls(Method.RANGE, [1, 2, 3], [good, bad, good], 0.0))
+    wait_until("both responses", lambda: stepped.node.turn() or set(stepped.engine.answers) == {1, 3})
+    assert stepped.errors == {2: INTERNAL_FAULT.message}
+
+
+def test_each_error_is_counted_but_a_source_is_logged_at_a_limited_rate() -> None:
+    lines, now = io.StringIO(), 0.0
+    errors = InternalErrors(Logger(stream=lines), lambda: now)
+    for source in "aaab":
+        errors.report(source, ValueError(), "alice")
+    now = LOG_INTERVAL_SECONDS
+    errors.report("a", ValueError(), "alice")
+    assert errors.totals() == {"a": 4, "b": 1}
+    assert re.findall(r"source=(.) user=alice .* total=(.)", lines.getvalue()) == [("a", "1"), ("b", "1"), ("a", "4")]
+
+
+def test_a_scrape_reports_the_state_at_its_copy_and_later_requests_share_the_next_copy(
+    stepped: SteppedNode, monkeypatch
+) -> None:
+    node, workers = stepped.node, Workers()
+    monkeypatch.setattr(node, "workers", workers)
+    stepped.event(_engine.EV_HTTP, 1, "GET", "/metrics")
+    node.metrics.defragmentation.seconds.add(1.0)
+    node.metrics.forwarded_stages["quorum"].add(1.0)
+    for call_id in (2, 3):
+        stepped.event(_engine.EV_HTTP, call_id, "GET", "/metrics")
+    for _ in range(2):
+        assert len(workers.jobs) == 1
+        workers.work()
+    monkeypatch.undo()
+    for name in (b"defrag_duration_seconds_count", b'forwarded_stage_duration_seconds_count{stage="quorum"}'):
+        assert [name + b" 1.0" in page for _, page in stepped.engine.http] == [False, True, True]

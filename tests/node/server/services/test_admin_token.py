@@ -69,7 +69,7 @@ def test_a_member_in_repair_mode_answers_only_describe_with_the_admin_token(conf
     calls = [(Method.DESCRIBE, [1, 2, 3], [b""] * 3, [ADMIN, WRONG, None]), (Method.PUT, [4], [b""], [ADMIN])]
     engine = Engine()
     engine.poll = lambda _seconds: Mock(unary=calls, events=[])
-    OfflineResponder(config, Identity(bytes(16)), engine, lambda _: admin_pb2.Integrity(), Mock()).poll()
+    OfflineResponder(config, Identity(bytes(16)), engine, lambda _: admin_pb2.Integrity(), Mock(), Mock()).poll()
     assert list(engine.answers) == [1]
     assert engine.errors == {2: DAMAGED.message, 3: DAMAGED.message, 4: WRITE_NOT_ACCEPTED.message}
 

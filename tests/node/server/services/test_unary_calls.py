@@ -35,7 +35,7 @@ def dispatch(node: MagicMock, method: Method, metadata=None) -> None:
     dispatcher = UnaryDispatcher(node, node.admin, node.audit)
     dispatcher.availability = node.availability
     dispatcher.dispatch(Calls(method, [1], [b""], 0.0, [metadata]))
-    node.log_fault.assert_not_called()
+    node.contain.assert_not_called()
 
 
 @pytest.mark.parametrize("auth", [False, True])

@@ -21,6 +21,7 @@ from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES, Watches
 from raftkv_node.store import Store, commands
 from raftkv_node.store.errors import HISTORY_COMPACTED
 from raftkv_node.store.watch.large_revision import PieceJob
+from raftkv_node.store.watch.resync_job import ResyncJob
 
 from tests.support.server.connections import new_queues
 
@@ -301,3 +302,30 @@ def test_an_exception_while_sending_chunked_events_closes_only_the_affected_stre
         server.work()
     assert server.transport.ended == {7: (INTERNAL_FAULT.grpc_code, INTERNAL_FAULT.message)}
     assert [type(failure) for failure in server.workers.failures] == [RequestFault]
+
+
+def test_a_failed_replay_cancels_only_its_watch_although_others_share_its_job(server: Server, monkeypatch) -> None:
+    for key in (b"a1", b"b1", b"a2"):
+        server.apply(commands.PUT, rpc_pb2.PutRequest(key=key))
+    build = ResyncJob._event
+    monkeypatch.setattr(ResyncJob, "_event", lambda job, change: 1 / 0 if change[2] == b"b1" else build(job, change))
+    server.watches.open(7, False, 0.0)
+    for watch_id, key in ((1, b"a"), (2, b"b")):
+        create = {"key": key, "range_end": key + b"z", "start_revision": 1, "watch_id": watch_id}
+        server.watches.receive(7, rpc_pb2.WatchRequest(create_request=create).SerializeToString())
+    server.turn()
+    server.work()
+    responses = server.transport.messages(7)
+    assert [event.kv.key for response in responses for event in response.events] == [b"a1", b"a2"]
+    assert [(one.watch_id, one.header.revision) for one in responses if one.canceled] == [(2, 0)]
+    assert not server.transport.ended
+
+
+def test_streams_are_closed_if_their_events_are_lost_on_the_way_to_the_engine(server: Server, monkeypatch) -> None:
+    server.watch(7)
+    monkeypatch.setattr(server.transport, "stream_send", lambda _: 1 / 0)
+    server.apply(commands.PUT, rpc_pb2.PutRequest(key=b"k"))
+    server.turn()
+    assert server.transport.ended == {7: (INTERNAL_FAULT.grpc_code, INTERNAL_FAULT.message)}
+    server.turn()
+    assert server.watches.count == 0

@@ -18,6 +18,7 @@ from raftkv_node.adr.files import read_document, write_document
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.conditions import Condition
+from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.backend.environment import Access
@@ -145,7 +146,9 @@ class Scrubber:
             else:
                 lsn = self._member.log.verify_segment(progress.lsn or 0, self._pause)
                 progress = replace(progress, lsn=lsn if lsn is not None and lsn < progress.end_lsn else None)
-        except (OSError, Refused) as error:
+        except Exception as error:
+            if not isinstance(error, OSError | Refused):
+                contain(self._workers, "scrub", error)
             self._workers.done.append(partial(self._failed, error))
             return
         if progress.lsn is None:

@@ -26,6 +26,7 @@ from raftkv_node.server.integrity.steps import Runner, Steps
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.peers import generations
 from raftkv_node.server.runtime.conditions import Condition
+from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store.backend.defragment import LOCK_FILE, NotEnoughSpace, require_space, stable_files
 from raftkv_node.store.backend.install import BACKEND
@@ -102,6 +103,10 @@ class DeletedFiles(FileSaver):
             except (OSError, LogError) as error:
                 if self._missing:  # The log and the backend report a failing disk themselves.
                     self._failed(str(error), self._runner.now)
+            except Exception as error:
+                if self._missing:
+                    raise  # The exit saves the files in another way (`save_after_failure`).
+                contain(self._runner.workers, "deleted-files", error)
             self._is_busy = False
 
     def _check_and_save(self) -> Steps[None]:

@@ -16,6 +16,7 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.configuration_changes import is_caught_up
 from raftkv_node.server.membership.members import attributes
 from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.faults import Fatal
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store.errors import FAILED_PRECONDITION, UNAVAILABLE, EtcdError
 
@@ -27,7 +28,7 @@ TURN_WAIT_SECONDS: Final = 300.0
 NOT_STORED: Final = EtcdError(UNAVAILABLE, "raftkv: the choice is in effect, but this member cannot store it yet")
 
 
-class DataRejected(Exception):
+class DataRejected(Fatal):
     """Raised on the event loop when the member must restart in repair mode, to copy the chosen data."""
 
 
