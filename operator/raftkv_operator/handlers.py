@@ -23,6 +23,7 @@ from raftkv_operator import metrics
 from raftkv_operator.api import constants
 from raftkv_operator.clients.api_connection import ApiConnection
 from raftkv_operator.decide import Rest
+from raftkv_operator.internal_errors import contained
 from raftkv_operator.loop import RESYNC_SECONDS, ClusterLoop
 from raftkv_operator.observe.cache import CHILDREN, Cache, Key
 from raftkv_operator.observe.interfaces import CLUSTERS, Kube, Resource
@@ -230,7 +231,7 @@ def _watch(registry: kopf.OperatorRegistry, clusters: Clusters, resource: Resour
     async def observed(event: Any, **_: Any) -> None:
         metrics.WATCH_LAST_EVENT.labels(resource.plural).set_to_current_time()
         # One malformed object must not stop the cache from being updated.
-        with contextlib.suppress(KeyError, TypeError, ValueError):
+        with contained("watch-event"):
             clusters.cache.feed(resource, dict(event["object"]), event["type"] == "DELETED")
 
 

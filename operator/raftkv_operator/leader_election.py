@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable
 from raftkv_operator import handlers, metrics
 from raftkv_operator.clients.lease import RENEWAL_DEADLINE_SECONDS, RETRY_SECONDS, Lease
 from raftkv_operator.clients.write_guard import WriteGuard
+from raftkv_operator.internal_errors import keep_running
 from raftkv_operator.observe.interfaces import KubeError
 from raftkv_operator.watches import forward_stop, install_signal_handlers, run_until_stopped
 
@@ -35,7 +36,8 @@ async def lead(serve: Serve, lease: Lease, guard: WriteGuard, health: handlers.H
         metrics.LEADER.set(1)
         ended = asyncio.Event()
         helpers = [
-            asyncio.create_task(coroutine) for coroutine in (_renew(lease, guard, ended), forward_stop(stop, ended))
+            asyncio.create_task(coroutine)
+            for coroutine in (keep_running("lease", _renew, lease, guard, ended), forward_stop(stop, ended))
         ]
         try:
             await serve(ended)

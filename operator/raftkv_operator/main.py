@@ -23,6 +23,7 @@ from raftkv_operator.clients.kube import KubeClient
 from raftkv_operator.clients.lease import Lease
 from raftkv_operator.clients.members import Channels
 from raftkv_operator.clients.write_guard import WriteGuard
+from raftkv_operator.internal_errors import keep_running
 from raftkv_operator.leader_election import lead
 from raftkv_operator.observe.interfaces import KubeError
 from raftkv_operator.resources.network_policy import OPERATOR_PODS_VARIABLE, operator_peer
@@ -91,7 +92,7 @@ async def run(options: argparse.Namespace, stop: asyncio.Event | None = None) ->
         stack.push_async_callback(channels.close)
         if options.listen:
             stack.push_async_callback((await _serve(options.listen, health)).cleanup)
-        measuring = asyncio.create_task(health.run())
+        measuring = asyncio.create_task(keep_running("loop-lag", health.run))
         stack.callback(measuring.cancel)
         serving = WatchSupervisor(kube, channels.for_cluster, options.namespace, health)
         if not options.lease:

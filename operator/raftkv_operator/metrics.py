@@ -29,6 +29,12 @@ LEADER = Gauge(
     "1 if this operator replica holds the leader election Lease, otherwise 0.",
     registry=REGISTRY,
 )
+INTERNAL_ERRORS: Final = Counter(
+    "raftkv_operator_internal_errors_total",
+    "Bugs that the operator has survived, by source: reconcile, watch-event or the name of a background task.",
+    ["source"],
+    registry=REGISTRY,
+)
 RECONCILES = Counter(
     "raftkv_operator_reconcile_total",
     "Reconcile passes, by result: action, wait, stall, rest (reconciled) or error.",

@@ -28,6 +28,7 @@ from raftkv_operator import handlers, metrics
 from raftkv_operator.api import constants
 from raftkv_operator.backups.watches import Backups
 from raftkv_operator.clients.kube import KubeClient
+from raftkv_operator.internal_errors import keep_running
 from raftkv_operator.observe.cache import CHILDREN, Key
 from raftkv_operator.observe.interfaces import CLUSTERS, KubeError
 from raftkv_operator.observer import MembersFactory
@@ -78,10 +79,10 @@ class WatchSupervisor:
             started, ended, backups = time.monotonic(), asyncio.Event(), Backups(self._kube, self._watched)
             await backups.look()
             work = (
-                self._compare(clusters, ended),
-                self._retry_namespaces(ended),
+                keep_running("watch-check", self._compare, clusters, ended),
+                keep_running("namespace-check", self._retry_namespaces, ended),
                 forward_stop(stop, ended),
-                backups.run(ended),
+                keep_running("backups", backups.run, ended),
             )
             helpers = [asyncio.create_task(coroutine) for coroutine in work]
             try:

@@ -218,3 +218,14 @@ async def test_a_candidate_whose_lease_write_conflicts_or_fails_does_not_become_
     with pytest.raises(KubeError, match="no answer"):
         await lease.hold()
     assert not lease.leader
+
+
+@run
+async def test_lease_renewals_continue_after_an_internal_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leader_election, "RETRY_SECONDS", 0.01)
+    api, working = Api(), Working()
+    async with _operator(api, "one", working):
+        await async_wait_until(lambda: working.active, seconds=10)
+        with monkeypatch.context() as patch:
+            patch.setattr(Lease, "hold", hold := AsyncMock(side_effect=ZeroDivisionError))
+            await async_wait_until(lambda: hold.await_count >= 2, seconds=10)

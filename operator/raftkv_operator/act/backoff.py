@@ -22,6 +22,7 @@ from dataclasses import dataclass, fields, is_dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
+from raftkv_operator import metrics
 from raftkv_operator.api.backoff import backoff_seconds
 from raftkv_operator.decide.decisions import Action
 from raftkv_operator.observe.interfaces import KubeError, MemberError
@@ -269,4 +270,5 @@ class Backoff:
         if isinstance(error, _EXPECTED):
             log.log(logging.WARNING if warn else logging.INFO, "%s: %s", self._name, message)
         else:  # a bug in the operator
+            metrics.INTERNAL_ERRORS.labels("reconcile").inc()
             log.error("%s: %s", self._name, message, exc_info=error)

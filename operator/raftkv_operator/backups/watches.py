@@ -7,7 +7,6 @@ yet, the operator logs that once and checks again every minute.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Sequence
 from typing import Any, Final
@@ -17,6 +16,7 @@ import kopf
 from raftkv_operator import metrics
 from raftkv_operator.backups.reconciler import BackupReconciler
 from raftkv_operator.clients.kube import KubeClient
+from raftkv_operator.internal_errors import contained
 from raftkv_operator.observe.interfaces import BACKUPS, PODS, SCHEDULES, KubeError, Resource
 
 log = logging.getLogger(__name__)
@@ -70,12 +70,8 @@ class Backups:
         If backups are unavailable, polls until they become available and then sets ``ended``, which ends the current
         watches so that they can be set up again with the backup resources.
         """
-        while self._reconciler is not None:
-            try:
-                await self._reconciler.run()
-            except Exception:
-                log.exception("the backup reconciler failed and will be restarted")
-                await asyncio.sleep(RETRY_SECONDS)
+        if self._reconciler is not None:
+            await self._reconciler.run()
         await asyncio.sleep(RETRY_SECONDS)
         while not await self.look():
             await asyncio.sleep(RETRY_SECONDS)
@@ -89,5 +85,5 @@ def _watch(registry: kopf.OperatorRegistry, reconciler: BackupReconciler, resour
     async def observed(event: Any, **_: Any) -> None:
         metrics.WATCH_LAST_EVENT.labels(plural).set_to_current_time()
         # A malformed object must not prevent the other objects from being handled.
-        with contextlib.suppress(KeyError, TypeError, ValueError):
+        with contained("watch-event"):
             reconciler.observe(resource, dict(event["object"]), event["type"] == "DELETED")

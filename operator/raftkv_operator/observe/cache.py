@@ -37,10 +37,13 @@ class Cache:
     def __init__(self, mark_dirty: Callable[[Key], None]) -> None:
         self._mark_dirty = mark_dirty
         self._clusters: dict[Key, Object] = {}
+        self._versions: dict[Key, str] = {}
         self._children: dict[Key, dict[tuple[str, str], Object]] = {}
 
     def feed(self, resource: Resource, raw: Object, deleted: bool) -> None:
         """Stores or removes an object in response to a watch event, and marks its cluster dirty."""
+        if resource is CLUSTERS:
+            self._record_version(raw["metadata"], deleted)
         # managedFields is often the largest part of an object, and only the edits in it are needed.
         meta = {key: value for key, value in raw["metadata"].items() if key != "managedFields"}
         if edits := template_edits(raw["metadata"]):
@@ -73,9 +76,16 @@ class Cache:
         """Returns the cached custom resource, or None if it is not in the cache."""
         return self._clusters.get(key)
 
+    def _record_version(self, meta: Object, deleted: bool) -> None:
+        """Runs first, so that an error about one cluster is not taken for a stalled watch, which would stop all."""
+        if deleted:
+            self._versions.pop((meta["namespace"], meta["name"]), None)
+        else:
+            self._versions[meta["namespace"], meta["name"]] = str(meta.get("resourceVersion", ""))
+
     def version(self, key: Key) -> str:
-        """Returns the resourceVersion of the cached custom resource, or an empty string if it is not in the cache."""
-        return str(self._clusters.get(key, {"metadata": {}})["metadata"].get("resourceVersion", ""))
+        """Returns the resourceVersion of a custom resource that the watch delivered last, or an empty string."""
+        return self._versions.get(key, "")
 
     def child(self, key: Key, resource: Resource, name: str) -> Object | None:
         """Returns a cluster's cached child object with this name, or None if it is not in the cache."""

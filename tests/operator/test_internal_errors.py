@@ -1,0 +1,62 @@
+"""An exception for one cluster or backup stops no other, and is counted."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from raftkv_operator import loop, metrics
+from raftkv_operator.decide import Rest
+from raftkv_operator.handlers import Clusters
+from raftkv_operator.internal_errors import contained
+from raftkv_operator.observe import cache
+from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS
+
+from tests.support.operator.backup_world import BackupWorld
+from tests.support.operator.fakes import FakeKube, FakeMembers
+from tests.support.operator.world import settled
+
+
+def errors(source: str) -> float:
+    return metrics.REGISTRY.get_sample_value("raftkv_operator_internal_errors_total", {"source": source}) or 0.0
+
+
+def test_a_cluster_whose_passes_fail_backs_off_while_another_is_reconciled(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, run_pass, before = settled(1), loop.ClusterLoop._pass, errors("reconcile")
+    monkeypatch.setattr(
+        loop.ClusterLoop, "_pass", lambda one, fresh: 1 / 0 if "bad" in one.key else run_pass(one, fresh=fresh)
+    )
+    clusters = Clusters(FakeKube(world), lambda *_: FakeMembers(world))
+
+    async def run() -> None:
+        for _ in range(5):
+            bad, good = await asyncio.gather(*(clusters._step(("default", name)) for name in ("bad", "demo")))
+            assert "ZeroDivisionError" in bad.error and bad.pause_seconds > 0
+            assert isinstance(good.decision, Rest)
+
+    asyncio.run(run())
+    clusters._forget(("default", "bad"))
+    assert errors("reconcile") == before + 5
+
+
+def test_a_backup_completes_while_the_passes_of_another_fail(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, before = BackupWorld(), errors("reconcile")
+    reconcile = world.reconciler._backup
+    monkeypatch.setattr(
+        world.reconciler, "_backup", lambda key, backoff: 1 / 0 if "bad" in key else reconcile(key, backoff)
+    )
+    for name in ("bad", "good"):
+        world.backup(name)
+    world.run(60)
+    assert world.of(BACKUPS)["good"]["status"]["phase"] == "Completed"
+    assert errors("reconcile") >= before + 2
+
+
+def test_an_error_in_the_event_of_one_cluster_does_not_look_like_a_stalled_watch(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(cache, "template_edits", lambda _: 1 / 0)
+    cached, before = cache.Cache(lambda _key: None), errors("watch-event")
+    with contained("watch-event"):
+        cached.feed(CLUSTERS, {"metadata": {"namespace": "default", "name": "bad", "resourceVersion": "7"}}, False)
+    assert (cached.version(("default", "bad")), errors("watch-event")) == ("7", before + 1)
