@@ -205,6 +205,10 @@ def _pieces(head: bytes, commit: Commit) -> Iterator[bytes]:
     yield data + digest.digest()
 
 
+_LOCK_FILE_BYTES = 8192
+"""The size of LMDB's lock file for its default number of readers."""
+
+
 class SnapshotSink:
     """Verifies a snapshot stream and writes it to a new LMDB environment. Use it from one thread at a time."""
 
@@ -230,7 +234,12 @@ class SnapshotSink:
         self._writing: list[Future[None]] = []
         """The transaction of the previous batch, and the sync of the batch before it."""
         shutil.rmtree(directory, ignore_errors=True)
+        self._require_space()
         directory.mkdir(mode=0o700)
+        # LMDB maps its lock file. On a full volume, a write to an unallocated page of that map raises SIGBUS.
+        lock_file = directory / "lock.mdb"
+        lock_file.touch(0o600)
+        lock_file.write_bytes(bytes(_LOCK_FILE_BYTES))
         self._env: lmdb.Environment | None = lmdb.open(
             str(directory),
             map_size=map_bytes,
@@ -341,12 +350,7 @@ class SnapshotSink:
             raise SnapshotInvalid("unexpected data follows the end of the snapshot")
         self.complete = True
 
-    def _write(self) -> None:
-        """Waits until the previous batch is written. Then starts to sync it, and to write the buffered records.
-
-        The syncs limit the dirty pages. One large sync at the end would delay every log on the same disk.
-        """
-        self._wait_for_write()
+    def _require_space(self) -> None:
         volume = self._volume
         if volume is not None and not volume.make_room(self._buffered_bytes + volume.copy_margin_bytes()):
             volume.has_refused_snapshot = True
@@ -354,6 +358,14 @@ class SnapshotSink:
                 f"the volume of {volume.directory} has no space for a second copy of the database: enlarge it, "
                 "or replace this member"
             )
+
+    def _write(self) -> None:
+        """Waits until the previous batch is written. Then starts to sync it, and to write the buffered records.
+
+        The syncs limit the dirty pages. One large sync at the end would delay every log on the same disk.
+        """
+        self._wait_for_write()
+        self._require_space()
         batch, self._buffered = self._buffered, {number: [] for number in self._buffered}
         self._buffered_bytes = 0
         try:

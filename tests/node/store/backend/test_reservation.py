@@ -70,3 +70,11 @@ def test_d25_incoming_snapshot_fails_before_it_fills_the_volume(tmp_path: Path, 
     with pytest.raises(OSError, match="no space for a second copy"):
         sink._write()
     sink.close()
+
+
+def test_a_full_volume_refuses_a_snapshot_before_any_file_is_created(tmp_path: Path, monkeypatch) -> None:
+    volume = Volume(tmp_path)
+    monkeypatch.setattr(volume, "make_room", lambda _size_bytes: False)
+    with pytest.raises(OSError, match="no space for a second copy"):
+        SnapshotSink(tmp_path / "partial", 1, 1 << 20, volume)
+    assert volume.has_refused_snapshot and not (tmp_path / "partial").exists()
