@@ -10,6 +10,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from time import monotonic
 from typing import Final
 
@@ -18,6 +19,19 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.output import drain
 
 HAND_OVER_POLL_SECONDS: Final = 0.01
+
+
+def _inheritable_descriptors() -> set[int]:
+    found = set()
+    for entry in Path("/proc/self/fd").glob("*"):
+        with contextlib.suppress(OSError):  # The descriptor was closed meanwhile.
+            if os.get_inheritable(int(entry.name)):
+                found.add(int(entry.name))
+    return found
+
+
+_FROM_PARENT: Final = _inheritable_descriptors()
+"""The descriptors that the process started with, such as a wrapper's lock or a configuration in /dev/fd."""
 
 
 def hand_over(member: Member, engine: _engine.Engine, timeout_seconds: float) -> None:
@@ -39,5 +53,9 @@ def restart_process(is_stopping: Callable[[], bool]) -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})  # The signal stays pending for the new process.
     if is_stopping():
         signal.raise_signal(signal.SIGTERM)
+    # LMDB opens its data file without O_CLOEXEC. The new process would keep a replaced file's space allocated.
+    for descriptor in _inheritable_descriptors() - _FROM_PARENT:
+        with contextlib.suppress(OSError):
+            os.set_inheritable(descriptor, False)
     with contextlib.suppress(OSError):
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
