@@ -46,7 +46,12 @@ def _contents(args: argparse.Namespace) -> int:
         print(json.dumps({url: json_format.MessageToDict(response) for url, response in responses.items()}, indent=2))
     else:
         print(_report(args, list(responses.values()), names))
-    return 0 if responses.keys() == set(access.endpoints) else EXIT_FAILED
+    if missing := sorted(set(access.endpoints) - responses.keys()):
+        print_error(
+            f"raftkv contents: the report is complete, except for the watches on {', '.join(missing)}; "
+            "for exit code 0, list only the responding members in --endpoints"
+        )
+    return EXIT_FAILED if missing else 0
 
 
 def _query_members(

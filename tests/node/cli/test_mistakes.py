@@ -290,6 +290,7 @@ def test_commands_use_the_next_endpoint_if_the_first_is_unresponsive(start, worl
         for name, command in [(name, start(name, connection)) for name in CONNECTING]:
             if name == "contents":  # Its report lacks the frozen member's watches.
                 assert command.finish() == 1 and "/a/" in command.output and world["frozen"] in command.output
+                assert "the report is complete, except for the watches" in command.output
             elif name == "bench put":  # It has measured fewer members than requested.
                 assert command.finish() == 1 and command.stdout.read_text() and world["frozen"] in command.output
             else:

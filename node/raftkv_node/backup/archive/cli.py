@@ -19,6 +19,7 @@ from raftkv_node.remote import flags
 from raftkv_node.remote.connection import access_from
 from raftkv_node.util import signals
 from raftkv_node.util.threads import side_job
+from raftkv_node.util.usage import print_error
 
 from . import catalogue
 from .archiver import Archiver, Plan
@@ -30,6 +31,12 @@ from .progress import serve
 
 STOP_SECONDS = 15.0
 """Time for finishing the current upload after a signal. The next archiver repeats an unfinished upload."""
+_MISTAKEN_COMMANDS = {
+    **dict.fromkeys(("list", "ls", "show", "info", "status", "verify"), "raftkv archive status FROM"),
+    "restore": "raftkv snapshot restore",
+    "help": "raftkv archive --help",
+}
+"""Destinations that were probably meant as subcommands. They remain valid names of directories."""
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -40,6 +47,11 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _archive(args: argparse.Namespace) -> None:
+    if meant := _MISTAKEN_COMMANDS.get(args.place):
+        print_error(
+            f"raftkv archive: warning: archiving into the directory ./{args.place}; did you mean `{meant}`? "
+            f"Press Ctrl-C to stop, or write ./{args.place} to avoid this warning"
+        )
     if args.password_file is not None and not (args.user and os.access(args.password_file, os.R_OK)):
         raise ValueError(f"--password-file requires --user, and {args.password_file} must be readable")
     access = access_from(args, one_scheme=True, tls_port=flags.DEFAULT_PORT)

@@ -166,7 +166,8 @@ class MemoryMonitor:
         elif used > WARNING_SHARE * budget.limit_bytes and not self._has_warned:
             self._has_warned = True
             self._logger.warn(
-                "the member is near its memory limit and may be killed; raise the limit, or delete keys and compact",
+                "the member is near its memory limit and may be killed; raise the limit, or delete keys in small "
+                "ranges and compact, because one large deletion needs additional memory",
                 used_bytes=used,
                 limit_bytes=budget.limit_bytes,
                 keys=keys,
