@@ -20,6 +20,7 @@ from raftkv_node.server.auth.clients import CLIENT_HEADER
 from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.member.member import Member
+from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.responses import Fail
 from raftkv_node.server.services.admin import TokenFile
 from raftkv_node.store.auth.checks import user_for_key_access, user_of
@@ -200,6 +201,8 @@ class AuthGate:
                 return denied
             except DecodeError:
                 return MALFORMED_REQUEST
+            except Exception as fault:
+                return contain(self._member.workers, method, fault, user)
             return error
 
         if check(None) is None:
@@ -243,7 +246,10 @@ class AuthGate:
         token = self._token(metadata)
 
         def recheck(error: EtcdError | None) -> None:
-            denied = error or self.refusal(method, metadata)
+            try:
+                denied = error or self.refusal(method, metadata)
+            except Exception as fault:
+                denied = contain(self._member.workers, method, fault)
             reported_per_request = denied in _PER_REQUEST_ERRORS and method in _PER_REQUEST_AUTH_METHODS
             done(token, None if reported_per_request else denied)
 
