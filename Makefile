@@ -28,29 +28,15 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # tools/suites.py lists the suites of each level, runs them, and prints a summary table.
 RUN_LEVEL = MAKE="$(MAKE)" $(BIN)/python -m tools.suites $@ $(if $(SUITES),--only $(SUITES)) $(if $(PARALLEL),--parallel $(PARALLEL))
-# `make test` runs the quick part of a suite, and `make test-ci` runs the slow part.
-MARKS_quick := -m 'not slow'
-MARKS_slow := -m slow
-PYTEST := $(BIN)/python -m pytest --durations 25 $(MARKS_$(PART)) $(if $(REPORTS),--junitxml=$(REPORTS)/$$$$.xml)
+# tests/support/levels.py selects the tests of each `--suite`.
+PYTEST := $(BIN)/python -m pytest --durations 25 $(if $(REPORTS),--junitxml=$(REPORTS)/$$$$.xml)
 # A script exits with 77 when this machine lacks one of its prerequisites. That is a failure only in CI.
 OR_SKIP := $(if $(filter true 1,$(CI)),,|| { code=$$?; [ $$code -eq 77 ] || exit $$code; echo skipped >>"$${SKIP_NOTE:-/dev/null}"; })
-UNIT := tests/node/raft tests/node/store tests/operator tests/faults/histories tests/docs tests/test_documentation.py
-# These tests run on the compiled modules, as wheels and images ship them. With ONCE=1, test-sources leaves them out.
-ON_COMPILED := $(addprefix tests/node/,raft/ store/ server/ bench/ config/ cli/test_completion.py cli/test_main.py \
-  util/test_secret_files.py) tests/faults/histories/ tests/faults/chaos/ tests/benchmarks/test_instructions.py
-# These tests run the operator on its in-memory model, so they have no deadlines and run with the simulation.
-ON_MODEL := $(addprefix tests/operator/,decide/ diagnose/ status/ test_cluster_lifecycle.py test_long_outages.py test_properties.py)
+BY_FILE := -n 2 --dist loadfile --no-loadscope-reorder
 IN_IDLE_TIME := TEST_COMPILED=core PYTHONPATH="$(CURDIR)/$(COMPILED_CORE)" chrt --idle 0 $(PYTEST) -n 2 --dist worksteal
-# `make test` omits the compilation, which takes minutes, so it tests Raft, the store and the operator on the sources.
-QUICK_ON_SOURCES := $(if $(COMPILED_LATER),,$(if $(filter quick,$(PART)),tests/node/raft/ tests/node/store/ $(ON_MODEL)))
-LEFT_TO_COMPILED := $(filter-out $(QUICK_ON_SOURCES),$(ON_COMPILED) $(ON_MODEL)) tests/faults/simulation/
-HOST_SAMPLE := tests/node/adr/test_log_library.py tests/node/server/test_network_disks.py tests/playground/test_default_directories.py \
-  tests/node/server/metrics/test_busy_time.py tests/node/server/fairness/test_member_shares.py
 ON_TMPFS := tests/deployment/hosts/on_tmpfs.sh
 CLUSTER := $(BIN)/python -m tests.deployment.cluster.real_cluster
 ON_KUBERNETES := $(BIN)/python -m tests.interop.control_plane.whole_cluster
-# These scenarios install the chart or use the hosts' files and processes. They would be skipped on that cluster, which fails with CI=true.
-NEED_OWN_CLUSTER := backup_resources chart playground_page pod_moves
 # Debian packages that the tests require: etcdctl, jq, h2load, QEMU and tools for its guest, valgrind, a browser and zsh. CI also uses ccache.
 PACKAGES := busybox-static ccache chromium debootstrap e2fsprogs etcd-client fuse3 jq libpython3-dev libssl-dev ndctl nghttp2-client pkg-config python3-dev python3-venv \
   qemu-system-x86 valgrind zsh
@@ -91,12 +77,12 @@ lint: venv
 	for crate in $(CRATES); do cargo fmt --manifest-path $$crate/Cargo.toml --check || exit 1; done
 	cargo clippy --quiet --locked --manifest-path node/native/Cargo.toml --all-targets -- -D warnings
 
-## Run lint and the unit tests.
+## Run lint and the quick tests.
 check: venv
 	@$(RUN_LEVEL)
 
 ## Run the quick tests and the demo. This requires neither root nor Docker.
-## SUITES=NAME,... COMPILED_LATER=1 omits the tests that `make test-ci` repeats.
+## SUITES=NAME,... REPORTS=DIR writes JUnit reports.
 test: venv
 	@$(RUN_LEVEL)
 
@@ -246,33 +232,37 @@ freeze-release: venv
 test-all: venv
 	@$(RUN_LEVEL) $(if $(STATUS),--status)
 
-## Run the fast unit tests.
-test-unit: venv
-	$(PYTEST) -n 2 --dist worksteal -m 'not slow' $(UNIT)
+## Run the cheap tests of every package, and a sample of the others, on the interpreted sources.
+test-quick: venv
+	$(PYTEST) $(BY_FILE) --suite quick
 
-## Run pytest on the interpreted sources.
-## PART=quick|slow. LONG=1 adds the long tests. ONCE=1 omits the tests that test-compiled runs.
+## Run the slower tests that use the interpreted sources.
+## LONG=1 adds the quick and the long tests.
 test-sources: venv
-	$(if $(ONCE),TESTED_COMPILED="$(LEFT_TO_COMPILED)") $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder
+	$(PYTEST) $(BY_FILE) --suite sources
+
+## Print the size and the most expensive tests of each suite.
+## REPORTS=DIR first records the durations from `make test test-ci REPORTS=DIR`, which decide the tests' levels.
+durations: venv
+	$(BIN)/python -m tests.support.level_report $(REPORTS)
 
 ## Measure branch coverage of the member, the operator and the client into build/coverage/html.
 ## TESTS='PATH ...' defaults to the quick tests. JOBS=2
 coverage: venv
 	rm -rf build/coverage
-	$(BIN)/coverage run -m pytest -q -n $(or $(JOBS),2) --dist loadfile $(or $(TESTS),$(MARKS_quick)); code=$$?; \
+	$(BIN)/coverage run -m pytest -q -n $(or $(JOBS),2) --dist loadfile $(or $(TESTS),--suite quick); code=$$?; \
 	  $(BIN)/coverage combine --quiet && $(BIN)/coverage report && $(BIN)/coverage html && exit $$code
 
 ## Run the node's tests and the simulation on the compiled modules, and the operator on its in-memory model.
 test-compiled: test-compiled-node test-compiled-core
 
 test-compiled-node: compiled
-	TEST_COMPILED=all $(WITH_COMPILED) $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder $(ON_COMPILED)
+	TEST_COMPILED=all $(WITH_COMPILED) $(PYTEST) $(BY_FILE) --suite compiled
 
-# The simulation replaces parts of the server, so only the consensus core is compiled for it. It has no deadlines, so it
-# uses the CPU time in which other suites wait (`BACKGROUND` in tools/suites.py).
+# These tests have no deadlines, so they use the CPU time in which other suites wait (`BACKGROUND` in tools/suites.py).
 test-compiled-core: compiled
-	$(IN_IDLE_TIME) tests/faults/simulation
-	$(IN_IDLE_TIME) $(ON_MODEL)
+	$(IN_IDLE_TIME) --suite simulation
+	$(IN_IDLE_TIME) --suite model
 
 ## Run the Rust unit tests.
 test-rust: binaries
@@ -285,17 +275,17 @@ package-test: venv
 	$(BIN)/python -m tools.check_package $(OR_SKIP)
 
 ## Follow the README on several kinds of hosts, from a tarball of HEAD. This requires the package runsc.
-## ONLY=docker,small,nobarrier,gvisor,windows,arm64,python. SHORT=1 runs test-host-sample instead of test.
+## ONLY=docker,small,nobarrier,gvisor,windows,arm64,python
 test-fresh-machine: venv
 	$(BIN)/python -m tests.deployment.hosts.fresh_machine $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
-## Run a few tests that depend on the host's storage.
-test-host-sample: venv
-	$(PYTEST) -q -m 'not slow' $(HOST_SAMPLE)
+## Run the quick tests that can depend on the host, which excludes the simulation and the operator's model.
+test-host: venv
+	$(PYTEST) $(BY_FILE) --suite host
 
 ## Run those tests and the demo with 64 MiB of /dev/shm and a tmpfs as the temporary directory.
 test-tmpfs: compiled
-	$(ON_TMPFS) $(PYTEST) -q -m 'not slow' $(HOST_SAMPLE) $(OR_SKIP)
+	$(ON_TMPFS) $(PYTEST) $(BY_FILE) --suite host $(OR_SKIP)
 	$(WITH_COMPILED) $(ON_TMPFS) $(BIN)/python -m tests.deployment.e2e.demo $(OR_SKIP)
 
 ## Render and install the Helm chart, and test the alert rules.
@@ -394,7 +384,7 @@ kubernetes: venv
 	$(if $(STORE),STORE=$(STORE)) $(BIN)/python -m pytest tests/interop/control_plane
 	$(if $(STORE),,$(BIN)/python -m tests.interop.control_plane.isolated $(BIN)/python -m pytest tests/interop/control_plane/kubeadm_scenarios.py tests/interop/control_plane/revert_scenarios.py)
 	$(if $(STORE),,$(ON_KUBERNETES) $(BIN)/python -m pytest tests/deployment/e2e/test_chart.py)
-	$(if $(STORE),,$(ON_KUBERNETES) --operator $(BIN)/python -m pytest tests/deployment/e2e $(NEED_OWN_CLUSTER:%=--ignore=tests/deployment/e2e/test_%.py))
+	$(if $(STORE),,$(ON_KUBERNETES) --operator $(BIN)/python -m pytest tests/deployment/e2e -m control_plane)
 
 ## Compare the playground's API server with a recording of a real one.
 ## RECORDING=DIR (required)

@@ -1,7 +1,7 @@
-"""Settings for all tests: the Hypothesis profile, the test order, and the choice of compiled or interpreted modules.
+"""Settings for all tests: the Hypothesis profile, and a check of the choice between compiled and interpreted modules.
 
 Compiled classes cannot be patched, subclassed or replaced by fakes. A test that needs any of these is marked
-`interpreted`, and `make test-sources` runs it.
+`interpreted`, and runs only on the sources (`tests/support/levels.py`).
 """
 
 from __future__ import annotations
@@ -15,11 +15,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from raftkv_node import compiled
 
-from tests.support.run_policy import LONGEST
-
 CORE = compiled("raftkv_node.raft.core")
-TESTED_COMPILED = tuple(os.environ.get("TESTED_COMPILED", "").split())
-"""Paths whose tests another command runs on the compiled modules, unless marked `interpreted` or `real_time`."""
 
 # Every run uses the same examples, so a failure repeats. FRESH=1 draws new ones.
 settings.register_profile(
@@ -51,26 +47,6 @@ def pytest_configure() -> None:
         )
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselects tests that another command runs, and starts the longest tests first."""
-    elsewhere = [item for item in items if runs_elsewhere(item)]
-    if elsewhere:
-        config.hook.pytest_deselected(items=elsewhere)
-        left_out = set(elsewhere)
-        items[:] = [item for item in items if item not in left_out]
-    items.sort(key=start_order)
-
-
 def pytest_collection_finish() -> None:
     """Exempts the collected tests and their modules from garbage collection, which would scan them again and again."""
     gc.freeze()
-
-
-def start_order(item: pytest.Item) -> int:
-    """The position of the test in `LONGEST`. All other tests come after those."""
-    return next((index for index, name in enumerate(LONGEST) if item.nodeid.startswith(name)), len(LONGEST))
-
-
-def runs_elsewhere(item: pytest.Item) -> bool:
-    stays_with_sources = item.get_closest_marker("interpreted") or item.get_closest_marker("real_time")
-    return CORE if stays_with_sources else item.nodeid.startswith(TESTED_COMPILED)

@@ -63,7 +63,7 @@ def run_as_user(decoy, tmp_path):
     environment |= dict.fromkeys(endpoints, url)
     environment |= {"HOME": str(tmp_path), "KUBECONFIG": str(tmp_path / ".kube/config")}
     environment |= {"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": str(port)}
-    environment |= {"DOCKER_HOST": f"tcp://{host}:{port}", "TESTED_COMPILED": ""}
+    environment |= {"DOCKER_HOST": f"tcp://{host}:{port}"}
 
     def run(*command, check=True, **variables):
         done = subprocess.run(

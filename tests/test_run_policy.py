@@ -1,16 +1,13 @@
 """CI cannot pass by skipping tests or by retrying a data-safety check (`tests/support/run_policy.py`)."""
 
-import os
 import re
-import subprocess
-import sys
-from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
 
 from tests.deployment.cluster import suite as cluster_suite
-from tests.support import fixed_seeds, run_policy
+from tests.support import fixed_seeds
+from tests.support.sample_run import run
 from tools import suites
 from tools.suite_record import SuiteRecord, make_settings, source_version
 
@@ -27,19 +24,6 @@ def test_it():
         marker.touch()
         raise {error}("first attempt")
 """
-
-
-def run(directory, source, name="tests/test_sample.py", options=(), **variables):
-    path = directory / name
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(f"import pytest\n{source}")
-    (directory / "pytest.ini").write_text("[pytest]\nmarkers = long\n")
-    environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), **variables}
-    environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.support.run_policy", "-p", "rerunfailures"]
-    command += options
-    done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
-    return done.stdout.splitlines()[-1].partition(" in ")[0]
 
 
 @pytest.mark.parametrize(
@@ -69,31 +53,9 @@ def test_only_timing_failures_of_tests_listed_as_timing_sensitive_are_retried(tm
     assert run(tmp_path, FAILS_ONCE.format(error=error), name, CI="true") == outcome
 
 
-def test_long_tests_run_only_on_request(tmp_path):
-    source = "@pytest.mark.long\ndef test_it(): ..."
-    assert run(tmp_path, source) == "1 deselected"
-    assert run(tmp_path, source, LONG="1") == "1 passed"
-
-
-def test_patterns_for_retryable_tests_match_existing_files_and_no_data_safety_suite():
-    files = [str(path.relative_to(ROOT)) for path in (ROOT / "tests").rglob("test_*.py")]
-    safety = ("adr", "chaos", "compat", "dax", "fuzz", "histories", "moves", "raft", "simulation", "store")
-    for pattern in run_policy.TIMING_TESTS:
-        matched = [file for file in files if fnmatchcase(file, pattern.partition("::")[0])]
-        assert matched, pattern
-        assert not [file for file in matched if file.split("/")[2] in safety], pattern
-
-
-@pytest.mark.parametrize("pattern", run_policy.TIMING_TESTS)
-def test_each_pattern_for_retryable_tests_matches_an_existing_test(pattern):
-    files, _, name = pattern.partition("::")
-    sources = "".join(path.read_text() for path in ROOT.glob(files) if path.suffix == ".py")
-    assert any(fnmatchcase(test, name) for test in re.findall(r"def (test_\w+)", sources))
-
-
-def test_all_files_listed_as_slow_or_disruptive_or_playground_only_exist():
+def test_all_files_listed_as_disruptive_or_playground_only_exist():
     playground_only = [f"tests/deployment/e2e/{name.partition('::')[0]}" for name in cluster_suite.PLAYGROUND_ONLY]
-    paths = [*run_policy.LONGEST, *cluster_suite.DISRUPTIVE, *playground_only]
+    paths = [*cluster_suite.DISRUPTIVE, *playground_only]
     assert [path for path in paths if not (ROOT / path).exists()] == []
 
 

@@ -53,7 +53,7 @@ class Suite:
 
 
 SUITES = (
-    Suite("unit", check="test-unit", note="part of `sources` and `compiled`"),
+    Suite("quick", check="test-quick", test="test-quick"),
     # Builds finish before any test with a timeout starts, so that they do not compete for the CPUs.
     Suite(BUILD, test_all="compiled", note="part of `artifacts`"),
     Suite("lint", check="lint", test_all="lint", note="part of `artifacts`"),
@@ -63,14 +63,10 @@ SUITES = (
         test_all="--jobs=2 --output-sync --keep-going cluster-images releases test-rust",
     ),
     Suite(BACKGROUND, test_ci="test-compiled-core", test_all="test-compiled-core LONG=1"),
-    Suite(
-        "sources",
-        test="test-sources ONCE=1 PART=quick",
-        test_ci="test-sources ONCE=1 PART=slow",
-        test_all="test-sources ONCE=1 LONG=1",
-    ),
+    Suite("sources", test_ci="test-sources", test_all="test-sources LONG=1"),
     Suite("compiled", test_ci="test-compiled-node", test_all="test-compiled-node LONG=1"),
-    Suite("demo", test="demo INTERPRETED=1", test_ci="test-tmpfs", test_all="demo"),
+    Suite("demo", test="demo INTERPRETED=1", test_all="demo"),
+    Suite("tmpfs", test_all="test-tmpfs"),
     Suite("upgrade", test_ci="test-upgrade SHORT=1", test_all="test-upgrade"),
     Suite("package", test_ci="package-test SHORT=1", test_all="package-test"),
     Suite("dax", test_ci="test-dax CUTS=2 SEED=1", test_all="test-dax"),
@@ -91,7 +87,7 @@ SUITES = (
     Suite("fuzz", test_all="fuzz", note="short form in `sources`"),
     Suite("moves", test_all="test-moves", note="short form in `sources`"),
     Suite("conformance", test_all="conformance", note="short form in `sources`"),
-    Suite("clients", test_all="clients", note="short form in `sources`"),
+    Suite("clients", test_all="clients"),
     Suite("kubernetes", test_all="kubernetes", note="the API server on RaftKV in `sources`"),
     Suite("alerts", test_all="alerts", note="the rules under promtool in `sources`"),
 )
@@ -111,9 +107,8 @@ def markdown() -> str:
     """The table of suites in docs/internals/testing.md."""
     rows = ["| suite | `make test` | `make test-ci` | `make test-all` |", "| --- | --- | --- | --- |"]
     for suite in SUITES:
-        if suite.test_all:
-            cells = (suite.name, _command(suite.test), _command(suite.test_ci) or suite.note, _command(suite.test_all))
-            rows.append(f"| {' | '.join(cells)} |")
+        cells = (suite.name, _command(suite.test), _command(suite.test_ci) or suite.note, _command(suite.test_all))
+        rows.append(f"| {' | '.join(cells)} |")
     return "\n".join(rows)
 
 

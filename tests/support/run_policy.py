@@ -1,9 +1,8 @@
-"""A pytest plugin that decides which tests run, which may be skipped, and which may be retried.
+"""A pytest plugin that decides which tests may be skipped, and which may be retried.
 
-- Tests marked `long` run only with `LONG=1`, which `make test-all` sets.
 - With `CI=true`, a skipped test fails unless `ALLOWED_SKIPS` lists the reason. A missing program therefore fails the
   run instead of shrinking it.
-- With `CI=true`, the tests in `TIMING_TESTS` are retried once. No other test is ever retried.
+- With `CI=true`, the tests that `levels.py` marks `timing` are retried once. No other test is ever retried.
 - A test or fixture that raises `PackageUnavailable` is skipped.
 - Each failure adds a line to the file `FAILURE_LIST`, and each skip to `SKIP_LIST`. `tools/suites.py` prints them.
   If a worker crashes, the line has the signal and the innermost frames.
@@ -17,7 +16,6 @@ import re
 import tempfile
 from collections.abc import Generator
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
@@ -42,66 +40,6 @@ ALLOWED_SKIPS = (
     "no schemas: set GRAFANA_SCHEMAS",
 )
 """Patterns for the reasons that may skip a test in CI."""
-
-TIMING_TESTS = (
-    "tests/interop/conformance/kubernetes/test_replay.py::*",
-    "tests/deployment/e2e/test_invalid_resources.py::*",
-    "tests/deployment/e2e/test_dashboard.py::*",
-    "tests/deployment/e2e/test_zones.py::*",
-    "tests/node/engine/test_deferred_frames.py::*",
-    "tests/node/engine/test_keepalive.py::*",
-    "tests/node/engine/test_socket_driver.py::test_socket_io_for_sequential_calls_runs_mostly_on_the_polling_thread",
-    "tests/node/engine/test_socket_driver.py::test_io_thread_takes_over_*",
-    "tests/node/engine/test_socket_driver.py::test_poll_that_races_*",
-    "tests/node/engine/test_socket_driver.py::test_bursts_of_calls_are_served_by_the_io_thread",
-    "tests/operator/clients/test_api_connection.py::*",
-    "tests/operator/test_process.py::*",
-    "tests/benchmarks/test_compare_with_etcd.py::*",
-    "tests/benchmarks/test_kubernetes_stages.py::*",
-    "tests/benchmarks/test_operator_cost.py::*",
-    "tests/playground/e2e/*::*",
-    "tests/playground/kubelet/*::*",
-    "tests/node/bench/test_workloads.py::test_mixed_workload_keeps_its_read_write_ratio",
-    "tests/node/bench/test_workloads.py::test_requested_rate_is_maintained",
-    "tests/node/bench/test_workloads.py::test_server_stall_counts_in_the_latency_of_every_delayed_call",
-    "tests/node/bench/test_workloads.py::test_calls_delayed_by_a_server_stall_at_the_end_of_a_run_are_sent_or_reported_as_unsent",
-    "tests/node/bench/test_nodes.py::*",
-    "tests/node/server/runtime/test_descriptors.py::*",
-    "tests/node/server/runtime/test_huge_pages.py::*",
-    "tests/node/server/runtime/test_heap.py::*",
-    "tests/node/server/runtime/test_threads.py::*",
-    "tests/node/server/runtime/test_output.py::*",
-    "tests/node/server/runtime/test_systemd.py::*",
-)
-"""Tests that measure rates, scheduling or memory, or that wait for other processes under a deadline. A busy machine
-disturbs them. Never add a test whose subject is durability or consistency: a retry would hide a real violation."""
-
-LONGEST = (
-    "tests/deployment/image/",
-    "tests/faults/chaos/",
-    "tests/benchmarks/test_instructions.py",
-    "tests/deployment/e2e/test_disk_retention.py",
-    "tests/node/server/membership/test_large_cluster.py",
-    "tests/faults/simulation/test_combined.py",
-    "tests/faults/simulation/test_member_simulation.py",
-    "tests/faults/simulation/test_lease_simulation.py",
-)
-"""Tests that take minutes. They start first, so that no worker is left running alone (`--no-loadscope-reorder`)."""
-
-SLOW = (
-    "tests/benchmarks/",
-    "tests/faults/damage/",
-    "tests/interop/control_plane/",
-    "tests/node/adr/test_state_exploration.py",
-    "tests/node/backup/test_archive.py",
-    "tests/node/backup/test_operator_commands.py",
-    "tests/node/backup/test_save_",
-    "tests/node/backup/test_snapshot_rpc.py",
-    "tests/node/server/repair_mode/test_repair.py",
-    "tests/playground/e2e/",
-    "tests/faults/simulation/",
-)
-"""Paths whose tests are all marked `slow`, because they take long together or download large binaries."""
 
 NEVER_RETRIED = ("Contradiction", "Violation", "ViolationError", "LostWritesError")
 """The exceptions of the durability and consistency checkers. They are final even in a timing test."""
@@ -171,19 +109,11 @@ def pytest_handlecrashitem(report: Any) -> None:
     report.fatal_error = re.sub(r'File ".*/(.*)", line ', r"\1:", stack)
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.nodeid.startswith(SLOW):
-        item.add_marker(pytest.mark.slow)
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if not os.environ.get("LONG"):
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("long")])
-        items[:] = [item for item in items if not item.get_closest_marker("long")]
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     if in_ci():
         final = [rf"^{name}:" for name in NEVER_RETRIED]
         for item in items:
-            if any(fnmatchcase(item.nodeid, pattern) for pattern in TIMING_TESTS):
+            if item.get_closest_marker("timing"):
                 item.add_marker(pytest.mark.flaky(reruns=1, rerun_except=final))
 
 

@@ -30,7 +30,12 @@ DISRUPTIVE = (
     "tests/deployment/cluster/test_one_node.py",
 )
 """These files crash or saturate hosts, or reinstall the operator, so they run one at a time. Others run in parallel."""
+_SAME_IN_CONTAINERS = "tests calls between the operator and the members, which are the same in containers"
 PLAYGROUND_ONLY = {
+    "test_defragmentation.py": _SAME_IN_CONTAINERS,
+    "test_member_commands.py": _SAME_IN_CONTAINERS,
+    "test_tenants.py": _SAME_IN_CONTAINERS,
+    "test_rejected_requests.py": "needs no kubelet; `make kubernetes` runs it on a real API server",
     "test_chart.py": "requires a cluster without the CRDs; the tasks install, upgrade and uninstall the chart",
     "test_dashboard.py": "runs Prometheus against the playground's loopback addresses",
     "test_disruptions.py::test_the_cluster_survives_disruptions_through_the_kubernetes_api[the_disks_are_expanded]": (

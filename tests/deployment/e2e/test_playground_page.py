@@ -33,8 +33,8 @@ _HINT = "document.getElementById('hint').textContent.includes('{}')"
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(EXISTING is not None, reason="a part of the playground"),
-    pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed (make packages)"),
 ]
+needs_browser = pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed (make packages)")
 
 
 def _number(name: str) -> str:
@@ -74,6 +74,7 @@ async def _inject_faults_and_check(address: str, folder: Path) -> None:
             await tab.screenshot(Path(PICTURE))
 
 
+@needs_browser
 def test_members_killed_from_the_page_recover_without_losing_writes(live_cluster: Kubectl, tmp_path: Path) -> None:
     address = (live_cluster.folder / "state" / "page").read_text().strip()
     asyncio.run(_inject_faults_and_check(address, tmp_path))
@@ -115,6 +116,7 @@ async def _follow_tutorial(kubectl: Kubectl, folder: Path) -> None:
 
 
 @pytest.mark.long
+@needs_browser
 def test_in_the_tutorial_a_stall_stops_writes_only_without_a_log_buffer(tmp_path: Path) -> None:
     with playground(tmp_path, f"--sample={SAMPLE}") as kubectl:
         wait_until("the page", lambda: settled(kubectl, 3) and (tmp_path / "state" / "page").exists(), START_SECONDS)

@@ -29,6 +29,8 @@ from tools import EXIT_UNAVAILABLE, ROOT, PackageUnavailable
 
 _NEWEST_PYTHON = "python=3.15"
 _KILL_ALL = "tests.deployment.hosts.kill_all"
+_HOST_TESTS = "make test-host demo INTERPRETED=1"
+"""The part of `make test` that can depend on a host's limits and file systems."""
 _COMMAND_SECONDS = 1800
 
 
@@ -51,19 +53,19 @@ def _machine(*options: str, user: str = USER) -> AbstractContextManager[Machine]
     return container(*options, user=user)
 
 
-def _follow_readme(*options: str, user: str = USER, has_mirror: bool = False) -> str:
+def _follow_readme(*options: str, user: str = USER, has_mirror: bool = False, tests: str = _HOST_TESTS) -> str:
     """Runs both commands in a container. Returns the durability level that the README's manifest gets."""
     with _machine(*options, user=user) as machine:
         if not has_mirror:
             machine.run("rm /etc/apt/sources.list", "root")  # Other distributions have no Debian mirror.
         level = readme.run_example(machine)
-        machine.run("make test-host-sample" if os.environ.get("SHORT") else "make test")
+        machine.run(tests)
     return level
 
 
 def docker() -> None:
     """Root in a default container, with a tmpfs on /tmp as on Debian 13 and Fedora."""
-    _follow_readme("--tmpfs=/tmp:exec", user="root", has_mirror=True)
+    _follow_readme("--tmpfs=/tmp:exec", user="root", has_mirror=True, tests="make test")
 
 
 def small() -> None:
@@ -124,7 +126,7 @@ def python() -> None:
         # A distribution's Python trusts the system's CAs, which a package mirror may require.
         machine.run("ln -sf /etc/ssl/certs/ca-certificates.crt ~/python/ssl/cert.pem")
         machine.run('make lint PYTHON="$HOME/python/bin/python3"')
-    _follow_readme()
+    _follow_readme(tests="make test")
 
 
 HOSTS = {host.__name__: host for host in (docker, small, nobarrier, gvisor, windows, arm64, python)}

@@ -1,0 +1,332 @@
+"""A pytest plugin that decides which command runs each test: `pytest --suite NAME`.
+
+Every test gets one marker for its level, which is the first command that runs it:
+
+=============  ===============  =====================================================================
+`level_quick`  `make test`      cheap tests and the tests in `SAMPLE`
+`level_ci`     `make test-ci`   tests that are marked `slow`, or are too expensive for `make test`
+`level_all`    `make test-all`  tests that are marked `long`, and further cases of expensive functions
+=============  ===============  =====================================================================
+
+Each test function has a time budget at the first two levels, and runs as many of its cases as fit. Their cost is
+recorded in `tests/durations.json` (see `durations.py`). A function without a record counts as cheap.
+
+Every test also gets one marker for its group, which says what it runs on. `SUITES` selects by these two markers.
+Without `--suite`, pytest runs all requested tests, except that those marked `long` require `LONG=1`.
+
+The lists below contain prefixes of test IDs.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+import zlib
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.support import durations
+
+QUICK_BUDGET_SECONDS = 0.25
+"""Time for all cases of one test function in `make test`."""
+CI_BUDGET_SECONDS = 8.0
+"""Time for all cases of one test function in CI."""
+MIN_CI_CASES = 2
+"""Number of a function's cases that CI runs even if they exceed the budget."""
+
+SAMPLE = (
+    # Tests that depend on the host's storage.
+    "tests/node/adr/test_log_library.py",
+    "tests/node/server/test_network_disks.py",
+    "tests/node/server/metrics/test_busy_time.py",
+    "tests/playground/test_default_directories.py",
+    # Real processes.
+    "tests/client/test_keys.py::test_put_get_and_delete_",
+    "tests/client/test_keys.py::test_transaction_",
+    "tests/deployment/e2e/test_playground_page.py::test_cross_site_",
+    "tests/node/backup/test_restore.py::test_restored_cluster_of_any_size_",
+    "tests/node/server/repair_mode/test_repair.py::test_d29_members_with_different_damaged_records_",
+    "tests/node/server/test_crash.py::test_a_member_restarts_without_log_replay_",
+    "tests/releases/compat/test_frozen_data.py::test_a_member_serves_and_restarts_",
+    # The simulation and the operator's model.
+    "tests/faults/simulation/test_member_simulation.py::test_a_fixed_seed_",
+    "tests/faults/simulation/test_raft_simulation.py::test_a_fixed_seed_",
+    "tests/operator/decide/recovery/test_quorum_loss.py::test_a_cluster_is_abandoned_only_",
+    "tests/operator/diagnose/test_incidents.py::test_following_the_suggested_remedies_",
+    "tests/operator/status/test_confirmations.py",
+    "tests/operator/test_cluster_lifecycle.py::test_a_member_on_a_dead_host_",
+    "tests/operator/test_cluster_lifecycle.py::test_a_version_change_",
+    "tests/operator/test_cluster_lifecycle.py::test_scaling_",
+)
+"""`make test` runs at least one case of these functions, whatever they cost, and even if they are marked `slow`."""
+
+SLOW = (
+    "tests/benchmarks/",
+    "tests/deployment/",
+    "tests/faults/damage/",
+    "tests/faults/simulation/",
+    "tests/interop/control_plane/",
+    "tests/node/adr/test_state_exploration.py",
+    "tests/node/backup/test_archive.py",
+    "tests/playground/e2e/",
+)
+"""Tests that count as marked `slow`, because they download large binaries or take long together."""
+
+ONLY_IN_TEST_ALL = (
+    # The benchmark harness. The tests of the product's instruction and request counts stay in CI.
+    "tests/benchmarks/test_compare_with_etcd.py",
+    "tests/benchmarks/test_feature_groups.py",
+    "tests/benchmarks/test_kubernetes_stages.py",
+    "tests/benchmarks/test_large_database_targets.py",
+    "tests/benchmarks/test_media_targets.py",
+    "tests/benchmarks/test_request_stages.py",
+    "tests/benchmarks/test_scale.py",
+    # Repetitions of a test that CI runs, with another cluster or a longer history.
+    "tests/faults/chaos/test_chaos.py::test_members_of_two_releases_",
+    "tests/node/adr/test_state_exploration.py::test_long_random_",
+    # Tests of a harness, and a third party's suite, which `make clients` also runs.
+    "tests/faults/chaos/test_chaos.py::test_chaos_finds_the_injected_bug",
+    "tests/faults/simulation/test_combined.py::test_a_run_is_reproduced_",
+    "tests/faults/simulation/test_combined.py::test_an_injected_bug_",
+    "tests/interop/applications/test_suites.py",
+)
+"""Tests that CI omits."""
+
+EVERY_CASE_IN_CI = (
+    # Each case checks another release, rule or limit.
+    "tests/releases/",
+    "tests/node/adr/test_durability_rules.py",
+    "tests/node/server/auth/",
+    "tests/benchmarks/test_instructions.py",
+    # The cases share a cluster, whose start takes most of the time.
+    "tests/deployment/",
+    "tests/interop/conformance/",
+    "tests/interop/control_plane/",
+)
+"""Tests that have no budget in CI."""
+
+TIMING = (
+    "tests/interop/conformance/kubernetes/test_replay.py",
+    "tests/deployment/e2e/test_invalid_resources.py",
+    "tests/deployment/e2e/test_dashboard.py",
+    "tests/deployment/e2e/test_zones.py",
+    "tests/node/engine/test_deferred_frames.py",
+    "tests/node/engine/test_keepalive.py",
+    "tests/node/engine/test_socket_driver.py::test_socket_io_for_sequential_calls_runs_mostly_on_the_polling_thread",
+    "tests/node/engine/test_socket_driver.py::test_io_thread_takes_over_",
+    "tests/node/engine/test_socket_driver.py::test_poll_that_races_",
+    "tests/node/engine/test_socket_driver.py::test_bursts_of_calls_are_served_by_the_io_thread",
+    "tests/operator/clients/test_api_connection.py",
+    "tests/operator/test_process.py",
+    "tests/benchmarks/test_compare_with_etcd.py",
+    "tests/benchmarks/test_kubernetes_stages.py",
+    "tests/benchmarks/test_operator_cost.py",
+    "tests/playground/e2e/",
+    "tests/playground/kubelet/test_processes.py",
+    "tests/playground/kubelet/test_volumes.py",
+    "tests/node/bench/test_workloads.py::test_mixed_workload_keeps_its_read_write_ratio",
+    "tests/node/bench/test_workloads.py::test_requested_rate_is_maintained",
+    "tests/node/bench/test_workloads.py::test_server_stall_counts_in_the_latency_of_every_delayed_call",
+    "tests/node/bench/test_workloads.py::test_calls_delayed_by_a_server_stall_at_the_end_of_a_run_are_sent_or_reported_as_unsent",
+    "tests/node/bench/test_nodes.py",
+    "tests/node/server/runtime/test_descriptors.py",
+    "tests/node/server/runtime/test_huge_pages.py",
+    "tests/node/server/runtime/test_heap.py",
+    "tests/node/server/runtime/test_threads.py",
+    "tests/node/server/runtime/test_output.py",
+    "tests/node/server/runtime/test_systemd.py",
+)
+"""Tests that measure rates, scheduling or memory, or that wait for other processes under a deadline. A busy machine
+disturbs them, so `make test` omits them and CI retries them. Never add a test whose subject is durability or
+consistency: a retry would hide a real violation."""
+
+CONTROL_PLANE = (
+    "tests/deployment/e2e/test_invalid_resources.py",
+    "tests/deployment/e2e/test_namespace_deleted.py",
+    "tests/deployment/e2e/test_rejected_requests.py",
+    "tests/deployment/e2e/test_users.py",
+    "tests/deployment/e2e/test_zones.py",
+)
+"""Scenarios that depend on validation, garbage collection or scheduling. `make kubernetes` repeats only these."""
+
+LONGEST = (
+    "tests/deployment/image/",
+    "tests/faults/chaos/",
+    "tests/benchmarks/test_instructions.py",
+    "tests/deployment/e2e/test_disk_retention.py",
+    "tests/node/server/membership/test_large_cluster.py",
+    "tests/faults/simulation/test_combined.py",
+    "tests/faults/simulation/test_member_simulation.py",
+    "tests/faults/simulation/test_lease_simulation.py",
+)
+"""Tests that take minutes. They start first, so that no worker is left running alone (`--no-loadscope-reorder`)."""
+
+QUICK, CI, ALL = LEVELS = ("level_quick", "level_ci", "level_all")
+SOURCES, COMPILED, CORE, MODEL = GROUPS = ("on_sources", "on_compiled", "on_core", "on_model")
+
+GROUP_PATHS = {
+    # The member, as wheels and images ship it.
+    COMPILED: (
+        "tests/benchmarks/test_instructions.py",
+        "tests/faults/chaos/",
+        "tests/faults/histories/",
+        "tests/node/bench/",
+        "tests/node/cli/test_completion.py",
+        "tests/node/cli/test_main.py",
+        "tests/node/config/",
+        "tests/node/raft/",
+        "tests/node/server/",
+        "tests/node/store/",
+        "tests/node/util/test_secret_files.py",
+    ),
+    # The simulation replaces parts of the server, so only the consensus core is compiled for it.
+    CORE: ("tests/faults/simulation/",),
+    # The operator on its in-memory model.
+    MODEL: (
+        "tests/operator/decide/",
+        "tests/operator/diagnose/",
+        "tests/operator/status/",
+        "tests/operator/test_cluster_lifecycle.py",
+        "tests/operator/test_long_outages.py",
+        "tests/operator/test_properties.py",
+    ),
+}
+"""All other tests, and those marked `interpreted` or `real_time`, belong to `SOURCES`."""
+
+
+@dataclass(frozen=True)
+class Selection:
+    """The tests that are in one of these groups and at one of these levels."""
+
+    groups: tuple[str, ...]
+    levels: tuple[str, ...]
+
+    def includes(self, markers: Collection[str], is_long_form: bool = False) -> bool:
+        """The long form of a CI suite includes every level."""
+        levels = LEVELS if is_long_form and CI in self.levels else self.levels
+        return any(group in markers for group in self.groups) and any(level in markers for level in levels)
+
+
+SUITES = {
+    # These two run on the interpreted sources, because the compilation takes minutes.
+    "quick": Selection(GROUPS, (QUICK,)),
+    "host": Selection((SOURCES, COMPILED), (QUICK,)),
+    # CI runs these after `quick`. They repeat a quick test only if its subject is compiled.
+    "sources": Selection((SOURCES,), (CI,)),
+    "compiled": Selection((COMPILED,), (QUICK, CI)),
+    "simulation": Selection((CORE,), (QUICK, CI)),
+    "model": Selection((MODEL,), (CI,)),
+}
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--suite", choices=SUITES, help="run only the tests of this suite (tests/support/levels.py)")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    for marker in (
+        "slow: starts processes, sleeps or takes more than a second, so `make test` leaves it to `make test-ci`",
+        "long: runs only with LONG=1, as in `make test-all`",
+        "interpreted(why): cannot run on the compiled modules",
+        "real_time: depends on the real clock, so it cannot run at idle priority with the simulated tests around it",
+        *(f"{name}: set by tests/support/levels.py" for name in (*LEVELS, *GROUPS, "timing", "control_plane")),
+    ):
+        config.addinivalue_line("markers", marker)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Ignores the files of other groups, some of which cannot be imported beside the compiled modules."""
+    suite = SUITES.get(config.getoption("suite"))
+    if suite is None or SOURCES in suite.groups:
+        return None
+    paths = [config.rootpath / path for group in suite.groups for path in GROUP_PATHS[group]]
+    is_needed = any(path.is_relative_to(collection_path) or collection_path.is_relative_to(path) for path in paths)
+    return None if is_needed else True
+
+
+@pytest.hookimpl(tryfirst=True)  # `-m` must see the markers.
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Marks the tests, deselects those that another command runs, and starts the longest tests first."""
+    recorded = durations.load(config.rootpath)
+    functions = defaultdict(list)
+    for item in items:
+        functions[durations.function_of(item.nodeid)].append(item)
+        item.add_marker(_group(item))
+        if item.nodeid.startswith(TIMING):
+            item.add_marker("timing")
+        if item.nodeid.startswith(CONTROL_PLANE):
+            item.add_marker("control_plane")
+    for function, cases in functions.items():
+        for item, level in _levels(function, cases, recorded.get(function)):
+            item.add_marker(level)
+    suite = SUITES.get(config.getoption("suite"))
+    is_selected = {item: _is_selected(markers_of(item), suite) for item in items}
+    config.hook.pytest_deselected(items=[item for item in items if not is_selected[item]])
+    items[:] = sorted(filter(is_selected.get, items), key=_start_order)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
+    """Reports the CPU time of a simulated test. It may run at idle priority, where elapsed time is meaningless."""
+    started = time.process_time()
+    yield
+    if markers_of(item) & {CORE, MODEL}:
+        item.user_properties.append((durations.CPU_PROPERTY, time.process_time() - started))
+
+
+def markers_of(item: pytest.Item) -> set[str]:
+    return {marker.name for marker in item.iter_markers()}
+
+
+def _group(item: pytest.Item) -> str:
+    if markers_of(item) & {"interpreted", "real_time"}:
+        return SOURCES
+    return next((group for group, paths in GROUP_PATHS.items() if item.nodeid.startswith(paths)), SOURCES)
+
+
+def _levels(function: str, cases: list[pytest.Item], case_seconds: float | None) -> Iterator[tuple[pytest.Item, str]]:
+    """Yields each case of a test function with its level."""
+    quick_cases = ci_cases = len(cases)
+    # The first user of a shared fixture pays for it, so the recorded time says little about the other users.
+    shares_fixture = _uses_shared_fixture(cases[0])
+    if case_seconds:
+        quick_cases = int(QUICK_BUDGET_SECONDS / case_seconds)
+        if not function.startswith(EVERY_CASE_IN_CI):
+            ci_cases = max(MIN_CI_CASES, int(CI_BUDGET_SECONDS / case_seconds))
+    needs_sample = function.startswith(SAMPLE)
+    # The first cases of a grid differ in only one parameter. A hash spreads the choice, and is the same in every run.
+    for item in sorted(cases, key=lambda item: zlib.crc32(item.name.encode())):
+        markers = markers_of(item)
+        if "long" in markers or item.nodeid.startswith(ONLY_IN_TEST_ALL) or ci_cases == 0:
+            yield item, ALL
+            continue
+        is_slow = "slow" in markers or function.startswith(SLOW) or shares_fixture or quick_cases <= 0
+        is_quick = "timing" not in markers and (needs_sample or not is_slow)
+        yield item, QUICK if is_quick else CI
+        needs_sample = False
+        quick_cases -= is_quick
+        ci_cases -= 1
+
+
+def _uses_shared_fixture(item: pytest.Item) -> bool:
+    """Returns whether a test uses one of our fixtures that outlive a test, such as a running cluster."""
+    fixtures = [overrides[-1] for overrides in item._fixtureinfo.name2fixturedefs.values()]
+    return any(fixture.scope != "function" and fixture.baseid.startswith("tests") for fixture in fixtures)
+
+
+def _is_selected(markers: set[str], suite: Selection | None) -> bool:
+    is_long_form = bool(os.environ.get("LONG"))
+    if suite is not None:
+        return suite.includes(markers, is_long_form)
+    if "interpreted" in markers and os.environ.get("TEST_COMPILED"):
+        return False
+    return is_long_form or "long" not in markers
+
+
+def _start_order(item: pytest.Item) -> int:
+    """The position of the test in `LONGEST`. All other tests come after those."""
+    return next((index for index, name in enumerate(LONGEST) if item.nodeid.startswith(name)), len(LONGEST))
