@@ -70,7 +70,7 @@ def test_shell_completes_commands_flags_and_values(shell: tuple[str, ...], typed
 @pytest.mark.parametrize(
     ("typed", "offered"),
     [
-        (["to"], "top :4"),
+        (["to"], "top toolbox-manifest :4"),
         (["status", ""], ":4"),
         (["status", "-o", ""], "text json :4"),
         (["logs", "demo", "--t"], "--tail --timestamps :4"),
