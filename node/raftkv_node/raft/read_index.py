@@ -94,6 +94,10 @@ class ReadIndex(Snapshots):
         for context in self._forwarded_reads.answered(message.sequence):
             self._read_states.append(ReadState(message.index, context))
 
+    def fail_forwarded_reads(self) -> None:
+        """Fails the reads that wait for the leader, so that the caller can retry them on a new connection."""
+        self._fail_reads(self._forwarded_reads.drain(), ReadFailureReason.TIMED_OUT)
+
     def _expire_reads(self) -> None:
         """Fails forwarded reads whose deadline has passed without a response."""
         if self._forwarded_reads.count:

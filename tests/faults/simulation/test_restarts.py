@@ -58,7 +58,7 @@ def test_m16_a_reset_at_any_moment_fails_no_call_and_doubles_no_write() -> None:
                 if moment == reset_at:
                     stage.reset_connections(stage.leader, node)
                 stage.run_until(stage.now + 1)
-            stage.wait(1.5)
+            stage.wait(0.45)  # An overdue read would be retried after half a second.
             assert [call for call in calls if not call.responses] == []
             assert node.member.store.revision == revision + 8
         assert (node.raft.term, node.member.metrics.leader_changes) == before

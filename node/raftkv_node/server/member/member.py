@@ -673,6 +673,8 @@ class Member:
             self._logger.info("all connections to the leader have closed", leader=format_id(self.leader_id))
             self.raft.leader_disconnected()
         reconnected = rerouted & self.peers.connected
+        if self.leader_id in reconnected:
+            self.raft.fail_forwarded_reads()
         for message in self.writes.forwarded():
             if message.to in reconnected:
                 self.raft.repeat_forward(message)

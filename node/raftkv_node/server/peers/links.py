@@ -49,6 +49,9 @@ REFUSED_PAUSE_SECONDS: Final = 1.0
 REFUSALS_REPEATED_SECONDS: Final = 60.0
 """Interval at which the same rejection is logged again. A rejected peer retries many times per second."""
 MAX_LOGGED_REFUSALS: Final = 1000
+LARGE_MESSAGE_BYTES: Final = 64 << 10
+"""A message of this size ends its frame. A peer reads only whole frames, so on a slow link a frame with many appends
+would silence the leader for longer than an election timeout."""
 MAX_HELD_BYTES: Final = 4 << 20
 """Once a connection with an undecided hello has received this many bytes, its further frames are dropped."""
 
@@ -623,23 +626,27 @@ class Peers:
 
     def send(self, messages: Sequence[Message]) -> None:
         """Sends Raft messages. A message that cannot be sent is dropped, and its recipient is added to `dropped`."""
-        frames: dict[int, list[bytes]] = {}
+        frames: list[tuple[int, list[bytes]]] = []
+        open_frames: dict[int, list[bytes]] = {}
         routes = self._route
         for message in messages:
             to = message.to
             if to not in routes:
                 self._not_sent(to)
                 continue
-            parts = frames.get(to)
+            parts = open_frames.get(to)
             if parts is None:
-                frames[to] = parts = [_ACKS]
+                open_frames[to] = parts = [_ACKS]
+                frames.append((to, parts))
             if message.type != APPEND_RESPONSE or message.flags & REJECT:
                 parts[0] = _RAFT
             frame_message(message, parts)
-        queued = [(routes[to], b"".join(parts)) for to, parts in frames.items()]
+            if message.entries.size_bytes + len(message.data) >= LARGE_MESSAGE_BYTES:
+                del open_frames[to]
+        queued = [(routes[to], b"".join(parts)) for to, parts in frames]
         sizes = self._transport.peer_send(queued)
         assert len(sizes) == len(queued)
-        for at, to in enumerate(frames):
+        for at, (to, _) in enumerate(frames):
             if sizes[at] < 0:
                 self._not_sent(to)
             else:

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from raftkv_node import _engine
-from raftkv_node.raft import Message, MessageType, encode_message
+from raftkv_node.raft import Entry, EntryBlock, Message, MessageType, encode_message
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.peers.discovery import Discovery
@@ -142,6 +142,13 @@ def test_frames_stay_on_a_working_connection_and_only_its_loss_is_reported(fixtu
     assert peers.rerouted == peers.connected == {OTHER}
     assert [connection for connection, _ in fixture.transport.sent] == [INBOUND, link]
     assert fixture.metrics.peer_sent_bytes[OTHER] >= sum(len(frame) for _, frame in fixture.transport.sent)
+
+
+def test_a_frame_ends_with_its_first_large_message(fixture: Fixture) -> None:
+    fixture.up(OTHER)
+    large = Message(MessageType.APPEND, OWN, OTHER, 1, entries=EntryBlock([Entry(1, 1, 0, bytes(1 << 20))]))
+    fixture.peers.send([heartbeat(OTHER), large, large, heartbeat(OTHER), heartbeat(OTHER)])
+    assert [len(frame) >> 20 for _, frame in fixture.transport.sent] == [1, 1, 0]
 
 
 def test_a_peer_that_dials_again_has_abandoned_its_earlier_connection(fixture: Fixture) -> None:
