@@ -37,6 +37,7 @@ from raftkv_operator.api.cluster_defaults import IMAGE
 from raftkv_operator.api.crd_status import (
     ClusterStatus,
 )
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.wording import sentence
 from raftkv_operator.decide import Action, Decision, Rest, Stall, Wait, decide
@@ -246,6 +247,7 @@ class ClusterLoop:
         decision = Stall(
             "InvalidSpec",
             "the spec cannot be parsed. Apply the CRD of this operator version, and then apply this object again",
+            Remedy("CorrectSpec", "Correct the fields that the API server then rejects"),
         )
         diagnosis = diagnose(None, observed, self._summarize(decision), objects.status)
         await self._reporter.report(None, observed, objects.status, diagnosis)

@@ -231,15 +231,26 @@ def _check_durability(state: OpenState, ring_probe: Probe | None) -> Probe:
     if weaker.level.rank < options.minimum_durability.rank:
         reason = f", {weaker.because}" if weaker.because else ""
         role = "log buffer" if weaker is ring_probe else "data" if weaker is disk else "segment"
-        setting = f"--minimum-durability={weaker.level}"
-        if options.identity.cluster_name:
-            medium = "" if ring_probe else ", with spec.logBuffer.medium Disk"  # The CRD requires both fields.
-            setting = f"spec.logBuffer.minimumDurability to {weaker.level}{medium} ({setting})"
+        advice = _durability_advice(options, weaker, is_log_buffer=weaker is ring_probe)
         raise DurabilityTooLow(
             f"the {role} directory {where} ({weaker.file_system}{reason}) provides durability level {weaker.level}, "
-            f"weaker than the minimum {options.minimum_durability}: use more durable storage, or set {setting}"
+            f"weaker than the minimum {options.minimum_durability}: {advice}"
         )
     return probe
+
+
+def _durability_advice(options: LogOptions, weaker: Probe, *, is_log_buffer: bool) -> str:
+    """Returns the remedies for storage that is too weak. The remedy that loses nothing comes first."""
+    setting = f"--minimum-durability={weaker.level}"
+    if not options.identity.cluster_name:
+        safe = "remove --adr-path to use disk mode, use" if is_log_buffer else "use"
+        event = "a reboot" if weaker.level is Level.PROCESS else "a power failure"
+        return f"{safe} more durable storage, or set {setting}, with which {event} can lose acknowledged writes"
+    # The operator truncates this message, and adds the weaker choices with their risks.
+    if is_log_buffer:
+        return "use disk mode or more durable storage"
+    medium = "" if options.adr_path else ", with spec.logBuffer.medium Disk"  # The CRD requires both fields.
+    return f"use more durable storage, or set spec.logBuffer.minimumDurability to {weaker.level}{medium} ({setting})"
 
 
 def _read_log(state: OpenState, scan: ScanResult) -> None:

@@ -51,12 +51,12 @@ class Wait:
 class Stall:
     """The decision that no progress is possible until a user intervenes.
 
-    ``reason`` becomes the reason of the ``Stalled`` condition.
+    ``reason`` becomes the reason of the ``Stalled`` condition. The rule that stalls always supplies the remedy (J18).
     """
 
     reason: str
     text: str
-    remedy: Remedy | None = None
+    remedy: Remedy
 
     def describe(self) -> str:
         """Returns the explanation of the stall."""

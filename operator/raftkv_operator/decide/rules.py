@@ -188,8 +188,8 @@ def decide(spec: ClusterSpec, seen: Observed) -> Decision:
     stalled = identity.conflict(seen)
     if stalled is not None:
         return stalled
-    if seen.rejected.log_buffer and not seen.sets:
-        return Stall(constants.REASON_LOG_BUFFER, seen.rejected.log_buffer)  # there is no earlier buffer to keep
+    if seen.rejected.log_buffer and not seen.sets:  # there is no earlier buffer to keep
+        return Stall(constants.REASON_LOG_BUFFER, seen.rejected.log_buffer, restarts.CORRECT_LOG_BUFFER)
     if seen.cluster_identity is None:
         return Rest() if spec.hibernates else select_decision(seen, surviving_disks.establish(spec, seen))
     if seen.objects.orphans:

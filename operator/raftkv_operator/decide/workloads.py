@@ -19,6 +19,7 @@ from raftkv_operator.decide.actions.objects import CreateClaim, CreateStatefulSe
 from raftkv_operator.decide.bootstrap.disk_preparation import desired_preparation
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Stall
+from raftkv_operator.decide.halt_remedies import halt_remedy
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.relocation import is_free_to_spread, must_be_vacated, must_move, stays_pinned
 from raftkv_operator.decide.membership.stop_safety import (
@@ -57,7 +58,7 @@ def workloads(view: ClusterView) -> Iterator[Action | Stall]:
         if startup_error:
             reason, _, text = startup_error.partition(": ")
             state = "is stopped" if member.set is not None and member.set.halted else "cannot start"
-            yield Stall(reason, f"member {member.name} {state}: {text}")
+            yield Stall(reason, f"member {member.name} {state}: {text}", halt_remedy(reason, text))
 
 
 def _workload(view: ClusterView, member: MemberView, *, yields_host: bool, displaced: bool) -> Action | None:

@@ -12,7 +12,6 @@ from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.diagnose.case import Case
 from raftkv_operator.diagnose.dispute import describe_dispute
 from raftkv_operator.diagnose.finding import Finding
-from raftkv_operator.diagnose.remedies import stall_remedy
 
 _NEED_OPERATOR: Final = ("AddNode", "ChooseData", "GrowVolumes", "Recover", "ReplaceMembers", "UndoEdit")
 """Remedies that have no effect while the cluster is paused."""
@@ -60,9 +59,7 @@ def last_resort(case: Case) -> Finding | None:
 
 def decided_remedy(case: Case) -> Finding | None:
     """Proposes the remedy of the operator's own wait or stall."""
-    decision = case.decision
-    by_reason = stall_remedy(case.parsed_spec, case.observed, decision.kind) if decision.stalled else None
-    return _offer(case, decision.remedy or by_reason)
+    return _offer(case, case.decision.remedy)
 
 
 def choose_data(case: Case) -> Finding | None:

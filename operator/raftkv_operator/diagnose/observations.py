@@ -11,7 +11,6 @@ from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.diagnose.case import Case
 from raftkv_operator.diagnose.finding import Finding
 from raftkv_operator.diagnose.members import unreachable_members
-from raftkv_operator.diagnose.next_step import decided_remedy
 from raftkv_operator.diagnose.remedies import member_names
 from raftkv_operator.observe.state import Observed
 
@@ -41,9 +40,10 @@ def cut_off(case: Case) -> Finding | None:
         return found
     if not case.decision.stalled:
         return replace(found, remedy=None)
-    step = decided_remedy(case)
-    own = step.remedy if step is not None else None
-    return found if own is None or own.data_loss else replace(found, remedy=own)
+    own = case.decision.remedy
+    if own is None or own.data_loss:
+        return found
+    return replace(found, remedy=own)
 
 
 def failed_observations(case: Case) -> Iterator[Finding]:

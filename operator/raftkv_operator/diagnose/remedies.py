@@ -19,33 +19,6 @@ RESTORE_BACKUP: Final = Remedy(
     "If no disk or retained volume can be brought back, restore from a backup",
     data_loss="All writes after the backup are lost",
 )
-_STALL_REMEDIES: Final = {
-    "CutoverFailed": Remedy("RetryTakeover", "To retry, set spec.bootstrap.follow.cutover to false and then to true"),
-    "DurabilityTooWeak": Remedy(
-        "FixStorage", "Provide more durable storage for that directory, or lower spec.logBuffer.minimumDurability"
-    ),
-    "InvalidConfiguration": Remedy(
-        "CorrectSpec", "Set spec.version and spec.options to values that the member accepts"
-    ),
-    "InvalidOptions": Remedy("CorrectSpec", "Correct spec.options"),
-    "InvalidSpec": Remedy("CorrectSpec", "Correct the fields that the API server then rejects"),
-    "LogBufferMismatch": Remedy(
-        "FixStorage", "Provide the matching storage, and remove the annotation raftkv.dev/halted from the StatefulSet"
-    ),
-    "LogBufferRejected": Remedy("CorrectSpec", "Follow docs/troubleshoot.md#logbufferrejected"),
-    "PromotionFailed": Remedy("RetryTakeover", "Correct that cause (docs/second-site.md#on-kubernetes)"),
-    "RecoveryImpossible": Remedy("CorrectSpec", "Correct spec.recovery"),
-    "VersionWithoutTLS": Remedy("SetVersion", "Raise spec.version"),
-    "WrittenByNewerRelease": Remedy("SetVersion", "Set spec.version to the release that wrote the files"),
-}
-
-
-def stall_remedy(spec: ClusterSpec | None, observed: Observed, reason: str) -> Remedy | None:
-    """Returns the remedy that follows from the reason of a stall alone, or None if the rule must supply it."""
-    if spec is not None and reason == "VersionTooOld":
-        command = patch_spec(observed.namespace, observed.name, {"version": spec.version})
-        return Remedy("SetVersion", "Set spec.version to the members' version", command)
-    return _STALL_REMEDIES.get(reason)
 
 
 def member_names(observed: Observed, numbers: Iterable[int]) -> str:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftkv_operator.api.follow import FollowerPlan
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.observe.replication import MAX_CUTOVER_ATTEMPTS, FollowerView, Following, FollowPhase, stage
@@ -47,6 +48,12 @@ class StopFollower(Action):
         return "deleting the follower Deployment, which is no longer needed"
 
 
+_TAKEOVER_RETRIES: Final = {
+    "CutoverFailed": "To retry, set spec.bootstrap.follow.cutover to false and then to true",
+    "PromotionFailed": "Correct that cause (docs/second-site.md#on-kubernetes)",
+}
+
+
 def follower(view: ClusterView) -> Iterator[RuleResult]:
     """Creates, updates or deletes the follower's Deployment, and reports the replication stage as a wait or a stall."""
     following = view.observed.following
@@ -60,12 +67,11 @@ def follower(view: ClusterView) -> Iterator[RuleResult]:
     current = stage(view.spec.follow, following)
     if current is None or current.steady:
         return
+    if current.phase in _TAKEOVER_RETRIES:
+        yield Stall(current.phase, current.text, Remedy("RetryTakeover", _TAKEOVER_RETRIES[current.phase]))
+        return
     error = following.problem or (present.pod_error if present is not None else "")
-    yield (
-        Stall(current.phase, current.text)
-        if current.phase in ("CutoverFailed", "PromotionFailed")
-        else Wait(FOLLOWING, current.text, is_error=bool(error) and error in current.text)
-    )
+    yield Wait(FOLLOWING, current.text, is_error=bool(error) and error in current.text)
 
 
 def stop_for_hibernation(view: ClusterView) -> Action | Wait | None:

@@ -214,7 +214,7 @@ def _check_preconditions(view: ClusterView) -> Iterator[RuleResult]:
     if impossible:
         command = patch_spec(view.observed.namespace, view.observed.name, {"recovery": None})
         withdraw = Remedy("CancelRecovery", "Withdraw the request", command, prerequisite=True)
-        remedy = withdraw if has_served and _chosen(view) else None
+        remedy = withdraw if has_served and _chosen(view) else restore_in_place.CORRECT_REQUEST
         yield Stall(
             "RecoveryImpossible", f"the recovery has not started, and the cluster is unchanged: {impossible}", remedy
         )

@@ -55,6 +55,7 @@ DAMAGE_ADVICE: Final = (
     ". The final backup requires an intact copy of the data. If no member has one, remove spec.recovery "
     "and restore into a new RaftKVCluster with spec.bootstrap.restore"
 )
+CORRECT_REQUEST: Final = Remedy("CorrectSpec", "Correct spec.recovery")
 
 
 def requested(view: ClusterView) -> Recovery | None:
@@ -105,7 +106,7 @@ def prepare(view: ClusterView) -> RuleResult | None:
     unavailable = unavailable_reason(request.back_to, view.spec.version)
     if unavailable:
         return _resume_writes(leader) or Stall(
-            "RecoveryImpossible", f"the restore in place has not started: {unavailable}"
+            "RecoveryImpossible", f"the restore in place has not started: {unavailable}", CORRECT_REQUEST
         )
     version = view.spec.version
     if view.spec.requires_auth and older(version, CLOSED_SETUP_RELEASE) and not leads_to(version, CLOSED_SETUP_RELEASE):

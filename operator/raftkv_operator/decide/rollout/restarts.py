@@ -33,6 +33,7 @@ from raftkv_operator.observe.object_views import PodView
 
 ANTI_AFFINITY_MESSAGE: Final = "existing pods anti-affinity"
 """Text in the scheduler's message for a host on which an existing pod's anti-affinity excludes the new pod."""
+CORRECT_LOG_BUFFER: Final = Remedy("CorrectSpec", "Follow docs/troubleshoot.md#logbufferrejected")
 
 
 def restart_down_members(view: ClusterView) -> Iterator[Action | Wait]:
@@ -81,7 +82,9 @@ def restart(view: ClusterView) -> RuleResult | None:
         return rejected
     old, problem = _outdated(view), view.observed.rejected.log_buffer
     if problem and (not old or view.spec.log_buffer.volatile):
-        return Stall(constants.REASON_LOG_BUFFER, f"{problem}. The members keep their current log buffers")
+        return Stall(
+            constants.REASON_LOG_BUFFER, f"{problem}. The members keep their current log buffers", CORRECT_LOG_BUFFER
+        )
     if not old:
         return None
     moves = not any(_is_reconfigured(view, m) for m in old)

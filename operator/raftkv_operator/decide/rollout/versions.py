@@ -12,6 +12,7 @@ from collections import Counter
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.options import NodeOptions
+from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.versions import latest
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Stall
@@ -46,7 +47,8 @@ def rejection(view: ClusterView) -> Stall | None:
     """Returns a stall if the options in the spec are invalid or its version is too old, otherwise None."""
     observed = view.observed
     if observed.rejected.options:
-        return Stall(constants.REASON_OPTIONS, f"{observed.rejected.options}. No member was restarted")
+        text = f"{observed.rejected.options}. No member was restarted"
+        return Stall(constants.REASON_OPTIONS, text, Remedy("CorrectSpec", "Correct spec.options"))
     if not observed.rejected.version:
         return None
     text = (
@@ -54,4 +56,6 @@ def rejection(view: ClusterView) -> Stall | None:
         f"requires {observed.oldest_version} or later. "
         f"No member was restarted, and the members keep running {view.spec.version}"
     )
-    return Stall(constants.REASON_TOO_OLD, text)
+    command = patch_spec(observed.namespace, observed.name, {"version": view.spec.version})
+    remedy = Remedy("SetVersion", "Set spec.version to the members' version", command)
+    return Stall(constants.REASON_TOO_OLD, text, remedy)

@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.tls import Mode, Stage, Tls
 from raftkv_operator.api.versions import older
 from raftkv_operator.decide.actions.objects import AskForCertificate, WriteCertificate
@@ -85,4 +86,4 @@ def certificates(view: ClusterView) -> Iterator[RuleResult]:
             f"members of version {view.spec.version} run without TLS: spec.tls requires version {FIRST_VERSION} or "
             "later"
         )
-        yield Stall("VersionWithoutTLS", text)
+        yield Stall("VersionWithoutTLS", text, Remedy("SetVersion", "Raise spec.version"))
