@@ -103,6 +103,9 @@ class LoopTransport:
         self._links[link_id] = (other, inbound)
         other._next.events.append((_engine.EV_PEER_INBOUND, inbound, hello, "loop"))
 
+    def peer_dial_error(self, _link_id: int) -> str:
+        return ""
+
     def peer_disconnect(self, link_id: int) -> None:
         self._links.pop(link_id, None)
 

@@ -424,6 +424,14 @@ class Engine:
         keep polling and replying during that time. It then closes all connections and joins the I/O thread.
         """
 
+    def peer_dial_error(self, link_id: int) -> str | None:
+        """Returns why the last connection attempt of an outbound link failed. A failed attempt raises no event.
+
+        The text begins with the step that failed: "lookup HOST", "dial tcp ADDRESS" or "handshake with ADDRESS". It is
+        empty if the other side accepted or rejected the hello. Returns None for an unknown link, and until the first
+        attempt has ended.
+        """
+
     def connection_failures(self) -> tuple[list[tuple[str, str, str, int]], int]:
         """Returns the TLS and protocol errors since the last call, and the number of further failures not itemized.
 

@@ -15,6 +15,7 @@ from raftkv_node import _engine as native
 
 from tests.support.engine.certificates import CertificateAuthority
 from tests.support.engine.harness import Harness, wait_for
+from tests.support.machine import free_ports
 
 PREFACE = b"RKVLINK\x01"
 
@@ -301,3 +302,42 @@ def test_link_with_mismatched_tls_settings_never_connects(node: Callable[..., Ha
     a.engine.peer_connect(3, "127.0.0.1", b.port, b"no tls")
     wait_for(lambda: a.stat("peer_connects") >= 9, "attempts go on")
     assert a.of(native.EV_PEER_UP) == b.of(native.EV_PEER_INBOUND) == []
+
+
+def _await_dial_error(harness: Harness, text: str) -> None:
+    wait_for(lambda: text in (harness.engine.peer_dial_error(1) or ""), text)
+    assert harness.of(native.EV_PEER_DOWN) == [], "a failed attempt is not a closed connection"
+
+
+def test_a_refused_dial_is_reported_until_the_link_is_up(node: Callable[..., Harness]) -> None:
+    a, (port,) = node(), free_ports(1)
+    assert a.engine.peer_dial_error(1) is None
+    a.engine.peer_connect(1, "127.0.0.1", port, b"a")
+    _await_dial_error(a, f"dial tcp 127.0.0.1:{port}: Connection refused")
+    node(port)
+    a.event(native.EV_PEER_UP)
+    assert a.engine.peer_dial_error(1) == ""
+
+
+def test_a_failed_lookup_is_reported(node: Callable[..., Harness]) -> None:
+    a = node()
+    a.engine.peer_connect(1, "empty..label", 2380, b"a")  # The C library rejects this name without a query.
+    _await_dial_error(a, "lookup empty..label: ")
+
+
+@pytest.mark.parametrize(("backlog", "step"), [(0, "dial tcp"), (1000, "handshake with")], ids=["firewall", "frozen"])
+def test_a_peer_that_never_responds_is_reported(node: Callable[..., Harness], backlog: int, step: str) -> None:
+    """A listener with a full backlog drops packets, as a firewall does."""
+    a = node(handshake_timeout_seconds=0.1)
+    with socket.create_server(("127.0.0.1", 0), backlog=backlog) as listener:
+        port = listener.getsockname()[1]
+        a.engine.peer_connect(1, "127.0.0.1", port, b"a")
+        _await_dial_error(a, f"{step} 127.0.0.1:{port}: i/o timeout")
+
+
+def test_an_untrusted_certificate_is_reported_as_a_tls_error(node: Callable[..., Harness], tmp_path: Path) -> None:
+    pair = CertificateAuthority(tmp_path).pair("member")
+    a, b = node(), node(tls=native.TlsConfig(pair.cert, pair.key))
+    other_ca = native.TlsConfig(ca_file=CertificateAuthority(tmp_path, "other").file)
+    a.engine.peer_connect(1, "127.0.0.1", b.port, b"a", other_ca)
+    _await_dial_error(a, f"handshake with 127.0.0.1:{b.port}: tls: ")

@@ -3,16 +3,19 @@
 //! An IP address is dialed immediately. A host name is resolved again for each attempt, because its addresses can
 //! change. A short-lived thread does that, because resolution blocks. A link has at most one attempt or connection at a
 //! time. `attempt` numbers the attempts, so that a late timer or resolver result is recognized.
+//!
+//! A failed attempt raises no event, because the link's state does not change. Python polls for its error.
 
 use super::failures::{Reporter, Side};
 use super::peer::{self, Peer};
 use super::reactor::{Conn, Reactor, Slot, FIRST_INBOUND};
 use super::serve::World;
-use super::shared::{add, Command, Event, LinkGauge, PeerTarget};
+use super::shared::{add, lock, Command, Event, LinkGauge, PeerTarget};
 use super::sock::{self, Sock};
 use super::stream::Stream;
 use super::wheel::Timer;
 use mio::net::TcpStream;
+use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 
@@ -35,6 +38,14 @@ impl Reactor {
         if was_up {
             link.failures = 0;
             self.w.inbox.push(Event::PeerDown { link: id });
+        }
+        self.retry_later(id);
+    }
+
+    /// Records the error of an attempt that created no connection, and schedules the next attempt.
+    fn attempt_failed(&mut self, id: u64, error: String) {
+        if let Some(link) = self.links.get(&id) {
+            *lock(&link.gauge.dial_error) = Some(error);
         }
         self.retry_later(id);
     }
@@ -77,7 +88,7 @@ impl Reactor {
         let (shared, attempt) = (self.w.shared.clone(), link.attempt);
         let resolve = move || {
             let found = (target.host.as_str(), target.port).to_socket_addrs();
-            let addresses = found.map(Iterator::collect).unwrap_or_default();
+            let addresses = found.map(Iterator::collect);
             let answer = Command::PeerResolved {
                 link: id,
                 attempt,
@@ -88,8 +99,8 @@ impl Reactor {
         let spawned = std::thread::Builder::new()
             .name("engine-resolve".into())
             .spawn(resolve);
-        if spawned.is_err() {
-            self.retry_later(id);
+        if let Err(error) = spawned {
+            self.resolved(id, attempt, Err(error));
         }
     }
 
@@ -100,8 +111,9 @@ impl Reactor {
             return;
         };
         let target = link.target.clone();
-        let Ok(tcp) = TcpStream::connect(address) else {
-            return self.retry_later(id);
+        let tcp = match TcpStream::connect(address) {
+            Ok(tcp) => tcp,
+            Err(error) => return self.attempt_failed(id, format!("dial tcp {address}: {error}")),
         };
         sock::tune(&tcp, Some(peer::USER_TIMEOUT));
         let tls = match &target.tls {
@@ -110,7 +122,10 @@ impl Reactor {
             Some(tls) if tls.or_plain && round % 2 == 1 => None,
             Some(tls) => match tls.connect() {
                 Ok(session) => Some(session),
-                Err(_) => return self.retry_later(id),
+                Err(error) => {
+                    return self
+                        .attempt_failed(id, format!("handshake with {address}: tls: {error}"))
+                }
             },
         };
         let mut sock = Sock::new(Stream::Tcp(tcp), tls);
@@ -163,17 +178,21 @@ impl Reactor {
         }
     }
 
-    pub(super) fn resolved(&mut self, id: u64, attempt: u64, addresses: &[SocketAddr]) {
-        match self.links.get(&id) {
-            // Each attempt uses one address, in round-robin order.
-            Some(link) if link.attempt == attempt => {
-                let (failures, count) = (link.failures, addresses.len().max(1));
-                match addresses.get(failures as usize % count) {
-                    Some(address) => self.connect(id, *address, failures / count as u32),
-                    None => self.retry_later(id),
-                }
+    pub(super) fn resolved(&mut self, id: u64, attempt: u64, found: io::Result<Vec<SocketAddr>>) {
+        let Some(link) = self.links.get(&id).filter(|link| link.attempt == attempt) else {
+            return;
+        };
+        let cause = match found {
+            Ok(addresses) if addresses.is_empty() => "no such host".into(),
+            Ok(addresses) => {
+                // Each attempt uses one address, in round-robin order.
+                let (failures, count) = (link.failures, addresses.len());
+                let address = addresses[failures as usize % count];
+                return self.connect(id, address, failures / count as u32);
             }
-            _ => {}
-        }
+            Err(error) => error.to_string(),
+        };
+        let error = format!("lookup {}: {cause}", link.target.host);
+        self.attempt_failed(id, error);
     }
 }

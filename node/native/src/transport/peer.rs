@@ -24,6 +24,8 @@ use super::shared::{add, lock, Arena, Command, Event, LinkGauge, Message};
 use super::sock::{Got, Sock};
 use super::tls::source::{self, Verdict};
 use super::wheel::Timer;
+use std::fmt::Display;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,6 +36,8 @@ const HEAD_BYTES: usize = 8;
 /// Maximum size of a hello or of the reply to it.
 pub const MAX_HELLO_BYTES: usize = 64 << 10;
 const READ_BUDGET_BYTES: usize = 1 << 20;
+/// The kernel's timeout and the handshake deadline expire at about the same time, so both have this text.
+const TIMED_OUT: &str = "i/o timeout";
 /// TCP user timeout: the connection is closed if sent data stays unacknowledged for this long.
 pub const USER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -183,9 +187,28 @@ impl Peer {
         self.sock.stream.source()
     }
 
-    /// Returns whether the handshake deadline has passed.
+    /// Records why an outbound connection ends before the reply to its hello. Does nothing for other connections.
+    fn dial_failed(&self, cause: impl Display) {
+        let step = match self.stage {
+            Stage::Connecting => "dial tcp",
+            Stage::AwaitingHello if self.outbound => "handshake with",
+            _ => return,
+        };
+        *lock(&self.gauge.dial_error) = Some(format!("{step} {}: {cause}", self.remote));
+    }
+
+    fn protocol_violated(&mut self, reason: &str) {
+        self.dial_failed(reason);
+        self.sock.report(reason.into());
+    }
+
+    /// Returns whether the handshake deadline has passed. The connection must then be closed.
     pub fn timer(&self, w: &World) -> bool {
-        self.deadline.is_some_and(|at| at <= w.now)
+        let has_expired = self.deadline.is_some_and(|at| at <= w.now);
+        if has_expired {
+            self.dial_failed(TIMED_OUT);
+        }
+        has_expired
     }
 
     pub fn hung_up(&mut self) {
@@ -196,7 +219,11 @@ impl Peer {
     /// the connection must be closed.
     pub fn writable(&mut self, w: &mut World) -> bool {
         if self.stage == Stage::Connecting {
-            if !matches!(self.sock.stream.socket().take_error(), Ok(None)) {
+            if let Ok(Some(error)) | Err(error) = self.sock.stream.socket().take_error() {
+                match error.kind() {
+                    ErrorKind::TimedOut => self.dial_failed(TIMED_OUT),
+                    _ => self.dial_failed(error),
+                }
                 return false;
             }
             match self.sock.stream.socket().peer_addr() {
@@ -231,7 +258,11 @@ impl Peer {
                     }
                 }
                 Ok(Got::Nothing) => break,
-                Ok(Got::End) | Err(_) => {
+                ended @ (Ok(Got::End) | Err(_)) => {
+                    match ended {
+                        Ok(_) => self.dial_failed("the other side closed the connection"),
+                        Err(error) => self.dial_failed(error),
+                    }
                     let _ = self.sock.flush();
                     return None;
                 }
@@ -274,8 +305,7 @@ impl Peer {
             if !self.hello_received {
                 let common = (buf.len() - at).min(PREFACE.len());
                 if buf[at..at + common] != PREFACE[..common] {
-                    self.sock
-                        .report("the other side does not use the peer protocol".into());
+                    self.protocol_violated("the other side does not use the peer protocol");
                     return None;
                 }
                 if common < PREFACE.len() {
@@ -291,8 +321,7 @@ impl Peer {
             match read_frame(&buf[at..], max) {
                 Frame::Incomplete => break,
                 Frame::TooLarge | Frame::Corrupt => {
-                    self.sock
-                        .report("a frame is too large or has a wrong checksum".into());
+                    self.protocol_violated("a frame is too large or has a wrong checksum");
                     return None;
                 }
                 Frame::Complete(payload) => {
@@ -333,6 +362,7 @@ impl Peer {
             });
             return true;
         }
+        *lock(&self.gauge.dial_error) = Some(String::new());
         match payload.split_first() {
             Some((1, reply)) => {
                 self.announced = true;
@@ -350,7 +380,10 @@ impl Peer {
                 });
                 false
             }
-            _ => false,
+            _ => {
+                self.protocol_violated("the other side does not use the peer protocol");
+                false
+            }
         }
     }
 
@@ -411,8 +444,12 @@ impl Peer {
         if self.stage == Stage::Connecting {
             return true;
         }
-        let Ok(n) = self.sock.flush() else {
-            return false;
+        let n = match self.sock.flush() {
+            Ok(n) => n,
+            Err(error) => {
+                self.dial_failed(error);
+                return false;
+            }
         };
         add(&w.shared.counters.peer_bytes_out, n as u64);
         add(&self.gauge.bytes_out, n as u64);

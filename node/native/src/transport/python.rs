@@ -685,6 +685,12 @@ impl Engine {
         Ok(())
     }
 
+    fn peer_dial_error(&self, link_id: u64) -> Option<String> {
+        let gauge = lock(&self.shared.links).get(&link_id)?.clone();
+        let error = lock(&gauge.dial_error);
+        error.clone()
+    }
+
     fn connection_failures(&self) -> (Vec<(&'static str, String, String, u64)>, u64) {
         let failures = std::mem::take(&mut *lock(&self.shared.failures));
         let to_tuple = |one: Failure| {

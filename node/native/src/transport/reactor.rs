@@ -552,7 +552,7 @@ impl Reactor {
                 link,
                 attempt,
                 addresses,
-            } => self.resolved(link, attempt, &addresses),
+            } => self.resolved(link, attempt, addresses),
             Command::PeerDisconnect { link } => {
                 let token = self.peer_token(link);
                 // Remove the link first, so that closing the connection neither reconnects nor reports an event.

@@ -374,7 +374,7 @@ pub enum Command {
     PeerResolved {
         link: u64,
         attempt: u64,
-        addresses: Vec<SocketAddr>,
+        addresses: std::io::Result<Vec<SocketAddr>>,
     },
     PeerSourceChecked {
         link: u64,
@@ -448,6 +448,9 @@ impl Outbox {
 #[derive(Default)]
 pub struct LinkGauge {
     pub state: Mutex<LinkState>,
+    /// Why the last connection attempt of an outbound link failed. Empty if its hello got a reply, and `None` until the
+    /// first attempt has ended.
+    pub dial_error: Mutex<Option<String>>,
     pub bytes_in: AtomicU64,
     pub bytes_out: AtomicU64,
 }

@@ -20,6 +20,10 @@ TRANSFER_TIMEOUTS: Final = 2
 """Duration of a stall after which a blocked leader transfers leadership. A stall is reported after one timeout."""
 RECOVERY_TIMEOUTS: Final = 3
 """Time for which a stall is still reported after it has ended."""
+ALARM_SECONDS: Final = 5.0
+"""Duration of a stall after which `/health`, the metrics and the operator report it."""
+ALARM_DISK_STALLED: Final = "DISK_STALLED"
+"""The name of `Condition.COMMITS_STALLED` in `/health` and its parameter `exclude`."""
 
 
 class StorageStall:
@@ -32,6 +36,8 @@ class StorageStall:
         self._timeout_seconds = max(election_seconds, MIN_TIMEOUT_SECONDS)
         self._pending_since: dict[tuple[str, int], float] = {}
         self._reported_until = 0.0
+        self._applied_index = 0
+        self._waiting_since: float | None = None
 
     def tick(self, now: float) -> None:
         """Reports the conditions of a stall, and the recovery from any condition that prevented leading."""
@@ -45,6 +51,56 @@ class StorageStall:
         if timeouts >= 1 or not conditions.can(Ability.LEAD):
             self._reported_until = now + RECOVERY_TIMEOUTS * self._timeout_seconds
         conditions.report_if(Condition.RECOVERING, now < self._reported_until)
+        self._track_commits(now)
+        # A full volume and deleted files also stop the writers, but they have their own reports and remedies.
+        has_other_cause = Condition.PAUSED in conditions or self._replica.log.lacks_space or self._replica.lacks_files
+        conditions.report_if(Condition.BLOCKED_BY_DISK, not has_other_cause and self._is_blocked(now))
+        conditions.report_if(Condition.COMMITS_STALLED, not has_other_cause and self._are_commits_stalled(now))
+
+    def _is_blocked(self, now: float) -> bool:
+        """Returns whether a writer has been stalled for `ALARM_SECONDS`, and no buffer absorbs that stall."""
+        stalled = {writer for (writer, _), since in self._pending_since.items() if now - since >= ALARM_SECONDS}
+        if "log" in stalled:
+            return True
+        if not stalled or self._store.paused:  # The backend cannot commit during a long entry.
+            return False
+        return self._replica.full or self._store.backpressure
+
+    def _track_commits(self, now: float) -> None:
+        """Measures for how long writes have waited under a leader while no entry was applied."""
+        raft, store = self._replica.raft, self._store
+        has_advanced = store.paused or store.applied_index != self._applied_index
+        has_waiting_writes = store.applied_index < raft.last_index or self._replica.full
+        self._applied_index = store.applied_index
+        if has_advanced or not has_waiting_writes or not raft.leader_id:
+            self._waiting_since = None
+        elif self._waiting_since is None:
+            self._waiting_since = now
+
+    def _are_commits_stalled(self, now: float) -> bool:
+        if self._waiting_since is None or now - self._waiting_since < ALARM_SECONDS:
+            return False
+        raft = self._replica.raft
+        if self._is_blocked(now):
+            return True
+        if raft.commit_index == raft.last_index:
+            return False
+        if raft.is_leader:
+            return self._has_stalled_voter()
+        # A follower gets no reports about other disks. Its leader still has a responding quorum, or it would step down,
+        # and announces that this quorum stores nothing.
+        return raft.served_index == 0
+
+    def _has_stalled_voter(self) -> bool:
+        """Returns whether a responding voter reports stalled storage to this leader, and no volume is full."""
+        raft = self._replica.raft
+        if raft.has_full_volume():
+            return False
+        for member, state in raft.status().members.items():
+            responds = state.answered_ticks_ago is not None and state.answered_ticks_ago <= raft.config.election_ticks
+            if member in raft.configuration.all_voters and responds and state.storage_stalled:
+                return True
+        return False
 
     def _pending(self) -> list[tuple[str, int]]:
         """Returns each writer that has work to do, with the position that it has reached."""

@@ -109,6 +109,10 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         ),
         _counter("adr_drain_segments_rebuilt_total", "Segments that were rewritten after a failed write or sync."),
         _gauge("adr_drain_stalled", "1 while no log data reaches the disk."),
+        _gauge("raftkv_blocked_by_disk", "1 if the member's own disk has kept it from storing entries for 5 seconds."),
+        _gauge(
+            "raftkv_commits_stalled", "1 if the member's writes have waited 5 seconds for any member's stalled disk."
+        ),
         _gauge(
             "adr_degraded", "1 while any [disk alarm](../durability.md#when-the-disk-is-slow-full-or-broken) is active."
         ),
@@ -183,6 +187,7 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
             "Remote",
         ),
         _histogram("etcd_network_peer_round_trip_time_seconds", "Round-trip time to another member.", "To"),
+        _gauge("raftkv_peer_dial_failing", "1 if connecting to another member has failed for 5 seconds.", "To"),
         _counter("etcd_network_peer_sent_bytes_total", "Bytes sent to another member.", "To"),
         _counter("etcd_network_peer_received_bytes_total", "Bytes received from another member.", "From"),
         _counter(

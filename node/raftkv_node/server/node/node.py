@@ -30,6 +30,7 @@ from raftkv_node.server.node.events import EventDispatcher
 from raftkv_node.server.node.services import Services
 from raftkv_node.server.node.state import NodeState
 from raftkv_node.server.node.unary_calls import UnaryDispatcher
+from raftkv_node.server.peers.dial_errors import DialErrors, targets_of
 from raftkv_node.server.peers.discovery import Discovery
 from raftkv_node.server.peers.links import PeerTls
 from raftkv_node.server.request_logs.observer import RequestLogs
@@ -91,6 +92,7 @@ class Node(NodeState):
         self._exit_at = 0.0
         self.retiring: Identity | None = None
         self.workers = Workers(WORKER_THREADS, engine.wake)
+        self.dial_errors = DialErrors(engine, logger)
         self.admin = AdminService(self)
         self.request_logs: RequestLogs = RequestLogs(self, audit_output)
         self.audit = self.request_logs.audit
@@ -308,10 +310,12 @@ class Node(NodeState):
             mvcc = self.member.store.mvcc
             self._memory_monitor.tick(now, self.member.memory, mvcc.cache, len(mvcc.index.entries))
             self.services.tick(now)
+            self.dial_errors.tick(targets_of(self.member.peers, self.member.resolver), now)
             if self.member.removed_from_cluster and not self.config.operated:
                 self._exit_after_removal(now)
         elif self.discovery is not None:
             self.discovery.tick(now)
+            self.dial_errors.tick(self.discovery.targets(), now)
         self.resume_waiting(now)
         if self.health.streams:
             self.health.broadcast()

@@ -17,6 +17,7 @@ from raftkv_node.raft import Configuration, RaftError
 from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
 from raftkv_node.server.datadir.identity import Identity, Peer
 from raftkv_node.server.membership.members import attributes
+from raftkv_node.server.peers import dial_errors
 from raftkv_node.server.peers.hello import NO_DISK, Hello, HelloError, HelloKind, with_fragment
 from raftkv_node.server.peers.links import PeerTls, Transport, parse_members_frame
 from raftkv_node.server.peers.resolver import make_resolver
@@ -48,6 +49,8 @@ class Discovery:
         self._resolver = make_resolver(config.resolver)
         self._tls = tls or PeerTls(config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
         self._links: dict[int, str] = {}
+        self._answered: set[str] = set()
+        """The URLs whose last query has ended with a response, and that have no new query yet."""
         self._next_link = FIRST_LINK_ID
         self._next_query_at = 0.0
         self._last_warning = ""
@@ -66,7 +69,17 @@ class Discovery:
                 tls = self._tls.to(address)
                 self._transport.peer_connect(self._next_link, target, address.port, hello, tls)
                 self._links[self._next_link] = url
+                self._answered.discard(url)
                 self._next_link += 1
+
+    def targets(self) -> list[dial_errors.Target]:
+        """Returns the members from which a response is due."""
+        links = {url: link for link, url in self._links.items()}
+        return [
+            dial_errors.target(0, url, links.get(url), self._resolver)
+            for url in self._urls
+            if url not in self._answered
+        ]
 
     def close(self) -> None:
         """Closes all discovery connections."""
@@ -74,7 +87,8 @@ class Discovery:
             self._drop(link)
 
     def _drop(self, link: int) -> None:
-        if self._links.pop(link, None) is not None:
+        if link in self._links:
+            self._answered.add(self._links.pop(link))
             self._transport.peer_disconnect(link)
 
     def handle(self, event: tuple[Any, ...]) -> None:

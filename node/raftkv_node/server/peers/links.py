@@ -246,6 +246,11 @@ class Peers:
         """IDs of the members to which this member tries to keep a link."""
         return frozenset(self._urls)
 
+    @property
+    def urls(self) -> Mapping[int, str]:
+        """The peer URL of each member in `known`."""
+        return self._urls
+
     def link_ids(self) -> dict[int, int]:
         """Returns the ID of the outbound link to each member."""
         return {link.member_id: link_id for link_id, link in self._links.items()}

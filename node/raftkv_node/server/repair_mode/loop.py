@@ -30,6 +30,7 @@ from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DISPUTE, RECORDS
 from raftkv_node.server.member.configuration import urls_to_dial
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.peers.dial_errors import DialErrors, targets_of
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.peers.generations import PeerGenerations
 from raftkv_node.server.peers.links import Peers, PeerTls
@@ -103,6 +104,7 @@ class RepairMode:
             challenge_seconds=config.election_timeout / 1000,
         )
         self._peers.set_members(urls_to_dial(configuration, identity))
+        self._dial_errors = DialErrors(engine, logger)
         self._requests = PendingRequests(self._peers)
         self._runner = Runner(self._peers, self._requests, workers)
         self._dispute = StoredDispute(config.data_dir, identity.member_id)
@@ -195,6 +197,7 @@ class RepairMode:
             self._workers.done.popleft()()
         for component in (self._peers, self._requests, self._runner):
             component.tick(monotonic())
+        self._dial_errors.tick(targets_of(self._peers, self._resolver), monotonic())
 
     def _serve_peers(self) -> None:
         requests, self._peers.requests = self._peers.requests, []

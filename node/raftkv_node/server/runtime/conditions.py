@@ -128,6 +128,8 @@ class Condition(Enum):
     STORAGE_BLOCKED = Row("its storage is stalled and it can buffer no more entries", (Ability.APPEND, *_LEADERSHIP))
     APPLY_BLOCKED = Row("its storage is stalled and its database's write buffer is full", (Ability.APPLY, *_LEADERSHIP))
     STORAGE_STALLED = Row("a write to its storage has made no progress for an election timeout", (Ability.TAKE_OVER,))
+    BLOCKED_BY_DISK = Row("its stalled disk has kept it from storing or applying entries for five seconds", ())
+    COMMITS_STALLED = Row("its writes have waited five seconds for a stalled disk, which may be another member's", ())
     RECOVERING = Row("it was stalled or unable to lead in the last three election timeouts", (Ability.TAKE_OVER,))
 
 

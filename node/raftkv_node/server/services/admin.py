@@ -39,6 +39,7 @@ from raftkv_node.server.membership.roles import desired_voter_count
 from raftkv_node.server.membership.tickets import HOLD_SECONDS, VALID_SECONDS
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.conditions import Condition
 from raftkv_node.server.runtime.faults import guarded
 from raftkv_node.server.services import follow, prefix_quotas
 from raftkv_node.server.services.defragmentation import describe_defragmentation
@@ -163,6 +164,13 @@ class AdminService(UnaryService):
             response.last_index, response.last_term = raft.last_index, raft.last_term
             response.role = own_role(member)
             response.voter_ids.extend(sorted(raft.configuration.all_voters))
+            if raft.configuration.voters_outgoing:
+                response.incoming_voter_ids.extend(sorted(raft.configuration.voters))
+                response.outgoing_voter_ids.extend(sorted(raft.configuration.voters_outgoing))
+            response.withholds_vote = not member.may_vote
+            response.dial_errors.update(host.dial_errors.current)
+            response.blocked_by_disk = Condition.BLOCKED_BY_DISK in member.conditions
+            response.commits_stalled = Condition.COMMITS_STALLED in member.conditions
             response.revision, response.writes_stopped = store.revision, store.alarms.fenced
             response.db_size_bytes = store.db_size_bytes
             response.defragmentation.CopyFrom(describe_defragmentation(member))

@@ -10,6 +10,7 @@ from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.peers.dial_errors import DialErrors
 from raftkv_node.server.runtime.conditions import Conditions
 from raftkv_node.server.runtime.internal_errors import InternalErrors
 from raftkv_node.server.runtime.log import Logger
@@ -26,6 +27,7 @@ class NodeContext(Protocol):
     """The member, or None while the node waits for its identity."""
     frontend: Frontend | None
     conditions: Conditions
+    dial_errors: DialErrors
     started: float
     engine: _engine.Engine
     logger: Logger

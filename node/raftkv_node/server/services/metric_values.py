@@ -23,6 +23,7 @@ from raftkv_node.server.membership.roles import Cause, desired_voter_count
 from raftkv_node.server.metrics.collector import Series, Values
 from raftkv_node.server.metrics.counters import GRPC_CODES, Metrics, SnapshotMetrics
 from raftkv_node.server.runtime import versions
+from raftkv_node.server.runtime.conditions import Condition
 from raftkv_node.server.runtime.memory_limit import resident_bytes
 from raftkv_node.server.services.admin import log_buffer_bytes, own_role
 from raftkv_node.server.services.host import NodeContext
@@ -113,7 +114,7 @@ def metric_values(node: NodeContext) -> Values:
         _roles(values, member)
         _log(values, member)
         _store(values, member, frontend.watches.hub)
-        _network(values, member, stats)
+        _network(values, member, stats, node.dial_errors.current)
     return {name: _copy(value) for name, value in values.items()}
 
 
@@ -266,6 +267,8 @@ def _log(values: Values, member: Member) -> None:
             "adr_drain_lag_bytes": float(max(0, stats["durable_lsn"] - stats["drained_lsn"])),
             "adr_drain_lag_seconds": log.lag_seconds(),
             "adr_drain_stalled": float(ALARM_STALLED in alarms),
+            "raftkv_blocked_by_disk": float(Condition.BLOCKED_BY_DISK in member.conditions),
+            "raftkv_commits_stalled": float(Condition.COMMITS_STALLED in member.conditions),
             "adr_degraded": float(bool(alarms)),
             "adr_drain_last_success_timestamp_seconds": stats["last_drain_unix_milliseconds"] / 1000,
             "adr_log_segments": float(stats["segments"]),
@@ -361,7 +364,8 @@ def _quotas(values: Values, quotas: list[_Quota]) -> None:
     values["raftkv_quota_rejected_writes_total"] = {labels: quota.rejected_total for labels, quota in labelled}
 
 
-def _network(values: Values, member: Member, stats: dict[str, int]) -> None:
+def _network(values: Values, member: Member, stats: dict[str, int], dial_errors: dict[int, str]) -> None:
+    values["raftkv_peer_dial_failing"] = _by_member({peer: int(peer in dial_errors) for peer in member.peers.known})
     routes, sent_bytes = member.peers.routes(), member.metrics.peer_sent_bytes
     values["etcd_network_peer_sent_bytes_total"] = _by_member({peer: sent_bytes.get(peer, 0) for peer in routes})
     values["raftkv_peer_queued_bytes"] = _by_member(

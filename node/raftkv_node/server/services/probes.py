@@ -19,6 +19,7 @@ from raftkv_node.api.http import (
     render_version,
 )
 from raftkv_node.server.consensus import quota
+from raftkv_node.server.consensus.storage_stall import ALARM_DISK_STALLED
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.conditions import Condition
@@ -94,12 +95,16 @@ class Probes:
             respond(Condition.NOT_OPENED.value.health)
             return
         reason = alarm_reason(_write_alarms(member), query.exclude)
+        # A probe that excludes a full log buffer has chosen to ignore writes that wait for a disk.
+        is_stall_excluded = not query.exclude.isdisjoint((ALARM_DISK_STALLED, ALARM_FULL))
         if reason or query.serializable:
             respond(reason)
         elif conditions.health_failure:  # A liveness probe must not fail, because a kill could lose deleted files.
             respond(conditions.health_failure)
         elif not member.leader_id:
             respond("RAFT NO LEADER")
+        elif Condition.COMMITS_STALLED in conditions and not is_stall_excluded:
+            respond(f"ALARM {ALARM_DISK_STALLED}")
         else:
             member.reads.add(partial(self._guarded, call_id, after_read), now)
 
