@@ -31,7 +31,7 @@ class ConditionType:
 CONDITIONS: Final[Mapping[str, ConditionType]] = {
     "Ready": ConditionType(
         "The cluster matches its spec.",
-        "AsWished Unknown LogBufferFull",
+        "AsWished Unknown LogBufferFull DiskStalled",
         {
             "ReconcileError": (
                 "An action of the operator was rejected. It is retried every minute, and immediately after an edit."
@@ -40,7 +40,7 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
     ),
     "Reconciling": ConditionType(
         "The operator has work left to do.",
-        "AsWished Stalled ReconcileError LogBufferFull",
+        "AsWished Stalled ReconcileError LogBufferFull DiskStalled",
     ),
     "Stalled": ConditionType(
         "The operator needs your intervention. See [the reasons](#reasons-for-stalled).",
@@ -51,6 +51,8 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
         "LinearizableRead NotOpened Loading Hibernated NoLeader QuorumLost",
         {
             "CorruptAlarm": "No pod is ready, so the client Service has no endpoints.",
+            "DiskStalled": "[Stalled disks](../troubleshoot.md#disks-are-stalled) block all writes. Reads may succeed.",
+            "NoReadyMembers": "Injected containers keep all pods unready, so the client Service has no endpoints.",
             "MembersUnreachable": "The status is `Unknown`. Most voters are ready, but the operator's calls fail.",
             "ReconcileError": "The status is `Unknown`. The operator cannot read the cluster's objects.",
             "TokenNotRead": (
@@ -68,6 +70,7 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
             "CannotRestart": "A running member has [damaged or missing files](../troubleshoot.md#a-member-is-damaged).",
             "ClaimsDeleted": "A member's [claim is being deleted](../troubleshoot.md#a-members-claim-is-terminating).",
             "StatefulSetEdited": "A member is down, and its StatefulSet was edited directly.",
+            "DiskStalled": "A member waits for [a stalled disk](../troubleshoot.md#disks-are-stalled).",
             "MembersNotReady": "A member is not ready.",
             "PlannedChange": "A member is not ready because it is joining, restarting or leaving.",
             "NoSpace CorruptAlarm": "An alarm blocks writes.",
@@ -77,7 +80,7 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
         },
     ),
     "QuorumSafe": ConditionType(
-        "The cluster can lose one more voter and keep its quorum. A Terminating voter counts as lost.",
+        "The cluster can lose one more voter and keep its quorum. A Terminating or stalled voter counts as lost.",
         "QuorumSafe QuorumCritical QuorumLost QuorumUnknown",
     ),
     "VotersSpread": ConditionType(
@@ -216,7 +219,7 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "Raise `spec.version`.",
     ),
     "Blocked": (
-        "An error has blocked the cluster for ten minutes. The message quotes it.",
+        "An error or a stuck pod has blocked the cluster for ten minutes. The message quotes the cause.",
         "Fix the error. The operator keeps retrying, and the stall then clears by itself.",
     ),
     "BootstrapFailed": (
@@ -251,7 +254,7 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
     "DisksOnlyGrow": ("`storage.size` is smaller than the existing volumes.", "Set their actual size or a larger one."),
     "DurabilityTooWeak": (
         "The storage provides less than `logBuffer.minimumDurability`.",
-        "Provide more durable storage, or lower the minimum. The edit starts the members again.",
+        "[Use disk mode or more durable storage](../troubleshoot.md#durabilitytooweak).",
     ),
     "IdentityConflict": (
         "Volumes of an earlier cluster with this name exist, and their owner is ambiguous or "
@@ -418,7 +421,7 @@ WAITS: Final = (
 )
 """Each ``Wait.kind`` that is not also the kind of an action."""
 
-MEMBER_REASONS: Final = "Absent Corrupt Gone NotStarted OOMKilled OtherDisk ProvenLost Unschedulable"
+MEMBER_REASONS: Final = "Absent Corrupt Gone InjectedContainer NotStarted OOMKilled OtherDisk ProvenLost Unschedulable"
 """The values of ``status.members[].reason``, besides those of conditions, of Kubernetes, and ``ExitCODE``."""
 
 REMEDIES: Final[Mapping[str, str]] = {
@@ -426,7 +429,7 @@ REMEDIES: Final[Mapping[str, str]] = {
     "Adopt": "Confirm the cluster whose data is on the existing claims.",
     "AdmitPods": "Correct the webhook, quota or policy that rejects new pods.",
     "AllowChange": "Stop a webhook or another controller from undoing a change.",
-    "AllowTraffic": "Let the operator reach the members' client port.",
+    "AllowTraffic": "Let the operator reach the members' client port, or let the members reach each other.",
     "ApproveRestart": "Allow one restart that the operator would not perform by itself.",
     "CancelHibernation": "Set `replicas` above 0 again.",
     "CancelRecovery": "Remove `recovery` from the spec.",
@@ -438,7 +441,7 @@ REMEDIES: Final[Mapping[str, str]] = {
     "FixBackup": "Make the final backup of a restore in place possible.",
     "FixCrash": "Make a crashed container run again in its current pod.",
     "FixError": "Fix the error that the message quotes.",
-    "FixStorage": "Provide the log buffer or the volume that a member requires.",
+    "FixStorage": "Provide or repair the log buffer or the volume that a member requires.",
     "GrowVolumes": "Raise `storage.size`.",
     "OverwriteKeys": "Overwrite keys of which no intact copy exists, and compact.",
     "ProtectNamespace": "Label the namespace for deletion protection.",

@@ -53,7 +53,9 @@ MAX_CHANNELS: Final = 2000
 
 READS: Final = frozenset({"Describe", "GetConfiguration", "Follow"})
 """RPCs that the operator uses read-only. They are allowed even when this operator is not the leader."""
-_ALARM: Final = re.compile(r"(NOSPACE|CORRUPT|ADR_DRAIN_NO_SPACE|ADR_RING_FULL): (?:raised for member ([0-9a-f]+);)?")
+_ALARM: Final = re.compile(
+    r"(NOSPACE|CORRUPT|ADR_DRAIN_NO_SPACE|ADR_DRAIN_STALLED|ADR_RING_FULL): (?:raised for member ([0-9a-f]+);)?"
+)
 _SECURE: Final = "https://"
 T = TypeVar("T")
 # The generated stubs have no type annotations.
@@ -174,6 +176,11 @@ class MemberClient:
             alarms=_alarms(answer),
             volume_full=answer.volume.full or answer.volume.paused,
             paused_for_space=answer.volume.paused,
+            dial_errors=tuple(sorted(answer.dial_errors.items())),
+            blocked_by_disk=answer.blocked_by_disk,
+            commits_stalled=answer.commits_stalled,
+            withholds_vote=answer.withholds_vote,
+            joint_voters=tuple(frozenset(ids) for ids in (answer.incoming_voter_ids, answer.outgoing_voter_ids) if ids),
             integrity=_integrity(answer.integrity),
             defragmentation=_defragmentation(answer),
         )

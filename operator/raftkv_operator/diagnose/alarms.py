@@ -8,6 +8,7 @@ from typing import Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.diagnose.finding import Finding
+from raftkv_operator.diagnose.stalled_disks import REASON_DISK_STALLED, blocking_stall
 from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.observe.state import Observed
 
@@ -56,6 +57,9 @@ def active_alarm(observed: Observed) -> Finding | None:
         for item in node.alarms
     }
     for alarm in _ALARMS:
+        # A stalled disk also fills the log buffer, but a lower write rate would not help.
+        if alarm == "ADR_RING_FULL" and (stall := blocking_stall(observed)):
+            return stall
         ids = {member_id for name, member_id in raised if name == alarm and member_id not in _FENCE_IDS}
         if ids:
             return _describe(observed, alarm, ids, members)
@@ -83,10 +87,17 @@ def _describe(observed: Observed, alarm: str, ids: set[int], members: dict[int, 
 
 def with_alarm(summary: DecisionSummary, alarm: Finding | None, *, all_respond: bool) -> DecisionSummary:
     """Returns the summary of the alarm instead, if the operator has nothing else to wait for."""
-    # A CORRUPT alarm makes every pod unready, so waits for readiness last until the alarm is cleared.
-    awaits_readiness = summary.kind in ("Starting", "Restart") and all_respond
-    if alarm is not None and (summary.rest or (alarm.reason == REASON_CORRUPT and awaits_readiness)):
-        return replace(
-            summary, kind=alarm.reason, text=alarm.evidence, remedy=alarm.remedy, stalled=alarm.stalls, rest=False
-        )
-    return summary
+    if alarm is None or not (summary.rest or _explains_wait(alarm, summary, all_respond=all_respond)):
+        return summary
+    return replace(
+        summary, kind=alarm.reason, text=alarm.evidence, remedy=alarm.remedy, stalled=alarm.stalls, rest=False
+    )
+
+
+def _explains_wait(alarm: Finding, summary: DecisionSummary, *, all_respond: bool) -> bool:
+    """Returns whether the operator waits for something that cannot happen until the alarm is cleared."""
+    if not all_respond:
+        return False
+    if alarm.reason == REASON_CORRUPT:  # This alarm makes every pod unready.
+        return summary.kind in ("Starting", "Restart")
+    return alarm.reason == REASON_DISK_STALLED and summary.kind == "CatchUp"

@@ -1,4 +1,4 @@
-"""Stalls a cluster that an error has blocked for ``STALL_AFTER``, whatever the error's text (J22).
+"""Stalls a cluster that an error has blocked for ``STALL_AFTER``, even if the error has no text (J22).
 
 ``status.blockedSince`` holds the timer, so it survives a restart of the operator. An edit of the spec restarts it,
 because the edit may be the fix, and Helm and Flux fail a release as soon as it is stalled.
@@ -18,8 +18,12 @@ from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.membership.evidence import replacement_cause
 from raftkv_operator.diagnose.case import Case
 from raftkv_operator.diagnose.finding import Finding
+from raftkv_operator.diagnose.members import INJECTED_START_TIME
 from raftkv_operator.diagnose.observations import failed_calls
 from raftkv_operator.diagnose.remedies import RESTART_TIME
+from raftkv_operator.diagnose.silent_waits import silent_wait
+from raftkv_operator.diagnose.stalled_disks import blocking_stall
+from raftkv_operator.observe.object_views import PodView
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import parse_time
 
@@ -31,15 +35,17 @@ _FIX_ERROR: Final = Remedy("FixError", "Fix that error. The operator keeps retry
 def blocking_error(case: Case) -> Finding | None:
     """Finds the first error that keeps the cluster from matching its spec."""
     decision = case.decision
-    if case.spec.paused or decision.stalled or (decision.rest and not decision.errors):
+    is_reconciled = decision.rest and not decision.errors
+    if case.spec.paused or decision.stalled or is_reconciled:
         return None
     error = next(_errors(case), None)
     if error is None:
         return None
     evidence = error.evidence
-    if not (decision.is_action or decision.errors or case.observed.is_cut_off):
+    is_waiting = not decision.is_action and not decision.errors
+    if is_waiting and not case.observed.is_cut_off:
         # A wait can explain the consequence of the error, and its remedy may refer to that explanation.
-        quotes_error = evidence.partition(": ")[2] in decision.text
+        quotes_error = evidence.split(": ", 1)[-1] in decision.text
         evidence = decision.text if quotes_error else f"{decision.text}; {evidence}"
     return _timed(Finding(evidence=evidence, remedy=error.remedy), case.observed, case.old)
 
@@ -60,8 +66,18 @@ def blocked_since(case: Case, found: Sequence[Finding]) -> datetime | None:
     since = timer_start(case.observed, case.old)
     if found:
         return since or case.observed.now
-    restarting = any(pod.has_exited and pod.running and not pod.ready for pod in case.observed.pods.values())
-    return since if case.decision.is_action or restarting else None
+    is_retrying = any(_is_restarting(pod, case.observed.now) for pod in case.observed.pods.values())
+    if case.decision.is_action or is_retrying:
+        return since
+    return None
+
+
+def _is_restarting(pod: PodView, now: datetime) -> bool:
+    """Returns whether the kubelet has restarted a container that may crash again."""
+    if pod.has_exited and pod.running and not pod.ready:
+        return True
+    restarted_at = pod.readiness.sidecar_restarted_at
+    return restarted_at is not None and now - restarted_at < RESTART_TIME + INJECTED_START_TIME
 
 
 def _timed(error: Finding, observed: Observed, old: ClusterStatus) -> Finding:
@@ -77,6 +93,7 @@ def _errors(case: Case) -> Iterator[Finding]:
         yield Finding(evidence=decision.text)
     if not case.is_managed or case.spec.hibernates:
         return
+    yield from filter(None, (case.peer_failure, blocking_stall(observed)))
     awaited = _awaited_members(case)
     down = [m for m in case.members if m["number"] in awaited and not m["ready"]]
     yield from (Finding(evidence=f"{m['name']}: {m['message']}") for m in down if "message" in m)
@@ -84,6 +101,7 @@ def _errors(case: Case) -> Iterator[Finding]:
         yield calls
     if any(member["number"] not in observed.nodes for member in down):
         yield from (Finding(evidence=error) for error in observed.health.read_errors)  # they may hide the cause
+    yield from filter(None, (silent_wait(observed, member["number"]) for member in down))
 
 
 def _awaited_members(case: Case) -> set[int]:

@@ -10,6 +10,7 @@ from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.diagnose.alarms import active_alarm, with_alarm
 from raftkv_operator.diagnose.finding import DEGRADED, Finding
 from raftkv_operator.diagnose.members import member_states
+from raftkv_operator.diagnose.peer_links import blocked_from_leader
 from raftkv_operator.diagnose.quorum_loss import Outage, find_outage
 from raftkv_operator.diagnose.remedies import unblock
 from raftkv_operator.diagnose.summary import DecisionSummary
@@ -68,6 +69,15 @@ class Case:
     def outage(self) -> Outage | None:
         """The lost quorum. None while the cluster has a leader or may soon elect one."""
         return None if self.spec.hibernates else find_outage(self.parsed_spec, self.observed, self.members, self.old)
+
+    @cached_property
+    def peer_failure(self) -> Finding | None:
+        """The fault that keeps responding members from electing or following a leader (J23)."""
+        if not self.is_managed or self.spec.hibernates or self.is_recovering:
+            return None
+        if self.outage is None:
+            return blocked_from_leader(self.observed)
+        return self.outage.finding if self.outage.has_majority else None
 
     @cached_property
     def decision(self) -> DecisionSummary:

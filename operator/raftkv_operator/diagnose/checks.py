@@ -66,9 +66,11 @@ _REPAIRS: Final[Checks] = (
 
 _OTHER_STEPS: Final[Checks] = (
     (READY, next_step.decided_remedy),
+    (READY, next_step.connect_peers),
     (READY, next_step.choose_data),
     (READY, next_step.overridden_change),
     (READY, next_step.clear_alarm),
+    (READY, next_step.stuck_pod),
     (READY, next_step.no_step),
 )
 """The steps for a cluster that needs no repair now. The last row always has a finding."""

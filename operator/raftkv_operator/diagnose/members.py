@@ -12,6 +12,8 @@ from raftkv_operator.api.types import MemberIdentity, hex_id
 from raftkv_operator.diagnose.finding import Finding
 from raftkv_operator.observe.admin_types import Configuration, Role
 from raftkv_operator.observe.containers import OOM_KILLED
+from raftkv_operator.observe.host_view import HostView
+from raftkv_operator.observe.object_views import PodView
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
 
@@ -42,6 +44,10 @@ A starting pod is often blocked briefly, until its volume exists or the schedule
 LISTEN_TIME: Final = timedelta(seconds=30)
 """Time after a container's start during which an unready member is not expected to respond."""
 
+REASON_INJECTED: Final = "InjectedContainer"
+INJECTED_START_TIME: Final = timedelta(seconds=45)
+"""Time for which a member must be unready before an injected container is reported. It may only be starting."""
+
 _REASON: Final = re.compile(r"[A-Z][A-Za-z]{2,40}(?=: |$)")
 
 
@@ -51,28 +57,56 @@ def member_problem(observed: Observed, number: int) -> Finding:
     if workload is not None and workload.halted:
         reason, _, text = workload.halted.partition(": ")
         return Finding(reason, text)
+    if injected := injected_problem(observed, number):
+        return Finding(REASON_INJECTED, injected)
     blocked_reason = observed.blocked_reason(number)
     if blocked_reason and observed.unready_for(number) >= REPORT_AFTER:
-        match = _REASON.match(blocked_reason)
-        fallback_reason = "Unschedulable" if pod is not None and not pod.host else "NotStarted"
-        where = f" on host {pod.host}" if pod is not None and "hostPath type check" in blocked_reason else ""
-        return Finding(match[0] if match else fallback_reason, blocked_reason + where)
-    if pod is not None and pod.oom_killed:
+        return _blocked_start(pod, blocked_reason)
+    if pod is None:
+        return Finding()
+    return _last_exit(observed, pod)
+
+
+def injected_problem(observed: Observed, number: int) -> str:
+    """Returns how an injected container keeps a member's pod unready. Empty if the pod has no such cause."""
+    pod = observed.pods.get(number)
+    if pod is None or not pod.readiness.injected_problem:
+        return ""
+    # A failed mount also stops the injected containers, and the status of a pod on a lost host is outdated.
+    has_own_cause = pod.has_failed or pod.blocked_reason or "MountVolume." in observed.blocked_reason(number)
+    is_host_usable = observed.placement.hosts.get(pod.host, HostView()).usable
+    if has_own_cause or not is_host_usable or observed.unready_for(number) < INJECTED_START_TIME:
+        return ""
+    return f"{pod.readiness.injected_problem}, and the pod is {pod.readiness.summary}"
+
+
+def _blocked_start(pod: PodView | None, blocked_reason: str) -> Finding:
+    reason = "NotStarted"
+    if match := _REASON.match(blocked_reason):
+        reason = match[0]
+    elif pod is not None and not pod.host:
+        reason = "Unschedulable"
+    if pod is not None and "hostPath type check" in blocked_reason:
+        return Finding(reason, f"{blocked_reason} on host {pod.host}")
+    return Finding(reason, blocked_reason)
+
+
+def _last_exit(observed: Observed, pod: PodView) -> Finding:
+    if pod.oom_killed:
         return Finding(OOM_KILLED, pod.exit_message)
-    if pod is not None and pod.exit_code and observed.last_exit(pod) is None:
+    if not pod.exit_code:
+        return Finding()
+    if observed.too_old(pod.version):
         message = (
             f"version {pod.version} is too old to start on this cluster's data, which requires at least version "
             f"{observed.oldest_version}"
         )
-        return Finding(
-            constants.REASON_TOO_OLD, f"{message} (exit message: {pod.exit_message})" if pod.exit_message else message
-        )
-    if pod is not None and pod.exit_code:
-        reason, text = EXIT_REASONS.get(
-            pod.exit_code, (f"Exit{pod.exit_code}", f"its process exited with code {pod.exit_code}")
-        )
-        return Finding(reason, pod.exit_message or text)
-    return Finding()
+        if pod.exit_message:
+            message += f" (exit message: {pod.exit_message})"
+        return Finding(constants.REASON_TOO_OLD, message)
+    unlisted = (f"Exit{pod.exit_code}", f"its process exited with code {pod.exit_code}")
+    reason, text = EXIT_REASONS.get(pod.exit_code, unlisted)
+    return Finding(reason, pod.exit_message or text)
 
 
 def unreachable_members(observed: Observed) -> list[int]:

@@ -12,6 +12,7 @@ from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.diagnose.case import Case
 from raftkv_operator.diagnose.dispute import describe_dispute
 from raftkv_operator.diagnose.finding import Finding
+from raftkv_operator.diagnose.silent_waits import silent_wait
 
 _NEED_OPERATOR: Final = ("AddNode", "ChooseData", "GrowVolumes", "Recover", "ReplaceMembers", "UndoEdit")
 """Remedies that have no effect while the cluster is paused."""
@@ -70,6 +71,11 @@ def choose_data(case: Case) -> Finding | None:
     return Finding(evidence=evidence, remedy=remedy) if remedy is not None else None
 
 
+def connect_peers(case: Case) -> Finding | None:
+    """Proposes to repair the network between members, if no lost quorum is reported."""
+    return case.peer_failure
+
+
 def overridden_change(case: Case) -> Finding | None:
     """Finds an action without effect, unless there is another cause, which may concern the data."""
     if case.spec.paused or _open_cause(case) or not (case.decision.ineffective and case.decision.reconciling):
@@ -82,6 +88,18 @@ def clear_alarm(case: Case) -> Finding | None:
     """Proposes the remedy for an alarm while the operator is busy with something else."""
     must_resume = case.spec.paused and _open_cause(case)
     return None if case.alarm is None or must_resume else _offer(case, case.alarm.remedy)
+
+
+def stuck_pod(case: Case) -> Finding | None:
+    """Names a pod for which a cluster without a leader waits, if no other cause is known (J23)."""
+    needs_leader = case.is_open and not case.spec.hibernates and case.observed.configuration is None
+    has_known_cause = _open_cause(case) or any("message" in member for member in case.members)
+    if not needs_leader or has_known_cause:
+        return None
+    for member in case.members:
+        if found := silent_wait(case.observed, member["number"]):
+            return replace(found, remedy=None)  # The pod may still start. A stall offers the remedy.
+    return None
 
 
 def no_step(case: Case) -> Finding:

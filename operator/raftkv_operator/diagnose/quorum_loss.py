@@ -24,6 +24,8 @@ from raftkv_operator.api.crd_status import (
 )
 from raftkv_operator.api.remedy import Remedy, patch_spec, with_remedy
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Names, Object, hex_id
+from raftkv_operator.api.wording import sentence
+from raftkv_operator.diagnose import elections
 from raftkv_operator.diagnose.finding import Finding
 from raftkv_operator.diagnose.members import member_problem, unreachable_members
 from raftkv_operator.diagnose.remedies import ONE_SIDE_KEPT, RESTORE_BACKUP, salvage, start_members
@@ -44,6 +46,8 @@ class Outage:
     finding: Finding
     can_resume: bool = False
     """Whether the quorum can still return without a loss of data."""
+    has_majority: bool = False
+    """Whether enough voters respond, so that the finding is an error that keeps them from electing a leader (J23)."""
 
 
 def find_outage(
@@ -108,21 +112,48 @@ def _describe(
     running = {n for n in unreachable_members(observed) if observed.pods[n].host in observed.placement.hosts}
     cause, awaited = _outlook(observed, voters, responding | (running & voters))
     last_resort = _last_resort(spec, observed, cluster_identity, best)
-    report: RecoveryStatus = {
-        "clusterID": hex_id(cluster_identity.cluster_id),
-        "members": remaining,
-        "message": with_remedy(cause, last_resort and replace(last_resort, command=())),
-    }
-    if best is not None and last_resort is not None:
-        report |= {"member": best["name"], "command": shlex.join(last_resort.command)}
+    if obstacle := _election_obstacle(observed, awaited):
+        if voters <= responding:
+            last_resort = None  # No voter is lost, so a recovery could only lose data.
+        report = _report(cluster_identity, remaining, sentence(obstacle.evidence), best, last_resort)
+        return Outage(report, obstacle, can_resume=True, has_majority=True)
+    report = _report(cluster_identity, remaining, cause, best, last_resort)
     rebind = _create_claims(observed, members)
-    if awaited or rebind or any(m["number"] in observed.disks.claims for m in members if "retainedVolume" in m):
+    has_recreated_claim = any(m["number"] in observed.disks.claims for m in members if "retainedVolume" in m)
+    if awaited or rebind or has_recreated_claim:
         remedy = _resume(spec, observed, awaited) if awaited else rebind
-        cause += ". status.recovery has the last resort" if remedy else ""
+        if remedy is not None:
+            cause += ". status.recovery has the last resort"
         return Outage(report, Finding(evidence=cause, remedy=remedy), can_resume=True)
-    if absent := _unexamined(observed, voters - responding) if best is None else ():
+    if best is not None:
+        return Outage(report, Finding(evidence=cause, remedy=last_resort))
+    if absent := _unexamined(observed, voters - responding):
         return Outage(report, Finding(evidence=cause, remedy=start_members(observed, absent)), can_resume=True)
-    return Outage(report, Finding("NoUsableDisk" if best is None else "", cause, last_resort, stalls=best is None))
+    return Outage(report, Finding("NoUsableDisk", cause, last_resort, stalls=True))
+
+
+def _election_obstacle(observed: Observed, awaited: Collection[int]) -> Finding | None:
+    """Returns why a responding majority elects no leader. Without a reported fault, absent members come first."""
+    reported = elections.reported_obstacle(observed)
+    if reported is not None or awaited:
+        return reported
+    return elections.unexplained_failure(observed)
+
+
+def _report(
+    identity: ClusterIdentity,
+    remaining: list[RecoveryMemberStatus],
+    cause: str,
+    best: RecoveryMemberStatus | None,
+    last_resort: Remedy | None,
+) -> RecoveryStatus:
+    report: RecoveryStatus = {"clusterID": hex_id(identity.cluster_id), "members": remaining, "message": cause}
+    if last_resort is None:
+        return report
+    report["message"] = with_remedy(cause, replace(last_resort, command=()))
+    if best is not None:
+        report |= {"member": best["name"], "command": shlex.join(last_resort.command)}
+    return report
 
 
 def _best_disk(observed: Observed, remaining: Sequence[RecoveryMemberStatus]) -> RecoveryMemberStatus | None:
@@ -214,14 +245,15 @@ def _successor_is_starting(observed: Observed, cluster_identity: ClusterIdentity
 
 
 def _is_held_up(spec: ClusterSpec | None, observed: Observed, number: int, member_count: int) -> bool:
-    """Returns whether a member has not failed, and only waits for an image or to be scheduled on a working host."""
+    """Returns whether a member has not failed, and only waits for an image, an injected container or a working host."""
     pod, workload = observed.pods.get(number), observed.sets.get(number)
     if spec is None or pod is None or workload is None or pod.exit_code or pod.running or pod.deleting:
         return False
     if _disk(observed, number) != "there" or observed.lost_buffer_host(number):
         return False
     if pod.host:
-        return "Image" in pod.blocked_reason.partition(":")[0]
+        awaits_image = "Image" in pod.blocked_reason.partition(":")[0]
+        return awaits_image or bool(pod.readiness.injected_problem)
     home = observed.placement.disk_hosts.get(number) or workload.host
     if home in observed.placement.hosts:
         return observed.placement.hosts[home].usable and home not in spec.leave_hosts

@@ -10,6 +10,7 @@ from raftkv_operator.api.cluster_defaults import ASSUMED
 from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterSpec, hex_id
 from raftkv_operator.diagnose.case import Case
 from raftkv_operator.diagnose.finding import Finding
+from raftkv_operator.diagnose.stalled_disks import absorbed_stall
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.replication import stage
 from raftkv_operator.observe.state import Observed
@@ -21,6 +22,8 @@ BOOTSTRAP_IGNORED: Final = "spec.bootstrap.restore has no effect"
 def remarks(case: Case) -> Iterable[Finding]:
     """Finds facts that need no condition, mainly spec fields that are not applied as written."""
     spec, observed = case.spec, case.observed
+    if stall := absorbed_stall(observed):
+        yield stall
     yield from (Finding(evidence=text) for text in (*_settings(spec, observed), *_recovery(spec, observed)))
     if text := _ignored_restore(spec, observed):
         yield Finding("BootstrapIgnored", text)

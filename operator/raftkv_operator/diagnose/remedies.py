@@ -8,7 +8,7 @@ from typing import Final
 
 from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import ClusterSpec, hex_id
-from raftkv_operator.diagnose.members import REPORT_AFTER
+from raftkv_operator.diagnose.members import REPORT_AFTER, injected_problem
 from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.observe.state import Observed
 
@@ -99,6 +99,21 @@ def admit_pods(observed: Observed) -> Remedy | None:
     return Remedy("AdmitPods", instruction) if refused else None
 
 
+def fix_injection(observed: Observed) -> Remedy | None:
+    """Returns the remedy for the first pod that an injected container keeps unready, or None if there is none."""
+    for number, pod in sorted(observed.pods.items()):
+        # A sidecar beside a running member may be unready only because the cluster has no leader.
+        may_be_symptom = number in observed.nodes and observed.configuration is None
+        if may_be_symptom or not injected_problem(observed, number):
+            continue
+        instruction = "Fix the injected container, or turn off its injection"
+        if not observed.irreplaceable_pods:
+            # A rolling restart waits for the other members to be ready, which the same container may prevent.
+            instruction += f". If pod {pod.name} then stays unready, delete it"
+        return Remedy("FixError", instruction)
+    return None
+
+
 def delete_stuck_pod(observed: Observed) -> Remedy | None:
     """Returns the remedy for a removed member whose pod is stuck on a lost host. Its peers reject it for good (M4)."""
     for number in sorted(observed.history.removed_since):
@@ -122,4 +137,5 @@ def unblock(observed: Observed, summary: DecisionSummary) -> Remedy | None:
     restores = identity is not None and identity.abandoned and not observed.current_members
     needs_members = (observed.configuration is not None or restores) and summary.kind != "Preparing"
     node = add_node(observed, quote_scheduler=False) if needs_members else None
-    return admit_pods(observed) or node or provide_volume(observed) or delete_stuck_pod(observed)
+    steps = (admit_pods(observed), node, provide_volume(observed), fix_injection(observed), delete_stuck_pod(observed))
+    return next(filter(None, steps), None)

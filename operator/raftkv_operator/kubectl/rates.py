@@ -28,6 +28,9 @@ _SINGLE: Final = {
     "adr_ring_size_bytes": "logBufferBytes",
     "etcd_debugging_mvcc_watcher_total": "watches",
     "etcd_server_is_leader": "leads",
+    "adr_drain_stalled": "drainStalled",
+    "raftkv_blocked_by_disk": "blockedByDisk",
+    "raftkv_commits_stalled": "commitsStalled",
 }
 
 
@@ -156,7 +159,19 @@ def show(members: Sequence[Object], screen: Screen) -> str:
         Column("LOG BUFFER", 2, [Cell(_share(item)) for item in members]),
         Column("WATCHES", 1, numbers("watches")),
     ]
-    return "\n".join(table(columns, screen))
+    return "\n".join([*table(columns, screen), *_stall_lines(members, screen)])
+
+
+def _stall_lines(members: Sequence[Object], screen: Screen) -> list[str]:
+    """Names the stalled disks. The table cannot show them, because a write that never completes has no latency."""
+    stalled = [item["name"] for item in members if item.get("drainStalled") or item.get("blockedByDisk")]
+    waiting = [item["name"] for item in members if item.get("commitsStalled")]
+    lines = []
+    if stalled:
+        lines += screen.wrap(f"Stalled disks: {', '.join(stalled)}")
+    if waiting:
+        lines += screen.wrap(f"Writes are blocked on: {', '.join(waiting)}")
+    return [screen.paint(line, "bad") for line in lines]
 
 
 def _share(member: Object) -> str:

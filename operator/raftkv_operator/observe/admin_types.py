@@ -177,6 +177,29 @@ class NodeView:
     volume_full: bool = False
     paused_for_space: bool = False
     """Whether the member accepts no log entries for lack of space. It implies ``volume_full``."""
+    dial_errors: tuple[tuple[int, str], ...] = ()
+    """The IDs of the members to which this member cannot connect, each with the error. Releases before 0.7.0 report
+    neither this field nor the following ones."""
+    blocked_by_disk: bool = False
+    commits_stalled: bool = False
+    """Whether the member's writes wait for a stalled disk, which may be another member's."""
+    withholds_vote: bool = False
+    """Whether the member does not vote until other voters confirm that its disk is the newest (M5)."""
+    joint_voters: tuple[frozenset[int], ...] = ()
+    """The two sets of voters during a joint change. An election requires a majority of each."""
+
+    @property
+    def has_stalled_disk(self) -> bool:
+        """Whether a write to the member's disk is overdue, for a reason other than a lack of space."""
+        if self.paused_for_space or ("ADR_DRAIN_NO_SPACE", self.member_id) in self.alarms:
+            return False
+        return self.blocked_by_disk or ("ADR_DRAIN_STALLED", self.member_id) in self.alarms
+
+    @property
+    def waits_for_disk(self) -> bool:
+        """Whether the member's disk is stalled and no log buffer absorbs the stall. This covers all releases."""
+        is_unbuffered = self.medium == "disk" or ("ADR_RING_FULL", self.member_id) in self.alarms
+        return self.has_stalled_disk and (self.blocked_by_disk or is_unbuffered)
 
 
 @dataclass(frozen=True, slots=True)

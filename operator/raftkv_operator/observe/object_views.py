@@ -29,6 +29,7 @@ from raftkv_operator.observe.containers import (
     current_termination,
     exit_message,
 )
+from raftkv_operator.observe.pod_readiness import Readiness, read_readiness
 from raftkv_operator.observe.template_edits import kept_fields, template_edits
 from raftkv_operator.observe.timestamps import parse_time
 
@@ -329,6 +330,7 @@ class PodView:
     """Why the pod cannot run, as reported by the scheduler or the kubelet: for example, no suitable host, a failed
     image pull, or rejection by the host. Empty if no cause is reported, and for a member that ran and exited (see
     ``exit_code``)."""
+    readiness: Readiness = field(default_factory=Readiness)
     preparation: str = ""
     """``Preparation.title`` of the disk preparation that runs before the member starts. Empty if there is none."""
     preparing: bool = False
@@ -389,6 +391,7 @@ class PodView:
             exit_message=exit_message(raw, MEMBER_CONTAINER, terminated) + remedy,
             oom_killed=oom_killed,
             blocked_reason="" if ready else blocked_reason(status),
+            readiness=read_readiness(raw),
             preparation=annotations.get(constants.ANNOTATION_PREPARATION, ""),
             preparing=_is_preparing(raw),
             mounts_other_claim=_claims(raw) > 1,

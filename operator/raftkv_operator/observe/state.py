@@ -194,12 +194,33 @@ class Observed:
         return live - {number for number, pod in self.pods.items() if pod.deleting}
 
     @property
+    def stalled_disks(self) -> frozenset[int]:
+        """The numbers of the members whose disks complete no writes. A log buffer may still absorb the stall."""
+        return frozenset(number for number, node in self.nodes.items() if node.has_stalled_disk)
+
+    @property
+    def waiting_for_disks(self) -> frozenset[int]:
+        """The numbers of the members that store no entries because their disks are stalled."""
+        return frozenset(number for number, node in self.nodes.items() if node.waits_for_disk)
+
+    @property
+    def disks_block_writes(self) -> bool:
+        """Whether a leader responds, but stalled disks keep it from committing."""
+        conf, waiting = self.configuration, self.waiting_for_disks
+        if conf is None or not waiting:
+            return False
+        if any(node.commits_stalled for node in self.nodes.values() if node.member_id == conf.leader_id):
+            return True
+        return conf.live_voters - len(self.lasting_voters & waiting) < conf.quorum
+
+    @property
     def quorum_margin(self) -> int:
-        """How many more voters may fail, besides those that are Terminating. Negative if there is no quorum now."""
+        """How many more voters may fail, besides Terminating and stalled ones. Negative if no quorum can commit now."""
         conf = self.configuration
-        if conf is None:
+        if conf is None or self.disks_block_writes:
             return -1
-        return min(conf.live_voters - conf.quorum, max(0, len(self.lasting_voters) - conf.quorum))
+        working = self.lasting_voters - self.waiting_for_disks
+        return min(conf.live_voters - conf.quorum, max(0, len(working) - conf.quorum))
 
     def buffer_claim(self, number: int, buffer: LogBuffer) -> BufferClaimView | None:
         """Returns a member's claim for ``buffer``. None if it does not exist, or if the buffer is not on a claim."""

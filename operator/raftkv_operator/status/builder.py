@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.conditions import find_condition
@@ -30,6 +30,7 @@ from raftkv_operator.diagnose.diagnosis import Diagnosis
 from raftkv_operator.diagnose.finding import DEGRADED, UNOBSERVED, Finding
 from raftkv_operator.diagnose.members import STARTUP_FAILURES
 from raftkv_operator.diagnose.observations import REASON_UNREACHABLE
+from raftkv_operator.diagnose.stalled_disks import REASON_DISK_STALLED, blocking_stall
 from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
@@ -44,6 +45,9 @@ from raftkv_operator.status.planned import REASON_PLANNED, is_planned
 from raftkv_operator.status.quotas import quota_conditions
 from raftkv_operator.status.report import Report
 from raftkv_operator.status.spread import voters_spread
+
+_NO_READY_MEMBERS: Final = "NoReadyMembers"
+_UNAVAILABLE_WITH_LEADER: Final = (REASON_CORRUPT, REASON_DISK_STALLED, _NO_READY_MEMBERS)
 
 
 def build_report(spec: ClusterSpec | None, observed: Observed, diagnosis: Diagnosis, old: ClusterStatus) -> Report:
@@ -215,7 +219,7 @@ def _available(observed: Observed, diagnosis: Diagnosis) -> Condition:
     if conf is not None and alarm is not None and alarm.reason == REASON_CORRUPT:
         return Condition("Available", "False", alarm.reason, alarm.text)
     if conf is not None and conf.settings.opened:
-        return Condition("Available", "True", "LinearizableRead", "A linearizable read succeeds")
+        return _available_with_leader(observed, diagnosis.members)
     if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened" or conf is not None:
         return Condition(
             "Available", "False", "NotOpened", "The cluster is bootstrapping and does not accept clients yet"
@@ -229,6 +233,18 @@ def _available(observed: Observed, diagnosis: Diagnosis) -> Condition:
     if diagnosis.quorum == "Lost":
         return Condition("Available", "False", constants.REASON_QUORUM_LOST, "A majority of the voters is unreachable")
     return Condition("Available", "False", constants.REASON_NO_LEADER, "No leader responded to a linearizable read")
+
+
+def _available_with_leader(observed: Observed, members: Sequence[MemberStatus]) -> Condition:
+    """Returns ``Available`` for an opened cluster in which the operator's own read has succeeded."""
+    if observed.disks_block_writes and (stall := blocking_stall(observed)):
+        return Condition("Available", "False", stall.reason, stall.text)
+    has_endpoint = any(member["ready"] for member in members)
+    has_injected_cause = any(pod.readiness.injected_problem for pod in observed.pods.values())
+    if has_injected_cause and not has_endpoint:
+        text = "Injected containers keep the pods unready, so the client Service has no endpoints"
+        return Condition("Available", "False", _NO_READY_MEMBERS, text)
+    return Condition("Available", "True", "LinearizableRead", "A linearizable read succeeds")
 
 
 def _degraded(observed: Observed, diagnosis: Diagnosis, current_phase: str) -> Condition:
@@ -258,6 +274,8 @@ def _quorum_text(observed: Observed) -> str:
         text = "The only voter is reachable"
     if fragile := observed.irreplaceable_pods & observed.lasting_voters:
         text += f". Voters that would not survive a restart: {len(fragile)}"
+    if stalled := observed.waiting_for_disks & observed.lasting_voters:
+        text += f". Voters that wait for a stalled disk: {len(stalled)}"
     terminating = conf.live_voters - len(observed.lasting_voters)
     return f"{text}. Terminating voters: {terminating}" if terminating else text
 
@@ -286,6 +304,7 @@ def _rank(level: str) -> int:
 
 def _with_transition_time(condition: Condition, observed: Observed, old: ClusterStatus) -> ConditionStatus:
     before = find_condition(old, condition.type)
-    if condition.type == "Available" and before.get("reason") == REASON_CORRUPT != condition.reason:
+    had_leader = condition.type == "Available" and before.get("reason") in _UNAVAILABLE_WITH_LEADER
+    if had_leader and before.get("reason") != condition.reason:
         old = {}  # the time without a leader is counted from this transition
     return condition.entry(old, observed.resource.generation, observed.now)

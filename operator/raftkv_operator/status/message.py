@@ -22,12 +22,13 @@ def describe_cause(spec: ClusterSpec | None, observed: Observed, diagnosis: Diag
     """Returns the alarm, the state and the evidence for the next step, without repeating any of them."""
     alarm, step, stated = diagnosis.alarm, diagnosis.step, diagnosis.summary.text
     cause = _describe_state(spec, observed, diagnosis, progress)
-    if alarm is not None and alarm.evidence != stated:
+    if alarm is not None and alarm.evidence not in stated:
         cause = f"{alarm.evidence}. {cause}"
     for failed in diagnosis.of(UNOBSERVED):
         if failed.evidence not in f"{stated} {step.evidence}":
             cause += SEPARATOR + failed.evidence
-    if step.condition == READY and step.evidence not in ("", stated):
+    is_repeated = step.evidence in stated or step.evidence in cause
+    if step.condition == READY and not is_repeated:
         cause = f"{cause.removesuffix('.')}. {sentence(step.evidence)}"
     return cause
 

@@ -51,7 +51,7 @@ def _unreconciled(
     if any(entry.replacement_reason for entry in identity.members):
         return "Recovering"
     before, conf = str(old.get("phase", "")), observed.configuration
-    if _has_outage(observed, quorum, old):
+    if observed.disks_block_writes or _has_outage(observed, quorum, old):
         return "Recovering"
     if before == "Bootstrapping":
         return before

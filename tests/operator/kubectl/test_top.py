@@ -93,3 +93,11 @@ def test_top_prints_once_if_stdout_is_not_a_terminal(
     assert cli.top(["demo", "--interval", "1", "-o", "json"]) == 0
     assert {"demo-1", "demo-2"} <= {one["name"] for one in json.loads(capsys.readouterr().out)["members"]}
     assert cli.top(["other"]) == cli.EXIT_FAILED
+
+
+@pytest.mark.parametrize("metric", ["adr_drain_stalled", "raftkv_blocked_by_disk"])
+def test_stalled_disks_and_blocked_writes_are_named_below_the_table(metric: str) -> None:
+    samples = [rates.read(f"{metric} {value}\nraftkv_commits_stalled 1\n", 0) for value in (0, 1)]
+    members = [{"name": f"demo-{n}", **rates.between(sample, sample)} for n, sample in enumerate(samples, 1)]
+    lines = rates.show(members, Screen()).splitlines()
+    assert lines[3:] == ["Stalled disks: demo-2", "Writes are blocked on: demo-1, demo-2"]

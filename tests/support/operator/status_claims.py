@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
+from raftkv_operator import metrics
 from raftkv_operator.api import constants
 from raftkv_operator.observe.interfaces import CLAIMS, NODES, PODS
 
 from tests.support.operator.rules import FINAL, NAME, ViolationError
-from tests.support.operator.world import Raft, World, quorum, raft_voters
+from tests.support.operator.world import NAMESPACE, Raft, World, quorum, raft_voters
 
 MAX_LAG_PASSES = 4
 MAX_LAG = timedelta(seconds=20)
 """A claim may be outdated for this time or for ``MAX_LAG_PASSES``, because the operator polls and caches hosts."""
+OUTAGE_TIME = timedelta(minutes=2)
+"""Time for which all writes must have failed before the outage has to be visible (J23)."""
 _MISWORDED = re.compile(rf"\b{NAME.capitalize()}-\d|\bSpec\.|\b1 (members|voters)\b")
 
 
@@ -25,6 +29,8 @@ class StatusClaims:
         self._world = world
         self._false_at: dict[str, list[datetime]] = {}
         self._checked_events = 0
+        self._failing_since: datetime | None = None
+        self._hidden_passes = 0
         self._may_be_lost = False
         """Whether anything since the last leader could have been a permanent loss, as far as an observer can know."""
 
@@ -42,6 +48,34 @@ class StatusClaims:
             if len(times) > MAX_LAG_PASSES and times[-2] - times[1] > MAX_LAG:
                 raise ViolationError(f"the status claims that {claim}: {world.status['message']}")
 
+        self._check_outage(raft)
+
+    def _check_outage(self, raft: Raft | None) -> None:
+        """J23: an outage is not reported as healthy, raises an alert, and the message names a part that failed."""
+        world = self._world
+        if raft is None or self._is_pause_intended(raft) or world.serves_writes(raft):
+            self._failing_since, self._hidden_passes = None, 0
+            return
+        self._failing_since = self._failing_since or world.now
+        flaw = self._outage_flaw(raft) if world.now - self._failing_since >= OUTAGE_TIME else ""
+        self._hidden_passes = self._hidden_passes + 1 if flaw else 0
+        if self._hidden_passes > MAX_LAG_PASSES:
+            raise ViolationError(f"J23: all writes fail, but {flaw}: {world.status['message']}")
+
+    def _is_pause_intended(self, raft: Raft) -> bool:
+        spec, is_deleted = self._world.spec, "deletionTimestamp" in self._world.cluster["metadata"]
+        return bool(not raft.settings.opened or is_deleted or spec.hibernates or spec.follow or spec.recovery)
+
+    def _outage_flaw(self, raft: Raft) -> str:
+        world = self._world
+        available = world.condition("Available")["status"]
+        if "True" in (available, world.condition("Ready")["status"]):
+            return "the status is healthy"
+        if not _is_alert_pending():
+            return "no alert is pending"
+        is_named = any(re.search(part, world.status["message"]) for part in world.failed_parts(raft))
+        return "" if is_named or available == "Unknown" else "the message names no failed part"
+
     def _false_claims(self, raft: Raft, text: str) -> Iterator[str]:
         world, status = self._world, self._world.status
         leader = f"{raft.leader:016x}"
@@ -50,7 +84,7 @@ class StatusClaims:
         has_endpoint = any({"type": "Ready", "status": "True"} in p["status"]["conditions"] for p in world.of(PODS))
         if world.condition("Available")["status"] == "True" and not has_endpoint:
             yield "clients are served"
-        if raft.leader and has_endpoint and status["quorum"] == "Lost":
+        if raft.leader and has_endpoint and status["quorum"] == "Lost" and world.can_commit(raft):
             yield "the quorum is lost"
         if not raft.leader and len(raft_voters(raft)) > 1 and status["phase"] in ("Running", "Updating", "Scaling"):
             yield "the cluster works as planned"
@@ -114,3 +148,16 @@ class StatusClaims:
         host = world.place_of(claim) if self._exit_code(number) == constants.EXIT_ABSENT else world.local_host(claim)
         proven = self._exit_code(number) in FINAL and world.rules.loss(number) in FINAL.values()
         return proven or (bool(host) and world.get(NODES, host) is None)
+
+
+def _is_alert_pending() -> bool:
+    """Evaluates the conditions of RaftKVQuorumLost, RaftKVQuorumUnknown and RaftKVMembersNotReady."""
+
+    def gauge(name: str, **labels: str) -> float:
+        labels |= {"namespace": NAMESPACE, "cluster": NAME}
+        value = metrics.REGISTRY.get_sample_value(f"raftkv_operator_cluster_{name}", labels)
+        return math.nan if value is None else value
+
+    is_lost = gauge("quorum_margin") < 0 and gauge("quorum_expected") != 0
+    is_unknown = gauge("condition", type="Available", status="Unknown") == 1
+    return is_lost or is_unknown or gauge("ready_replicas") < gauge("spec_replicas")

@@ -368,6 +368,19 @@ class World(Machines):
         """Returns the IDs of a cluster's running voters."""
         return self.live_ids(raft) & raft_voters(raft)
 
+    def can_commit(self, raft: Raft) -> bool:
+        """Returns whether a quorum of a cluster's voters stores entries."""
+        return len(self.live_voters(raft)) >= quorum(raft)
+
+    def serves_writes(self, raft: Raft) -> bool:
+        """Returns whether a write through the client Service would succeed."""
+        return bool(raft.leader) and any(map(_is_healthy, self.of(PODS))) and self.can_commit(raft)
+
+    def failed_parts(self, raft: Raft) -> list[str]:
+        """Returns a pattern for the name of each part that contributes to an outage."""
+        down = {raft.members[voter][0].number for voter in raft_voters(raft)} - self.running().keys()
+        return [*(rf"{NAME}-{number}\b" for number in down), *(name for name, _ in self.alarms)]
+
     def good_copies(self, raft: Raft) -> frozenset[int]:
         """Returns the IDs of a cluster's running members whose data is neither damaged nor diverged."""
         good = (disk for disk in self.running().values() if not disk.integrity.damage and not disk.diverged)
