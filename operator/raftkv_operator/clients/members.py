@@ -359,7 +359,7 @@ class MemberClient:
 
 
 def _alarms(answer: Any) -> frozenset[tuple[str, int]]:
-    """Returns the write-blocking alarms in a Describe response, as (name, member ID).
+    """Returns the alarms in a Describe response that can block writes, as (name, member ID).
 
     An alarm that names no member applies to the member that responded.
     """

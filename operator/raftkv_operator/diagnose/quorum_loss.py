@@ -24,7 +24,6 @@ from raftkv_operator.api.crd_status import (
 )
 from raftkv_operator.api.remedy import Remedy, patch_spec, with_remedy
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Names, Object, hex_id
-from raftkv_operator.api.wording import sentence
 from raftkv_operator.diagnose import elections
 from raftkv_operator.diagnose.finding import Finding
 from raftkv_operator.diagnose.members import member_problem, unreachable_members
@@ -35,6 +34,7 @@ from raftkv_operator.observe.missing_paths import missing_path
 from raftkv_operator.observe.state import DISK_EMPTY, Observed
 
 REPORT_AFTER: Final = timedelta(minutes=1)
+_MAJORITY_RESPONDS: Final = "Enough voters respond to elect a leader, so follow status.remedy, which loses no data"
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +115,7 @@ def _describe(
     if obstacle := _election_obstacle(observed, awaited):
         if voters <= responding:
             last_resort = None  # No voter is lost, so a recovery could only lose data.
-        report = _report(cluster_identity, remaining, sentence(obstacle.evidence), best, last_resort)
+        report = _report(cluster_identity, remaining, _MAJORITY_RESPONDS, best, last_resort)
         return Outage(report, obstacle, can_resume=True, has_majority=True)
     report = _report(cluster_identity, remaining, cause, best, last_resort)
     rebind = _create_claims(observed, members)

@@ -203,7 +203,7 @@ def test_alarm_types_and_member_ids_are_parsed_from_the_describe_rpc_response():
             "CORRUPT: raised for member 0; see etcdctl alarm list",
         ],
     )
-    of_log = {("ADR_DRAIN_NO_SPACE", 7), ("ADR_RING_FULL", 7)}
+    of_log = {("ADR_DRAIN_NO_SPACE", 7), ("ADR_DRAIN_STALLED", 7), ("ADR_RING_FULL", 7)}
     assert _alarms(answer) == of_log | {("NOSPACE", 7), ("NOSPACE", 0x1F), ("CORRUPT", 0)}
 
 
