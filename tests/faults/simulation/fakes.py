@@ -34,6 +34,8 @@ class SimPeers:
         self.responses: list[Any] = []
         self.dropped: set[int] = set()
         self.rerouted: set[int] = set()
+        self.urls: dict[int, str] = {}
+        """Empty, because the simulated network has no connections to dial."""
         self.accepted_peers: set[int] = set()
         """Peers whose handshake this incarnation of the member has accepted."""
 
@@ -62,6 +64,9 @@ class SimPeers:
         """Sends a response. A connection is identified by the requesting member and its incarnation."""
         member, life = connection
         self._node.world.post(self._node.id, member, "peer_response", life, request_id, status, message)
+
+    def link_ids(self) -> dict[int, int]:
+        return {}
 
     def set_members(self, urls: Mapping[int, str]) -> None: ...
     def refuse_removed(self, removed: Any) -> None: ...

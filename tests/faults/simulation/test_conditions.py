@@ -226,8 +226,33 @@ def test_m20_a_follower_with_a_frozen_disk_serves_a_light_load() -> None:
             assert stage.write(node).response and stage.range(node).response
             stage.wait(1)
         assert Condition.STORAGE_STALLED in node.member.conditions
+        assert Condition.COMMITS_STALLED not in node.member.conditions
 
     Stage(script).run()
+
+
+@pytest.mark.parametrize("positions", [(0,), (0, 1), (1, 2), (0, 1, 2)])
+def test_all_members_report_stalled_commits_only_while_a_majority_of_the_disks_is_stalled(positions: tuple) -> None:
+    def script(stage: Stage) -> None:
+        nodes = [stage.leader, *stage.followers]
+
+        def reporting(condition: Condition) -> tuple[int, ...]:
+            return tuple(at for at, node in enumerate(nodes) if condition in node.member.conditions)
+
+        with ExitStack() as stalls:
+            for position in positions:
+                stalls.enter_context(patch.object(nodes[position], "is_stalled", True))
+            stage.write(nodes[0])
+            stage.wait(3)
+            assert not reporting(Condition.COMMITS_STALLED)
+            stage.wait(4)
+            assert reporting(Condition.BLOCKED_BY_DISK) == positions
+            assert reporting(Condition.COMMITS_STALLED) == ((0, 1, 2) if len(positions) > 1 else ())
+        stage.wait(2)
+        assert not reporting(Condition.COMMITS_STALLED) and not reporting(Condition.BLOCKED_BY_DISK)
+
+    with patch("tests.faults.simulation.combined.configuration.MEDIA", ("disk",)):
+        Stage(script).run()
 
 
 def test_m20_a_follower_that_completes_the_quorum_but_cannot_apply_releases_its_clients() -> None:

@@ -67,7 +67,7 @@ def test_health_fails_on_every_member_while_stalled_disks_block_commits(
 @pytest.mark.parametrize(
     ("size", "mode", "role"),
     [
-        (1, "adr", "leader"),
+        pytest.param(1, "adr", "leader", marks=pytest.mark.long),
         pytest.param(3, "disk", "leader", marks=pytest.mark.long),
         pytest.param(3, "disk", "follower", marks=pytest.mark.long),
     ],
