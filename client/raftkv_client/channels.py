@@ -18,6 +18,13 @@ from raftkv_client.connections import Tls, options
 from raftkv_client.steps import Failure, Open, Send
 
 
+def failure_of(error: Any) -> Failure:
+    """Converts a gRPC error. A stopping etcd with TLS closes calls without a status, which gRPC reports as UNKNOWN."""
+    code, text = error.code().name, error.details() or ""
+    is_cut_off = code == "UNKNOWN" and text.startswith("Stream removed")
+    return Failure("UNAVAILABLE" if is_cut_off else code, text)
+
+
 class _Channel:
     """A gRPC channel with its credentials and its calls in flight."""
 

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 import grpc
 import grpc.aio
 
-from raftkv_client.channels import Call, Channels
+from raftkv_client.channels import Call, Channels, failure_of
 from raftkv_client.connections import Tls
 from raftkv_client.steps import Failure, Flow, Open, Pause, Receive, Step
 
@@ -99,7 +99,7 @@ class Tasks:
             finally:
                 call.finish()
         except grpc.aio.AioRpcError as error:
-            raise Failure(error.code().name, error.details() or "") from None
+            raise failure_of(error) from None
         except grpc.aio.UsageError as error:  # the channel is closed
             raise Failure("CANCELLED", str(error)) from None
         except asyncio.CancelledError:

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import grpc
 
-from raftkv_client.channels import Call, Channels
+from raftkv_client.channels import Call, Channels, failure_of
 from raftkv_client.connections import Tls
 from raftkv_client.steps import Failure, Flow, Open, Pause, Receive, Step
 
@@ -95,7 +95,7 @@ class Threads:
             finally:
                 call.finish()
         except grpc.RpcError as error:
-            raise Failure(error.code().name, error.details() or "") from None
+            raise failure_of(error) from None
         except StopIteration:
             raise Failure("UNAVAILABLE", "the member closed the stream") from None
         except ValueError as error:  # gRPC raises ValueError for a closed channel

@@ -38,6 +38,16 @@ def test_a_watch_logs_each_cause_once_and_then_its_recovery(connect, fake, caplo
     assert no_leader == f"the watch on b'k' failed and will be retried: {fake.endpoint}: etcdserver: no leader"
 
 
+@pytest.mark.parametrize("method", ["Range", "Watch"])
+def test_a_call_that_a_stopping_etcd_closes_without_a_status_is_retried(connect, fake, method):
+    fake.failing[method] = grpc.StatusCode.UNKNOWN, "Stream removed (Data frame with END_STREAM flag received)"
+    with connect(fake.endpoint, observer=lambda *_: fake.failing.clear()) as client:
+        if method == "Range":
+            assert client.get("k") is None
+        with client.watch("k") as watch:
+            assert watch.connected and fake.calls[method] == 2
+
+
 def test_a_lease_logs_a_failed_renewal_before_it_is_lost(connect, fake, caplog, monkeypatch):
     caplog.set_level(logging.INFO, "raftkv_client")
     monkeypatch.setattr("raftkv_client.leases.RENEWALS_PER_TTL", 6000)

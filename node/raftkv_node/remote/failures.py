@@ -55,7 +55,8 @@ def is_permanent(error: grpc.RpcError) -> bool:
 
 def is_transient(error: grpc.RpcError) -> bool:
     """Returns whether the same call may succeed later or on another member."""
-    return error.code() in _TRANSIENT_CODES and not is_permanent(error)
+    is_cut_off = _text(error).startswith("Stream removed")  # A stopping etcd with TLS closes calls without a status.
+    return (error.code() in _TRANSIENT_CODES or is_cut_off) and not is_permanent(error)
 
 
 def needs_login(error: grpc.RpcError) -> bool:

@@ -3,11 +3,12 @@
 from contextlib import closing
 from pathlib import Path
 
+import grpc
 import pytest
 from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError
 from raftkv_node.follow.source_shutdown import Endpoint
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.remote.client import Access, Remote, stub
+from raftkv_node.remote.client import Access, Remote, Unreachable, stub
 
 from tests.support.client.fake_member import FakeMember
 from tests.support.engine.certificates import CertificateAuthority
@@ -64,6 +65,12 @@ def test_half_written_files_change_nothing(ca, member, access, damage, capfd):
             remote.use_next_endpoint()
             assert remote.read_header().revision == member.revision
     assert capfd.readouterr().err.count("previous contents stay in use") == 1
+
+
+def test_a_call_that_a_restarting_etcd_closes_without_a_status_is_not_a_permanent_error(member, access):
+    member.failing["Range"] = grpc.StatusCode.UNKNOWN, "Stream removed (Data frame with END_STREAM flag received)"
+    with closing(Remote(access)) as remote, pytest.raises(Unreachable):
+        remote.call(lambda channel: stub("KV", channel), "Range", rpc_pb2.RangeRequest(), 0.5)
 
 
 def test_a_cutover_keeps_probing_a_source_that_restarts_with_a_new_ca(member, access, tmp_path):
