@@ -10,10 +10,11 @@ from raftkv_operator.decide import Rest
 from raftkv_operator.handlers import Clusters
 from raftkv_operator.internal_errors import contained
 from raftkv_operator.observe import cache
-from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS
+from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, CLUSTERS, PODS
 
 from tests.support.operator.backup_world import BackupWorld
 from tests.support.operator.fakes import FakeKube, FakeMembers
+from tests.support.operator.log_buffers import edit, run
 from tests.support.operator.world import settled
 
 
@@ -28,13 +29,13 @@ def test_a_cluster_whose_passes_fail_backs_off_while_another_is_reconciled(monke
     )
     clusters = Clusters(FakeKube(world), lambda *_: FakeMembers(world))
 
-    async def run() -> None:
+    async def passes() -> None:
         for _ in range(5):
             bad, good = await asyncio.gather(*(clusters._step(("default", name)) for name in ("bad", "demo")))
             assert "ZeroDivisionError" in bad.error and bad.pause_seconds > 0
             assert isinstance(good.decision, Rest)
 
-    asyncio.run(run())
+    asyncio.run(passes())
     clusters._forget(("default", "bad"))
     assert errors("reconcile") == before + 5
 
@@ -60,3 +61,15 @@ def test_an_error_in_the_event_of_one_cluster_does_not_look_like_a_stalled_watch
     with contained("watch-event"):
         cached.feed(CLUSTERS, {"metadata": {"namespace": "default", "name": "bad", "resourceVersion": "7"}}, False)
     assert (cached.version(("default", "bad")), errors("watch-event")) == ("7", before + 1)
+
+
+def test_a_fixed_release_reaches_members_that_all_exit_on_the_same_entry() -> None:
+    world = settled(3)
+    for claim in world.of(CLAIMS):
+        world.refusals[claim["metadata"]["uid"]] = (72, "log entry 9 (Put by 'app') cannot be applied: KeyError")
+        world.objects.pop((PODS.plural, f"{claim['metadata']['name'].removeprefix('data-')}-0"))
+    run(world, 20)
+    assert "log entry 9" in str(world.status)
+    edit(world, version="0.7.1")
+    run(world, 100)
+    assert [pod["spec"]["containers"][0]["image"][-5:] for pod in world.of(PODS)] == ["0.7.1"] * 3

@@ -172,6 +172,9 @@ class Round:
         return causes
 
     def _raise_problems(self) -> None:
+        for member in self._cluster.members:  # A bug in a background job fails no request.
+            if member.running:
+                self.injector.problems += re.findall("continuing after an internal error.*", member.log_text())
         if self.injector.problems:
             raise NotHealed("\n".join(self.injector.problems))
 

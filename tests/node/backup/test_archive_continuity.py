@@ -569,3 +569,13 @@ def test_a_log_that_ends_before_the_applied_index_is_stored_in_bounded_segments(
     archiver.step()
     found = catalogue.read(world.storage)
     assert (len(found.segments), found.last().index) == (segments, 5)
+
+
+def test_a_bug_in_the_upload_of_a_snapshot_is_counted_and_the_upload_is_repeated(world, monkeypatch):
+    monkeypatch.setattr(archiver_module, "RETRY_SECONDS", 0.0)
+    with monkeypatch.context() as patch:
+        patch.setattr(archiver_module, "store_base_anchor", lambda *_: 1 / 0)
+        cluster, archiver = archived(world, 2)
+        archiver.wait_for_snapshot()
+    assert archiver.progress.internal_errors > 0
+    assert settle(archiver).progress.error is None and world.restore()[1] == cluster.state
