@@ -118,7 +118,8 @@ def explanation(failure: Failure, epoch: Epoch, faults: Sequence[InjectedFault] 
     for beginning, kinds in _LOCAL_CAUSES.items():
         if message.startswith(beginning):
             return "fault of the member's storage" if kinds & local else None
-    if message == WRITE_NOT_ACCEPTED.message and Kind.TERMINATE in local:
+    stops = [one for one in earlier if one.kind is Kind.TERMINATE and failure.member.name in one.members]
+    if message == WRITE_NOT_ACCEPTED.message and any(failure.invoked < (one.ended or math.inf) for one in stops):
         return "member that is shutting down"
     is_refused = message in (CATCH_UP_PENDING.message, WRITE_NOT_ACCEPTED.message)
     if is_refused and earlier and Condition.CATCHING_UP.value.meaning in failure.member.log_text():

@@ -117,7 +117,7 @@ class InjectedFault:
     ended: float = 0.0
     detail: str = ""
     members: tuple[str, ...] = ()
-    """The members whose storage the fault affects."""
+    """The members whose storage the fault affects, or that it shuts down."""
 
 
 class Deck:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from unittest.mock import patch
 
 import pytest
+from raftkv_node.api.errors import NO_LEADER
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.runtime.conditions import CATCH_UP_PENDING, WRITE_NOT_ACCEPTED
@@ -83,6 +84,42 @@ def restart_behind(stage: Stage):
     return node, patch.object(node.member, "step", download)
 
 
+def test_m20_a_leader_change_during_a_catch_up_proposes_no_write() -> None:
+    def script(stage: Stage) -> None:
+        node, downloading = restart_behind(stage)
+        with downloading:
+            stage.wait(3)
+            writes = []
+            for moment in range(14):
+                writes.append(send_put(stage, node))
+                if moment == 5:
+                    stage.transfer_now(stage.leader, stage.followers[1].id)
+                stage.wait(0.05)
+            stage.wait(2)
+        assert stage.followers[1].raft.is_leader
+        assert {write.error for write in writes} == {WRITE_NOT_ACCEPTED.message}
+
+    Stage(script).run()
+
+
+def test_calls_that_require_a_leader_survive_a_transfer_but_not_a_partition() -> None:
+    def script(stage: Stage) -> None:
+        node, writes = stage.leader, []
+        stage.transfer_now(node, stage.followers[0].id)
+        with patch("raftkv_node.server.node.availability.requires_leader", return_value=True):
+            for _ in range(20):
+                writes.append(send_put(stage, node))
+                stage.run_until(stage.now + 1)
+            stage.wait(1)
+            assert stage.followers[0].raft.is_leader and all(write.responses for write in writes)
+            stage.groups = [{node.id}, stage.nodes.keys() - {node.id}]
+            while node.member.leader_id:
+                stage.wait(0.05)
+            assert stage.write(node).error == NO_LEADER.message
+
+    Stage(script).run()
+
+
 def test_m20_a_short_catch_up_fails_no_call() -> None:
     def script(stage: Stage) -> None:
         node, downloading = restart_behind(stage)
@@ -102,19 +139,20 @@ def test_m20_a_long_catch_up_refuses_unproposed_calls_only_while_a_quorum_works(
         revision = stage.leader.member.store.revision
         with downloading:
             first = send_put(stage, node)  # The member knows no leader yet.
+            txn = send(stage, node, Method.TXN, rpc_pb2.TxnRequest(success=[{"request_range": {"key": b"k"}}]))
             stage.wait(4)
             held = send_put(stage, node)
             stage.wait(0.2)
             assert held.error is None
             stage.wait(0.3)
-            assert first.error == held.error == WRITE_NOT_ACCEPTED.message and held.has_goaway
+            assert first.error == txn.error == held.error == WRITE_NOT_ACCEPTED.message and held.has_goaway
             assert stage.range(node).error == stage.open_watch(node).error == CATCH_UP_PENDING.message
             assert stage.range(node, serializable=True).response
             assert not stage.call(node, Method.STATUS, rpc_pb2.StatusRequest()).response.errors
             assert stage.leader.member.store.revision == revision
 
             stage.groups = [{node.id}, stage.nodes.keys() - {node.id}]
-            stage.wait(3)
+            stage.wait(4)
             assert stage.open_watch(node).error is None
             stage.groups = []
         stage.wait(1)

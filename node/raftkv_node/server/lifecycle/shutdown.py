@@ -54,8 +54,7 @@ def shut_down(node: Node, logger: Logger) -> int:
     member = node.member
     if member is not None:
         member.begin_shutdown()
-    is_serving = member is not None and member.leader_id != 0 and node.refusal() is None and node.retiring is None
-    if not is_serving:
+    if not _can_serve(node):
         _refuse_calls(node)
     node.health.broadcast()
     if member is not None and node.retiring is None:
@@ -73,6 +72,15 @@ def shut_down(node: Node, logger: Logger) -> int:
         member.close()
     logger.info("stopped")
     return 0
+
+
+def _can_serve(node: Node) -> bool:
+    """Returns whether new calls can finish. A stopping follower keeps the ID of a leader that has exited."""
+    member = node.member
+    if member is None or node.refusal() is not None or node.retiring is not None:
+        return False
+    is_cut_off = not member.connected and member.configuration.all_voters != {member.raft.id}
+    return member.expects_leader(monotonic()) and not is_cut_off
 
 
 def _refuse_calls(node: Node) -> None:
@@ -117,8 +125,10 @@ def _drain_clients(node: Node) -> None:
             _reject_next_batch(node)
             continue
         frontend.end_waiting_calls(STOPPED)
-        if monotonic() >= deadline:
+        is_overdue = monotonic() >= deadline
+        if is_overdue or not _can_serve(node):
             _refuse_calls(node)
+        if is_overdue:
             frontend.reject_unproposed_writes()
             frontend.abandon()
         node.answers.flush()

@@ -13,6 +13,8 @@ from raftkv_node.raft import Raft
 from raftkv_node.server.consensus.storage_stall import MIN_TIMEOUT_SECONDS
 from raftkv_node.server.runtime.conditions import Ability, Condition, Conditions
 
+FIRST_ANNOUNCING_SERIES: Final = (0, 6)
+"""The first release whose heartbeats announce the leader's applied index."""
 GRACE_TIMEOUTS: Final = 2
 """Election timeouts of catching up during which calls wait, and none is rejected."""
 
@@ -29,6 +31,8 @@ class FirstCatchUp:
         self._conditions = conditions
         self._timeout_ticks = max(raft.config.election_ticks, round(MIN_TIMEOUT_SECONDS / tick_seconds))
         self._target_index = self._target_ticks = self._lagging_ticks = 0
+        self._bridged_ticks = 0
+        """Remaining ticks for which the last heartbeat counts. A new leader announces no index at first."""
 
     @property
     def holds_writes(self) -> bool:
@@ -38,11 +42,14 @@ class FirstCatchUp:
     @property
     def _is_lagging(self) -> bool:
         """Whether a working quorum is ahead. A member that rejects all calls anyway keeps the reason for that."""
-        return self._raft.served_index > 0 and self._conditions.can(Ability.SERVE_LOCALLY)
+        has_working_quorum = self._raft.served_index > 0 or self._bridged_ticks > 0
+        return has_working_quorum and self._conditions.can(Ability.SERVE_LOCALLY)
 
     def finish_if_caught_up(self, applied_index: int) -> bool:
         """Returns True, and clears the condition, once the member has caught up. No other call may follow that."""
         served_index = self._raft.served_index
+        if served_index:
+            self._bridged_ticks = self._timeout_ticks
         is_target_outdated = not self._target_index or self._target_ticks > self._timeout_ticks
         if is_target_outdated:
             self._target_index, self._target_ticks = served_index, 0
@@ -54,6 +61,7 @@ class FirstCatchUp:
     def tick(self, is_learner: bool) -> None:
         """A learner keeps the error that etcd's clients expect of it."""
         self._target_ticks += 1
+        self._bridged_ticks = max(0, self._bridged_ticks - 1)
         is_lagging = self._is_lagging and not is_learner
         if is_lagging:
             self._lagging_ticks += 1

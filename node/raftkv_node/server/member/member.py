@@ -31,7 +31,7 @@ from raftkv_node.raft import (
     Role,
     SoftState,
 )
-from raftkv_node.releases import FEATURE_LEVEL
+from raftkv_node.releases import FEATURE_LEVEL, series
 from raftkv_node.server.consensus.alarms import ClusterAlarms
 from raftkv_node.server.consensus.applier import Applier, Listener
 from raftkv_node.server.consensus.compaction import auto_compaction
@@ -49,7 +49,7 @@ from raftkv_node.server.datadir.dispute import DISPUTES_LEVEL, StoredDispute
 from raftkv_node.server.datadir.feature_level import FeatureLevelFile
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.leases.lessor import Lessor
-from raftkv_node.server.member.catch_up import FirstCatchUp
+from raftkv_node.server.member.catch_up import FIRST_ANNOUNCING_SERIES, FirstCatchUp
 from raftkv_node.server.member.configuration import ConfigurationTracker
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
@@ -145,6 +145,7 @@ class Member:
         self.history_purge = HistoryPurge(self.clock)
         self.removed_from_cluster = False
         self._leader_lost_at: float | None = self.clock()
+        self._last_leader_term = 0
         peer_generations = PeerGenerations(
             config.data_dir,
             workers,
@@ -379,8 +380,12 @@ class Member:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether this member has caught up with a working quorum since its start."""
-        return self._catch_up is None
+        """Whether this member has caught up with a working quorum since its start, as far as it can know."""
+        if self._catch_up is None:
+            return True
+        leader = self.admission.runs.get(self.leader_id)
+        has_older_leader = leader is not None and (series(leader.release) or (0, 0)) < FIRST_ANNOUNCING_SERIES
+        return has_older_leader and self.store.applied_index >= self.raft.commit_index
 
     @property
     def may_vote(self) -> bool:
@@ -595,6 +600,17 @@ class Member:
                 self._timestamps.tick(now, self.feature_level)
         self._act_on_conditions(now)
 
+    def expects_leader(self, now: float) -> bool:
+        """Whether a leader is known, or has just been replaced by a new term, as in a leadership transfer.
+
+        A member that is cut off stays in its term, because its pre-votes fail.
+        """
+        if self.leader_id:
+            return True
+        election_seconds = self.config.election_timeout / 1000
+        is_recent = self._leader_lost_at is None or now - self._leader_lost_at < election_seconds / 2
+        return is_recent and self.raft.term > self._last_leader_term > 0
+
     def has_lost_leader(self, now: float) -> bool:
         """Whether no leader has been known for so long that streams which require one are closed, as in etcd."""
         return (
@@ -754,7 +770,7 @@ class Member:
                 self.writes.fastest_commit_seconds = 0.0
                 self.metrics.leader_changes += 1
                 self._logger.info("the leader changed", id=format_id(state.leader_id), term=state.term, own=is_leader)
-            self._leader_lost_at = None
+            self._leader_lost_at, self._last_leader_term = None, state.term
         elif self._leader_lost_at is None:
             self._leader_lost_at = now
             self._logger.warn("no leader", term=state.term)

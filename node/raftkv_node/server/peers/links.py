@@ -49,8 +49,8 @@ REFUSED_PAUSE_SECONDS: Final = 1.0
 REFUSALS_REPEATED_SECONDS: Final = 60.0
 """Interval at which the same rejection is logged again. A rejected peer retries many times per second."""
 MAX_LOGGED_REFUSALS: Final = 1000
-LARGE_MESSAGE_BYTES: Final = 64 << 10
-"""A message of this size ends its frame. A peer reads only whole frames, so on a slow link a frame with many appends
+FULL_FRAME_BYTES: Final = 256 << 10
+"""A frame of this size takes no further message. A peer reads only whole frames, so on a slow link a much larger one
 would silence the leader for longer than an election timeout."""
 MAX_HELD_BYTES: Final = 4 << 20
 """Once a connection with an undecided hello has received this many bytes, its further frames are dropped."""
@@ -633,6 +633,7 @@ class Peers:
         """Sends Raft messages. A message that cannot be sent is dropped, and its recipient is added to `dropped`."""
         frames: list[tuple[int, list[bytes]]] = []
         open_frames: dict[int, list[bytes]] = {}
+        open_bytes = 0
         routes = self._route
         for message in messages:
             to = message.to
@@ -646,8 +647,9 @@ class Peers:
             if message.type != APPEND_RESPONSE or message.flags & REJECT:
                 parts[0] = _RAFT
             frame_message(message, parts)
-            if message.entries.size_bytes + len(message.data) >= LARGE_MESSAGE_BYTES:
-                del open_frames[to]
+            open_bytes += message.entries.size_bytes + len(message.data)
+            if open_bytes >= FULL_FRAME_BYTES:
+                open_frames, open_bytes = {}, 0
         queued = [(routes[to], b"".join(parts)) for to, parts in frames]
         sizes = self._transport.peer_send(queued)
         assert len(sizes) == len(queued)

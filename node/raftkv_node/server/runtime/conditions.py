@@ -164,6 +164,11 @@ class Conditions:
         """Returns the reason why `ability` is withdrawn, or an empty string."""
         return self._obstacles.get(ability, "")
 
+    def error_without_effect(self, method: int, error: EtcdError) -> EtcdError:
+        """Returns the error for a failed call that has changed nothing, so that a released client retries it (M20)."""
+        is_released = error.grpc_code == UNAVAILABLE and not self.can(Ability.KEEP_CLIENTS)
+        return WRITE_NOT_ACCEPTED if is_released and method in RETRIED_LIKE_WRITES else error
+
     def _combine(self) -> None:
         active = [condition for condition in Condition if condition in self._reasons]
         self._obstacles = {ability: self._reasons[one] for one in reversed(active) for ability in one.value.withdraws}

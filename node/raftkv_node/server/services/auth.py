@@ -21,7 +21,7 @@ from raftkv_node.server.auth.password_queue import Job, PasswordQueue
 from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, PASSWORD_TOO_LONG, hash_password, password_matches
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import ClientCall
-from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED, Ability
+from raftkv_node.server.runtime.conditions import Ability
 from raftkv_node.server.runtime.faults import guarded
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.member_service import MemberService
@@ -39,7 +39,6 @@ from raftkv_node.store.errors import (
     REQUEST_TOO_LARGE,
     ROLE_NOT_FOUND,
     TOO_MANY_REQUESTS,
-    UNAVAILABLE,
     UNKNOWN,
     USER_NOT_FOUND,
     EtcdError,
@@ -171,8 +170,7 @@ class AuthService(MemberService):
 
     def _fail_login(self, call: ClientCall, error: EtcdError) -> None:
         """Lets a released client retry elsewhere (M20). A token that was never returned has no effect."""
-        is_released = error.grpc_code == UNAVAILABLE and not self._member.conditions.can(Ability.KEEP_CLIENTS)
-        call.error(WRITE_NOT_ACCEPTED if is_released else error)
+        call.error(self._member.conditions.error_without_effect(call.method, error))
 
     def _user_with_password(self, name: str) -> auth_pb2.User | EtcdError:
         """Returns the user `name`, or the error if no password can log in as that user."""

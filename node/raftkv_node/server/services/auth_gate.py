@@ -131,7 +131,7 @@ class AuthGate:
         calls.keep([at for at, call_id in enumerate(calls.call_ids) if call_id in self._waiting])
         self._waiting.difference_update(calls.call_ids)
         if error is not None:
-            self._fail(calls.call_ids, error)
+            self._fail(calls.call_ids, self._member.conditions.error_without_effect(calls.method, error))
         elif calls.call_ids:
             calls.has_caught_up = True
             resume(calls)

@@ -30,7 +30,7 @@ from raftkv_node.server.services.damage_gate import without_damaged_values
 from raftkv_node.server.services.reads import Read, ReadService
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import encode_caller
-from raftkv_node.store.errors import TOO_MANY_REQUESTS
+from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.store import Store
 
 _GROWING: Final = frozenset({commands.PUT, commands.TXN, commands.LEASE_GRANT, commands.LEASE_GRANT_WITH_ID})
@@ -108,7 +108,7 @@ class KVService:
             return
         read_index, size_bytes = self._member.reads, bytes_of(calls.messages)
         if not read_index.needs_reserve(size_bytes):
-            resume = partial(self._read_service.add, calls, linearizable)
+            resume = partial(self._resume_read, calls, linearizable)
             read_index.add(resume, calls.received_at, size_bytes, calls.user, len(linearizable))
             return
         positions = {call_id: at for at, call_id in enumerate(calls.call_ids)}
@@ -116,7 +116,12 @@ class KVService:
             call = calls.part([positions[read[0]]])  # A waiting read must not keep the rejected requests in memory.
             call.current_user_of = calls.current_user_of
             client, size_bytes = self._scheduler.clients.of(read[0], calls.user), CALL_BYTES + len(call.messages[0])
-            read_index.add(partial(self._read_service.add, call, [read]), calls.received_at, size_bytes, client)
+            read_index.add(partial(self._resume_read, call, [read]), calls.received_at, size_bytes, client)
+
+    def _resume_read(self, calls: Calls, reads: Sequence[Read], error: EtcdError | None) -> None:
+        if error is not None:  # Clients treat a read-only Txn like a write.
+            error = self._member.conditions.error_without_effect(calls.method, error)
+        self._read_service.add(calls, reads, error)
 
     def _write(self, kind: int, admitted: Admitted, calls: Calls, extra_costs: dict[int, int] | None = None) -> None:
         """Passes valid writes to `FairWrites`, unless the member is overloaded or they exceed the database quota."""

@@ -144,11 +144,11 @@ def test_frames_stay_on_a_working_connection_and_only_its_loss_is_reported(fixtu
     assert fixture.metrics.peer_sent_bytes[OTHER] >= sum(len(frame) for _, frame in fixture.transport.sent)
 
 
-def test_a_frame_ends_with_its_first_large_message(fixture: Fixture) -> None:
+def test_a_full_frame_takes_no_further_message(fixture: Fixture) -> None:
     fixture.up(OTHER)
-    large = Message(MessageType.APPEND, OWN, OTHER, 1, entries=EntryBlock([Entry(1, 1, 0, bytes(1 << 20))]))
-    fixture.peers.send([heartbeat(OTHER), large, large, heartbeat(OTHER), heartbeat(OTHER)])
-    assert [len(frame) >> 20 for _, frame in fixture.transport.sent] == [1, 1, 0]
+    large = Message(MessageType.APPEND, OWN, OTHER, 1, entries=EntryBlock([Entry(1, 1, 0, bytes(100_000))]))
+    fixture.peers.send([large] * 7)
+    assert [len(frame) // 100_000 for _, frame in fixture.transport.sent] == [3, 3, 1]
 
 
 def test_a_peer_that_dials_again_has_abandoned_its_earlier_connection(fixture: Fixture) -> None:
