@@ -70,7 +70,7 @@ _OTHER_STEPS: Final[Checks] = (
     (READY, next_step.choose_data),
     (READY, next_step.overridden_change),
     (READY, next_step.clear_alarm),
-    (READY, next_step.stuck_pod),
+    (READY, next_step.stopped_voters),
     (READY, next_step.no_step),
 )
 """The steps for a cluster that needs no repair now. The last row always has a finding."""

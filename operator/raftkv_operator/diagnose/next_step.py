@@ -12,10 +12,12 @@ from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.diagnose.case import Case
 from raftkv_operator.diagnose.dispute import describe_dispute
 from raftkv_operator.diagnose.finding import Finding
+from raftkv_operator.diagnose.remedies import member_names
 from raftkv_operator.diagnose.silent_waits import silent_wait
 
 _NEED_OPERATOR: Final = ("AddNode", "ChooseData", "GrowVolumes", "Recover", "ReplaceMembers", "UndoEdit")
 """Remedies that have no effect while the cluster is paused."""
+_WAITS_FOR_VOTERS: Final = ("NoLeader", "Restart", "Replace", "Move", "Wake")
 
 
 def prerequisite(case: Case) -> Finding | None:
@@ -90,16 +92,19 @@ def clear_alarm(case: Case) -> Finding | None:
     return None if case.alarm is None or must_resume else _offer(case, case.alarm.remedy)
 
 
-def stuck_pod(case: Case) -> Finding | None:
-    """Names a pod for which a cluster without a leader waits, if no other cause is known (J23)."""
-    needs_leader = case.is_open and not case.spec.hibernates and case.observed.configuration is None
-    has_known_cause = _open_cause(case) or any("message" in member for member in case.members)
-    if not needs_leader or has_known_cause:
+def stopped_voters(case: Case) -> Finding | None:
+    """Names the voters for which a cluster without a leader waits, if no other cause is known (J23)."""
+    observed = case.observed
+    awaits_leader = case.is_open and observed.configuration is None and case.decision.kind in _WAITS_FOR_VOTERS
+    voters = [member for member in case.members if member.get("role") == "Voter"]
+    has_known_cause = _open_cause(case) or any("message" in voter for voter in voters)
+    stopped = [voter["number"] for voter in voters if not observed.runs_on_live_host(voter["number"])]
+    if not awaits_leader or has_known_cause or not stopped:
         return None
-    for member in case.members:
-        if found := silent_wait(case.observed, member["number"]):
+    for number in stopped:
+        if found := silent_wait(observed, number):
             return replace(found, remedy=None)  # The pod may still start. A stall offers the remedy.
-    return None
+    return Finding(evidence=f"voters that are not running: {member_names(observed, stopped)}")
 
 
 def no_step(case: Case) -> Finding:

@@ -131,6 +131,10 @@ class OutageWorld(World):
     def _fault(self, pod: Object) -> str:
         return self._injected.get(pod["metadata"]["uid"], "")
 
+    def fails_to_start(self, pod: Object) -> bool:
+        """A stuck kubelet may never recover, so ``status.recovery`` may give the last resort for it."""
+        return self._fault(pod) == "silence" or super().fails_to_start(pod)
+
     def disk_of(self, pod: Object) -> Disk | None:
         return super().disk_of(pod) if self._fault(pod) in ("", "crashing sidecar") else None
 
