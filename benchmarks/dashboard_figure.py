@@ -56,8 +56,12 @@ class Recording:
                 text(0.1, top - 0.05, panel["title"], size=11, weight="bold")
                 continue
             text(left, top - 0.08, panel["title"], size=9)
+            empty = panel["fieldConfig"]["defaults"].get("noValue", "No data")
+            if panel["type"] == "table":
+                text(left, top - 0.45, "\n".join(name for name, _ in series) or empty, size=9)
+                continue
             if not series or panel["type"] == "stat":
-                text(left, top - 0.45, ", ".join(_last_value(panel, one) for one in series) or "No data", size=18)
+                text(left, top - 0.45, ", ".join(_last_value(panel, one) for one in series) or empty, size=18)
                 continue
             wide = grid["w"] * _COLUMN_INCHES - _LEFT_INCHES - _RIGHT_INCHES
             high = grid["h"] * _ROW_INCHES - _TITLE_INCHES - _LEGEND_INCHES
@@ -94,4 +98,6 @@ def _last_value(panel: Panel, series: Series) -> str:
     if "name" in panel["options"].get("textMode", ""):
         return name
     value = points[-1][1]
+    if panel["fieldConfig"]["defaults"]["unit"] == "percentunit":
+        return f"{value:.0%}"  # PercentFormatter requires an axis.
     return _formatter(panel)(float(f"{value:.3g}")) if math.isfinite(value) else "No data"

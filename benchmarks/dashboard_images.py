@@ -35,7 +35,7 @@ _SCRAPE_SECONDS = 5
 _VARIABLES = {
     "namespace": "default",
     "cluster": NAME,
-    # Four scrape intervals, as in Grafana.
+    # Four scrape intervals, as in Grafana if a query's Min step is lowered to the scrape interval.
     "__rate_interval": f"{4 * _SCRAPE_SECONDS}s",
 }
 _PAUSE_SECONDS = 30.0

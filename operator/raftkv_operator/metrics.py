@@ -131,6 +131,12 @@ _CONDITION = Gauge(
     [*_CLUSTER, "type", "status"],
     registry=REGISTRY,
 )
+_UNAVAILABLE = Gauge(
+    "raftkv_operator_cluster_unavailable",
+    "1 while the condition Available is False, with its reason. Otherwise the series is absent.",
+    [*_CLUSTER, "reason"],
+    registry=REGISTRY,
+)
 _condition_types: set[str] = set()
 """Every type that was exported. Some conditions are absent while all is well, and their series must then be removed."""
 _margins: dict[tuple[str, str], float] = {}
@@ -244,7 +250,10 @@ def update_conditions(namespace: str, name: str, status: ClusterStatus) -> None:
     _condition_types.update(present)
     for kind in _condition_types - present:
         _CONDITION.remove_by_labels({"namespace": namespace, "cluster": name, "type": kind})
+    _UNAVAILABLE.remove_by_labels({"namespace": namespace, "cluster": name})
     for condition in status.get("conditions", ()):
+        if (condition["type"], condition["status"]) == ("Available", "False"):
+            _UNAVAILABLE.labels(namespace, name, condition["reason"]).set(1)
         for value in ("True", "False", "Unknown"):
             _CONDITION.labels(namespace, name, condition["type"], value).set(condition["status"] == value)
 
@@ -269,7 +278,7 @@ def remove_cluster(namespace: str, name: str) -> None:
     _margins.pop((namespace, name), None)
     for gauge in _PER_CLUSTER:
         gauge.remove_by_labels({"namespace": namespace, "cluster": name})
-    for gauge in (_CONDITION, _CERTIFICATE):
+    for gauge in (_CONDITION, _UNAVAILABLE, _CERTIFICATE):
         gauge.remove_by_labels({"namespace": namespace, "cluster": name})
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 from raftkv_node.server.consensus.alarms import FENCES
 from raftkv_operator import metrics
@@ -37,6 +39,12 @@ _WELL = {
     f"raftkv_operator_cluster_spec_replicas{{{_CLUSTER}}}": "3+0x60",
     f"raftkv_operator_cluster_ready_replicas{{{_CLUSTER}}}": "3+0x60",
     _WEAK: "0+0x60",
+    f'raftkv_operator_cluster_unavailable{{{_CLUSTER}, reason="NoReadyMembers"}}': "_x60",
+    f'raftkv_operator_namespace_watched{{{_OPERATOR}, watched_namespace="shop"}}': "1+0x60",
+    f"raftkv_commits_stalled{{{_MEMBER}}}": "0+0x60",
+    f"etcd_server_proposals_failed_total{{{_MEMBER}}}": "0+1x60",
+    f'raftkv_peer_dial_failing{{{_BY_HAND}, To="b2"}}': "0+0x60",
+    'etcd_server_id{job="mine", instance="10.0.0.4:2379", server_id="b2"}': "1+0x60",
     f"raftkv_operator_cluster_deleted_claims{{{_CLUSTER}}}": "0+0x60",
     f"raftkv_operator_cluster_quorum_expected{{{_CLUSTER}}}": "1+0x60",
     _STALLED: "0+0x60",
@@ -86,6 +94,11 @@ _WELL = {
 _TRIGGERS = {
     "RaftKVNoLeader": {f"etcd_server_has_leader{{{_MEMBER}": "0+0x60"},
     "RaftKVQuorumLost": {"raftkv_operator_cluster_quorum_margin": "-1+0x60"},
+    "RaftKVCommitsStalled": {"raftkv_commits_stalled": "1+0x60"},
+    "RaftKVNoReadyMembers": {"raftkv_operator_cluster_unavailable": "1+0x60"},
+    "RaftKVWritesFailing": {"adr_log_commit_duration_seconds": "9+0x60"},
+    "RaftKVPeerUnreachable": {"raftkv_peer_dial_failing": "1+0x60"},
+    "RaftKVNamespaceUnwatched": {"raftkv_operator_namespace_watched": "0+0x60"},
     "RaftKVQuorumUnknown": {_UNKNOWN: "1+0x60"},
     "RaftKVQuorumAtRisk": {"raftkv_operator_cluster_quorum_margin": "0+0x60"},
     "RaftKVMembersNotReady": {"raftkv_operator_cluster_ready_replicas": "2+0x60"},
@@ -146,8 +159,51 @@ def _case(changes: dict[str, str], fires: str) -> dict[str, Any]:
     }
 
 
-def test_each_alert_fires_only_for_its_own_condition(tmp_path: Path) -> None:
-    promtool = unpacked(("promtool",)) / "promtool"
+def _resampled(values: str, per_minute: int) -> str:
+    """Converts a series with one sample per minute, in promtool's notation, to a shorter scrape interval."""
+    terms = []
+    for term in values.split():
+        if term == "stale":
+            terms += ["stale", *["_"] * (per_minute - 1)]
+        elif term.startswith("_x"):
+            terms.append(f"_x{int(term[2:]) * per_minute}")
+        else:
+            first, step, count = re.split("[+x]", term)
+            terms.append(f"{first}+{int(step) / per_minute}x{(int(count) + 1) * per_minute - 1}")
+    return " ".join(terms)
+
+
+def _check(cases: list[dict[str, Any]], scrape_seconds: int, directory: Path) -> None:
+    for case in cases:
+        case["interval"] = f"{scrape_seconds}s"
+        for series in case["input_series"]:
+            series["values"] = _resampled(series["values"], 60 // scrape_seconds)
+    file = directory / "test.json"
+    file.write_text(json.dumps({"rule_files": [str(ALERTS.resolve())], "tests": cases}))
+    command = [unpacked(("promtool",)) / "promtool", "test", "rules", file]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("scrape_seconds", [15, 30, 60])
+def test_failing_writes_are_pending_within_two_minutes_and_one_failure_never_fires(
+    tmp_path: Path, scrape_seconds: int
+) -> None:
+    def case(failures: str, expression: str, minute: int, count: int) -> dict[str, Any]:
+        changes = {"adr_log_commit": "0+60x9 600+0x50", "etcd_server_proposals_failed": f"0+0x10 {failures}"}
+        samples = [{"labels": "{}", "value": count}]
+        check = {"expr": f"count({expression}) or vector(0)", "eval_time": f"{minute}m", "exp_samples": samples}
+        return {**_case(changes, ""), "promql_expr_test": [check]}
+
+    lasting = case("1+60x50", 'ALERTS{alertname="RaftKVWritesFailing"}', 12, 1)
+    single = case("1+0x50", 'max_over_time(ALERTS{alertstate="firing"}[1h])', 20, 0)
+    _check([lasting, single], scrape_seconds, tmp_path)
+
+
+@pytest.mark.parametrize(
+    "scrape_seconds", [60, *(pytest.param(seconds, marks=pytest.mark.long) for seconds in (15, 30))]
+)
+def test_each_alert_fires_only_for_its_own_condition(tmp_path: Path, scrape_seconds: int) -> None:
     assert sorted(_TRIGGERS) == sorted(rule["alert"] for rule in _rules())
     cases = [_case({}, ""), *(_case(changes, name) for name, changes in _TRIGGERS.items())]
     cases.append(_case({f"up{{{_MEMBER}": "0+0x60"}, ""))  # the operator reports on pods
@@ -160,16 +216,14 @@ def test_each_alert_fires_only_for_its_own_condition(tmp_path: Path) -> None:
         cases.append(_case({**_TRIGGERS[alert], "raftkv_operator_cluster_quorum_expected": "0+0x60"}, ""))
     unreachable = {f"up{{{_BY_HAND}": "1+0x56 0+0x3", 'etcd_server_has_leader{job="mine"': "1+0x56 stale"}
     cases.append(_case(unreachable, "RaftKVNoLeader"))
-    # The operator's gauges keep their last values while it cannot reach the API server or parse the spec.
+    # The members' alert does not depend on the operator noticing the outage.
     killed = {f"up{{{_MEMBER}": "1+0x56 0+0x3", f"etcd_server_has_leader{{{_MEMBER}": "1+0x56 stale"}
     cases.append(_case(killed, "RaftKVNoLeader"))
     cases.append(_case({**killed, "raftkv_operator_cluster_quorum_expected": "0+0x60"}, ""))
     restarted = {"raftkv_archive_drill_last_success": "-200000+0x30 stale _x8 -200000+0x20"}
     cases.append(_case(restarted, "RaftKVRestoreDrillOverdue"))
-    file = tmp_path / "test.yaml"
-    file.write_text(yaml.safe_dump({"rule_files": [str(ALERTS.resolve())], "tests": cases}))
-    done = subprocess.run([str(promtool), "test", "rules", str(file)], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    cases.append(_case({**_TRIGGERS["RaftKVPeerUnreachable"], "etcd_server_id": "1+0x30 stale"}, ""))
+    _check(cases, scrape_seconds, tmp_path)
 
 
 def test_the_operator_exports_every_operator_metric_that_alerts_use() -> None:

@@ -42,6 +42,10 @@ def test_a_custom_cluster_label_replaces_the_default_in_every_query_and_legend(r
     assert any('rkv=\\"$cluster' in text for text in texts)
 
 
+def test_the_link_to_a_cluster_passes_the_custom_label_to_the_dashboard_variable(release: Release) -> None:
+    assert "&var-cluster=${__data.fields.rkv}&" in json.dumps(release.of("ConfigMap"))
+
+
 def test_each_namespace_has_a_pod_monitor_for_its_own_pods(release: Release) -> None:
     monitors = [monitor for monitor in release.of("PodMonitor") if monitor["metadata"]["name"].endswith("-members")]
     assert sorted(monitor["metadata"]["namespace"] for monitor in monitors) == ["bank", "raftkv-system", "shop"]

@@ -76,3 +76,11 @@ def test_j20_a_missing_quorum_stays_exported_while_the_cluster_cannot_be_observe
     world.step(loop)
     fail_passes(world, loop, monkeypatch, ("select",))
     assert gauge("quorum_margin") == -1
+
+
+def test_the_reason_for_unavailability_is_exported_only_while_it_applies() -> None:
+    world = settled(1)
+    for replicas, expected in ((0, 1), (1, None)):
+        world.scale(replicas)
+        world.settle()
+        assert gauge("unavailable", reason="Hibernated") == expected

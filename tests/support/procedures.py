@@ -76,6 +76,9 @@ BENCH_JOB = Procedure("log-buffer-media.md", "## Measure the gain", _APPLY, "kub
 SIZES = Procedure("planning.md", "# Plan hardware and sizes", "spec:")
 BENCHMARK = Procedure("planning.md", "## Test your cluster", _IN_TOOLBOX, "etcdctl")
 TLS = Procedure("connect.md", "## TLS", _PATCH, _WAIT, "containers:", "https://")
+DELETED_NAMESPACE = Procedure(
+    "troubleshoot.md", "### A namespace of a limited operator was deleted", "kubectl get", _WAIT, "helm upgrade"
+)
 SCALE = Procedure("scale.md", "## Add or remove members", "kubectl scale", _WAIT, "kubectl get")
 UPGRADE = Procedure("upgrade.md", "## With the operator", "kubectl get", "helm upgrade", _PATCH, _WAIT)
 ROLL_OUT_REBUILD = Procedure("build.md", "## Roll out the rebuilt images", "helm upgrade", _PATCH, _WAIT, "kubectl get")

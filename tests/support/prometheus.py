@@ -54,9 +54,9 @@ class Prometheus:
         found: list[dict[str, Any]] = self._ask(f"query_range?{urllib.parse.urlencode(asked)}").get("result", [])
         return found
 
-    def alerts(self) -> list[dict[str, Any]]:
-        """Returns the firing alerts, with their annotations."""
-        return [one for one in self._ask("alerts").get("alerts", []) if one["state"] == "firing"]
+    def alerts(self, states: Sequence[str] = ("firing",)) -> list[dict[str, Any]]:
+        """Returns the alerts in these states, with their annotations."""
+        return [one for one in self._ask("alerts").get("alerts", []) if one["state"] in states]
 
 
 @contextmanager

@@ -30,6 +30,40 @@ groups:
             has lost its quorum or has no leader.
           runbook: docs/alerts.md#raftkvquorumlost
 
+      - alert: RaftKVCommitsStalled
+        expr: max by (job, namespace, cluster) (raftkv_commits_stalled) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Writes to {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
+            fail because disks are stalled.
+          runbook: docs/alerts.md#raftkvcommitsstalled
+
+      - alert: RaftKVNoReadyMembers
+        expr: raftkv_operator_cluster_unavailable{reason="NoReadyMembers"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Injected containers keep all pods of
+            {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
+            unready, so its Service has no endpoints.
+          runbook: docs/alerts.md#raftkvnoreadymembers
+
+      - alert: RaftKVWritesFailing
+        # Any commit resets the timer. A single failure leaves the window before the alert fires.
+        expr: >-
+          sum by (job, namespace, cluster) (rate(etcd_server_proposals_failed_total[5m])) > 0
+          and sum by (job, namespace, cluster) (irate(adr_log_commit_duration_seconds_count[5m])) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Writes to {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
+            time out, and none is committed. Check the members' disks and the network between them.
+          runbook: docs/alerts.md#raftkvwritesfailing
+
       - alert: RaftKVQuorumUnknown
         expr: raftkv_operator_cluster_condition{type="Available", status="Unknown"} == 1
         for: 5m
@@ -92,6 +126,20 @@ groups:
           summary: The member at {{ $labels.instance }} is unreachable.
           runbook: docs/alerts.md#raftkvmemberdown
 
+      - alert: RaftKVPeerUnreachable
+        # The join leaves out a peer that is down, which other alerts report.
+        expr: >-
+          (raftkv_peer_dial_failing == 1) * on (job, namespace, cluster, To) group_left (peer)
+          topk by (job, namespace, cluster, To) (1, label_replace(label_replace(label_replace(etcd_server_id,
+          "To", "$1", "server_id", "(.+)"), "peer", "$1", "instance", "(.+)"), "peer", "$1", "pod", "(.+)"))
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.pod $labels.instance }}
+            cannot connect to the running member {{ $labels.peer }}. Check the network between them.
+          runbook: docs/alerts.md#raftkvpeerunreachable
+
       - alert: RaftKVDurabilityTooWeak
         # Covers every reason of the condition. The metric has no label for the reason, and each reason stops a member.
         expr: >-
@@ -113,7 +161,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: >-
-            {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} cannot copy its log buffer to disk.
+            The disk of {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} is stalled and completes
+            no write of the log.
           runbook: docs/alerts.md#raftkvdrainstalled
 
       - alert: RaftKVLogBufferNearlyFull
@@ -306,6 +355,17 @@ groups:
         annotations:
           summary: No operator is active in {{ $labels.namespace }}, so alerts that depend on its metrics cannot fire.
           runbook: docs/alerts.md#raftkvoperatormissing
+
+      - alert: RaftKVNamespaceUnwatched
+        expr: raftkv_operator_namespace_watched == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The operator {{ $labels.pod }} cannot watch
+            {{ with $labels.watched_namespace }}the namespace {{ . }}{{ else }}any namespace{{ end }},
+            so it neither manages nor monitors the clusters there.
+          runbook: docs/alerts.md#raftkvnamespaceunwatched
 
       - alert: RaftKVBackupMissing
         expr: time() - raftkv_operator_backup_due_timestamp_seconds > 3600

@@ -14,8 +14,9 @@ metadata:
   {{- end }}
 data:
   {{ base $path }}: |-
-    {{- /* The label occurs in matchers, at the end of label lists, and in legends. */}}
-    {{- $renamed := printf "%s${1}" (include "raftkv-operator.clusterLabel" $) }}
-    {{- regexReplaceAll `\bcluster(=|!=|\)|}})` ($.Files.Get $path) $renamed | trim | nindent 4 }}
+    {{- /* The label occurs in matchers, at the end of label lists, in legends and in links. The variable keeps its name. */}}
+    {{- $label := include "raftkv-operator.clusterLabel" $ }}
+    {{- $renamed := printf "%s${1}" $label }}
+    {{- regexReplaceAll `\bcluster(=|!=|\)|})` ($.Files.Get $path) $renamed | replace (printf "var-%s=" $label) "var-cluster=" | trim | nindent 4 }}
 {{- end }}
 {{- end }}

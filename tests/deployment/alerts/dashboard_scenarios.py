@@ -54,7 +54,7 @@ class Delayable(NodeProcess):
 
 
 @contextmanager
-def _monitored(stage: Stage, name: str, mode: str, pods: bool = True) -> Iterator[tuple[Cluster, Panels, Links]]:
+def monitored(stage: Stage, name: str, mode: str, pods: bool = True) -> Iterator[tuple[Cluster, Panels, Links]]:
     """Runs three members, with `name` as their job, namespace and cluster label."""
     port = free_peer_port()
 
@@ -120,7 +120,7 @@ def _delayed(panels: Panels, title: str) -> set[str]:
 
 def slow_disks(stage: Stage) -> None:
     """Flushes are slow in disk mode, and authenticated clients write through the leader or a Raft follower."""
-    with _monitored(stage, "disks", "disk") as (made, panels, _):
+    with monitored(stage, "disks", "disk") as (made, panels, _):
         leader, follower, other = _roles(made)
         enable(leader)
         for member in (leader, follower, other):
@@ -142,7 +142,7 @@ def slow_disks(stage: Stage) -> None:
 
 def slow_links(stage: Stage) -> None:
     """The links between the members are slow."""
-    with _monitored(stage, "links", "adr") as (made, panels, links):
+    with monitored(stage, "links", "adr") as (made, panels, links):
         leader, follower, _ = _roles(made)
         links.set(list(permutations(_NUMBERS, 2)), Rule(delay_ms=DELAY_SECONDS * 1000 / 2))
         for member, causes in ((leader, {"replicate"}), (follower, {"replicate", "quorum"})):
@@ -154,7 +154,7 @@ def slow_links(stage: Stage) -> None:
 
 def flood(stage: Stage) -> None:
     """Clients keep far more writes in flight than a member proposes at once."""
-    with _monitored(stage, "flood", "adr") as (made, panels, _):
+    with monitored(stage, "flood", "adr") as (made, panels, _):
         for member in _roles(made)[:2]:
             _measure(
                 panels, member, {"queue", "apply"}, "--clients=10000", "--conns=20", "--duration=5s", "--val-size=8"
@@ -164,7 +164,7 @@ def flood(stage: Stage) -> None:
 def outage(stage: Stage) -> None:
     """One member is killed under load, and then all. A healthy etcd is scraped in the same namespace."""
     with (
-        _monitored(stage, "outage", "disk", pods=False) as (made, panels, _),
+        monitored(stage, "outage", "disk", pods=False) as (made, panels, _),
         etcd(stage.folder / "etcd") as other,
         stage.scraped(other.endpoint, job="real-etcd", namespace="outage", cluster="etcd"),
         writing(other.endpoint),
@@ -179,10 +179,11 @@ def outage(stage: Stage) -> None:
         _roles(made)[1].kill()
         panels.expect({**healthy, **dict.fromkeys(without, (1, "red"))})
         made.kill_all()
-        unknown = ("Leader", "Alarms", "Commit p99", "Writes", "Durability", "Leader changes (1 h)")
+        unknown = ("Alarms", "Commit p99", "Writes", "Durability", "Leader changes (1 h)")
         panels.expect(
             {
                 "Members with a leader": (0, "red"),
+                "Leader": (0, "red"),
                 "Fleet: Clusters without a leader": (1, "red"),
                 **dict.fromkeys(without, (3, "red")),
                 **dict.fromkeys((*unknown, "Fleet: Writes of all clusters", "Fleet: Clusters with an alarm"), NO_DATA),
@@ -196,7 +197,7 @@ def outage(stage: Stage) -> None:
 
 def corrupt(stage: Stage) -> None:
     """Writes are stopped as for a final backup, and then a member gets a CORRUPT alarm."""
-    with _monitored(stage, "corrupt", "adr") as (made, panels, _):
+    with monitored(stage, "corrupt", "adr") as (made, panels, _):
         maintenance, request = Client(made.leader()).maintenance, rpc_pb2.AlarmRequest
         member_id = maintenance.Status(rpc_pb2.StatusRequest()).header.member_id
         titles = ("Alarms", "Fleet: Clusters with an alarm")

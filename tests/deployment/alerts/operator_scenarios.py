@@ -134,6 +134,20 @@ def operator_cannot_read(stage: Stage, kubectl: Kubectl) -> None:
         _set_operator_rules(kubectl, rules)
 
 
+def operator_cannot_watch(stage: Stage, kubectl: Kubectl) -> None:
+    """The operator loses its permissions, as it does in a deleted namespace. This would also affect other scenarios."""
+    Trial(kubectl, "unwatched", "for-others", replicas=1, logBuffer=DISK, **_CALM).create()
+    health = 'raftkv_operator_cluster_ready_replicas{cluster="unwatched"}'
+    stage.wait_for(health)
+    rules = json.loads(kubectl.everywhere("get", "clusterrole", "raftkv-operator", "-o", "json"))["rules"]
+    with stage.expect_firing("the operator's role is empty", "RaftKVNamespaceUnwatched", pod=OPERATOR["pod"]):
+        _set_operator_rules(kubectl, [])
+    stage.wait_for(f"absent({health})")
+    with stage.expect_resolved("RaftKVNamespaceUnwatched", pod=OPERATOR["pod"]):
+        _set_operator_rules(kubectl, rules)
+    stage.wait_for(f"{health} == 1")
+
+
 def operator_suspended(stage: Stage, kubectl: Kubectl) -> None:
     """The operator's process is suspended with SIGSTOP."""
     pids = processes(r"raftkv operator ", kubectl.folder)
@@ -148,7 +162,7 @@ def operator_suspended(stage: Stage, kubectl: Kubectl) -> None:
 
 LOOKING: Final = ("get", "list", "watch")
 SIDE_BY_SIDE: Final = (hosts_down, weak_durability, backups_failing, never_started, restored, claim_deleted)
-LAST: Final = (operator_forbidden, operator_cannot_read, operator_suspended)
+LAST: Final = (operator_forbidden, operator_cannot_read, operator_cannot_watch, operator_suspended)
 
 
 def _object(version: str, kind: str, name: str, spec: dict[str, Any]) -> dict[str, Any]:

@@ -22,20 +22,23 @@ from tests.deployment.alerts.dashboard_scenarios import CONCURRENT, TIMED
 from tests.deployment.alerts.harness import Row, Stage, listen, write_rules
 from tests.deployment.alerts.operator_scenarios import HOSTS, LAST, OPERATOR, SIDE_BY_SIDE
 from tests.deployment.alerts.standalone_scenarios import STANDALONE_SCENARIOS
+from tests.deployment.alerts.write_outages import OPERATED_OUTAGES, STANDALONE_OUTAGES
 from tests.deployment.e2e.kube import Kubectl, playground
 from tests.support.prometheus import prometheus, shipped_jobs
 from tools import EXIT_UNAVAILABLE, PackageUnavailable
 
+STANDALONE = (*STANDALONE_SCENARIOS, *STANDALONE_OUTAGES, *CONCURRENT, *TIMED)
+OPERATED = (*SIDE_BY_SIDE, *OPERATED_OUTAGES, *LAST)
 NODE_GRACE_SECONDS = 21
 """A kubelet reports every ten seconds."""
 
 
 def run(names: list[str]) -> int:
     """Runs the named scenarios, or all of them if `names` is empty. Returns the exit code."""
-    by_hand = [one for one in (*STANDALONE_SCENARIOS, *CONCURRENT, *TIMED) if not names or one.__name__ in names]
-    operated = [one for one in (*SIDE_BY_SIDE, *LAST) if not names or one.__name__ in names]
+    by_hand = [one for one in STANDALONE if not names or one.__name__ in names]
+    operated = [one for one in OPERATED if not names or one.__name__ in names]
     if not by_hand and not operated:
-        known = ", ".join(one.__name__ for one in (*STANDALONE_SCENARIOS, *CONCURRENT, *TIMED, *SIDE_BY_SIDE, *LAST))
+        known = ", ".join(one.__name__ for one in (*STANDALONE, *OPERATED))
         print(f"ONLY names none of: {known}", file=sys.stderr)
         return 64
     with ExitStack() as stack:

@@ -19,6 +19,7 @@ DISRUPTIVE = (
     "tests/deployment/cluster/test_bench_job.py",
     "tests/deployment/cluster/test_blocked_operator.py",
     "tests/deployment/cluster/test_hidden_outages.py",
+    "tests/deployment/cluster/test_deleted_namespace.py",
     "tests/deployment/cluster/test_host_faults.py",
     "tests/deployment/cluster/test_media.py",
     "tests/deployment/cluster/test_disk_incidents.py",

@@ -83,6 +83,10 @@ SHOWN: dict[tuple[str, str], Shown] = {
     ("Writes", "puts/s"): Shown(_count(ALL_PUTS)),
     ("Durability", "{{level}}"): Shown(_between(MEMBERS, MEMBERS)),
     ("Leader changes (1 h)", "changes"): Shown(_between(1, 1)),
+    ("Health", "{{problem}}"): Shown(_between(0, 0), _named("OK")),
+    ("Stalled disks", "{{member}}"): Shown(_between(0, 0), _named("None")),
+    ("Volume space", "available"): Shown(_between(1e-6, 1)),
+    ("Volume space by member", "{{member}}"): Shown(_between(WRITTEN, 1 << 50), _pods()),
     ("Commit latency by stage, p99", "{{stage}}"): Shown(_part_of_a_put, STAGES),
     ("Commit latency by stage, p50", "{{stage}}"): Shown(_part_of_a_put, STAGES),
     ("Commit latency", "p50"): Shown(_part_of_a_put),
@@ -124,7 +128,10 @@ SHOWN: dict[tuple[str, str], Shown] = {
     ("Log buffer in use by cluster", CLUSTER): Shown(_between(1e-6, 1), THIS_ONE, peak=True),
     ("Leader changes by cluster", CLUSTER): Shown(_between(1, 1), THIS_ONE),
     ("CPU by cluster", CLUSTER): Shown(_between(1e-6, MEMBERS), THIS_ONE),
+    ("Volume space by cluster", CLUSTER): Shown(_between(1e-6, 1), THIS_ONE),
 }
+EMPTY = ("Firing alerts", "Unhealthy clusters", "Last backup", "Last backup by cluster")
+"""The panels that show nothing for a healthy cluster without backups."""
 
 
 # -- Prometheus --------------------------------------------------------------------------------------------------------
@@ -180,13 +187,16 @@ def _queries() -> list[tuple[str, str, str]]:
 
 
 def test_every_dashboard_query_has_an_expected_result() -> None:
-    assert {(panel, legend) for panel, legend, _ in _queries()} == set(SHOWN)
+    assert {(panel, legend) for panel, legend, _ in _queries() if panel not in EMPTY} == set(SHOWN)
 
 
 @pytest.mark.parametrize(("panel", "legend", "expression"), _queries(), ids=lambda value: value[:40])
 def test_every_panel_shows_the_expected_values_for_a_known_workload(
     scraped: Scraped, panel: str, legend: str, expression: str
 ) -> None:
+    if panel in EMPTY:
+        assert not scraped.shown(expression, legend)
+        return
     wished = SHOWN[panel, legend]
     values = scraped.shown(expression, legend, wished.peak)
     assert values, f"{panel} shows nothing"
