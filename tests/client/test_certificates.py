@@ -4,6 +4,7 @@ import time
 from pathlib import Path
 
 import grpc
+import grpc._channel
 import pytest
 from raftkv_client import Client, Tls
 
