@@ -123,6 +123,8 @@ class Core(ABC):
         self.served_index = 0
         """The index that the leader serves to clients, or 0 unless its quorum is known to work (M20). The caller sets
         it on the leader, and heartbeats copy it to the other members. It has no effect on consensus."""
+        self.commits_stalled = False
+        """Whether the leader's commits wait for stalled disks. It is set and copied like `served_index`."""
         self.eager = False
         """Whether a client or watcher on this member is waiting for commits. The caller may set it at any time."""
         for entry in initial.entries:
@@ -242,6 +244,7 @@ class Core(ABC):
             raise InvariantViolation(Invariant.ELECTION_SAFETY, detail)
         if leader != self.leader_id:
             self.leader_id, self.served_index = leader, 0
+            self.commits_stalled = False
             self._fail_reads(self._forwarded_reads.drain(), ReadFailureReason.LEADER_CHANGED)
 
     def _fail_reads(self, contexts: Sequence[bytes], reason: ReadFailureReason) -> None:

@@ -224,6 +224,7 @@ class Replication(Core):
                     commit=commit,
                     match=progress.match,
                     sequence=self._reads.sequence,
+                    reason=_STALLED if self.commits_stalled else 0,
                 )
             )
 
@@ -437,6 +438,7 @@ class Replication(Core):
         if message.commit > self._log.committed:
             self._advance_commit(message.commit)
         self.served_index = message.index
+        self.commits_stalled = bool(message.reason & _STALLED)
         kind, stalled = MessageType.HEARTBEAT_RESPONSE, self.storage_stalled
         reason = (_STALLED if stalled else 0) | (_VOLUME_FULL if self.volume_full else 0)
         reason |= _CANNOT_APPEND if self.cannot_append else 0

@@ -55,7 +55,10 @@ class StorageStall:
         # A full volume and deleted files also stop the writers, but they have their own reports and remedies.
         has_other_cause = Condition.PAUSED in conditions or self._replica.log.lacks_space or self._replica.lacks_files
         conditions.report_if(Condition.BLOCKED_BY_DISK, not has_other_cause and self._is_blocked(now))
-        conditions.report_if(Condition.COMMITS_STALLED, not has_other_cause and self._are_commits_stalled(now))
+        are_commits_stalled = not has_other_cause and self._are_commits_stalled(now)
+        conditions.report_if(Condition.COMMITS_STALLED, are_commits_stalled)
+        if self._replica.raft.is_leader:
+            self._replica.raft.commits_stalled = are_commits_stalled
 
     def _is_blocked(self, now: float) -> bool:
         """Returns whether a writer has been stalled for `ALARM_SECONDS`, and no buffer absorbs that stall."""
@@ -87,9 +90,7 @@ class StorageStall:
             return False
         if raft.is_leader:
             return self._has_stalled_voter()
-        # A follower gets no reports about other disks. Its leader still has a responding quorum, or it would step down,
-        # and announces that this quorum stores nothing.
-        return raft.served_index == 0
+        return raft.commits_stalled  # Only the leader receives reports about the other members' disks.
 
     def _has_stalled_voter(self) -> bool:
         """Returns whether a responding voter reports stalled storage to this leader, and no volume is full."""
