@@ -257,16 +257,19 @@ def test_all_members_report_stalled_commits_only_while_a_majority_of_the_disks_i
 
 def test_a_healthy_follower_does_not_report_the_full_volumes_of_other_members_as_stalled_disks() -> None:
     def script(stage: Stage) -> None:
-        leader, (full, healthy) = stage.leader, stage.followers
-        with patch.object(leader, "is_stalled", True), patch.object(full, "is_stalled", True):
-            stage.write(leader)
-            with forced(leader, Condition.PAUSED), forced(full, Condition.PAUSED):
-                stage.wait(12)
-                assert healthy.member.raft.commit_index < healthy.member.raft.last_index
-                assert Condition.COMMITS_STALLED not in healthy.member.conditions
+        healthy, *full = stage.followers
+        with ExitStack() as faults:
+            for node in full:
+                faults.enter_context(without_entries(node))
+            stage.write(stage.leader)
+            for node in full:
+                faults.enter_context(forced(node, Condition.PAUSED))
+            stage.wait(7)
+            raft = healthy.member.raft
+            assert raft.leader_id == stage.leader.id and raft.commit_index < raft.last_index
+            assert Condition.COMMITS_STALLED not in healthy.member.conditions
 
-    with patch("tests.faults.simulation.combined.configuration.MEDIA", ("disk",)):
-        Stage(script).run()
+    Stage(script, members=5).run()
 
 
 def test_m20_a_follower_that_completes_the_quorum_but_cannot_apply_releases_its_clients() -> None:
