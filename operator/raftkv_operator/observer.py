@@ -150,7 +150,8 @@ class Observer:
         members = self._members() if self._tokens.present else None
         observed = replace(await observe(objects, members, self.clock(), owned, self._prober), placement=placement)
         observed = await self._hosts.observe(observed, spec.leave_hosts if spec is not None else ())
-        health = replace(observed.health, warning_events=await self._warning_events.of(observed))
+        warnings, pulling = await self._warning_events.of(observed), await self._warning_events.pulling(observed)
+        health = replace(observed.health, warning_events=warnings, pulling_images=pulling)
         if spec is None:
             return None, replace(observed, health=health)
         has_leader = observed.configuration is not None and not observed.history.missed_leader

@@ -109,9 +109,9 @@ class KubeClient:
                 return found
             query["continue"] = token
 
-    async def warnings(self, namespace: str, uid: str) -> list[Object]:
-        """Returns the first page of the Warning Events about the object with this UID."""
-        query = {"fieldSelector": f"involvedObject.uid={uid},type=Warning", "limit": str(LIST_PAGE_OBJECTS)}
+    async def events(self, namespace: str, uid: str) -> list[Object]:
+        """Returns the first page of the Events about the object with this UID."""
+        query = {"fieldSelector": f"involvedObject.uid={uid}", "limit": str(LIST_PAGE_OBJECTS)}
         answer = await self._request("GET", EVENTS, f"{_path(EVENTS, namespace)}?{urlencode(query)}")
         return list(answer.get("items") or ())
 

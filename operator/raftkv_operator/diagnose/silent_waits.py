@@ -22,7 +22,8 @@ def silent_wait(observed: Observed, number: int) -> Finding | None:
         evidence = f"{name}: its StatefulSet has created no pod"
         return Finding(evidence=evidence, remedy=_inspect(observed, "statefulset", name))
     is_host_lost = not observed.placement.hosts.get(pod.host, HostView()).usable
-    if pod.loading or is_host_lost:  # A lost host has its own timer and remedies (J2).
+    is_working = pod.loading or number in observed.health.pulling_images
+    if is_working or is_host_lost:  # A lost host has its own timer and remedies (J2).
         return None
     if pod.deleting or not pod.running:
         evidence = f"{name}: its pod is {pod.readiness.summary}"

@@ -101,8 +101,8 @@ class KubeReader(Protocol):
     async def select(self, resource: Resource, namespace: str, selector: str) -> list[Object]:
         """Lists the objects in a namespace that match a label selector, by a consistent read."""
 
-    async def warnings(self, namespace: str, uid: str) -> list[Object]:
-        """Returns the Warning Events about the object with this UID."""
+    async def events(self, namespace: str, uid: str) -> list[Object]:
+        """Returns the Events about the object with this UID."""
 
 
 class Kube(KubeReader, Protocol):

@@ -37,9 +37,9 @@ class OptionalReads:
         """Lists the objects that match a label selector."""
         return await self._read(resource, namespace, self._kube.select(resource, namespace, selector))
 
-    async def warnings(self, namespace: str, uid: str) -> list[Object]:
-        """Returns the Warning Events about an object."""
-        return await self._read(EVENTS, namespace, self._kube.warnings(namespace, uid))
+    async def events(self, namespace: str, uid: str) -> list[Object]:
+        """Returns the Events about an object."""
+        return await self._read(EVENTS, namespace, self._kube.events(namespace, uid))
 
     async def _read(self, resource: Resource, namespace: str, request: Awaitable[V]) -> V:
         self._errors.pop(resource.kind, None)

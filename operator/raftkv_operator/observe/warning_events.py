@@ -3,6 +3,8 @@
 If a policy or a quota forbids a pod, the only trace is a Warning Event on its StatefulSet. A failed mount leaves only
 Warning Events on the pod. Events are read only for members that have been unready for a while with no other known
 cause, and at most once per ``CACHE_SECONDS`` for each object. A healthy cluster therefore causes no requests.
+
+The same lookup finds a running image pull, which a pod's status does not distinguish from a stuck container runtime.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from datetime import timedelta
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.interfaces import KubeError, KubeReader
@@ -31,19 +33,25 @@ failed probe means that the container has started, and the Event can arrive befo
 """
 
 
+class _Lookup(NamedTuple):
+    warning: str
+    is_pulling: bool
+    expires_at: float
+
+
 class WarningEvents:
     """Looks up and caches the latest Warning Events for the objects of members that cannot start."""
 
     def __init__(self, kube: KubeReader, clock: Callable[[], float] = time.monotonic) -> None:
         self._kube = kube
         self._clock = clock
-        self._cache: dict[str, tuple[str, float]] = {}
+        self._cache: dict[str, _Lookup] = {}
 
     async def of(self, observed: Observed) -> Mapping[int, str]:
         """Returns the latest Warning message for each member that has been unready for ``LOOKUP_DELAY``, by number."""
         found = {}
         for number in observed.sets:
-            uid = _uid_to_inspect(observed, number) if observed.unready_for(number) >= LOOKUP_DELAY else ""
+            uid = _uid_to_inspect(observed, number)
             message = await self.about(observed.namespace, uid) if uid else ""
             # After a reboot, a failed mount keeps the container terminated. Other Events add nothing to an exit.
             exited = number in observed.pods and observed.pods[number].exit_code is not None
@@ -51,20 +59,32 @@ class WarningEvents:
                 found[number] = one_line(message)
         return found
 
+    async def pulling(self, observed: Observed) -> frozenset[int]:
+        """Returns the numbers of the members for which a kubelet is pulling an image."""
+        found = set()
+        for number in observed.sets:
+            uid = _uid_to_inspect(observed, number)
+            if uid and (await self._look_up(observed.namespace, uid)).is_pulling:
+                found.add(number)
+        return frozenset(found)
+
     async def about(self, namespace: str, uid: str) -> str:
         """Returns the latest Warning message for an object, or an empty string."""
-        now = self._clock()
-        message, until = self._cache.get(uid, ("", 0.0))
-        if now < until:
-            return message
+        return (await self._look_up(namespace, uid)).warning
+
+    async def _look_up(self, namespace: str, uid: str) -> _Lookup:
+        now, cached = self._clock(), self._cache.get(uid)
+        if cached is not None and now < cached.expires_at:
+            return cached
         try:
-            message = _latest(await self._kube.warnings(namespace, uid))
+            events = await self._kube.events(namespace, uid)
         except KubeError:
-            message = ""  # Events are optional, and the operator may lack permission to read them.
+            events = []  # Events are optional, and the operator may lack permission to read them.
         if len(self._cache) >= MAX_OBJECTS:
             self._cache.clear()
-        self._cache[uid] = (message, now + CACHE_SECONDS)
-        return message
+        warnings = [event for event in events if event.get("type") != "Normal"]
+        self._cache[uid] = _Lookup(_latest(warnings), _is_pulling(events), now + CACHE_SECONDS)
+        return self._cache[uid]
 
 
 def _uid_to_inspect(observed: Observed, number: int) -> str:
@@ -72,6 +92,8 @@ def _uid_to_inspect(observed: Observed, number: int) -> str:
 
     Returns an empty string if Events would add nothing to the pod's status.
     """
+    if observed.unready_for(number) < LOOKUP_DELAY:
+        return ""
     workload, pod = observed.sets[number], observed.pods.get(number)
     if pod is None:
         return workload.uid if workload.replicas and not workload.deleting else ""
@@ -94,6 +116,16 @@ def _latest(events: list[Object]) -> str:
     # Keeps only the cause from a message such as:
     # "create Pod demo-1-0 in StatefulSet demo-1 failed error: pods "demo-1-0" is forbidden: ..."
     return str(newest.get("message") or newest.get("reason") or "").rpartition(" failed error: ")[2]
+
+
+def _is_pulling(events: list[Object]) -> bool:
+    """Returns whether the last Event of any container is the start of a pull."""
+    last_reasons = {}
+    # Timestamps have whole seconds, so the result of a quick pull can have the same time as its start.
+    for event in sorted(events, key=lambda event: (_when(event), event.get("reason") != "Pulling")):
+        container = (event.get("involvedObject") or {}).get("fieldPath")
+        last_reasons[container] = event.get("reason")
+    return "Pulling" in last_reasons.values()
 
 
 def _when(event: Object) -> str:

@@ -52,6 +52,7 @@ def test_j23_blocked_peers_are_advised_to_allow_traffic_and_never_to_recover(ver
     world.isolated = {1, 2, 3}
     assert cause in _run(world, 2) and _state(world) == ("Recovering", "Unknown", "AllowTraffic")
     _check_stall(world, cause)
+    assert world.condition("Available")["status"] == "False"
     assert world.status["remedy"]["action"] == "AllowTraffic" and "command" not in world.status["recovery"]
     _check_repair(world)
 
@@ -168,6 +169,23 @@ def test_j22_a_pod_that_waits_without_any_error_stalls_the_cluster() -> None:
     _check_stall(world, "demo-2: its pod is ContainerCreating")
     assert world.status["remedy"]["command"] == "kubectl describe pod demo-2-0 -n default"
     _check_repair(world)
+
+
+def test_j22_the_timer_starts_only_after_a_running_image_pull() -> None:
+    def event(reason: str, container: str) -> dict:
+        about = {"fieldPath": f"spec.containers{{{container}}}"}
+        return {"metadata": {}, "type": "Normal", "reason": reason, "involvedObject": about}
+
+    world = running()
+    world.inject("silence", 2)
+    _run(world, 0)
+    events = [event("Pulling", "node"), event("Pulled", INJECTED)]
+    world.warnings[world.get(PODS, "demo-2-0")["metadata"]["uid"]] = events
+    _run(world, 13)
+    assert world.status["phase"] != "Stalled" and "blockedSince" not in world.status
+    events.insert(0, event("Pulled", "node"))
+    _run(world, 1)
+    _check_stall(world, "demo-2: its pod is ContainerCreating")
 
 
 ROUTINE = ("pass", "kill_pod", "annotate", "scale", "fail", "host_dies", "crash_after", "request_fails", "name_member")

@@ -86,13 +86,13 @@ def test_the_operator_fetches_and_caches_kubernetes_events_only_for_members_that
     world = settled(3)
     loop = world.operator()
     asked = []
-    warnings = world.kube.warnings
+    events = world.kube.events
 
     async def watched(namespace: str, uid: str) -> list[dict[str, object]]:
         asked.append(uid)
-        return await warnings(namespace, uid)
+        return await events(namespace, uid)
 
-    world.kube.warnings = watched  # type: ignore[method-assign]
+    world.kube.events = watched  # type: ignore[method-assign]
     _steps(world, loop)
     assert asked == []
     world.forbidden = BASELINE
@@ -127,7 +127,7 @@ def test_the_latest_warning_event_is_reported_as_the_reason_why_a_member_cannot_
     asked: list[str] = []
 
     class Kube:
-        async def warnings(self, namespace: str, uid: str) -> list[dict[str, Any]]:
+        async def events(self, namespace: str, uid: str) -> list[dict[str, Any]]:
             asked.append(uid)
             old = {"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"}, "message": "old"}
             # The kubelet probes a started container before the pod's status shows that it runs.

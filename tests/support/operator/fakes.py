@@ -81,7 +81,7 @@ class FakeKube(ObjectApi):
         found = await super().select(resource, namespace, selector)
         return self.world.move.pods() if f"{constants.LABEL_NAME}=raftkv-follow" in selector.split(",") else found
 
-    async def warnings(self, namespace: str, uid: str) -> list[Object]:
+    async def events(self, namespace: str, uid: str) -> list[Object]:
         self.world.requests += 1
         return copy_of(self.world.warnings.get(uid, []))
 

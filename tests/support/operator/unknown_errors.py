@@ -35,9 +35,9 @@ class _Kube(FakeKube):
         self._fail(resource.plural)
         return await super().select(resource, namespace, selector)
 
-    async def warnings(self, namespace: str, uid: str) -> list[Object]:
+    async def events(self, namespace: str, uid: str) -> list[Object]:
         self._fail("events")
-        return await super().warnings(namespace, uid)
+        return await super().events(namespace, uid)
 
 
 class _Members(FakeMembers):
