@@ -127,9 +127,12 @@ groups:
           runbook: docs/alerts.md#raftkvmemberdown
 
       - alert: RaftKVPeerUnreachable
+        # A hung proxy keeps the connection open, so only the unanswered pings reveal it.
         # The join leaves out a peer that is down, which other alerts report.
         expr: >-
-          (raftkv_peer_dial_failing == 1) * on (job, namespace, cluster, To) group_left (peer)
+          (raftkv_peer_dial_failing == 1
+          or raftkv_peer_dial_failing and rate(etcd_network_peer_round_trip_time_seconds_count[2m]) == 0)
+          * on (job, namespace, cluster, To) group_left (peer)
           topk by (job, namespace, cluster, To) (1, label_replace(label_replace(label_replace(etcd_server_id,
           "To", "$1", "server_id", "(.+)"), "peer", "$1", "instance", "(.+)"), "peer", "$1", "pod", "(.+)"))
         for: 2m
@@ -137,7 +140,7 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.pod $labels.instance }}
-            cannot connect to the running member {{ $labels.peer }}. Check the network between them.
+            cannot reach the running member {{ $labels.peer }}. Check the network between them.
           runbook: docs/alerts.md#raftkvpeerunreachable
 
       - alert: RaftKVDurabilityTooWeak

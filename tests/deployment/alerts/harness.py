@@ -20,7 +20,12 @@ from tests.support.prometheus import Prometheus
 RULES: Final = Path(__file__).parents[3] / "deploy" / "prometheus" / "alerts.yaml"
 FASTER: Final = 60
 """Divisor for `for:` durations, range windows, and age thresholds of an hour or more."""
-RETRIED: Final = {"RaftKVOperatorCannotAct": 10, "RaftKVArchiveFailing": 20, "RaftKVWritesFailing": 15}
+RETRIED: Final = {
+    "RaftKVOperatorCannotAct": 10,
+    "RaftKVArchiveFailing": 20,
+    "RaftKVWritesFailing": 15,
+    "RaftKVPeerUnreachable": 8,
+}
 """Smaller divisors for alerts whose windows must span several retries, because retry intervals are not scaled."""
 WAIT_SECONDS: Final = 300.0
 FORGOTTEN_SECONDS: Final = 6.0

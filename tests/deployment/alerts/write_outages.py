@@ -74,13 +74,15 @@ def all_disks_stalled(stage: Stage) -> None:
 
 
 def peers_blocked(stage: Stage) -> None:
-    """All traffic between the members is dropped."""
+    """A proxy between the members keeps their connections open, but forwards nothing."""
     name, pairs = "blocked", list(permutations((1, 2, 3), 2))
     with monitored(stage, name, "disk") as (made, panels, links), writing(made.leader().endpoint) as writer:
         _wait_for_health(panels, writer)
+        # The alert is pending until Prometheus has seen a ping on each link.
+        stage.wait_for(f'rate(etcd_network_peer_round_trip_time_seconds_count{{job="{name}"}}[1m]) > 0', len(pairs))
         with stage.expect_firing("the peer links drop all traffic", "RaftKVPeerUnreachable", job=name):
             links.set(pairs, Rule(cut=True))
-            _check_outage_is_reported(panels, writer, "cannot connect to", "Members without a leader")
+            _check_outage_is_reported(panels, writer, "cannot reach", "Members without a leader")
         panels.expect({"Leader": (0, "red")})
         with stage.expect_resolved("RaftKVPeerUnreachable", job=name):
             links.set(pairs, NO_FAULT)
