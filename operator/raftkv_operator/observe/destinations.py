@@ -109,12 +109,10 @@ class Destinations:
     async def _observe_moves(self, spec: ClusterSpec, observed: Observed) -> Placement:
         """Returns the destinations of members that must move, and the voters that could leave a crowded host."""
         crowded = critical_host(observed) if spec.log_buffer_path else ""
-        leaving = [
-            e.number
-            for e in (observed.cluster_identity.members if observed.cluster_identity else ())
-            if _leaves(spec, observed, e.number)
-        ]
-        if not leaving and not crowded:
+        members = observed.cluster_identity.members if observed.cluster_identity else ()
+        leaving = [entry.number for entry in members if _leaves(spec, observed, entry.number)]
+        stranded = any(not entry.bound and excluded_volume(spec, observed, entry.number) for entry in members)
+        if not leaving and not crowded and not stranded:
             self._hosts, self._read_for = [], None
             return observed.placement
         found: dict[int, frozenset[str]] = {}
@@ -127,7 +125,20 @@ class Destinations:
             can_spread = await self._can_spread(spec, observed, crowded) if crowded else frozenset()
         except KubeError:
             can_spread = frozenset()
-        return replace(observed.placement, destinations=found, can_spread=can_spread)
+        vacant = stranded and await self._has_vacant_host(spec, observed)
+        return replace(observed.placement, destinations=found, can_spread=can_spread, has_vacant_host=vacant)
+
+    async def _has_vacant_host(self, spec: ClusterSpec, observed: Observed) -> bool:
+        """Returns whether a host is known to accept a member that has no volume yet."""
+        try:
+            hosts = await self._list(spec, observed, CACHE_TTL)
+        except KubeError:
+            return False
+        used = {pod.host for pod in observed.pods.values()}
+        # A member that is between two pods returns to the host of its volume or its log buffer.
+        used |= {*observed.placement.disk_hosts.values(), *(workload.pinned_to for workload in observed.sets.values())}
+        shares = spec.anti_affinity != "Required"
+        return any(_is_open(spec, host) and (shares or host["metadata"]["name"] not in used) for host in hosts)
 
     async def _can_spread(self, spec: ClusterSpec, observed: Observed, crowded: str) -> frozenset[int]:
         """Returns the voters on the host ``crowded`` that could move to a host with at least two fewer members.
@@ -198,6 +209,14 @@ def _leaves(spec: ClusterSpec, observed: Observed, number: int) -> bool:
         return is_unavailable(spec, observed, observed.placement.buffer_hosts[number])
     view = observed.placement.hosts.get(workload.host)
     return view is not None and bool(view.closed(spec))
+
+
+def excluded_volume(spec: ClusterSpec, observed: Observed, number: int) -> str:
+    """Returns why the spec excludes the host of a member's local volume. Empty unless a readable Node proves that."""
+    name = observed.placement.disk_hosts.get(number, "")
+    host = observed.placement.hosts.get(name)
+    mismatch = host.label_mismatch(spec) if host is not None and host.exists else ""
+    return f"its volume is on host {name}, which {mismatch}" if mismatch else ""
 
 
 def closed_hosts(spec: ClusterSpec, observed: Observed) -> frozenset[str]:

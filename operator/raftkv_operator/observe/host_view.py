@@ -36,6 +36,14 @@ class HostView:
         """Returns whether the Node is deleted, or has a cordon that the cluster's pods do not tolerate."""
         return not self.exists or (self.cordoned and not _is_tolerated(_CORDON, spec.tolerations))
 
+    def label_mismatch(self, spec: ClusterSpec) -> str:
+        """Returns how the Node's labels contradict the selector or the required affinity. Empty if they do not."""
+        if any(self.labels.get(name) != value for name, value in spec.node_selector.items()):
+            return "lacks a label that scheduling.nodeSelector requires"
+        if spec.pod.required_node_terms and not selects(spec.pod.required_node_terms, self.labels):
+            return "does not match scheduling.nodeAffinity"
+        return ""
+
     def closed(self, spec: ClusterSpec) -> str:
         """Returns why the cluster's new pods cannot be scheduled on this Node, or an empty string if they can.
 
@@ -43,10 +51,8 @@ class HostView:
         """
         if self.cordoned:
             return "is cordoned"
-        if any(self.labels.get(name) != value for name, value in spec.node_selector.items()):
-            return "lacks a label that scheduling.nodeSelector requires"
-        if spec.pod.required_node_terms and not selects(spec.pod.required_node_terms, self.labels):
-            return "does not match scheduling.nodeAffinity"
+        if mismatch := self.label_mismatch(spec):
+            return mismatch
         taints = (
             taint
             for taint in self.taints

@@ -246,6 +246,8 @@ class StatefulSetView:
     halted: str = ""
     preparation: str = ""
     """``Preparation.title`` of the disk preparation that the next pod will run. Empty if there is none."""
+    updated: bool = False
+    """Whether the StatefulSet's spec has changed since its creation."""
     generation_observed: bool = True
     """Whether the StatefulSet controller has observed the current generation. Until then, it may still create a pod
     that is no longer desired."""
@@ -286,6 +288,7 @@ class StatefulSetView:
             kept_fields=kept_fields(raw),
             halted=annotations.get(constants.ANNOTATION_HALTED, ""),
             preparation=pod_annotations.get(constants.ANNOTATION_PREPARATION, ""),
+            updated=meta.get("generation", 1) > 1,
             generation_observed=(raw.get("status") or {}).get("observedGeneration", 0) >= meta.get("generation", 1),
             deleting="deletionTimestamp" in meta,
         )

@@ -82,6 +82,9 @@ class Placement:
     destinations: Mapping[int, frozenset[str]] = field(default_factory=dict)
     """Possible destinations of each member that must leave its host, by member number. Each destination can use the
     member's disk. A member that is not listed has no known destination."""
+    has_vacant_host: bool = False
+    """Whether a host could take a member with a new volume. It is determined only while a member without an identity
+    has a local volume on a host that the spec excludes."""
     can_spread: frozenset[int] = frozenset()
     """Voters on a host that runs a majority of them, for which a less crowded host is available."""
     other_zones: frozenset[str] = frozenset()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -12,6 +13,7 @@ from tests.deployment.cluster.setup import KUBECTL
 from tests.deployment.cluster.shell import shell
 from tests.deployment.e2e.host_control import real_hosts
 from tests.deployment.e2e.kube import settled, wait_until
+from tests.deployment.e2e.media import LOCAL_DISK
 from tests.deployment.e2e.trials import DISK, RECOVERY_SECONDS, Trial
 
 
@@ -90,3 +92,33 @@ def test_a_member_whose_volume_vanishes_during_a_reboot_is_replaced_and_its_clai
         trial.check_disks_kept(1, 2, 3)
         volume.with_suffix(".vanished").rename(volume)
         trial.kubectl.run("delete", "pvc", f"data-{pod.removesuffix('-0')}")
+
+
+def test_a_later_node_selector_moves_a_member_that_never_started_off_its_local_volume(
+    new_cluster: Callable[..., Trial],
+) -> None:
+    label, directory = "test.raftkv.dev/prepared", f"prepared-{uuid.uuid4().hex[:6]}"
+    unprepared, *prepared = hosts.workers()
+    path = f"/mnt/nvme/raftkv/{directory}"
+    for host in prepared:
+        hosts.execute(host, "install", "-d", "-o", "65532", path)
+    trial = new_cluster(
+        "demo",
+        logBuffer={**LOCAL_DISK, "source": {"hostPath": {"path": path}}},
+        storage={"storageClassName": "local"},
+        scheduling=ONE_PER_HOST,
+    )
+    KUBECTL.run("label", "node", *prepared, f"{label}=true", "--overwrite")
+    KUBECTL.run("cordon", prepared[-1])  # forces one member onto the unprepared host
+    try:
+        trial.apply()
+        trial.wait("the kubelet's error", lambda: trial.status_contains("hostPath type check failed"))
+    finally:
+        KUBECTL.run("uncordon", prepared[-1])
+    (stranded,) = (pod for pod, host in member_hosts(trial).items() if host == unprepared)
+    before = trial.claims()
+    trial.patch({"scheduling": {"nodeSelector": {label: "true"}}})
+    trial.wait("three members on the prepared hosts", trial.matches_spec)
+    assert set(member_hosts(trial).values()) == set(prepared)
+    deleted = {name for name, _ in before.items() - trial.claims().items()}
+    assert deleted == {f"data-{stranded.removesuffix('-0')}"}

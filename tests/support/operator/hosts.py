@@ -19,7 +19,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.admin_types import DefragmentationState, Integrity, NodeIdentity
-from raftkv_operator.observe.affinity import reaches
+from raftkv_operator.observe.affinity import reaches, selects
 from raftkv_operator.observe.interfaces import (
     CLAIMS,
     DISRUPTION_BUDGETS,
@@ -88,6 +88,8 @@ class Machines:
         """Versions whose image cannot be pulled."""
         self.local_disks = False
         """Whether new volumes are local to the host on which they are first used."""
+        self.immediate_binding_host = ""
+        """If set, new volumes are created on this host before their pods are scheduled."""
         self.topology_key = HOSTNAME
         """The Node label by which a local volume names its host. A CSI driver has its own."""
         self.parks_pods = False
@@ -170,6 +172,10 @@ class Machines:
         self.lost_directories.update([list(self.directories(pod).items())[-1 if buffer else 0]])
         for container in pod["status"].get("containerStatuses", ()):
             container["state"] = {"terminated": {"exitCode": 255, "reason": "Unknown"}}
+
+    def omit_host_path(self, host: str, path: str) -> None:
+        """Leaves one host without a hostPath directory."""
+        self.lost_directories[f"{host}:{path}"] = _NO_HOST_PATH.format(path)
 
     def mount_error(self, pod: Object) -> str:
         """Returns why the kubelet cannot mount a pod's volumes, or an empty string."""
@@ -342,6 +348,8 @@ class Machines:
         """Binds a pod to the best host, or marks it unschedulable with the reasons."""
         if self.now < self._retry_at.get(pod["metadata"]["uid"], self.now):
             return
+        if self.immediate_binding_host:
+            self._provide_volume(pod, self.immediate_binding_host)
         reasons: Counter[str] = Counter()
         fit: list[str] = []
         for node in self.of(NODES):
@@ -401,7 +409,7 @@ class Machines:
         if not (pod["spec"].get("nodeSelector") or {}).items() <= node["metadata"]["labels"].items():
             return "node(s) didn't match Pod's node affinity/selector"
         affinity = pod["spec"]["affinity"]
-        if not _is_named(affinity.get("nodeAffinity", {}).get("requiredDuringSchedulingIgnoredDuringExecution"), host):
+        if not _allows(affinity.get("nodeAffinity", {}).get("requiredDuringSchedulingIgnoredDuringExecution"), node):
             return "node(s) didn't match Pod's node affinity/selector"
         if "persistentVolumeClaim" in buffer_volume(pod) and self.buffer_claim_of(pod) is None:
             return "persistentvolumeclaim not found"
@@ -428,10 +436,13 @@ def _requires_anti_affinity(pod: Object) -> bool:
     return "requiredDuringSchedulingIgnoredDuringExecution" in pod["spec"]["affinity"]["podAntiAffinity"]
 
 
-def _is_named(required: Any, host: str) -> bool:
-    """Whether a pod's node affinity allows a host: all fields of its one term."""
-    fields = required["nodeSelectorTerms"][0]["matchFields"] if required else []
-    return all((host in one["values"]) == (one["operator"] == "In") for one in fields)
+def _allows(required: Any, node: Object) -> bool:
+    """Whether a pod's node affinity allows a host: all fields and expressions of its one term."""
+    term, meta = required["nodeSelectorTerms"][0] if required else {}, node["metadata"]
+    expressions = term.get("matchExpressions")
+    if expressions and not selects([{"matchExpressions": expressions}], meta["labels"]):
+        return False
+    return all((meta["name"] in one["values"]) == (one["operator"] == "In") for one in term.get("matchFields", ()))
 
 
 def _node_terms(required: Any) -> list[str]:

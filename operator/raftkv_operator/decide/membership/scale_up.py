@@ -18,6 +18,7 @@ from raftkv_operator.decide.decisions import Action, Stall
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import host_lost
 from raftkv_operator.observe.admin_types import NodePhase
+from raftkv_operator.observe.destinations import excluded_volume
 from raftkv_operator.observe.object_views import ClaimView
 
 
@@ -46,6 +47,22 @@ def numbers(view: ClusterView) -> Action | Stall | None:
         spare = (unusable or unbound)[-1]
         message = f"removing {spare.name}, which never joined the cluster"
         return WriteIdentity("ReleaseNumber", cluster_identity.without(spare.number), message, spare.name)
+    return _release_stranded(view, unbound)
+
+
+def _release_stranded(view: ClusterView, unbound: list[MemberView]) -> Action | None:
+    """Releases an unbound member whose empty local volume is on a host that the spec has since excluded (M10)."""
+    observed = view.observed
+    if not observed.placement.has_vacant_host:
+        return None
+    for member in unbound:
+        is_empty = member.claim is not None and member.claim.unused_by(observed.uid)
+        # Without an update, the volume was placed despite the current selector. So would each successor's volume be.
+        was_updated = member.set is not None and member.set.updated
+        why = excluded_volume(view.spec, observed, member.number)
+        if why and is_empty and was_updated and member.unschedulable:
+            message = f"removing {member.name}, which never joined the cluster: {why}"
+            return WriteIdentity("ReleaseNumber", view.cluster_identity.without(member.number), message, member.name)
     return None
 
 
