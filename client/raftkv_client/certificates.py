@@ -22,6 +22,11 @@ class Certificates:
         self._paths = [Path(item).absolute() if item else None for item in (tls.ca_file, tls.key_file, tls.cert_file)]
         self._has_pipe = any(path and path.is_fifo() for path in self._paths)
         self._contents = self._read()
+        if self._contents[0] == b"":  # gRPC would trust its default CAs instead.
+            raise ValueError(
+                f"the CA file {tls.ca_file} is empty: write the CA certificate to it in PEM format, "
+                "or omit ca_file to trust the default CAs"
+            )
         self._credentials = grpc.ssl_channel_credentials(*self._contents)
         self._problem = ""
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import grpc
 import grpc._channel
 import pytest
-from raftkv_client import Client, Tls
+from raftkv_client import Client, Tls, aio
 
 from tests.support.client.secure import secure_cluster
 from tests.support.engine.certificates import CertificateAuthority
@@ -95,3 +95,10 @@ def test_a_replaced_channel_is_closed_only_after_its_calls_have_finished(connect
             assert fake.client_name == b"second" and watch.connected and not closed
         client.get("k")
         assert len(closed) == 1
+
+
+@pytest.mark.parametrize("client_type", [Client, aio.Client], ids=["threads", "asyncio"])
+def test_an_empty_ca_file_is_rejected(fake, tls, client_type):
+    Path(tls.ca_file).write_bytes(b"")
+    with pytest.raises(ValueError, match=r"the CA file .* is empty"):
+        client_type(fake.endpoint, tls=tls)

@@ -20,7 +20,7 @@ class TlsFiles:
         self._problem = ""
 
     def current(self) -> Contents:
-        """Returns the contents. Raises `OSError` only if the files have never been readable."""
+        """Returns the contents. Raises `OSError` for an unreadable file or an empty CA, until a read succeeds."""
         if self._contents is None:
             self._contents = self._read()
         elif not any(path and path.is_fifo() for path in self._paths):  # A pipe can be read only once.
@@ -40,6 +40,8 @@ class TlsFiles:
 
     def _read(self) -> Contents:
         cacert, cert, key = (path.read_bytes() if path else None for path in self._paths)
+        if cacert == b"":  # gRPC would trust its default CAs instead.
+            raise OSError(f"the CA file {self._paths[0]} is empty: write the CA certificate to it in PEM format")
         return cacert, cert, key
 
     def _validate(self, contents: Contents) -> None:

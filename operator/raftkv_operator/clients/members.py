@@ -57,6 +57,7 @@ _ALARM: Final = re.compile(
     r"(NOSPACE|CORRUPT|ADR_DRAIN_NO_SPACE|ADR_DRAIN_STALLED|ADR_RING_FULL): (?:raised for member ([0-9a-f]+);)?"
 )
 _SECURE: Final = "https://"
+_NO_CA: Final = "the cluster's client Secret has no CA certificate to verify the member with: restore its ca.crt"
 T = TypeVar("T")
 # The generated stubs have no type annotations.
 _ADMIN: Final[Any] = admin_pb2_grpc.AdminStub
@@ -112,6 +113,8 @@ class Channels:
         """Makes one call and records its metrics. Raises ``MemberError`` if the call fails."""
         if rpc not in READS and not self._guard.holds():
             raise MemberError("CANCELLED", NOT_LEADING)
+        if tls is not None and not tls.authorities:  # gRPC would trust its default CAs instead.
+            raise MemberError("UNAVAILABLE", _NO_CA)
         started, code = time.monotonic(), "OK"
         async with self._slots:
             try:

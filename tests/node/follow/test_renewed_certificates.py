@@ -8,7 +8,7 @@ import pytest
 from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError
 from raftkv_node.follow.source_shutdown import Endpoint
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.remote.client import Access, Remote, Unreachable, stub
+from raftkv_node.remote.client import Access, Remote, RemoteError, Unreachable, stub
 
 from tests.support.client.fake_member import FakeMember
 from tests.support.engine.certificates import CertificateAuthority
@@ -79,3 +79,14 @@ def test_a_cutover_keeps_probing_a_source_that_restarts_with_a_new_ca(member, ac
     wait_until("the first answer", lambda: endpoint.open_reason() == "it answers")
     replace_ca(member, tmp_path)
     wait_until("an answer with the new CA", lambda: endpoint.open_reason() == "it answers", 20)
+
+
+def test_an_empty_ca_file_is_rejected_until_it_is_written(member, access):
+    contents = access.cacert.read_bytes()
+    access.cacert.write_bytes(b"")
+    with closing(Remote(access)) as remote:
+        for _ in range(2):
+            with pytest.raises(RemoteError, match=r"the CA file .* is empty"):
+                remote.channel()
+        access.cacert.write_bytes(contents)
+        assert remote.read_header().revision == member.revision
