@@ -17,6 +17,7 @@ from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.clients import Client, Clients
 from raftkv_node.server.fairness.queues import CALL_BYTES, MAX_CANCELLED_CALLS, FairQueue, Queues, Waiting
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.runtime.conditions import Conditions
 from raftkv_node.server.services.kv import KVService
 from raftkv_node.store.errors import REQUEST_CANCELED, TOO_MANY_REQUESTS, EtcdError
 
@@ -169,6 +170,7 @@ def test_the_linearizable_read_queue_at_its_byte_limit_rejects_large_requests_bu
 def test_one_client_cannot_fill_the_linearizable_read_queue_for_other_clients(clients: Clients) -> None:
     reads, outcomes = Reads(7.0, max_waiting_bytes=1 << 20), dict[int, EtcdError | None]()
     fake: Any = SimpleNamespace(config=parse_arguments([], {}), random=random, reads=reads, clients=clients, errors=len)
+    fake.conditions = Conditions()
     fake.add = lambda calls, _reads, error: outcomes.update(dict.fromkeys(calls.call_ids, error))
     service, flood, other = KVService(fake, fake, fake, fake), CALLS_PER_CONNECTION, 2 * CALLS_PER_CONNECTION
     request = rpc_pb2.RangeRequest(key=bytes(15_000)).SerializeToString()
