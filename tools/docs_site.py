@@ -21,6 +21,7 @@ ROOT = Path(__file__).parents[1]
 _LIST_INDENT = 4
 """Python-Markdown requires this indentation in a list item. CommonMark requires only the width of the item's marker."""
 _LINK = re.compile(r"\]\((?!\w+:)([^)#\s]+)")
+_FIELD_PATH = re.compile(r"^\| `(\w+(?:(?:\[\])?\.\w+)+)` \|", re.MULTILINE)
 _MANUAL_INDEX = "docs/tasks.md"
 _INTERNALS_INDEX = "docs/internals/README.md"
 
@@ -51,6 +52,11 @@ def adapt_lists(page: str) -> str:
             adapted.append("")
         adapted.append(" " * indents[number] + line if line else line)
     return "\n".join(adapted) + "\n"
+
+
+def wrap_field_paths(page: str) -> str:
+    """Lets a field path in a table's first column wrap after its dots, which leaves room for the description."""
+    return _FIELD_PATH.sub(lambda path: f"| <code>{path[1].replace('.', '.<wbr>')}</code> |", page)
 
 
 def _linked(root: Path, page: str) -> list[str]:
@@ -129,7 +135,8 @@ def prepare(root: Path, output: Path) -> None:
     for path in sorted(site_files(root)):
         (source / path).parent.mkdir(parents=True, exist_ok=True)
         if path.endswith(".md"):
-            (source / path).write_text(adapt_lists(_link_directories(root, path, (root / path).read_text())))
+            page = _link_directories(root, path, (root / path).read_text())
+            (source / path).write_text(wrap_field_paths(adapt_lists(page)))
         elif (root / path).is_file():
             shutil.copyfile(root / path, source / path)
     theme = Path(__file__).with_name("docs_theme")

@@ -53,12 +53,25 @@ def _default(field: dict[str, Any]) -> str:
     return f"`{str(value).lower() if isinstance(value, bool) else value}`"
 
 
-def spec(kind: str = "RaftKVCluster") -> str:
+def _field_table(fields: Iterable[tuple[str, dict[str, Any]]]) -> str:
+    rows = ((f"`{path}`", _default(field), field["description"]) for path, field in fields)
+    return _table(("field", "default", "meaning"), rows)
+
+
+def spec(kind: str) -> str:
     """Returns the table of spec fields, with path, default and description."""
-    rows = ["| field | default | meaning |", "| --- | --- | --- |"]
-    for path, field in _fields(_schema("spec", kind)):
-        rows.append(f"| `{path}` | {_default(field)} | {field['description']} |")
-    return "\n".join(rows)
+    return _field_table(_fields(_schema("spec", kind)))
+
+
+def cluster_spec() -> str:
+    """Returns a table of a RaftKVCluster's simple fields, followed by a section for each group of fields."""
+    simple, sections = [], []
+    for name, field in children(_schema("spec"), ""):
+        if inner := list(_fields(field, name)):
+            sections.append(f"### spec.{name}\n\n{field['description']}\n\n{_field_table(inner)}")
+        else:
+            simple.append((name, field))
+    return "\n\n".join([_field_table(simple), *sorted(sections)])
 
 
 def _restarting(schema: dict[str, Any], path: str) -> list[str]:
@@ -213,7 +226,7 @@ TABLES: dict[str, Callable[[], str]] = {
     "member-conditions": member_conditions,
     "metrics-operator": operator_metrics,
     "schedule": partial(spec, "RaftKVBackupSchedule"),
-    "spec": spec,
+    "spec": cluster_spec,
     "status": status,
     "suites": suites.markdown,
     "values": values,

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.manual import PAGES, ROOT, page_name
-from tools.docs_site import adapt_lists, navigation, prepare
+from tools.docs_site import adapt_lists, navigation, prepare, wrap_field_paths
 
 
 def _pages(entry: Any) -> Iterator[str]:
@@ -74,3 +74,8 @@ def test_only_linked_files_are_copied_and_a_link_to_a_directory_leads_to_a_file(
 def test_the_contents_of_list_items_are_indented_by_four_spaces() -> None:
     page = "Steps:\n1. Run:\n\n   ```\n   ls\n   ```\n2. Check\n   - one\n     line\n"
     assert adapt_lists(page) == "Steps:\n\n1. Run:\n\n    ```\n    ls\n    ```\n\n2. Check\n\n    - one\n        line\n"
+
+
+def test_only_a_field_path_in_the_first_column_gets_line_breaks() -> None:
+    row = "| `auth.users[].name` | `a.b` |"
+    assert wrap_field_paths(row) == "| <code>auth.<wbr>users[].<wbr>name</code> | `a.b` |"
