@@ -12,7 +12,7 @@ spec:
       restartPolicy: Never
       automountServiceAccountToken: false
       nodeSelector:
-        kubernetes.io/hostname: NODE                      # set
+        kubernetes.io/hostname: NODE                      # set: a node without members, because the Job saturates it
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532

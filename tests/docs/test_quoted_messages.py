@@ -11,6 +11,8 @@ import pytest
 from tests.support.manual import ROOT
 
 _FOREIGN = {
+    # etcdctl
+    "context deadline exceeded",
     # Kubernetes and OpenShift
     "0/3 nodes are available: ...",
     "Cannot evict pod as it would violate the pod's disruption budget",

@@ -64,6 +64,12 @@ STALL_DISKS = Procedure("start.md", "## See what the log buffer does", "etcdctl 
 INSTALL = Procedure(
     "install.md", "## On Kubernetes", "make image", "helm install", _MANIFEST, _APPLY, _WAIT, "kubectl get"
 )
+README_DEPLOY = Procedure(
+    "../README.md",
+    "## Deploy on Kubernetes",
+    *("make image", "helm install", _MANIFEST, _APPLY, _WAIT),
+    *("kubectl label node", "kubectl label namespace", "spec:", "kubectl scale"),
+)
 CLUSTER_CHART = Procedure(
     "../charts/raftkv-cluster/README.md",
     "## Install, scale and uninstall",

@@ -27,9 +27,10 @@ from tests.deployment.cluster.workloads import (
     start_etcd,
     start_minio,
 )
-from tests.deployment.e2e.host_control import real_hosts
+from tests.deployment.e2e.host_control import own_namespace, real_hosts
 from tests.deployment.e2e.kube import START_SECONDS, Kubectl, member_pods, settled, wait_until
 from tests.deployment.e2e.load import Load, under_load
+from tests.deployment.e2e.media import media
 from tests.deployment.e2e.secure_clients import as_user, client_of, tls_client
 from tests.deployment.e2e.trials import Trial
 from tests.deployment.e2e.write_checks import check_writes
@@ -87,6 +88,25 @@ def _create(kubectl: Kubectl, name: str, spec: dict[str, object]) -> Trial:
 def test_the_procedure_installs_three_members_on_three_hosts(demo: Trial) -> None:
     with _writes(demo):
         assert len(set(member_hosts(demo).values())) == 3
+
+
+@pytest.mark.usefixtures("installed")
+def test_the_readme_deploys_a_cluster_adds_a_log_buffer_and_scales(tmp_path: Path) -> None:
+    push, install, manifest, apply, wait, label_nodes, allow_host_path, buffer, scale = procedures.README_DEPLOY.steps()
+    assert [push, install] == procedures.INSTALL.steps()[:2], "the fixture has installed the operator in this way"
+    with own_namespace() as kubectl:
+        workstation, trial, saved = Workstation(kubectl, tmp_path), Trial(kubectl, "demo"), tmp_path / "demo.yaml"
+        saved.write_text(manifest)
+        workstation.run(f"{apply}; {wait}")
+        with _writes(trial):
+            workstation.run(label_nodes, {"node-1 node-2 node-3": " ".join(hosts.workers())})
+            workstation.run(allow_host_path, {"namespace default": f"namespace {kubectl.namespace}"})
+            saved.write_text(manifest + buffer.removeprefix("spec:\n"))
+            workstation.run(f"{apply}; {wait}")
+            assert media(trial) == {"local-disk"}
+            workstation.run(scale)
+            _wait_for(trial, 5)
+        trial.remove()
 
 
 def test_the_procedure_reports_that_an_ordinary_directory_is_not_persistent_memory() -> None:

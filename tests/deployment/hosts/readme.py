@@ -59,7 +59,6 @@ def _put_get_and_scale(machine: Machine) -> None:
 
 def _apply_manifest(machine: Machine) -> str:
     manifest = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", _README, re.DOTALL)[0])
-    manifest["spec"].pop("logBuffer", None)  # The README says to omit it on hosts without persistent memory.
     script = f"""source build/env
         kubectl create namespace readme
         kubectl apply -n readme -f -

@@ -83,7 +83,7 @@ def test_m10_a_drain_releases_nothing():
     check_nothing_is_released(world)
 
 
-def test_m10_nothing_is_released_if_nodes_cannot_be_read(monkeypatch):
+def test_m10_nothing_is_released_without_readable_nodes_until_a_user_deletes_the_claims(monkeypatch):
     world, select = on_unprepared_hosts(), FakeKube.select
 
     async def deny_nodes(self, resource, *arguments):
@@ -94,6 +94,10 @@ def test_m10_nothing_is_released_if_nodes_cannot_be_read(monkeypatch):
     monkeypatch.setattr(FakeKube, "select", deny_nodes)
     edit(world, scheduling=SELECTOR)
     check_nothing_is_released(world)
+    for name in ("data-demo-2", "data-demo-3"):
+        world.end_claim(world.get(CLAIMS, name))
+    world.settle()
+    world.check_settled()
 
 
 def test_m10_a_claim_of_unknown_origin_keeps_its_member():
