@@ -5,7 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_operator.api import constants
 from raftkv_operator.api.pods import REQUIRED_AFFINITY
-from raftkv_operator.observe.interfaces import CLAIMS, NODES, KubeError
+from raftkv_operator.observe.interfaces import CLAIMS, NODES, STATEFUL_SETS, KubeError
 
 from tests.support.operator.fakes import FakeKube
 from tests.support.operator.log_buffers import edit, numbers, run
@@ -83,7 +83,7 @@ def test_m10_a_drain_releases_nothing():
     check_nothing_is_released(world)
 
 
-def test_m10_nothing_is_released_without_readable_nodes_until_a_user_deletes_the_claims(monkeypatch):
+def test_m10_nothing_is_released_without_readable_nodes_until_a_user_deletes_the_objects(monkeypatch):
     world, select = on_unprepared_hosts(), FakeKube.select
 
     async def deny_nodes(self, resource, *arguments):
@@ -94,8 +94,11 @@ def test_m10_nothing_is_released_without_readable_nodes_until_a_user_deletes_the
     monkeypatch.setattr(FakeKube, "select", deny_nodes)
     edit(world, scheduling=SELECTOR)
     check_nothing_is_released(world)
-    for name in ("data-demo-2", "data-demo-3"):
-        world.end_claim(world.get(CLAIMS, name))
+    for number in (2, 3):
+        world.end_claim(world.get(CLAIMS, f"data-demo-{number}"))
+        run(world, 3)
+        world.end_pod(world.pod_of(number))
+        del world.objects[STATEFUL_SETS.plural, f"demo-{number}"]
     world.settle()
     world.check_settled()
 
