@@ -169,6 +169,7 @@ class MemberClient:
             medium=answer.medium,
             log_buffer_risk=answer.log_buffer_risk,
             host=answer.host,
+            may_have_clients=answer.may_have_clients,
             voters=frozenset(answer.voter_ids),
             highest_feature_level=answer.highest_feature_level,
             oldest_release=answer.oldest_release,

@@ -171,6 +171,8 @@ class NodeView:
     it."""
     defragmentation: DefragmentationState | None = None
     """None if the member's release cannot defragment."""
+    may_have_clients: bool = False
+    """Whether the member's removal could now fail requests (M20). Releases before 0.7.0 report False."""
     integrity: Integrity = Integrity()
     log_buffer_risk: str = ""
     """Why a power loss can damage acknowledged records in the log buffer (D18). Empty if it cannot."""

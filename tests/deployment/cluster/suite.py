@@ -22,6 +22,7 @@ DISRUPTIVE = (
     "tests/deployment/cluster/test_deleted_namespace.py",
     "tests/deployment/cluster/test_host_faults.py",
     "tests/deployment/cluster/test_media.py",
+    "tests/deployment/cluster/test_steady_client.py",
     "tests/deployment/cluster/test_disk_incidents.py",
     "tests/deployment/cluster/test_mistakes_and_lost_paths.py",
     "tests/deployment/e2e/test_member_relocation.py",

@@ -12,6 +12,7 @@ from tests.deployment.cluster.setup import VERSION, load_images, tag_image
 from tests.deployment.e2e.kube import START_SECONDS, Kubectl, wait_until
 from tests.deployment.e2e.trials import Trial
 from tests.deployment.image.build import build
+from tests.support import steady_client
 from tools.conda import installed
 from tools.releases import PREVIOUS, release
 
@@ -30,7 +31,8 @@ ENTRYPOINT ["/opt/raftkv/bin/raftkv"]
 
 
 def prepare_workloads() -> None:
-    """Downloads MinIO and builds the previous release."""
+    """Downloads MinIO, and builds the steady Go client and the previous release."""
+    steady_client.binary()
     installed("minio-server")
     release(PREVIOUS)
 

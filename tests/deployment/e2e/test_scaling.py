@@ -6,7 +6,9 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
+from tests.deployment.e2e.kube import CLIENT_PORT
 from tests.deployment.e2e.trials import DISK, Trial
+from tests.support.steady_client import steady_load
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -22,3 +24,14 @@ def test_scaling_under_load_loses_no_write(new_cluster: Callable[..., Trial], si
         for size in sizes[1:]:
             trial.scale(size)
             trial.wait(f"{size} members", trial.matches_spec)
+
+
+def test_a_scale_in_fails_no_request_of_the_clients_behind_the_service(new_cluster: Callable[..., Trial]) -> None:
+    trial = new_cluster("shrinking")
+    trial.create()
+    address = trial.kubectl.get("service", trial.name)["spec"]["clusterIP"]
+    with steady_load(f"{address}:{CLIENT_PORT}", "-clients=12", "-puts=50", "-reads=20", "-watch", "-lock") as report:
+        trial.scale(1)
+        trial.wait("one member", trial.matches_spec)
+    assert report.errors == {}
+    assert report.succeeded.keys() == {"put", "read", "watch", "lock"}

@@ -6,7 +6,7 @@ The conditions are forced on a follower, so that every pair occurs. The combined
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
@@ -14,16 +14,29 @@ import pytest
 from raftkv_node import _engine
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import health_pb2, rpc_pb2
-from raftkv_node.raft import Config, InitialState, Message, MessageType, Raft
+from raftkv_node.raft import Config, ConfigurationChange, InitialState, Message, MessageType, Raft
 from raftkv_node.server.member.left_behind import LeftBehindDetector
-from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW, WRITE_NOT_ACCEPTED, Ability, Condition, Conditions
+from raftkv_node.server.runtime.conditions import (
+    CANNOT_FOLLOW,
+    IS_LEAVING,
+    WRITE_NOT_ACCEPTED,
+    Ability,
+    Condition,
+    Conditions,
+)
 from raftkv_node.store.errors import AUTH_NOT_ENABLED
 
 from tests.faults.simulation.combined.calls import SECOND, Call
 from tests.faults.simulation.combined.node import CombinedNode
 from tests.faults.simulation.combined.stage import Stage
 
-NOT_FORCED = (Condition.REPAIR_MODE, Condition.NO_IDENTITY, Condition.LEFT_BEHIND, Condition.CATCHING_UP)
+NOT_FORCED = (
+    Condition.REPAIR_MODE,
+    Condition.NO_IDENTITY,
+    Condition.LEFT_BEHIND,
+    Condition.CATCHING_UP,
+    Condition.AWAITING_REMOVAL,
+)
 """A node has no `Member` in the first two conditions, and must detect the others itself."""
 FORCED = [one for one in Condition if one not in NOT_FORCED]
 BLOCKING = {
@@ -131,6 +144,37 @@ def test_m20_a_paused_leader_hands_over_and_releases_its_clients_until_it_has_no
             stage.groups = [{node.id}, {one.id for one in stage.followers}]
             stage.wait(3)
             assert stage.open_watch(node).error is None
+
+    Stage(script).run()
+
+
+def test_m20_a_leaving_member_moves_its_clients_in_steps_and_serves_again_if_it_stays() -> None:
+    def script(stage: Stage) -> None:
+        def scale(replicas: int, leaving: list[int]) -> None:
+            change = ConfigurationChange(settings=stage.desired_settings(replicas=replicas, leaving=leaving))
+            leader = stage.leader.member
+            assert leader.changes.propose(change, leader.raft.configuration_index, stage.seconds(), lambda *_: None)
+
+        def wait_for(condition: Callable[[], object]) -> None:
+            assert any(stage.wait(0.1) or condition() for _ in range(60))
+
+        node = stage.followers[0]
+        conditions, watch = node.member.conditions, stage.open_watch(node)
+        scale(1, [one.id for one in stage.followers])
+        wait_for(lambda: conditions.readiness_failure)
+        assert not node.member.is_voter
+        stage.wait(3)
+        assert stage.write(node).response and not watch.has_goaway
+        wait_for(lambda: watch.error)
+        assert watch.has_goaway and stage.write(node).response
+        wait_for(lambda: conditions.refusal)
+        assert (stage.write(node).error, stage.range(node).error) == (WRITE_NOT_ACCEPTED.message, IS_LEAVING.message)
+        assert node.frontend.may_have_clients
+        wait_for(lambda: not node.frontend.may_have_clients)
+        assert stage.range(node, serializable=True).response
+        scale(3, [])
+        wait_for(lambda: node.member.is_voter and not conditions.readiness_failure)
+        assert stage.write(node).response and node.frontend.may_have_clients
 
     Stage(script).run()
 

@@ -13,6 +13,7 @@ import sys
 
 from tests.chart import helm
 from tests.interop.control_plane.control_plane import programs
+from tests.support import steady_client
 from tests.support.server.etcd_process import etcd_programs
 from tools import PackageUnavailable
 from tools.debian import unpacked
@@ -34,8 +35,9 @@ def isolate(command: list[str]) -> None:
     try:
         etcd_programs()
         unpacked(("prometheus",))
+        steady_client.binary()
     except PackageUnavailable as error:
-        print(f"the tests that require etcd or Prometheus cannot run: {error}", file=sys.stderr)
+        print(f"the tests that require etcd, Prometheus or Go cannot run: {error}", file=sys.stderr)
     line = ["unshare", "--map-root-user", "--net", "sh", "-c", _SET_UP, "sh", *command]
     os.execvpe(line[0], line, {**os.environ, _INSIDE: "yes"})
 

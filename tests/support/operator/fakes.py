@@ -334,6 +334,7 @@ class FakeMembers:
             version=version_of(pod),
             durability="process",
             medium="file",
+            may_have_clients=raft.leaving_ticks.get(disk.identity.member_id, 0) < 3,
             voters=frozenset(raft_voters(raft)),
             highest_feature_level=level,
             last_index=raft.index,

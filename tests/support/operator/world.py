@@ -83,6 +83,8 @@ class Raft:
     verified: tuple[int, frozenset[int]] = (0, frozenset())
     """The term of the last digest comparison, and the members that passed it."""
     quotas: dict[bytes, Quota] = field(default_factory=dict)
+    leaving_ticks: dict[int, int] = field(default_factory=dict)
+    """For how many ticks each leaving non-voter has been unready and has moved its clients (M20)."""
 
 
 class World(Machines):
@@ -492,9 +494,13 @@ class World(Machines):
         corrupt = any(name == "CORRUPT" and member not in FENCES for name, member in self.alarms)
         if corrupt or self.move.phase is FollowPhase.LOADING:
             return False
+        if raft is not None and disk.identity is not None and disk.identity.member_id in raft.leaving_ticks:
+            return False
         return raft is not None and disk.identity is not None and bool(raft.leader) and raft.settings.opened
 
     def _run_raft(self, raft: Raft) -> None:
+        leaving = set(raft.settings.leaving) - raft_voters(raft)
+        raft.leaving_ticks = {member: raft.leaving_ticks.get(member, 0) + 1 for member in leaving}
         live = self.live_voters(raft)
         if len(live) < quorum(raft):
             raft.leader = 0

@@ -9,6 +9,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"math/rand"
 	"os/signal"
 	"strings"
 	"sync"
@@ -34,6 +35,7 @@ var (
 	endpoints = flag.String("endpoints", "", "comma-separated endpoints (required)")
 	putRate   = flag.Int("puts", 200, "puts per second")
 	readRate  = flag.Int("reads", 50, "linearizable reads per second")
+	spread    = flag.Int("clients", 1, "clients that share the requests, each with connections of its own")
 	timeout   = flag.Duration("timeout", 5*time.Second, "deadline of each request")
 	reconnect = flag.Duration("reconnect", 0, "fixed delay between connection attempts; if unset, gRPC's backoff")
 	withWatch = flag.Bool("watch", false, "check that one watch receives every acknowledged put once and in order")
@@ -109,6 +111,10 @@ func main() {
 	defer cancel()
 	client := must(connect(context.Background(), setupTimeout))
 	revision := must(client.Get(setup, prefix)).Header.Revision
+	clients := []*clientv3.Client{client}
+	for len(clients) < *spread {
+		clients = append(clients, must(connect(context.Background(), setupTimeout)))
+	}
 	checks := map[string]check{}
 	if *withWatch {
 		checks["watch"] = startWatch(client, revision)
@@ -122,14 +128,14 @@ func main() {
 	defer stop()
 	result := newReport()
 	put := func(ctx context.Context, key string) error {
-		response, err := client.Put(ctx, key, strings.Repeat("v", valueBytes))
+		response, err := clients[rand.Intn(len(clients))].Put(ctx, key, strings.Repeat("v", valueBytes))
 		if err == nil {
 			result.acknowledge(response.Header.Revision)
 		}
 		return err
 	}
 	read := func(ctx context.Context, key string) error {
-		_, err := client.Get(ctx, key)
+		_, err := clients[rand.Intn(len(clients))].Get(ctx, key)
 		return err
 	}
 	var load, herd sync.WaitGroup

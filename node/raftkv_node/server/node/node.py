@@ -26,6 +26,7 @@ from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.node.client_release import ClientRelease
+from raftkv_node.server.node.departure import Departure
 from raftkv_node.server.node.events import EventDispatcher
 from raftkv_node.server.node.services import Services
 from raftkv_node.server.node.state import NodeState
@@ -107,6 +108,7 @@ class Node(NodeState):
         self._reports_common_names = False
         self._captures_api_version = True
         self._client_release = ClientRelease(self)
+        self._departure = Departure(self, self._tick_seconds)
         self.calls = UnaryDispatcher(self, self.admin, self.audit)
         self.events = EventDispatcher(self, self.probes, self.request_logs)
         if identity.issued and not identity.retired:
@@ -303,6 +305,7 @@ class Node(NodeState):
         self.queues.tick(now)
         if self.member is not None and self.frontend is not None and self.services is not None:
             self.frontend.tick(now)
+            self._departure.tick(self.member, self.frontend)
             self._client_release.tick(self.member, self.frontend)
             self.frontend.rate_limits.release(self._resume_rate_limited)
             self._capture_api_version(self.member.is_learner)

@@ -26,6 +26,7 @@ CANNOT_FOLLOW: Final = EtcdError(UNAVAILABLE, "raftkv: this member cannot follow
 CATCH_UP_PENDING: Final = EtcdError(
     UNAVAILABLE, "raftkv: this member is still catching up after its start; use another member"
 )
+IS_LEAVING: Final = EtcdError(UNAVAILABLE, "raftkv: this member is leaving the cluster; use another member")
 WRITE_NOT_ACCEPTED: Final = EtcdError(UNAVAILABLE, "there is no connection available")
 """etcd's client retries a write on another member only after an error with this text."""
 RETRIED_LIKE_WRITES: Final = frozenset(
@@ -112,6 +113,13 @@ class Condition(Enum):
         (Ability.SERVE, Ability.KEEP_CLIENTS),
         CATCH_UP_PENDING,
         health="CATCHING UP",
+    )
+    LEAVING = Row("the operator is about to remove the member", (Ability.READY,))
+    AWAITING_REMOVAL = Row(
+        "the leaving member has asked its clients to move",
+        (Ability.SERVE, Ability.KEEP_CLIENTS),
+        IS_LEAVING,
+        health="LEAVING",
     )
     LOG_MISSING = Row(
         "its deleted log is not saved yet",

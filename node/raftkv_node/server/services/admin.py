@@ -162,6 +162,7 @@ class AdminService(UnaryService):
             response.commit_index = raft.commit_index
             response.applied_index = store.applied_index
             response.last_index, response.last_term = raft.last_index, raft.last_term
+            response.may_have_clients = host.frontend is not None and host.frontend.may_have_clients
             response.role = own_role(member)
             response.voter_ids.extend(sorted(raft.configuration.all_voters))
             if raft.configuration.voters_outgoing:

@@ -43,6 +43,8 @@ class Frontend(Listener):
         config, store, memory = member.config, member.store, member.memory
         self._member = member
         self._answers = answers
+        self.may_have_clients = False
+        """Whether this member's removal could now fail requests. See `node/departure.py`."""
         self.scheduler = Scheduler(config, member.writes, queues, memory, self._fail, workers, member.clock)
         self.rate_limits = RateLimits(config, store, queues, answers.fail, member.clock)
         jobs, limit_rate = self.scheduler.jobs, self.rate_limits.admit_stream_request

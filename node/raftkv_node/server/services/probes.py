@@ -137,6 +137,7 @@ class Probes:
             return obstacle
         if check == "linearizable_read":
             return obstacle or ("" if member.leader_id else "etcdserver: no leader")
-        if check == "non_learner" and member.is_learner:
+        # A learner without a vacancy already serves, but it would reject its clients if a vacancy opened.
+        if check == "non_learner" and (member.is_learner or member.raft.id in member.configuration.learners):
             return "the member is a learner"
         return ""

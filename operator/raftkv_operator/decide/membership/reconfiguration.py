@@ -107,7 +107,7 @@ def join(view: ClusterView) -> Iterator[Action]:
 
 
 def remove(view: ClusterView) -> Iterator[Action | Wait]:
-    """Removes leaving members once they are no longer voters.
+    """Removes leaving members once they are no longer voters and have moved their clients (M20).
 
     A member ID that was never added is recorded as removed as well, so that it can never be used (M10).
     """
@@ -124,8 +124,15 @@ def remove(view: ClusterView) -> Iterator[Action | Wait]:
         elif view.awaits_verified_copies(member):
             text = f"waiting for every voter to hold a verified copy of the data before removing {member.name}"
             yield Wait("Replace", text, member.name)
+        elif _is_moving_clients(member):
+            yield Wait("RemoveMember", f"waiting for {member.name} to move its clients before its removal", member.name)
         elif address:
             yield RemoveMember(member.number, member.name, address, conf.index, member.entry.member_id)
+
+
+def _is_moving_clients(member: MemberView) -> bool:
+    """A member that is out of contact with the leader would never learn that it is leaving."""
+    return member.active and member.node is not None and member.node.may_have_clients
 
 
 def clean_up(view: ClusterView) -> Iterator[Action | Wait]:

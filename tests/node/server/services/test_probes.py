@@ -34,10 +34,17 @@ def test_a_member_that_has_not_joined_a_cluster_is_unready_but_not_reported_as_c
 def node_with_quorum(*conditions: Condition) -> Any:
     """Returns a node whose linearizable reads succeed at once."""
     member = SimpleNamespace(is_learner=False, leader_id=1, log=SimpleNamespace(alarms=dict))
+    member.raft, member.configuration = SimpleNamespace(id=2), SimpleNamespace(learners=set())
     member.alarms = SimpleNamespace(corrupt=False, names=set())
     member.conditions, member.current_conditions = Conditions(*conditions), lambda: member.conditions
     member.reads = SimpleNamespace(add=lambda respond, _now: respond(None))
     return SimpleNamespace(member=member, metrics=Metrics(), conditions=member.conditions)
+
+
+def test_a_learner_without_a_vacancy_is_unready_until_the_leader_has_made_it_a_standby() -> None:
+    node = node_with_quorum()
+    node.member.configuration.learners.add(node.member.raft.id)
+    assert "[-]non_learner failed" in probe(node, "/readyz")[1]
 
 
 def test_a_member_is_alive_but_not_ready_during_its_initial_corruption_check() -> None:

@@ -57,6 +57,11 @@ def test_the_peers_of_a_joining_member_are_the_other_configured_members():
 @cases(
     {
         "demoted": ({}, "RemoveMember 1"),
+        "has clients": ({"nodes.1.may_have_clients": True}, "Wait RemoveMember"),
+        "has clients, but is cut off": (
+            {"nodes.1.may_have_clients": True, "configuration.members.1.recent_active": False},
+            "RemoveMember 1",
+        ),
         "never added": (NOT_CONFIGURED, "RemoveMember 1"),
         "voter": ({"configuration.members.1.role": Role.VOTER}, ""),
         "not listed as leaving": ({"configuration.settings.leaving": ()}, ""),

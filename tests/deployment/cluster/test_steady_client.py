@@ -1,0 +1,98 @@
+"""A client behind the Service does not notice planned maintenance."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from tests.deployment.cluster import hosts
+from tests.deployment.cluster.helpers import member_hosts
+from tests.deployment.cluster.setup import VERSION, report
+from tests.deployment.e2e.kube import CLIENT_PORT, START_SECONDS
+from tests.deployment.e2e.trials import Trial
+from tests.support import steady_client
+from tests.support.steady_client import Report
+
+_BINARY = "steady-client"
+
+
+@contextmanager
+def _client_pod(trial: Trial, name: str, *flags: str) -> Iterator[Report]:
+    """Runs etcd's Go client in a pod, with the Service as its only endpoint. The report is filled in afterwards."""
+    kubectl, result = trial.kubectl, Report()
+    container = {
+        "name": name,
+        "image": f"raftkv-node:{VERSION}",
+        "command": [
+            *(f"/usr/local/bin/{_BINARY}", f"-endpoints=https://{trial.name}.{kubectl.namespace}.svc:{CLIENT_PORT}"),
+            *("-cacert=/tls/ca.crt", "-cert=/tls/tls.crt", "-key=/tls/tls.key"),
+            *("-puts=100", "-reads=50", *flags),
+        ],
+        "volumeMounts": [
+            {"name": "binary", "mountPath": f"/usr/local/bin/{_BINARY}"},
+            {"name": "tls", "mountPath": "/tls"},
+        ],
+        "resources": {"requests": {"cpu": "100m"}},
+    }
+    volumes = [
+        {"name": "binary", "hostPath": {"path": f"/mnt/volumes/{_BINARY}", "type": "File"}},
+        {"name": "tls", "secret": {"secretName": f"{trial.name}-tls-client"}},
+    ]
+    spec = {"restartPolicy": "Never", "containers": [container], "volumes": volumes}
+    kubectl.create({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec})
+
+    def log() -> str:
+        return kubectl.run("logs", name, check=False)
+
+    try:
+        trial.wait("the client's load", lambda: "ready" in log().splitlines(), START_SECONDS)
+        yield result
+        kubectl.run("exec", name, "--", "sh", "-c", "kill 1", check=False)  # The shell may exit with the container.
+        trial.wait("the client's exit", lambda: kubectl.get("pod", name)["status"]["phase"] != "Running")
+        result.read(log())
+    finally:
+        print(log(), trial.events(), sep="\n")
+
+
+def _restart_all(trial: Trial) -> None:
+    before = set(trial.pods().values())
+    trial.patch({"pod": {"annotations": {"restart": "1"}}})
+    trial.wait("the rolling restart", lambda: before.isdisjoint(trial.pods().values()) and trial.matches_spec())
+
+
+def _drain(trial: Trial, node: str) -> None:
+    """Evicts the members from a host. Their volumes are local, so they return when it is uncordoned."""
+    before = trial.pods()
+    members = f"--pod-selector=raftkv.dev/cluster={trial.name}"
+    try:
+        trial.kubectl.run("drain", node, members, "--delete-emptydir-data", f"--timeout={START_SECONDS:.0f}s")
+    finally:
+        trial.kubectl.run("uncordon", node)
+    trial.wait("the evicted member", trial.matches_spec)
+    assert trial.pods() != before
+
+
+def test_no_request_fails_during_a_rolling_restart_a_drain_and_scaling(new_cluster: Callable[..., Trial]) -> None:
+    shutil.copy(steady_client.binary(), hosts.VOLUMES / _BINARY)
+    trial = new_cluster("steady", tls={}, consensus={})
+    trial.create()
+    nodes = sorted(set(member_hosts(trial).values()))
+    assert len(nodes) == 3, "a drain cannot evict two members whose volumes are on one host"
+    with _client_pod(trial, "client", "-watch", "-lock") as result:
+        report("restarting all members")
+        _restart_all(trial)
+        for node in nodes:  # This includes the hosts of the leader and of the client's member.
+            report(f"draining {node}")
+            _drain(trial, node)
+        report("scaling to five members")
+        trial.scale(5)
+        trial.wait("five members", trial.matches_spec)
+        # The newest members leave, and only a client that connects now can be using them.
+        with _client_pod(trial, "late-clients", "-clients=20") as late:
+            report("scaling to three members")
+            trial.scale(3)
+            trial.wait("three members", trial.matches_spec)
+    assert (result.errors, late.errors) == ({}, {})
+    assert late.succeeded.keys() == {"put", "read"}
+    assert result.succeeded.keys() == {"put", "read", "watch", "lock"}
