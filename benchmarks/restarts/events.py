@@ -143,9 +143,8 @@ def _catch_up(trial: Trial, megabytes: int, *, late_dial: bool = False) -> None:
 def _log_in(trial: Trial) -> None:
     member, clients = trial.leader, max(1, round(LOGINS * trial.scale))
     enable_auth(Target((Endpoint(member.endpoint.partition(":")[0], member.client_port),)), {})
-    endpoints = ",".join(one.endpoint for one in trial.members)
     flags = (f"-user=root:{PASSWORD}", f"-logins={clients}")
-    with steady_load(endpoints, *flags, linger_seconds=LOGIN_SECONDS) as trial.report:
+    with steady_load(member.endpoint, *flags, linger_seconds=LOGIN_SECONDS) as trial.report:
         pass
     trial.figures["left"] = clients - trial.report.succeeded.get("login", 0)
 

@@ -91,10 +91,12 @@ func pace(running context.Context, perSecond int, result *report, kind string, s
 func logIn(running context.Context, result *report) {
 	for running.Err() == nil {
 		sent := time.Now()
-		client, err := connect(running, *timeout)
+		_, err := connect(running, *timeout)
+		if running.Err() != nil {
+			return
+		}
 		result.record("login", sent, err)
 		if err == nil {
-			client.Close()
 			return
 		}
 		time.Sleep(loginBackoff)
