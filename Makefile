@@ -383,6 +383,7 @@ clients: venv
 kubernetes: venv
 	$(if $(STORE),STORE=$(STORE)) $(BIN)/python -m pytest tests/interop/control_plane
 	$(if $(STORE),,$(BIN)/python -m tests.interop.control_plane.isolated $(BIN)/python -m pytest tests/interop/control_plane/kubeadm_scenarios.py tests/interop/control_plane/revert_scenarios.py)
+	$(if $(STORE),,$(BIN)/python -m pytest --capture=no tests/interop/control_plane/disk_stall_scenarios.py)
 	$(if $(STORE),,$(ON_KUBERNETES) $(BIN)/python -m pytest tests/deployment/e2e/test_chart.py)
 	$(if $(STORE),,$(ON_KUBERNETES) --operator $(BIN)/python -m pytest tests/deployment/e2e -m control_plane)
 

@@ -66,10 +66,13 @@ class Process:
         """Kills the process with SIGKILL."""
         self.end(signal.SIGKILL)
 
+    @property
+    def is_running(self) -> bool:
+        return self._process is not None and self._process.poll() is None
+
     def check_running(self) -> None:
         """Raises an AssertionError with the end of the log if the process has exited."""
-        assert self._process is not None
-        assert self._process.poll() is None, f"{self.log.stem} has ended:\n{self.log.read_text()[-3000:]}"
+        assert self.is_running, f"{self.log.stem} has ended:\n{self.log.read_text()[-3000:]}"
 
 
 class ApiServer(Process):
