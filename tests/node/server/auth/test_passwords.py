@@ -11,7 +11,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, hash_password
-from raftkv_node.server.runtime.conditions import Conditions
+from raftkv_node.server.runtime.conditions import Condition, Conditions
 from raftkv_node.server.services.auth import MAX_SHARED_LOGINS, MAX_SHARED_SIGNED_LOGINS, NO_PASSWORD_USER, AuthService
 from raftkv_node.store.auth.sessions import hash_token
 from raftkv_node.store.errors import AUTH_FAILED, AUTH_NOT_ENABLED, EtcdError
@@ -42,9 +42,9 @@ class Logins:
                 self.driver.apply(AsUser("root"), *during_check)
                 job()()
 
-        member, call = Mock(store=self.driver.store, conditions=Conditions()), Mock(method=Method.AUTHENTICATE)
+        member, call = Mock(store=self.driver.store), Mock(method=Method.AUTHENTICATE)
         member.reads.add = lambda caught_up, _now: caught_up(None)
-        member.conditions.can.return_value = False
+        member.conditions = Conditions(Condition.DIRECTORY_GONE)
         self.queue.submit = submit
         service = AuthService(parse_arguments([], {}), member, Mock(), self.queue, signer)
         service.dispatch(call, rpc_pb2.AuthenticateRequest(name=name, password=password).SerializeToString(), 0.0)
