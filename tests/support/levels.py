@@ -101,6 +101,7 @@ EVERY_CASE_IN_CI = (
     "tests/releases/",
     "tests/node/adr/test_durability_rules.py",
     "tests/node/server/auth/",
+    "tests/node/server/test_internal_errors.py",
     "tests/benchmarks/test_instructions.py",
     # The cases share a cluster, whose start takes most of the time.
     "tests/deployment/",

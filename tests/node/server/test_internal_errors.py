@@ -120,9 +120,9 @@ ESSENTIAL_THREADS = {
     "store-backend": ("disk", "store.backend.pacing:Pacer.take_bytes"),
     "adr-flush": ("disk", "adr.disk_log:DiskLog.background_pass"),
     "adr-drain": ("adr", "adr.ring_log:DrainedLog.background_pass"),
+    "adr-sync": ("local-disk", "adr.local_disk_log:LocalDiskLog.sync"),
 }
 OTHER_THREADS = {
-    "started like the other threads of the log": {"adr-sync"},
     "its owner receives the exception": {
         *("worker-apart", "snapshot", "snapshot-sink", "archive-pipe", "pack", "age", "save-files", "watch"),
     },
@@ -180,6 +180,8 @@ class FaultyMember(NodeProcess):
 @contextmanager
 def faulty(root: Path, targets: list[str], mode: str = "adr", size: int = 1, flags: tuple[str, ...] = ()):
     make = type("Member", (FaultyMember,), {"targets": tuple(targets)})
+    if mode == "local-disk":
+        mode, flags = "adr", (*flags, "--adr-medium=local-disk")
     with cluster(root, size, mode, ("--bcrypt-cost=4", *flags), make) as made:
         yield made.members
 
