@@ -21,6 +21,7 @@ from raftkv_node.server.fairness.queues import Queues
 from raftkv_node.server.lifecycle.start import identity_of
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.peers.dial_errors import DialErrors
 from raftkv_node.server.runtime.internal_errors import InternalErrors
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.responses import Responses
@@ -89,6 +90,7 @@ class SingleMember:
         self.identity, self.started, self.logger = identity, monotonic(), Logger(stream=lines)
         self.engine: Any = Engine()
         self.internal_errors = InternalErrors(self.logger)
+        self.dial_errors = DialErrors(self.engine, self.logger)
         self.metrics, self.workers, self.answers = Metrics(), Workers(1, lambda: None), Responses(self.engine)
         self.member = Member(
             self.config,
