@@ -1,7 +1,7 @@
 """Manages the connections to the other members, and encodes and decodes the frames on them.
 
 Each member keeps one outbound connection (a "link") to every other member, so each pair has two connections. A member
-receives on both. It sends on the one that was ready first (the "route"), for as long as that connection stays open.
+receives on both. It sends Raft messages on the one that was ready first (the "route"), for as long as that stays open.
 
 A frame consists of a kind (one byte) and a body:
 
@@ -232,7 +232,7 @@ class Peers:
         """Members to which messages were lost because of a full queue or a lost connection. They must be reported to
         the Raft core."""
         self.rerouted: set[int] = set()
-        """Members whose route has closed or is new, so that earlier frames may be lost."""
+        """Members whose route or link has closed, or whose route is new, so that earlier frames may be lost."""
 
     # -- connections ---------------------------------------------------------------------------------------------------
 
@@ -364,14 +364,18 @@ class Peers:
         if link_id is not None and self._generation_of.get(link_id, hello.generation) < hello.generation:
             self._drop_link(member_id)
 
+    def _working_link(self, member_id: int) -> int | None:
+        link_id = self._link_of.get(member_id)
+        return link_id if link_id is not None and self._links[link_id].up else None
+
     def _choose_route(self, member_id: int) -> None:
         """Selects the connection for sending to a member.
 
         A working route stays. Frames on a second connection would overtake those that are queued on the first. A
         follower rejects such appends, and the leader would send all of them again.
         """
-        link_id = self._link_of.get(member_id)
-        working: list[int] = [link_id] if link_id is not None and self._links[link_id].up else []
+        link_id = self._working_link(member_id)
+        working: list[int] = [] if link_id is None else [link_id]
         if member_id in self._inbound_of:
             working.append(self._inbound_of[member_id])
         if member_id in self._route and self._route[member_id] in working:
@@ -426,6 +430,7 @@ class Peers:
                 self._up(connection, link, event[2])
             elif kind == _engine.EV_PEER_DOWN:
                 link.up = False
+                self.rerouted.add(link.member_id)
                 self._generation_of.pop(connection, None)
                 self._choose_route(link.member_id)
                 self._log.info("peer link is down", peer=member(link.member_id), url=link.url)
@@ -687,8 +692,9 @@ class Peers:
         """Forwards a client's request to a member. Returns True if it was queued.
 
         A USERS frame is safe to send, because users can log in only once all members support auth.
+        This member's own link is preferred, because a leader closes its link before it answers the member's removal.
         """
-        connection = self._route.get(to)
+        connection = self._working_link(to) or self._route.get(to)
         if connection is None:
             return False
         frame = _REQUEST.pack(request_id, method) + message

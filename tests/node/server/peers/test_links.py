@@ -136,11 +136,11 @@ def test_frames_stay_on_a_working_connection_and_only_its_loss_is_reported(fixtu
     peers.rerouted.clear()
     link = fixture.up(OTHER)
     peers.send([heartbeat(OTHER)])
-    assert not peers.rerouted
+    assert peers.forward(OTHER, 7, 8, b"remove this member") and not peers.rerouted
     peers.handle((_engine.EV_PEER_INBOUND_CLOSED, INBOUND))
     peers.send([heartbeat(OTHER)])
     assert peers.rerouted == peers.connected == {OTHER}
-    assert [connection for connection, _ in fixture.transport.sent] == [INBOUND, link]
+    assert [connection for connection, _ in fixture.transport.sent] == [INBOUND, link, link]
     assert fixture.metrics.peer_sent_bytes[OTHER] >= sum(len(frame) for _, frame in fixture.transport.sent)
 
 
