@@ -65,8 +65,8 @@ class Engine:
     def stats(self) -> dict[str, int]:
         return {}
 
-    def peer_send(self, _frames: Sequence[tuple[int, bytes]]) -> list[int]:
-        return []
+    def peer_send(self, frames: Sequence[tuple[int, bytes]]) -> list[int]:
+        return [len(frame) for _, frame in frames]
 
     def __getattr__(self, _name: str) -> Callable[..., None]:
         return lambda *_, **__: None
