@@ -147,7 +147,9 @@ def test_d27_a_start_without_space_for_the_undrained_log_fails_and_loses_nothing
             assert member.stop() == 70
             assert f"there is no space for {member.data_dir / 'wal'}" in member.log_text()
             os.truncate(member.filler, member.filler.stat().st_size - buffer_bytes)
-        cluster.start()
+            member.start()
+        # That space is enough for a start, but not for new data.
+        wait_until("reads", lambda: all(member.get("/health?exclude=NOSPACE")[0] == 200 for member in members))
         assert [count(member) for member in members] == [written] * size
 
 
