@@ -607,8 +607,8 @@ SWITCHED_OFF = {"pods.1": None, "pods.2.deleting": True, "spec.recovery.switched
         "pod not deleted": (SWITCHED_OFF | {"pods.2.deleting": False}, "Wait Recovery"),
         "pod of the chosen member": (SWITCHED_OFF | {"spec.recovery.member": "demo-2"}, "Wait Recovery"),
         "deleted claim": ({"claims.1.deleting": True}, "Stall CancelRecovery"),
-        "deleted claim, second choice": (SECOND_CHOICE | {"claims.2.deleting": True}, "Stall RecoveryImpossible"),
-        "no claim": ({"claims.1": None}, "Stall RecoveryImpossible"),
+        "deleted claim, second choice": (SECOND_CHOICE | {"claims.2.deleting": True}, "Stall CorrectSpec"),
+        "no claim": ({"claims.1": None}, "Stall CorrectSpec"),
     }
 )
 def test_a_cluster_is_abandoned_only_when_no_member_can_run(changes, expected):
