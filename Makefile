@@ -304,6 +304,7 @@ test-upgrade: compiled releases
 	  $(PYTEST) $(if $(SHORT),-n 3,-s) tests/releases/upgrade/standalone_scenarios.py tests/releases/upgrade/operator_scenarios.py
 
 ## Migrate live clusters between etcd and RaftKV under load and crashes.
+## ETCD=BINARY
 test-moves: venv
 	MOVES=full $(BIN)/python -m pytest -q -s --durations 0 tests/interop/moves
 

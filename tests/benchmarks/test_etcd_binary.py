@@ -1,4 +1,4 @@
-"""The variable ETCD selects the etcd binary that the benchmarks compare with."""
+"""The variable ETCD selects the etcd binary for the benchmarks and the tests."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.etcd_binary import etcd_directory
+from tests.support.server.etcd_process import EtcdProcess
 
 _select = etcd_directory.__wrapped__  # Bypasses the cache.
 
@@ -27,6 +28,7 @@ def test_the_etcd_environment_variable_selects_the_etcd_and_etcdctl_binaries(
     assert (directory / "etcd").samefile(binary)
     assert (directory / "etcdctl").samefile(tmp_path / "etcdctl")
     assert capsys.readouterr().out == f"etcd 3.9.1 ({binary})\n"
+    assert binary.samefile(EtcdProcess("etcd", tmp_path, 1, 2).command()[0])
 
 
 @pytest.mark.parametrize(("name", "error"), [("missing", "not an executable file"), ("etcd-next", "does not report")])

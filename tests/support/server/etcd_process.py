@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import atexit
+import os
+import shutil
 import subprocess
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 
 from tests.support.machine import free_ports
@@ -13,10 +18,36 @@ from tests.support.polling import wait_until
 from tests.support.server.processes import NodeProcess
 from tools.debian import unpacked
 
+_DEBIAN_PACKAGES = ("etcd-server", "etcd-client")
+
 
 def etcd_programs() -> Path:
-    """Returns the directory of etcd, etcdctl and etcdutl. Raises `PackageUnavailable` if they are unavailable."""
-    return unpacked(("etcd-server", "etcd-client"))
+    """Returns a directory with etcd, etcdctl and etcdutl. They are Debian's, unless the variable ETCD names a binary.
+
+    Raises:
+        ValueError: if ETCD does not name an executable file.
+        PackageUnavailable: if Debian's packages are needed and cannot be downloaded.
+    """
+    selected = os.environ.get("ETCD")
+    return _link_programs(selected) if selected else unpacked(_DEBIAN_PACKAGES)
+
+
+@cache
+def _link_programs(selected: str) -> Path:
+    """Links an etcd binary and the tools next to it into a new directory. Debian supplies any missing tool."""
+    found = shutil.which(selected)
+    if found is None:
+        raise ValueError(f"ETCD={selected} is not an executable file; set it to an etcd binary")
+    binary = Path(found).absolute()
+    directory = Path(tempfile.mkdtemp(prefix="etcd-binaries-"))
+    atexit.register(shutil.rmtree, directory, ignore_errors=True)
+    (directory / "etcd").symlink_to(binary)
+    for name in ("etcdctl", "etcdutl"):
+        tool = binary.with_name(name)
+        (directory / name).symlink_to(tool if tool.exists() else unpacked(_DEBIAN_PACKAGES) / name)
+    if (tool := binary.with_name("benchmark")).exists():  # Debian does not package it
+        (directory / tool.name).symlink_to(tool)
+    return directory
 
 
 @dataclass
