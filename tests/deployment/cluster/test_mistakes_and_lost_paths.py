@@ -109,16 +109,16 @@ def test_a_later_node_selector_moves_a_member_that_never_started_off_its_local_v
         scheduling=ONE_PER_HOST,
     )
     KUBECTL.run("label", "node", *prepared, f"{label}=true", "--overwrite")
-    KUBECTL.run("cordon", prepared[-1])  # forces one member onto the unprepared host
+    KUBECTL.run("cordon", *prepared[2:])  # forces one member onto the unprepared host
     try:
         trial.apply()
         trial.wait("the kubelet's error", lambda: trial.status_contains("hostPath type check failed"))
     finally:
-        KUBECTL.run("uncordon", prepared[-1])
+        KUBECTL.run("uncordon", *prepared[2:])
     (stranded,) = (pod for pod, host in member_hosts(trial).items() if host == unprepared)
     before = trial.claims()
     trial.patch({"scheduling": {"nodeSelector": {label: "true"}}})
     trial.wait("three members on the prepared hosts", trial.matches_spec)
-    assert set(member_hosts(trial).values()) == set(prepared)
+    assert set(member_hosts(trial).values()) <= set(prepared)
     deleted = {name for name, _ in before.items() - trial.claims().items()}
     assert deleted == {f"data-{stranded.removesuffix('-0')}"}
