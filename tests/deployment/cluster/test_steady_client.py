@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from tests.deployment.cluster import hosts
 from tests.deployment.cluster.helpers import member_hosts
 from tests.deployment.cluster.setup import VERSION, report
+from tests.deployment.cluster.shell import shell
 from tests.deployment.e2e.kube import CLIENT_PORT, START_SECONDS
 from tests.deployment.e2e.trials import Trial
 from tests.support import steady_client
@@ -20,6 +21,8 @@ _BINARY = "steady-client"
 @contextmanager
 def _client_pod(trial: Trial, name: str, *flags: str) -> Iterator[Report]:
     """Runs etcd's Go client in a pod, with the Service as its only endpoint. The report is filled in afterwards."""
+    (hosts.VOLUMES / _BINARY).unlink(missing_ok=True)  # A binary that is running cannot be overwritten.
+    shutil.copy(steady_client.binary(), hosts.VOLUMES / _BINARY)
     kubectl, result = trial.kubectl, Report()
     container = {
         "name": name,
@@ -74,7 +77,6 @@ def _drain(trial: Trial, node: str) -> None:
 
 
 def test_no_request_fails_during_a_rolling_restart_a_drain_and_scaling(new_cluster: Callable[..., Trial]) -> None:
-    shutil.copy(steady_client.binary(), hosts.VOLUMES / _BINARY)
     trial = new_cluster("steady", tls={}, consensus={})
     trial.create()
     nodes = sorted(set(member_hosts(trial).values()))
@@ -95,4 +97,15 @@ def test_no_request_fails_during_a_rolling_restart_a_drain_and_scaling(new_clust
             trial.wait("three members", trial.matches_spec)
     assert (result.errors, late.errors) == ({}, {})
     assert late.succeeded.keys() == {"put", "read"}
+    assert result.succeeded.keys() == {"put", "read", "watch", "lock"}
+
+
+def test_no_request_fails_while_the_only_member_is_replaced(new_cluster: Callable[..., Trial]) -> None:
+    trial = new_cluster("lone", replicas=1, tls={}, consensus={})
+    trial.create()
+    (member,) = trial.pods()
+    with _client_pod(trial, "client", "-watch", "-lock") as result:
+        shell(f"kubectl raftkv replace {trial.name} {member.removesuffix('-0')} --namespace={trial.kubectl.namespace}")
+        trial.wait("the replacement", lambda: member not in trial.pods() and trial.matches_spec())
+    assert result.errors == {}
     assert result.succeeded.keys() == {"put", "read", "watch", "lock"}

@@ -148,33 +148,54 @@ def test_m20_a_paused_leader_hands_over_and_releases_its_clients_until_it_has_no
     Stage(script).run()
 
 
+def scale(stage: Stage, replicas: int, leaving: list[int]) -> None:
+    change = ConfigurationChange(settings=stage.desired_settings(replicas=replicas, leaving=leaving))
+    leader = stage.leader.member
+    assert leader.changes.propose(change, leader.raft.configuration_index, stage.seconds(), lambda *_: None)
+
+
+def wait_for(stage: Stage, condition: Callable[[], object]) -> None:
+    assert any(stage.wait(0.1) or condition() for _ in range(60))
+
+
 def test_m20_a_leaving_member_moves_its_clients_in_steps_and_serves_again_if_it_stays() -> None:
     def script(stage: Stage) -> None:
-        def scale(replicas: int, leaving: list[int]) -> None:
-            change = ConfigurationChange(settings=stage.desired_settings(replicas=replicas, leaving=leaving))
-            leader = stage.leader.member
-            assert leader.changes.propose(change, leader.raft.configuration_index, stage.seconds(), lambda *_: None)
-
-        def wait_for(condition: Callable[[], object]) -> None:
-            assert any(stage.wait(0.1) or condition() for _ in range(60))
-
         node = stage.followers[0]
         conditions, watch = node.member.conditions, stage.open_watch(node)
-        scale(1, [one.id for one in stage.followers])
-        wait_for(lambda: conditions.readiness_failure)
+        scale(stage, 1, [one.id for one in stage.followers])
+        wait_for(stage, lambda: conditions.readiness_failure)
         assert not node.member.is_voter
         stage.wait(3)
         assert stage.write(node).response and not watch.has_goaway
-        wait_for(lambda: watch.error)
+        wait_for(stage, lambda: watch.error)
         assert watch.has_goaway and stage.write(node).response
-        wait_for(lambda: conditions.refusal)
+        wait_for(stage, lambda: conditions.refusal)
         assert (stage.write(node).error, stage.range(node).error) == (WRITE_NOT_ACCEPTED.message, IS_LEAVING.message)
         assert node.frontend.may_have_clients
-        wait_for(lambda: not node.frontend.may_have_clients)
+        wait_for(stage, lambda: not node.frontend.may_have_clients)
         assert stage.range(node, serializable=True).response
-        scale(3, [])
-        wait_for(lambda: node.member.is_voter and not conditions.readiness_failure)
+        scale(stage, 3, [])
+        wait_for(stage, lambda: node.member.is_voter and not conditions.readiness_failure)
         assert stage.write(node).response and node.frontend.may_have_clients
+
+    Stage(script).run()
+
+
+def test_m20_a_leaving_member_finishes_its_slow_calls_before_its_removal() -> None:
+    def script(stage: Stage) -> None:
+        node = stage.followers[0]
+        scale(stage, 1, [one.id for one in stage.followers])
+        wait_for(stage, lambda: node.member.conditions.readiness_failure)
+        stage.wait(3.5)
+        step = node.member.step
+        with patch.object(node.member, "step", lambda batch: step([one for one in batch if not one.entries.items])):
+            write, read = stage.write(node), stage.range(node)
+            stage.wait(1.7)
+            assert (write.error, read.error) == (None, None) and not (write.responses or read.responses)
+            assert node.frontend.may_have_clients
+        wait_for(stage, lambda: not node.frontend.may_have_clients)
+        stage.wait(0.1)
+        assert write.response and read.response
 
     Stage(script).run()
 

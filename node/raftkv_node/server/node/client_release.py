@@ -16,7 +16,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.node.state import NodeState
-from raftkv_node.server.runtime.conditions import RETRIED_LIKE_WRITES, WRITE_NOT_ACCEPTED, Ability
+from raftkv_node.server.runtime.conditions import IS_LEAVING, RETRIED_LIKE_WRITES, WRITE_NOT_ACCEPTED, Ability
 from raftkv_node.server.services.frontend import Frontend
 from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.validate import is_read_only
@@ -40,11 +40,13 @@ class ClientRelease:
         if reason and not self._is_active:
             node.logger.warn("releasing the clients of this member", reason=reason)
             node.engine.drain_clients()
-            member.reads.timeout_seconds = member.writes.timeout_seconds = config.election_timeout / 1000
             frontend.reject_unproposed_writes()
         elif self._is_active and not reason:
             node.logger.info("this member accepts clients again")
-            member.reads.timeout_seconds = member.writes.timeout_seconds = config.request_timeout_seconds
+        if reason or self._is_active:
+            can_finish_calls = not reason or error is IS_LEAVING
+            timeout_seconds = config.request_timeout_seconds if can_finish_calls else config.election_timeout / 1000
+            member.reads.timeout_seconds = member.writes.timeout_seconds = timeout_seconds
         self._is_active = bool(reason)
         if reason and error is not None:  # A stream that has waited in the auth gate can open at any later time.
             # A multi-step call ends here before the error of its queued write arrives at the end of the turn.

@@ -5,7 +5,7 @@ its client cannot retry it. A non-voter that the settings list as leaving theref
 
 1. It fails readiness, so that the Service sends it no new connections.
 2. It sends GOAWAY and ends its streams. It still serves, because not every client retries a refusal.
-3. It refuses the clients that have returned, which list its own address. Their last writes finish meanwhile.
+3. It refuses the clients that have returned, which list its own address. Their last calls finish or time out.
 
 The operator waits for `Frontend.may_have_clients` to become false. A cancelled removal reverts all steps.
 """
@@ -47,4 +47,6 @@ class Departure:
         conditions.report_if(Condition.LEAVING, is_leaving)
         conditions.report_if(Condition.AWAITING_REMOVAL, self._seconds >= REFUSE_AFTER_SECONDS)
         has_served = conditions.refusal in (None, IS_LEAVING) and not member.is_learner
-        frontend.may_have_clients = has_served and self._seconds < DONE_AFTER_SECONDS
+        has_slow_calls = bool(member.writes.pending or member.reads.waiting)
+        extra_seconds = member.config.request_timeout_seconds if has_slow_calls else 0.0
+        frontend.may_have_clients = has_served and self._seconds < DONE_AFTER_SECONDS + extra_seconds
