@@ -58,6 +58,7 @@ COMPILED = (
     "server/leases/keep_alives",
     "server/leases/lessor",
     "server/member/configuration",
+    "server/member/leader",
     "server/member/member",
     "server/member/proposer",
     "server/member/storage",

@@ -26,6 +26,11 @@ ALARM_DISK_STALLED: Final = "DISK_STALLED"
 """The name of `Condition.COMMITS_STALLED` in `/health` and its parameter `exclude`."""
 
 
+def timeout_ticks(election_ticks: int, tick_seconds: float) -> int:
+    """Returns the election timeout in ticks, extended to `MIN_TIMEOUT_SECONDS`."""
+    return max(election_ticks, round(MIN_TIMEOUT_SECONDS / tick_seconds))
+
+
 class StorageStall:
     """Measures for how long a write to the log, the drain or the backend has been pending without progress."""
 

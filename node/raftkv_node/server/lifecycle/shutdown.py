@@ -80,7 +80,7 @@ def _can_serve(node: Node) -> bool:
     if member is None or node.refusal() is not None or node.retiring is not None:
         return False
     is_cut_off = not member.connected and member.configuration.all_voters != {member.raft.id}
-    return member.expects_leader(monotonic()) and not is_cut_off
+    return member.leader.is_expected(monotonic()) and not is_cut_off
 
 
 def _refuse_calls(node: Node) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv_node.raft import Raft
-from raftkv_node.server.consensus.storage_stall import MIN_TIMEOUT_SECONDS
+from raftkv_node.server.consensus.storage_stall import timeout_ticks
 from raftkv_node.server.runtime.conditions import Ability, Condition, Conditions
 
 FIRST_ANNOUNCING_SERIES: Final = (0, 6)
@@ -29,7 +29,7 @@ class FirstCatchUp:
     def __init__(self, raft: Raft, conditions: Conditions, tick_seconds: float) -> None:
         self._raft = raft
         self._conditions = conditions
-        self._timeout_ticks = max(raft.config.election_ticks, round(MIN_TIMEOUT_SECONDS / tick_seconds))
+        self._timeout_ticks = timeout_ticks(raft.config.election_ticks, tick_seconds)
         self._target_index = self._target_ticks = self._lagging_ticks = 0
         self._bridged_ticks = 0
         """Remaining ticks for which the last heartbeat counts. A new leader announces no index at first."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv_node.raft import Raft
-from raftkv_node.server.consensus.storage_stall import MIN_TIMEOUT_SECONDS
+from raftkv_node.server.consensus.storage_stall import timeout_ticks
 from raftkv_node.server.runtime.conditions import Ability, Condition, Conditions
 
 STUCK_TIMEOUTS: Final = 3
@@ -22,7 +22,7 @@ class LeftBehindDetector:
     def __init__(self, raft: Raft, conditions: Conditions, tick_seconds: float) -> None:
         self._raft = raft
         self._conditions = conditions
-        self._timeout_ticks = max(raft.config.election_ticks, round(MIN_TIMEOUT_SECONDS / tick_seconds))
+        self._timeout_ticks = timeout_ticks(raft.config.election_ticks, tick_seconds)
         self._progress = (0, 0)
         self._stuck_ticks = self._blocked_ticks = 0
 

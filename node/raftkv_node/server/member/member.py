@@ -53,6 +53,7 @@ from raftkv_node.server.member.catch_up import FIRST_ANNOUNCING_SERIES, FirstCat
 from raftkv_node.server.member.configuration import ConfigurationTracker
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
+from raftkv_node.server.member.leader import LeaderTracker
 from raftkv_node.server.member.left_behind import LeftBehindDetector
 from raftkv_node.server.member.proposer import Proposer
 from raftkv_node.server.member.storage import LogRetention, MemberStorage
@@ -137,15 +138,11 @@ class Member:
         self.conditions = Conditions()
         self._is_store_open = False
         """Whether `_check_store_access` has found no condition."""
-        self.last_leader_id = 0
-        """The current leader or, if none is known, the previous one. 0 until the first leader since the start."""
         self._commit_sent = 0
         self.send_commit_at: float | None = None
         """Time at which to send the commit index to members that have no waiting clients. None if nothing is due."""
         self.history_purge = HistoryPurge(self.clock)
         self.removed_from_cluster = False
-        self._leader_lost_at: float | None = self.clock()
-        self._last_leader_term = 0
         peer_generations = PeerGenerations(
             config.data_dir,
             workers,
@@ -194,6 +191,7 @@ class Member:
             initial_state(self.storage.recovered, self.log, self.store, initial_configuration),
         )
         self._replay_index = self.raft.commit_index
+        self.leader = LeaderTracker(self.raft, self._logger, config.election_timeout / 1000, self.clock())
         self.admission = Admission(
             identity,
             initial_configuration,
@@ -399,7 +397,7 @@ class Member:
         A restarted only voter that has peers waits as usual, which gives them time to reject a stale disk (M5).
         """
         raft = self.raft
-        if self.last_leader_id or raft.role is not Role.FOLLOWER or raft.configuration.all_voters != {raft.id}:
+        if self.leader.last_id or raft.role is not Role.FOLLOWER or raft.configuration.all_voters != {raft.id}:
             return False
         return raft.term == 0 or len(raft.configuration.ids) == 1
 
@@ -600,23 +598,6 @@ class Member:
                 self._timestamps.tick(now, self.feature_level)
         self._act_on_conditions(now)
 
-    def expects_leader(self, now: float) -> bool:
-        """Whether a leader is known, or has just been replaced by a new term, as in a leadership transfer.
-
-        A member that is cut off stays in its term, because its pre-votes fail.
-        """
-        if self.leader_id:
-            return True
-        election_seconds = self.config.election_timeout / 1000
-        is_recent = self._leader_lost_at is None or now - self._leader_lost_at < election_seconds / 2
-        return is_recent and self.raft.term > self._last_leader_term > 0
-
-    def has_lost_leader(self, now: float) -> bool:
-        """Whether no leader has been known for so long that streams which require one are closed, as in etcd."""
-        return (
-            self._leader_lost_at is not None and now - self._leader_lost_at >= 3 * self.config.election_timeout / 1000
-        )
-
     def advance(self, now: float, listener: Listener) -> bool:
         """Proposes writes, persists and sends Raft output, applies committed entries and serves reads.
 
@@ -760,20 +741,11 @@ class Member:
         return not self.leader_id or uncommitted or is_new(known, self.admission.runs)
 
     def _leader_may_have_changed(self, state: SoftState, now: float) -> None:
-        raft = self.raft
-        self.store.set_term(raft.term)
-        is_leader = raft.is_leader
+        self.store.set_term(self.raft.term)
         self._proposer.leader_rejects = False
-        if state.leader_id:
-            if self.last_leader_id != state.leader_id or self._leader_lost_at is not None:
-                self.last_leader_id = state.leader_id
-                self.writes.fastest_commit_seconds = 0.0
-                self.metrics.leader_changes += 1
-                self._logger.info("the leader changed", id=format_id(state.leader_id), term=state.term, own=is_leader)
-            self._leader_lost_at, self._last_leader_term = None, state.term
-        elif self._leader_lost_at is None:
-            self._leader_lost_at = now
-            self._logger.warn("no leader", term=state.term)
+        if self.leader.update(state, now):
+            self.writes.fastest_commit_seconds = 0.0
+            self.metrics.leader_changes += 1
 
     def _roles_changed(self, error: EtcdError | None, index: int) -> None:
         if error is None:

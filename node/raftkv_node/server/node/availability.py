@@ -95,7 +95,7 @@ class Availability:
         # A login needs no admin token, because it only reports that auth is disabled.
         if node.config.operated and self._awaits_auth(member) and method != Method.AUTHENTICATE:
             self._reject_each(calls, partial(self._unless_operator, AWAITS_AUTH))
-        if not member.expects_leader(calls.received_at) and not node.is_starting(calls.received_at):
+        if not member.leader.is_expected(calls.received_at) and not node.is_starting(calls.received_at):
             self._reject_each(calls, _error_without_leader)
         if member.is_learner and method not in (Method.STATUS, Method.SNAPSHOT):
             self._reject_each(calls, _error_of_learner)

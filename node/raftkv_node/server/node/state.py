@@ -90,7 +90,7 @@ class NodeState:
 
     def is_starting(self, now: float) -> bool:
         """Whether calls that require a leader wait for the first one. etcd does not serve at all before it has one."""
-        if self.member is None or self.member.last_leader_id:
+        if self.member is None or self.member.leader.last_id:
             return False
         return now < self._member_since + self.config.request_timeout_seconds
 

@@ -98,7 +98,7 @@ class Frontend(Listener):
         self.watches.short_replays = self.scheduler.reads_yield
         self.range_streams.advance()
         self.chunked_ranges.advance()
-        if member.has_lost_leader(now):
+        if member.leader.is_lost(now):
             for streams in self._streams:
                 streams.cancel_without_leader(NO_LEADER)
 
