@@ -177,10 +177,10 @@ class Event:
 EVENTS = {
     "kill-leader": Event("the leader of three is killed", _lose_leader, 3),
     "kill-leader-5": Event("the leader of five is killed", _lose_leader, 3, members=5),
-    "freeze-leader": Event("the leader freezes", partial(_lose_leader, number=signal.SIGSTOP)),
+    "freeze-leader": Event("the leader freezes", partial(_lose_leader, number=signal.SIGSTOP), 3),
     "stop-leader": Event("the leader restarts after SIGTERM", partial(_restart_one, leader=True), 2),
     "stop-follower": Event("a follower restarts after SIGTERM", _restart_one, 2),
-    "stop-grpcio": Event("the only endpoint of plain grpcio restarts", partial(_restart_one, grpcio=True)),
+    "stop-grpcio": Event("the only endpoint of plain grpcio restarts", partial(_restart_one, grpcio=True), 3),
     "reset": Event(f"a follower's peer connections are reset {_RESETS} times", _reset),
     "lone-member": Event("a lone member is killed and restarts", _restart_all, 3, members=1),
     "whole-cluster": Event("all members are killed and restart", _restart_all, 3),

@@ -19,6 +19,8 @@ from tests.support.steady_client import Report
 
 _PUTS_PER_SECOND = 200
 _TIMEOUT_SECONDS = 5
+_QUICK_RECONNECTS = (("grpc.initial_reconnect_backoff_ms", 100), ("grpc.max_reconnect_backoff_ms", 100))
+"""gRPC's default backoff would round the gap of a restart up to 1, 2.6 or 5.2 seconds."""
 _PUT = rpc_pb2.PutRequest(key=b"steady", value=bytes(256))
 
 
@@ -26,7 +28,7 @@ _PUT = rpc_pb2.PutRequest(key=b"steady", value=bytes(256))
 def grpcio_load(endpoints: str) -> Iterator[Report]:
     """Sends puts during the block. The report is filled in afterwards."""
     report, stop = Report(), threading.Event()
-    with grpc.insecure_channel(f"ipv4:{endpoints}") as channel, ThreadPoolExecutor(1) as pool:
+    with grpc.insecure_channel(f"ipv4:{endpoints}", _QUICK_RECONNECTS) as channel, ThreadPoolExecutor(1) as pool:
         grpc.channel_ready_future(channel).result(_TIMEOUT_SECONDS)
         sender = pool.submit(_send, rpc_pb2_grpc.KVStub(channel), stop, report)
         try:
