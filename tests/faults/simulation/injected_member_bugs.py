@@ -246,7 +246,7 @@ BUGS = [
     core("change without an own-term commit", ChangeWithoutOwnTermCommit, "OWN_TERM_BEFORE_CHANGE", shape=changes),
     core("two changes in flight", TwoChangesInFlight, "ONE_CHANGE_IN_FLIGHT", shape=changes),
     core("reused read context", ReusedReadContext, "LINEARIZABLE", shape=freezes),
-    core("doubled forwarded proposal", ResentForward, "M16_APPLIED_ONCE", shape=everything),
+    core("doubled forwarded proposal", ResentForward, "M16_APPLIED_ONCE", "M16_REJECTED", shape=everything),
     core("doubled forwarded proposal after a reset", ResentForward, "M16_APPLIED_ONCE", shape=resets),
     core("renumbered forwarded proposal", RenumberedForward, "M16_APPLIED_ONCE", shape=resets),
     bug(
