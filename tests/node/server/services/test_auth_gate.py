@@ -50,7 +50,7 @@ def test_rejecting_one_call_of_a_batch_does_not_mix_up_the_auth_tokens_of_the_ot
     stepped: SteppedNode, monkeypatch: pytest.MonkeyPatch, is_learner: bool, leader_id: int
 ) -> None:
     monkeypatch.setattr(Member, "is_learner", is_learner)
-    monkeypatch.setattr(Member, "leader_id", leader_id)
+    monkeypatch.setattr(stepped.node.member.raft, "leader_id", leader_id)
     stale, sure = (rpc_pb2.RangeRequest(key=b"k", serializable=one).SerializeToString() for one in (True, False))
     tokens: list[Any] = [metadata(b"root", needs_leader=True), metadata(b"ann"), metadata(b"bob")]
     stepped.node.calls.dispatch(Calls(Method.RANGE, [1, 2, 3], [sure, stale, stale], 0.0, tokens))
