@@ -12,8 +12,9 @@ from unittest.mock import patch
 
 import pytest
 from raftkv_node import _engine
+from raftkv_node.api.errors import TIMEOUT_WAITING_FOR_APPLIED_INDEX
 from raftkv_node.api.methods import Method
-from raftkv_node.pb import health_pb2, rpc_pb2
+from raftkv_node.pb import admin_pb2, health_pb2, rpc_pb2
 from raftkv_node.raft import Config, ConfigurationChange, InitialState, Message, MessageType, Raft
 from raftkv_node.server.member.left_behind import LeftBehindDetector
 from raftkv_node.server.runtime.conditions import (
@@ -354,17 +355,38 @@ def test_m20_a_follower_that_completes_the_quorum_but_cannot_apply_releases_its_
     Stage(script).run()
 
 
+def enable_auth(stage: Stage, node: CombinedNode) -> None:
+    for method, request in (
+        (Method.USER_ADD, rpc_pb2.AuthUserAddRequest(name="root", password="secret")),
+        (Method.USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")),
+        (Method.AUTH_ENABLE, rpc_pb2.AuthEnableRequest()),
+    ):
+        assert stage.call(node, method, request).response
+    stage.wait(1)
+
+
+def test_m20_admin_and_maintenance_calls_name_the_lag_that_prevents_their_authorization() -> None:
+    def script(stage: Stage) -> None:
+        node = stage.followers[0]
+        enable_auth(stage, node)
+        with without_entries(node):
+            stage.call(stage.leader, Method.AUTHENTICATE, rpc_pb2.AuthenticateRequest(name="root", password="secret"))
+            wait_for(stage, lambda: node.member.conditions.refusal)
+            calls = [
+                stage.call(node, Method.DELETE_QUOTA, admin_pb2.DeleteQuotaRequest(prefix=b"k")),
+                stage.call(node, Method.MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=node.id)),
+            ]
+            stage.wait(2)
+        assert {(call.error, call.has_goaway) for call in calls} == {(TIMEOUT_WAITING_FOR_APPLIED_INDEX.message, False)}
+
+    Stage(script).run()
+
+
 @pytest.mark.parametrize("is_directory_gone", [False, True])
 def test_d32_a_login_skips_the_log_only_if_the_data_directory_is_gone(is_directory_gone: bool) -> None:
     def script(stage: Stage) -> None:
         node = stage.followers[0]
-        for method, request in (
-            (Method.USER_ADD, rpc_pb2.AuthUserAddRequest(name="root", password="secret")),
-            (Method.USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")),
-            (Method.AUTH_ENABLE, rpc_pb2.AuthEnableRequest()),
-        ):
-            assert stage.call(node, method, request).response
-        stage.wait(1)
+        enable_auth(stage, node)
         node.member.log.is_paused = True
         conditions = [Condition.DIRECTORY_GONE] if is_directory_gone else []
         with patch.object(node.member.log, "resume"), without_entries(node), forced(node, *conditions):

@@ -12,7 +12,7 @@ from enum import Enum
 from typing import Final
 
 from raftkv_node.api.errors import DATA_DISPUTED, NOT_OPEN, STOPPED
-from raftkv_node.api.methods import UNARY, Method
+from raftkv_node.api.methods import ADMIN, BY_NUMBER, MAINTENANCE, UNARY, Method
 from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.store.errors import REPLICA_LOADING, UNAVAILABLE, EtcdError
 
@@ -174,6 +174,8 @@ class Conditions:
 
     def error_without_effect(self, method: int, error: EtcdError) -> EtcdError:
         """Returns the error for a failed call that has changed nothing, so that a released client retries it (M20)."""
+        if BY_NUMBER[method].service in (ADMIN, MAINTENANCE):
+            return error  # These callers get no GOAWAY, so they need the cause instead.
         is_released = error.grpc_code == UNAVAILABLE and not self.can(Ability.KEEP_CLIENTS)
         return WRITE_NOT_ACCEPTED if is_released and method in RETRIED_LIKE_WRITES else error
 
