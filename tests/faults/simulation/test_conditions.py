@@ -105,7 +105,8 @@ def check_released(stage: Stage, node: CombinedNode, serves_locally: bool) -> No
     txn = rpc_pb2.TxnRequest(success=[{"request_range": {"key": b"k", "serializable": True}}])
     status = stage.call(node, Method.STATUS, rpc_pb2.StatusRequest())
     for call in (status, stage.range(node, serializable=True), stage.call(node, Method.TXN, txn)):
-        assert call.response and not call.has_goaway if serves_locally else call.error
+        assert call.response if serves_locally else call.error
+        assert call.has_goaway != serves_locally
     assert not serves_locally or CANNOT_FOLLOW.message in status.response.errors
 
 

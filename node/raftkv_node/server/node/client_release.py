@@ -57,12 +57,14 @@ class ClientRelease:
 def redirect(node: NodeState, member: Member, calls: Calls, at: int) -> EtcdError | None:
     """Sends a GOAWAY for a new call that may need another member. Returns the error if the call must be refused."""
     method = BY_NUMBER[calls.method]
+    serves_locally = node.conditions.can(Ability.SERVE_LOCALLY)
     if method.service == MAINTENANCE:
+        if not serves_locally:  # `Availability` then rejects the call with the member's condition.
+            node.engine.drain_callers([calls.call_ids[at]])
         return None
     is_local = is_serializable(method, calls.messages[at])
     has_users = member.store.accounts.enabled
     lacks_token = is_local and has_users and not node.user_of(calls.metadata_at(at))  # The login may be too recent.
-    serves_locally = node.conditions.can(Ability.SERVE_LOCALLY)
     if not (is_local and serves_locally) or lacks_token:
         node.engine.drain_callers([calls.call_ids[at]])
     if serves_locally and not needs_current_member(member, calls, at):
