@@ -32,6 +32,12 @@ from tests.support.polling import wait_until
 RING_BYTES = 8192 + (16 << 10)
 
 
+def disk_log(directory: Path, member: int) -> adr.Log:
+    """Opens a log in disk mode. The temporary directory may be a tmpfs, as on Debian 13."""
+    identity = adr.Identity(1, member, member, bytes(16))
+    return adr.Log.open(adr.LogOptions(data_dir=directory, identity=identity, minimum_durability=adr.Level.PROCESS))[0]
+
+
 def follower(folder: Path) -> tuple[Replica, RingLog, list[Message]]:
     """Returns member 2 of three, with a log buffer that only the test drains."""
     (folder / "data").mkdir()
@@ -152,9 +158,7 @@ def test_an_entry_is_read_from_disk_even_if_the_preceding_entry_exceeds_the_read
 
     The preceding entry, which is read only for its term, used up the byte limit of the fetch.
     """
-    (tmp_path / "data").mkdir()
-    options = adr.LogOptions(data_dir=tmp_path / "data", identity=adr.Identity(1, 1, 1, bytes(16)))
-    log, _ = adr.Log.open(options)
+    log = disk_log(tmp_path, 1)
     try:
         lsn = log.append([adr.entry(1, index, 0, bytes(200_000)) for index in range(1, 5)])
         wait_until("flush", lambda: log.durable_lsn >= lsn)
@@ -173,8 +177,7 @@ def test_an_entry_is_read_from_disk_even_if_the_preceding_entry_exceeds_the_read
 
 
 def test_a_follower_limits_the_applied_entries_that_it_keeps_in_memory(tmp_path: Path) -> None:
-    (tmp_path / "data").mkdir()
-    log, _ = adr.Log.open(adr.LogOptions(data_dir=tmp_path / "data", identity=adr.Identity(1, 2, 2, bytes(16))))
+    log = disk_log(tmp_path, 2)
     try:
         entries = [Entry(1, index, 0, bytes(256 << 10)) for index in range(1, 33)]
         state = InitialState(HardState(1, 0, 32), 0, 0, initial_configuration((1, 2, 3)), 0, entries, 0)
@@ -190,8 +193,7 @@ def test_a_follower_limits_the_applied_entries_that_it_keeps_in_memory(tmp_path:
 
 
 def test_a_leader_keeps_entries_in_memory_until_all_members_have_them(tmp_path: Path) -> None:
-    (tmp_path / "data").mkdir()
-    log, _ = adr.Log.open(adr.LogOptions(data_dir=tmp_path / "data", identity=adr.Identity(1, 2, 2, bytes(16))))
+    log = disk_log(tmp_path, 2)
     state = InitialState(HardState(), 0, 0, initial_configuration((1, 2, 3)), 0, (), 0)
     raft = Raft(Config(2, random.Random(1).randint), state)
     workers: Any = None
