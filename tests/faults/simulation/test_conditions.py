@@ -14,7 +14,7 @@ import pytest
 from raftkv_node import _engine
 from raftkv_node.api.errors import TIMEOUT_WAITING_FOR_APPLIED_INDEX
 from raftkv_node.api.methods import Method
-from raftkv_node.pb import admin_pb2, health_pb2, rpc_pb2
+from raftkv_node.pb import admin_pb2, health_pb2, lock_pb2, rpc_pb2
 from raftkv_node.raft import Config, ConfigurationChange, InitialState, Message, MessageType, Raft
 from raftkv_node.server.member.left_behind import LeftBehindDetector
 from raftkv_node.server.runtime.conditions import (
@@ -189,8 +189,7 @@ def test_m20_a_leaving_member_finishes_its_slow_calls_before_its_removal() -> No
         scale(stage, 1, [one.id for one in stage.followers])
         wait_for(stage, lambda: node.member.conditions.readiness_failure)
         stage.wait(3.5)
-        step = node.member.step
-        with patch.object(node.member, "step", lambda batch: step([one for one in batch if not one.entries.items])):
+        with without_entries(node):
             write, read = stage.write(node), stage.range(node)
             stage.wait(1.7)
             assert (write.error, read.error) == (None, None) and not (write.responses or read.responses)
@@ -198,6 +197,25 @@ def test_m20_a_leaving_member_finishes_its_slow_calls_before_its_removal() -> No
         wait_for(stage, lambda: not node.frontend.may_have_clients)
         stage.wait(0.1)
         assert write.response and read.response
+
+    Stage(script).run()
+
+
+def test_m20_a_leaving_member_finishes_an_unlock_but_ends_a_waiting_lock() -> None:
+    def script(stage: Stage) -> None:
+        node = stage.followers[0]
+        held = stage.lock(node, b"held")
+        assert stage.lock(stage.leader, b"contended").response
+        scale(stage, 1, [one.id for one in stage.followers])
+        wait_for(stage, lambda: node.member.conditions.readiness_failure)
+        waiting = stage.lock(node, b"contended")
+        stage.wait(3.5)
+        with without_entries(node):
+            unlock = stage.call(node, Method.UNLOCK, lock_pb2.UnlockRequest(key=held.response.key))
+            wait_for(stage, lambda: node.member.conditions.refusal)
+            stage.wait(0.2)
+        wait_for(stage, lambda: not node.frontend.may_have_clients)
+        assert unlock.responses and waiting.error == IS_LEAVING.message
 
     Stage(script).run()
 
