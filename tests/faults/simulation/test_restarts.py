@@ -102,6 +102,20 @@ def test_m20_a_leader_change_during_a_catch_up_proposes_no_write() -> None:
     Stage(script).run()
 
 
+def test_m20_a_held_login_can_be_retried_after_a_leader_change() -> None:
+    def script(stage: Stage) -> None:
+        node, downloading = restart_behind(stage)
+        with downloading:
+            stage.wait(3)
+            login = send(stage, node, Method.AUTHENTICATE, rpc_pb2.AuthenticateRequest(name="root"))
+            stage.wait(0.2)
+            with patch.object(node.raft, "served_index", 0), patch.object(node.member, "step"):
+                stage.wait(0.3)  # A new leader has announced no index yet.
+        assert login.error == WRITE_NOT_ACCEPTED.message and login.has_goaway
+
+    Stage(script).run()
+
+
 def test_calls_that_require_a_leader_survive_a_transfer_but_not_a_partition() -> None:
     def script(stage: Stage) -> None:
         node, writes = stage.leader, []
@@ -140,7 +154,9 @@ def test_m20_a_long_catch_up_refuses_unproposed_calls_only_while_a_quorum_works(
         with downloading:
             first = send_put(stage, node)  # The member knows no leader yet.
             txn = send(stage, node, Method.TXN, rpc_pb2.TxnRequest(success=[{"request_range": {"key": b"k"}}]))
+            auth_status = send(stage, node, Method.AUTH_STATUS, rpc_pb2.AuthStatusRequest())
             stage.wait(4)
+            assert auth_status.error == WRITE_NOT_ACCEPTED.message
             held = send_put(stage, node)
             stage.wait(0.2)
             assert held.error is None

@@ -154,7 +154,7 @@ class Availability:
         if member is not None and member.feature_level < BY_NUMBER[method].level and method not in ADMIN_METHODS:
             error = _level_error(member, method)
         self._redirect(calls)
-        self._reject(calls, self._node.refusal() or error)
+        self._reject(calls, self._node.conditions.error_without_effect(method, self._node.refusal() or error))
 
     def _reject(self, calls: Calls, error: EtcdError) -> bool:
         self._fail(calls.call_ids, error)

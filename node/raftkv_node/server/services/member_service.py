@@ -32,7 +32,8 @@ class MemberService(UnaryService):
         """Responds with `build_response()` once this member has applied everything committed before `now`."""
 
         def confirmed(error: EtcdError | None) -> None:
-            result = error or build_response()
+            conditions = self._member.conditions
+            result = build_response() if error is None else conditions.error_without_effect(call.method, error)
             if isinstance(result, EtcdError):
                 call.error(result)
             else:
