@@ -12,9 +12,12 @@ import grpc
 import pytest
 from raftkv_node.api.errors import STOPPED
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED
+from raftkv_node.store.errors import AUTH_FAILED
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import channel, cluster
+from tests.support.server.users import enable
 
 pytestmark = pytest.mark.slow
 LONG_DRAIN = ("--election-timeout=10000",)
@@ -72,6 +75,16 @@ def test_a_client_that_never_leaves_does_not_prevent_a_clean_stop(tmp_path):
         assert running.members[0].stop() == 0
         may_send.set()
         assert put.code() is grpc.StatusCode.UNAVAILABLE
+
+
+def test_logins_that_still_wait_after_the_drain_get_the_error_that_clients_retry(tmp_path):
+    with cluster(tmp_path, 1, "adr") as running:
+        (member,) = running.members
+        auth, wrong = enable(member).auth.stub, rpc_pb2.AuthenticateRequest(name="root", password="wrong")
+        logins = [auth.Authenticate.future(wrong, timeout=120) for _ in range(1000)]  # These cannot share a check.
+        wait_until("backlog of logins", lambda: member.metric("raftkv_password_queue_calls") > 500)
+        assert member.stop() == 0
+        assert {login.details() for login in logins} == {AUTH_FAILED.message, WRITE_NOT_ACCEPTED.message}
 
 
 def test_stops_of_the_leader_and_a_follower_fail_no_put_and_all_members_can_stop_together(tmp_path):

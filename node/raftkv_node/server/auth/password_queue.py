@@ -119,6 +119,12 @@ class PasswordQueue:
                 if not (entry := self._calls[call_id]).is_pinned:
                     self._remove(entry)
 
+    def abandon(self, error: EtcdError) -> None:
+        """Fails all calls whose job has not started."""
+        for entry in list(self._calls.values()):
+            self._remove(entry)
+            entry.call.error(error)
+
     def reject(self, call: ClientCall) -> None:
         """Fails and counts a call that cannot wait."""
         self._count_rejected(call.user)

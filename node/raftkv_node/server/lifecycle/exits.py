@@ -1,4 +1,4 @@
-"""The ways in which a member exits after an error, during its start or later."""
+"""The ways in which a member exits, during its start or later."""
 
 from __future__ import annotations
 
@@ -30,8 +30,11 @@ EXIT_FAILED = 72
 """Exit code of a node that stopped because it could not continue safely."""
 
 
-def crash(code: int) -> int:
-    """Exits immediately, like a crash. Nothing is marked clean, and only pending log lines are flushed."""
+def exit_now(code: int) -> int:
+    """Flushes the pending log lines and exits. It marks nothing clean.
+
+    Python's finalization is skipped, because it aborts the process if a thread is inside bcrypt or other Rust code.
+    """
     drain()
     os._exit(code)
 
@@ -60,7 +63,7 @@ def exit_after(error: BaseException, logger: Logger) -> int:
     """Exits with `EXIT_FAILED`, after printing the traceback and logging the reason."""
     print_traceback(error)
     logger.error("exiting after a fatal error", reason=reason_of(error))
-    return crash(EXIT_FAILED)
+    return exit_now(EXIT_FAILED)
 
 
 def newer_configuration(error: ConfigurationTooNew) -> Newer:

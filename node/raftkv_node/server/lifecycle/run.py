@@ -19,7 +19,7 @@ from raftkv_node.raft import ConfigurationTooNew, LostLogError
 from raftkv_node.server.datadir import damage
 from raftkv_node.server.integrity.deletions.deleted_files import DeletedFiles
 from raftkv_node.server.integrity.divergence.disputes import DataRejected
-from raftkv_node.server.lifecycle.exits import EXIT_FAILED, crash, exit_after, newer_configuration, record_loss
+from raftkv_node.server.lifecycle.exits import EXIT_FAILED, exit_after, exit_now, newer_configuration, record_loss
 from raftkv_node.server.lifecycle.readiness import Readiness
 from raftkv_node.server.lifecycle.shutdown import TRANSFER_SECONDS, shut_down, shutdown_step_seconds
 from raftkv_node.server.lifecycle.signals import handle_signals
@@ -39,7 +39,7 @@ SWITCH_SECONDS = 0.0005
 
 
 def run_node(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
-    """Runs the event loop until a signal or an error stops it. Returns the exit code."""
+    """Runs the event loop until a signal or an error stops it, and then exits the process."""
     threading.excepthook = node.internal_errors.report_thread
     handle_signals(node, logger, pending_signals)
     collector, trimmer = GarbageCollection(monotonic()), HeapTrimmer(monotonic())
@@ -57,29 +57,29 @@ def run_node(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
                 collector.tick(now)
                 trimmer.tick(now)
             systemd.notify("STOPPING=1", logger)
-            return shut_down(node, logger)
+            return exit_now(shut_down(node, logger))
     except DataRejected as error:
         assert node.member is not None
         logger.warn("restarting to replace the rejected data", reason=str(error))
         hand_over(node.member, node.engine, shutdown_step_seconds(node.config, TRANSFER_SECONDS))
         restart_process(lambda: node.stopping)
-        return crash(EXIT_FAILED)
+        return exit_now(EXIT_FAILED)
     except LostLogError as error:
         record_loss(node.config, node.identity, str(error), logger)
         logger.error("the log of this member is proven lost", reason=str(error))
-        return crash(EXIT_PROVEN_LOST)
+        return exit_now(EXIT_PROVEN_LOST)
     except LogFailed as error:
         return exit_after(error, logger)
     except LogError as error:  # opening the log for a newly issued identity failed, or peers rejected this disk
         if error.exit_code == EXIT_PROVEN_LOST:
             record_loss(node.config, node.identity, str(error), logger)
         logger.error("exiting because this member cannot safely join its cluster", reason=str(error))
-        return crash(error.exit_code)
+        return exit_now(error.exit_code)
     except ConfigurationTooNew as error:
         logger.error(
             "exiting because this member cannot safely join its cluster", reason=str(newer_configuration(error))
         )
-        return crash(EXIT_NEWER)
+        return exit_now(EXIT_NEWER)
     except (Failure, StoreError) as error:
         _restart_if_damaged(node, logger)
         return exit_after(error, logger)

@@ -16,7 +16,7 @@ from raftkv_node.server.lifecycle.retirement import retire
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.node.node import Node
-from raftkv_node.server.runtime.conditions import Condition
+from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED, Condition
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.util.threads import daemon
 
@@ -129,6 +129,8 @@ def _drain_clients(node: Node) -> None:
         if is_overdue or not _can_serve(node):
             _refuse_calls(node)
         if is_overdue:
+            assert node.services is not None
+            node.services.passwords.abandon(WRITE_NOT_ACCEPTED)
             frontend.reject_unproposed_writes()
             frontend.abandon()
         node.answers.flush()

@@ -39,7 +39,7 @@ from raftkv_node.server.datadir.identity import (
     Identity,
     load_or_format,
 )
-from raftkv_node.server.lifecycle.exits import EXIT_FAILED, crash, record_loss
+from raftkv_node.server.lifecycle.exits import EXIT_FAILED, exit_now, record_loss
 from raftkv_node.server.lifecycle.retirement import wipe
 from raftkv_node.server.lifecycle.signals import DeferredSigterm
 from raftkv_node.server.member.environment import MemberEnvironment
@@ -211,9 +211,9 @@ def _run_repair(
     if not environment.pending:
         restart_process(lambda: bool(environment.pending))
         logger.error("exiting because this member must restart to load its database")
-        crash(EXIT_FAILED)
+        exit_now(EXIT_FAILED)
     logger.info("stopped in repair mode")
-    crash(0)  # A worker may still be using LMDB.
+    exit_now(0)  # A worker may still be using LMDB.
 
 
 def _warn_about_file_systems(config: NodeConfig, logger: Logger) -> None:
