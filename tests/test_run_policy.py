@@ -49,8 +49,9 @@ def test_a_test_with_a_missing_prerequisite_is_skipped_locally_and_fails_in_ci(t
         ("tests/node/adr/test_crash_states.py", "AssertionError", "1 failed"),
     ],
 )
-def test_only_timing_failures_of_tests_listed_as_timing_sensitive_are_retried(tmp_path, name, error, outcome):
-    assert run(tmp_path, FAILS_ONCE.format(error=error), name, CI="true") == outcome
+@pytest.mark.parametrize("service", ["CI", "GITHUB_ACTIONS"])
+def test_only_timing_failures_of_tests_listed_as_timing_sensitive_are_retried(tmp_path, name, error, outcome, service):
+    assert run(tmp_path, FAILS_ONCE.format(error=error), name, **{service: "true"}) == outcome
 
 
 def test_all_files_listed_as_disruptive_or_playground_only_exist():

@@ -2,7 +2,8 @@
 
 - With `CI=true`, a skipped test fails unless `ALLOWED_SKIPS` lists the reason. A missing program therefore fails the
   run instead of shrinking it.
-- With `CI=true`, the tests that `levels.py` marks `timing` are retried once. No other test is ever retried.
+- With `CI=true` or on GitHub's runners, the tests that `levels.py` marks `timing` are retried once. No other test is
+  ever retried.
 - A test or fixture that raises `PackageUnavailable` is skipped.
 - Each failure adds a line to the file `FAILURE_LIST`, and each skip to `SKIP_LIST`. `tools/suites.py` prints them.
   If a worker crashes, the line has the signal and the innermost frames.
@@ -110,7 +111,8 @@ def pytest_handlecrashitem(report: Any) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    if in_ci():
+    # GitHub's workflow sets CI=false to allow skips, but its shared runners disturb timing as much as any CI machine.
+    if in_ci() or os.environ.get("GITHUB_ACTIONS") == "true":
         final = [rf"^{name}:" for name in NEVER_RETRIED]
         for item in items:
             if item.get_closest_marker("timing"):
