@@ -166,5 +166,6 @@ def test_kubernetes_keeps_writing_during_a_disk_stall_if_it_has_log_buffers(
         if store.has_log_buffer:
             assert len(durations) == _WRITES
             manager.check_running()
-        elif not store.flags:
-            assert not durations, "a write was acknowledged although no log could be flushed"
+        else:
+            assert exited_after is not None, "the stall did not reach the controller manager"
+            assert store.flags or not durations, "a write was acknowledged although no log could be flushed"
