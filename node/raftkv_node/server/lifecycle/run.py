@@ -61,7 +61,10 @@ def run_node(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
     except DataRejected as error:
         assert node.member is not None
         logger.warn("restarting to replace the rejected data", reason=str(error))
-        hand_over(node.member, node.engine, shutdown_step_seconds(node.config, TRANSFER_SECONDS))
+        try:
+            hand_over(node.member, node.engine, shutdown_step_seconds(node.config, TRANSFER_SECONDS))
+        except (OSError, LogError) as failure:
+            return exit_after(failure, logger)
         restart_process(lambda: node.stopping)
         return exit_now(EXIT_FAILED)
     except LostLogError as error:
