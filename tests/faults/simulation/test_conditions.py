@@ -220,6 +220,21 @@ def test_m20_a_leaving_member_finishes_an_unlock_but_ends_a_waiting_lock() -> No
     Stage(script).run()
 
 
+def test_m20_a_leaving_member_that_is_cut_off_lets_clients_retry_their_queued_writes() -> None:
+    def script(stage: Stage) -> None:
+        node = stage.followers[0]
+        scale(stage, 1, [one.id for one in stage.followers])
+        wait_for(stage, lambda: node.member.conditions.readiness_failure)
+        stage.groups = [{node.id}, stage.nodes.keys() - {node.id}]
+        while not node.member.writes.waiting:  # The first writes are forwarded, and their outcome stays unknown.
+            write = stage.write(node)
+        assert write.error is None
+        wait_for(stage, lambda: write.error)
+        assert write.error == WRITE_NOT_ACCEPTED.message
+
+    Stage(script).run()
+
+
 def test_m20_a_member_that_never_campaigns_also_notices_that_its_leader_is_gone() -> None:
     raft = Raft(Config(id=2, random=min, election_ticks=10), InitialState())
     conditions = Conditions(Condition.PAUSED)

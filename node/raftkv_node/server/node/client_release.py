@@ -33,26 +33,23 @@ class ClientRelease:
     def __init__(self, node: NodeState) -> None:
         self._node = node
         self._is_active = False
-        self._cannot_finish_calls = False
-        """Whether the member releases its clients for another reason than its removal, which waits for their calls."""
 
     def tick(self, member: Member, frontend: Frontend) -> None:
         node, config = self._node, self._node.config
         reason, error = node.conditions.obstacle(Ability.KEEP_CLIENTS), node.conditions.refusal
-        cannot_finish_calls = bool(reason) and error is not IS_LEAVING
         if reason and not self._is_active:
             node.logger.warn("releasing the clients of this member", reason=reason)
             node.engine.drain_clients()
+            frontend.reject_unproposed_writes()
         elif self._is_active and not reason:
             node.logger.info("this member accepts clients again")
-        if cannot_finish_calls != self._cannot_finish_calls:
-            timeout_seconds = config.election_timeout / 1000 if cannot_finish_calls else config.request_timeout_seconds
+        can_finish_calls = not reason or error is IS_LEAVING
+        if reason or self._is_active:
+            timeout_seconds = config.request_timeout_seconds if can_finish_calls else config.election_timeout / 1000
             member.reads.timeout_seconds = member.writes.timeout_seconds = timeout_seconds
-            if cannot_finish_calls:
-                frontend.reject_unproposed_writes()
-        self._is_active, self._cannot_finish_calls = bool(reason), cannot_finish_calls
+        self._is_active = bool(reason)
         if reason and error is not None:  # A stream that has waited in the auth gate can open at any later time.
-            if cannot_finish_calls:
+            if not can_finish_calls:
                 # A multi-step call ends here before the error of its queued write arrives at the end of the turn.
                 frontend.multi_step_calls.abandon_except(Method.SNAPSHOT, error)
             frontend.end_waiting_calls(error)

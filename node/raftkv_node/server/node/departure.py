@@ -47,6 +47,6 @@ class Departure:
         conditions.report_if(Condition.LEAVING, is_leaving)
         conditions.report_if(Condition.AWAITING_REMOVAL, self._seconds >= REFUSE_AFTER_SECONDS)
         has_served = conditions.refusal in (None, IS_LEAVING) and not member.is_learner
-        has_slow_calls = bool(member.writes.waiting or member.writes.pending or member.reads.waiting)
+        has_slow_calls = bool(frontend.scheduler.writes.in_progress or member.reads.waiting)
         extra_seconds = member.config.request_timeout_seconds if has_slow_calls else 0.0
         frontend.may_have_clients = has_served and self._seconds < DONE_AFTER_SECONDS + extra_seconds
