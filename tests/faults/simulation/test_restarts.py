@@ -109,8 +109,9 @@ def test_m20_a_held_login_can_be_retried_after_a_leader_change() -> None:
             stage.wait(3)
             login = send(stage, node, Method.AUTHENTICATE, rpc_pb2.AuthenticateRequest(name="root"))
             stage.wait(0.2)
-            with patch.object(node.raft, "served_index", 0), patch.object(node.member, "step"):
-                stage.wait(0.3)  # A new leader has announced no index yet.
+            node.raft.served_index = 0  # A new leader has announced no index yet.
+            with patch.object(node.member, "step"):
+                stage.wait(0.3)
         assert login.error == WRITE_NOT_ACCEPTED.message and login.has_goaway
 
     Stage(script).run()
