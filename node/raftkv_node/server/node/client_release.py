@@ -28,7 +28,10 @@ _ATTEMPTED: Final = frozenset({Method.RANGE_STREAM, *(one for one in Method if o
 
 
 class ClientRelease:
-    """Ends the calls in progress while `Ability.KEEP_CLIENTS` is withdrawn."""
+    """Ends the calls in progress while `Ability.KEEP_CLIENTS` is withdrawn.
+
+    A leaving member can still reach the quorum, so it lets the calls finish that it has proposed or begun.
+    """
 
     def __init__(self, node: NodeState) -> None:
         self._node = node

@@ -3,6 +3,9 @@
 Followers report a full volume in their heartbeat responses. Only the leader therefore knows whether a quorum has room,
 and it raises the NOSPACE alarm under its own ID. A leader of an earlier release does not. Its full followers
 withhold their acknowledgements instead, and raise the alarm themselves if the leader then cannot commit.
+
+A follower that lags may report room only because it lacks data. Writes therefore wait while they depend on a full
+voter. They would otherwise use up that voter's reserve and later the follower's, and no deletion could be committed.
 """
 
 from __future__ import annotations
@@ -28,6 +31,8 @@ SETTLE_TICKS: Final = 3
 """Heartbeat intervals in which the ballast is released, and in which the other members report their volumes."""
 RELEASE_TICKS: Final = 50
 """Heartbeat intervals after which a member also pauses if releasing its log should have provided the space."""
+CATCH_UP_TIMEOUTS: Final = 3
+"""Election timeouts for which writes wait for a majority with room. The alarm then fails them before they time out."""
 FULL_REMEDY: Final = "delete keys and compact, delete other files on the volume, or enlarge it"
 
 
@@ -46,6 +51,9 @@ class SpaceMonitor:
         self._gate = SpaceGate(replica.raft, store, writes)
         self._full_ticks = self._blocked_ticks = self._quorum_ticks = self._follower_ticks = 0
         self._awaited_match = self._awaited_ticks = 0
+        self._last_commit_index = 0
+        self._dependent_ticks = 0
+        """Consecutive heartbeat intervals in which this leader's commits depended on a full voter."""
         self._stranded_index = -1
         """The end of the log when a snapshot last did not fit."""
         self.gate: SpaceGate | None = None
@@ -75,15 +83,18 @@ class SpaceMonitor:
             self._full_ticks = 0
             return
         gate.awaits_commits = self.is_full and leader_level < ALARM_LEVEL
-        gate.renew(budget._replace(tick_bytes=0) if self._awaits_follower(budget) else budget)
+        self._dependent_ticks = self._dependent_ticks + 1 if self._depends_on_full_voter() else 0
+        quorum_lacks_space = self._quorum_lacks_space()
+        awaits_quorum = self._dependent_ticks > 0 and not quorum_lacks_space
+        gate.renew(budget._replace(tick_bytes=0) if self._awaits_follower(budget) or awaits_quorum else budget)
         is_blocked = is_waiting or budget.spare_bytes <= 0 or gate.refused_bytes > 0
         self._blocked_ticks = self._blocked_ticks + 1 if is_blocked else 0
         unit = reading.volume.unit_bytes(reading.usage)
         is_lasting = self.is_paused or budget.eventual_spare_bytes <= gate.refused_bytes
         is_paused = self._is_stranded() or self._blocked_ticks > (SETTLE_TICKS if is_lasting else RELEASE_TICKS)
         self._set_state(reading, is_paused or budget.growth_bytes <= (unit // 4 if self.is_full else 0), is_paused)
-        gate.refuses_growth = self._quota.volumes_full = self._quorum_lacks_space() or gate.is_needed
-        is_low = self.is_full or gate.refuses_growth or budget.spare_bytes < LOW_BYTES
+        gate.refuses_growth = self._quota.volumes_full = quorum_lacks_space or gate.is_needed
+        is_low = self.is_full or gate.refuses_growth or awaits_quorum or budget.spare_bytes < LOW_BYTES
         self.gate, self._replica.admit = (gate, gate.admit) if is_low else (None, None)
         self._quota.max_copy_bytes = max(budget.growth_bytes // 2, unit // 2)
         log.limit_segment_size(budget.segment_bytes)
@@ -130,6 +141,17 @@ class SpaceMonitor:
         self.is_paused = is_paused
         self._full_ticks = self._full_ticks + 1 if is_full else 0
 
+    def _depends_on_full_voter(self) -> bool:
+        """Returns whether the entries that were committed at the last tick have yet to reach a majority with room."""
+        raft = self._raft
+        committed, self._last_commit_index = self._last_commit_index, raft.commit_index
+        if not raft.is_leader or not raft.has_full_volume():
+            return False
+        members, voters = raft.status().members, raft.configuration.voters
+        full = {peer for peer, status in members.items() if status.volume_full} & voters
+        current = {peer for peer, status in members.items() if status.match >= committed}
+        return bool(full) and not has_majority(voters, current - full)
+
     def _quorum_lacks_space(self) -> bool:
         raft = self._raft
         timeout_ticks = raft.config.election_ticks
@@ -148,7 +170,8 @@ class SpaceMonitor:
         }
         full = {peer for peer in responding & voters if members[peer].volume_full}
         self._quorum_ticks = self._quorum_ticks + 1 if full and not has_majority(voters, responding - full) else 0
-        return self._quorum_ticks > SETTLE_TICKS or not has_majority(voters, voters - full)
+        lags_too_long = self._dependent_ticks > CATCH_UP_TIMEOUTS * timeout_ticks
+        return lags_too_long or self._quorum_ticks > SETTLE_TICKS or not has_majority(voters, voters - full)
 
     def describe(self) -> admin_pb2.Volume | None:
         """Returns the state for the admin API."""

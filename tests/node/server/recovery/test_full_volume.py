@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
-from collections.abc import Callable
+import signal
+import threading
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -78,6 +81,11 @@ def delete_and_compact(member: NodeProcess, **keys: bytes) -> None:
         assert "has been compacted" in error.details()  # The request was repeated.
 
 
+def transfer_leadership(cluster: Cluster, member: NodeProcess) -> None:
+    member_id = call(member, "Status", rpc_pb2.StatusRequest(), rpc_pb2_grpc.MaintenanceStub).header.member_id
+    call(cluster.leader(), "MoveLeader", rpc_pb2.MoveLeaderRequest(targetID=member_id), rpc_pb2_grpc.MaintenanceStub)
+
+
 def restart_without_free_space(cluster: Cluster, members: list[VolumeMember]) -> None:
     cluster.kill_all()
     for member in members:
@@ -94,6 +102,26 @@ def starve(*members: VolumeMember) -> None:
         return all(member.metric("raftkv_volume_paused") for member in members)
 
     wait_until("pause", is_paused)
+
+
+@contextlib.contextmanager
+def slowed(member: NodeProcess) -> Iterator[None]:
+    """Lets a member run for a tenth of the time. It lags, but responds within each election timeout."""
+    done = threading.Event()
+
+    def interrupt() -> None:
+        while not done.wait(0.04):
+            member.signal(signal.SIGSTOP)
+            done.wait(0.4)
+            member.signal(signal.SIGCONT)
+
+    with ThreadPoolExecutor(1) as pool:
+        interruptions = pool.submit(interrupt)
+        try:
+            yield
+        finally:
+            done.set()
+        interruptions.result()
 
 
 @pytest.mark.parametrize(
@@ -160,6 +188,33 @@ def test_d26_a_leader_with_free_space_raises_the_nospace_alarm_if_a_majority_has
         delete_and_compact(members[1], **ALL_KEYS)
         cluster.wait_healthy()
         assert put(members[2], b"")
+
+
+@pytest.mark.slow
+def test_d26_keys_can_be_deleted_after_a_lagging_follower_has_reported_room_that_it_lacks(tmp_path: Path) -> None:
+    with on_volumes(tmp_path, [4 * VOLUME_BYTES, VOLUME_BYTES, VOLUME_BYTES], "disk") as (cluster, members):
+        transfer_leadership(cluster, members[0])
+        with slowed(members[2]):
+            written = fill(members[:1], bytes)
+        assert [count(member) for member in members] == [written] * 3
+        delete_and_compact(members[1], **ALL_KEYS)
+        wait_until("successful write", lambda: put(members[2], b""))
+
+
+@pytest.mark.long
+def test_d26_writes_continue_beside_a_full_follower_once_a_lagging_one_with_room_has_caught_up(tmp_path: Path) -> None:
+    def fill_small_volume() -> bool:
+        put(members[0], bytes(VALUE_BYTES))
+        return "the volume is full" in members[1].log_text()
+
+    with on_volumes(tmp_path, [4 * VOLUME_BYTES, VOLUME_BYTES, 4 * VOLUME_BYTES], "disk") as (cluster, members):
+        transfer_leadership(cluster, members[0])
+        with slowed(members[2]):
+            wait_until("a full volume", fill_small_volume, interval_seconds=0)
+        written = count(members[2])
+        wait_until("successful write", lambda: put(members[0], b""))
+        assert all(put(members[0], bytes(VALUE_BYTES)) for _ in range(100))
+        assert count(members[2]) == written + 101
 
 
 @pytest.mark.parametrize("mode", ["disk", pytest.param("buffer", marks=pytest.mark.long)])
