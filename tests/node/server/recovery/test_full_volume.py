@@ -183,6 +183,7 @@ def test_d27_a_start_without_space_for_the_undrained_log_fails_and_loses_nothing
 
 def test_d26_a_leader_with_free_space_raises_the_nospace_alarm_if_a_majority_has_full_volumes(tmp_path: Path) -> None:
     with on_volumes(tmp_path, [4 * VOLUME_BYTES, VOLUME_BYTES, VOLUME_BYTES], "disk") as (cluster, members):
+        transfer_leadership(cluster, members[0])
         written = fill(members[:1], bytes)
         assert [count(member) for member in members] == [written] * 3
         delete_and_compact(members[1], **ALL_KEYS)
