@@ -67,8 +67,8 @@ class Quota:
         """Returns a human-readable description of the problem and its remedy."""
         if self.volumes_full and not self._is_over_quota:
             return (
-                "too many members have full volumes: writes are rejected until keys are deleted and compacted, or the "
-                "volumes have more space"
+                "too many members have full volumes, are down or lag: writes are rejected until a member with room has "
+                "caught up, keys are deleted and compacted, or the volumes have more space"
             )
         used, quota = self._store.db_size_in_use_bytes, self._store.quota_bytes
         return (

@@ -30,7 +30,7 @@ _ATTEMPTED: Final = frozenset({Method.RANGE_STREAM, *(one for one in Method if o
 class ClientRelease:
     """Ends the calls in progress while `Ability.KEEP_CLIENTS` is withdrawn.
 
-    A leaving member can still reach the quorum, so it lets the calls finish that it has proposed or begun.
+    A leaving member can still reach the quorum, so it finishes the calls that it has already proposed or begun.
     """
 
     def __init__(self, node: NodeState) -> None:

@@ -4,15 +4,16 @@ Followers report a full volume in their heartbeat responses. Only the leader the
 and it raises the NOSPACE alarm under its own ID. A leader of an earlier release does not. Its full followers
 withhold their acknowledgements instead, and raise the alarm themselves if the leader then cannot commit.
 
-A follower that lags may report room only because it lacks data. Writes therefore wait while they depend on a full
-voter. They would otherwise use up that voter's reserve and later the follower's, and no deletion could be committed.
+A follower that lags may report room only because it lacks data. Writes therefore wait while their commits depend on a
+full voter. Otherwise the full voter would pause, the lagging follower would pause at the same entry, and no deletion
+could be committed.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from raftkv_node.pb import admin_pb2
+from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.raft.quorum import has_majority
 from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.consensus.replica import Replica
@@ -31,8 +32,8 @@ SETTLE_TICKS: Final = 3
 """Heartbeat intervals in which the ballast is released, and in which the other members report their volumes."""
 RELEASE_TICKS: Final = 50
 """Heartbeat intervals after which a member also pauses if releasing its log should have provided the space."""
-CATCH_UP_TIMEOUTS: Final = 3
-"""Election timeouts for which writes wait for a majority with room. The alarm then fails them before they time out."""
+CATCH_UP_TIMEOUTS: Final = 2
+"""Election timeouts for which writes wait for a lagging voter. Requests time out five seconds after two of them."""
 FULL_REMEDY: Final = "delete keys and compact, delete other files on the volume, or enlarge it"
 
 
@@ -51,7 +52,7 @@ class SpaceMonitor:
         self._gate = SpaceGate(replica.raft, store, writes)
         self._full_ticks = self._blocked_ticks = self._quorum_ticks = self._follower_ticks = 0
         self._awaited_match = self._awaited_ticks = 0
-        self._last_commit_index = 0
+        self._awaited_commit_index = 0
         self._dependent_ticks = 0
         """Consecutive heartbeat intervals in which this leader's commits depended on a full voter."""
         self._stranded_index = -1
@@ -83,9 +84,10 @@ class SpaceMonitor:
             self._full_ticks = 0
             return
         gate.awaits_commits = self.is_full and leader_level < ALARM_LEVEL
-        self._dependent_ticks = self._dependent_ticks + 1 if self._depends_on_full_voter() else 0
+        self._track_dependence()
         quorum_lacks_space = self._quorum_lacks_space()
-        awaits_quorum = self._dependent_ticks > 0 and not quorum_lacks_space
+        is_growth_refused = quorum_lacks_space or self._store.alarms.is_active(rpc_pb2.NOSPACE)
+        awaits_quorum = self._dependent_ticks > 0 and not is_growth_refused
         gate.renew(budget._replace(tick_bytes=0) if self._awaits_follower(budget) or awaits_quorum else budget)
         is_blocked = is_waiting or budget.spare_bytes <= 0 or gate.refused_bytes > 0
         self._blocked_ticks = self._blocked_ticks + 1 if is_blocked else 0
@@ -141,15 +143,20 @@ class SpaceMonitor:
         self.is_paused = is_paused
         self._full_ticks = self._full_ticks + 1 if is_full else 0
 
+    def _track_dependence(self) -> None:
+        self._dependent_ticks = self._dependent_ticks + 1 if self._depends_on_full_voter() else 0
+        # The index stays fixed during a wait. Otherwise a slow voter could keep the alarm raised under steady traffic.
+        if self._dependent_ticks <= 1:
+            self._awaited_commit_index = self._raft.commit_index
+
     def _depends_on_full_voter(self) -> bool:
-        """Returns whether the entries that were committed at the last tick have yet to reach a majority with room."""
+        """Returns whether a voter is full, and the awaited entries have yet to reach a majority with room."""
         raft = self._raft
-        committed, self._last_commit_index = self._last_commit_index, raft.commit_index
         if not raft.is_leader or not raft.has_full_volume():
             return False
         members, voters = raft.status().members, raft.configuration.voters
         full = {peer for peer, status in members.items() if status.volume_full} & voters
-        current = {peer for peer, status in members.items() if status.match >= committed}
+        current = {peer for peer, status in members.items() if status.match >= self._awaited_commit_index}
         return bool(full) and not has_majority(voters, current - full)
 
     def _quorum_lacks_space(self) -> bool:

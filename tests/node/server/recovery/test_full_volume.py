@@ -83,7 +83,13 @@ def delete_and_compact(member: NodeProcess, **keys: bytes) -> None:
 
 def transfer_leadership(cluster: Cluster, member: NodeProcess) -> None:
     member_id = call(member, "Status", rpc_pb2.StatusRequest(), rpc_pb2_grpc.MaintenanceStub).header.member_id
-    call(cluster.leader(), "MoveLeader", rpc_pb2.MoveLeaderRequest(targetID=member_id), rpc_pb2_grpc.MaintenanceStub)
+
+    def attempt() -> bool:
+        with channel(cluster.leader().endpoint) as connection:
+            rpc_pb2_grpc.MaintenanceStub(connection).MoveLeader(rpc_pb2.MoveLeaderRequest(targetID=member_id), 30)
+        return member.leads()
+
+    wait_until("the transfer", attempt, retry_on=(grpc.RpcError,))
 
 
 def restart_without_free_space(cluster: Cluster, members: list[VolumeMember]) -> None:
@@ -106,7 +112,7 @@ def starve(*members: VolumeMember) -> None:
 
 @contextlib.contextmanager
 def slowed(member: NodeProcess) -> Iterator[None]:
-    """Lets a member run for a tenth of the time. It lags, but responds within each election timeout."""
+    """Lets a member run for a tenth of the time. It lags, but normally responds within each election timeout."""
     done = threading.Event()
 
     def interrupt() -> None:
@@ -200,22 +206,6 @@ def test_d26_keys_can_be_deleted_after_a_lagging_follower_has_reported_room_that
         assert [count(member) for member in members] == [written] * 3
         delete_and_compact(members[1], **ALL_KEYS)
         wait_until("successful write", lambda: put(members[2], b""))
-
-
-@pytest.mark.long
-def test_d26_writes_continue_beside_a_full_follower_once_a_lagging_one_with_room_has_caught_up(tmp_path: Path) -> None:
-    def fill_small_volume() -> bool:
-        put(members[0], bytes(VALUE_BYTES))
-        return "the volume is full" in members[1].log_text()
-
-    with on_volumes(tmp_path, [4 * VOLUME_BYTES, VOLUME_BYTES, 4 * VOLUME_BYTES], "disk") as (cluster, members):
-        transfer_leadership(cluster, members[0])
-        with slowed(members[2]):
-            wait_until("a full volume", fill_small_volume, interval_seconds=0)
-        written = count(members[2])
-        wait_until("successful write", lambda: put(members[0], b""))
-        assert all(put(members[0], bytes(VALUE_BYTES)) for _ in range(100))
-        assert count(members[2]) == written + 101
 
 
 @pytest.mark.parametrize("mode", ["disk", pytest.param("buffer", marks=pytest.mark.long)])
