@@ -171,12 +171,19 @@ class OfflineRepair:
                 with suppress(StoreCorrupt):  # More damage was found.
                     yield from self._runner.work(partial(rewrite, backend, self._directory, Files()))
                     return True
-        min_index = self._recovered.hard_state.commit if waited_seconds < LAGGING_PEER_SECONDS else 0
-        for peer in snapshot_sources(states, max(min_index, self._recovered.first_index - 1, 1)):
+        for peer in snapshot_sources(states, max(self._min_snapshot_index(waited_seconds), 1)):
             if (snapshot := (yield from self._download(peer))) is not None:
                 yield from self._install(snapshot)
                 return True
         return False
+
+    def _min_snapshot_index(self, waited_seconds: float) -> int:
+        """Returns the lowest index at which a peer is asked for its snapshot. `_is_usable` then checks the term."""
+        commit_index = self._recovered.hard_state.commit
+        if waited_seconds < LAGGING_PEER_SECONDS:
+            return commit_index
+        # A deleted segment may have held uncommitted entries. An idle cluster would never reach their indexes.
+        return min(commit_index, self._recovered.first_index - 1)
 
     def replace_rejected(self, dispute: StoredDispute) -> Steps[int]:
         """Copies a kept member's snapshot if the last process has requested that (D31). Returns that member, or 0."""

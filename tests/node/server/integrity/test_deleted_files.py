@@ -99,26 +99,35 @@ def test_d32_a_member_that_cannot_recreate_a_deleted_file_acknowledges_no_writes
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_killed", [False, True])
-def test_d32_a_member_that_cannot_save_a_closed_segment_asks_to_be_replaced(tmp_path: Path, is_killed: bool) -> None:
+@pytest.mark.parametrize(("is_killed", "uncommitted_puts"), [(False, 1), (True, 1), (True, 10)])
+def test_d32_a_member_that_cannot_save_a_closed_segment_asks_to_be_replaced(
+    tmp_path: Path, is_killed: bool, uncommitted_puts: int
+) -> None:
     with cluster(tmp_path, 3, "disk", ("--election-timeout=3000",)) as running:
         member = running.leader()
         put(member, "acknowledged")
         followers = [one for one in running.members if one is not member]
         for follower in followers:
             follower.kill()
-        with pytest.raises(grpc.RpcError):
-            put(member, "only in the log", timeout=1)
+        for _ in range(uncommitted_puts):
+            with pytest.raises(grpc.RpcError):
+                put(member, "only in the log", timeout=1 / uncommitted_puts)
         for _ in range(MAX_HELD_SEGMENTS):  # Each start adds a segment.
             member.stop()
             member.start()
             wait_until("the start", lambda: "etcd_server_has_leader 0" in member.get("/metrics")[1])
         delete(member, "data/wal")
         wait_until("report", lambda: "replace this member" in report(member), 20)
-        if is_killed:  # The repair's snapshot has another term at the index of the lost entry.
+        if is_killed:  # The repair's snapshot has a later term. After many puts, it also has a lower index.
             member.kill()
             running.start()
             assert keys(member) == {"acknowledged"}
+            put(member, "after the repair")
+            member.kill()
+            member.start()
+            running.wait_healthy()
+            assert keys(member) == {"acknowledged", "after the repair"}
+            assert member.log_text().count("starting a repair") == 1
             return
         for follower in followers:
             follower.start()
