@@ -47,6 +47,8 @@ REPEAT_PAUSE_SECONDS: Final = 10.0
 LAGGING_PEER_SECONDS: Final = 5.0
 """Time after which a snapshot below this member's commit index is accepted, and the log supplies the difference. The
 peer may be unable to catch up without this member."""
+_UNKNOWN_TERM: Final = 0
+"""The result of `Log.term` for the entry just before the log, if its term is unknown."""
 
 
 def confirm_crash(config: NodeConfig, marker: DamageMarker | None) -> DamageMarker | None:
@@ -71,15 +73,17 @@ def review_crash(config: NodeConfig, marker: DamageMarker) -> DamageMarker | Non
     return marker
 
 
-def continues_log(log: Log, recovered: Recovered, index: int, term: int) -> bool:
+def continues_log(log: Log, index: int, term: int) -> bool:
     """Returns whether the log has all entries after the entry (index, term), up to its own end."""
     # The entry before the log may be uncommitted if its segment was deleted, so a known term must match there too.
-    logged_term = log.term(index)
-    return logged_term == term or (not logged_term and index == recovered.first_index - 1)
+    return log.term(index) in (term, _UNKNOWN_TERM)
 
 
 def replace_log(log: Log, recovered: Recovered, snapshot: Snapshot) -> int:
-    """Appends the mark of a snapshot that is ahead of the whole log (D15). Returns the LSN that must become durable."""
+    """Appends the mark of a snapshot that is more up to date than the log, by term and then index (D15, D23).
+
+    Returns the LSN that must become durable.
+    """
     state = recovered.hard_state
     later_term = [records.hard_state(snapshot.term, 0, state.commit)] if snapshot.term > state.term else []
     configuration = records.configuration(0, snapshot.configuration_index, snapshot.configuration.encode())
@@ -109,6 +113,8 @@ class OfflineRepair:
         self._report = report
         self._may_have_source = may_have_source
         self._missing = "the database"
+        self._rejected_indexes: dict[int, int] = {}
+        """The index that each peer had reported when its snapshot was rejected as too old."""
 
     def run(self, marker: DamageMarker) -> Steps[None]:
         """Returns once the backend is repaired. Raises `StoreCorrupt` if it never can be."""
@@ -172,7 +178,7 @@ class OfflineRepair:
                     yield from self._runner.work(partial(rewrite, backend, self._directory, Files()))
                     return True
         for peer in snapshot_sources(states, max(self._min_snapshot_index(waited_seconds), 1)):
-            if (snapshot := (yield from self._download(peer))) is not None:
+            if (snapshot := (yield from self._download(peer, states[peer].snapshot_index))) is not None:
                 yield from self._install(snapshot)
                 return True
         return False
@@ -182,8 +188,9 @@ class OfflineRepair:
         commit_index = self._recovered.hard_state.commit
         if waited_seconds < LAGGING_PEER_SECONDS:
             return commit_index
-        # A deleted segment may have held uncommitted entries. An idle cluster would never reach their indexes.
-        return min(commit_index, self._recovered.first_index - 1)
+        # The log can start above the commit index if a deleted segment held uncommitted entries. The peers of an idle
+        # cluster never reach the start of such a log.
+        return min(commit_index, self._log.first_index - 1)
 
     def replace_rejected(self, dispute: StoredDispute) -> Steps[int]:
         """Copies a kept member's snapshot if the last process has requested that (D31). Returns that member, or 0."""
@@ -199,9 +206,9 @@ class OfflineRepair:
         deadline = self._runner.now + BLOCKED_SECONDS
         for pause_seconds in retry_seconds():
             states = yield from self._exchange.peer_states()
-            for peer in snapshot_sources(states, max(self._recovered.first_index - 1, 1)):
+            for peer in snapshot_sources(states, max(self._log.first_index - 1, 1)):
                 try:
-                    snapshot = yield from self._download(peer)
+                    snapshot = yield from self._download(peer, states[peer].snapshot_index)
                 except FAULTS as error:
                     self._report.blocked(f"cannot write the chosen data: {error}")
                     return 0
@@ -217,18 +224,24 @@ class OfflineRepair:
 
     def _is_usable(self, index: int, term: int) -> bool:
         """Returns whether a snapshot leaves the log at least as up to date as this member has acknowledged."""
-        recovered = self._recovered
-        is_ahead = (term, index) > (recovered.last_term, recovered.last_index)
-        return is_ahead or continues_log(self._log, recovered, index, term)
+        log = self._log  # `_recovered` is out of date once an earlier snapshot has replaced the log.
+        is_ahead = (term, index) > (log.term(log.last_index) or _UNKNOWN_TERM, log.last_index)
+        return is_ahead or continues_log(log, index, term)
 
     def _read_piece(self, peer: int, number: int, offset: int) -> Steps[ReadSnapshotResponse | None]:
         request = ReadSnapshotRequest(number=number, offset=offset)
         return (yield from self._runner.ask([peer], SNAPSHOT, request, ReadSnapshotResponse)).get(peer)
 
-    def _download(self, peer: int) -> Steps[Snapshot | None]:
+    def _download(self, peer: int, reported_index: int) -> Steps[Snapshot | None]:
         """Stores and verifies a peer's snapshot. Returns None if it is too old, or if the transfer fails."""
-        piece = yield from self._read_piece(peer, 0, 0)
-        if piece is None or not self._is_usable(piece.index, piece.term):
+        # A rejected snapshot stays open on the peer until it expires. Repeated requests would use all of the peer's
+        # slots, which blocks backups and this repair.
+        if self._rejected_indexes.get(peer) == reported_index:
+            return None
+        if (piece := (yield from self._read_piece(peer, 0, 0))) is None:
+            return None
+        if not self._is_usable(piece.index, piece.term):
+            self._rejected_indexes[peer] = reported_index
             return None
         directory, work = self._config.data_dir / install.PARTIAL, self._runner.work
         map_bytes = map_bytes_for(self._directory, self._config.quota_backend_bytes)
@@ -249,10 +262,10 @@ class OfflineRepair:
 
         A start loads all unapplied entries at once, and a lagging peer's snapshot may lack the whole retained log.
         """
-        snapshot, recovered = sink.finish(), self._recovered
+        snapshot, log = sink.finish(), self._log
         with closing(open_for_replay(self._config, sink.directory)) as store:
-            if continues_log(self._log, recovered, snapshot.index, snapshot.term):
-                replay_log(store, self._log, min(recovered.hard_state.commit, recovered.last_index))
+            if continues_log(log, snapshot.index, snapshot.term):
+                replay_log(store, log, min(self._recovered.hard_state.commit, log.last_index))
         if store.failed is not None:
             raise store.failed
         install.complete(Files(), self._config.data_dir)
@@ -261,7 +274,7 @@ class OfflineRepair:
     def _install(self, snapshot: Snapshot) -> Steps[None]:
         """Replaces the backend. An error stops the member, because only a start can resolve a partial swap (D15)."""
         log = self._log
-        if not continues_log(log, self._recovered, snapshot.index, snapshot.term):
+        if not continues_log(log, snapshot.index, snapshot.term):
             lsn = replace_log(log, self._recovered, snapshot)
             yield lambda: log.durable_lsn >= lsn
         try:

@@ -10,14 +10,15 @@ import grpc
 import pytest
 from raftkv_node.adr.held_files import MAX_HELD_SEGMENTS
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.snapshots.admin_reads import CHUNK_BYTES
 
 from tests.support.polling import wait_until
-from tests.support.server.processes import NodeProcess, channel, cluster
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 
 
-def put(member: NodeProcess, key: str, timeout: float = 30) -> None:
+def put(member: NodeProcess, key: str, timeout: float = 30, value: bytes = b"") -> None:
     with channel(member.endpoint) as connection:
-        rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=key.encode()), timeout=timeout)
+        rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=key.encode(), value=value), timeout=timeout)
 
 
 def keys(member: NodeProcess) -> set[str]:
@@ -26,10 +27,13 @@ def keys(member: NodeProcess) -> set[str]:
     return {pair.key.decode() for pair in found.kvs}
 
 
-def report(member: NodeProcess) -> str:
+def describe(member: NodeProcess) -> admin_pb2.DescribeResponse:
     with channel(member.endpoint) as connection:
-        response = admin_pb2_grpc.AdminStub(connection).Describe(admin_pb2.DescribeRequest(), timeout=30)
-    return response.integrity.missing_files
+        return admin_pb2_grpc.AdminStub(connection).Describe(admin_pb2.DescribeRequest(), timeout=30)
+
+
+def report(member: NodeProcess) -> str:
+    return describe(member).integrity.missing_files
 
 
 def delete(member: NodeProcess, name: str) -> None:
@@ -98,37 +102,59 @@ def test_d32_a_member_that_cannot_recreate_a_deleted_file_acknowledges_no_writes
         assert "acknowledged" in keys(member)
 
 
+def lose_uncommitted_entries(running: Cluster, entries: int) -> tuple[NodeProcess, list[NodeProcess]]:
+    """Stops the followers, and deletes a closed segment of the leader that ends with uncommitted entries."""
+    member = running.leader()
+    put(member, "acknowledged", value=bytes(CHUNK_BYTES + 1))  # A peer keeps a snapshot of several chunks open.
+    followers = [one for one in running.members if one is not member]
+    for follower in followers:
+        assert keys(follower) == {"acknowledged"}
+    for follower in followers:
+        follower.stop()
+    last_index = describe(member).commit_index + entries
+    while describe(member).last_index < last_index:
+        assert describe(member).leader_id, "the leader stepped down before it had appended the entries"
+        with pytest.raises(grpc.RpcError):
+            put(member, "only in the log", timeout=0.2)
+    for _ in range(MAX_HELD_SEGMENTS):  # Each start adds a segment.
+        member.stop()
+        member.start()
+        wait_until("the start", lambda: "etcd_server_has_leader 0" in member.get("/metrics")[1])
+    delete(member, "data/wal")
+    wait_until("report", lambda: "replace this member" in report(member), 20)
+    return member, followers
+
+
 @pytest.mark.long
-@pytest.mark.parametrize(("is_killed", "uncommitted_puts"), [(False, 1), (True, 1), (True, 10)])
-def test_d32_a_member_that_cannot_save_a_closed_segment_asks_to_be_replaced(
-    tmp_path: Path, is_killed: bool, uncommitted_puts: int
+@pytest.mark.parametrize("uncommitted_entries", [1, 3])
+def test_d23_a_member_that_lost_uncommitted_entries_is_repaired_only_from_a_later_term(
+    tmp_path: Path, uncommitted_entries: int
 ) -> None:
+    """The new leader's snapshot is at the index of the only lost entry, or below the last of three."""
     with cluster(tmp_path, 3, "disk", ("--election-timeout=3000",)) as running:
-        member = running.leader()
-        put(member, "acknowledged")
-        followers = [one for one in running.members if one is not member]
-        for follower in followers:
-            follower.kill()
-        for _ in range(uncommitted_puts):
-            with pytest.raises(grpc.RpcError):
-                put(member, "only in the log", timeout=1 / uncommitted_puts)
-        for _ in range(MAX_HELD_SEGMENTS):  # Each start adds a segment.
-            member.stop()
-            member.start()
-            wait_until("the start", lambda: "etcd_server_has_leader 0" in member.get("/metrics")[1])
-        delete(member, "data/wal")
-        wait_until("report", lambda: "replace this member" in report(member), 20)
-        if is_killed:  # The repair's snapshot has a later term. After many puts, it also has a lower index.
-            member.kill()
-            running.start()
-            assert keys(member) == {"acknowledged"}
-            put(member, "after the repair")
-            member.kill()
-            member.start()
-            running.wait_healthy()
-            assert keys(member) == {"acknowledged", "after the repair"}
-            assert member.log_text().count("starting a repair") == 1
-            return
+        member, (first, second) = lose_uncommitted_entries(running, uncommitted_entries)
+        member.kill()
+        first.start()  # One follower cannot elect a leader, so its snapshot keeps the old term.
+        member.start()
+        wait_until("the blocked repair", lambda: "intact copy" in member.log_text())
+        assert "repaired the database" not in member.log_text()
+        with channel(first.endpoint) as connection:  # The rejected snapshots must leave a slot for a backup.
+            assert admin_pb2_grpc.AdminStub(connection).ReadSnapshot(admin_pb2.ReadSnapshotRequest(), timeout=30).data
+        second.start()
+        running.wait_healthy()
+        assert keys(member) == {"acknowledged"}
+        put(member, "after the repair")
+        member.kill()
+        member.start()
+        running.wait_healthy()
+        assert keys(member) == {"acknowledged", "after the repair"}
+        assert member.log_text().count("starting a repair") == 1
+
+
+@pytest.mark.long
+def test_d32_a_member_that_cannot_save_a_closed_segment_asks_to_be_replaced(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, "disk", ("--election-timeout=3000",)) as running:
+        member, followers = lose_uncommitted_entries(running, 1)
         for follower in followers:
             follower.start()
         wait_until("a quorum", lambda: all(follower.healthy() for follower in followers))
