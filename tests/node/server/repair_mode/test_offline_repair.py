@@ -1,4 +1,4 @@
-"""Which snapshots the log of a member in repair mode continues."""
+"""Tests the check that a log continues a snapshot."""
 
 from __future__ import annotations
 
