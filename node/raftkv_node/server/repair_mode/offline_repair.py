@@ -48,7 +48,7 @@ LAGGING_PEER_SECONDS: Final = 5.0
 """Time after which a snapshot below this member's commit index is accepted, and the log supplies the difference. The
 peer may be unable to catch up without this member."""
 _UNKNOWN_TERM: Final = 0
-"""The result of `Log.term` for the entry just before the log, if its term is unknown."""
+"""The result of `Log.term` for the entry just before the log, if that entry's term is unknown."""
 
 
 def confirm_crash(config: NodeConfig, marker: DamageMarker | None) -> DamageMarker | None:
@@ -234,8 +234,8 @@ class OfflineRepair:
 
     def _download(self, peer: int, reported_index: int) -> Steps[Snapshot | None]:
         """Stores and verifies a peer's snapshot. Returns None if it is too old, or if the transfer fails."""
-        # A rejected snapshot stays open on the peer until it expires. Repeated requests would use all of the peer's
-        # slots, which blocks backups and this repair.
+        # The peer keeps a rejected snapshot open until the snapshot expires. Repeated requests would use all of the
+        # peer's slots, which blocks backups and this repair. A peer that is catching up can still be rejected twice.
         if self._rejected_indexes.get(peer) == reported_index:
             return None
         if (piece := (yield from self._read_piece(peer, 0, 0))) is None:
