@@ -98,7 +98,7 @@ def test_a_later_node_selector_moves_a_member_that_never_started_off_its_local_v
     new_cluster: Callable[..., Trial],
 ) -> None:
     label, directory = "test.raftkv.dev/prepared", f"prepared-{uuid.uuid4().hex[:6]}"
-    unprepared, *prepared = hosts.workers()
+    unprepared, *prepared = hosts.running_workers()
     path = f"/mnt/nvme/raftkv/{directory}"
     for host in prepared:
         hosts.execute(host, "install", "-d", "-o", "65532", path)

@@ -99,7 +99,7 @@ def test_the_readme_deploys_a_cluster_adds_a_log_buffer_and_scales(tmp_path: Pat
         saved.write_text(manifest)
         workstation.run(f"{apply}; {wait}")
         with _writes(trial):
-            workstation.run(label_nodes, {"node-1 node-2 node-3": " ".join(hosts.workers())})
+            workstation.run(label_nodes, {"node-1 node-2 node-3": " ".join(hosts.running_workers())})
             workstation.run(allow_host_path, {"namespace default": f"namespace {kubectl.namespace}"})
             saved.write_text(manifest + buffer.removeprefix("spec:\n"))
             workstation.run(f"{apply}; {wait}")
