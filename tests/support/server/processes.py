@@ -15,6 +15,7 @@ from pathlib import Path
 
 import grpc
 from raftkv_node.bench.members import MemberProcess
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc
 
 from tests.support.machine import cpu_seconds, free_ports, memory_bytes, thread_seconds
 from tests.support.polling import wait_until
@@ -74,6 +75,12 @@ class NodeProcess(MemberProcess):
         """Returns whether a linearizable read succeeds. Fails immediately if the process has exited."""
         assert self.running, f"{self.name} has ended:\n{self.log_text()[-3000:]}"
         return self.get("/health")[0] == 200
+
+    def describe(self) -> admin_pb2.DescribeResponse:
+        """Returns the member's state from its Admin API. Waits for a starting member to accept connections."""
+        with channel(self.endpoint) as connection:
+            stub = admin_pb2_grpc.AdminStub(connection)
+            return stub.Describe(admin_pb2.DescribeRequest(), timeout=30, wait_for_ready=True)
 
     def cpu_seconds(self) -> float:
         """User and system time of the process so far."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_playground.page.faults import Disks
 
 from tests.support.polling import wait_until
@@ -25,11 +25,6 @@ class Stalling(NodeProcess):
     def command_prefix(self) -> list[str]:
         self.disk = Disks(self.folder)
         return ["env", *(f"{name}={value}" for name, value in self.disk.variables(os.environ).items())]
-
-
-def _describe(member: NodeProcess) -> admin_pb2.DescribeResponse:
-    with channel(member.endpoint) as connection:
-        return admin_pb2_grpc.AdminStub(connection).Describe(admin_pb2.DescribeRequest(), 30)
 
 
 @pytest.mark.parametrize(
@@ -55,7 +50,7 @@ def test_health_fails_on_every_member_while_stalled_disks_block_commits(
         for member in members:
             wait_until("the alarm", lambda member=member: "ALARM DISK_STALLED" in member.get("/health")[1])
             assert [member.get(path)[0] for path in ("/health", *UNAFFECTED)] == [503, 200, 200, 200, 200]
-            report = _describe(member)
+            report = member.describe()
             assert report.commits_stalled and member.metric("raftkv_commits_stalled")
             assert report.blocked_by_disk == member.metric("raftkv_blocked_by_disk") == (member in stalled)
         for member in stalled:
@@ -82,5 +77,5 @@ def test_a_member_that_serves_writes_despite_its_stalled_disk_stays_healthy(
         put(stalled, b"first", b"")
         wait_until("a long stall", lambda: stalled.metric("adr_drain_lag_seconds") > 6)
         assert all(member.healthy() for member in running.members)
-        assert _describe(stalled).blocked_by_disk == (mode == "disk")
+        assert stalled.describe().blocked_by_disk == (mode == "disk")
         put(stalled, b"second", b"")

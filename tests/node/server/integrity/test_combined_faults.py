@@ -8,7 +8,7 @@ from unittest.mock import MagicMock
 import pytest
 from raftkv_node import cli
 from raftkv_node.adr.errors import EXIT_CORRUPT
-from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.pb.peer_pb2 import RecordsResponse
 from raftkv_node.server.datadir.dispute import REPLACE_FILE, Entry, StoredDispute
 from raftkv_node.server.integrity.damage.online_repair import QUORUM_WAIT_SECONDS, OnlineRepair
@@ -32,8 +32,7 @@ def put(member: NodeProcess, value: bytes) -> None:
 
 def integrity(member: NodeProcess) -> admin_pb2.Integrity:
     assert member.running, member.log_text()
-    with channel(member.endpoint) as connection:
-        return admin_pb2_grpc.AdminStub(connection).Describe(admin_pb2.DescribeRequest(), timeout=30).integrity
+    return member.describe().integrity
 
 
 def test_d30_a_member_with_a_damaged_log_keeps_running_during_a_digest_mismatch_or_if_needed_for_quorum(

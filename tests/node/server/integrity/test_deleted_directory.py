@@ -8,7 +8,7 @@ from pathlib import Path
 import grpc
 import pytest
 from raftkv_node import cli
-from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.polling import wait_until
 from tests.support.salvage.oracle import keys_of
@@ -28,9 +28,7 @@ def saved_keys(member: NodeProcess, file: Path, *flags: str) -> set[bytes]:
 
 
 def report(member: NodeProcess) -> str:
-    with channel(member.endpoint) as connection:
-        response = admin_pb2_grpc.AdminStub(connection).Describe(admin_pb2.DescribeRequest(), timeout=30)
-    return response.integrity.missing_files
+    return member.describe().integrity.missing_files
 
 
 def empty(directory: Path, pause_seconds: float = 0) -> None:

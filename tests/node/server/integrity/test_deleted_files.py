@@ -29,13 +29,8 @@ def keys(member: NodeProcess) -> set[str]:
     return {pair.key.decode() for pair in found.kvs}
 
 
-def describe(member: NodeProcess) -> admin_pb2.DescribeResponse:
-    with channel(member.endpoint) as connection:
-        return admin_pb2_grpc.AdminStub(connection).Describe(admin_pb2.DescribeRequest(), timeout=30)
-
-
 def report(member: NodeProcess) -> str:
-    return describe(member).integrity.missing_files
+    return member.describe().integrity.missing_files
 
 
 def delete(member: NodeProcess, name: str) -> None:
@@ -113,9 +108,9 @@ def lose_uncommitted_entries(running: Cluster, entries: int) -> tuple[NodeProces
         assert keys(follower) == {"acknowledged"}
     for follower in followers:
         follower.stop()
-    last_index = describe(member).commit_index + entries
-    while describe(member).last_index < last_index:
-        assert describe(member).leader_id, "the leader stepped down before it had appended the entries"
+    last_index = member.describe().commit_index + entries
+    while member.describe().last_index < last_index:
+        assert member.describe().leader_id, "the leader stepped down before it had appended the entries"
         with pytest.raises(grpc.RpcError):
             put(member, "only in the log", timeout=0.2)
     for _ in range(MAX_HELD_SEGMENTS):  # Each start adds a segment.

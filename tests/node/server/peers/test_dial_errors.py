@@ -8,12 +8,11 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from raftkv_node.pb import admin_pb2, admin_pb2_grpc
 from raftkv_node.server.peers.dial_errors import DialErrors, Target
 from raftkv_node.server.runtime.log import Logger
 
 from tests.support.polling import wait_until
-from tests.support.server.processes import Cluster, channel
+from tests.support.server.processes import Cluster
 
 PEER = Target(0xB2, "http://b:2380", 1)
 
@@ -70,8 +69,7 @@ def test_a_member_logs_a_closed_port_and_an_unknown_name(tmp_path: Path, state: 
         assert "lookup mistyped: " in member.log_text() and "peer link is down" not in member.log_text()
         if state == "new":
             assert len(re.findall(r"raftkv_peer_dial_failing{.*} 1", member.get("/metrics")[1])) == 2
-            with channel(member.endpoint) as connection:
-                report = admin_pb2_grpc.AdminStub(connection).Describe(admin_pb2.DescribeRequest(), 30)
+            report = member.describe()
             assert sorted(error.split()[0] for error in report.dial_errors.values()) == ["dial", "lookup"]
             assert report.withholds_vote
     finally:
