@@ -99,7 +99,9 @@ def test_d32_a_member_that_cannot_recreate_a_deleted_file_acknowledges_no_writes
         assert "acknowledged" in keys(member)
 
 
-def lose_uncommitted_entries(running: Cluster, entries: int) -> tuple[NodeProcess, list[NodeProcess]]:
+def lose_uncommitted_entries(
+    running: Cluster, entries: int, follower_signal: signal.Signals = signal.SIGTERM
+) -> tuple[NodeProcess, list[NodeProcess]]:
     """Stops the followers, and deletes a closed segment of the leader that ends with uncommitted entries."""
     member = running.leader()
     put(member, "acknowledged", value=bytes(CHUNK_BYTES + 1))  # A peer keeps a snapshot of several chunks open.
@@ -107,7 +109,8 @@ def lose_uncommitted_entries(running: Cluster, entries: int) -> tuple[NodeProces
     for follower in followers:
         assert keys(follower) == {"acknowledged"}
     for follower in followers:
-        follower.stop()
+        follower.signal(follower_signal)
+        follower.wait()
     last_index = member.describe().commit_index + entries
     while member.describe().last_index < last_index:
         assert member.describe().leader_id, "the leader stepped down before it had appended the entries"
@@ -147,6 +150,20 @@ def test_d23_a_member_that_lost_uncommitted_entries_is_repaired_only_from_a_late
         member.start()
         running.wait_healthy()
         assert keys(member) == {"acknowledged", "after the repair"}
+        assert member.log_text().count("starting a repair") == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("uncommitted_entries", [1, 3])
+def test_d23_a_member_that_lost_uncommitted_entries_is_repaired_after_all_members_crash(
+    tmp_path: Path, uncommitted_entries: int
+) -> None:
+    """The database of a killed follower can be behind the commit index until the follower has replayed its log."""
+    with cluster(tmp_path, 3, "disk", ("--election-timeout=3000",)) as running:
+        member, _ = lose_uncommitted_entries(running, uncommitted_entries, signal.SIGKILL)
+        member.kill()
+        running.start()
+        assert [keys(one) for one in running.members] == [{"acknowledged"}] * 3
         assert member.log_text().count("starting a repair") == 1
 
 
