@@ -77,10 +77,9 @@ class NodeProcess(MemberProcess):
         return self.get("/health")[0] == 200
 
     def describe(self) -> admin_pb2.DescribeResponse:
-        """Returns the member's state from its Admin API. Waits for a starting member to accept connections."""
+        """Returns the member's state from its Admin API."""
         with channel(self.endpoint) as connection:
-            stub = admin_pb2_grpc.AdminStub(connection)
-            return stub.Describe(admin_pb2.DescribeRequest(), timeout=30, wait_for_ready=True)
+            return admin_pb2_grpc.AdminStub(connection).Describe(admin_pb2.DescribeRequest(), timeout=30)
 
     def cpu_seconds(self) -> float:
         """User and system time of the process so far."""

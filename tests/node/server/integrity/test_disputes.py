@@ -13,7 +13,8 @@ import pytest
 from raftkv_node import cli
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.follow.source import Rate, Source
-from raftkv_node.pb import rpc_pb2
+from raftkv_node.pb import admin_pb2, rpc_pb2
+from raftkv_node.pb.admin_pb2_grpc import AdminStub
 from raftkv_node.pb.rpc_pb2_grpc import KVStub, MaintenanceStub
 from raftkv_node.remote.client import Access, Remote
 
@@ -27,8 +28,12 @@ def call(member: NodeProcess, stub: type, rpc: str, request: Any) -> Any:
         return getattr(stub(connection), rpc)(request, timeout=30, wait_for_ready=True)
 
 
+def describe(member: NodeProcess) -> admin_pb2.DescribeResponse:
+    return call(member, AdminStub, "Describe", admin_pb2.DescribeRequest())
+
+
 def groups(member: NodeProcess) -> list[list[str]]:
-    return sorted(sorted(group.names) for group in member.describe().integrity.dispute.groups)
+    return sorted(sorted(group.names) for group in describe(member).integrity.dispute.groups)
 
 
 def has(member: NodeProcess, key: bytes) -> bool:
@@ -36,7 +41,7 @@ def has(member: NodeProcess, key: bytes) -> bool:
 
 
 def resolve(member: NodeProcess, keep: str, dispute_id: str = "") -> int:
-    dispute_id = dispute_id or member.describe().integrity.dispute.id
+    dispute_id = dispute_id or describe(member).integrity.dispute.id
     return cli.main(["dispute", "resolve", dispute_id, "--keep", keep, "--endpoints", member.endpoint])
 
 
@@ -44,7 +49,7 @@ def await_end(running: Cluster, *rejected: NodeProcess) -> None:
     wait_until("copies", lambda: all("replaced the rejected data" in member.log_text() for member in rejected))
     running.wait_healthy()
     wait_until("end of the dispute", lambda: not any(map(groups, running.members)))
-    assert not any(member.describe().integrity.repairs for member in running.members), "no disk was damaged"
+    assert not any(describe(member).integrity.repairs for member in running.members), "no disk was damaged"
 
 
 @pytest.fixture
@@ -56,7 +61,7 @@ def running(tmp_path: Path) -> Iterator[Cluster]:
         diverge(wrong.data_dir / "backend")
         wrong.start()
         started.wait_healthy()
-        request = rpc_pb2.MoveLeaderRequest(targetID=wrong.describe().identity.member_id)
+        request = rpc_pb2.MoveLeaderRequest(targetID=describe(wrong).identity.member_id)
         call(started.leader(), MaintenanceStub, "MoveLeader", request)
         wait_until("dispute", lambda: all(groups(member) == [["n1"], ["n2", "n3"]] for member in started.members))
         yield started
