@@ -12,8 +12,7 @@ from pathlib import Path
 
 import pytest
 from raftkv_node import cli
-from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
-from raftkv_node.pb.admin_pb2_grpc import AdminStub
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.faults.chaos.load import Record
 from tests.faults.chaos.members import retry_until
@@ -139,8 +138,7 @@ def _has_key(member: Member, key: bytes) -> bool:
 
 
 def _dispute_id(member: Member) -> str:
-    with member.open_channel() as line:
-        return AdminStub(line).Describe(admin_pb2.DescribeRequest(), timeout=30).integrity.dispute.id
+    return member.describe().integrity.dispute.id
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from typing import Any
 import grpc
 import pytest
 from raftkv_node.api.kv import Admitted, within_quota
-from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store import commands
@@ -49,7 +49,6 @@ def test_an_exceeded_quota_is_reported_in_health_status_metrics_and_log(member: 
         status: Callable[[], Any] = lambda: rpc_pb2_grpc.MaintenanceStub(connection).Status(  # noqa: E731
             rpc_pb2.StatusRequest(), timeout=30
         )
-        describe = admin_pb2_grpc.AdminStub(connection).Describe
         assert (health(), list(status().errors), member.metric("raftkv_backend_no_space")) == (HEALTHY, [], 0)
         with pytest.raises(grpc.RpcError):
             for number in range(40):
@@ -61,7 +60,7 @@ def test_an_exceeded_quota_is_reported_in_health_status_metrics_and_log(member: 
         own = status().header.member_id
         assert list(status().errors) == [f"memberID:{own} alarm:NOSPACE "], "must equal etcd's text"
         assert member.metric("raftkv_backend_no_space") == 1
-        (alarm,) = describe(admin_pb2.DescribeRequest(), timeout=30).alarms
+        (alarm,) = member.describe().alarms
         assert alarm.startswith("NOSPACE: ")
         assert "--quota-backend-bytes" in alarm
 
