@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from raftkv_node.adr.directory_guard import require_directory
 from raftkv_node.adr.files import Files
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.member.member import Member
@@ -46,6 +47,18 @@ def describe_defragmentation(member: Member) -> admin_pb2.Defragmentation:
         reclaimed_bytes=stats.last_reclaimed_bytes,
         error=stats.error,
     )
+
+
+def _failure_reason(error: Exception) -> str:
+    return str(error) if isinstance(error, NotEnoughSpace) else f"cannot write the defragmented database: {error}"
+
+
+def _client_error(error: Exception, further_remedy: str = "") -> EtcdError:
+    """Returns the error that callers receive if `error` prevents the copy."""
+    if isinstance(error, StoreDamaged):
+        return DAMAGED
+    code = RESOURCE_EXHAUSTED if isinstance(error, NotEnoughSpace) else UNAVAILABLE
+    return EtcdError(code, f"raftkv: {_failure_reason(error)}{further_remedy}")
 
 
 class Defragmenter:
@@ -107,28 +120,32 @@ class Defragmenter:
                 call.ok(_WITHOUT_HEADER)
 
     def _answer_early(self, call: Call) -> None:
-        """Answers a call at its deadline. A copy that has not started and would not fit now is no success."""
+        """Answers a call at its deadline. A copy that has not started and could not start now is no success."""
         try:
             if self._running is None:
-                backend = self._member.store.backend
-                require_space(
-                    self._files, self._directory.parent, backend.size_in_use_bytes, backend.reservation.volume
-                )
-        except (NotEnoughSpace, OSError) as error:
-            call.error(
-                EtcdError(RESOURCE_EXHAUSTED, f"raftkv: {error}, or wait until the running compaction has ended")
-            )
-            return
-        self._logger.info("answered a defragmentation request before its deadline; the work continues")
-        call.ok(_WITHOUT_HEADER)
+                backend, data_dir = self._member.store.backend, self._directory.parent
+                require_directory(data_dir)
+                require_space(self._files, data_dir, backend.size_in_use_bytes, backend.reservation.volume)
+        except NotEnoughSpace as error:
+            further_remedy = ", or wait until the running compaction has ended" if self._is_purging() else ""
+            call.error(_client_error(error, further_remedy))
+        except OSError as error:
+            call.error(_client_error(error))
+        else:
+            self._logger.info("answered a defragmentation request before its deadline; the work continues")
+            call.ok(_WITHOUT_HEADER)
+
+    def _is_purging(self) -> bool:
+        """Returns whether a compaction has records left to delete."""
+        store = self._member.store
+        return bool(store.compacting or store.backend.queue.queued_deletes)
 
     def _may_start(self, waited_seconds: float) -> bool:
-        store = self._member.store
         if self._member.snapshot_receiver.renaming:
             return False  # The directory still holds the backend that a snapshot has replaced.
-        if store.backend.awaits_rewrite:
+        if self._member.store.backend.awaits_rewrite:
             return True  # No purge can finish before the file is replaced.
-        return waited_seconds >= MAX_PURGE_WAIT_SECONDS or not (store.compacting or store.backend.queue.queued_deletes)
+        return waited_seconds >= MAX_PURGE_WAIT_SECONDS or not self._is_purging()
 
     def _start(self, now: float) -> None:
         store = self._member.store
@@ -157,12 +174,9 @@ class Defragmenter:
                 seconds=round(now - self._started_at, 3),
             )
             return
-        no_space = isinstance(done.error, NotEnoughSpace)
-        stats.error = str(done.error) if no_space else f"cannot write the defragmented database: {done.error}"
-        stats.last_reclaimed_bytes = 0
+        stats.error, stats.last_reclaimed_bytes = _failure_reason(done.error), 0
         stats.failures += 1
         self._logger.error("failed to defragment the database, which is unchanged", reason=stats.error)
         calls, self._calls = self._calls, []
-        error = EtcdError(RESOURCE_EXHAUSTED if no_space else UNAVAILABLE, f"raftkv: {stats.error}")
         for call, _ in calls:
-            call.error(DAMAGED if isinstance(done.error, StoreDamaged) else error)
+            call.error(_client_error(done.error))

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import math
+import os
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from itertools import islice
@@ -12,6 +14,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from raftkv_node.adr.directory_guard import DirectoryGuard
 from raftkv_node.adr.files import Files
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.metrics.counters import Metrics
@@ -25,7 +28,7 @@ from raftkv_node.server.services.defragmentation import (
 )
 from raftkv_node.store.backend.defragment import COPY_FILE, stable_files
 from raftkv_node.store.backend.install import BACKEND
-from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
+from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import NodeProcess, channel, cluster
@@ -51,7 +54,7 @@ class Rig(Files):
     """A `Defragmenter` on a real store. The test runs the backend's steps and sets the free space."""
 
     def __init__(self, data_dir: Path) -> None:
-        self.free = 1 << 40
+        self.free: int | OSError = 1 << 40
         self.driver = Driver(data_dir / BACKEND)
         for number in range(20):
             self.driver.put(b"key", b"%d" % number + VALUE)
@@ -68,6 +71,8 @@ class Rig(Files):
         self.service = Defragmenter(data_dir, self.member, cast(Any, logger), self)
 
     def free_bytes(self, path: Path) -> int:
+        if isinstance(self.free, OSError):
+            raise self.free
         return self.free
 
     def request(self, timeout_seconds: float = math.inf) -> RecordedCall:
@@ -173,10 +178,51 @@ def test_a_defragment_call_that_waits_for_a_compaction_reports_insufficient_spac
     rig.advance(4.0)
     (error,) = call.results
     assert isinstance(error, EtcdError) and error.grpc_code == RESOURCE_EXHAUSTED
+    assert error.message.endswith("or wait until the running compaction has ended")
     rig.free = 1 << 40
     rig.purge()
     rig.advance(5.0)
     assert rig.completed == 1, "the request stays valid, because the purge may make the copy fit"
+
+
+def error_without_quorum(rig: Rig) -> EtcdError:
+    """Returns the error of a call that is still waiting for its read index when its deadline approaches."""
+    rig.member.leader_id = 1
+    call = rig.request(5.0)
+    rig.advance(4.0)
+    (error,) = call.results
+    assert isinstance(error, EtcdError)
+    return error
+
+
+def test_insufficient_space_is_not_blamed_on_a_compaction_if_none_is_running(rig: Rig) -> None:
+    rig.free = 1000
+    error = error_without_quorum(rig)
+    assert error.grpc_code == RESOURCE_EXHAUSTED and error.message.endswith("enlarge the disk")
+
+
+def test_an_io_error_before_the_copy_starts_is_not_reported_as_insufficient_space(rig: Rig) -> None:
+    rig.free = OSError(errno.EIO, os.strerror(errno.EIO))
+    error = error_without_quorum(rig)
+    assert error.grpc_code == UNAVAILABLE
+    assert error.message == f"raftkv: cannot write the defragmented database: {rig.free}"
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_defragment_call_that_waits_for_a_quorum_reports_a_moved_data_directory(
+    tmp_path: Path, is_replaced: bool
+) -> None:
+    data_dir = tmp_path / "data"
+    data_dir.mkdir()
+    rig = Rig(data_dir)
+    with closing(rig.driver), closing(DirectoryGuard(data_dir, data_dir / "wal")) as guard:
+        guard.hold([data_dir / BACKEND / "data.mdb"])
+        data_dir.rename(tmp_path / "moved")
+        if is_replaced:
+            data_dir.mkdir()
+        error = error_without_quorum(rig)
+    assert error.grpc_code == UNAVAILABLE
+    assert error.message.endswith(f"the data directory {data_dir} was deleted, emptied or moved")
 
 
 def test_defragmentation_restarts_after_a_snapshot_replaces_the_backend(rig: Rig) -> None:
