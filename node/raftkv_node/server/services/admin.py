@@ -72,6 +72,8 @@ class TokenFile:
         self._path = path
         self._file_version = (-1, -1)
         self._token = b""
+        self.read_error = ""
+        """The reason why the last check could not read the file, or empty. It omits the path, as any caller sees it."""
 
     @property
     def is_set(self) -> bool:
@@ -87,8 +89,10 @@ class TokenFile:
             if (status.st_ino, status.st_mtime_ns) != self._file_version:
                 self._token = read_token_bytes(self._path)
                 self._file_version = (status.st_ino, status.st_mtime_ns)
-        except OSError:
+        except OSError as error:
+            self.read_error = error.strerror or type(error).__name__
             return False
+        self.read_error = ""
         header = authorization or b""
         return bool(self._token) and hmac.compare_digest(header, b"Bearer " + self._token)
 
@@ -119,6 +123,9 @@ class AdminService(UnaryService):
             allowed = not self.token.is_set
         if allowed:
             self.dispatch(call, message, now)
+        elif reason := self.token.read_error:
+            text = f"{NO_TOKEN.message}, but this member cannot read that file: {reason}"
+            call.error(EtcdError(UNAUTHENTICATED, text))
         else:
             call.error(NO_TOKEN)
 

@@ -65,6 +65,22 @@ def test_an_admin_call_requires_the_token_or_root_on_a_standalone_member(config,
         call.error.assert_called_once_with(MALFORMED_REQUEST if caller in allowed else NO_TOKEN)
 
 
+def test_a_rejected_admin_call_names_an_unreadable_token_file_until_the_file_is_back(config: NodeConfig) -> None:
+    service = AdminService(Mock(config=config, member=None))
+
+    def error_for(authorization: bytes):
+        call = Mock(method=Method.DESCRIBE)
+        service.handle(call, b"\xff", authorization, 0.0)
+        return call.error.call_args.args[0]
+
+    config.admin_token_file.unlink()
+    error = error_for(b"Bearer secret")
+    assert error.grpc_code == NO_TOKEN.grpc_code
+    assert error.message.startswith(NO_TOKEN.message) and "cannot read that file: No such file" in error.message
+    config.admin_token_file.write_text("secret")
+    assert (error_for(b"Bearer secret"), error_for(b"Bearer wrong")) == (MALFORMED_REQUEST, NO_TOKEN)
+
+
 def test_a_member_in_repair_mode_answers_only_describe_with_the_admin_token(config: NodeConfig) -> None:
     calls = [(Method.DESCRIBE, [1, 2, 3], [b""] * 3, [ADMIN, WRONG, None]), (Method.PUT, [4], [b""], [ADMIN])]
     engine = Engine()
