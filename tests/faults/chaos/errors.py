@@ -10,7 +10,13 @@ from grpc import StatusCode
 from raftkv_node.server.consensus.alarms import RETRY_SECONDS
 from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
 from raftkv_node.server.metrics.counters import GRPC_CODES
-from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW, CATCH_UP_PENDING, WRITE_NOT_ACCEPTED, Condition
+from raftkv_node.server.runtime.conditions import (
+    CANNOT_FOLLOW,
+    CATCH_UP_PENDING,
+    SAVING_FILES,
+    WRITE_NOT_ACCEPTED,
+    Condition,
+)
 from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE
 from raftkv_node.server.services.locks import SESSION_EXPIRED
 from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
@@ -55,6 +61,7 @@ _LOCAL_CAUSES = {
     DAMAGED.message: {Kind.DAMAGE, Kind.DISPUTE},
     APPLIED_BUT_DAMAGED.message: {Kind.DAMAGE},
     REQUIRES_DAMAGED_VALUE.message: {Kind.DAMAGE},
+    SAVING_FILES.message: {Kind.FILES_DELETED},
     "raftkv: defragmentation needs": SPACE_KINDS,
     "raftkv: cannot write the defragmented database": DISK_KINDS | {Kind.DAMAGE, Kind.FILES_DELETED},
 }

@@ -19,7 +19,7 @@ from unittest.mock import patch
 import pytest
 from grpc import StatusCode
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW
+from raftkv_node.server.runtime.conditions import CANNOT_FOLLOW, SAVING_FILES
 from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.store.errors import NO_SPACE, TOO_MANY_REQUESTS
 
@@ -249,7 +249,12 @@ def test_an_rpc_error_is_tolerated_only_if_an_injected_fault_or_a_limit_explains
 
 
 @pytest.mark.parametrize(
-    ("message", "kind"), [(DAMAGED.message, Kind.DAMAGE), ("raftkv: defragmentation needs 9 bytes", Kind.DISK_FULL)]
+    ("message", "kind"),
+    [
+        (DAMAGED.message, Kind.DAMAGE),
+        (SAVING_FILES.message, Kind.FILES_DELETED),
+        ("raftkv: defragmentation needs 9 bytes", Kind.DISK_FULL),
+    ],
 )
 def test_a_storage_error_is_tolerated_only_after_a_matching_fault_on_the_same_member(message, kind) -> None:
     failure = Failure(ChaosMember("n1", Path(), 0, 0), "root", "Defragment", 1.0, 2.0, StatusCode.UNAVAILABLE, message)

@@ -28,6 +28,7 @@ from raftkv_node.server.node.node import Node
 from raftkv_node.server.repair_mode.offline_responder import OfflineResponder, poll_during
 from raftkv_node.server.repair_mode.restart import hand_over, restart_process
 from raftkv_node.server.runtime import systemd
+from raftkv_node.server.runtime.conditions import SAVING_FILES
 from raftkv_node.server.runtime.garbage_collection import GarbageCollection
 from raftkv_node.server.runtime.heap import HeapTrimmer
 from raftkv_node.server.runtime.huge_pages import HugePages
@@ -115,6 +116,7 @@ def _save_after_failure(node: Node, files: DeletedFiles, logger: Logger, failure
             lambda _request: admin_pb2.Integrity(missing_files=files.describe()),
             files.metric_values,
             node.internal_errors,
+            SAVING_FILES,
         )
         poll_during(files.save_after_failure, responder.poll)
 

@@ -24,7 +24,7 @@ from raftkv_node.server.services.admin import TokenFile
 from raftkv_node.server.services.auth_gate import AUTHORIZATION
 from raftkv_node.server.services.probes import INTERNAL_ERROR
 from raftkv_node.server.services.scrapes import render_metrics
-from raftkv_node.store.errors import MALFORMED_REQUEST
+from raftkv_node.store.errors import MALFORMED_REQUEST, EtcdError
 
 POLL_SECONDS: Final = 0.05
 
@@ -42,7 +42,7 @@ def poll_during(job: Callable[[], None], poll: Callable[[], Any]) -> None:
 
 
 class OfflineResponder:
-    """Answers probes, /metrics and Describe, and rejects all other calls."""
+    """Answers probes, /metrics and Describe, and rejects all other calls with `rejection`."""
 
     def __init__(
         self,
@@ -52,10 +52,11 @@ class OfflineResponder:
         integrity: Callable[[admin_pb2.DescribeRequest], admin_pb2.Integrity],
         metric_values: Callable[[], Values],
         errors: InternalErrors,
+        rejection: EtcdError = DAMAGED,
     ) -> None:
         self._identity, self._engine, self._integrity = identity, engine, integrity
         self._token = TokenFile(config.admin_token_file)
-        self._metric_values, self._errors = metric_values, errors
+        self._metric_values, self._errors, self._rejection = metric_values, errors, rejection
 
     def poll(self) -> _engine.Batch:
         """Responds to the clients in the next batch. Returns the batch, which may also have input from peers."""
@@ -66,7 +67,7 @@ class OfflineResponder:
         for event in batch.events:
             if event[0] == _engine.EV_STREAM_OPEN:
                 self._engine.drain_callers([event[1]])
-                self._engine.stream_close(event[1], DAMAGED.grpc_code, DAMAGED.message)
+                self._engine.stream_close(event[1], self._rejection.grpc_code, self._rejection.message)
             elif event[0] == _engine.EV_HTTP:
                 try:
                     reply = self._respond_to(http.parse(event[2], event[3]))
@@ -78,7 +79,7 @@ class OfflineResponder:
 
     def _handle_call(self, method: int, call_id: int, message: bytes, metadata: _engine.Metadata) -> None:
         """Answers Describe. It always requires the admin token, because the users cannot be read."""
-        error = WRITE_NOT_ACCEPTED if method in RETRIED_LIKE_WRITES else DAMAGED
+        error = WRITE_NOT_ACCEPTED if method in RETRIED_LIKE_WRITES else self._rejection
         if method == Method.DESCRIBE and metadata is not None and self._token.has(metadata[AUTHORIZATION]):
             try:
                 self._engine.reply([call_id], [self._describe(admin_pb2.DescribeRequest.FromString(message))])
@@ -108,5 +109,5 @@ class OfflineResponder:
             case http.HealthQuery():
                 return http.render_health("" if query.serializable else Condition.REPAIR_MODE.value.health)
             case http.ProbeQuery():
-                failures = {check: DAMAGED.message for check in query.checks if check != "serializable_read"}
+                failures = {check: self._rejection.message for check in query.checks if check != "serializable_read"}
                 return http.render_probe(query, failures)

@@ -27,6 +27,9 @@ CATCH_UP_PENDING: Final = EtcdError(
     UNAVAILABLE, "raftkv: this member is still catching up after its start; use another member"
 )
 IS_LEAVING: Final = EtcdError(UNAVAILABLE, "raftkv: this member is leaving the cluster; use another member")
+SAVING_FILES: Final = EtcdError(
+    UNAVAILABLE, "raftkv: this member is saving its deleted files after a fatal error; use another member"
+)
 WRITE_NOT_ACCEPTED: Final = EtcdError(UNAVAILABLE, "there is no connection available")
 """etcd's client retries a write on another member only after an error with this text."""
 RETRIED_LIKE_WRITES: Final = frozenset(

@@ -96,7 +96,7 @@ def test_d32_a_member_writes_deleted_data_files_back_to_disk_before_it_exits_on_
             wait_until("report", lambda: not member.running or "move it away" in member.log_text())
             assert (member.get("/livez")[0], member.get("/readyz")[0]) == (200, 503)
             assert member.metric("raftkv_files_missing") == 1
-            with pytest.raises(grpc.RpcError, match="UNAVAILABLE"):
+            with pytest.raises(grpc.RpcError, match=r"(?s)UNAVAILABLE.*saving its deleted files"):
                 count_keys(member)
             assert member.running and file.rename(tmp_path / "other").read_bytes() == b""
         assert member.wait() == EXIT_FAILED and file.exists()
