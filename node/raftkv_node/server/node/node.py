@@ -336,7 +336,7 @@ class Node(NodeState):
         """
         if not self._exit_at:
             self._exit_at = now + EXIT_DELAY_SECONDS
-        elif now >= self._exit_at:
+        elif now >= self._exit_at and not self.stopping:
             self.logger.info("stopping", reason="removed from the cluster")
             self.stopping = True
 

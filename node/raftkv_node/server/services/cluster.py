@@ -98,15 +98,23 @@ class ClusterService(MemberService):
             respond_with(call, result)
 
     def tick(self) -> None:
-        """Answers forwarded removals from this member's own log.
+        """Answers the forwarded removals that this member knows to be committed.
 
-        The removal of the leader closes the link on which the leader's answer would arrive.
+        The removal of the leader or of this member closes the link on which the leader's answer would arrive.
         """
-        committed = self._member.raft.committed_configuration[1]
         for call, removed in list(self._removals.items()):
-            if removed in committed.removed and not committed.joint:
+            if self._is_removed(removed):
                 del self._removals[call]
-                call.ok(self.respond(rpc_pb2.MemberRemoveResponse(members=self._members())))
+                remaining = [member for member in self._members() if removed != member.ID]
+                call.ok(self.respond(rpc_pb2.MemberRemoveResponse(members=remaining)))
+
+    def _is_removed(self, target: int) -> bool:
+        """Returns whether a removal is committed. A member learns of its own removal from its peers (M4)."""
+        raft = self._member.raft
+        if target == raft.id:
+            return self._member.removed_from_cluster
+        committed = raft.committed_configuration[1]
+        return target in committed.removed and not committed.joint
 
     # -- members ------------------------------------------------------------------------------------------------------
 

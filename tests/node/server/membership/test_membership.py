@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import shutil
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import grpc
 import pytest
@@ -20,6 +21,14 @@ from tests.support.server.processes import Cluster, NodeProcess, channel, cluste
 from tests.support.server.reads import get
 
 DISK = ("--minimum-durability", "process")
+LOSES_FORWARDED_RESPONSES = """
+import sys
+from raftkv_node.server import lifecycle
+from raftkv_node.server.peers.forwarded import PeerCall
+
+PeerCall.ok = lambda *_: None
+sys.exit(lifecycle.main(sys.argv[3:]))
+"""
 
 
 def put(node: NodeProcess, key: bytes, value: bytes) -> None:
@@ -99,8 +108,24 @@ def test_m4_a_removed_member_cancels_its_watches_and_exits(tmp_path: Path) -> No
         watcher.join(20)
         assert [error.details() for error in ended] == ["raftkv: this member was removed from the cluster"]
         assert gone.wait() == 0
-        assert "removed from the cluster" in gone.log_text()
+        assert gone.log_text().count('stopping reason="removed from the cluster"') == 1
         assert get(leader, b"k") == b"2"
+
+
+@pytest.mark.interpreted("replaces a method of the member")
+def test_m4_a_member_confirms_its_own_removal_if_the_response_of_the_leader_is_lost(tmp_path: Path) -> None:
+    """The leader closes the connection at its next tick, which can directly follow the response."""
+    with (
+        patch.object(NodeProcess, "command_prefix", lambda _: [sys.executable, "-c", LOSES_FORWARDED_RESPONSES]),
+        cluster(tmp_path, 3, "disk", DISK) as under_test,
+    ):
+        leader = under_test.leader()
+        gone, other = (one for one in under_test.members if one is not leader)
+        with channel(gone.endpoint) as connection:
+            remove = rpc_pb2.MemberRemoveRequest(ID=status(gone).header.member_id)
+            response = rpc_pb2_grpc.ClusterStub(connection).MemberRemove(remove, timeout=20)
+        assert {one.ID for one in response.members} == {status(one).header.member_id for one in (leader, other)}
+        assert gone.wait() == 0
 
 
 def test_m5_m15_a_stale_copy_of_a_data_directory_taken_while_running_is_detected(tmp_path: Path) -> None:
