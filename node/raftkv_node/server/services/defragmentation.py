@@ -6,7 +6,7 @@ backend thread (`store.backend.defragment`), whether or not a caller is still wa
 
 A call is answered when the defragmentation has finished. If the call's deadline comes first, it is answered with
 success shortly before that. Scripts that were written for etcd treat a timeout as a failure, and etcdctl waits only
-five seconds by default.
+five seconds by default. The call still fails if the copy has already failed or cannot start.
 """
 
 from __future__ import annotations
@@ -120,14 +120,19 @@ class Defragmenter:
                 call.ok(_WITHOUT_HEADER)
 
     def _answer_early(self, call: Call) -> None:
-        """Answers a call at its deadline. A copy that has not started and could not start now is no success."""
+        """Answers a call at its deadline. The call fails if the copy has failed or cannot start."""
+        running = self._running
+        if running is not None and running.error is not None:  # The failed copy is still being deleted.
+            call.error(_client_error(running.error))
+            return
         try:
-            if self._running is None:
+            if running is None or not running.has_started:
                 backend, data_dir = self._member.store.backend, self._directory.parent
                 require_directory(data_dir)
                 require_space(self._files, data_dir, backend.size_in_use_bytes, backend.reservation.volume)
         except NotEnoughSpace as error:
-            further_remedy = ", or wait until the running compaction has ended" if self._is_purging() else ""
+            may_shrink = self._is_purging() and not self._member.store.backend.awaits_rewrite
+            further_remedy = ", or wait until the running compaction has finished" if may_shrink else ""
             call.error(_client_error(error, further_remedy))
         except OSError as error:
             call.error(_client_error(error))

@@ -150,6 +150,8 @@ class Defragmentation:
 
     def __init__(self, backend: Backend, directory: Path, files: Files) -> None:
         """`directory` is the backend's current directory. A backend from a snapshot was opened under another name."""
+        self.has_started = False
+        """Whether the copy has passed the initial checks of the directory and the free space."""
         self.finished = False
         self.cancelled = False
         """Whether the backend was retired first, because a snapshot replaced it or the member is stopping."""
@@ -179,6 +181,7 @@ class Defragmentation:
             require_directory(self._directory)
             if self._copy is None:
                 require_space(self._files, self._directory, self._backend.size_in_use_bytes, volume)
+                self.has_started = True
                 _remove_copy(self._directory)
                 self._copy = _Copy(self._backend, self._directory / COPY_FILE)
                 return True

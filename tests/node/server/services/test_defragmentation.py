@@ -178,7 +178,7 @@ def test_a_defragment_call_that_waits_for_a_compaction_reports_insufficient_spac
     rig.advance(4.0)
     (error,) = call.results
     assert isinstance(error, EtcdError) and error.grpc_code == RESOURCE_EXHAUSTED
-    assert error.message.endswith("or wait until the running compaction has ended")
+    assert error.message.endswith("or wait until the running compaction has finished")
     rig.free = 1 << 40
     rig.purge()
     rig.advance(5.0)
@@ -206,6 +206,30 @@ def test_an_io_error_before_the_copy_starts_is_not_reported_as_insufficient_spac
     error = error_without_quorum(rig)
     assert error.grpc_code == UNAVAILABLE
     assert error.message == f"raftkv: cannot write the defragmented database: {rig.free}"
+    call = rig.request()
+    for read in rig.reads:
+        read(None)
+    rig.advance(5.0)
+    assert [one.message for one in call.results] == [error.message], "a copy that has started fails in the same way"
+
+
+def test_a_call_that_is_due_before_the_first_step_of_its_copy_reports_insufficient_space(rig: Rig) -> None:
+    rig.free = 1000
+    call = rig.request(5.0)
+    rig.service.tick(4.0)
+    assert [error.grpc_code for error in call.results] == [RESOURCE_EXHAUSTED]
+
+
+def test_a_call_that_is_due_while_a_failed_copy_is_being_deleted_reports_the_failure(rig: Rig) -> None:
+    call = rig.request(5.0)
+    rig.service.tick(0.0)
+    rig.driver.store.backend.step_task()
+    rig.free = 1000
+    rig.driver.store.backend.step_task()
+    rig.free = 1 << 40
+    rig.service.tick(4.0)
+    assert describe_defragmentation(rig.member).active
+    assert [error.grpc_code for error in call.results] == [RESOURCE_EXHAUSTED]
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
