@@ -50,7 +50,7 @@ class NodeState:
         limited_users = [*config.user_rate_limits, *config.user_write_limits]
         self.queues = Queues(Clients(engine, self.metrics, config.user_weights, limited_users))
         self.health = HealthService(engine, lambda: not self.conditions.readiness_failure)
-        self.admin_token = TokenFile(config.admin_token_file)
+        self.admin_token = TokenFile(config.admin_token_file, logger)
         self.stopping = False
         """Whether the event loop must return for the shutdown. A signal handler may set it."""
         self.conditions = Conditions(Condition.NO_IDENTITY)

@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 
 from raftkv_node.adr import Environment, Log
 from raftkv_node.adr.local_disk_ring import rewrite_risk
+from raftkv_node.adr.os_errors import describe_error
 from raftkv_node.api.errors import NO_LEADER, NOT_LEADER
 from raftkv_node.api.methods import ADMIN, SINCE_0_2
 from raftkv_node.config import NodeConfig, parse_url
@@ -41,6 +42,7 @@ from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.conditions import Condition
 from raftkv_node.server.runtime.faults import guarded
+from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.services import follow, prefix_quotas
 from raftkv_node.server.services.defragmentation import describe_defragmentation
 from raftkv_node.server.services.host import NodeContext
@@ -68,12 +70,13 @@ def _failed_precondition(text: str) -> EtcdError:
 class TokenFile:
     """The admin token file. It is reread when it changes, because a mounted Secret is updated in place."""
 
-    def __init__(self, path: Path | None) -> None:
+    def __init__(self, path: Path | None, logger: Logger | None = None) -> None:
         self._path = path
+        self._logger = logger
         self._file_version = (-1, -1)
         self._token = b""
         self.read_error = ""
-        """The reason why the last check could not read the file, or empty. It omits the path, as any caller sees it."""
+        """The last check's read error, or empty. The text omits the path, because anonymous callers receive it."""
 
     @property
     def is_set(self) -> bool:
@@ -90,7 +93,9 @@ class TokenFile:
                 self._token = read_token_bytes(self._path)
                 self._file_version = (status.st_ino, status.st_mtime_ns)
         except OSError as error:
-            self.read_error = error.strerror or type(error).__name__
+            previous, self.read_error = self.read_error, error.strerror or type(error).__name__
+            if self._logger is not None and self.read_error != previous:
+                self._logger.warn("cannot read the admin token file", reason=describe_error(error))
             return False
         self.read_error = ""
         header = authorization or b""
@@ -124,7 +129,7 @@ class AdminService(UnaryService):
         if allowed:
             self.dispatch(call, message, now)
         elif reason := self.token.read_error:
-            text = f"{NO_TOKEN.message}, but this member cannot read that file: {reason}"
+            text = f"{NO_TOKEN.message}, but this member cannot read that file: {reason}; make it readable"
             call.error(EtcdError(UNAUTHENTICATED, text))
         else:
             call.error(NO_TOKEN)

@@ -6,10 +6,11 @@ from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
+import grpc
 import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.config import NodeConfig, parse_arguments
-from raftkv_node.pb import admin_pb2, auth_pb2
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, auth_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import Configuration
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.fairness.batch import Calls
@@ -22,6 +23,8 @@ from raftkv_node.server.services.admin import NO_TOKEN, AdminService, TokenFile
 from raftkv_node.store.auth.state import AuthState
 from raftkv_node.store.errors import MALFORMED_REQUEST
 
+from tests.support.polling import wait_until
+from tests.support.server.processes import channel, cluster
 from tests.support.server.single_member import Engine
 from tests.support.server.stepped_node import SteppedNode
 from tests.support.server.tenants import headers
@@ -79,6 +82,26 @@ def test_a_rejected_admin_call_names_an_unreadable_token_file_until_the_file_is_
     assert error.message.startswith(NO_TOKEN.message) and "cannot read that file: No such file" in error.message
     config.admin_token_file.write_text("secret")
     assert (error_for(b"Bearer secret"), error_for(b"Bearer wrong")) == (MALFORMED_REQUEST, NO_TOKEN)
+
+
+def test_a_member_with_auth_logs_an_unreadable_token_file_once(tmp_path: Path) -> None:
+    (path := tmp_path / "token").write_text("secret")
+    with cluster(tmp_path, 1, "disk", (f"--admin-token-file={path}",)) as running:
+        (member,) = running.members
+        with channel(member.endpoint) as connection:
+            auth, admin = rpc_pb2_grpc.AuthStub(connection), admin_pb2_grpc.AdminStub(connection)
+            auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="root", password="password"))
+            auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
+            auth.AuthEnable(rpc_pb2.AuthEnableRequest())
+            options = {"metadata": [("authorization", "Bearer secret")], "timeout": 30}
+            path.unlink()
+            for _ in range(3):
+                with pytest.raises(grpc.RpcError, match="UNAUTHENTICATED"):
+                    admin.Describe(admin_pb2.DescribeRequest(), **options)
+            path.write_text("secret")
+            assert admin.Describe(admin_pb2.DescribeRequest(), **options).leader_id
+        wait_until("warning", lambda: f"{path}: No such file" in member.log_text())
+        assert member.log_text().count("cannot read the admin token file") == 1
 
 
 def test_a_member_in_repair_mode_answers_only_describe_with_the_admin_token(config: NodeConfig) -> None:

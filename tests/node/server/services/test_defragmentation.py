@@ -210,17 +210,17 @@ def test_an_io_error_before_the_copy_starts_is_not_reported_as_insufficient_spac
     for read in rig.reads:
         read(None)
     rig.advance(5.0)
-    assert [one.message for one in call.results] == [error.message], "a copy that has started fails in the same way"
+    assert [one.message for one in call.results] == [error.message], "a call without a deadline gets the same error"
 
 
-def test_a_call_that_is_due_before_the_first_step_of_its_copy_reports_insufficient_space(rig: Rig) -> None:
+def test_a_call_whose_deadline_precedes_the_first_step_of_its_copy_reports_insufficient_space(rig: Rig) -> None:
     rig.free = 1000
     call = rig.request(5.0)
     rig.service.tick(4.0)
     assert [error.grpc_code for error in call.results] == [RESOURCE_EXHAUSTED]
 
 
-def test_a_call_that_is_due_while_a_failed_copy_is_being_deleted_reports_the_failure(rig: Rig) -> None:
+def test_a_call_that_reaches_its_deadline_while_a_failed_copy_is_being_deleted_reports_the_failure(rig: Rig) -> None:
     call = rig.request(5.0)
     rig.service.tick(0.0)
     rig.driver.store.backend.step_task()
