@@ -10,7 +10,7 @@ import grpc
 import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.config import NodeConfig, parse_arguments
-from raftkv_node.pb import admin_pb2, admin_pb2_grpc, auth_pb2, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, auth_pb2
 from raftkv_node.raft import Configuration
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.fairness.batch import Calls
@@ -24,10 +24,11 @@ from raftkv_node.store.auth.state import AuthState
 from raftkv_node.store.errors import MALFORMED_REQUEST
 
 from tests.support.polling import wait_until
-from tests.support.server.processes import channel, cluster
+from tests.support.server.processes import cluster
 from tests.support.server.single_member import Engine
 from tests.support.server.stepped_node import SteppedNode
 from tests.support.server.tenants import headers
+from tests.support.server.users import enable
 
 ADMIN, WRONG = (headers({"authorization": b"Bearer " + token}) for token in (b"secret", b"wrong"))
 CALLERS = {
@@ -88,11 +89,8 @@ def test_a_member_with_auth_logs_an_unreadable_token_file_once(tmp_path: Path) -
     (path := tmp_path / "token").write_text("secret")
     with cluster(tmp_path, 1, "disk", (f"--admin-token-file={path}",)) as running:
         (member,) = running.members
-        with channel(member.endpoint) as connection:
-            auth, admin = rpc_pb2_grpc.AuthStub(connection), admin_pb2_grpc.AdminStub(connection)
-            auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="root", password="password"))
-            auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
-            auth.AuthEnable(rpc_pb2.AuthEnableRequest())
+        with enable(member).channel as connection:
+            admin = admin_pb2_grpc.AdminStub(connection)
             options = {"metadata": [("authorization", "Bearer secret")], "timeout": 30}
             path.unlink()
             for _ in range(3):
