@@ -28,6 +28,7 @@ RELEASES = {
     "0.4.0": "67de943",
     "0.5.0": "34f302d",
     "0.6.0": "3a3d7ff",
+    "0.7.0": "e3389ef",
 }
 """Maps versions to commits, oldest first. Add a release here once it is published."""
 PREVIOUS = list(RELEASES)[-1]
