@@ -8,7 +8,7 @@ metadata:
   name: orders
 spec:
   replicas: 5
-  version: 0.7.0
+  version: 0.8.0
   tls: {}                           # members and clients; docs/connect.md says how applications connect
   auth:                             # the Secret orders-user-shop holds the application's credentials
     roles:
