@@ -1077,6 +1077,9 @@ spec:
                         If true, clients that use TLS must present a certificate signed by the cluster's CA. Defaults to
                         false. Changing it restarts the members one at a time.
                       type: boolean
+                      # Server-side apply turns an object into null when it removes the object's last field, and the API
+                      # server rejects that. This default keeps a field in tls when a manifest returns to tls: {}.
+                      default: false
                     names:
                       description: >-
                         Additional hostnames and IP addresses by which clients reach the members. They are added to the
@@ -1131,7 +1134,7 @@ spec:
                     OpenShift. Changing it restarts the members one at a time.
                   type: object
                   properties:
-                    runAsNonRoot: {description: Accepted for policies that require it. The pods never run as root., type: boolean, enum: [true]}
+                    runAsNonRoot: {description: "Accepted for policies that require it, and for server-side apply, which cannot empty an object. It has no effect, because the pods never run as root.", type: boolean, enum: [true]}
                     runAsUser: {description: User ID that the pods run as., type: integer, format: int64, minimum: 1, maximum: 4294967294}
                     runAsGroup: {description: Group ID that the pods run as., type: integer, format: int64, minimum: 0, maximum: 4294967294}
                     fsGroup: {description: Group ID that owns the pods' volumes., type: integer, format: int64, minimum: 0, maximum: 4294967294}

@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Literal, Self
 
+from raftkv_operator.api import crd_defaults
+
 Mode = Literal["Off", "Both", "Required"]
 DEFAULT_GROUP: Final = "cert-manager.io"
 
@@ -63,7 +65,7 @@ class Tls:
         issuer: Mapping[str, str] | None = group.get("issuerRef")
         return cls(
             clients=group.get("clients", ""),
-            client_cert_auth=bool(group.get("clientCertAuth", False)),
+            client_cert_auth=bool(group.get("clientCertAuth", crd_defaults.TLS_CLIENT_CERT_AUTH)),
             names=tuple(group.get("names", ())),
             issuer=Issuer(**issuer) if issuer is not None else None,
             secret=group.get("secretName", ""),
