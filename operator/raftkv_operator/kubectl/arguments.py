@@ -20,7 +20,7 @@ _EXAMPLES = {
 
 def status() -> argparse.ArgumentParser:
     """Builds the argument parser of ``kubectl raftkv status``."""
-    parser = _parser("status", "Show a cluster's members, its health and the operation in progress.")
+    parser = _parser("status", "Show a cluster's members, health and current operation.")
     parser.add_argument(
         "name", nargs="?", metavar="NAME", help="name of the RaftKVCluster (default: all clusters in the namespace)"
     )
@@ -30,7 +30,7 @@ def status() -> argparse.ArgumentParser:
 
 def top() -> argparse.ArgumentParser:
     """Builds the argument parser of ``kubectl raftkv top``."""
-    parser = _parser("top", "Show each member's request rates, latency and resource usage, refreshed until Ctrl-C.")
+    parser = _parser("top", "Show each member's request rates, latency and resource usage. Refreshes until Ctrl-C.")
     _add_name(parser)
     parser.add_argument(
         "--interval", type=_positive_integer, default=2, metavar="SECONDS", help="refresh interval (default: 2)"
@@ -46,7 +46,7 @@ def top() -> argparse.ArgumentParser:
 
 def backup() -> argparse.ArgumentParser:
     """Builds the argument parser of ``kubectl raftkv backup``."""
-    parser = _parser("backup", "Back up a cluster to a volume or to S3-compatible storage, and verify the backup.")
+    parser = _parser("backup", "Back up a cluster to a volume or to S3-compatible storage. The backup is verified.")
     _add_name(parser)
     parser.add_argument(
         "--to", metavar="PLACE",
@@ -79,7 +79,8 @@ def backup() -> argparse.ArgumentParser:
 
 def hibernate() -> argparse.ArgumentParser:
     """Builds the argument parser of ``kubectl raftkv hibernate``."""
-    return _edit_parser("hibernate", "Stop all members of a cluster. Their membership and disks are retained.")
+    text = "Stop all members, so that clients cannot connect until wake. The membership and the disks are retained."
+    return _edit_parser("hibernate", text)
 
 
 def wake() -> argparse.ArgumentParser:
@@ -97,8 +98,9 @@ def wake() -> argparse.ArgumentParser:
 def restart() -> argparse.ArgumentParser:
     """Builds the argument parser of ``kubectl raftkv restart``."""
     text = (
-        "Restart all members, one at a time. If the cluster is stalled with the reason RestartBlocked, approve the "
-        "pending restart instead, which makes the cluster briefly unavailable."
+        "Restart all members one at a time, or approve a blocked restart. The approval applies only if the cluster is "
+        "stalled with the reason RestartBlocked, and makes the cluster briefly unavailable. A cluster with one voter "
+        "is unavailable during any restart."
     )
     return _edit_parser("restart", text)
 
@@ -106,7 +108,8 @@ def restart() -> argparse.ArgumentParser:
 def move_leader() -> argparse.ArgumentParser:
     """Builds the argument parser of ``kubectl raftkv move-leader``."""
     parser = _edit_parser(
-        "move-leader", "Set the preferred zones for the leader, or transfer leadership to a member once."
+        "move-leader",
+        "Transfer leadership to a member, or set its preferred zones. A transfer to a member happens once.",
     )
     group = parser.add_mutually_exclusive_group(required=True)
     group.add_argument(
@@ -120,7 +123,11 @@ def move_leader() -> argparse.ArgumentParser:
 
 def leave_hosts() -> argparse.ArgumentParser:
     """Builds the argument parser of ``kubectl raftkv leave-hosts``."""
-    parser = _edit_parser("leave-hosts", "Move members off the given Kubernetes nodes, and keep them off.")
+    text = (
+        "Restart or replace members to move them off the given nodes. A member is replaced if its disk is local to "
+        "the node. No member is scheduled on these nodes until you allow it again."
+    )
+    parser = _edit_parser("leave-hosts", text)
     group = parser.add_mutually_exclusive_group(required=True)
     group.add_argument(
         "hosts",
@@ -140,8 +147,8 @@ def leave_hosts() -> argparse.ArgumentParser:
 def replace() -> argparse.ArgumentParser:
     """Builds the argument parser of ``kubectl raftkv replace``."""
     text = (
-        "Replace the given members. Without MEMBER, shorten the delay before members that have lost their host, disk "
-        "or log buffer are replaced."
+        "Replace members with new ones, or replace lost members sooner. With MEMBER, replace the given members. "
+        "Without MEMBER, shorten the delay before members that have lost their host, disk or log buffer are replaced."
     )
     parser = _edit_parser("replace", text)
     group = parser.add_mutually_exclusive_group()
@@ -167,7 +174,7 @@ def replace() -> argparse.ArgumentParser:
 
 def certificates() -> argparse.ArgumentParser:
     """Builds the argument parser of ``kubectl raftkv certificates``."""
-    parser = _parser("certificates", "Show a cluster's certificates, or request their renewal.")
+    parser = _parser("certificates", "Show or renew certificates, or rotate the CA.")
     _add_name(parser)
     group = parser.add_mutually_exclusive_group()
     group.add_argument("--renew", action="store_true", help="issue new certificates for members and clients")
@@ -234,7 +241,7 @@ def salvage_manifest() -> argparse.ArgumentParser:
 def toolbox_manifest() -> argparse.ArgumentParser:
     """Builds the argument parser of ``kubectl raftkv toolbox-manifest``."""
     text = (
-        "Print a pod in which you can run raftkv commands with the cluster's credentials. Pass the output to "
+        "Print a pod in which you can run raftkv commands. The pod has the cluster's credentials. Pass the output to "
         "kubectl create, and open a shell with kubectl exec -it NAME-toolbox -- bash. See docs/toolbox.md."
     )
     parser = _parser("toolbox-manifest", text)
