@@ -12,7 +12,7 @@ from raftkv_client.errors import Error, error_of
 from raftkv_client.outages import OutageLog
 from raftkv_client.protocol import response_type
 from raftkv_client.requests import Request, authenticate
-from raftkv_client.steps import Failure, Flow, Metadata, Pause, Send
+from raftkv_client.steps import FAILOVER_CODES, NOT_CONNECTED, Failure, Flow, Metadata, Pause, Send
 
 T = TypeVar("T")
 Observer: TypeAlias = Callable[[str, float, str], object]
@@ -24,7 +24,7 @@ MAX_BACKOFF_SECONDS = 1.0
 MIN_ATTEMPT_SECONDS = 1.0
 LOGINS_PER_CALL = 3
 
-_NOT_SENT = ("failed to connect to all addresses", "DNS resolution failed", "errors resolving ")
+_NOT_SENT = (NOT_CONNECTED, "DNS resolution failed", "errors resolving ")
 """Prefixes of the gRPC error messages which mean that no connection was available, so the request was not sent."""
 _REJECTED_BEFORE_PROPOSAL = (
     "etcdserver: no leader",
@@ -186,8 +186,8 @@ class Members:
                 self.observe(request.method, begin, failure.code)
                 if outcome is not None and failure.code in _UNKNOWN_OUTCOME_CODES and not had_no_effect(failure):
                     outcome.is_unknown = True
-                retry = had_no_effect(failure) or (request.repeatable and failure.code in _FAILOVER_CODES)
-                if retry or failure.code in _FAILOVER_CODES:
+                retry = had_no_effect(failure) or (request.repeatable and failure.code in FAILOVER_CODES)
+                if retry or failure.code in FAILOVER_CODES:
                     self.fail_over_from(member)
                 failures += 1
                 pause = backoff_seconds(failures, self.count)
@@ -202,13 +202,14 @@ class Members:
                 return request.parse(response_type(request.method).FromString(response))
 
     def _attempt_timeout(self, request: Request[T], left: float) -> float:
-        """Returns the timeout of one attempt. A repeatable request keeps half the remaining time for other members."""
-        if request.repeatable and self.count > 1:
+        """Returns the timeout of one attempt. A repeatable request keeps half the remaining time for other members.
+
+        A single address may have only one member behind it, so a request that may need its whole timeout gets it.
+        """
+        if request.repeatable and (self.count > 1 or request.brief):
             return max(left / 2, min(left, MIN_ATTEMPT_SECONDS))
         return max(left, 0.0)
 
 
-_FAILOVER_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED")
-"""Status codes after which another member may be able to serve the request."""
-_UNKNOWN_OUTCOME_CODES = (*_FAILOVER_CODES, "CANCELLED", "UNKNOWN", "INTERNAL")
+_UNKNOWN_OUTCOME_CODES = (*FAILOVER_CODES, "CANCELLED", "UNKNOWN", "INTERNAL")
 """Status codes after which a write may have been applied."""

@@ -21,6 +21,7 @@ class Request(Generic[T]):
         repeatable: True if executing the request twice is harmless, so it can be retried when no response arrives.
         local: True if a member without a leader may serve the request.
         writes: True if the request may change keys, so that an unknown outcome sets `may_have_happened`.
+        brief: True if the request concerns one key or lease, so that a long silence indicates a lost member.
     """
 
     method: str
@@ -29,6 +30,7 @@ class Request(Generic[T]):
     repeatable: bool = False
     local: bool = False
     writes: bool = False
+    brief: bool = False
 
 
 def key_value(kv: Any) -> KeyValue:
@@ -67,13 +69,13 @@ def _txn_result(response: Any) -> TxnResult:
 def read(key: bytes, end: bytes = b"", **fields: Any) -> Request[Range]:
     """Builds a Range request. `fields` are additional fields of etcd's RangeRequest."""
     body = message("RangeRequest")(key=key, range_end=end, **fields)
-    return Request("KV/Range", body, _range, repeatable=True, local=body.serializable)
+    return Request("KV/Range", body, _range, repeatable=True, local=body.serializable, brief=not end)
 
 
 def header(key: bytes) -> Request[Any]:
     """Builds a linearizable read of `key`, whose result is the header with the `cluster_id` and the `revision`."""
     body = message("RangeRequest")(key=key, count_only=True)
-    return Request("KV/Range", body, lambda response: response.header, repeatable=True)
+    return Request("KV/Range", body, lambda response: response.header, repeatable=True, brief=True)
 
 
 def put(key: Data, value: Data, lease: LeaseId, previous: bool) -> Request[Written]:
@@ -97,12 +99,12 @@ def grant(ttl: int) -> Request[tuple[int, int]]:
     The request is safe to retry. If a response is lost, the unused lease has no keys and expires.
     """
     body = message("LeaseGrantRequest")(TTL=ttl)
-    return Request("Lease/LeaseGrant", body, lambda response: (response.ID, response.TTL), repeatable=True)
+    return Request("Lease/LeaseGrant", body, lambda response: (response.ID, response.TTL), repeatable=True, brief=True)
 
 
 def revoke(lease: LeaseId) -> Request[None]:
     body = message("LeaseRevokeRequest")(ID=lease_id(lease))
-    return Request("Lease/LeaseRevoke", body, lambda response: None, repeatable=True, writes=True)
+    return Request("Lease/LeaseRevoke", body, lambda response: None, repeatable=True, writes=True, brief=True)
 
 
 def keep_alive(lease: int) -> Request[int]:
@@ -111,13 +113,13 @@ def keep_alive(lease: int) -> Request[int]:
     LeaseKeepAlive is a streaming RPC, but it also works as a unary call.
     """
     body = message("LeaseKeepAliveRequest")(ID=lease)
-    return Request("Lease/LeaseKeepAlive", body, lambda response: int(response.TTL), repeatable=True)
+    return Request("Lease/LeaseKeepAlive", body, lambda response: int(response.TTL), repeatable=True, brief=True)
 
 
 def time_to_live(lease: int) -> Request[int]:
     """Builds a LeaseTimeToLive request, whose result is the remaining seconds, or is negative for a missing lease."""
     body = message("LeaseTimeToLiveRequest")(ID=lease)
-    return Request("Lease/LeaseTimeToLive", body, lambda response: int(response.TTL), repeatable=True)
+    return Request("Lease/LeaseTimeToLive", body, lambda response: int(response.TTL), repeatable=True, brief=True)
 
 
 def authenticate(name: str, password: str) -> Request[str]:

@@ -13,6 +13,11 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 T = TypeVar("T")
 Metadata: TypeAlias = tuple[tuple[str, str], ...]
 
+FAILOVER_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED")
+"""Status codes after which another member may be able to serve the request."""
+NOT_CONNECTED = "failed to connect to all addresses"
+"""Prefix of gRPC's error message for a call that was not sent, because the attempt to connect has failed."""
+
 
 class Stream(Protocol):
     """A call with a stream of responses.

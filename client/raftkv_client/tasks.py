@@ -9,9 +9,9 @@ from typing import Any, TypeVar
 import grpc
 import grpc.aio
 
-from raftkv_client.channels import Call, Channels, failure_of
+from raftkv_client.channels import Call, Channels
 from raftkv_client.connections import Tls
-from raftkv_client.steps import Failure, Flow, Open, Pause, Receive, Step
+from raftkv_client.steps import Failure, Flow, Open, Pause, Receive, Send, Step
 
 T = TypeVar("T")
 
@@ -19,9 +19,9 @@ T = TypeVar("T")
 class _Stream:
     """A response stream that survives the cancellation of a waiting task. gRPC itself would cancel the call."""
 
-    def __init__(self, call: Call, step: Open) -> None:
+    def __init__(self, call: Call) -> None:
         self._call = call
-        self._responses = call.start(step)
+        self._responses = call.start()
         self._reading: asyncio.Task[Any] | None = None
 
     def cancel(self) -> None:
@@ -42,7 +42,10 @@ class _Stream:
                 self._reading.add_done_callback(lambda task: task.cancelled() or task.exception())
             if self._reading.done():
                 finished, self._reading = self._reading, None
-                response = finished.result()
+                try:
+                    response = finished.result()
+                except grpc.aio.AioRpcError as error:
+                    raise self._call.failed(error) from None
                 self._call.responded()
                 return response
             await asyncio.wait([self._reading])
@@ -81,25 +84,25 @@ class Tasks:
     async def _do(self, step: Step) -> Any:
         if isinstance(step, Pause):
             return await asyncio.sleep(step.seconds)
-        for channel in self._channels.take_unused():
-            await channel.close()
         try:
             if isinstance(step, Receive):
+                await self._close_unused()
                 response = await step.stream.read()  # type: ignore[attr-defined]
                 if response is grpc.aio.EOF:
                     raise Failure("UNAVAILABLE", "the member closed the stream")
                 return response
-            call = self._channels.call(step.member)
+            call = await self._reserve(step)
             if isinstance(step, Open):
-                return _Stream(call, step)
+                return _Stream(call)
             try:
-                response = await call.start(step)
+                response = await call.start()
                 call.responded()
                 return response
+            except grpc.aio.AioRpcError as error:
+                raise call.failed(error) from None
             finally:
                 call.finish()
-        except grpc.aio.AioRpcError as error:
-            raise failure_of(error) from None
+                await self._close_unused()
         except grpc.aio.UsageError as error:  # the channel is closed
             raise Failure("CANCELLED", str(error)) from None
         except asyncio.CancelledError:
@@ -108,3 +111,14 @@ class Tasks:
                 raise
             # The task was not cancelled, so the client cancelled the gRPC call itself.
             raise Failure("CANCELLED", "the call was cancelled") from None
+
+    async def _reserve(self, step: Send | Open) -> Call:
+        try:
+            return await self.run(self._channels.call(step))
+        finally:
+            await self._close_unused()
+
+    async def _close_unused(self) -> None:
+        """Closes the replaced channels. That does not suspend the task, so a cancellation cannot interrupt it."""
+        for channel in self._channels.take_unused():
+            await channel.close()

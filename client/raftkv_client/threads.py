@@ -10,7 +10,7 @@ import grpc
 
 from raftkv_client.channels import Call, Channels, failure_of
 from raftkv_client.connections import Tls
-from raftkv_client.steps import Failure, Flow, Open, Pause, Receive, Step
+from raftkv_client.steps import Failure, Flow, Open, Pause, Receive, Send, Step
 
 T = TypeVar("T")
 
@@ -18,9 +18,9 @@ T = TypeVar("T")
 class _Stream:
     """A response stream."""
 
-    def __init__(self, call: Call, step: Open) -> None:
+    def __init__(self, call: Call) -> None:
         self._call = call
-        self._responses = call.start(step)
+        self._responses = call.start()
 
     def cancel(self) -> None:
         self._responses.cancel()
@@ -33,7 +33,10 @@ class _Stream:
         return bool(self._responses.done())
 
     def read(self) -> Any:
-        response = next(self._responses)
+        try:
+            response = next(self._responses)
+        except grpc.RpcError as error:
+            raise self._call.failed(error) from None
         self._call.responded()
         return response
 
@@ -80,23 +83,35 @@ class Threads:
     def _do(self, step: Step, pause: Callable[[float], object]) -> Any:
         if isinstance(step, Pause):
             return pause(step.seconds)
-        for channel in self._channels.take_unused():
-            channel.close()
         try:
             if isinstance(step, Receive):
+                self._close_unused()
                 return step.stream.read()  # type: ignore[attr-defined]
-            call = self._channels.call(step.member)
+            call = self._reserve(step)
             if isinstance(step, Open):
-                return _Stream(call, step)
+                return _Stream(call)
             try:
-                response = call.start(step)
+                response = call.start()
                 call.responded()
                 return response
+            except grpc.RpcError as error:
+                raise call.failed(error) from None
             finally:
                 call.finish()
+                self._close_unused()
         except grpc.RpcError as error:
             raise failure_of(error) from None
         except StopIteration:
             raise Failure("UNAVAILABLE", "the member closed the stream") from None
         except ValueError as error:  # gRPC raises ValueError for a closed channel
             raise Failure("CANCELLED", str(error)) from None
+
+    def _reserve(self, step: Send | Open) -> Call:
+        try:
+            return self.run(self._channels.call(step))
+        finally:
+            self._close_unused()
+
+    def _close_unused(self) -> None:
+        for channel in self._channels.take_unused():
+            channel.close()

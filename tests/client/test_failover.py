@@ -156,8 +156,12 @@ def test_write_with_an_unknown_outcome_is_not_retried(loss: Failure) -> None:
 def test_a_read_reserves_part_of_its_timeout_for_retries_on_other_members() -> None:
     sent = run_flow(Members(3, 8, None, None, None).send(requests.read(b"key")), iter([TIMED_OUT, READ]))
     assert 3.5 < (sent[0].timeout or 0) <= 4
-    alone = run_flow(Members(1, 8, None, None, None).send(requests.read(b"key")), iter([READ]))
-    assert 7.5 < (alone[0].timeout or 0) <= 8
+
+
+def test_with_one_address_only_a_read_of_a_range_gets_its_whole_timeout() -> None:
+    (key,) = run_flow(Members(1, 8, None, None, None).send(requests.read(b"key")), iter([READ]))
+    (span,) = run_flow(Members(1, 8, None, None, None).send(requests.read(b"a", b"z")), iter([READ]))
+    assert 3.5 < (key.timeout or 0) <= 4 and 7.5 < (span.timeout or 0) <= 8
 
 
 def test_retries_stop_at_the_call_deadline() -> None:

@@ -6,7 +6,6 @@ import pytest
 from raftkv_client import DeadlineExceeded, keys
 from raftkv_client.deadlines import UNLIMITED
 from raftkv_client.members import Members
-from raftkv_client.steps import Pause
 
 LONG_SECONDS = 60
 CALLS = {
@@ -60,4 +59,5 @@ def test_modify_pauses_with_jitter_and_gives_each_request_the_whole_timeout():
     steps = [next(flow), *(flow.send(b"") for _ in range(299))]
     pauses = {step.seconds for step in steps[2::3]}
     assert len(pauses) == 100 and 0.5 < max(pauses) / keys.MAX_CONFLICT_BACKOFF_SECONDS <= 1
-    assert all(step.timeout > 590 for step in steps if not isinstance(step, Pause))
+    reads, writes = steps[::3], steps[1::3]  # The first attempt of a read keeps half the time for another member.
+    assert all(step.timeout > 295 for step in reads) and all(step.timeout > 590 for step in writes)
