@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import os
+import resource
 from pathlib import Path
 
 from raftkv_node.adr.directory_guard import leads_to
 from raftkv_node.adr.files import Files, make_directory
 
-#: Number of the newest segments that stay open. Each start adds a segment, so their total number has no useful bound.
-MAX_HELD_SEGMENTS = 8
+#: Number of the newest segments that stay open even if the database has their entries.
+MIN_HELD_SEGMENTS = 8
+#: The segments may use one in this many file descriptors. Each start adds a segment, so nothing else bounds them.
+DESCRIPTORS_PER_HELD_SEGMENT = 32
+
+
+def max_held_segments() -> int:
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return max(MIN_HELD_SEGMENTS, limit // DESCRIPTORS_PER_HELD_SEGMENT)
 
 
 def name_taken(path: Path) -> OSError:
@@ -79,8 +87,13 @@ class HeldSegments:
         self.drop(path)
         with contextlib.suppress(OSError):  # A lack of descriptors must not fail the log.
             self._held[path] = (os.dup(fd), os.fstat(fd))
-        if len(self._held) > MAX_HELD_SEGMENTS:
+        if len(self._held) > max_held_segments():
             self.drop(min(self._held))
+
+    @property
+    def has_older_segments(self) -> bool:
+        """Whether more than the newest `MIN_HELD_SEGMENTS` are open."""
+        return len(self._held) > MIN_HELD_SEGMENTS
 
     def descriptor(self, path: Path) -> int | None:
         return self._held[path][0] if path in self._held else None

@@ -87,6 +87,8 @@ class Log(ABC):
         self._segment_start = 0
         self._segment_bytes = options.segment_size_bytes
         self._release_below = 0
+        #: Entries below this index are in a synced commit of the database, so their segments need not stay open (D32).
+        self.stored_below_index = 0
         self._closing = False
         #: Set by the appending thread while files are missing. Appends then raise `RingFull`, and nothing is drained.
         self.is_paused = False
@@ -374,6 +376,7 @@ class Log(ABC):
                     self._release_segments(self._manifest.drained_lsn)  # The manifest may lag behind the segments.
                 raise
             self._release_segments()
+            self._segments.close_stored(self.stored_below_index)
 
     def _release_segments(self, proven_lsn: int = LSN_LIMIT) -> None:
         if self._release_below:

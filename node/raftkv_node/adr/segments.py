@@ -26,6 +26,7 @@ import time
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from itertools import takewhile
 from pathlib import Path
 from typing import BinaryIO
 
@@ -35,7 +36,7 @@ from raftkv_node.adr.device_reads import DeviceFile
 from raftkv_node.adr.durations import Durations
 from raftkv_node.adr.errors import REPLACE, LogFailed, Newer, Refusal, Refused, Unusable, check_record_format
 from raftkv_node.adr.files import Files, is_directory, may_retry
-from raftkv_node.adr.held_files import HeldSegments, name_taken
+from raftkv_node.adr.held_files import MIN_HELD_SEGMENTS, HeldSegments, name_taken
 from raftkv_node.adr.manifest import seed_of
 from raftkv_node.adr.os_errors import is_repairable, with_path
 from raftkv_node.adr.records import StoredEntry, declared_bytes
@@ -527,6 +528,19 @@ class Segments:
                 self.held.hold(segment.path, file.fileno())
         if self._fd is not None and self._replacement is None:  # This file may have been deleted since the start.
             self.held.hold(self._chain[-1].path, self._fd)
+
+    def close_stored(self, below_index: int) -> None:
+        """Closes the older segments that hold only entries below `below_index`, which the database has stored.
+
+        The others stay open. A member that cannot save a deleted segment stores no vote until the segment's entries
+        are committed, and that commit may require its vote.
+        """
+        if not self.held.has_older_segments:
+            return
+        with self._lock:
+            older = self._chain[:-MIN_HELD_SEGMENTS]
+        for segment in takewhile(lambda segment: segment.highest_index < below_index, older):
+            self.held.drop(segment.path)
 
     def relocate(self, directory: Path) -> bool:
         """Continues in the moved `directory`. Returns whether it still has all segments."""

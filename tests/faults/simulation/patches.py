@@ -11,8 +11,8 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
+from raftkv_node.adr import held_files, next_generation
 from raftkv_node.adr import log as log_module
-from raftkv_node.adr import next_generation
 from raftkv_node.server.consensus import replica as replica_module
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.peers import generations as openings_module
@@ -40,6 +40,8 @@ SMALL_TRANSFERS = {
     "RETRY_SECONDS": 0.2,
     "RETRY_MAXIMUM_SECONDS": 1.0,
 }
+MAX_HELD_SEGMENTS = 256
+"""A run must not depend on the machine's limit on file descriptors."""
 CLOCK_STEP_SECONDS = 0.0001
 """Each clock read advances time by this much, so that work uses up a turn's budgets deterministically."""
 
@@ -70,6 +72,7 @@ def installed(world: SimulatedWorld) -> Iterator[None]:
             "Ring": lambda path, *rest: SimRing(world.starting.place, path, *rest),
             "secrets": SimpleNamespace(token_bytes=token_bytes),
         },
+        held_files: {"max_held_segments": lambda: MAX_HELD_SEGMENTS},
         recovery_module: {"run_at_low_priority": lambda _name, job: job()},
         log_module.Log: {"_start_thread": lambda *_: None},
     }

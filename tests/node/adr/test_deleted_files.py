@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import resource
 import shutil
 from contextlib import closing
 from pathlib import Path
@@ -10,7 +11,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 from raftkv_node.adr import Files, Log, Owned, RingFull
-from raftkv_node.adr.held_files import MAX_HELD_SEGMENTS, HeldDirectory
+from raftkv_node.adr.held_files import MIN_HELD_SEGMENTS, HeldDirectory
 
 from tests.support.adr.harness import LOCAL_DISK, Member, append_durably, entries
 
@@ -82,8 +83,23 @@ def test_d32_a_drain_of_the_log_buffer_into_a_deleted_directory_is_not_fatal(mem
     assert indexes_after_a_crash(member, log) == list(range(1, 10))
 
 
-def test_d32_unrecoverable_deleted_segments_are_dropped_once_the_backend_has_their_entries(member: Member) -> None:
-    log = held_log(member, MAX_HELD_SEGMENTS + 2)
+@pytest.mark.parametrize(("stored_below_index", "first_saved_index"), [(0, 1), (3, 1), (4, 4), (100, 7)])
+def test_d32_an_old_segment_stays_open_until_the_backend_has_its_entries(
+    member: Member, stored_below_index: int, first_saved_index: int
+) -> None:
+    log = held_log(member, MIN_HELD_SEGMENTS + 1)
+    log.stored_below_index = stored_below_index
+    log.background_pass()
+    shutil.rmtree(member.data / "wal")
+    assert not save(log, stored_below_index)
+    assert indexes_after_a_crash(member, log) == list(range(first_saved_index, log.last_index + 1))
+
+
+def test_d32_unrecoverable_deleted_segments_are_dropped_once_the_backend_has_their_entries(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (100, 100))
+    log = held_log(member, MIN_HELD_SEGMENTS + 2)
     shutil.rmtree(member.data / "wal")
     assert len(save(log)) == 2
     assert not save(log, log.last_index)

@@ -223,6 +223,7 @@ class LogRetention:
             return
         log, config = self._log, self._config
         committed = self._store.committed_index
+        log.stored_below_index = committed + 1
         below = max(committed + 1 - config.log_retention_entries, log.tail_index(config.log_retention_bytes))
         self._track_receivers()
         if self._needed:

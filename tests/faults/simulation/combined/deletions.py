@@ -36,10 +36,10 @@ class DeletionFault:
         """The time at which each of these members lost its files, or last had a reason not to save them."""
 
     def inject(self, node: CombinedNode) -> None:
-        root, patterns = (
-            node.place.folder,
-            self._world.rng.sample([*PATTERNS, ANCHORS[(node.id + self._world.seed) % 2]], 3),
-        )
+        self.delete(node, self._world.rng.sample([*PATTERNS, ANCHORS[(node.id + self._world.seed) % 2]], 3))
+
+    def delete(self, node: CombinedNode, patterns: list[str]) -> None:
+        root = node.place.folder
         self._world.note(f"{node.id} loses {', '.join(patterns)}")
         self.pending[node.id] = self._world.now
         for pattern in patterns:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from raftkv_node.adr.held_files import MAX_HELD_SEGMENTS
+from raftkv_node.adr.held_files import DESCRIPTORS_PER_HELD_SEGMENT, MIN_HELD_SEGMENTS
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.integrity.damage.records import MAX_RETRY_SECONDS
 from raftkv_node.server.snapshots.admin_reads import CHUNK_BYTES
@@ -116,7 +116,8 @@ def lose_uncommitted_entries(
         assert member.describe().leader_id, "the leader stepped down before it had appended the entries"
         with pytest.raises(grpc.RpcError):
             put(member, "only in the log", timeout=0.2)
-    for _ in range(MAX_HELD_SEGMENTS):  # Each start adds a segment.
+    member.open_files = (MIN_HELD_SEGMENTS * DESCRIPTORS_PER_HELD_SEGMENT,) * 2
+    for _ in range(MIN_HELD_SEGMENTS):  # Each start adds a segment.
         member.stop()
         member.start()
         wait_until("the start", lambda: "etcd_server_has_leader 0" in member.get("/metrics")[1])
