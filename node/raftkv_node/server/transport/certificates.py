@@ -72,16 +72,16 @@ class PortCertificates:
         versions = self._file_versions()
         changed = versions != self._versions
         if changed or self._reload_again:
-            self._versions = versions
-            # Reload once more. A file that has just changed may have been read before it was complete, and its metadata
-            # may not show that.
-            self._reload_again = changed
+            self._versions, self._reload_again = versions, True  # Any exception must lead to another attempt.
             try:
                 self._reload(logger)
-                self._unusable_since, self._logged_reason = None, ""
             except ValueError as error:
-                self._reload_again = True
                 self._reload_failed(str(error), now, logger)
+            else:
+                self._unusable_since, self._logged_reason = None, ""
+                # Reload once more. A file that has just changed may have been read before it was complete, and its
+                # metadata may not show that.
+                self._reload_again = changed
         self._log_expired(logger)
 
     def _reload(self, logger: Logger) -> None:
@@ -189,18 +189,28 @@ class Certificates:
                 "--peer-cert-allowed-hostname",
             )
 
+    def check(self, now: float, logger: Logger, metrics: Metrics) -> None:
+        """Checks the files of all ports. An exception is raised only afterwards, so that it delays no other renewal."""
+        faults = []
+        for port in self:
+            try:
+                port.check(now, logger)
+            except Exception as fault:
+                faults.append(fault)
+            expirations = {(port.port, kind): until for kind, until in port.expirations()}
+            metrics.certificates = metrics.certificates | expirations  # The event loop may be iterating.
+        if faults:
+            raise faults[0]
+
     def start(self, engine: _engine.Engine, logger: Logger, metrics: Metrics) -> None:
         """Starts the thread that reloads the files and logs failed connections. It runs until the process exits."""
-        certificates, failures = list(self), FailureLog(engine, logger)
+        failures = FailureLog(engine, logger)
         self.log_warnings(logger)
 
         def run() -> None:
             while True:
                 now = monotonic()
-                for port in certificates:
-                    port.check(now, logger)
-                    expirations = {(port.port, kind): until for kind, until in port.expirations()}
-                    metrics.certificates = metrics.certificates | expirations  # The event loop may be iterating.
+                self.check(now, logger, metrics)
                 failures.check(now)
                 sleep(CHECK_INTERVAL_SECONDS)
 

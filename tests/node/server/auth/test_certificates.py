@@ -5,10 +5,13 @@ from __future__ import annotations
 import io
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import MagicMock, Mock, patch
 
 import pytest
+from raftkv_node.config import parse_arguments
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.transport.certificates import GRACE_SECONDS, PortCertificates
+from raftkv_node.server.transport.certificates import GRACE_SECONDS, Certificates, PortCertificates
 from raftkv_node.server.transport.failures import MAX_LINES_PER_MINUTE, MINUTE_SECONDS, FailureLog
 from raftkv_node.server.transport.tls_settings import TlsSettings
 
@@ -118,6 +121,27 @@ def test_invalid_certificate_files_are_logged_once_and_loaded_when_fixed(
     update_secret(folder, authority.pair("two", (-1, 30)))
     port.check()
     assert port.until > before
+
+
+def test_a_reload_is_retried_after_any_number_of_internal_errors(
+    port: Port, folder: Path, authority: CertificateAuthority
+) -> None:
+    before = port.until
+    update_secret(folder, authority.pair("two", (-1, 30)))
+    with patch.object(TlsSettings, "load", side_effect=MemoryError):
+        for _ in range(3):
+            with pytest.raises(MemoryError):
+                port.check()
+    port.check()
+    assert port.until > before
+
+
+def test_an_internal_error_in_the_reload_of_one_port_does_not_skip_the_other_ports(tmp_path: Path) -> None:
+    certificates = Certificates(parse_arguments([f"--data-dir={tmp_path}"], {}))
+    certificates.client, certificates.peer = MagicMock(check=Mock(side_effect=MemoryError)), MagicMock()
+    with pytest.raises(MemoryError):
+        certificates.check(0.0, Mock(), Metrics())
+    certificates.peer.check.assert_called_once()
 
 
 @pytest.mark.parametrize("days", [(-9, -1), (1, 9)], ids=["expired", "not valid yet"])
