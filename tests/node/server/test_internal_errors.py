@@ -262,6 +262,58 @@ def test_a_fatal_exception_exits_with_a_traceback(tmp_path: Path, mode: str, tar
         assert "exiting after a fatal error" in one.log_text().splitlines()[-1]
 
 
+@pytest.mark.parametrize(
+    ("method", "target", "is_forwarded"),
+    [
+        (Method.MEMBER_REMOVE, "raft.raft:Raft._append_configuration", False),
+        pytest.param(Method.MEMBER_REMOVE, "raft.raft:Raft._append_configuration", True, marks=pytest.mark.long),
+        pytest.param(Method.MOVE_LEADER, "raft.raft:Raft._finish_transfer", False, marks=pytest.mark.long),
+    ],
+)
+def test_an_exception_in_the_raft_core_stops_the_leader_whichever_call_causes_it(
+    tmp_path: Path, method: Method, target: str, is_forwarded: bool
+) -> None:
+    with faulty(tmp_path, [target], "disk", size=3) as members:
+        leader = next(one for one in members if one.leads())
+        follower, other = (one for one in members if one is not leader)
+        field = "ID" if method == Method.MEMBER_REMOVE else "targetID"
+        request = {field: other.describe().identity.member_id}
+        leader.arm(target)
+        (follower if is_forwarded else leader).error_of(method, **request)
+        assert leader.wait() == 72
+        assert f"InjectedBug('{faulty_member.MESSAGE}')" in leader.log_text().splitlines()[-1]
+
+
+KEEP_ALIVE_STEPS = [
+    ("server.leases.keep_alives:KeepAlives._send_round", "receiver"),
+    ("server.leases.keep_alives:KeepAlives._renewed", "receiver"),
+    ("server.leases.keep_alives:KeepAlives._tail", "receiver"),
+    ("server.leases.lessor:Lessor._renewed", "leader"),
+    ("server.leases.lessor:Lessor._can_answer", "leader"),
+]
+FORWARDED_KEEP_ALIVE_STEPS = [
+    (f"server.leases.keep_alives:{name}", side)
+    for name in ("pack_numbers", "unpack_numbers")
+    for side in ("receiver", "leader")
+]
+
+
+def test_an_exception_in_a_round_of_keep_alives_fails_only_that_round(tmp_path: Path) -> None:
+    steps = KEEP_ALIVE_STEPS + FORWARDED_KEEP_ALIVE_STEPS
+    with faulty(tmp_path, [target for target, _ in steps], "disk", 2, ("--election-timeout=3000",)) as members:
+        leader, follower = sorted(members, key=lambda one: not one.leads())
+        cases = [*((leader, *step) for step in KEEP_ALIVE_STEPS), *((follower, *step) for step in steps)]
+        for lease, (receiver, target, side) in enumerate(cases, 1):
+            assert not receiver.error_of(Method.LEASE_GRANT, ID=lease, TTL=600 + lease)  # No TTL's encoding is cached.
+            broken = receiver if side == "receiver" else leader
+            before = broken.errors(Method.LEASE_KEEP_ALIVE.path)
+            broken.arm(target)
+            assert receiver.error_of(Method.LEASE_KEEP_ALIVE, ID=lease) == INTERNAL_FAULT.message, (target, side)
+            (response,) = receiver.responses(Method.LEASE_KEEP_ALIVE, ID=lease)
+            assert 600 + lease == rpc_pb2.LeaseKeepAliveResponse.FromString(response).TTL
+            assert broken.errors(Method.LEASE_KEEP_ALIVE.path) == before + 1
+
+
 def test_sigquit_prints_the_stacks_of_all_threads(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr") as made:
         (one,) = made.members

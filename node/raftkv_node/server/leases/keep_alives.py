@@ -4,7 +4,7 @@ The keep-alives received in one turn form a *round*. A round is passed to the lo
 forwarded to the leader in one frame. The response holds each lease's granted TTL, which is sent to its client. A round
 that is lost, or that reaches a former leader, is sent again, because renewing a lease twice is harmless. Leases
 that the leader reports as undecided form a new round. A round's streams are closed only when it exceeds the request
-timeout. Clients then open new streams, as with etcd.
+timeout, or after an internal error. Clients then open new streams, as with etcd.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from struct import pack, unpack
-from typing import Final, final
+from typing import Any, Final, final
 
 from google.protobuf.message import DecodeError
 
@@ -24,6 +24,7 @@ from raftkv_node.server.fairness.clients import Clients
 from raftkv_node.server.leases.lessor import UNDECIDED, Lessor
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT, FaultQueue, contain, guarded
 from raftkv_node.store.auth.checks import permissions_of, require_lease_write, user_of
 from raftkv_node.store.encoding import varint
 from raftkv_node.store.errors import MALFORMED_REQUEST, REPLICA_READ_ONLY, TOO_MANY_REQUESTS, EtcdError
@@ -72,7 +73,7 @@ class _Round:
         self.leases: Final = leases
         self.ids: Final = ids
         """The lease IDs, encoded as they appear in the responses."""
-        self.header: Final = header
+        self.header = header
         """The response header, taken before the renewal. A client must not see a revision at which its lease may have
         expired."""
         self.received_at: Final = now
@@ -94,6 +95,7 @@ class KeepAlives(ClientStreams[_Stream]):
         ask_leader: AskLeader,
         transport: StreamTransport,
         clients: Clients,
+        workers: FaultQueue,
         timeout_seconds: float,
     ) -> None:
         super().__init__()
@@ -102,6 +104,7 @@ class KeepAlives(ClientStreams[_Stream]):
         self._ask_leader = ask_leader
         self._transport = transport
         self._clients = clients
+        self._workers = workers
         self._metrics = clients.metrics
         self._timeout_seconds = timeout_seconds
         self._calls: list[int] = []
@@ -176,10 +179,10 @@ class KeepAlives(ClientStreams[_Stream]):
         if not self._calls:
             return
         self._metrics.method(Method.LEASE_KEEP_ALIVE).received += len(self._calls)
-        round_ = _Round(self._calls, self._leases, self._ids, self._store.header(), now)
+        round_ = _Round(self._calls, self._leases, self._ids, b"", now)
         self._calls, self._leases, self._ids = [], [], []
         self._rounds[round_] = None
-        self._send_round(round_, now)
+        self._guarded(self._begin_round, round_, now)
 
     def tick(self, now: float) -> None:
         """Resends unanswered rounds, and fails those that have exceeded the request timeout."""
@@ -187,7 +190,18 @@ class KeepAlives(ClientStreams[_Stream]):
             if now - round_.received_at >= self._timeout_seconds:
                 self._fail_round(round_, TIMEOUT if self._lessor.knows_leader else NO_LEADER)
             elif now - round_.sent_at >= RESEND_SECONDS:
-                self._send_round(round_, now)
+                self._guarded(self._send_round, round_, now)
+
+    def _guarded(self, step: Callable[[_Round, Any], None], round_: _Round, argument: object) -> None:
+        """Runs a step of a round, so that an exception fails only that round."""
+        try:
+            step(round_, argument)
+        except Exception as fault:
+            self._fail_round(round_, contain(self._workers, Method.LEASE_KEEP_ALIVE, fault))
+
+    def _begin_round(self, round_: _Round, now: float) -> None:
+        round_.header = self._store.header()
+        self._send_round(round_, now)
 
     def _send_round(self, round_: _Round, now: float) -> None:
         """Asks the leader to renew the round's leases. If a round is sent more than once, the first response counts."""
@@ -195,35 +209,43 @@ class KeepAlives(ClientStreams[_Stream]):
         if self._store.follows:
             self._fail_round(round_, REPLICA_READ_ONLY)
         elif self._lessor.leads(now):
-            self._lessor.renew(round_.leases, now, partial(self._renewed, round_))
+            self._lessor.renew(round_.leases, now, partial(self._guarded, self._renewed, round_))
         else:
             message = pack_numbers(round_.leases)
             deadline = round_.received_at + self._timeout_seconds
-            self._ask_leader(Method.LEASE_KEEP_ALIVE, message, deadline, partial(self._forward_answered, round_))
+            answered = partial(self._guarded, self._forward_answered, round_)
+            self._ask_leader(Method.LEASE_KEEP_ALIVE, message, deadline, answered)
 
     def _forward_answered(self, round_: _Round, answer: bytes | EtcdError) -> None:
-        """Handles the response to a forwarded round. An error or a malformed response leads to a retry."""
+        """Handles the response to a forwarded round. A malformed response and most errors lead to a retry."""
         if isinstance(answer, bytes) and len(answer) == 8 * len(round_.leases):
             self._renewed(round_, unpack_numbers(answer))
+        elif answer == INTERNAL_FAULT and round_ in self._rounds:
+            self._fail_round(round_, INTERNAL_FAULT)  # The leader has logged the exception.
         else:
             self._renewed(round_, None)
 
-    def _renewed(self, round_: _Round, seconds: list[int] | None) -> None:
+    def _renewed(self, round_: _Round, seconds: list[int] | Exception | None) -> None:
         """Sends the granted TTLs to the clients. If `seconds` is None, the round is retried at the next tick."""
+        if isinstance(seconds, Exception):
+            raise seconds
         if round_ not in self._rounds:
             return
         undecided = 0 if seconds is None else seconds.count(UNDECIDED)
         if seconds is None or undecided == len(seconds):
             round_.sent_at = 0.0
-            return
-        del self._rounds[round_]
-        if undecided:
+        elif undecided:
             retry = round_.part([at for at, granted in enumerate(seconds) if granted == UNDECIDED])
+            decided = round_.part([at for at, granted in enumerate(seconds) if granted != UNDECIDED])
             retry.sent_at = 0.0
-            self._rounds[retry] = None
-            round_ = round_.part([at for at, granted in enumerate(seconds) if granted != UNDECIDED])
-            seconds = [granted for granted in seconds if granted != UNDECIDED]
-        self._waiting -= len(round_.calls)
+            del self._rounds[round_]
+            self._rounds[retry] = self._rounds[decided] = None
+            self._guarded(self._respond, decided, [granted for granted in seconds if granted != UNDECIDED])
+        else:
+            self._respond(round_, seconds)
+
+    def _respond(self, round_: _Round, seconds: list[int]) -> None:
+        self._drop(round_)
         header, tails = round_.header, self._tails
         answers: list[tuple[int, bytes]] = []
         for call_id, lease, granted in zip(round_.calls, round_.ids, seconds, strict=True):
@@ -260,18 +282,26 @@ class KeepAlives(ClientStreams[_Stream]):
 
     def _fail_round(self, round_: _Round, error: EtcdError) -> None:
         """Drops a round and closes its streams with `error`."""
-        del self._rounds[round_]
-        self._waiting -= len(round_.calls)
+        self._drop(round_)
         for call_id in round_.calls:
             self.end(call_id, error)
+
+    def _drop(self, round_: _Round) -> None:
+        if round_ in self._rounds:
+            del self._rounds[round_]
+            self._waiting -= len(round_.calls)
 
     # -- forwarded rounds ----------------------------------------------------------------------------------------------
 
     def renew_forwarded(self, call: Call, message: bytes, now: float) -> None:
         """Renews a round that another member has forwarded. Responds with `NOT_LEADER` if the lessor cannot renew
         it."""
+        guarded(self._workers, call, self._renew_forwarded)(call, message, now)
 
-        def renewed(seconds: list[int] | None) -> None:
+    def _renew_forwarded(self, call: Call, message: bytes, now: float) -> None:
+        def renewed(seconds: list[int] | Exception | None) -> None:
+            if isinstance(seconds, Exception):
+                raise seconds
             if seconds is None or (UNDECIDED in seconds and self._lessor.feature_level < UNDECIDED_LEVEL):
                 call.error(NOT_LEADER)
             else:
@@ -280,7 +310,7 @@ class KeepAlives(ClientStreams[_Stream]):
         if len(message) % 8:
             call.error(MALFORMED_REQUEST)
         else:
-            self._lessor.renew(unpack_numbers(message), now, renewed)
+            self._lessor.renew(unpack_numbers(message), now, guarded(self._workers, call, renewed))
 
 
 def _id(lease: int) -> bytes:

@@ -12,6 +12,9 @@ a million overdue leases. A lease can still be renewed until its expiry is propo
 
 A keep-alive needs no log entry, except for a long lease whose remaining TTL has been checkpointed (E6). It does
 not wait for a long request either, unless an unapplied command names its lease (`Lessor.renew_ahead_of`).
+
+An exception is fatal if it interrupts a change of lease time, the slots, the expiries or the checkpoints, because a
+lease could then expire early or never (`runtime/interrupted_changes.py`). Any other fails only its keep-alives.
 """
 
 from __future__ import annotations
@@ -30,6 +33,7 @@ from raftkv_node.server.consensus.reads import Reads, Resume
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.leases.rules import LeaseRuleViolation, Rule
 from raftkv_node.server.membership.members import settings
+from raftkv_node.server.runtime.faults import is_fatal
 from raftkv_node.server.runtime.responses import Responses, Result
 from raftkv_node.store import commands
 from raftkv_node.store.errors import LEASE_NOT_FOUND, EtcdError
@@ -59,9 +63,10 @@ UNDECIDED: Final = -1
 """Replaces the TTL of a lease whose keep-alive must be retried, because it depends on an unapplied command."""
 
 Done = Callable[[], None]
-Renewed = Callable[[list[int] | None], None]
+Renewed = Callable[[list[int] | Exception | None], None]
 """Callback that receives each lease's granted TTL in seconds, 0 for a lease that does not exist, or `UNDECIDED`. It
-receives None if the whole renewal must be retried, for example because this member is no longer the leader."""
+receives None if the whole renewal must be retried, for example because this member is no longer the leader. It
+receives an exception that has prevented the response, unless that is fatal."""
 
 
 @final
@@ -392,7 +397,7 @@ class Lessor:
             self._recheck_renewals = False
             pending, self._pending_renewals = self._pending_renewals, []
             for leases, answer, _ in pending:
-                self._renewed(self._term, leases, answer, None)
+                self._resume_renewal(self._term, leases, answer, None)
         return bool(self._unplaced) and self._store.applied_term == self._term and self._place_batch()
 
     def _place_batch(self) -> bool:
@@ -479,7 +484,7 @@ class Lessor:
             ttl = ttls.get(lease)
             if ttl is not None and lease not in expiring:
                 self._place(lease, begin + ttl)
-        self._reads.add(_Renewal(leases, partial(self._renewed, self._term, leases, answer)), now)
+        self._reads.add(_Renewal(leases, partial(self._resume_renewal, self._term, leases, answer)), now)
 
     def renew_ahead_of(self, unapplied: Sequence[tuple[Entry, float]]) -> None:
         """Answers the confirmed keep-alives whose leases are not named in the committed entries that await apply.
@@ -492,6 +497,14 @@ class Lessor:
         self._named_ahead = named
         self._reads.serve_ahead(self._unapplied.searched_index, partial(_renews_other_than, named))
         self._named_ahead = None
+
+    def _resume_renewal(self, term: int, leases: Sequence[int], answer: Renewed, error: EtcdError | None) -> None:
+        try:
+            self._renewed(term, leases, answer, error)
+        except Exception as fault:
+            if is_fatal(fault):
+                raise
+            answer(fault)
 
     def _renewed(self, term: int, leases: Sequence[int], answer: Renewed, error: EtcdError | None) -> None:
         if error is not None or not self._still_leads(term):

@@ -21,7 +21,7 @@ from raftkv_node.server.datadir.identity import (
     Identity,
 )
 from raftkv_node.server.member.failure import Failure
-from raftkv_node.server.runtime.faults import is_fatal
+from raftkv_node.server.runtime.faults import has_fatal_type
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.output import drain
 from raftkv_node.store.errors import StoreError
@@ -56,7 +56,7 @@ def print_traceback(error: BaseException) -> None:
 
 def reason_of(error: BaseException) -> str:
     """Returns the message of an error that stops the member, or also the type of an unforeseen one."""
-    return str(error) if is_fatal(error) or isinstance(error, StoreError) else repr(error)
+    return str(error) if has_fatal_type(error) or isinstance(error, StoreError) else repr(error)
 
 
 def exit_after(error: BaseException, logger: Logger) -> int:

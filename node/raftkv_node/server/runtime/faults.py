@@ -19,6 +19,7 @@ from raftkv_node._engine import LogCorrupt
 from raftkv_node.adr import LogError
 from raftkv_node.raft import ConfigurationTooNew, InvariantViolation, LostLogError
 from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.interrupted_changes import has_interrupted_change
 from raftkv_node.server.runtime.workers import ShuttingDown
 from raftkv_node.store.errors import DATA_LOSS, INTERNAL, UNAVAILABLE, EtcdError, StoreDamaged, StoreError
 
@@ -48,6 +49,11 @@ _REASONS_TO_EXIT = (Fatal, ConfigurationTooNew, ShuttingDown)
 
 def is_fatal(error: BaseException) -> bool:
     """Returns whether the member must not continue after `error`."""
+    return has_fatal_type(error) or has_interrupted_change(error)
+
+
+def has_fatal_type(error: BaseException) -> bool:
+    """Returns whether `error` is fatal wherever it was raised."""
     if isinstance(error, StoreDamaged):
         return False  # The backend has already recorded the damage for the repair (D19).
     if isinstance(error, OSError):

@@ -58,7 +58,7 @@ class Frontend(Listener):
         self.chunked_ranges = ChunkedRanges(store, engine, workers, jobs, memory, limit_bytes, member.clock)
         self.multi_step_calls = MultiStepCalls(workers, queues.clients, memory.watcher_bytes)
         self.keep_alives = KeepAlives(
-            store, member.lessor, member.ask_leader, engine, queues.clients, config.request_timeout_seconds
+            store, member.lessor, member.ask_leader, engine, queues.clients, workers, config.request_timeout_seconds
         )
         self._worker_reads = WorkerReads(memory, jobs, workers, answers, self.chunked_ranges, member.clock)
         self._reads = ReadService(store, queues, self._worker_reads, answers)

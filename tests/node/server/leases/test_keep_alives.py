@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock, patch
 
 import pytest
 from raftkv_node.api.errors import NO_LEADER, NOT_LEADER, TIMEOUT
@@ -13,10 +14,13 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.leases import keep_alives as module
 from raftkv_node.server.leases.keep_alives import KeepAlives, pack_numbers, unpack_numbers
+from raftkv_node.server.leases.lessor import UNDECIDED
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT
 from raftkv_node.store import Batch, Store, commands
 from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
 
 from tests.support.server.connections import new_queues
+from tests.support.server.workers import Workers
 
 pytestmark = pytest.mark.interpreted("stands in for the lessor")
 
@@ -40,7 +44,8 @@ class Follower:
         self.queued_bytes = 0
         lessor: Any = self.lessor
         transport: Any = self
-        self.streams = KeepAlives(self.store, lessor, self._ask, transport, new_queues().clients, TIMEOUT_SECONDS)
+        self.workers, clients = Workers(), new_queues().clients
+        self.streams = KeepAlives(self.store, lessor, self._ask, transport, clients, self.workers, TIMEOUT_SECONDS)
 
     def _renew(self, leases: Sequence[int], _now: float, answer: Callable[[Any], None]) -> None:
         self.asked.append((list(leases), answer))
@@ -73,6 +78,7 @@ def member(tmp_path: Path) -> Iterator[Follower]:
     for call_id in (1, 2):
         made.streams.open(call_id, needs_leader=call_id == 2)
     yield made
+    assert not made.workers.failures
     made.store.close(commit=False)
 
 
@@ -247,3 +253,21 @@ def test_the_leader_answers_part_of_a_forwarded_keep_alive_batch_only_from_featu
     member.streams.renew_forwarded(call, pack_numbers([7, 8]), 10.0)
     member.asked[0][1]([module.UNDECIDED, 60])
     assert responses == [expected]
+
+
+@pytest.mark.parametrize("step", ["store.header", "streams._tail", "stream_send"])
+def test_an_exception_fails_only_the_keep_alives_that_are_being_answered(member: Follower, step: str) -> None:
+    owner, _, name = step.rpartition(".")
+    member.say(1, 7)
+    member.say(2, 8)
+    with patch.object(getattr(member, owner, member), name, Mock(side_effect=KeyError)):
+        member.streams.advance(10.0)
+        for _, answer in member.asked:
+            answer(pack_numbers([60, UNDECIDED]))
+    member.streams.tick(10.1)
+    for _, answer in member.asked[1:]:
+        answer(pack_numbers([30]))
+    failed, renewed = ((1, 2), {}) if name == "header" else ((1,), {2: [(8, 30)]})
+    assert (member.closed, member.sent) == (dict.fromkeys(failed, status_of(INTERNAL_FAULT)), renewed)
+    assert member.streams._waiting == 0
+    assert isinstance(member.workers.failures.pop().error, KeyError)

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import errno
 import io
+import math
 import re
+from functools import partial
+from time import monotonic
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from raftkv_node import _engine
 from raftkv_node.api.methods import ADMIN, Method
-from raftkv_node.pb.rpc_pb2 import RangeRequest
-from raftkv_node.raft import Invariant, InvariantViolation
+from raftkv_node.pb.rpc_pb2 import LeaseGrantRequest, RangeRequest
+from raftkv_node.raft import Configuration, Invariant, InvariantViolation
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT
 from raftkv_node.server.runtime.internal_errors import LOG_INTERVAL_SECONDS, InternalErrors
@@ -78,6 +82,51 @@ def test_exceptions_in_peer_handlers_and_admin_writes_are_fatal(stepped: Stepped
         if method.service == ADMIN and method.writes:
             with pytest.raises(ValueError, match="a mistake"):
                 stepped.call(method, 7)
+
+
+def test_an_exception_in_a_query_of_the_raft_core_fails_only_its_call(stepped: SteppedNode, monkeypatch) -> None:
+    monkeypatch.setattr(stepped.member.raft, "_member_status", Mock(side_effect=KeyError))
+    for call_id, query in enumerate((stepped.member.raft.status, partial(Configuration.decode, b"\x01"))):
+        stepped.node.calls._serve_each = lambda _calls, query=query: query()
+        stepped.call(Method.STATUS, call_id)
+    assert stepped.errors == dict.fromkeys((0, 1), INTERNAL_FAULT.message)
+
+
+@pytest.mark.parametrize(
+    ("method", "broken"),
+    [
+        (Method.LEASE_KEEP_ALIVE, "_begin"),
+        (Method.LEASE_KEEP_ALIVE, "_remove_from_slot"),
+        (Method.LEASE_KEEP_ALIVE, "_propose"),
+        (Method.LEASE_TIME_TO_LIVE, "_begin"),
+        (Method.LEASE_TIME_TO_LIVE, "_remove_from_slot"),
+    ],
+)
+def test_an_exception_that_leaves_the_lessor_half_changed_is_fatal(
+    stepped: SteppedNode, monkeypatch, method: Method, broken: str
+) -> None:
+    node, lessor, leases = stepped.node, stepped.member.lessor, stepped.member.store.leases
+    del node.calls._serve_each, node.frontend.kv.handle
+    stepped.now = monotonic()
+    stepped.call(Method.LEASE_GRANT, 1, LeaseGrantRequest(ID=7, TTL=600).SerializeToString())
+    node.run(until=lambda: 7 in lessor._slot_of and not stepped.member.reads.waiting)
+    node._next_tick = math.inf  # A tick has no guard, so it must not be the first to reach the broken step.
+    monkeypatch.setattr(lessor, broken, Mock(side_effect=KeyError("a mistake")))
+    if broken == "_begin":
+        lessor._term = 0
+    elif broken == "_propose":
+        leases.remaining[7] = 100
+    else:
+        lessor._slot_of[7], leases.changed = 0, [7]
+    request = method.request(ID=7).SerializeToString()
+    if method == Method.LEASE_KEEP_ALIVE:
+        stepped.event(_engine.EV_STREAM_OPEN, 2, method, None)
+        stepped.event(_engine.EV_STREAM_MESSAGE, 2, request)
+    else:
+        stepped.call(method, 2, request)
+    with pytest.raises(KeyError, match="a mistake"):
+        for _ in range(10):
+            node.frontend.advance(monotonic())
 
 
 def test_a_request_that_breaks_validation_fails_no_other_call_of_its_batch(stepped: SteppedNode, monkeypatch) -> None:
