@@ -55,6 +55,17 @@ REAUTHORIZED_METHODS: Final = frozenset(method for method in Method if not metho
 """Queries that are authorized again before they are answered, because they may read a later state than the auth gate.
 A long scan may outlast its token, and returns no values."""
 
+LEADER_CHANGES: Final = frozenset(
+    (
+        *(Method.MEMBER_ADD, Method.MEMBER_REMOVE, Method.MEMBER_PROMOTE, Method.MEMBER_UPDATE, Method.MOVE_LEADER),
+        *(Method.ADD_MEMBER, Method.REMOVE_MEMBER, Method.SET_SETTINGS, Method.RESTART_TICKET),
+    )
+)
+"""Changes that only the leader carries out. Any other member forwards or rejects them."""
+AUTHORIZED_AFTER_READ: Final = LEADER_CHANGES | {Method.SET_QUOTA, Method.DELETE_QUOTA, Method.FOLLOW}
+"""RPCs that change the cluster without a log entry that names their caller. They cannot be authorized when they are
+applied, so a linearizable read must first bring the member's users and roles up to date."""
+
 
 def authorize_call(method: int, message: bytes, accounts: AuthState, user: str) -> None:
     """Raises `EtcdError` if `user` (empty if unauthenticated) lacks the access level that `method` requires.

@@ -99,7 +99,7 @@ INTERNAL_KINDS: Final = frozenset(
     (MEMBER_ATTRIBUTES, LEASE_EXPIRE, LEASE_CHECKPOINT, LOG_IN, AUTOMATIC_ALARM, FOLLOW, TIME, COPY_LIMIT, *QUOTA_KINDS)
 )
 """Kinds that need no permission check when applied. Members either issue them on their own, or check the permission
-before proposing."""
+before proposing, after a linearizable read."""
 
 LOG_COMMAND_DESCRIPTION: Final = "a command in the log"
 """The description of the unsupported item in an `UnknownCommand` error."""

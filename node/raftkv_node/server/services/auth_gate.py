@@ -3,6 +3,9 @@
 A call is never rejected merely because this member lags. A client that has just logged in or been granted a role on
 another member may arrive before the log entry does. Before it rejects a call, the gate therefore performs a
 linearizable read and checks the call again.
+
+Nor may a call change the cluster because this member lags. Most writes are authorized again when they are applied. The
+others wait for a linearizable read before they are checked, even if auth seems to be disabled (`await_current_users`).
 """
 
 from __future__ import annotations
@@ -14,7 +17,14 @@ from typing import TYPE_CHECKING, Final
 from google.protobuf.message import DecodeError
 
 from raftkv_node import _engine
-from raftkv_node.api.access import ACCESS, KEY_ACCESS_METHODS, Access, authorize_call
+from raftkv_node.api.access import (
+    ACCESS,
+    AUTHORIZED_AFTER_READ,
+    KEY_ACCESS_METHODS,
+    LEADER_CHANGES,
+    Access,
+    authorize_call,
+)
 from raftkv_node.api.methods import ADMIN_METHODS, Method
 from raftkv_node.server.auth.clients import CLIENT_HEADER
 from raftkv_node.server.consensus.writes import bytes_of
@@ -84,6 +94,29 @@ class AuthGate:
         self._waiting: set[int] = set()
         """The calls that wait for a linearizable read before they are checked again."""
 
+    def await_current_users(self, calls: Calls, resume: Callable[[Calls], None]) -> bool:
+        """Takes out the calls that need a linearizable read before they are authorized. Returns True if any remains.
+
+        The calls are passed to `resume` after the read.
+        """
+        if calls.has_caught_up or not self._needs_current_users(calls.method):
+            return True
+        kept: list[int] = []
+        waiting: list[int] = []
+        for at in range(len(calls.call_ids)):
+            (kept if self._is_independent_of_users(calls.method, calls.metadata_at(at)) else waiting).append(at)
+        if waiting:
+            self._resume_after_read(calls.part(waiting), resume)
+            calls.keep(kept)
+        return bool(kept)
+
+    def _needs_current_users(self, method: int) -> bool:
+        """A member that only forwards or rejects a change does not wait, so it can still do that while it lags."""
+        return method in AUTHORIZED_AFTER_READ and (method not in LEADER_CHANGES or self._member.raft.is_leader)
+
+    def _is_independent_of_users(self, method: int, metadata: _engine.Metadata) -> bool:
+        return method in ADMIN_TOKEN_METHODS and self._admin_token.is_set and self._uses_admin_token(method, metadata)
+
     def identify(self, calls: Calls, resume: Callable[[Calls], None]) -> list[Calls]:
         """Returns the allowed calls, grouped by user.
 
@@ -112,10 +145,7 @@ class AuthGate:
             else:
                 denied.append(at)
         if denied:
-            waiting = calls.part(denied)
-            self._waiting.update(waiting.call_ids)
-            caught_up = partial(self._caught_up, waiting, resume)
-            self._member.reads.add(caught_up, calls.received_at, bytes_of(waiting.messages), calls=len(denied))
+            self._resume_after_read(calls.part(denied), resume)
         allowed = []
         for user, positions in by_user.items():
             part = calls if len(positions) == len(calls.call_ids) else calls.part(positions)
@@ -126,6 +156,11 @@ class AuthGate:
     def cancel(self, call_ids: set[int]) -> None:
         """Drops cancelled calls, which could otherwise acquire a lock for a client that is gone."""
         self._waiting -= call_ids
+
+    def _resume_after_read(self, calls: Calls, resume: Callable[[Calls], None]) -> None:
+        self._waiting.update(calls.call_ids)
+        caught_up = partial(self._caught_up, calls, resume)
+        self._member.reads.add(caught_up, calls.received_at, bytes_of(calls.messages), calls=len(calls.call_ids))
 
     def _caught_up(self, calls: Calls, resume: Callable[[Calls], None], error: EtcdError | None) -> None:
         calls.keep([at for at, call_id in enumerate(calls.call_ids) if call_id in self._waiting])
@@ -205,7 +240,7 @@ class AuthGate:
                 return contain(self._member.workers, method, fault, user)
             return error
 
-        if check(None) is None:
+        if not self._needs_current_users(method) and check(None) is None:
             done(None)
         else:
             self._member.reads.add(lambda error: done(check(error)), now)

@@ -78,10 +78,12 @@ def test_exceptions_in_peer_handlers_and_admin_writes_are_fatal(stepped: Stepped
     break_handlers(stepped, ValueError("a mistake"))
     with pytest.raises(ValueError, match="a mistake"):
         stepped.event(_engine.EV_PEER_UP, 1, b"")
+    stepped.now = monotonic()
     for method in Method:
         if method.service == ADMIN and method.writes:
             with pytest.raises(ValueError, match="a mistake"):
                 stepped.call(method, 7)
+                stepped.node.run(until=lambda: not stepped.member.reads.waiting)
 
 
 def test_an_exception_in_a_query_of_the_raft_core_fails_only_its_call(stepped: SteppedNode, monkeypatch) -> None:

@@ -241,6 +241,6 @@ def test_credentials_are_ignored_while_auth_is_disabled(gate: Gate, driver: Driv
     driver.apply(AsUser("root"), rpc_pb2.AuthDisableRequest())
     assert gate.auth.user_of(ROOT) == ""
     assert gate.auth.refusal(Method.SNAPSHOT, UNKNOWN) is None
-    gate.auth.admit(Method.MEMBER_REMOVE, b"", "", 0.0, done := Mock())
+    gate.auth.admit(Method.LEASE_LEASES, b"", "", 0.0, done := Mock())
     done.assert_called_once_with(None)
     gate.member.reads.add.assert_not_called()
