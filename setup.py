@@ -104,6 +104,7 @@ COMPILED = (
     "store/mvcc/cached_reader",
     "store/mvcc/compaction",
     "store/mvcc/entry",
+    "store/mvcc/history_size",
     "store/mvcc/index",
     "store/mvcc/purge",
     "store/mvcc/quotas",

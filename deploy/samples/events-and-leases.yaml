@@ -15,8 +15,8 @@ spec:
     issuerRef: {name: etcd-ca, kind: Issuer}
     clientCertAuth: true
   options:
-    # The API server compacts each of its stores.
-    autoCompaction: {retention: "0"}
+    # The API server compacts each of its stores, but cannot do so once a store is full.
+    autoCompaction: {retention: 15m, whenFull: true}
     extraArgs: [--watch-progress-notify-interval=5s]
   resources:
     requests:

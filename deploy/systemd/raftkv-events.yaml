@@ -23,7 +23,9 @@ peer-transport-security:
   trusted-ca-file: /etc/kubernetes/pki/etcd/ca.crt
 
 watch-progress-notify-interval: 5s
-# Auto-compaction is not configured, because the API server compacts each of its stores.
+# The API server compacts each of its stores, but cannot do so once a store is full.
+auto-compaction-retention: 15m
+auto-compaction-when-full: true
 quota-backend-bytes: 8589934592
 
 # To acknowledge writes from a log buffer in memory instead of waiting for the disk:

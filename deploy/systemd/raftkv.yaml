@@ -22,5 +22,7 @@ peer-transport-security:
 
 # kubeadm sets the same value for etcd. The API server's watch caches get a progress notification every 5 seconds.
 watch-progress-notify-interval: 5s
-# Auto-compaction is not configured, because the API server compacts the history itself.
+# The API server compacts the history itself, but cannot do so once the database is full.
+auto-compaction-retention: 15m
+auto-compaction-when-full: true
 quota-backend-bytes: 8589934592

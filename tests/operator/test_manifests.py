@@ -619,4 +619,5 @@ def test_the_kubeadm_patch_replaces_the_etcd_command_with_the_entry_point_of_the
         if parent.endswith("/command"):
             command[int(index) : int(index) + (change["op"] == "replace")] = [change["value"]]
     (entry_point,) = re.findall(r"^ENTRYPOINT (.*)", (ROOT / "Dockerfile").read_text(), re.MULTILINE)
-    assert command == [*yaml.safe_load(entry_point), "node", "--name=a"]
+    compaction = ["--auto-compaction-retention=15m", "--auto-compaction-when-full"]
+    assert command == [*yaml.safe_load(entry_point), "node", *compaction, "--name=a"]

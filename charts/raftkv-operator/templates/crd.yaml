@@ -930,8 +930,8 @@ spec:
                         retention:
                           description: >-
                             Amount of history to keep, for example 1h or 7d, or 1000 in Revision mode. 0 keeps all history
-                            until a client compacts it, as the Kubernetes API server does. If unset, a new cluster uses
-                            1h, or 10000 in Revision mode. Changing it restarts the members one at a time.
+                            until a client compacts it. If unset, a new cluster uses 1h, or 10000 in Revision mode.
+                            Changing it restarts the members one at a time.
                           anyOf: [{type: integer}, {type: string}]
                           x-kubernetes-int-or-string: true
                           maxLength: 12
@@ -939,6 +939,13 @@ spec:
                           x-kubernetes-validations:
                             - rule: "type(self) != int || (self >= 0 && self <= 999999999)"
                               message: options.autoCompaction.retention must be from 0 to 999999999
+                        whenFull:
+                          description: >-
+                            Whether the leader compacts the oldest history when the database reaches 90% of
+                            quotaBackendBytes, so that writes continue. This discards history that is younger than
+                            retention. Requires version 0.8.0 or later. Defaults to false. Changing it restarts the
+                            members one at a time.
+                          type: boolean
                     quotaBackendBytes:
                       description: >-
                         Database size at which writes are rejected, for example 8Gi. The maximum is 1Ti. storage.size

@@ -7,4 +7,7 @@
 - {op: add, path: /spec/containers/0/command/1, value: --block-signal=TERM}
 - {op: add, path: /spec/containers/0/command/2, value: /opt/raftkv/bin/raftkv}
 - {op: add, path: /spec/containers/0/command/3, value: node}
+# The API server cannot compact once the database is full. These flags come first, so that etcd.local.extraArgs wins.
+- {op: add, path: /spec/containers/0/command/4, value: --auto-compaction-retention=15m}
+- {op: add, path: /spec/containers/0/command/5, value: --auto-compaction-when-full}
 - {op: add, path: /spec/containers/0/securityContext, value: {runAsUser: 0}}

@@ -41,6 +41,7 @@ class NodeConfig:
     quota_backend_bytes: int
     auto_compaction_mode: str
     auto_compaction_retention: int | float
+    auto_compaction_when_full: bool
     watch_progress_notify_interval: float
     max_learners: int
     strict_reconfig_check: bool

@@ -175,6 +175,14 @@ SETTINGS: tuple[Flag, ...] = (
         "In revision mode, a number of revisions. "
         "0 disables automatic compaction.",
     ),
+    Flag(
+        "auto-compaction-when-full",
+        values.boolean,
+        "false",
+        "Compact the oldest history when the database reaches 90% of its quota, so that writes continue. "
+        "This discards history that is younger than --auto-compaction-retention, and requires no retention.",
+        switch=True,
+    ),
     _etcd(
         "watch-progress-notify-interval",
         values.progress_interval,

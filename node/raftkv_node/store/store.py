@@ -39,6 +39,7 @@ from raftkv_node.store.mvcc.cached_reader import CachedReader
 from raftkv_node.store.mvcc.compaction import SWEEP_KEYS, PendingCompaction
 from raftkv_node.store.mvcc.cursor import read_range
 from raftkv_node.store.mvcc.entry import Entry
+from raftkv_node.store.mvcc.history_size import HistorySize
 from raftkv_node.store.mvcc.quotas import Quotas
 from raftkv_node.store.ranges import has_filters, interval_end, resolve_revision
 from raftkv_node.store.reads.cached_txn import read_cached_txn
@@ -211,6 +212,11 @@ class Store(StateMachine):
     def quotas(self) -> Quotas:
         """The quotas per key prefix."""
         return self.mvcc.quotas
+
+    @property
+    def history_size(self) -> HistorySize:
+        """The estimated size of the history that is not compacted yet."""
+        return self.mvcc.index.history_size
 
     @property
     def keys_total(self) -> int:

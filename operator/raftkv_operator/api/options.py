@@ -20,6 +20,7 @@ from raftkv_operator.api.versions import older
 
 RELEASE: Final = "0.8.0"
 """The release that the flag tables below describe. Unknown flags are passed through to members of a later release."""
+_WHEN_FULL_SINCE: Final = "0.8.0"
 _LARGEST_SHARE: Final = (3, 8)
 """Maximum fraction of the log buffer that one request may occupy, as (numerator, denominator)."""
 MAX_REQUEST_BYTES: Final = 48 << 20
@@ -109,6 +110,7 @@ FIELDS: Final[Mapping[str, str]] = {
     "audit-write-prefixes": "audit.writePrefixes",
     "auto-compaction-mode": "options.autoCompaction.mode",
     "auto-compaction-retention": "options.autoCompaction.retention",
+    "auto-compaction-when-full": "options.autoCompaction.whenFull",
     "client-tls": "tls.clients",
     "debug": "options.logLevel",
     "election-timeout": "consensus.electionTimeout",
@@ -154,6 +156,7 @@ class NodeOptions:
             if given is not None:
                 flags[flag] = format_value(given)
         validation_error = _request_size_error(flags, spec, version) or audit_error(spec, version)
+        validation_error = _add_compaction_when_full(flags, options, version) or validation_error
         ignored = []
         for argument in options.get("extraArgs", ()):
             written_name, _, value = argument.removeprefix("--").partition("=")
@@ -218,6 +221,19 @@ def _add_user_limits(flags: dict[str, str], spec: Mapping[str, Any], version: st
             if any(pair.rpartition("=")[0] == user["name"] for pair in pairs):
                 return f"auth.users: user {user['name']} has both {name} and --{flag} in options.extraArgs. Remove one"
             flags[flag] = ",".join([*pairs, f"{user['name']}={whole_bytes(user[name])}"])
+    return ""
+
+
+def _add_compaction_when_full(flags: dict[str, str], options: Mapping[str, Any], version: str) -> str:
+    """Adds the flag of ``autoCompaction.whenFull`` to ``flags``. Returns an error if the members do not have it."""
+    if not options.get("autoCompaction", {}).get("whenFull"):
+        return ""
+    if older(version, _WHEN_FULL_SINCE):
+        return (
+            f"options.autoCompaction: version {version} does not support whenFull. "
+            f"Set version to {_WHEN_FULL_SINCE} or later, or remove whenFull"
+        )
+    flags["auto-compaction-when-full"] = "true"
     return ""
 
 

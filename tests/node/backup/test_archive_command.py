@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import urllib.request
 from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -21,6 +22,7 @@ from raftkv_node.remote.client import Access, Remote, RemoteError
 from tests.support.engine.certificates import CertificateAuthority
 from tests.support.machine import free_ports
 from tests.support.polling import wait_until
+from tests.support.server.full_database import FLAG, overwrite
 from tests.support.server.processes import RAFTKV, Cluster, cluster
 from tests.support.server.users import Client
 
@@ -225,3 +227,22 @@ def test_missing_or_malformed_credential_file_is_reported_by_path_without_its_co
         with pytest.raises(error) as caught:
             call()
         assert str(path) in str(caught.value) and "s3cr3t" not in str(caught.value)
+
+
+def test_the_archive_restores_a_time_whose_history_a_full_cluster_has_compacted(tmp_path, capsys):
+    place, quota_bytes = str(tmp_path / "archive"), 4 << 20
+    with cluster(tmp_path, 1, "disk", (f"--quota-backend-bytes={quota_bytes}", FLAG)) as made:
+        (member,) = made.members
+        client = Client(member)
+        with archiver(place, member) as status:
+            wait_until("a snapshot", lambda: status()["revision"])
+            before = put(client, "early", 3)
+            chosen = datetime.now(UTC) + timedelta(seconds=3)  # The log records the time once per second.
+            wait_until("the chosen time", lambda: datetime.now(UTC) > chosen)
+            newest = overwrite(client, 2 * quota_bytes)[-1]
+            wait_until("the writes", lambda: status()["revision"] == newest)
+        assert member.metric("etcd_debugging_mvcc_compact_revision") > before
+    capsys.readouterr()
+    assert verify_main([place, "--json", f"--to-time={chosen.isoformat()}"]) == 0
+    found = json.loads(capsys.readouterr().out)
+    assert (found["revision"], found["keys"]) == (before, 3)

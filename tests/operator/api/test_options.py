@@ -197,6 +197,39 @@ def test_an_unknown_flag_is_reported_and_restarts_no_member() -> None:
     world.check_settled()
 
 
+def compact_when_full(world: World) -> list[bool]:
+    """Returns whether each member would start with `--auto-compaction-when-full`."""
+    variables = [pod["spec"]["containers"][0]["env"] for pod in world.of(PODS)]
+    environments = [{one["name"]: one["value"] for one in env if "COMPACTION" in one["name"]} for env in variables]
+    return [parse_arguments([], environment).auto_compaction_when_full for environment in environments]
+
+
+def test_when_full_restarts_the_members_only_if_it_is_true() -> None:
+    world = settled(3)
+    loop, before, spec = world.operator(), pods(world), world.cluster["spec"]
+    world.apply({**spec, "options": {"autoCompaction": {"whenFull": False}}})
+    world.settle(loop)
+    assert (pods(world), compact_when_full(world)) == (before, [False] * 3)
+    world.apply({**spec, "options": {"autoCompaction": {"whenFull": True}}})
+    world.settle(loop)
+    assert compact_when_full(world) == [True] * 3
+    world.check_settled()
+
+
+def test_a_rollback_to_a_release_without_when_full_waits_until_the_field_is_removed() -> None:
+    world = World({"replicas": 3, "options": {"autoCompaction": {"whenFull": True}}})
+    loop = world.settle()
+    before, spec = pods(world), {**world.cluster["spec"], "version": "0.7.0"}
+    world.apply(spec)
+    for _ in range(30):
+        world.step(loop)
+    assert pods(world) == before
+    assert "version 0.7.0 does not support whenFull" in world.condition("Stalled")["message"]
+    world.apply({**spec, "options": {}})
+    world.settle(loop)
+    assert not pods(world) & before and compact_when_full(world) == [False] * 3
+
+
 # --- what a new cluster gets ---
 
 

@@ -35,6 +35,15 @@ class Quota:
         return self._is_over_quota or self.volumes_full
 
     @property
+    def missing_bytes(self) -> int:
+        """The space that must be freed before the backend is below its quota again, or 0 if it is below."""
+        return max(self._required_room_bytes - self._store.room_bytes, 0)
+
+    @property
+    def _required_room_bytes(self) -> int:
+        return min(self._refused_bytes, self._store.quota_bytes // CLEAR_ALARM_QUOTA_DIVISOR)
+
+    @property
     def copy_room_bytes(self) -> int:
         """The room for copies of stored values, within the quota and on the volume."""
         room_bytes = self._store.room_bytes
@@ -53,7 +62,7 @@ class Quota:
     def check(self) -> None:
         """Checks whether the quota is exceeded, and logs a change."""
         store = self._store
-        exceeded = store.exceeds_quota(min(self._refused_bytes, store.quota_bytes // CLEAR_ALARM_QUOTA_DIVISOR))
+        exceeded = store.exceeds_quota(self._required_room_bytes)
         if exceeded == self._is_over_quota:
             return
         self._is_over_quota = exceeded

@@ -234,6 +234,10 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
             "1 while writes are rejected because the database is [at its quota](../planning.md#limits). "
             "Also 1 on the leader while no quorum has room on its volumes.",
         ),
+        _counter(
+            "raftkv_quota_compactions_total",
+            "Compactions that this member has started [to stay within the quota](../planning.md#compact-when-full).",
+        ),
         _gauge("raftkv_volume_size_bytes", "Size of the data volume, or of the log's volume if that has less room."),
         _gauge("raftkv_volume_free_bytes", "Available space on that volume, as `df` reports it."),
         _gauge("raftkv_volume_ballast_bytes", "Space that the member holds in its ballast file for emergencies."),

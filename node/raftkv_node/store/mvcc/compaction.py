@@ -83,6 +83,7 @@ class Compactor:
 
     def schedule_sweep(self) -> None:
         """Requests a sweep up to the current compact revision."""
+        self._mvcc.index.history_size.compacted(self._mvcc.compact_revision)
         self._sweep_again = True
         self._next_sweep()
 

@@ -13,6 +13,7 @@ from typing import Final
 
 from raftkv_node.store.encoding import RECORD_ID_BYTES, is_tombstone, main_of, sub_of
 from raftkv_node.store.mvcc.entry import LARGE_VALUE_BYTES, Entry, appended, visible
+from raftkv_node.store.mvcc.history_size import HistorySize
 from raftkv_node.store.sorted_keys import SortedKeys
 
 _N: Final = RECORD_ID_BYTES
@@ -21,13 +22,14 @@ _N: Final = RECORD_ID_BYTES
 class Index:
     """The `Entry` of every key, with ordered sets of live and deleted keys. Only one thread may use it at a time."""
 
-    __slots__ = ("_large_values", "dead", "entries", "live", "versioned")
+    __slots__ = ("_large_values", "dead", "entries", "history_size", "live", "versioned")
 
-    def __init__(self) -> None:
+    def __init__(self, quota_bytes: int = 0) -> None:
         self.entries: dict[bytes, Entry] = {}
         self.live = SortedKeys()
         self.dead = SortedKeys()
         self.versioned: list[Entry] = []
+        self.history_size = HistorySize(quota_bytes)
         self._large_values: dict[bytes, int] = {}
         """Value lengths by key. An item is valid only while its entry's `value_bytes` is `LARGE_VALUE_BYTES`."""
 
@@ -73,6 +75,10 @@ class Index:
         self._advance(entry, main, sub, 0, 0)
 
     def _advance(self, entry: Entry, main: int, sub: int, create: int, version: int) -> None:
+        if entry.version:
+            self.history_size.add(main, self.live_bytes(entry))
+        if not version:  # A tombstone is history from the start.
+            self.history_size.add(main, len(entry.key))
         entry.history = appended(entry.history, entry.rid)
         entry.main, entry.sub, entry.create, entry.version = main, sub, create, version
         self.queue_for_compaction(entry)

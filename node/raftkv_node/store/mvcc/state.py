@@ -115,7 +115,7 @@ class Mvcc:
 
     def __init__(self, backend: Backend, value_cache_bytes: int) -> None:
         self.backend = backend
-        self.index = Index()
+        self.index = Index(backend.quota_bytes)
         self.revision = 1
         self.compact_revision = -1
         self.lock = threading.Lock()

@@ -78,6 +78,7 @@ class Features:
         self.has_users = rng.random() < 0.4
         self.quota_bytes = rng.choice((0, 0, 0, 64 * MIB, 256 * MIB))
         self.auto_compacts = rng.random() < 0.2
+        self.compacts_when_full = setup.features_seed % 3 > 0
         self.large_value_share = rng.choice((0.02, 0.2, 0.6))
         self.value_cache_bytes = rng.choice((MIB // 8, 2 * MIB, 128 * MIB))
 
@@ -112,6 +113,7 @@ class Features:
             f"--log-retention-entries={setup.retention_entries}",
             *("--heartbeat-interval=100", "--newest-disk-patience=500ms", "--bcrypt-cost=4"),
             *(["--auto-compaction-retention=5s"] if self.auto_compacts else []),
+            f"--auto-compaction-when-full={self.compacts_when_full}",
             f"--scrub-interval={10 + member}s",
             *media[self.medium_of(member)],
             *(flag for flags in optional if rng.random() < 0.5 for flag in flags),
