@@ -64,6 +64,7 @@ class Replicator:
     def __init__(self, source: Source, target: Target, buffer: Path, buffer_bytes: int, progress: Progress) -> None:
         self.source = source
         self.target = target
+        target.free_space = self._discard_compacted_history
         self.progress = progress
         self._buffer = buffer
         self._buffer_bytes = buffer_bytes
@@ -307,6 +308,14 @@ class Replicator:
         state = self.target.state
         compacted = self.source.compact_revision(state.compact_revision)
         if state.compact_revision < compacted <= state.revision:
+            self.check_watch()
+            self.target.step(FOLLOWING, compact_revision=compacted)
+
+    def _discard_compacted_history(self) -> None:
+        """Frees space in a full replica cluster, even if the source has compacted beyond the replica's revision."""
+        state = self.target.state
+        compacted = min(self.source.compact_revision(state.compact_revision), state.revision)
+        if compacted > max(state.compact_revision, 0):
             self.check_watch()
             self.target.step(FOLLOWING, compact_revision=compacted)
 

@@ -30,7 +30,9 @@ def load_snapshot(snapshot: SnapshotFile, target: Target, progress: Progress, bu
     """Loads the whole snapshot without contacting the source, deletes its file, and returns the granted TTLs by lease
     ID."""
     progress.log(f"loading a snapshot at revision {snapshot.revision}")
-    target.step(LOADING, source_revision=snapshot.revision)
+    # The snapshot may fit in the quota only without the history that the source has compacted.
+    compacted = max(0, min(snapshot.compact_revision, target.state.revision))
+    target.step(LOADING, source_revision=snapshot.revision, compact_revision=compacted)
     _delete_stale_keys(snapshot, target, buffer)
     leases = {lease: granted for lease, granted, _ in snapshot.leases()}
     send_leases(target, LOADING, list(leases.items()))

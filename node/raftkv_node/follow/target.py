@@ -42,6 +42,8 @@ class Target:
         """The cluster id of the source."""
         self.on_full: Callable[[str], None] | None = None
         """If set, a step reports a NOSPACE alarm to this function and waits. Otherwise it raises `RemoteError`."""
+        self.free_space: Callable[[], None] = lambda: None
+        """Called before a step is retried during a NOSPACE alarm, unless a snapshot is loading."""
 
     def fetch_state(self, seconds: float = STEP_SECONDS) -> admin_pb2.FollowState:
         """Fetches and returns the replica cluster's replication state."""
@@ -54,8 +56,8 @@ class Target:
     def _send_when_space(self, step: admin_pb2.FollowStep) -> admin_pb2.FollowState:
         """Retries a step during a NOSPACE alarm, which the cluster clears automatically.
 
-        While following, it raises `Unreachable` after `STEP_SECONDS`, so that the caller copies the source's
-        compactions, which may free the space. While loading, that would only cause another download.
+        While following, it raises `Unreachable` after `STEP_SECONDS`, so that the caller checks the source again.
+        While loading, that would only cause another download.
         """
         report_at = 0.0
         while True:
@@ -69,6 +71,8 @@ class Target:
                         raise Unreachable(str(error)) from error
                     self.on_full(f"waiting for space in {error}")
                     report_at = time.monotonic() + STEP_SECONDS
+            if step.phase == FOLLOWING == self.state.phase:
+                self.free_space()
             time.sleep(SPACE_RETRY_SECONDS)
 
     def step(self, phase: int, records: list[Record] | None = None, **more: Any) -> None:
