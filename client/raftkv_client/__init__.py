@@ -6,6 +6,7 @@ wrappers. Each operation is implemented once, as a "flow": a generator that yiel
 
 `members` selects the member for each request and decides on retries. `watching`, `caching`, `leases` and `locks`
 implement the features that outlive a single request. `threads` and `tasks` execute the steps on the pool in `channels`.
+`iterators` releases the stream of an `async for` loop that was left.
 """
 
 from raftkv_client.client import Cache, Client, Leaders, Leadership, Lease, Lock, Watch

@@ -12,6 +12,7 @@ from raftkv_client import keys, leases, requests
 from raftkv_client.caching import CacheKeeper
 from raftkv_client.connections import Tls, targets
 from raftkv_client.deadlines import UNLIMITED, TotalTimeout
+from raftkv_client.iterators import StreamIterator
 from raftkv_client.leases import LeaseKeeper
 from raftkv_client.locks import Claim, LeaderObserver, holder
 from raftkv_client.members import Members, Observer
@@ -75,8 +76,11 @@ class Client:
 
         Open leases are not revoked. They expire when their TTL runs out.
         """
-        self._members.closed = True
-        await self._tasks.close()
+        try:
+            await self._tasks.finish_cleanups(self._members.timeout)
+        finally:
+            self._members.closed = True
+            await self._tasks.close(self._members.timeout)
 
     @property
     def endpoint(self) -> str:
@@ -280,35 +284,33 @@ class Client:
         return Leaders(self._tasks, LeaderObserver(self._members, name))
 
 
-class Watch:
+class Watch(StreamIterator[Event]):
     """An iterator over watch events.
 
     The watch reconnects automatically when a member or a connection fails, without losing or repeating events. It
     starts when it is entered as a context manager or when the first event is requested. Iteration raises Compacted if
     the watch has to resume from a revision that has been compacted, or if a restore has lowered the cluster's revision.
+
+    Leaving an `async for` loop disconnects a watch that was never entered. A later loop resumes it.
     """
 
     def __init__(self, tasks: Tasks, resumable: ResumableWatch) -> None:
-        self._tasks = tasks
+        super().__init__(tasks, resumable)
         self._resumable = resumable
 
     async def __aenter__(self) -> Self:
-        await self._tasks.run(self._resumable.open())
+        self._readers.count += 1
+        try:
+            await self._tasks.run(self._resumable.open())
+            self._readers.is_entered = True
+        finally:
+            self._readers.leave()  # A context that was never entered does not close its watch.
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
     ) -> None:
         self.close()
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> Event:
-        event = await self._tasks.run(self._resumable.next())
-        if event is None:
-            raise StopAsyncIteration
-        return event
 
     @property
     def connected(self) -> bool:
@@ -360,6 +362,24 @@ class Cache:
         """Returns all cached keys at one revision. The first call after a change copies the mapping."""
         return self._keeper.snapshot()
 
+    async def wait_for_change(self, since: Snapshot | None = None, *, timeout: float | None = None) -> Snapshot:
+        """Waits until a cached key has changed after the snapshot `since`, and returns the new snapshot.
+
+        Without `since`, it waits for the next change. Without `timeout`, it waits indefinitely.
+
+        Raises:
+            DeadlineExceeded: if the timeout expires first.
+            Error: if the cache or the client is closed first.
+        """
+        return await self._tasks.run(self._keeper.wait_for_change(since, timeout))
+
+    async def wait_for_revision(self, revision: int, *, timeout: float | None = None) -> None:
+        """Waits until the cache includes all changes up to `revision`, even if that revision changed no cached key.
+
+        `timeout` defaults to the client's timeout. The errors are those of `wait_for_change`.
+        """
+        await self._tasks.run(self._keeper.wait_for_revision(revision, timeout))
+
     async def open(self) -> None:
         """Lists the keys and starts updating them. Raises RuntimeError if the cache is already open."""
         keeper = self._keeper = self._keeper.successor()
@@ -372,7 +392,8 @@ class Cache:
             if type(error) is TimeoutError:
                 raise total.error() from None
             raise
-        self._task = asyncio.create_task(self._tasks.run(keeper.keep()), name="raftkv-cache")
+        self._task = self._tasks.start_endless(keeper.keep(), "raftkv-cache")
+        self._task.add_done_callback(lambda _: keeper.close())  # A task can be cancelled before it starts.
 
     async def close(self) -> None:
         """Stops updating the cache."""
@@ -400,7 +421,7 @@ class Lease:
     """A lease that a background task renews for the duration of its context.
 
     Leaving the context revokes the lease, which deletes its keys. Entering it again grants a new lease and clears
-    `lost`.
+    `lost`. A cancellation does not interrupt the revocation, and closing the client waits for it.
 
     Attributes:
         lost: an event that is set if the lease is lost before it is closed. Its keys are then deleted, or soon will be.
@@ -445,10 +466,22 @@ class Lease:
     async def _open(self, total: TotalTimeout) -> LeaseKeeper:
         keeper = self._keeper = self._keeper.successor()
         self.lost.clear()
-        await self._tasks.run(keeper.grant(total))
-        self._task = asyncio.create_task(self._tasks.run(keeper.keep()), name=f"raftkv-lease-{keeper.id:x}")
+        granting = self._tasks.start(self._tasks.run(keeper.grant(total)))
+        try:
+            await asyncio.wait([granting])  # A cancelled request could still grant a lease, whose ID nobody would know.
+            granting.result()
+            keeper.check()
+        except BaseException:
+            keeper.close()
+            self._tasks.start_cleanup(self._revoke_after(granting, keeper, total))
+            raise
+        self._task = self._tasks.start_endless(keeper.keep(), f"raftkv-lease-{keeper.id:x}")
         self._task.add_done_callback(lambda _: self._stopped(keeper))
         return keeper
+
+    async def _revoke_after(self, granting: asyncio.Task[None], keeper: LeaseKeeper, total: TotalTimeout) -> None:
+        await asyncio.wait([granting])
+        await self._tasks.run(keeper.revoke(total))
 
     def _stopped(self, keeper: LeaseKeeper) -> None:
         if keeper.stopped() and keeper is self._keeper:
@@ -464,7 +497,7 @@ class Lease:
         keeper.close()
         if self._task is not None and keeper is self._keeper:
             self._task.cancel()
-        await self._tasks.run(keeper.revoke(total))
+        await asyncio.shield(self._tasks.start_cleanup(self._tasks.run(keeper.revoke(total))))
 
 
 class Lock:
@@ -541,7 +574,7 @@ class Leadership(Lock):
         await self._tasks.run(self._claim.proclaim(value, self.lease.id, timeout))
 
 
-class Leaders:
+class Leaders(StreamIterator[KeyValue]):
     """An iterator over the leader keys of an election.
 
     It yields the current leader first, and then each change of the leader or of its value. If several changes happen in
@@ -549,25 +582,17 @@ class Leaders:
     """
 
     def __init__(self, tasks: Tasks, leader_observer: LeaderObserver) -> None:
-        self._tasks = tasks
+        super().__init__(tasks, leader_observer)
         self._leader_observer = leader_observer
 
     async def __aenter__(self) -> Self:
+        self._readers.is_entered = True
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
     ) -> None:
         self.close()
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> KeyValue:
-        leader = await self._tasks.run(self._leader_observer.next())
-        if leader is None:
-            raise StopAsyncIteration
-        return leader
 
     @property
     def connected(self) -> bool:

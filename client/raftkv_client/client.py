@@ -354,6 +354,24 @@ class Cache:
         """Returns all cached keys at one revision. The first call after a change copies the mapping."""
         return self._keeper.snapshot()
 
+    def wait_for_change(self, since: Snapshot | None = None, *, timeout: float | None = None) -> Snapshot:
+        """Waits until a cached key has changed after the snapshot `since`, and returns the new snapshot.
+
+        Without `since`, it waits for the next change. Without `timeout`, it waits indefinitely.
+
+        Raises:
+            DeadlineExceeded: if the timeout expires first.
+            Error: if the cache or the client is closed first.
+        """
+        return self._threads.run(self._keeper.wait_for_change(since, timeout))
+
+    def wait_for_revision(self, revision: int, *, timeout: float | None = None) -> None:
+        """Waits until the cache includes all changes up to `revision`, even if that revision changed no cached key.
+
+        `timeout` defaults to the client's timeout. The errors are those of `wait_for_change`.
+        """
+        self._threads.run(self._keeper.wait_for_revision(revision, timeout))
+
     def open(self) -> None:
         """Lists the keys and starts updating them. Raises RuntimeError if the cache is already open."""
         keeper = self._keeper = self._keeper.successor()

@@ -59,6 +59,8 @@ class LeaseKeeper:
         self._lost = False
         self._loss_reason = "no renewal was acknowledged in time, because the cluster or this process was unavailable"
         self._in_use = False
+        self._granted_id = 0
+        """The lease to revoke. It is also set if the keeper was closed before the grant arrived."""
         self.id = 0
         self.ttl = ttl
         self.closed = False
@@ -85,16 +87,16 @@ class LeaseKeeper:
             raise LeaseLost("the lease was lost or closed before it could be used")
 
     def grant(self, total: TotalTimeout = UNLIMITED) -> Flow[None]:
-        """Grants the lease. The keeper is closed if that fails or is cancelled, and the unused lease then expires."""
+        """Grants the lease. The keeper is closed if that fails or is cancelled."""
         try:
             begin = time.monotonic()
             lease, self.ttl = yield from self._members.send(requests.grant(self.ttl), total=total)
-            ttl = self.ttl
+            self._granted_id, ttl = lease, self.ttl
             if time.monotonic() >= begin + ttl / RENEWALS_PER_TTL:  # A failover may have taken longer than the TTL.
                 begin = time.monotonic()
                 ttl = yield from self._members.send(requests.keep_alive(lease), total=total)
             self._extend(begin, ttl)
-            self.id = lease
+            self.id = 0 if self.closed else lease
             self.check()
         except BaseException:
             self.close()
@@ -142,7 +144,7 @@ class LeaseKeeper:
 
     def revoke(self, total: TotalTimeout = UNLIMITED) -> Flow[None]:
         """Revokes the lease, which deletes its keys. Errors are ignored, because the lease then expires anyway."""
-        if self.id:
+        if self._granted_id:
             seconds = min(self.ttl, self._members.timeout, total.left_seconds() + CLEANUP_SECONDS)
             with suppress(Error):
-                yield from self._members.send(requests.revoke(self.id), seconds)
+                yield from self._members.send(requests.revoke(self._granted_id), seconds)

@@ -150,6 +150,11 @@ class LeaderObserver:
         if self._resumable is not None:
             self._resumable.close()
 
+    def suspend(self) -> None:
+        """Cancels the stream while no `next` is pending. A later `next` reconnects."""
+        if self._resumable is not None:
+            self._resumable.suspend()
+
     def next(self) -> Flow[KeyValue | None]:
         """Waits until the leader or its value changes and returns the leader's key. Returns None after `close`."""
         while not self.closed:

@@ -6,9 +6,9 @@ the result back into the generator. If a call fails, the executor throws a `Fail
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias, TypeVar, runtime_checkable
 
 T = TypeVar("T")
 Metadata: TypeAlias = tuple[tuple[str, str], ...]
@@ -30,6 +30,14 @@ class Stream(Protocol):
     def cancelled(self) -> bool: ...
 
     def done(self) -> bool: ...
+
+
+@runtime_checkable
+class BackgroundStream(Stream, Protocol):
+    """A stream that continues to receive a response after the wait for it was interrupted."""
+
+    def cancel_after_response(self) -> None:
+        """Cancels the call once that response has arrived, unless a wait begins first. The next wait returns it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +76,19 @@ class Pause:
     seconds: float
 
 
-Step: TypeAlias = Send | Open | Receive | Pause
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """A step that waits until `is_done` returns True, until a listener is called, or for at most `seconds`.
+
+    The executor adds its own callback to `listeners` before it calls `is_done`, so that it misses no notification.
+    """
+
+    listeners: set[Callable[[], object]]
+    is_done: Callable[[], bool]
+    seconds: float
+
+
+Step: TypeAlias = Send | Open | Receive | Pause | Wait
 Flow: TypeAlias = Generator[Step, Any, T]
 
 

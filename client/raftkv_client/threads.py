@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
@@ -10,7 +11,7 @@ import grpc
 
 from raftkv_client.channels import Call, Channels, failure_of
 from raftkv_client.connections import Tls
-from raftkv_client.steps import Failure, Flow, Open, Pause, Receive, Send, Step
+from raftkv_client.steps import Failure, Flow, Open, Pause, Receive, Send, Step, Wait
 
 T = TypeVar("T")
 
@@ -39,6 +40,16 @@ class _Stream:
             raise self._call.failed(error) from None
         self._call.responded()
         return response
+
+
+def _wait(step: Wait) -> None:
+    notified = threading.Event()
+    try:
+        step.listeners.add(notified.set)
+        if not step.is_done():
+            notified.wait(min(step.seconds, threading.TIMEOUT_MAX))
+    finally:
+        step.listeners.discard(notified.set)
 
 
 def _is_connected(channel: Any) -> bool:
@@ -83,6 +94,8 @@ class Threads:
     def _do(self, step: Step, pause: Callable[[float], object]) -> Any:
         if isinstance(step, Pause):
             return pause(step.seconds)
+        if isinstance(step, Wait):
+            return _wait(step)
         try:
             if isinstance(step, Receive):
                 self._close_unused()

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Literal, Protocol, TypeAlias
+from typing import Literal, Protocol, TypeAlias, TypeVar, overload
 
+T = TypeVar("T")
 Data: TypeAlias = str | bytes
 """A key or a value. Strings are encoded as UTF-8."""
 
@@ -72,7 +73,11 @@ class Range:
         return len(self.kvs)
 
 
-class Snapshot(Mapping[bytes, KeyValue]):
+class _HasKeys(Container[Data]):
+    """Lets mypy accept `"key" in snapshot`. It takes the operand's type from the first base class with a container."""
+
+
+class Snapshot(_HasKeys, Mapping[bytes, KeyValue]):
     """The keys of a cache at one revision, as a mapping that never changes. It iterates in key order.
 
     Attributes:
@@ -82,9 +87,23 @@ class Snapshot(Mapping[bytes, KeyValue]):
     def __init__(self, kvs: Mapping[bytes, KeyValue], revision: int) -> None:
         self._kvs = dict(kvs)
         self.revision = revision
+        self._version = 0
+        """Equal in the snapshots of a cache between which no key has changed."""
 
     def __getitem__(self, key: Data) -> KeyValue:
         return self._kvs[as_bytes(key)]
+
+    def __contains__(self, key: object) -> bool:
+        return isinstance(key, str | bytes) and as_bytes(key) in self._kvs
+
+    @overload
+    def get(self, key: Data, /) -> KeyValue | None: ...
+
+    @overload
+    def get(self, key: Data, /, default: KeyValue | T) -> KeyValue | T: ...
+
+    def get(self, key: Data, default: object = None) -> object:
+        return self._kvs.get(as_bytes(key), default)
 
     def __iter__(self) -> Iterator[bytes]:
         return iter(sorted(self._kvs))

@@ -16,7 +16,7 @@ from raftkv_client.members import Members, backoff_seconds
 from raftkv_client.outages import OutageLog
 from raftkv_client.protocol import message, response_type
 from raftkv_client.requests import event, header
-from raftkv_client.steps import Failure, Flow, Metadata, Open, Pause, Receive, Stream
+from raftkv_client.steps import BackgroundStream, Failure, Flow, Metadata, Open, Pause, Receive, Stream
 from raftkv_client.values import Event
 
 _METHOD = "Watch/Watch"
@@ -56,6 +56,8 @@ class ResumableWatch:
         self._next = start_revision
         self._highest_revision = 0
         """The highest revision that the cluster has reported. The caller's start revision may be in the future."""
+        self.confirmed_revision = 0
+        """A revision that the owner has read from the cluster and relies on. Any thread may set it."""
         self._cluster_id = 0
         """If set, the watch does not continue on a cluster with another ID."""
         self._restore: tuple[str, int] | None = None
@@ -100,6 +102,13 @@ class ResumableWatch:
         if (stream := self._stream) is not None:
             stream.cancel()
 
+    def suspend(self) -> None:
+        """Cancels the stream while no `next` is pending. A later `next` reconnects."""
+        if not self._next and isinstance(self._stream, BackgroundStream):
+            self._stream.cancel_after_response()  # The first response has the revision at which the watch starts.
+        else:
+            self._disconnect()
+
     def _disconnect(self) -> None:
         stream, self._stream = self._stream, None
         if stream is not None:
@@ -112,12 +121,8 @@ class ResumableWatch:
             Error: if the watch is not created within the client's request timeout.
         """
         open_deadline = time.monotonic() + self._members.timeout
-        try:
-            while not (self.created or self.closed):
-                yield from self._advance(open_deadline)
-        except GeneratorExit:
-            self._disconnect()  # A context that was never entered does not close its watch.
-            raise
+        while not (self.created or self.closed):
+            yield from self._advance(open_deadline)
 
     def next(self) -> Flow[Event | None]:
         """Returns the next event, or None if the watch was closed."""
@@ -216,7 +221,7 @@ class ResumableWatch:
 
     def _handle_response(self, response: Any) -> None:
         revision = response.header.revision
-        self._highest_revision = max(self._highest_revision, revision)
+        self._highest_revision = max(self._highest_revision, self.confirmed_revision, revision)
         if response.created:
             self._handle_created(response.header.cluster_id, revision)
             if not self._next:

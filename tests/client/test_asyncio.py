@@ -35,7 +35,7 @@ async def connected(three: Cluster) -> AsyncIterator[aio.Client]:
         await client.delete_prefix("")
 
 
-@pytest.mark.parametrize("name", ["Client", "Watch", "Lease", "Lock", "Leadership", "Leaders"])
+@pytest.mark.parametrize("name", ["Client", "Watch", "Cache", "Lease", "Lock", "Leadership", "Leaders"])
 def test_sync_and_async_clients_have_the_same_methods_and_docstrings(name: str) -> None:
     threads, tasks = getattr(raftkv_client, name), getattr(aio, name)
 

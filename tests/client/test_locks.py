@@ -218,3 +218,10 @@ def test_a_lease_can_be_inspected_and_renewed_by_its_id(connect, three: Cluster)
         for call in (client.renew, client.time_to_live):
             with pytest.raises(LeaseLost):
                 call(lease)
+
+
+def test_a_lock_with_a_timeout_of_zero_is_acquired_only_if_it_is_free(connect, three: Cluster) -> None:
+    with connect(endpoints(three)) as client, client.lock("tried", timeout=0):
+        with pytest.raises(DeadlineExceeded, match="another holder"):
+            client.lock("tried", timeout=0).acquire()
+        assert client.get_prefix("tried/").count == 1

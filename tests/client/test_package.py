@@ -20,7 +20,7 @@ from tools import client_protocol
 ROOT = Path(__file__).parents[2]
 
 EXAMPLES = re.findall(r"^```python\n(.*?)^```", (ROOT / "client" / "README.md").read_text(), re.MULTILINE | re.DOTALL)
-PRINTED = ("b'blue'", "PUT b'config/colour' b'green'", "b'10.0.0.7:80 ready'", "b'grey'")
+PRINTED = ("b'blue'", "PUT b'config/colour' b'green'", "b'10.0.0.7:80 ready'", "b'grey'", "b'yellow'", "acquired")
 
 
 def run_examples(under_test: Cluster, folder: Path, python: str, first: str = "", **environment: str) -> None:
@@ -64,3 +64,25 @@ def test_messages_are_not_in_the_default_protobuf_descriptor_pool() -> None:
 
     assert protocol.message("PutRequest") is not rpc_pb2.PutRequest
     assert protocol.message("PutRequest").DESCRIPTOR.full_name == rpc_pb2.PutRequest.DESCRIPTOR.full_name
+
+
+@pytest.mark.slow
+def test_mypy_accepts_string_keys_for_a_snapshot_and_knows_the_items_of_a_loop(tmp_path: Path) -> None:
+    program = """
+from collections.abc import Mapping
+from typing import assert_type
+from raftkv_client import Event, KeyValue, Snapshot, aio
+
+async def use(snapshot: Snapshot, watch: aio.Watch) -> Mapping[bytes, KeyValue]:
+    assert_type(snapshot.get("k"), KeyValue | None)
+    assert_type(snapshot.get("k", 0), KeyValue | int)
+    assert_type(list(snapshot.keys()), list[bytes])
+    assert "k" in snapshot and b"k" in snapshot
+    async for event in watch:
+        assert_type(event, Event)
+    return snapshot
+"""
+    command = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "-c", program]
+    environment = {"MYPYPATH": str(ROOT / "client")}
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout

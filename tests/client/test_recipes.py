@@ -5,13 +5,13 @@ import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 
-from tests.support.client.clusters import endpoints
+from tests.support.client.clusters import endpoints, watchers
 from tests.support.manual import ROOT, python_example
 from tests.support.polling import wait_until
 
@@ -61,3 +61,45 @@ def test_a_gevent_worker_serves_requests_and_renews_its_lease_while_it_waits_for
         finally:
             server.terminate()
             server.wait(60)
+
+
+def test_a_forkserver_pool_works_beside_an_open_cache(three, client, tmp_path):
+    client.put("config/colour", "blue")
+    script = tmp_path / "pool.py"
+    script.write_text(python_example(RECIPES, "forkserver").replace("demo:2379", ",".join(endpoints(three))))
+    assert subprocess.check_output([sys.executable, script], env=ENVIRONMENT, timeout=120) == b"[b'blue']\n"
+
+
+def test_a_starlette_service_keeps_no_watch_or_lock_of_a_disconnected_browser(three, client, tmp_path):
+    """The garbage collector is disabled, because a service with a large heap runs a full collection only rarely."""
+    source = python_example(RECIPES, "Starlette(").replace("demo:2379", ",".join(endpoints(three)))
+    (tmp_path / "service.py").write_text(
+        f"import gc\ngc.disable()\n{source}".replace('report")', 'report", ttl=600)', 1)
+    )
+
+    def send(browsers, path, method="GET", body=None):
+        connection = browsers.enter_context(closing(HTTPConnection(*listener.getsockname(), timeout=60)))
+        connection.request(method, path, body)
+        return browsers.enter_context(connection.getresponse())
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, (tmp_path / "log").open("w") as log:
+        command = [sys.executable, "-m", "uvicorn", f"--fd={listener.fileno()}", "--log-level=warning", "service:app"]
+        server = subprocess.Popen(command, cwd=tmp_path, env=ENVIRONMENT, pass_fds=[listener.fileno()], stderr=log)
+        try:
+            with ExitStack() as browsers:
+                assert send(browsers, "/colour", "PUT", b"green").read() == b"green"
+                streams = [send(browsers, "/changes") for _ in range(30)]
+                wait_until("the watches", lambda: watchers(three) == 1 + len(streams))
+                client.put("config/size", "3")
+                assert {stream.readline() for stream in streams} == {b"config/size\n"}
+                send(browsers, "/colour", "PUT", b"red").read()
+                assert send(browsers, "/report").readline() == b"started\n"
+                for _ in range(5):
+                    send(browsers, "/report")
+                wait_until("the queue", lambda: client.get_prefix("jobs/").count == 6)
+            wait_until("only the cache's watch", lambda: watchers(three) == 1)
+            wait_until("an empty queue", lambda: not client.get_prefix("jobs/"))
+        finally:
+            server.terminate()
+            server.wait(60)
+    assert not (tmp_path / "log").read_text()

@@ -32,6 +32,11 @@ def endpoints(under_test: Cluster) -> list[str]:
     return [one.endpoint for one in under_test.members]
 
 
+def watchers(under_test: Cluster) -> int:
+    """Returns the number of watches on all members."""
+    return int(sum(one.metric("etcd_debugging_mvcc_watcher_total") for one in under_test.members))
+
+
 def compact(under_test: Cluster, revision: int) -> None:
     """Compacts the cluster's history at `revision`."""
     with channel(endpoints(under_test)[0]) as connection:

@@ -1,0 +1,98 @@
+"""The lifetime of the stream behind an asynchronous iterator.
+
+A web framework cancels a handler whose client has disconnected, and never closes the iterator that the handler was
+looping over. Python has no hook for the end of an `async for` either. Each loop therefore gets its own copy of the
+iterator. Only the interpreter refers to that copy, and frees it as soon as the loop is left. Once no loop and no wait
+remains, an iterator that was never entered as a context manager suspends its stream. The next wait resumes it.
+
+An asynchronous generator would not do, because a cancelled `anext()` finishes it for all later calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Generic, Protocol, Self, TypeVar
+
+from raftkv_client.steps import Flow
+from raftkv_client.tasks import Tasks
+
+T_co = TypeVar("T_co", covariant=True)
+
+
+class Source(Protocol[T_co]):
+    """A watch, or an observer of an election."""
+
+    def next(self) -> Flow[T_co | None]: ...
+
+    def suspend(self) -> None: ...
+
+    def close(self) -> None: ...
+
+
+class _Readers(Generic[T_co]):
+    """The loops and waits that share one source."""
+
+    def __init__(self, tasks: Tasks, source: Source[T_co]) -> None:
+        self._tasks = tasks
+        self._source = source
+        self._reading = asyncio.Lock()
+        """Held by one wait at a time. A second wait on the stream would miss the events that the first has buffered."""
+        self.count = 0
+        self.is_entered = False
+
+    async def next(self) -> T_co | None:
+        self.count += 1
+        try:
+            async with self._reading:
+                return await self._tasks.run(self._source.next())
+        finally:
+            self.count -= 1
+
+    def leave(self) -> None:
+        self.count -= 1
+        if not self.count and not self.is_entered:
+            self._source.suspend()
+
+
+def _when_freed(subject: object, tasks: Tasks, callback: Callable[[], None]) -> None:
+    """Schedules `callback` on the event loop once `subject` is freed, which can happen in any thread."""
+
+    def schedule() -> None:
+        if tasks.event_loop is None:  # No stream exists yet.
+            callback()
+        else:
+            with suppress(RuntimeError):  # The event loop is closed.
+                tasks.event_loop.call_soon_threadsafe(callback)
+
+    weakref.finalize(subject, schedule).atexit = False
+
+
+class StreamIterator(Generic[T_co]):
+    """An asynchronous iterator that holds a stream only while the application can still read from it."""
+
+    def __init__(self, tasks: Tasks, source: Source[T_co]) -> None:
+        self._tasks = tasks
+        self._readers = _Readers(tasks, source)
+        self._original: Self | None = None
+        """In a loop's copy, the iterator that the application has created. Freeing that iterator closes the source."""
+        _when_freed(self, tasks, source.close)
+
+    def __aiter__(self) -> Self:
+        own = copy.copy(self)
+        own._original = self
+        self._readers.count += 1
+        _when_freed(own, self._tasks, self._readers.leave)
+        return own
+
+    async def __anext__(self) -> T_co:
+        try:
+            item = await self._readers.next()
+        finally:
+            del self  # The traceback of a cancellation would keep the iterator until the next garbage collection.
+        if item is None:
+            raise StopAsyncIteration
+        return item
