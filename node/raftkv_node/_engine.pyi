@@ -39,6 +39,7 @@ EV_HTTP: int  # (kind, call_id, method: str, path_with_query: str, body: bytes, 
 EV_PEER_UP: int  # (kind, link_id, hello_reply)
 EV_PEER_REJECTED: int  # (kind, link_id, reason): the peer rejected this side's hello; the engine retries with backoff
 EV_PEER_DOWN: int  # (kind, link_id): only follows EV_PEER_UP; the engine reconnects automatically
+EV_PEER_DIAL_FAILED: int  # (kind, link_id): the first failed attempt since the link was created, up or rejected
 EV_PEER_INBOUND: int  # (kind, inbound_id, hello, remote_address): answer with peer_accept or peer_reject
 EV_PEER_INBOUND_CLOSED: int  # (kind, inbound_id): also emitted after peer_reject
 EV_CALL_ENDED: int
@@ -196,7 +197,8 @@ class Engine:
         handshake_timeout_seconds: the timeout for the TLS handshake, the HTTP/2 preface, the head and body of an
             HTTP/1.1 request, and a peer's hello.
         idle_http1_timeout_seconds: an HTTP/1.1 keep-alive connection is closed after this time without a request.
-        peer_backoff_*: the bounds of the jittered exponential backoff between attempts to connect a link.
+        peer_backoff_*: the bounds of the jittered exponential backoff between attempts to connect a link, and between
+            lookups of its host name. A closed port is dialed at least every 200 ms.
         capture_metadata: the lower-case names of the request headers to pass to Python. The first value of each is
             passed as raw bytes, so values of "-bin" headers stay in base64. ":common-name" is not a real header. See
             tell_common_names(). Neither is ":timeout" followed by a method's path. Its value is the number of
@@ -385,7 +387,7 @@ class Engine:
         """Connects a link to a peer and keeps reconnecting it until peer_disconnect.
 
         The caller chooses `link_id`, which must be below 2**32. Inbound IDs are above that range. `host` is an address,
-        or a name that is resolved again for each attempt, outside the I/O thread. `hello` is sent first on each
+        or a name that is resolved again after failures, outside the I/O thread. `hello` is sent first on each
         connection. The hello and the reply to it are each limited to 65,536 bytes. Raises ValueError if the link
         already exists.
         """
@@ -425,7 +427,7 @@ class Engine:
         """
 
     def peer_dial_error(self, link_id: int) -> str | None:
-        """Returns why the last connection attempt of an outbound link failed. A failed attempt raises no event.
+        """Returns why the last connection attempt of an outbound link failed.
 
         The text begins with the step that failed: "lookup HOST", "dial tcp ADDRESS" or "handshake with ADDRESS". It is
         empty if the other side accepted or rejected the hello. Returns None for an unknown link, and until the first

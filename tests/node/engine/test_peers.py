@@ -18,6 +18,7 @@ from tests.support.engine.harness import Harness, wait_for
 from tests.support.machine import free_ports
 
 PREFACE = b"RKVLINK\x01"
+SYN_SENT = "02"
 
 
 def crc32c(data: bytes) -> int:
@@ -341,3 +342,57 @@ def test_an_untrusted_certificate_is_reported_as_a_tls_error(node: Callable[...,
     other_ca = native.TlsConfig(ca_file=CertificateAuthority(tmp_path, "other").file)
     a.engine.peer_connect(1, "127.0.0.1", b.port, b"a", other_ca)
     _await_dial_error(a, f"handshake with 127.0.0.1:{b.port}: tls: ")
+
+
+def test_a_closed_connection_is_redialed_without_a_backoff(launch: Callable[..., Harness], node) -> None:
+    a, b = launch(peer_backoff_min_seconds=0.5, peer_backoff_max_seconds=3600).start(grpc=False), node()
+    link(a, b)
+    time.sleep(0.5)
+    attempts = a.stat("peer_connects")
+    b.close()
+    a.event(native.EV_PEER_DOWN)
+    assert a.event(native.EV_PEER_DIAL_FAILED) == (native.EV_PEER_DIAL_FAILED, 1)
+    wait_for(lambda: a.stat("peer_connects") > attempts + 3, "further attempts")
+    assert len(a.of(native.EV_PEER_DIAL_FAILED)) == 1, "only the first failure raises an event"
+
+
+def test_a_reset_connection_to_a_living_peer_is_no_failed_dial(node: Callable[..., Harness]) -> None:
+    a, b = node(), node()
+    link(a, b)
+    for number in range(1, 4):
+        b.engine.peer_disconnect(b.event(native.EV_PEER_INBOUND, number)[1])
+        a.event(native.EV_PEER_UP, number + 1)
+    assert a.of(native.EV_PEER_DIAL_FAILED) == []
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_only_a_closed_port_is_redialed_within_the_backoff(launch: Callable[..., Harness], node, host: str) -> None:
+    a, (port,) = launch(peer_backoff_min_seconds=3600, peer_backoff_max_seconds=3600).start(grpc=False), free_ports(1)
+    a.engine.peer_connect(1, host, port, b"a")
+    wait_for(lambda: a.stat("peer_connects") > 3, "some attempts")
+    b = launch()
+    b.accept_hello = lambda hello: False
+    b.engine.listen_peer("127.0.0.1", port)
+    b.start(grpc=False)
+    a.event(native.EV_PEER_REJECTED)
+    time.sleep(0.5)
+    assert len(a.of(native.EV_PEER_REJECTED)) == 1
+
+
+def test_a_host_that_has_dropped_packets_is_probed_with_new_sockets(node: Callable[..., Harness]) -> None:
+    """A listener with a full backlog drops packets. A socket that waits for the kernel's next SYN keeps its port."""
+    a = node(handshake_timeout_seconds=600)
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as listener:
+        port = listener.getsockname()[1]
+        with socket.create_connection(("127.0.0.1", port)):
+            a.engine.peer_connect(1, "127.0.0.1", port, b"a")
+            sources: set[str] = set()
+
+            def has_probed() -> bool:
+                sockets = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
+                sources.update(row[1] for row in sockets if row[2].endswith(f":{port:04X}") and row[3] == SYN_SENT)
+                return len(sources) > 3
+
+            wait_for(has_probed, "several probes")
+    node(port)
+    a.event(native.EV_PEER_UP)

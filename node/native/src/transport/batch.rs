@@ -32,6 +32,7 @@ kinds!(
     EV_PEER_INBOUND = 10,
     EV_PEER_INBOUND_CLOSED = 11,
     EV_CALL_ENDED = 12,
+    EV_PEER_DIAL_FAILED = 13,
 );
 
 /// The unary calls, events and peer frames that arrived since the last poll. `_engine.pyi` describes the fields.
@@ -189,6 +190,7 @@ fn event_to_python<'py>(
         Event::PeerRejected { link, reason } => {
             (EV_PEER_REJECTED, link, bytes(&reason)).into_bound_py_any(py)
         }
+        Event::PeerDialFailed { link } => (EV_PEER_DIAL_FAILED, link).into_bound_py_any(py),
         Event::PeerDown { link } => (EV_PEER_DOWN, link).into_bound_py_any(py),
         Event::PeerInbound {
             link,

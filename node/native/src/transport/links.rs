@@ -1,16 +1,25 @@
 //! Connects and reconnects outbound peer links.
 //!
-//! An IP address is dialed immediately. A host name is resolved again for each attempt, because its addresses can
-//! change. A short-lived thread does that, because resolution blocks. A link has at most one attempt or connection at a
-//! time. `attempt` numbers the attempts, so that a late timer or resolver result is recognized.
+//! An IP address is dialed immediately. A short-lived thread resolves a host name, because resolution blocks. A link has
+//! at most one attempt or connection at a time. `attempt` numbers the attempts, so that a late timer or resolver result
+//! is recognized.
 //!
-//! A failed attempt raises no event, because the link's state does not change. Python polls for its error.
+//! | what happened | next attempt |
+//! | --- | --- |
+//! | an established connection closed | at once, because its result shows whether the peer has exited |
+//! | no process answered | within [`MAX_REDIAL_DELAY`] |
+//! | the host drops all packets | as soon as a probe shows that it responds again |
+//! | the hello, the TLS handshake or the lookup failed | after an exponential backoff |
+//!
+//! A host name is resolved at most once per backoff, so a peer that is down for days causes few lookups.
+//!
+//! Only the first failed attempt in a row raises an event. Python polls for the latest error.
 
 use super::failures::{Reporter, Side};
-use super::peer::{self, Peer};
+use super::peer::{self, Ending, Peer};
 use super::reactor::{Conn, Reactor, Slot, FIRST_INBOUND};
 use super::serve::World;
-use super::shared::{add, lock, Command, Event, LinkGauge, PeerTarget};
+use super::shared::{add, lock, Command, Config, Event, LinkGauge, PeerTarget};
 use super::sock::{self, Sock};
 use super::stream::Stream;
 use super::wheel::Timer;
@@ -18,6 +27,11 @@ use mio::net::TcpStream;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A peer that starts on an outdated disk may know no address to dial, so this side must reach it before it serves.
+/// Together with the timer's resolution, this is less than 200 ms.
+const MAX_REDIAL_DELAY: Duration = Duration::from_millis(180);
 
 /// The target and the connection state of an outbound link.
 pub(super) struct Link {
@@ -26,41 +40,99 @@ pub(super) struct Link {
     pub(super) connection: Option<usize>,
     /// Number of the current attempt. Timers and resolver results of earlier attempts are ignored.
     pub(super) attempt: u64,
-    pub(super) failures: u32,
+    /// Attempts that have failed since the link was last up.
+    failures: u32,
+    /// Selects the address, and TLS or plaintext. It advances only after a failure, so that a redial does not fail
+    /// merely because it tries another address than the one that worked.
+    choice: u32,
+    /// The result of the last lookup. It is used until `lookup_due`.
+    addresses: Vec<SocketAddr>,
+    lookup_due: Instant,
+    dialed_at: Instant,
+    is_failure_reported: bool,
+    /// A second socket that tests whether a silent host responds again.
+    probe: Option<TcpStream>,
+}
+
+impl Link {
+    pub(super) fn new(target: Arc<PeerTarget>, gauge: Arc<LinkGauge>, now: Instant) -> Self {
+        Link {
+            target,
+            gauge,
+            connection: None,
+            attempt: 0,
+            failures: 0,
+            choice: 0,
+            addresses: Vec::new(),
+            lookup_due: now,
+            dialed_at: now,
+            is_failure_reported: false,
+            probe: None,
+        }
+    }
+
+    /// The address of the current attempt. Each attempt uses one address, in round-robin order.
+    fn address(&self) -> SocketAddr {
+        self.addresses[self.choice as usize % self.addresses.len()]
+    }
+
+    fn backoff(&self, config: &Config) -> Duration {
+        config
+            .peer_backoff_min
+            .saturating_mul(1 << self.failures.min(16))
+            .min(config.peer_backoff_max)
+    }
 }
 
 impl Reactor {
-    pub(super) fn outbound_lost(&mut self, id: u64, was_up: bool) {
+    pub(super) fn outbound_lost(&mut self, id: u64, ending: Ending) {
         let Some(link) = self.links.get_mut(&id) else {
             return;
         };
         link.connection = None;
-        if was_up {
-            link.failures = 0;
-            self.w.inbox.push(Event::PeerDown { link: id });
+        link.probe = None;
+        if ending != Ending::WasUp {
+            return self.retry_after_failure(id, ending);
         }
-        self.retry_later(id);
+        link.failures = 0;
+        link.is_failure_reported = false;
+        link.attempt += 1;
+        self.w.inbox.push(Event::PeerDown { link: id });
+        // A peer that closes each connection immediately must not cause a busy loop.
+        let earliest = link.dialed_at + self.w.shared.config.peer_backoff_min;
+        if self.w.now >= earliest {
+            return self.connect(id);
+        }
+        let attempt = link.attempt;
+        self.w
+            .wheel
+            .set(earliest, Timer::Link { link: id, attempt });
     }
 
     /// Records the error of an attempt that created no connection, and schedules the next attempt.
-    fn attempt_failed(&mut self, id: u64, error: String) {
+    fn attempt_failed(&mut self, id: u64, ending: Ending, error: String) {
         if let Some(link) = self.links.get(&id) {
             *lock(&link.gauge.dial_error) = Some(error);
         }
-        self.retry_later(id);
+        self.retry_after_failure(id, ending);
     }
 
-    pub(super) fn retry_later(&mut self, id: u64) {
-        let config = &self.w.shared.config;
+    fn retry_after_failure(&mut self, id: u64, ending: Ending) {
         let Some(link) = self.links.get_mut(&id) else {
             return;
         };
+        let is_dial_failure = ending != Ending::Rejected;
+        if is_dial_failure && !link.is_failure_reported {
+            self.w.inbox.push(Event::PeerDialFailed { link: id });
+        }
+        link.is_failure_reported = is_dial_failure;
+        let mut full = link.backoff(&self.w.shared.config);
+        if ending == Ending::Unanswered {
+            full = full.min(MAX_REDIAL_DELAY);
+        }
         link.attempt += 1;
-        let full = config
-            .peer_backoff_min
-            .saturating_mul(1 << link.failures.min(16))
-            .min(config.peer_backoff_max);
-        link.failures += 1;
+        link.failures = link.failures.saturating_add(1);
+        link.choice = link.choice.wrapping_add(1);
         // xorshift64 is random enough for jitter.
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
@@ -72,8 +144,43 @@ impl Reactor {
             .set(self.w.now + delay, Timer::Link { link: id, attempt });
     }
 
-    /// Starts a connection attempt. An IP address is dialed immediately, and a host name is first resolved on a
-    /// separate thread.
+    /// Handles a link's timer, which starts the next attempt or checks on the current one.
+    pub(super) fn link_timer(&mut self, id: u64, attempt: u64) {
+        match self.links.get(&id).filter(|link| link.attempt == attempt) {
+            Some(&Link {
+                connection: Some(token),
+                ..
+            }) => self.probe_silent_host(id, token),
+            Some(_) => self.attempt(id),
+            None => {}
+        }
+    }
+
+    /// Abandons an attempt to which the host has not responded, once a newer socket gets a response.
+    ///
+    /// The kernel repeats an unanswered SYN only after seconds. A shorter timeout would cut off distant peers instead.
+    fn probe_silent_host(&mut self, id: u64, token: usize) {
+        let (Some(link), Some(slot)) = (self.links.get_mut(&id), self.conns.get(token)) else {
+            return;
+        };
+        let probe = link.probe.take();
+        if !matches!(&slot.conn, Conn::Peer(peer) if peer.is_connecting()) {
+            return;
+        }
+        let has_response =
+            |probe: TcpStream| probe.peer_addr().is_ok() || !matches!(probe.take_error(), Ok(None));
+        if probe.is_some_and(has_response) {
+            return self.close(token);
+        }
+        link.probe = TcpStream::connect(link.address()).ok();
+        let timer = Timer::Link {
+            link: id,
+            attempt: link.attempt,
+        };
+        self.w.wheel.set(self.w.now + MAX_REDIAL_DELAY, timer);
+    }
+
+    /// Starts a connection attempt. A host name is first resolved on a separate thread, if a lookup is due.
     pub(super) fn attempt(&mut self, id: u64) {
         let Some(link) = self.links.get_mut(&id) else {
             return;
@@ -82,8 +189,11 @@ impl Reactor {
         let target = link.target.clone();
         let literal = target.host.trim_start_matches('[').trim_end_matches(']');
         if let Ok(ip) = literal.parse::<IpAddr>() {
-            let round = link.failures;
-            return self.connect(id, SocketAddr::new(ip, target.port), round);
+            link.addresses = vec![SocketAddr::new(ip, target.port)];
+            return self.connect(id);
+        }
+        if !link.addresses.is_empty() && self.w.now < link.lookup_due {
+            return self.connect(id);
         }
         let (shared, attempt) = (self.w.shared.clone(), link.attempt);
         let resolve = move || {
@@ -104,16 +214,23 @@ impl Reactor {
         }
     }
 
-    /// Dials `address` for link `id`. `round` is the number of times that all of the target's addresses have already
-    /// failed.
-    fn connect(&mut self, id: u64, address: SocketAddr, round: u32) {
+    /// Dials the current address of link `id`.
+    fn connect(&mut self, id: u64) {
         let Some(link) = self.links.get_mut(&id) else {
             return;
         };
-        let target = link.target.clone();
+        let (target, address) = (link.target.clone(), link.address());
+        let round = link.choice as usize / link.addresses.len();
+        link.dialed_at = self.w.now;
         let tcp = match TcpStream::connect(address) {
             Ok(tcp) => tcp,
-            Err(error) => return self.attempt_failed(id, format!("dial tcp {address}: {error}")),
+            Err(error) => {
+                return self.attempt_failed(
+                    id,
+                    Ending::Unanswered,
+                    format!("dial tcp {address}: {error}"),
+                )
+            }
         };
         sock::tune(&tcp, Some(peer::USER_TIMEOUT));
         let tls = match &target.tls {
@@ -123,8 +240,11 @@ impl Reactor {
             Some(tls) => match tls.connect() {
                 Ok(session) => Some(session),
                 Err(error) => {
-                    return self
-                        .attempt_failed(id, format!("handshake with {address}: tls: {error}"))
+                    return self.attempt_failed(
+                        id,
+                        Ending::Failed,
+                        format!("handshake with {address}: tls: {error}"),
+                    )
                 }
             },
         };
@@ -139,6 +259,11 @@ impl Reactor {
         let token = entry.key();
         let gauge = link.gauge.clone();
         link.connection = Some(token);
+        let timer = Timer::Link {
+            link: id,
+            attempt: link.attempt,
+        };
+        self.w.wheel.set(self.w.now + MAX_REDIAL_DELAY, timer);
         let peer = Peer::outbound(
             token,
             self.serial,
@@ -179,20 +304,24 @@ impl Reactor {
     }
 
     pub(super) fn resolved(&mut self, id: u64, attempt: u64, found: io::Result<Vec<SocketAddr>>) {
-        let Some(link) = self.links.get(&id).filter(|link| link.attempt == attempt) else {
+        let Some(link) = self
+            .links
+            .get_mut(&id)
+            .filter(|link| link.attempt == attempt)
+        else {
             return;
         };
+        link.addresses.clear();
         let cause = match found {
             Ok(addresses) if addresses.is_empty() => "no such host".into(),
             Ok(addresses) => {
-                // Each attempt uses one address, in round-robin order.
-                let (failures, count) = (link.failures, addresses.len());
-                let address = addresses[failures as usize % count];
-                return self.connect(id, address, failures / count as u32);
+                link.addresses = addresses;
+                link.lookup_due = self.w.now + link.backoff(&self.w.shared.config).mul_f64(0.75);
+                return self.connect(id);
             }
             Err(error) => error.to_string(),
         };
         let error = format!("lookup {}: {cause}", link.target.host);
-        self.attempt_failed(id, error);
+        self.attempt_failed(id, Ending::Failed, error);
     }
 }

@@ -16,7 +16,7 @@
 //! A wrong preface, a wrong checksum or an oversized frame closes the connection. The checksum protects against faulty
 //! middleboxes and memory. Protection against attackers requires TLS.
 //!
-//! A link outlives its connections. The connecting side reconnects with exponential backoff and jitter until the link
+//! A link outlives its connections. The connecting side reconnects until the link
 //! is removed. Frames that are queued when a connection closes are dropped, and never sent on the next connection.
 
 use super::serve::World;
@@ -98,6 +98,18 @@ enum Stage {
     Closing,
 }
 
+/// How an outbound connection has ended, which decides when the link is dialed again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    WasUp,
+    /// No process has answered: the port is closed, the host is silent, or a proxy has no backend.
+    Unanswered,
+    /// The other side has rejected the hello.
+    Rejected,
+    /// Any other failure, such as a TLS error.
+    Failed,
+}
+
 /// One connection of a link.
 pub struct Peer {
     pub serial: u64,
@@ -108,6 +120,8 @@ pub struct Peer {
     stage: Stage,
     buf: Vec<u8>,
     hello_received: bool,
+    /// The other side has rejected the hello or failed the TLS handshake, if that is known.
+    refusal: Option<Ending>,
     gauge: Arc<LinkGauge>,
     /// Bytes that are queued on the socket and still counted in the gauge.
     counted: usize,
@@ -176,6 +190,7 @@ impl Peer {
             },
             buf: Vec::new(),
             hello_received: false,
+            refusal: None,
             gauge,
             counted: 0,
             deadline: Some(deadline),
@@ -185,6 +200,21 @@ impl Peer {
 
     pub fn source(&mut self) -> &mut dyn mio::event::Source {
         self.sock.stream.source()
+    }
+
+    pub fn is_connecting(&self) -> bool {
+        self.stage == Stage::Connecting
+    }
+
+    /// Classifies an outbound connection that is being closed.
+    pub fn ending(&self) -> Ending {
+        let has_tls_peer = self.sock.is_tls_established();
+        match self.refusal {
+            _ if self.announced => Ending::WasUp,
+            Some(ending) => ending,
+            None if has_tls_peer => Ending::Failed,
+            None => Ending::Unanswered,
+        }
     }
 
     /// Records why an outbound connection ends before the reply to its hello. Does nothing for other connections.
@@ -198,6 +228,7 @@ impl Peer {
     }
 
     fn protocol_violated(&mut self, reason: &str) {
+        self.refusal = Some(Ending::Failed);
         self.dial_failed(reason);
         self.sock.report(reason.into());
     }
@@ -261,7 +292,12 @@ impl Peer {
                 ended @ (Ok(Got::End) | Err(_)) => {
                     match ended {
                         Ok(_) => self.dial_failed("the other side closed the connection"),
-                        Err(error) => self.dial_failed(error),
+                        Err(error) => {
+                            if error.kind() == ErrorKind::InvalidData {
+                                self.refusal = Some(Ending::Failed);
+                            }
+                            self.dial_failed(error)
+                        }
                     }
                     let _ = self.sock.flush();
                     return None;
@@ -374,6 +410,7 @@ impl Peer {
                 true
             }
             Some((0, reason)) => {
+                self.refusal = Some(Ending::Rejected);
                 w.inbox.push(Event::PeerRejected {
                     link: self.link,
                     reason: reason.to_vec(),

@@ -446,7 +446,7 @@ impl Reactor {
                 sub(&shared.counters.peer_connections, 1);
                 let link = peer.link;
                 if peer.outbound {
-                    self.outbound_lost(link, peer.announced);
+                    self.outbound_lost(link, peer.ending());
                 } else {
                     self.inbound.remove(&link);
                     lock(&shared.links).remove(&link);
@@ -538,14 +538,8 @@ impl Reactor {
                 target,
                 gauge,
             } => {
-                let new = Link {
-                    target,
-                    gauge,
-                    connection: None,
-                    attempt: 0,
-                    failures: 0,
-                };
-                self.links.insert(link, new);
+                self.links
+                    .insert(link, Link::new(target, gauge, self.w.now));
                 self.attempt(link);
             }
             Command::PeerResolved {
@@ -644,11 +638,7 @@ impl Reactor {
                 };
                 self.apply_disposition(token, disposition);
             }
-            Timer::Link { link, attempt } => {
-                if self.links.get(&link).is_some_and(|l| l.attempt == attempt) {
-                    self.attempt(link);
-                }
-            }
+            Timer::Link { link, attempt } => self.link_timer(link, attempt),
             Timer::Accept => {
                 self.accept_due = false;
                 (0..self.listeners.len()).for_each(|i| self.accept(i));

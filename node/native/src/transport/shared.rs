@@ -209,6 +209,9 @@ pub enum Event {
     PeerDown {
         link: u64,
     },
+    PeerDialFailed {
+        link: u64,
+    },
     PeerInbound {
         link: u64,
         hello: Vec<u8>,

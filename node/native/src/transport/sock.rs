@@ -105,6 +105,10 @@ impl Sock {
         self.tls.as_ref().is_some_and(|tls| !tls.is_established())
     }
 
+    pub fn is_tls_established(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.is_established())
+    }
+
     pub fn alpn_is_h2(&self) -> bool {
         self.tls
             .as_ref()

@@ -1,7 +1,6 @@
 """Reports the peers to which this member cannot connect, with the address and the error.
 
-The engine retries a link several times per second and keeps only the last error. This module polls for that error, so a
-failed attempt has no effect on routing or on Raft.
+The engine retries a link several times per second and keeps only the last error. This module polls for that error.
 """
 
 from __future__ import annotations

@@ -56,6 +56,7 @@ _PEER_EVENTS: Final = (
     _engine.EV_PEER_INBOUND_CLOSED,
     _engine.EV_PEER_UP,
     _engine.EV_PEER_DOWN,
+    _engine.EV_PEER_DIAL_FAILED,
     _engine.EV_PEER_REJECTED,
 )
 
