@@ -49,7 +49,7 @@ def test_seeds_cover_crash_points_membership_changes_and_reads() -> None:
     points: dict[str, int] = {}
     crashed_at: set[str] = set()
     totals = {"crashes": 0, "changes_made": 0, "reads_served": 0, "reads_failed": 0, "acknowledged": 0}
-    for seed in range(60, 68):
+    for seed in range(60, 72):
         world = run(seed)
         for point, count in world.points.items():
             points[point] = points.get(point, 0) + count
