@@ -94,9 +94,18 @@ def _restart_one(trial: Trial, *, leader: bool = False, grpcio: bool = False) ->
         time.sleep(_RECONNECT_SECONDS)
 
 
-def _reset(trial: Trial) -> None:
-    member, connections = trial.followers[0], 0
-    with trial.load([member]):
+def _restart_beside_dead_member(trial: Trial) -> None:
+    dead, member = trial.followers
+    dead.kill()
+    with trial.load([trial.leader], "-reconnect=20ms"):
+        member.stop()
+        member.start()
+        _wait_healthy(member, trial.leader)
+
+
+def _reset(trial: Trial, *, leader: bool = False) -> None:
+    member, connections = trial.leader if leader else trial.followers[0], 0
+    with trial.load([trial.followers[0]]):
         for _ in range(_RESETS):
             connections += member.reset_peer_connections()
             time.sleep(_RESET_INTERVAL_SECONDS)
@@ -178,10 +187,13 @@ EVENTS = {
     "kill-leader": Event("the leader of three is killed", _lose_leader, 3),
     "kill-leader-5": Event("the leader of five is killed", _lose_leader, 3, members=5),
     "freeze-leader": Event("the leader freezes", partial(_lose_leader, number=signal.SIGSTOP), 3),
+    "freeze-leader-5": Event("the leader of five freezes", partial(_lose_leader, number=signal.SIGSTOP), 3, members=5),
     "stop-leader": Event("the leader restarts after SIGTERM", partial(_restart_one, leader=True), 2),
     "stop-follower": Event("a follower restarts after SIGTERM", _restart_one, 2),
     "stop-grpcio": Event("the only endpoint of plain grpcio restarts", partial(_restart_one, grpcio=True), 3),
     "reset": Event(f"a follower's peer connections are reset {_RESETS} times", _reset),
+    "reset-leader": Event(f"the leader's peer connections are reset {_RESETS} times", partial(_reset, leader=True)),
+    "second-member": Event("a member restarts while another of three is down", _restart_beside_dead_member),
     "lone-member": Event("a lone member is killed and restarts", _restart_all, 3, members=1),
     "whole-cluster": Event("all members are killed and restart", _restart_all, 3),
     "no-peers": Event("a restarted member cannot reach its peers", _return_without_peers),
