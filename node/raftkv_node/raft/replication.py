@@ -244,12 +244,6 @@ class Replication(Core):
         if message.flags & REJECT:
             self._handle_rejection(message, progress)
             return
-        if message.index > self._log.last_index:
-            detail = (
-                f"{message.sender:x} acknowledges {message.index}, but the leader's last index is "
-                f"{self._log.last_index}"
-            )
-            raise InvariantViolation(Invariant.LEADER_APPEND_ONLY, detail)
         progress.eager = bool(message.flags & EAGER)
         advanced = progress.advance_match(message.index)
         if progress.state is SNAPSHOT and self._follows_log(progress):

@@ -65,6 +65,10 @@ class SimPeers:
         member, life = connection
         self._node.world.post(self._node.id, member, "peer_response", life, request_id, status, message)
 
+    def is_gone(self, member: int) -> bool:
+        """A redial fails if the peer's process has exited."""
+        return member not in self.connected and not self._node.world.nodes[member].up
+
     def link_ids(self) -> dict[int, int]:
         return {}
 

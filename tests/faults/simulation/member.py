@@ -62,6 +62,7 @@ class SimulatedWorld(Protocol):
 
     setup: Any
     checks: Any
+    nodes: Any
     raft_class: Callable[..., Raft]
     replica_class: type[Replica]
     store_class: type[SimStore]

@@ -37,13 +37,99 @@ def test_a_write_to_an_exited_leader_succeeds_before_the_election_timeout(member
     Stage(script, members).run()
 
 
-def test_a_lone_member_serves_without_an_election_timeout() -> None:
+def test_m5_a_restarted_lone_member_serves_only_after_an_election_timeout() -> None:
     def script(stage: Stage) -> None:
         stage.crash(stage.leader, 1)
         stage.wait(0.1)
-        assert stage.write(stage.leader).response
+        write = send_put(stage, stage.leader)
+        stage.wait(0.7)
+        assert not write.responses
+        stage.wait(1.5)
+        assert write.response
 
     Stage(script, 1).run()
+
+
+def term_of(stage: Stage) -> int:
+    return max(node.raft.term for node in stage.nodes.values() if node.up)
+
+
+@pytest.mark.parametrize("members", [3, 5])
+def test_a_silent_leader_is_replaced_in_one_term_after_one_election_timeout(members: int) -> None:
+    def script(stage: Stage) -> None:
+        for _ in range(5):
+            (leader,), term = stage.leaders(), term_of(stage)
+            stage.groups = [{leader.id}, stage.nodes.keys() - {leader.id}]
+            stage.wait(0.75)
+            assert term_of(stage) == term
+            stage.wait(0.45)
+            assert [node.raft.term for node in stage.leaders() if node is not leader] == [term + 1]
+            stage.groups = []
+            stage.wait(0.5 + stage.rng.random())
+
+    Stage(script, members).run()
+
+
+@pytest.mark.parametrize("members", [3, 5])
+def test_a_restart_of_all_members_costs_no_election_timeout(members: int) -> None:
+    def script(stage: Stage) -> None:
+        for node in stage.nodes.values():
+            stage.crash(node, 1)
+        stage.wait(0.8)
+        assert stage.leaders()
+
+    Stage(script, members).run()
+
+
+def test_resetting_all_connections_of_a_healthy_leader_causes_no_election() -> None:
+    def script(stage: Stage) -> None:
+        term = term_of(stage)
+        for _ in range(10):
+            for node in stage.followers:
+                stage.reset_connections(stage.leader, node)
+            stage.wait(0.57)
+        assert term_of(stage) == term
+
+    Stage(script).run()
+
+
+def stall_disks(stage: Stage, *nodes) -> None:
+    for node in nodes:
+        node.is_stalled = True
+    send_put(stage, stage.leader)
+
+
+def on_disks(stage: Stage) -> Stage:
+    stage.features.medium_of = lambda _member: "disk"
+    return stage
+
+
+@pytest.mark.parametrize("unreachable", [0, 1])
+def test_a_stalled_leader_that_reaches_only_one_follower_is_replaced(unreachable: int) -> None:
+    def script(stage: Stage) -> None:
+        leader, follower = stage.leader, stage.followers[unreachable]
+        stage.cuts |= {(leader.id, follower.id), (follower.id, leader.id)}
+        stall_disks(stage, leader)
+        stage.wait(7)
+        assert all(stage.write(node).response for node in stage.followers)
+        leader.is_stalled = False
+
+    on_disks(Stage(script)).run()
+
+
+@pytest.mark.parametrize("members", [3, 5])
+@pytest.mark.parametrize("is_leader_stalled", [False, True])
+def test_a_majority_of_stalled_disks_causes_no_repeated_elections(members: int, is_leader_stalled: bool) -> None:
+    def script(stage: Stage) -> None:
+        term = term_of(stage)
+        stalled = [stage.leader] * is_leader_stalled + stage.followers
+        stall_disks(stage, *stalled[: members // 2 + 1])
+        stage.wait(20)
+        assert term_of(stage) == term
+        for node in stalled:
+            node.is_stalled = False
+
+    on_disks(Stage(script, members)).run()
 
 
 def test_m16_a_reset_at_any_moment_fails_no_call_and_doubles_no_write() -> None:
@@ -106,7 +192,8 @@ def test_m20_a_held_login_can_be_retried_after_a_leader_change() -> None:
     def script(stage: Stage) -> None:
         node, downloading = restart_behind(stage)
         with downloading:
-            stage.wait(3)
+            while node.member.conditions.refusal is not CATCH_UP_PENDING:
+                stage.wait(0.1)
             login = send(stage, node, Method.AUTHENTICATE, rpc_pb2.AuthenticateRequest(name="root"))
             stage.wait(0.2)
             node.raft.served_index = 0  # A new leader has announced no index yet.

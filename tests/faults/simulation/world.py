@@ -183,6 +183,12 @@ class World:
             raise Violation(error.name.name, f"{error.detail} at {node.id}") from error
         except LostLogError as error:
             raise Violation("M15_LOST_LOG", str(error)) from error
+        if node.up and node.raft.contradictions:
+            self.contradicted(node, *node.raft.contradictions[0])
+
+    def contradicted(self, node: SimNode, sender: int, detail: str) -> None:
+        """Fails the run, because a member ignores only a message that no correct peer sends."""
+        raise Violation("ELECTION_SAFETY", f"{detail} at {node.id}")
 
     def act_in(self, node: SimNode, incarnation: int, action: Callable[..., None], arguments: tuple[Any, ...]) -> None:
         if node.incarnation == incarnation:

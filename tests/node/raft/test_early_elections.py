@@ -1,4 +1,4 @@
-"""Elections that start because the leader's connections have closed, and members that are stopping."""
+"""Ordered pre-votes after a leader's exit, silence or stall and at a start, and members that are stopping."""
 
 from __future__ import annotations
 
@@ -108,4 +108,75 @@ def test_a_stopping_member_campaigns_neither_on_request_nor_after_the_timeout() 
     world.nodes[2].raft.stopping = world.nodes[3].raft.stopping = True
     run(world, "transfer 1 2")
     run(world, "isolate 1", "elapse 30", "campaign 3")
+    assert views(world) == {(1, 1)}
+
+
+@pytest.mark.parametrize("voters", [3, 5])
+def test_a_silent_leader_is_replaced_in_one_term_when_its_lease_ends_in_any_order(voters: int) -> None:
+    for order in itertools.permutations(range(2, voters + 1)):
+        world = led_by_first(voters)
+        for follower in order:
+            world.nodes[follower].raft._election_timeout = 10  # The worst draw, which would split the vote.
+        run(world, "isolate 1", *(f"tick {follower} times=9" for follower in order))
+        assert views(world) == {(1, 1)}
+        for follower in order:
+            run(world, f"tick {follower}")
+        assert views(world) == {(2, 2)}
+
+
+def test_a_leader_that_is_heard_in_the_last_tick_of_its_lease_stays() -> None:
+    world = led_by_first(3)
+    for _ in range(5):
+        run(world, "tick 2 3 times=9")
+        run(world, "tick 1")
+    assert views(world) == {(1, 1)}
+
+
+def restart(world: World, *members: int) -> None:
+    for member in members:
+        run(world, f"crash {member}", f"restart {member}")
+        world.nodes[member].raft.seek_leader()
+
+
+@pytest.mark.parametrize("voters", [2, 3, 5])
+def test_restarted_voters_elect_a_leader_at_their_first_tick(voters: int) -> None:
+    world = led_by_first(voters)
+    restart(world, *world.nodes)
+    run(world, "elapse 1")
+    assert views(world) == {(2, 1)}
+
+
+def test_a_restarted_voter_with_a_shorter_log_prompts_a_waiting_pre_candidate() -> None:
+    world = led_by_first(3)
+    run(world, "isolate 2", "propose 1 x")
+    run(world, "crash 1", "crash 2", "heal", "tick 3 times=20")
+    assert world.nodes[3].raft.role is Role.PRE_CANDIDATE
+    run(world, "restart 2")
+    world.nodes[2].raft.seek_leader()
+    run(world, "tick 2 times=2")
+    assert world.nodes[3].raft.is_leader
+
+
+def test_a_restarted_follower_does_not_disturb_a_healthy_leader() -> None:
+    world = led_by_first(3)
+    restart(world, 2)
+    run(world, "tick 2 times=5")
+    run(world, "elapse 30")
+    assert views(world) == {(1, 1)}
+
+
+def test_m5_a_restarted_only_voter_does_not_start_early() -> None:
+    world = led_by_first(1)
+    restart(world, 1)
+    run(world, "elapse 9")
+    assert not world.nodes[1].raft.is_leader
+
+
+@pytest.mark.parametrize(("voters", "stalled"), [(3, (1, 2)), (3, (2, 3)), (5, (1, 2, 3)), (5, (3, 4, 5))])
+def test_a_majority_of_stalled_disks_causes_no_election(voters: int, stalled: tuple[int, ...]) -> None:
+    world = led_by_first(voters)
+    world.nodes[1].raft.commits_stalled = True
+    for member in stalled:
+        world.nodes[member].raft.storage_stalled = True
+    run(world, "elapse 100")
     assert views(world) == {(1, 1)}

@@ -18,7 +18,7 @@ from dataclasses import replace
 from functools import partial
 from queue import Full
 from types import MappingProxyType
-from typing import Protocol
+from typing import Final, Protocol
 
 from raftkv_node.adr import Log, Recovered, Refusal, Refused
 from raftkv_node.raft import Configuration, Raft
@@ -36,6 +36,7 @@ from raftkv_node.server.peers.hello import (
     HelloDeferred,
     HelloKind,
     HelloValidator,
+    is_outdated_disk,
     with_fragment,
 )
 from raftkv_node.server.peers.links import members_frame
@@ -44,6 +45,10 @@ from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as format_member
 from raftkv_node.server.runtime.versions import RAFTKV_VERSION
+
+FIRST_CONTACT_SECONDS: Final = 30.0
+"""Time after bootstrapping alone in which a peer can report that this cluster already exists. The members of a running
+cluster dial sooner. A later report comes from a forgotten member of an earlier cluster with the same IDs."""
 
 
 class AdmissionHost(Protocol):
@@ -110,6 +115,9 @@ class Admission:
             recovered.fresh or not self._initial_peers <= identity.bindings.keys()
         )
         self._initial_peers_seen = not self._initial_peers
+        is_first_member = recovered.fresh and initial_configuration.ids == {identity.member_id}
+        self._first_contact_until = clock() + FIRST_CONTACT_SECONDS if is_first_member else 0.0
+        self._has_logged_wait = False
         self._generations = peer_generations
         self._latest_report = GenerationReport()
         self._hellos: dict[int, Hello] = {}
@@ -191,6 +199,22 @@ class Admission:
         if not self._gate.is_open:
             self.check_gate(now)
             self.broadcast_generations(wants_reply=True)
+            self._log_wait(now)
+
+    def _log_wait(self, now: float) -> None:
+        """Logs once that only the gate's timeout is left, because the cluster accepts no writes until then."""
+        voter_sets = self._voter_sets
+        missing = (voter_sets.voters | voter_sets.voters_outgoing) - {self._identity.member_id, *self._host.connected}
+        if self._has_logged_wait or not missing or not self._gate.lacks_only_timeout(voter_sets):
+            return
+        self._has_logged_wait = True
+        left_seconds = self._gate.seconds_left(now)
+        self._logger.info(
+            "waiting for unreachable voters to confirm that this member's disk is not outdated",
+            voters=",".join(format_member(voter) for voter in sorted(missing)),
+            timeout="none" if left_seconds is None else f"{left_seconds:.1f}s",
+            flag="--newest-disk-patience",
+        )
 
     # -- hellos -------------------------------------------------------------------------------------------------------
 
@@ -289,14 +313,17 @@ class Admission:
         permanently (M5). It also does so if a bootstrapping member's ID is already bound to another disk. A removed
         member learns of its removal here, because the log entry does not reach it (M4).
         """
-        if OLDER_DISK in reason or RUNS_TWICE in reason:
+        has_lost_disk = BOOTSTRAPPED in reason and self._clock() < self._first_contact_until
+        if is_outdated_disk(reason) or has_lost_disk:  # A restart would otherwise forget the rejection.
             self._host.update_identity(lambda identity: replace(identity, disowned=True))
+        if is_outdated_disk(reason):
             raise Refused(Refusal.MISMATCH, f"{identities.STALE_DISK_MESSAGE} (member {by:x} reports: {reason})")
-        if BOOTSTRAPPED in reason and self._is_bootstrapping:
+        if has_lost_disk or (BOOTSTRAPPED in reason and self._is_bootstrapping):
             raise Refused(
                 Refusal.MISMATCH,
                 f"{reason} (reported by member {by:x}): this disk is new, but the cluster is already running; remove "
-                "the member, add it again, and start it with --initial-cluster-state existing",
+                "the member, add it again, and start it on an empty data directory with "
+                "--initial-cluster-state existing",
             )
         if REMOVED in reason:
             self._host.was_removed()
@@ -334,6 +361,8 @@ class Admission:
         if reported is not None and reported[0] >= current[0] and reported != current:
             problem = OLDER_DISK if reported[0] > current[0] else RUNS_TWICE
             self.rejected(by, f"member {own:x} {problem} {reported[0]}")
+        if self._lacks_configuration_of(report):
+            self.rejected(by, f"member {own:x} {OLDER_DISK} (it lacks the configuration {report.configuration_index})")
         if reported == current and not self._gate.is_open:  # The set would otherwise grow with each new member.
             self._gate.stored_by.add(by)
         if report.configuration_index >= self._latest_report.configuration_index and report.voters:
@@ -350,6 +379,26 @@ class Admission:
             self._host.send_generations(by, self.encode_generations())
         self.check_gate(self._clock())
 
+    def _lacks_configuration_of(self, report: GenerationReport) -> bool:
+        """Returns whether this only voter lacks a committed configuration, which it must have stored itself.
+
+        The generation does not reveal a disk that was copied while its member ran. A member that has led a cluster of
+        its own since then can also have the higher index, but it does not know the later members.
+        """
+        own = self._raft.configuration
+        if own.all_voters != {self._identity.member_id}:
+            return False
+        has_unknown_voter = not report.voters <= own.ids | own.removed
+        return has_unknown_voter or report.configuration_index > self._raft.configuration_index
+
+    @property
+    def _voter_sets(self) -> VoterSets:
+        """The voters of the latest configuration that this member or a peer knows."""
+        known: Configuration | GenerationReport = self._raft.configuration
+        if self._latest_report.configuration_index > self._raft.configuration_index or not known.voters:
+            known = self._latest_report
+        return VoterSets(known.voters, known.voters_outgoing)
+
     @property
     def _nonce(self) -> int:
         return int.from_bytes(self._log.nonce[:8], "little")
@@ -360,10 +409,7 @@ class Admission:
             return
         if self._is_bootstrapping and not self._initial_peers <= self._gate.stored_by:
             return
-        known: Configuration | GenerationReport = self._raft.configuration
-        if self._latest_report.configuration_index > self._raft.configuration_index or not known.voters:
-            known = self._latest_report
-        if not self._gate.check(VoterSets(known.voters, known.voters_outgoing), now):
+        if not self._gate.check(self._voter_sets, now):
             return
         emit = self._logger.warn if self._gate.reason == Reason.TIMEOUT else self._logger.info
         emit("member is participating in consensus", reason=self._gate.reason)

@@ -41,6 +41,11 @@ BOOTSTRAPPED = "has already been bootstrapped"
 """The text with which a member is rejected if its ID is bound to another disk (M4, M6), in etcd's wording."""
 
 
+def is_outdated_disk(reason: str) -> bool:
+    """Returns whether a reason for rejection means that the rejected member's disk is not its newest one (M5)."""
+    return OLDER_DISK in reason or RUNS_TWICE in reason
+
+
 def with_fragment(url: str, runs: ReleaseInfo) -> str:
     """Returns the URL for a hello, with a fragment that states the sender's release and feature level."""
     return f"{url}#release={runs.release}&level={runs.level}{'&new' if runs.new else ''}"

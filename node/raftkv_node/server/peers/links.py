@@ -13,6 +13,7 @@ A frame consists of a kind (one byte) and a body:
     PING      8 bytes that are echoed in a PONG
     MEMBERS   cluster id u64 | the configuration    the response to an ASKING hello
     OPENINGS  the voters, and the members' stored log generations (generations.py)
+    REFUSAL   text    why the dialing member rejects the disk of the member that accepted its connection (M5)
 
 All integers are little-endian. A malformed frame closes the connection on which it arrived.
 """
@@ -32,7 +33,7 @@ from raftkv_node.raft import Message, MessageError
 from raftkv_node.raft.messages import APPEND_RESPONSE, REJECT, frame_message, messages_of_frame
 from raftkv_node.server.metrics.counters import ROUND_TRIP_BUCKETS, Metrics
 from raftkv_node.server.peers.challenge import MAX_CHALLENGES, Challenge
-from raftkv_node.server.peers.hello import Hello, HelloDeferred, HelloError, HelloKind
+from raftkv_node.server.peers.hello import BOOTSTRAPPED, Hello, HelloDeferred, HelloError, HelloKind, is_outdated_disk
 from raftkv_node.server.peers.resolver import Resolver
 from raftkv_node.server.runtime.log import Logger, member
 from raftkv_node.server.transport.certificates import PortCertificates
@@ -68,12 +69,14 @@ class FrameKind(IntEnum):
     OPENINGS = 7
     ACKS = 8
     USERS = 9
+    REFUSAL = 10
 
 
 _RAFT_KIND: Final = int(FrameKind.RAFT)
 _ACKS_KIND: Final = int(FrameKind.ACKS)
 _RAFT: Final = bytes((FrameKind.RAFT,))
 _ACKS: Final = bytes((FrameKind.ACKS,))
+_OPENINGS: Final = bytes((FrameKind.OPENINGS,))
 DEFERRABLE_FRAMES: Final = (int(FrameKind.ACKS),)
 """The frame kinds that the engine may hold back for batching (its ``deferrable_frames`` option)."""
 
@@ -119,6 +122,10 @@ class Link:
     """The address that the engine connects to. None while the host name has no address."""
     up: bool = False
     last_refusal: str = ""
+    has_dial_failed: bool = False
+    """Whether no process has answered since the link was created or was last up."""
+    is_refused: bool = False
+    """Whether this member has rejected the peer's hello. The connection only delivers the reason."""
 
 
 @dataclass(slots=True)
@@ -232,7 +239,8 @@ class Peers:
         """Members to which messages were lost because of a full queue or a lost connection. They must be reported to
         the Raft core."""
         self.rerouted: set[int] = set()
-        """Members whose route or link has closed, or whose route is new, so that earlier frames may be lost."""
+        """Members whose route or link has closed, whose route is new, or that are now gone. Earlier frames may be
+        lost."""
 
     # -- connections ---------------------------------------------------------------------------------------------------
 
@@ -250,6 +258,14 @@ class Peers:
     def urls(self) -> Mapping[int, str]:
         """The peer URL of each member in `known`."""
         return self._urls
+
+    def is_gone(self, member_id: int) -> bool:
+        """Returns whether all connections to a member have closed, and dialing it again has failed.
+
+        Closed connections alone prove nothing, because a proxy or a firewall may have reset them.
+        """
+        link_id = self._link_of.get(member_id)
+        return member_id not in self._route and (link_id is None or self._links[link_id].has_dial_failed)
 
     def link_ids(self) -> dict[int, int]:
         """Returns the ID of the outbound link to each member."""
@@ -297,7 +313,8 @@ class Peers:
         target = self._resolver.address(address.host)
         if link_id is not None:
             link = self._links[link_id]
-            if link.up or target is None or (link.address == target and link.url == url):
+            is_current = target is None or (link.address == target and link.url == url)
+            if link.up or (is_current and not link.is_refused):
                 return
             self._drop_link(member_id)
         if target is None:
@@ -425,28 +442,40 @@ class Peers:
         elif kind == _engine.EV_PEER_INBOUND_CLOSED:
             self._closed(connection)
         elif connection in self._links:
-            link = self._links[connection]
-            if kind == _engine.EV_PEER_UP:
-                self._up(connection, link, event[2])
-            elif kind == _engine.EV_PEER_DOWN:
-                link.up = False
-                self.rerouted.add(link.member_id)
-                self._generation_of.pop(connection, None)
-                self._choose_route(link.member_id)
-                self._log.info("peer link is down", peer=member(link.member_id), url=link.url)
-                if link.url != self._urls.get(link.member_id):
-                    self._drop_link(link.member_id)
-            elif kind == _engine.EV_PEER_REJECTED:
-                reason = event[2].decode(errors="replace")
-                if reason != link.last_refusal:
-                    link.last_refusal = reason
-                    self._log.warn("peer rejected this member", peer=member(link.member_id), reason=reason)
-                    self._handshake.rejected(link.member_id, reason)
-        elif kind != _engine.EV_PEER_DOWN:
+            self._handle_link_event(event, self._links[connection])
+        elif kind in (_engine.EV_PEER_UP, _engine.EV_PEER_REJECTED):
             for inbound, challenge in list(self._challenges.items()):
                 if challenge.link_id == connection and challenge.is_open:
                     challenge.answer(event[2])
                     self.handle(self._deferred[inbound].event)
+
+    def _handle_link_event(self, event: tuple[Any, ...], link: Link) -> None:
+        kind, link_id = event[0], event[1]
+        link.has_dial_failed = kind == _engine.EV_PEER_DIAL_FAILED
+        if link.is_refused:  # The engine would otherwise dial again before the pause has ended.
+            self._drop_link(link.member_id)
+        elif kind == _engine.EV_PEER_UP:
+            self._up(link_id, link, event[2])
+        elif kind == _engine.EV_PEER_DOWN:
+            link.up = False
+            self.rerouted.add(link.member_id)
+            self._generation_of.pop(link_id, None)
+            self._choose_route(link.member_id)
+            self._log.info("peer link is down", peer=member(link.member_id), url=link.url)
+            if link.url != self._urls.get(link.member_id):
+                self._drop_link(link.member_id)
+        elif kind == _engine.EV_PEER_REJECTED:
+            reason = event[2].decode(errors="replace")
+            if reason != link.last_refusal:
+                link.last_refusal = reason
+                self._handle_rejection(link.member_id, reason)
+        elif link.member_id not in self._route:
+            self.rerouted.add(link.member_id)
+
+    def _handle_rejection(self, by: int, reason: str) -> None:
+        if self._should_log(f"{by} {reason}"):
+            self._log.warn("peer rejected this member", peer=member(by), reason=reason)
+        self._handshake.rejected(by, reason)
 
     def _challenge(self, connection: int, hello: Hello) -> str | None:
         """Returns a reason for rejection if another process answers at the sender's URL. Raises `HelloDeferred`."""
@@ -496,7 +525,7 @@ class Peers:
         self._inbound_of[hello.from_id] = connection
         self._record_hello(connection, hello)
         self._choose_route(hello.from_id)
-        self.send_generations(hello.from_id, self._handshake.encode_generations())
+        self._send_frame(connection, _OPENINGS + self._handshake.encode_generations())
 
     def _refuse(self, connection: int, reason: str, address: str) -> None:
         self._transport.peer_reject(connection, reason.encode())
@@ -526,22 +555,34 @@ class Peers:
         except HelloError as error:
             refusal = str(error)
         if refusal is not None:
-            if self._should_log(f"{link.url} {refusal}"):
-                self._log.warn(
-                    "closed peer link after a failed handshake",
-                    peer=member(link.member_id),
-                    url=link.url,
-                    reason=refusal,
-                )
-            self._refused_until[link.member_id] = self._last_tick + REFUSED_PAUSE_SECONDS
-            self._drop_link(link.member_id)
+            self._refuse_link(link_id, link, refusal)
             return
         link.up = True
         link.last_refusal = ""
         self._record_hello(link_id, hello)
         self._choose_route(link.member_id)
         self._log.info("peer link is up", peer=member(link.member_id), url=link.url)
-        self.send_generations(link.member_id, self._handshake.encode_generations())
+        self._send_frame(link_id, _OPENINGS + self._handshake.encode_generations())
+
+    def _refuse_link(self, link_id: int, link: Link, reason: str) -> None:
+        """Stops using a link whose peer this member has rejected, and dials again after a pause.
+
+        A peer with a wrong disk must learn the reason, because its configuration may list no member to dial. It would
+        otherwise lead a cluster of its own (M5). Earlier releases understand only the generations. A peer with another
+        disk does not receive them, because it may be a new cluster that merely has the same IDs.
+        """
+        if self._should_log(f"{link.url} {reason}"):
+            self._log.warn(
+                "closed peer link after a failed handshake", peer=member(link.member_id), url=link.url, reason=reason
+            )
+        self._refused_until[link.member_id] = self._last_tick + REFUSED_PAUSE_SECONDS
+        if is_outdated_disk(reason):
+            self._send_frame(link_id, _OPENINGS + self._handshake.encode_generations())
+        elif BOOTSTRAPPED not in reason:
+            self._drop_link(link.member_id)
+            return
+        self._send_frame(link_id, bytes((FrameKind.REFUSAL,)) + reason.encode())
+        link.is_refused = True  # Closing the connection now could discard these frames.
 
     def tick(self, now: float) -> None:
         """Resolves names again and reconnects where links are down, and periodically measures round-trip times."""
@@ -631,6 +672,8 @@ class Peers:
             trips[sender].add(now - struct.unpack("<d", frame[1:])[0])
         elif kind == FrameKind.OPENINGS:
             self._handshake.handle_generations(sender, frame[1:])
+        elif kind == FrameKind.REFUSAL:
+            self._handle_rejection(sender, frame[1:].decode(errors="replace"))
         else:
             raise MessageError(f"unknown frame kind {kind}")
 
@@ -686,7 +729,7 @@ class Peers:
         """Sends the stored log generations to a member. If the frame is lost, a member that waits for it asks again."""
         connection = self._route.get(to)
         if connection is not None:
-            self._send_frame(connection, bytes((FrameKind.OPENINGS,)) + generations)
+            self._send_frame(connection, _OPENINGS + generations)
 
     def forward(self, to: int, request_id: int, method: int, message: bytes, user: str = "") -> bool:
         """Forwards a client's request to a member. Returns True if it was queued.

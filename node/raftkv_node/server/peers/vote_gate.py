@@ -7,7 +7,8 @@ member takes part once one of these conditions holds:
 1. **Its log buffer proves it.** The member recovered from a log buffer that was in use (not marked clean), in memory
    outside its disk. That buffer cannot be older than the disk. Rows 5 to 7 and 12 of the decision table show that the
    disk is not older either.
-2. **It is the only voter.** No other member depends on its promises.
+2. **It is the only voter.** No other member depends on its promises. If the disk is older than the other members, they
+   report that while this member waits for its election timeout (`Admission.handle_generations`).
 3. **A quorum of voters, not counting itself, has durably stored its log generation.** If there are fewer other voters
    than a quorum, all of them must have. Any earlier generation was stored by at least (quorum - 1) of the other voters.
    That set and a quorum of the others must overlap. So if a newer generation ever existed, one of the responding voters
@@ -88,15 +89,27 @@ class Gate:
             self.reason = Reason.ALONE
         elif all(self._stored(voters) >= others_needed(self._own, voters) for voters in sets):
             self.reason = Reason.STORED
-        elif (
-            0 < self._timeout_seconds <= now - self._closed_since
+        elif self.seconds_left(now) == 0 and self.lacks_only_timeout(voter_sets):
+            self.reason = Reason.TIMEOUT
+        return self.is_open
+
+    def seconds_left(self, now: float) -> float | None:
+        """Returns the time until the timeout, or None if the timeout is disabled or has not started."""
+        if not self._timeout_seconds or self._closed_since is None:
+            return None
+        return max(0.0, self._timeout_seconds - (now - self._closed_since))
+
+    def lacks_only_timeout(self, voter_sets: VoterSets) -> bool:
+        """Returns whether the gate is closed, and a quorum that includes this member has stored its generation."""
+        sets = [voters for voters in voter_sets if voters]
+        return (
+            not self.is_open
+            and self._closed_since is not None
             # In a joint configuration, this member must be a voter in one of the sets. For a set without it, the check
             # below requires the same quorum of others as rule 3.
             and any(self._own in voters for voters in sets)
             and all(self._stored(voters) >= others_needed_after_timeout(self._own, voters) for voters in sets)
-        ):
-            self.reason = Reason.TIMEOUT
-        return self.is_open
+        )
 
     def _stored(self, voters: Collection[int]) -> int:
         return sum(1 for voter in voters if voter in self.stored_by and voter != self._own)

@@ -17,12 +17,11 @@ from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.membership.members import bindings
 from raftkv_node.server.peers.generations import GenerationId, GenerationReport
 from raftkv_node.server.peers.hello import (
-    OLDER_DISK,
     REMOVED,
-    RUNS_TWICE,
     Hello,
     HelloKind,
     HelloValidator,
+    is_outdated_disk,
     with_fragment,
 )
 from raftkv_node.server.runtime.versions import RAFTKV_VERSION
@@ -76,7 +75,7 @@ class RepairHandshake:
         return reason
 
     def rejected(self, by: int, reason: str) -> None:
-        if OLDER_DISK in reason or RUNS_TWICE in reason:
+        if is_outdated_disk(reason):
             identities.save(self._data_dir, replace(self._identity, disowned=True))
             raise Refused(Refusal.MISMATCH, f"{identities.STALE_DISK_MESSAGE} (member {by:x} reports: {reason})")
         self.is_removed |= REMOVED in reason

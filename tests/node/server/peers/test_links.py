@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import itertools
 from dataclasses import replace
 
 import pytest
@@ -14,8 +15,8 @@ from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.peers.discovery import Discovery
 from raftkv_node.server.peers.generations import GenerationReport
-from raftkv_node.server.peers.hello import Hello, HelloDeferred, HelloKind
-from raftkv_node.server.peers.links import MAX_HELD_BYTES, FrameKind, members_frame
+from raftkv_node.server.peers.hello import BOOTSTRAPPED, OLDER_DISK, RUNS_TWICE, Hello, HelloDeferred, HelloKind
+from raftkv_node.server.peers.links import MAX_HELD_BYTES, REFUSED_PAUSE_SECONDS, FrameKind, members_frame
 from raftkv_node.server.runtime.log import Logger
 
 from tests.support.server.peer_links import INBOUND, OTHER, OWN, THIRD, Fixture, Transport, hello
@@ -365,3 +366,38 @@ def test_a_joining_member_finds_its_id_by_its_peer_url() -> None:
     assert (found.cluster_id, found.member_id) == (0xC1, both.ids["n2"])
     assert [one.member_id for one in found.peers] == [both.ids["n1"]]
     assert transport.links == {}
+
+
+def test_a_member_is_gone_only_once_its_connections_have_closed_and_a_redial_has_failed() -> None:
+    made = Fixture()
+    made.peers.set_members({OTHER: "http://host-2:2380"})
+    link = made.up(OTHER)
+    made.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER).encode(), "address"))
+    closing = [(_engine.EV_PEER_DOWN, link), (_engine.EV_PEER_INBOUND_CLOSED, INBOUND)]
+    for events in itertools.permutations([closing[1], (_engine.EV_PEER_DIAL_FAILED, link)]):
+        made.peers.handle(closing[0])
+        for event in events:
+            assert not made.peers.is_gone(OTHER)
+            made.peers.rerouted.clear()
+            made.peers.handle(event)
+        assert made.peers.is_gone(OTHER) and made.peers.rerouted == {OTHER}
+        made.up(OTHER)
+        made.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER).encode(), "address"))
+
+
+@pytest.mark.parametrize(("problem", "reports"), [(OLDER_DISK, 1), (RUNS_TWICE, 1), (BOOTSTRAPPED, 0)])
+def test_m5_a_dialed_peer_learns_why_its_disk_is_refused_before_the_link_closes(problem: str, reports: int) -> None:
+    made = Fixture()
+    made.host.refusal = lambda _hello: f"member 2 {problem}"
+    made.peers.set_members({OTHER: "http://host-2:2380"})
+    link = made.up(OTHER)
+    assert made.transport.told == [link] * reports
+    assert made.transport.sent == [(link, bytes((FrameKind.REFUSAL,)) + f"member 2 {problem}".encode())]
+    assert not made.peers.connected and not made.transport.closed
+    made.peers.handle((_engine.EV_PEER_DOWN, link))
+    made.peers.tick(REFUSED_PAUSE_SECONDS / 2)
+    assert not made.transport.links
+    made.peers.tick(REFUSED_PAUSE_SECONDS)
+    second = made.up(OTHER)
+    made.peers.tick(2 * REFUSED_PAUSE_SECONDS)
+    assert made.transport.closed == [link, second] and made.transport.links, "a peer that ignores the reason"
