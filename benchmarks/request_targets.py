@@ -35,6 +35,7 @@ REQUEST_STAGES: dict[str, Stage] = {
     "read-txn": plain(NativeLoad(request_stages.read_txn, 50_000, keys=2_000)),
     "past-range": plain(NativeLoad(request_stages.past_range, 30_000, keys=2_560, overwrites=2_000)),
     "keys-only": plain(NativeLoad(request_stages.keys_only, 600, 3, 3, keys=2_000, value_bytes=100_000)),
+    "deleted-page": plain(request_stages.page_behind_deleted),
     "low-rate": plain(NativeLoad(lambda _: workloads.put(), 500, 12, keys=1_000, rate=100.0)),
     "written-10": plain(request_stages.steady_puts(10)),
     "written-100": plain(request_stages.steady_puts(100)),
@@ -100,7 +101,7 @@ ORDINARY_ROWS: list[Row] = [
     ),
     *_rows("ordinary-mix", "100 requests/s, 40% compare-and-puts of 1 KB, three watches", 0.7, "cpu", "-tls"),
     *_rows("replay-prev-kv", "replays of 2,000 events with prev_kv", 0.8, "cpu", "-tls"),
-    *_rows("time-to-live", "LeaseTimeToLive, one in flight on each member", None, "cpu", "-tls"),
+    *_rows("time-to-live", "LeaseTimeToLive, one in flight on each member", 1.2, "cpu", "-tls"),
 ]
 
 REQUEST_ROWS: list[Row] = [
@@ -119,7 +120,8 @@ REQUEST_ROWS: list[Row] = [
     *_rows("general-txn", "Txns of four comparisons, two puts and a read, 100 in flight", 0.45),
     *_rows("read-txn", "read-only Txns of one cached key, 100 in flight", 0.4),
     *_rows("past-range", "ten cached keys at a past revision, half since overwritten, 100 in flight", 0.5),
-    *_rows("keys-only", "the keys of 2,000 values of 100 KB", 2.0, "cpu"),
+    *_rows("keys-only", "the keys of 2,000 values of 100 KB", 1.2, "cpu"),
+    *_rows("deleted-page", "100 keys at a past revision, behind 60,000 deleted keys", 2.0, "cpu"),
     *_rows("low-rate", "100 puts/s", None, "cpu p50"),
     *_rows("new-watch", "a replaced range watch and a put beside 10,000 overlapping watches", 2.0, "p50"),
 ]

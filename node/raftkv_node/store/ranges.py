@@ -128,6 +128,10 @@ def _record_head(size_bytes: int) -> bytes:
     return b"\x12" + varint(size_bytes)
 
 
+_SMALL_HEADS = [_record_head(size_bytes) for size_bytes in range(1024)]
+"""The heads by record size. For records without values, even a cached call is a noticeable share of the work."""
+
+
 class ResponseBuilder:
     """Encodes a RangeResponse from slices of records in key order.
 
@@ -175,7 +179,8 @@ class ResponseBuilder:
             records = list(map(without_value, records))
         sizes = list(map(len, records))
         framed = records * 2
-        framed[::2], framed[1::2] = map(_record_head, sizes), records
+        head_of = _SMALL_HEADS.__getitem__ if max(sizes, default=0) < len(_SMALL_HEADS) else _record_head
+        framed[::2], framed[1::2] = map(head_of, sizes), records
         size_bytes = sum(sizes)
         self.record_bytes += size_bytes
         self.parts += [b"".join(framed)] if size_bytes < LARGE_RECORD_BYTES * len(records) else framed

@@ -30,6 +30,8 @@ from raftkv_node.store.yielding import LONG_READS
 
 SLICE_KEYS = 2000
 """Maximum keys that are looked up per lock acquisition, which takes about half a millisecond."""
+KEYS_ONLY_SLICE_KEYS = 1000
+"""Replaces `SLICE_KEYS` without values. Encoding a record under the lock takes longer than finding one."""
 YIELDING_SLICE_KEYS = 250
 """Replaces `SLICE_KEYS` while long reads yield to writes. Shorter slices cost throughput."""
 SLICE_BYTES = 4 << 20
@@ -106,6 +108,8 @@ class Cursor:
         self._limit = min(limit or UNLIMITED, UNLIMITED if total is None else total)
         self._bytes_per_key = 0
         """The yield of the last lookup, which sizes the next one. It is 0 before the first."""
+        self._min_lookup_keys = MIN_LOOKUP_KEYS
+        """Grows by each key that did not exist at the revision, so that a run of deleted keys takes few slices."""
         self.finished = not self._limit
 
     def read(self, view: View, add: _Add, max_bytes: int = UNLIMITED, max_keys: int = UNLIMITED) -> None:
@@ -121,15 +125,16 @@ class Cursor:
         assert self._next is not None
         max_bytes = min(max_bytes, SLICE_BYTES)
         longest = YIELDING_SLICE_KEYS if LONG_READS.must_yield else SLICE_KEYS
-        if not self._values:  # Encoding a record under the lock takes several times as long as finding one.
-            longest = min(longest, YIELDING_SLICE_KEYS)
+        if not self._values:
+            longest = min(longest, KEYS_ONLY_SLICE_KEYS)
         lookups = min(max_keys, longest)
         if self._bytes_per_key:
-            lookups = min(max(max_keys, MIN_LOOKUP_KEYS), max_bytes // self._bytes_per_key + 1, longest)
+            lookups = min(max(max_keys, self._min_lookup_keys), max_bytes // self._bytes_per_key + 1, longest)
         with view.lock:
             candidates, following = self._candidates(view.mvcc, self._next, lookups)
             lease_of = None if self._values else view.mvcc.leases.lease_of
             keys, cached, missing = view.mvcc.index.rows(candidates, self._revision, self._changes, lease_of)
+        self._min_lookup_keys += len(candidates) - len(keys)
         if len(keys) > max_keys:
             del cached[max_keys:], missing[cached.count(None) :]
         records = _filled(cached, view.fetch(missing, max_bytes)) if missing else cast("list[bytes]", cached)

@@ -178,7 +178,9 @@ class Index:
         for key in keys:
             entry = self.entries[key]
             record: bytes | None = None
-            if entry.main <= revision and entry.version:
+            if entry.main <= revision:
+                if not entry.version:
+                    continue
                 record = entry.record if lease_of is None else entry.without_value(lease_of)
             if record is None:
                 rid = entry.at(revision, changes)

@@ -56,3 +56,18 @@ def test_long_range_scans_take_turns_in_small_batches_only_while_the_event_loop_
         switching.set_urgent(False)
     assert slices == expected
     assert ([kv.key for kv in response.kvs], response.count) == (KEYS, len(KEYS))
+
+
+def test_a_limited_range_at_a_past_revision_skips_deleted_keys_in_growing_slices(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    deletion = rpc_pb2.DeleteRangeRequest(key=KEYS[0], range_end=KEYS[-5]).SerializeToString()
+    entry = commands.encode_batch(1, 2, bytes((commands.DELETE_RANGE, commands.PUT)), [deletion, b"\x0a\x01z"])
+    store.apply(2, 1, commands.decode_batch(entry), None, False)
+    slices: list[int] = []
+    look_up = Cursor._candidates
+    monkeypatch.setattr(Cursor, "_candidates", lambda *arguments: slices.append(arguments[-1]) or look_up(*arguments))
+    read = store.start_one_of_many(rpc_pb2.RangeRequest(key=b"k", range_end=b"l", limit=2, revision=store.revision - 1))
+    response = rpc_pb2.RangeResponse.FromString(read.run())
+    assert ([kv.key for kv in response.kvs], response.count, response.more) == (KEYS[-5:-3], 5, True)
+    assert slices[:5] == [2, 102, 204, 408, 816]
