@@ -277,6 +277,8 @@ def test_m20_a_member_that_is_busy_with_one_long_entry_keeps_its_clients() -> No
         with patch.object(applier, "run", return_value=False):
             deletion = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l")
             assert stage.call(stage.leader, Method.DELETE_RANGE, deletion).response
+            while len(node.member.replica.committed) > 1:  # The leader's timestamp may precede the deletion.
+                apply(0.0, node.frontend)
             for _ in range(4):
                 stage.wait(1.5)
                 apply(0.0, node.frontend)
@@ -386,23 +388,13 @@ def test_m20_a_follower_that_completes_the_quorum_but_cannot_apply_releases_its_
             assert watch.error == CANNOT_FOLLOW.message
             assert stage.write(node).error == WRITE_NOT_ACCEPTED.message
 
-    Stage(script).run()
-
-
-def enable_auth(stage: Stage, node: CombinedNode) -> None:
-    for method, request in (
-        (Method.USER_ADD, rpc_pb2.AuthUserAddRequest(name="root", password="secret")),
-        (Method.USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")),
-        (Method.AUTH_ENABLE, rpc_pb2.AuthEnableRequest()),
-    ):
-        assert stage.call(node, method, request).response
-    stage.wait(1)
+    Stage(script, medium="pmem").run()
 
 
 def test_m20_admin_and_maintenance_calls_name_the_lag_that_prevents_their_authorization() -> None:
     def script(stage: Stage) -> None:
         node = stage.followers[0]
-        enable_auth(stage, node)
+        stage.enable_auth(node)
         with without_entries(node):
             stage.call(stage.leader, Method.AUTHENTICATE, rpc_pb2.AuthenticateRequest(name="root", password="secret"))
             wait_for(stage, lambda: node.member.conditions.refusal)
@@ -420,7 +412,7 @@ def test_m20_admin_and_maintenance_calls_name_the_lag_that_prevents_their_author
 def test_d32_a_login_skips_the_log_only_if_the_data_directory_is_gone(is_directory_gone: bool) -> None:
     def script(stage: Stage) -> None:
         node = stage.followers[0]
-        enable_auth(stage, node)
+        stage.enable_auth(node)
         node.member.log.is_paused = True
         conditions = [Condition.DIRECTORY_GONE] if is_directory_gone else []
         with patch.object(node.member.log, "resume"), without_entries(node), forced(node, *conditions):

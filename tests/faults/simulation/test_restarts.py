@@ -99,11 +99,6 @@ def stall_disks(stage: Stage, *nodes) -> None:
     send_put(stage, stage.leader)
 
 
-def on_disks(stage: Stage) -> Stage:
-    stage.features.medium_of = lambda _member: "disk"
-    return stage
-
-
 @pytest.mark.parametrize("unreachable", [0, 1])
 def test_a_stalled_leader_that_reaches_only_one_follower_is_replaced(unreachable: int) -> None:
     def script(stage: Stage) -> None:
@@ -114,7 +109,7 @@ def test_a_stalled_leader_that_reaches_only_one_follower_is_replaced(unreachable
         assert all(stage.write(node).response for node in stage.followers)
         leader.is_stalled = False
 
-    on_disks(Stage(script)).run()
+    Stage(script, medium="disk").run()
 
 
 @pytest.mark.parametrize("members", [3, 5])
@@ -129,7 +124,7 @@ def test_a_majority_of_stalled_disks_causes_no_repeated_elections(members: int, 
         for node in stalled:
             node.is_stalled = False
 
-    on_disks(Stage(script, members)).run()
+    Stage(script, members, "disk").run()
 
 
 def test_m16_a_reset_at_any_moment_fails_no_call_and_doubles_no_write() -> None:

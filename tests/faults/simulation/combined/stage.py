@@ -21,12 +21,15 @@ from tests.faults.simulation.scripted import NO_FAULTS
 class Stage(CombinedWorld):
     """Runs a script instead of the random clients and faults. The script checks the errors."""
 
-    def __init__(self, script: Callable[[Stage], None], members: int = 3) -> None:
+    def __init__(self, script: Callable[[Stage], None], members: int = 3, medium: str = "") -> None:
+        """If `medium` is empty, the members have different media."""
         timing = Timing(election_ticks=10, heartbeat_ticks=1, max_inflight_messages=256)
         shape = {"members": members, "clients": 0, "duration": 8 * SECOND, "retention_entries": 5000}
         setup = dataclasses.replace(combined(random.Random(0)), faults=NO_FAULTS, timing=timing, **shape)
         super().__init__(0, dataclasses.replace(setup, latencies=dict.fromkeys(setup.latencies, 1)))
         self._script = script
+        if medium:
+            self.features.medium_of = lambda _member: medium  # type: ignore[method-assign, assignment]
 
     def liveness(self) -> None:
         self.faulty = False
@@ -57,6 +60,15 @@ class Stage(CombinedWorld):
 
     def login(self, node: CombinedNode) -> Call:
         return self.call(node, Method.AUTHENTICATE, rpc_pb2.AuthenticateRequest(name="root"))
+
+    def enable_auth(self, node: CombinedNode) -> None:
+        for method, request in (
+            (Method.USER_ADD, rpc_pb2.AuthUserAddRequest(name="root", password="secret")),
+            (Method.USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")),
+            (Method.AUTH_ENABLE, rpc_pb2.AuthEnableRequest()),
+        ):
+            assert self.call(node, method, request).response
+        self.wait(1)
 
     def open_watch(self, node: CombinedNode) -> Call:
         return self.call(node, Method.WATCH, rpc_pb2.WatchRequest(create_request={"key": b"k"}))
