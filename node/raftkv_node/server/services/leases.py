@@ -55,6 +55,22 @@ class LeaseService(UnaryService):
         """The large queries that wait for the running one, or None if none is running."""
         super().__init__((LEASE,))
 
+    def _begin(self, query: _Query, now: float) -> None:
+        """Forwards a client's query at once if another member leads, because that member confirms its own quorum.
+
+        With authentication, this member must catch up first. Only it sees the token, which may have been revoked.
+        """
+        member = self._member
+        is_answered_here = query.call.forwarded or member.raft.is_leader or member.store.follows
+        if is_answered_here or member.store.accounts.enabled or not self._forward(query):
+            self._submit(query, now)
+
+    def _forward(self, query: _Query) -> bool:
+        """Sends the query to the leader, which checks the user's permissions. Returns False if it is unreachable."""
+        call = query.call
+        relay = guarded(self._workers, call, partial(self._relay, query))
+        return self._member.ask_leader(call.method, query.request.SerializeToString(), query.deadline, relay, call.user)
+
     def _submit(self, query: _Query, now: float) -> None:
         """Waits until a quorum has confirmed the leader, then answers the query here or forwards it."""
         self._member.reads.add(guarded(self._workers, query.call, partial(self._confirmed, query)), now)
@@ -68,16 +84,11 @@ class LeaseService(UnaryService):
             query.handler(query, now)
         elif call.forwarded:
             call.error(NOT_LEADER)
-        else:
-            message, relay = (
-                query.request.SerializeToString(),
-                guarded(self._workers, call, partial(self._relay, query)),
-            )
-            if not member.ask_leader(call.method, message, query.deadline, relay, call.user):
-                if now < query.deadline:  # The next read waits for a new connection or a new leader.
-                    self._submit(query, now)
-                else:
-                    call.error(NO_LEADER)
+        elif not self._forward(query):
+            if now < query.deadline:  # The next read waits for a new connection or a new leader.
+                self._submit(query, now)
+            else:
+                call.error(NO_LEADER)
 
     def _relay(self, query: _Query, response: bytes | EtcdError) -> None:
         """Relays the leader's response, which has no header. Retries if the recipient was no longer the leader."""
@@ -95,7 +106,7 @@ class LeaseService(UnaryService):
         call.ok(response if call.forwarded else self._member.store.header() + response)
 
     def _lease_time_to_live(self, call: Call, request: rpc_pb2.LeaseTimeToLiveRequest, now: float) -> None:
-        self._submit(_Query(call, request, self._time_to_live, now + self._config.request_timeout_seconds), now)
+        self._begin(_Query(call, request, self._time_to_live, now + self._config.request_timeout_seconds), now)
 
     def _time_to_live(self, query: _Query, now: float) -> None:
         call, request = query.call, query.request
@@ -171,7 +182,7 @@ class LeaseService(UnaryService):
         return None if permissions.is_root else permissions
 
     def _lease_leases(self, call: Call, request: rpc_pb2.LeaseLeasesRequest, now: float) -> None:
-        self._submit(_Query(call, request, self._leases, now + self._config.request_timeout_seconds), now)
+        self._begin(_Query(call, request, self._leases, now + self._config.request_timeout_seconds), now)
 
     def _leases(self, query: _Query, now: float) -> None:
         try:
