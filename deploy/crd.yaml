@@ -2022,7 +2022,7 @@ spec:
                     clients: {description: "TLS mode that all members apply to clients. One of Off, Both or Required.", type: string}
                     peers: {description: "TLS mode between members. One of Off, Both or Required.", type: string}
                     clientSecret: {description: Name of the Secret that holds a client certificate and the CA certificates that verify the members., type: string}
-                    expires: {description: Earliest expiry time of the certificates., type: string, format: date-time}
+                    expires: {description: Earliest expiry time of the certificates and of the CAs that they need., type: string, format: date-time}
                     certificates:
                       description: Secrets that hold certificates, with their expiry times.
                       type: array
@@ -2033,7 +2033,13 @@ spec:
                         required: [secret]
                         properties:
                           secret: {type: string}
-                          expires: {type: string, format: date-time}
+                          expires:
+                            description: Earliest expiry time of the certificate and of the CAs that it needs.
+                            type: string
+                            format: date-time
+                          limitedBy:
+                            description: Subject of the CA that expires first. Unset if the certificate itself expires first.
+                            type: string
                 follow:
                   description: >-
                     Progress of bootstrap.follow: the phase (Waiting, Loading, Following, CuttingOver, CutoverFailed,

@@ -168,8 +168,14 @@ _GENERATION_LAG = Gauge(
 )
 _CERTIFICATE = Gauge(
     "raftkv_operator_certificate_expiration_timestamp_seconds",
-    "Unix time at which the certificate in the Secret expires.",
+    "Unix time at which the certificate in the Secret, or a CA that it needs, expires.",
     [*_CLUSTER, "secret"],
+    registry=REGISTRY,
+)
+_LIMITING_CA = Gauge(
+    "raftkv_operator_certificate_ca_expiration_timestamp_seconds",
+    "Unix time at which a CA expires. Present only if the certificate in the Secret needs that CA and outlives it.",
+    [*_CLUSTER, "secret", "ca"],
     registry=REGISTRY,
 )
 _PER_CLUSTER: Final = (
@@ -236,10 +242,13 @@ def update_cluster(
     _QUORUM_EXPECTED.labels(namespace, name).set(quorum_expected)
     _DELETED_CLAIMS.labels(namespace, name).set(deleted_claims)
     _GENERATION_LAG.labels(namespace, name).set(generation - max(0, status.get("observedGeneration", 0)))
-    _CERTIFICATE.remove_by_labels({"namespace": namespace, "cluster": name})
+    for gauge in (_CERTIFICATE, _LIMITING_CA):
+        gauge.remove_by_labels({"namespace": namespace, "cluster": name})
     for entry in (status.get("tls") or {}).get("certificates", ()):
         expires = datetime.fromisoformat(entry["expires"].replace("Z", "+00:00")).timestamp()
         _CERTIFICATE.labels(namespace, name, entry["secret"]).set(expires)
+        if "limitedBy" in entry:
+            _LIMITING_CA.labels(namespace, name, entry["secret"], entry["limitedBy"]).set(expires)
     update_conditions(namespace, name, status)
 
 
@@ -278,7 +287,7 @@ def remove_cluster(namespace: str, name: str) -> None:
     _margins.pop((namespace, name), None)
     for gauge in _PER_CLUSTER:
         gauge.remove_by_labels({"namespace": namespace, "cluster": name})
-    for gauge in (_CONDITION, _UNAVAILABLE, _CERTIFICATE):
+    for gauge in (_CONDITION, _UNAVAILABLE, _CERTIFICATE, _LIMITING_CA):
         gauge.remove_by_labels({"namespace": namespace, "cluster": name})
 
 

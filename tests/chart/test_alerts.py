@@ -226,6 +226,29 @@ def test_each_alert_fires_only_for_its_own_condition(tmp_path: Path, scrape_seco
     _check(cases, scrape_seconds, tmp_path)
 
 
+def test_the_certificate_alert_names_a_ca_that_expires_first_and_fires_once_per_secret(tmp_path: Path) -> None:
+    (rule,) = (rule for rule in _rules() if rule["alert"] == "RaftKVCertificateExpires")
+    secret, other = ({"cluster": "demo", "secret": name} for name in ("demo-tls", "demo-tls-client"))
+    limited = {**secret, "ca": "CN=root"}
+
+    def series(name: str, labels: dict[str, str]) -> dict[str, str]:
+        selector = ",".join(f'{key}="{value}"' for key, value in labels.items())
+        in_a_week = 7 * 86400 + 3600
+        return {"series": f"raftkv_operator_{name}_timestamp_seconds{{{selector}}}", "values": f"{in_a_week}+0x60"}
+
+    def alert(labels: dict[str, str], subject: str) -> dict[str, Any]:
+        summary = f"The {subject} in Secret {labels['secret']} of demo expires in 7d 0h 0m 0s."
+        return {"exp_labels": labels | rule["labels"], "exp_annotations": rule["annotations"] | {"summary": summary}}
+
+    inputs = [series("certificate_expiration", labels) for labels in (secret, other)]
+    alerts = [alert(limited, 'CA "CN=root" of the certificate'), alert(other, "certificate")]
+    case = {
+        "input_series": [*inputs, series("certificate_ca_expiration", limited)],
+        "alert_rule_test": [{"eval_time": "60m", "alertname": rule["alert"], "exp_alerts": alerts}],
+    }
+    _check([case], 60, tmp_path)
+
+
 def test_the_operator_exports_every_operator_metric_that_alerts_use() -> None:
     """`make alerts` checks the same for members, `raftkv archive` and `raftkv follow`."""
     told = {family.name + "_total" * (family.type == "counter") for family in metrics.REGISTRY.collect()}

@@ -61,6 +61,10 @@ _TOOLBOX, _IN_TOOLBOX = "kubectl raftkv toolbox-manifest", f"{TOOLBOX_PROMPT}raf
 
 CONNECT_TO_PLAYGROUND = Procedure("start.md", "## Write and read a key", "export")
 STALL_DISKS = Procedure("start.md", "## See what the log buffer does", "etcdctl put", _PATCH, _WAIT, "etcdctl put")
+CERT_MANAGER_CA = Procedure("connect.md", "### Create a CA with cert-manager", _MANIFEST, "spec:")
+REISSUE_CERTIFICATES = Procedure(
+    "troubleshoot.md", "### A certificate or its CA expires", f"{_PATCH} certificate", "cmctl renew demo-tls"
+)
 INSTALL = Procedure(
     "install.md", "## On Kubernetes", "make image", "helm install", _MANIFEST, _APPLY, _WAIT, "kubectl get"
 )

@@ -326,14 +326,17 @@ groups:
           runbook: docs/alerts.md#raftkvmemberbusy
 
       - alert: RaftKVCertificateExpires
+        # If a CA expires first, its series replaces that of the Secret, so that the alert can name the CA.
         expr: >-
-          (raftkv_certificate_expiration_timestamp_seconds - time()) < 7 * 86400
-          or (raftkv_operator_certificate_expiration_timestamp_seconds - time()) < 7 * 86400
+          (raftkv_certificate_expiration_timestamp_seconds - time()) < 8 * 86400
+          or (raftkv_operator_certificate_ca_expiration_timestamp_seconds - time()) < 8 * 86400
+          or ignoring (ca) (raftkv_operator_certificate_expiration_timestamp_seconds - time()) < 8 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ if $labels.secret }}The certificate in Secret {{ $labels.secret }} of {{ $labels.cluster }}
+            {{ if $labels.secret }}The {{ with $labels.ca }}CA "{{ . }}" of the {{ end }}certificate in Secret
+            {{ $labels.secret }} of {{ $labels.cluster }}
             {{ else }}The {{ $labels.kind }} of the {{ $labels.port }} port of
             {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }}
             {{ end }}expires in {{ $value | humanizeDuration }}.

@@ -136,6 +136,7 @@ class TlsCertificateStatus(TypedDict, total=False):
 
     secret: str
     expires: str
+    limitedBy: str
 
 
 class TlsStatus(TypedDict, total=False):

@@ -117,7 +117,8 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
         },
     ),
     "CertificatesReady": ConditionType(
-        "The certificates exist, trust each other and can be renewed. Present only with `tls`.",
+        "The certificates exist, trust each other, can be renewed and are not "
+        "[about to expire](../troubleshoot.md#a-certificate-or-its-ca-expires). Present only with `tls`.",
         "Issued BeingMade NotIssued NotRenewed Expired",
     ),
     "QuotasApplied": ConditionType(
@@ -230,6 +231,10 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
     "CannotRestart": (
         "A running member has damage that it cannot repair, so it is not restarted, hibernated or evicted.",
         "Follow the message. See [A member is damaged](../troubleshoot.md#a-member-is-damaged).",
+    ),
+    "CertificateExpired": (
+        "A certificate, or a CA in its chain, has expired. New connections fail.",
+        "[Reissue the certificates](../troubleshoot.md#a-certificate-or-its-ca-expires). Do not restart pods.",
     ),
     "ChangeOverridden": (
         "An action has succeeded for a minute without effect. Independent actions continue.",

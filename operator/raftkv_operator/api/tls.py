@@ -8,9 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, Final, Literal, Self
 
 from raftkv_operator.api import crd_defaults
+
+EXPIRY_WARNING: Final = timedelta(days=8)
+"""Time before a certificate's expiry at which it is reported. The alert RaftKVCertificateExpires uses the same time."""
 
 Mode = Literal["Off", "Both", "Required"]
 DEFAULT_GROUP: Final = "cert-manager.io"

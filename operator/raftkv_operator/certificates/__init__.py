@@ -15,6 +15,9 @@ order, so that no connection is rejected in the meantime:
    CA's Secret was deleted, it cannot sign the new CA, and the members keep their old certificate until step 3 ends.
 3. The old CA is trusted for one more week, for clients that have a copy of it.
 
-``pem`` handles X.509, ``rotation`` tracks these steps, ``plan`` decides which changes are due, and ``secret_format``
-defines the layout of the Secrets. Only the keys and serial numbers are random.
+An expired certificate is replaced without these steps, because every peer already rejects it.
+
+``pem`` handles X.509, ``rotation`` tracks these steps, ``expiry`` finds the date on which a chain stops working,
+``plan`` decides which changes are due, and ``secret_format`` defines the layout of the Secrets. Only the keys and
+serial numbers are random.
 """

@@ -22,6 +22,7 @@ CA_LIFETIME: Final = timedelta(days=3650)
 LIFE: Final = timedelta(days=90)
 CLOCK_SKEW: Final = timedelta(minutes=5)
 """Allowance for clock skew. A new certificate's validity starts this much in the past."""
+MAX_SUBJECT_CHARACTERS: Final = 200
 _CURVES: Final = {256: ec.SECP256R1(), 384: ec.SECP384R1()}
 _BOTH_SIDES: Final = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 
@@ -65,6 +66,43 @@ def trusted(chain: Sequence[Certificate], authorities: Sequence[Certificate]) ->
             return False
         reached = issuer
     return False
+
+
+def first_to_expire(chain: Sequence[Certificate], authorities: Sequence[Certificate]) -> Certificate | None:
+    """Returns the certificate that expires first on the longest-lasting path from ``chain[0]`` to the CAs.
+
+    Certificates on other paths do not count, for example an old CA that a bundle retains. A path continues past a
+    trusted intermediate CA if its issuer is trusted too, because gRPC verifies the whole path. Returns None if there is
+    no path.
+    """
+    candidates = dict.fromkeys((*chain[1:], *authorities))
+    paths = [(chain[0], chain[0])] if chain else []  # each path's first expiry and last certificate
+    visited: set[Certificate] = set()
+    fallback = None  # for CAs that only sign each other
+    while paths:
+        paths.sort(key=lambda path: path[0].not_valid_after_utc)
+        first, last = paths.pop()
+        if last in visited:
+            continue
+        visited.add(last)
+        issuers = [item for item in candidates if item != last and signed_by(last, [item])]
+        if last in authorities:
+            if is_self_issued(last) or not any(issuer in authorities for issuer in issuers):
+                return first
+            fallback = fallback or first
+        paths += [(min(first, issuer, key=lambda item: item.not_valid_after_utc), issuer) for issuer in issuers]
+    return fallback
+
+
+def is_self_issued(certificate: Certificate) -> bool:
+    """Returns whether a certificate names itself as its issuer."""
+    return certificate.issuer == certificate.subject
+
+
+def subject(certificate: Certificate) -> str:
+    """Returns a certificate's subject for use in messages, or its serial number if the subject is empty."""
+    text = certificate.subject.rfc4514_string() or f"serial number {certificate.serial_number:x}"
+    return text if len(text) <= MAX_SUBJECT_CHARACTERS else f"{text[: MAX_SUBJECT_CHARACTERS - 3]}..."
 
 
 def names(certificate: Certificate) -> frozenset[str]:
@@ -145,7 +183,14 @@ def validation_error(
     if now > chain[0].not_valid_after_utc or now < chain[0].not_valid_before_utc:
         since, until = (f"{at:%Y-%m-%d}" for at in (chain[0].not_valid_before_utc, chain[0].not_valid_after_utc))
         return f"the certificate in tls.crt is valid only from {since} until {until}"
-    return "" if trusted(chain, authorities) else "the certificate in tls.crt is not signed by a CA in ca.crt"
+    first = first_to_expire(chain, authorities)
+    if first is None:
+        return "the certificate in tls.crt is not signed by a CA in ca.crt"
+    if now > first.not_valid_after_utc:
+        return (
+            f'the CA "{subject(first)}" of the certificate in tls.crt expired on {first.not_valid_after_utc:%Y-%m-%d}'
+        )
+    return ""
 
 
 def for_clients(certificate: Certificate) -> bool:

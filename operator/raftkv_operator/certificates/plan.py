@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
@@ -11,7 +12,8 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.certificates import pem
-from raftkv_operator.certificates.rotation import OLD_CA_TRUSTED_FOR, Rotation, State
+from raftkv_operator.certificates.expiry import CertificateExpiry
+from raftkv_operator.certificates.rotation import OLD_CA_TRUSTED_FOR, Rotation, State, is_propagating
 from raftkv_operator.certificates.secret_format import CertificateSecret
 
 Role = Literal["authority", "members", "clients"]
@@ -50,14 +52,6 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True)
-class CertificateExpiry:
-    """A certificate's Secret and expiry time, as listed in the status."""
-
-    secret: str
-    until: datetime
-
-
-@dataclass(frozen=True, slots=True)
 class Certificates:
     """The state of a cluster's certificates, as input for the rules and the status."""
 
@@ -69,6 +63,9 @@ class Certificates:
     problem: str = ""
     """The reason why a certificate is missing or cannot be renewed. Empty if there is no problem."""
     listed: tuple[CertificateExpiry, ...] = ()
+    """The expiry of each Secret that the operator writes, the earliest first."""
+    is_propagating: bool = False
+    """Whether the members' pods may still lack a new CA, or the replacement of an expired certificate."""
     missing_names: tuple[str, ...] = ()
     """The entries of ``spec.tls.names`` that a user-supplied certificate does not include."""
 
@@ -122,6 +119,10 @@ class DesiredTls:
             return f"{self.secret(role)}-issued"
         return self.tls.secret if role == "members" else self.tls.client_secret
 
+    def reissue_command(self, *roles: Role) -> tuple[str, ...]:
+        """Returns the command that makes cert-manager issue the certificates of these roles again."""
+        return "cmctl", "renew", "-n", self.names.namespace, *map(self.secret, roles)
+
     def common_name(self, role: Role) -> str:
         """Returns the common name of the certificate for a role."""
         return f"{self.names.cluster}-{'members' if role == 'members' else 'client'}"
@@ -139,22 +140,45 @@ def look(desired: DesiredTls, secrets: ObservedSecrets, now: datetime) -> Certif
     errors = {} if own_ca else _copy_errors(desired, secrets, now)
     problems: list[str] = []
     for role in () if changes else LEAVES:  # a CA that is about to be replaced signs nothing
-        if errors.get(role):
-            problems.append(errors[role])
-            continue
-        if failure := _failure(secrets, role):
-            problems.append(f"cert-manager has not renewed Certificate {desired.secret(role)}: {failure}")
-        changes += _leaf(desired, role, secrets, own_ca, now)
-    listed = (CertificateExpiry(item.name, item.expires) for item in secrets.managed.values() if item.expires)
-    in_use = _trust_error(desired, secrets.managed)
+        problems += _renewal_problems(desired, role, secrets, errors.get(role, ""), now)
+        if not errors.get(role):
+            changes += _leaf(desired, role, secrets, own_ca, now)
+    in_use, members = _trust_error(desired, secrets.managed), secrets.managed.get("members")
     return Certificates(
         ready=all(role in secrets.managed for role in LEAVES) and not in_use,
         changes=tuple(changes),
         requests=tuple(_requests(desired, secrets)),
-        problem="; ".join(dict.fromkeys(problems)) or in_use,
-        listed=tuple(sorted(listed, key=lambda item: (item.until, item.secret))),
+        # The two Secrets are written one after the other, so they may not match while a write is due.
+        problem="; ".join(dict.fromkeys(problems)) or ("" if changes else in_use),
+        listed=tuple(sorted(_expiries(desired, secrets.managed), key=lambda item: (item.until, item.secret))),
+        is_propagating=members is not None and is_propagating(members, now),
         missing_names=_missing_names(desired, secrets, now),
     )
+
+
+def _expiries(desired: DesiredTls, managed: Mapping[Role, CertificateSecret]) -> Iterator[CertificateExpiry]:
+    for role, secret in managed.items():
+        is_verified = role == "members" or (role == "clients" and desired.tls.client_cert_auth)
+        verifiers = [managed[other] for other in LEAVES if is_verified and other != role and other in managed]
+        is_unused = role == "authority" and desired.external("members")
+        if secret.chain and not is_unused:
+            yield CertificateExpiry.of(secret, verifiers, is_verified=is_verified)
+
+
+def _has_expired(secret: CertificateSecret, now: datetime) -> bool:
+    return bool(secret.chain) and CertificateExpiry.of(secret, ()).has_passed(now)
+
+
+def _renewal_problems(
+    desired: DesiredTls, role: Role, secrets: ObservedSecrets, copy_error: str, now: datetime
+) -> Iterator[str]:
+    """Yields the reasons why a role's certificate is not renewed. The expiry of one that is in use is not repeated."""
+    stored, source = secrets.managed.get(role), secrets.external.get(role)
+    if source is not None and (failure := _failure(secrets, role)):
+        yield f"cert-manager has not renewed Certificate {desired.secret(role)}: {failure}"
+    is_in_use = stored is not None and source is not None and not _renewed(stored, source)
+    if copy_error and not (is_in_use and all(_has_expired(item, now) for item in (stored, source) if item)):
+        yield copy_error
 
 
 def _copy_errors(desired: DesiredTls, secrets: ObservedSecrets, now: datetime) -> dict[Role, str]:
@@ -183,11 +207,21 @@ def _trust_error(desired: DesiredTls, secrets: Mapping[Role, CertificateSecret])
     checks = [(clients, members), *([(members, clients)] if desired.tls.client_cert_auth else [])]
     for verifier, peer in checks:
         if peer.chain and not pem.trusted(peer.chain, verifier.authorities):
-            remedy = "Sign both certificates with one CA, or put both CAs into each ca.crt"
-            if desired.tls.issuer is not None:
-                remedy = "Use an issuer that signs both with one CA: a SelfSigned issuer does not"
+            remedy = _trust_remedy(desired, secrets)
             return f"ca.crt in Secret {verifier.name} does not trust the certificate in Secret {peer.name}. {remedy}"
     return ""
+
+
+def _trust_remedy(desired: DesiredTls, secrets: Mapping[Role, CertificateSecret]) -> str:
+    if desired.tls.issuer is None:
+        return "Sign both certificates with one CA, or put both CAs into each ca.crt"
+    leaves = {role: secrets[role].chain[0] for role in LEAVES if secrets[role].chain}
+    if any(map(pem.is_self_issued, leaves.values())):
+        return "Use an issuer that signs both with one CA: a SelfSigned issuer does not"
+    older = min(leaves, key=lambda role: leaves[role].not_valid_before_utc)
+    return (
+        f"The issuer's CA has changed, so reissue the older certificate: {shlex.join(desired.reissue_command(older))}"
+    )
 
 
 def _authority(desired: DesiredTls, stored: CertificateSecret | None, now: datetime) -> Iterator[Change]:
@@ -207,10 +241,11 @@ def _leaf(desired: DesiredTls, role: Role, secrets: ObservedSecrets, own_ca: boo
     current = source.chain[:1] if own_ca else source.authorities
     stored = secrets.managed.get(role)
     sibling = _sibling(role, secrets, current, now) if own_ca else Rotation()
+    has_expired = stored is not None and _has_expired(stored, now)
 
     def change(why: str, rotation: Rotation, *, installs: bool) -> Change:
         request = {constants.ANNOTATION_LAST_REQUEST: desired.renew} if installs and desired.renew else {}
-        notes = tuple(sorted((request | rotation.annotations(now)).items()))
+        notes = tuple(sorted((request | rotation.annotations(now, replaces_expired=has_expired)).items()))
         versions = stored.resource_version if stored else "", source.resource_version
         return Change(role, desired.secret(role), why, *versions, installs, (*current, *rotation.old), notes)
 
@@ -221,7 +256,7 @@ def _leaf(desired: DesiredTls, role: Role, secrets: ObservedSecrets, own_ca: boo
     rotation = Rotation.read(stored, current, now)
     why = _outdated(desired, role, stored, source, now) if own_ca else _renewed(stored, source)
     postponed = role == "members" and why == _CA_CHANGED and rotation.locks_out_clients(source)
-    if why and not postponed and rotation.peers_accept(stored, source, own_ca, now):
+    if why and (has_expired or (not postponed and rotation.peers_accept(stored, source, own_ca, now))):
         yield change(why, rotation.extended(now), installs=True)
     elif rotation.state is State.UNTRUSTED:
         yield change("a new CA is trusted ahead of its use", rotation, installs=False)

@@ -60,8 +60,7 @@ class Rotation:
         chain = source.cross_signed[:1] if own_ca else source.chain
         if self.state is State.UNTRUSTED and not pem.trusted(chain, stored.authorities):
             return False
-        since = _time(stored, ANNOTATION_TRUSTED_SINCE)
-        propagated = since is None or now - since >= PROPAGATION_DELAY
+        propagated = not is_propagating(stored, now)
         return propagated or (own_ca and all(pem.trusted(source.cross_signed, [ca]) for ca in self.old))
 
     def locks_out_clients(self, ca: CertificateSecret) -> bool:
@@ -72,12 +71,22 @@ class Rotation:
         """Extends the overlap until every pod presents the certificate that is installed now."""
         return replace(self, until=self.until and max(self.until, now + PROPAGATION_DELAY))
 
-    def annotations(self, now: datetime) -> dict[str, str]:
+    def annotations(self, now: datetime, *, replaces_expired: bool = False) -> dict[str, str]:
         """Returns the annotations to write together with the CAs."""
-        found = {ANNOTATION_TRUSTED_SINCE: now.isoformat(timespec="seconds")} if self.state is State.UNTRUSTED else {}
+        must_propagate = self.state is State.UNTRUSTED or replaces_expired
+        found = {ANNOTATION_TRUSTED_SINCE: now.isoformat(timespec="seconds")} if must_propagate else {}
         if self.until is not None:
             found[ANNOTATION_TRUSTED_UNTIL] = self.until.isoformat(timespec="seconds") if self.old else ""
         return found
+
+
+def is_propagating(secret: CertificateSecret, now: datetime) -> bool:
+    """Returns whether pods may still lack a Secret's new CA, or the replacement of its expired certificate.
+
+    A time far in the future is ignored, because it would postpone renewals and the offer of a recovery until then.
+    """
+    since = _time(secret, ANNOTATION_TRUSTED_SINCE)
+    return since is not None and abs(now - since) < PROPAGATION_DELAY
 
 
 def _time(secret: CertificateSecret, annotation: str) -> datetime | None:

@@ -38,6 +38,8 @@ def blocking_error(case: Case) -> Finding | None:
     is_reconciled = decision.rest and not decision.errors
     if case.spec.paused or decision.stalled or is_reconciled:
         return None
+    if case.observed.awaits_certificates and case.observed.configuration is None and not decision.errors:
+        return None  # The certificates have their own stall. This timer would outlast their repair.
     error = next(_errors(case), None)
     if error is None:
         return None

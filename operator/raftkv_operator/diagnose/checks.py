@@ -21,6 +21,7 @@ from raftkv_operator.api.crd_status import ClusterStatus
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.diagnose import (
     blockers,
+    certificates,
     credentials,
     ignored,
     incidents,
@@ -51,10 +52,11 @@ _URGENT_STEPS: Final[Checks] = (
     (READY, incidents.deleted_namespace),
     (READY, incidents.unretained_volumes),
     (READY, next_step.prerequisite),
+    (READY, certificates.rejected_connections),
     (READY, observations.cut_off),
 )
 """Data that is about to be deleted comes first. No later step has an effect until its prerequisite is met. No
-repair is offered for a cluster that the operator cannot observe (J21)."""
+repair is offered for a cluster whose certificates have expired, or that the operator cannot observe (J21)."""
 
 _REPAIRS: Final[Checks] = (
     (READY, next_step.lossless_repair),
@@ -90,6 +92,7 @@ _NOTICES: Final[Checks] = (
     (credentials.AUTH_MANAGED, credentials.unmanaged_auth),
     (credentials.SECRETS_INTACT, credentials.deleted_secrets),
     ("LogBufferAligned", integrity.unaligned_log_buffers),
+    ("", certificates.overdue_renewal),
     ("", remarks.remarks),
 )
 """Problems that leave the cluster Ready. Each makes its condition False and causes one Warning Event. A reconciled

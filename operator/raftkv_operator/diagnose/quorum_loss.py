@@ -35,6 +35,7 @@ from raftkv_operator.observe.state import DISK_EMPTY, Observed
 
 REPORT_AFTER: Final = timedelta(minutes=1)
 _MAJORITY_RESPONDS: Final = "Enough voters respond to elect a leader, so follow status.remedy, which loses no data"
+_AWAITS_CERTIFICATES: Final = "No leader responds. The members need valid certificates to connect to each other"
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +107,9 @@ def _describe(
     members: Sequence[MemberStatus],
     remaining: list[RecoveryMemberStatus],
 ) -> Outage:
+    if observed.awaits_certificates:  # A re-created cluster would have the same certificates.
+        report = _report(cluster_identity, remaining, _AWAITS_CERTIFICATES, None, None)
+        return Outage(report, Finding(evidence=_AWAITS_CERTIFICATES), can_resume=True)
     voters, responding = _voters(observed, members)
     best = _best_disk(observed, remaining)
     # A failed call does not show that a member is missing, if its host is known to be alive (J20).

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any, Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.crd_status import ConditionStatus
 from raftkv_operator.api.objects import cluster_status
+from raftkv_operator.api.tls import EXPIRY_WARNING
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.kubectl.edits import Edit, EditRejectedError, address
-from raftkv_operator.kubectl.table import Cell, Colour, Column, Screen, table
+from raftkv_operator.kubectl.table import Cell, Colour, Column, Screen, plain, table
 from raftkv_operator.observe.timestamps import format_time, parse_time
 
-SOON: Final = timedelta(days=7)
 _CLIENT_MODES: Final = {
     "Off": "Clients connect without TLS while TLS is being enabled or disabled.",
     "Both": "Clients can connect with or without TLS.",
@@ -53,9 +53,17 @@ def _lines(document: Object, tls: dict[str, Any], screen: Screen, now: datetime)
         Column("SECRET", 9, [Cell(entry["secret"]) for entry in listed]),
         Column("FOR", 5, [Cell(purposes.get(entry["secret"], "")) for entry in listed]),
         Column("EXPIRES", 8, [Cell(entry["expires"], _colour(entry["expires"], now)) for entry in listed]),
+        Column("LIMITED BY CA", 7, [Cell(plain(entry.get("limitedBy", ""))) for entry in listed], min_width=20),
     ]
     yield from table(columns, screen) if listed else ()
-    yield from screen.wrap(f"{_CLIENT_MODES.get(tls.get('clients', ''), '')} {document['message']}")
+    message = document["message"]
+    expired = [entry["secret"] for entry in listed if (parse_time(entry["expires"]) or now) < now]
+    if expired and document["ready"]:
+        message = (
+            f"The certificate in Secret {expired[0]} has expired, but the status does not report it. "
+            "Check that the operator is running"
+        )
+    yield from screen.wrap(f"{_CLIENT_MODES.get(tls.get('clients', ''), '')} {message}")
 
 
 def _purposes(names: Names) -> dict[str, str]:
@@ -68,7 +76,7 @@ def _purposes(names: Names) -> dict[str, str]:
 
 def _colour(expires: str, now: datetime) -> Colour:
     until = parse_time(expires)
-    return "good" if until is not None and until - now > SOON else "bad"
+    return "good" if until is not None and until - now > EXPIRY_WARNING else "bad"
 
 
 def renew(cluster: Object, now: datetime, *, authority: bool) -> Edit:

@@ -19,6 +19,7 @@ from raftkv_operator.api.log_buffer import LogBuffer, split_suffix
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.types import ClusterIdentity, MemberIdentity
 from raftkv_operator.api.versions import leads_to, older
+from raftkv_operator.certificates.expiry import CertificateExpiry
 from raftkv_operator.observe.admin_types import Configuration, NodeView
 from raftkv_operator.observe.buffer_claims import BufferClaimView
 from raftkv_operator.observe.disks import SurvivingDisks
@@ -177,6 +178,18 @@ class Observed:
     def is_leader_hidden(self) -> bool:
         """Whether no leader responds because of the operator's own access, so that the quorum is unknown."""
         return self.token_rejected or self.is_cut_off
+
+    @property
+    def expired_certificate(self) -> CertificateExpiry | None:
+        """The first expired certificate that makes new connections fail."""
+        listed = self.security.certificates.listed if self.security.certificates is not None else ()
+        return next((entry for entry in listed if entry.is_verified and entry.has_passed(self.now)), None)
+
+    @property
+    def awaits_certificates(self) -> bool:
+        """Whether connections may fail because a certificate has expired, or the pods still lack a new one (J21)."""
+        found = self.security.certificates
+        return found is not None and (found.is_propagating or self.expired_certificate is not None)
 
     @property
     def serves_unobserved(self) -> bool:

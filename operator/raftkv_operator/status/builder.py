@@ -68,7 +68,7 @@ def build_report(spec: ClusterSpec | None, observed: Observed, diagnosis: Diagno
         voters_spread(observed, old),
         updated,
         upgrade.final(spec, observed, old),
-        *tls.condition(observed),
+        *tls.condition(spec, observed),
         *quota_conditions(spec, observed, old),
         *current_notices,
         *confirmations(spec, observed, current_notices, old, reconciled=summary.rest and not summary.errors),

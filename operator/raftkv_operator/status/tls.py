@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv_operator.api.crd_status import TlsStatus
+from raftkv_operator.api.crd_status import TlsCertificateStatus, TlsStatus
 from raftkv_operator.api.tls import Mode, Stage
 from raftkv_operator.api.types import ClusterSpec, Names
+from raftkv_operator.api.wording import sentence
+from raftkv_operator.certificates.expiry import CertificateExpiry
+from raftkv_operator.diagnose.certificates import first_expiry
 from raftkv_operator.observe.object_views import PodView
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
@@ -35,28 +38,31 @@ def report(spec: ClusterSpec | None, observed: Observed) -> TlsStatus | None:
         result["clientSecret"] = Names(observed.namespace, observed.name).client_tls_secret
     if found is not None and found.expires is not None:
         result["expires"] = format_time(found.expires)
-        result["certificates"] = [
-            {"secret": entry.secret, "expires": format_time(entry.until)} for entry in found.listed
-        ]
+        result["certificates"] = [_entry(expiry) for expiry in found.listed]
     return result
 
 
-def condition(observed: Observed) -> list[Condition]:
-    """Returns a list with the ``CertificatesReady`` condition: whether all certificates exist and can be renewed.
+def _entry(expiry: CertificateExpiry) -> TlsCertificateStatus:
+    entry: TlsCertificateStatus = {"secret": expiry.secret, "expires": format_time(expiry.until)}
+    return {**entry, "limitedBy": expiry.limited_by} if expiry.limited_by else entry
+
+
+def condition(spec: ClusterSpec | None, observed: Observed) -> list[Condition]:
+    """Returns a list with the ``CertificatesReady`` condition: whether all certificates exist and are renewed in time.
 
     The list is empty if the spec does not request TLS.
     """
     found = observed.security.certificates
-    if found is None:
+    if spec is None or found is None:
         return []
     failed = [error for task, error in observed.actions.errors.items() if task.startswith(("WriteCert", "AskForCert"))]
-    expired = next((entry for entry in found.listed if entry.until <= observed.now), None)
-    if expired is not None:
-        text = f"The certificate in Secret {expired.secret} has expired, so members and clients reject it"
-        return [Condition(READY, "False", "Expired", "; ".join([text, *failed, found.problem]).removesuffix("; "))]
-    if found.problem or failed:
-        reason = "NotRenewed" if found.ready else "NotIssued"
-        return [Condition(READY, "False", reason, "; ".join([*failed, found.problem]).removesuffix("; "))]
+    problems = [*failed, *filter(None, [found.problem])]
+    if (expiry := first_expiry(spec, observed)) is not None:
+        reason = "Expired" if found.listed[0].has_passed(observed.now) else "NotRenewed"
+        text = "; ".join([expiry.evidence, *problems]) if problems else expiry.text
+        return [Condition(READY, "False", reason, sentence(text))]
+    if problems:
+        return [Condition(READY, "False", "NotRenewed" if found.ready else "NotIssued", "; ".join(problems))]
     if not found.ready:
         return [Condition(READY, "Unknown", "BeingMade", "Certificates are being issued")]
     return [Condition(READY, "True", "Issued", "Certificates are valid. Renewing them does not restart members")]

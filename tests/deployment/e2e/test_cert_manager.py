@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
 
 import pytest
+import yaml
 
-from tests.deployment.e2e.cert_manager import GROUP, CertManager, cert_manager, is_installed
+from tests.deployment.e2e.cert_manager import RunningCertManager, cert_manager, is_installed
 from tests.deployment.e2e.host_control import require_disposable_cluster
 from tests.deployment.e2e.kube import Kubectl, member_pods
 from tests.deployment.e2e.secure_clients import SECRET_RELOAD_SECONDS, presented_certificate, tls_client
 from tests.deployment.e2e.trials import DISK, Trial
+from tests.support import procedures
+from tests.support.cert_manager import issue
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
+CA_REMAINING = timedelta(seconds=150)
+"""Time for which a CA stays valid, so that the cluster can start before the expiry."""
 
 
 @pytest.fixture
-def issuing(kubectl: Kubectl) -> Iterator[CertManager]:
+def issuing(kubectl: Kubectl) -> Iterator[RunningCertManager]:
     require_disposable_cluster()
     if is_installed(kubectl):
         pytest.skip("this cluster has a cert-manager of its own")
@@ -34,16 +41,15 @@ def _look_now(trial: Trial, time: str) -> None:
 
 
 def test_cert_manager_certificates_are_issued_and_renewed_and_failures_are_reported(
-    issuing: CertManager, kubectl: Kubectl, new_cluster: Callable[..., Trial]
+    issuing: RunningCertManager, kubectl: Kubectl, new_cluster: Callable[..., Trial]
 ) -> None:
-    trial = new_cluster("certified", logBuffer=DISK, tls={"issuerRef": {"name": "company"}})
+    trial = new_cluster("certified", logBuffer=DISK, tls={"issuerRef": {"name": "demo-ca"}})
     trial.apply()
     trial.wait(
         "what cert-manager says", lambda: trial.status_contains("cert-manager has not issued", "certificaterequests")
     )
     assert not trial.status().get("readyReplicas"), "no member starts without a certificate"
-    issuer = {"apiVersion": f"{GROUP}/v1", "kind": "Issuer", "metadata": {"name": "company"}}
-    kubectl.apply({**issuer, "spec": {"ca": {"secretName": "company"}}})
+    kubectl.apply(*yaml.safe_load_all(procedures.CERT_MANAGER_CA.steps()[0]))
     trial.create()
     pods = trial.pods()
     with trial.under_more_writes(connect=tls_client(kubectl, trial.name)) as load:
@@ -57,10 +63,44 @@ def test_cert_manager_certificates_are_issued_and_renewed_and_failures_are_repor
             SECRET_RELOAD_SECONDS,
         )
         load.wait_for_writes()
-        issuing.issuer_error = "the authority is on holiday"
+        issuing.controllers.issuer_error = "the authority is on holiday"
         issuing.renew("certified-tls")
         _look_now(trial, "second")
-        trial.wait("why nothing is renewed", lambda: trial.status_contains("NotRenewed", issuing.issuer_error))
+        trial.wait(
+            "why nothing is renewed", lambda: trial.status_contains("NotRenewed", issuing.controllers.issuer_error)
+        )
         assert trial.matches_spec(), "the cluster stays healthy"
     assert trial.pods() == pods, "no member restarts"
     assert len(member_pods(kubectl, trial.name)) == 3
+
+
+def test_the_runbook_restores_a_quorum_that_was_lost_after_the_ca_expired(
+    issuing: RunningCertManager, kubectl: Kubectl, new_cluster: Callable[..., Trial]
+) -> None:
+    self_signed, root, issuer = yaml.safe_load_all(procedures.CERT_MANAGER_CA.steps()[0])
+    del root["spec"]["duration"], root["spec"]["privateKey"]["rotationPolicy"]
+    kubectl.apply(issue(root["spec"], datetime.now(UTC) - timedelta(days=90) + CA_REMAINING), self_signed, issuer)
+    trial = new_cluster("expiring", logBuffer=DISK, tls={"issuerRef": {"name": "demo-ca"}, "clientCertAuth": True})
+    trial.create()
+    assert trial.status_contains("NotRenewed", "CN=demo-root")
+    cluster_id, claims = trial.status()["clusterID"], trial.claims()
+    kubectl.apply(root)  # cert-manager renews the CA, and reissues neither certificate
+    trial.wait("the expiry", lambda: trial.status_contains("CertificateExpired"), 2 * CA_REMAINING.total_seconds())
+    kubectl.delete("pod/expiring-1-0", "pod/expiring-2-0")
+    trial.wait("the report of the lost quorum", lambda: bool(trial.status().get("recovery")), SECRET_RELOAD_SECONDS)
+    assert "cmctl renew" in trial.status()["remedy"]["command"]
+
+    def is_repaired() -> bool:
+        status = trial.status()
+        assert "command" not in (status.get("recovery") or {}) and "SelfSigned" not in str(status)
+        return trial.matches_spec()
+
+    assert not is_repaired()
+    patch, renew = map(shlex.split, procedures.REISSUE_CERTIFICATES.steps())
+    kubectl.run(*patch[1:])
+    for name in renew[2:]:
+        issuing.renew(name.replace("demo", trial.name))
+    trial.wait("the quorum", is_repaired, SECRET_RELOAD_SECONDS)
+    with trial.under_more_writes(connect=tls_client(kubectl, trial.name)) as load:
+        load.wait_for_writes()
+    assert (trial.status()["clusterID"], trial.claims()) == (cluster_id, claims)

@@ -33,7 +33,8 @@ def current_stage(tls: Tls | None, version: str, observed: Observed) -> Stage:
     without_pod = [workload for number, workload in observed.sets.items() if number not in observed.pods]
     running = pods + [Stage.read(workload.template.settings) for workload in without_pod if workload.replicas]
     known = running + [Stage.read(workload.template.settings) for workload in without_pod if not workload.replicas]
-    ready = observed.security.certificates is not None and observed.security.certificates.ready
+    found = observed.security.certificates
+    ready = found is not None and found.ready and observed.expired_certificate is None
     if tls is not None and not any(known) and ((known and not ready) or older(version, FIRST_VERSION)):
         return Stage()  # stay without TLS until certificates and version allow it
     desired = _final_stage(tls, known, observed) if tls is not None else Stage()

@@ -203,7 +203,7 @@ SUPPLIED = {"secretName": "servers", "clientSecretName": "apps"}
     ("tls", "names", "remedy"),
     [
         (SUPPLIED, ("servers", "apps"), "Sign both certificates with one CA"),
-        ({"issuerRef": {"name": "self-signed"}}, (f"{MEMBERS}-issued", f"{CLIENTS}-issued"), "SelfSigned"),
+        ({"issuerRef": {"name": "company"}}, (f"{MEMBERS}-issued", f"{CLIENTS}-issued"), "cmctl renew"),
     ],
 )
 def test_server_and_client_certificates_from_different_cas_are_reported_and_not_given_to_members(tls, names, remedy):
