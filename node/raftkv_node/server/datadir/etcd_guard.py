@@ -7,6 +7,10 @@ a directory, for example because `--wal-dir` is inside it, the plain file `membe
 Runbooks for etcd restore a snapshot elsewhere and move the resulting `member` into the data directory. A member would
 ignore it and serve its old data. Each start therefore compares a fingerprint of `member` with the one in the file
 `member.seen`. Both files have checksums, so that damage to them is never mistaken for a restore.
+
+Other runbooks wipe a member by deleting `member`. `member.seen` therefore also records that the guard file is durable,
+and a standalone member then refuses to start without it. Releases before 0.8.0 advise moving the file away, and drop
+the record at their start.
 """
 
 from __future__ import annotations
@@ -29,6 +33,8 @@ _TEXT: Final = b"This is a RaftKV data directory. This file keeps etcd from star
 _ANONYMOUS: Final = b"anonymous"
 """The fingerprint of a guard file that 0.4.0 wrote, which names no disk."""
 _DISK: Final = b"disk "
+_WRITTEN: Final = b" written"
+"""Follows the fingerprint in `member.seen` if the guard file was durable by then."""
 _MAX_READ_BYTES: Final = 1 << 20
 
 
@@ -42,18 +48,31 @@ def _etcd_paths(member: Path) -> list[Path]:
     return [snapshots] if snapshots.is_dir() else sorted(member.glob("*/*.wal"))
 
 
+def is_missing(data_dir: Path) -> bool:
+    """Returns whether nothing is at the guard file's path, and `member` does not hold etcd's data either."""
+    return not (os.path.lexists(_guard_path(data_dir)) or _fingerprint(data_dir))
+
+
 def check(data_dir: Path, identity: Identity) -> None:
-    """Raises `ForeignDirectory` if `member` was replaced with the result of a restore. Writes nothing."""
-    found, seen = _fingerprint(data_dir), _decode(_read(data_dir / SEEN_FILE_NAME))
+    """Raises `ForeignDirectory` if `member` was deleted, or replaced with the result of a restore. Writes nothing."""
+    member, seen_path = data_dir / FILE_NAME, data_dir / SEEN_FILE_NAME
+    found, record = _fingerprint(data_dir), _decode(_read(seen_path))
+    seen = record.removesuffix(_WRITTEN)
+    if record.endswith(_WRITTEN) and not identity.operated and is_missing(data_dir):
+        raise ForeignDirectory(
+            f"{_guard_path(data_dir)} was deleted or moved, but RaftKV does not keep its data there and would serve "
+            f"the old data (nothing was changed). To wipe this member, move all of {data_dir} aside, and also its log "
+            f"buffer and the contents of its --wal-dir if it has them. To keep the data, delete {seen_path}"
+        )
     if found in (b"", seen, _own_fingerprint(identity)):
         return
     if not seen and not found.startswith(_DISK):
         return  # An earlier release has started with this `member`.
     raise ForeignDirectory(
-        f"{data_dir / FILE_NAME} was replaced, but RaftKV does not keep its data there and would serve the old data "
+        f"{member} was replaced, but RaftKV does not keep its data there and would serve the old data "
         f"(nothing was changed). To restore a snapshot, move all of {data_dir} aside on every member, and run "
-        f"`raftkv snapshot restore` with --data-dir={data_dir}. To keep the old data, undo the replacement or move "
-        f"{data_dir / FILE_NAME} out of the data directory"
+        f"`raftkv snapshot restore` with --data-dir={data_dir}. To keep the old data, undo the replacement, or move "
+        f"{member} out of the data directory and delete {seen_path}"
     )
 
 
@@ -67,7 +86,12 @@ def create(data_dir: Path) -> None:
     etcd_paths = _etcd_paths(data_dir / FILE_NAME)
     if not etcd_paths and not path.is_symlink() and (not path.exists() or _read(path).startswith(_TEXT)):
         _write(path, _TEXT + _encode(own))
-    _write(data_dir / SEEN_FILE_NAME, _encode(_fingerprint(data_dir) or own))
+    found = _fingerprint(data_dir)
+    is_written = found == own and not identity.operated
+    record = _encode(own + _WRITTEN if is_written else found or own)
+    if is_written and _read(data_dir / SEEN_FILE_NAME) != record:
+        Files().sync_folder(path.parent)  # An earlier process may have been killed right after it renamed the file.
+    _write(data_dir / SEEN_FILE_NAME, record)
     if etcd_paths:
         raise FileExistsError(errno.EEXIST, "it may hold etcd's data; move etcd's files elsewhere", str(etcd_paths[0]))
 

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+import zlib
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock, call
 
 import pytest
+from raftkv_node.adr import Files
 from raftkv_node.config import ConfigError, check_founding, parse_arguments
 from raftkv_node.server.datadir import etcd_guard, identity, unfinished_restore
 from raftkv_node.server.lifecycle.retirement import wipe
@@ -20,13 +23,17 @@ from tests.support.server.processes import RAFTKV, NodeProcess, cluster
 from tools import releases
 
 WITHOUT_GUARD = "0.3.0"
+WITHOUT_RECORD = "0.7.0"
+RECREATED = "re-creating the file that keeps etcd out of the data directory"
 
 
 class Released(NodeProcess):
     """A member of the last release that does not know the file."""
 
+    release = WITHOUT_GUARD
+
     def command(self) -> list[str]:
-        return [*releases.program(WITHOUT_GUARD), *super().command()[1:]]
+        return [*releases.program(self.release), *super().command()[1:]]
 
 
 @pytest.fixture
@@ -172,7 +179,73 @@ def test_a_member_refuses_to_start_if_a_restore_replaced_only_the_member_subdire
             assert member.log_text().count("would serve the old data") == number
             entry.rename(restored / "member")
         assert (tmp_path / "restored-1/.snapshot").exists()
+        assert f"delete {member.data_dir / etcd_guard.SEEN_FILE_NAME}" in member.log_text()
+        (member.data_dir / etcd_guard.SEEN_FILE_NAME).unlink()
         assert_serves_its_data(member)
+
+
+def test_a_member_refuses_to_start_after_the_wipe_for_etcd_and_both_remedies_work(stopped: NodeProcess) -> None:
+    guard, seen = stopped.data_dir / "member", stopped.data_dir / etcd_guard.SEEN_FILE_NAME
+    guard.unlink()
+    stopped.start()
+    wait_until("the result", lambda: not stopped.running or stopped.get("/health")[0] == 200)
+    assert not stopped.running and stopped.wait() == 64
+    refusal = stopped.log_text().splitlines()[-1]
+    assert f"move all of {stopped.data_dir} aside" in refusal and f"delete {seen}" in refusal
+    seen.unlink()
+    assert_serves_its_data(stopped)
+    assert stopped.log_text().count(RECREATED) == 1 and guard.is_file()
+    assert stopped.stop() == 0
+    stopped.data_dir.rename(stopped.folder / "old")
+    stopped.start()
+    wait_until("an empty member", stopped.healthy)
+    assert get(stopped, b"key") == b"" and stopped.log_text().count(RECREATED) == 1
+
+
+@pytest.mark.long
+def test_a_rollback_drops_the_record_of_the_guard_file_and_its_advice_still_works(stopped: NodeProcess) -> None:
+    older = type("Older", (Released,), {"release": WITHOUT_RECORD})(**vars(stopped))
+    try:
+        assert_serves_its_data(older)
+    finally:
+        assert older.stop() == 0
+    (stopped.data_dir / "member").unlink()
+    assert_serves_its_data(stopped)
+    assert RECREATED in stopped.log_text()
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_deleted_guard_file_is_rejected_only_on_a_standalone_member_that_has_recorded_it(
+    tmp_path: Path, is_nested: bool
+) -> None:
+    stored = identity.load_or_format(tmp_path, 0, "n1")
+    if is_nested:
+        (tmp_path / "member").mkdir()
+    etcd_guard.create(tmp_path)
+    (tmp_path / ("member/snap" if is_nested else "member")).unlink()
+    with pytest.raises(identity.ForeignDirectory, match="was deleted or moved"):
+        etcd_guard.check(tmp_path, stored)
+    etcd_guard.check(tmp_path, replace(stored, operated=True))
+    released = b"disk " + stored.disk_uuid.hex().encode()
+    (tmp_path / etcd_guard.SEEN_FILE_NAME).write_bytes(b"%s %08x\n" % (released, zlib.crc32(released)))
+    etcd_guard.check(tmp_path, stored)
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_the_guard_file_is_durable_before_it_is_recorded(tmp_path: Path, monkeypatch, is_nested: bool) -> None:
+    """This also holds if an earlier process was killed between the file's rename and the sync of its directory."""
+    stored, files = identity.load_or_format(tmp_path, 0, "n1"), Mock(wraps=Files())
+    directory = tmp_path / "member" if is_nested else tmp_path
+    directory.mkdir(exist_ok=True)
+    monkeypatch.setattr(etcd_guard, "Files", lambda: files)
+    files.sync_folder.side_effect = KeyboardInterrupt
+    with pytest.raises(KeyboardInterrupt):
+        etcd_guard.create(tmp_path)
+    assert not (tmp_path / etcd_guard.SEEN_FILE_NAME).exists()
+    etcd_guard.check(tmp_path, stored)
+    files.reset_mock(side_effect=True)
+    etcd_guard.create(tmp_path)
+    assert files.mock_calls[0] == call.sync_folder(directory)
 
 
 def test_the_etcd_guard_check_accepts_a_copied_data_directory_a_new_disk_uuid_and_a_damaged_guard_file(
@@ -269,6 +342,7 @@ def test_an_unreadable_replacement_of_the_guard_file_is_rejected(tmp_path: Path,
     etcd_guard.create(tmp_path)
     path.unlink()
     create(path)
+    etcd_guard.create(tmp_path)
     etcd_guard.check(tmp_path, stored)
     monkeypatch.setattr("os.access", lambda asked, _mode: asked != path)  # Root can read a file of any mode.
     with pytest.raises(identity.ForeignDirectory, match="was replaced"):
