@@ -122,10 +122,21 @@ class Identity:
     """The operator's description of the data source for a managed cluster's first member. Empty if it started empty."""
     retired: bool = False
     """Whether the operator has ordered a wipe of the log buffer and the disk. The wipe may be incomplete (M10)."""
+    removed: tuple[int, int] | None = None
+    """The cluster ID and member ID whose removal this member has learned of (M4). It does not apply to the new IDs
+    of a cluster that is re-created from this disk."""
 
     @property
     def issued(self) -> bool:
         return self.member_id != 0
+
+    @property
+    def is_removed(self) -> bool:
+        return self.removed == (self.cluster_id, self.member_id)
+
+    def with_removal(self) -> Identity:
+        """Returns this identity with the record that its member was removed from its cluster."""
+        return replace(self, removed=(self.cluster_id, self.member_id))
 
     def issue(self, requested: Identity) -> Identity:
         """Returns this identity with the IDs of ``requested`` (M1).
@@ -149,6 +160,7 @@ class Identity:
             begun=self.begun,
             began_level=self.began_level,
             disowned=self.disowned,
+            removed=self.removed,
         )
         if repeated != self:
             raise IdentityError(
@@ -180,6 +192,7 @@ class Identity:
                 "forced_from": f"{self.forced_from:016x}",
                 "origin": self.origin,
                 "retired": self.retired,
+                "removed": [f"{item:016x}" for item in self.removed or ()],
             },
             # `indent` would select an encoder with reference cycles, which the event loop can freeze for ever.
             separators=(",\n ", ": "),
@@ -230,6 +243,7 @@ class Identity:
             forced_from=int(fields.get("forced_from", "0"), 16),
             origin=str(fields.get("origin", "")),
             retired=bool(fields["retired"]),
+            removed=_pair(fields.get("removed", [])),
         )
 
 

@@ -30,7 +30,7 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.members import settings
 from raftkv_node.server.node.client_release import is_serializable, needs_current_member, redirect
 from raftkv_node.server.node.state import NodeState
-from raftkv_node.server.runtime.conditions import CATCH_UP_PENDING, Ability
+from raftkv_node.server.runtime.conditions import CATCH_UP_PENDING, WAS_REMOVED, Ability, Condition
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.runtime.responses import Fail
 from raftkv_node.server.services.auth_gate import (
@@ -45,6 +45,8 @@ from raftkv_node.store.errors import (
 
 CATCH_UP_HOLD_SECONDS: Final = 0.25
 """Delay of a refusal during the catch-up. Without it, a client with only this endpoint would use up its retries."""
+BACKUP_METHODS: Final = frozenset((int(Method.STATUS), int(Method.SNAPSHOT)))
+"""The calls that `raftkv snapshot save` requires."""
 
 
 class Availability:
@@ -79,6 +81,10 @@ class Availability:
     def _admit_clients(self, calls: Calls) -> bool:
         node, member, method = self._node, self._node.member, calls.method
         refusal = node.refusal()
+        if refusal is WAS_REMOVED and method in BACKUP_METHODS and member is not None and _may_be_last_copy(member):
+            if member.store.accounts.enabled or self._awaits_auth(member):  # Its users may have been deleted since.
+                self._reject_each(calls, partial(self._unless_operator, WAS_REMOVED))
+            return bool(calls.call_ids)
         if refusal is CATCH_UP_PENDING and member is not None:
             self._hold_for_catch_up(member, calls)
         if refusal is not None:
@@ -176,6 +182,11 @@ class Availability:
 def requires_leader(metadata: _engine.Metadata) -> bool:
     """Whether a call must fail while the member knows no leader."""
     return metadata is not None and metadata[HAS_LEADER] == b"true"
+
+
+def _may_be_last_copy(member: Member) -> bool:
+    """Whether a removed member serves backups. Its cluster may be lost if no peer has rejected it since its start."""
+    return not member.is_removal_confirmed and member.conditions.can_despite(Condition.REMOVED, Ability.SERVE_LOCALLY)
 
 
 def _level_error(member: Member, method: int) -> EtcdError:

@@ -52,10 +52,10 @@ class ClientRelease:
             member.reads.timeout_seconds = member.writes.timeout_seconds = timeout_seconds
         self._is_active = bool(reason)
         if reason and error is not None:  # A stream that has waited in the auth gate can open at any later time.
-            if not can_finish_calls:
-                # A multi-step call ends here before the error of its queued write arrives at the end of the turn.
-                frontend.multi_step_calls.abandon_except(Method.SNAPSHOT, error)
-            frontend.end_waiting_calls(error)
+            if can_finish_calls:
+                frontend.end_waiting_calls(error)
+            else:  # A multi-step call ends here before the error of its queued write arrives at the end of the turn.
+                frontend.end_calls_except_snapshots(error)
 
 
 def redirect(node: NodeState, member: Member, calls: Calls, at: int) -> EtcdError | None:

@@ -139,7 +139,8 @@ def _accept(config: NodeConfig, identity: Identity, accepted: str, report: Calla
     lost = noted_loss(config.data_dir, identity.member_id) or ""
     estimate = replace(estimate_loss(config, identity), noted_loss=lost)
     own = f"{identity.cluster_id:x}"
-    if estimate.configuration.voters == {identity.member_id} and not (estimate.lost_log_buffer or lost):
+    can_start = not (estimate.lost_log_buffer or lost or identity.is_removed)
+    if estimate.configuration.voters == {identity.member_id} and can_start:
         raise ForceError("--force-new-cluster: this member is already the only voter; start it without the flag")
     report(estimate.report(identity))
     if not accepted:

@@ -7,6 +7,7 @@ every decision of its peers.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -78,7 +79,10 @@ class RepairHandshake:
         if is_outdated_disk(reason):
             identities.save(self._data_dir, replace(self._identity, disowned=True))
             raise Refused(Refusal.MISMATCH, f"{identities.STALE_DISK_MESSAGE} (member {by:x} reports: {reason})")
-        self.is_removed |= REMOVED in reason
+        if REMOVED in reason and not self.is_removed:
+            self.is_removed, self._identity = True, self._identity.with_removal()
+            with suppress(OSError):  # The repair of a member with a full volume must continue.
+                identities.save(self._data_dir, self._identity)
 
     def encode_generations(self) -> bytes:
         return GenerationReport().encode()

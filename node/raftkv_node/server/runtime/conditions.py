@@ -171,6 +171,10 @@ class Conditions:
     def can(self, ability: Ability) -> bool:
         return ability not in self._obstacles
 
+    def can_despite(self, condition: Condition, ability: Ability) -> bool:
+        """Returns whether no condition other than `condition` withdraws `ability`."""
+        return not any(ability in other.value.withdraws for other in self._reasons if other is not condition)
+
     def obstacle(self, ability: Ability) -> str:
         """Returns the reason why `ability` is withdrawn, or an empty string."""
         return self._obstacles.get(ability, "")

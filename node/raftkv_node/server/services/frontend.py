@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from raftkv_node.api.errors import NO_LEADER, STOPPED, TIMEOUT, TIMEOUT_LEADER_FAILURE
+from raftkv_node.api.methods import Method
 from raftkv_node.server.consensus.applier import Listener
 from raftkv_node.server.consensus.timestamps import NO_MEMBER
 from raftkv_node.server.fairness.clients import MEMORY
@@ -118,6 +119,12 @@ class Frontend(Listener):
     def end_waiting_calls(self, error: EtcdError) -> None:
         """Ends the watches, keep-alives and waiting locks, which would never finish by themselves."""
         self.multi_step_calls.abandon_waiting(error)
+        self.watches.abandon(error)
+        self.keep_alives.abandon(error)
+
+    def end_calls_except_snapshots(self, error: EtcdError) -> None:
+        """Ends the watches, keep-alives and multi-step calls. A snapshot needs no other member, so it continues."""
+        self.multi_step_calls.abandon_except(Method.SNAPSHOT, error)
         self.watches.abandon(error)
         self.keep_alives.abandon(error)
 
