@@ -65,6 +65,8 @@ class Epoch:
     prefix_quota_keys: int = 0
     database_quota_mib: int = 0
     round_trip_ms: int = 0
+    default_waits: bool = False
+    """Whether members keep the default `--newest-disk-patience`. A shorter wait leaves more of a round for writes."""
     archive: bool = False
     encrypted: bool = False
     """The archive and a final snapshot are encrypted and compressed. Each archiver gets a new first key."""
@@ -90,7 +92,8 @@ class Epoch:
             f"--election-timeout={1000 * self.election_seconds}",
             f"--heartbeat-interval={100 * self.election_seconds}",
         ]
-        return ["--bcrypt-cost=4", f"--quota-backend-bytes={self.database_quota_mib << 20}", *timeouts]
+        waits = [] if self.default_waits else ["--newest-disk-patience=3s"]
+        return ["--bcrypt-cost=4", f"--quota-backend-bytes={self.database_quota_mib << 20}", *timeouts, *waits]
 
     def features(self) -> dict[str, bool]:
         """Returns whether each feature is in use, by its name in the coverage report."""
@@ -102,6 +105,7 @@ class Epoch:
             "single member": len(self.members) == 1,
             "TLS": self.tls,
             "long round trips": bool(self.round_trip_ms),
+            "default waits": self.default_waits and len(self.members) > 1,
             "archive": self.archive,
             "encrypted backups": self.encrypted,
             "replica cluster": bool(self.replica),
@@ -134,6 +138,7 @@ def draw_epoch(seed: int, number: int, has_previous_release: bool) -> Epoch:
         prefix_quota_keys=deal("prefix quota", 0, 4),
         database_quota_mib=quota_mib,
         round_trip_ms=rng.randint(300, 450) if peers == "distant" else 0,
+        default_waits=deal("waits", False, True),
         archive=archive,
         encrypted=archive and deal("encrypted", False, True, True),
         replica=deal("replica", "", "cutover", "cutover", "promote"),

@@ -369,7 +369,16 @@ class Injector:
     def long_round_trips(self) -> AbstractContextManager[None]:
         """Applies the epoch's round-trip time to the links of the current members. It does not count as a fault."""
         pairs = list(permutations((one.number for one in self._cluster.members), 2))
-        return self._effects.applied(pairs, Rule(delay_ms=self._cluster.epoch.round_trip_ms / 2))
+        return self._effects.applied(pairs, self._distance)
+
+    @property
+    def _distance(self) -> Rule:
+        return Rule(delay_ms=self._cluster.epoch.round_trip_ms / 2)
+
+    def has_link_fault(self, pair: tuple[int, int]) -> bool:
+        """Returns whether a fault affects the direction from one member to another."""
+        with self._effects.lock:
+            return any(rule != self._distance for rule in self._effects.active_rules[pair])
 
     def _cut(self, planned: PlannedFault, rng: random.Random) -> None:
         """Partitions one or more members from the rest, cuts one direction, or resets and refuses connections."""

@@ -281,7 +281,7 @@ class ChaosCluster:
         member.certificates, member.metrics_port = self.certificates, metrics_port
         member.clock_library = self._clock_library
         member.arguments = [
-            *("--minimum-durability", "process", "--newest-disk-patience", "3s"),
+            *("--minimum-durability", "process"),
             # Small, so that a member that is down for a few seconds sometimes needs a snapshot.
             *("--log-retention-entries", "400", "--log-retention-bytes", "2Mi"),
             f"--memory-limit={setup.memory_limit_mib << 20}",

@@ -20,6 +20,24 @@ MIN_OVERLAPPING_FAULTS = 3
 """Minimum number of concurrent faults that counts as an overlap."""
 
 
+@dataclass(frozen=True)
+class Pause:
+    """A time without an acknowledged write, although one majority was healthy (`majorities.py`)."""
+
+    seconds: float = 0.0
+    round_name: str = ""
+    at_seconds: float = 0.0
+    """The start of the pause, from the start of the round."""
+    faults: tuple[InjectedFault, ...] = ()
+    """The faults that were active during the pause."""
+
+    def __str__(self) -> str:
+        if not self.seconds:
+            return "none"
+        faults = "; ".join(f"{one.kind} ({one.detail})" for one in self.faults) or "no fault"
+        return f"{self.seconds:.1f} s, from {self.at_seconds:.1f} s into round {self.round_name}, with {faults}"
+
+
 @dataclass
 class Totals:
     """The totals of a run."""
@@ -35,6 +53,7 @@ class Totals:
     max_concurrent: int = 0
     longest_gap: float = 0.0
     gap_by_kind: dict[Kind, float] = field(default_factory=dict)
+    longest_pause_with_majority: Pause = Pause()
     longest_recovery: float = 0.0
     writes: int = 0
     linearizable_reads: int = 0
@@ -69,6 +88,9 @@ class Totals:
             for one in struck:
                 if one.began < end and start < one.ended:
                     self.gap_by_kind[one.kind] = max(self.gap_by_kind.get(one.kind, 0.0), end - start)
+
+    def add_pause(self, pause: Pause) -> None:
+        self.longest_pause_with_majority = max(self.longest_pause_with_majority, pause, key=lambda one: one.seconds)
 
     def recovered(self, seconds: float) -> None:
         """Records the time from the healing of the last fault to the first acknowledged write."""
@@ -118,6 +140,7 @@ def table(totals: Totals) -> str:
         "targets others had taken",
         f"overlapping: {totals.overlapping} faults struck while two or more others stood, at most "
         f"{totals.max_concurrent} at once",
+        f"longest pause of writes with a healthy majority: {totals.longest_pause_with_majority}",
         f"members that ended by themselves for their disk, and were started again: {totals.ended}",
         f"after the last fault of a round was healed, a write was acknowledged within {totals.longest_recovery:.1f} s",
         f"checked: {totals.writes} acknowledged writes, {totals.linearizable_reads} linearizable and "

@@ -46,10 +46,11 @@ from tests.faults.chaos.faults import Injector
 from tests.faults.chaos.injected_bugs import PLANTS, RELEASED_BUGS
 from tests.faults.chaos.links import Links
 from tests.faults.chaos.load import LONG_CALL_SECONDS, Client, Record, Session, Watcher
+from tests.faults.chaos.majorities import HealthyMajorities
 from tests.faults.chaos.members import ChaosCluster, NotHealed, free_peer_port
 from tests.faults.chaos.monitor import monitored
 from tests.faults.chaos.observers import Observers
-from tests.faults.chaos.report import MECHANISMS, Totals, table
+from tests.faults.chaos.report import MECHANISMS, Pause, Totals, table
 from tests.faults.chaos.response_counters import check_response_counters
 from tests.faults.chaos.schedule import SPACE_KINDS, Deck, Kind, plan_round, usable_kinds
 from tests.support.combined import coverage
@@ -111,6 +112,7 @@ class Round:
     def __init__(self, name: str, settings: Settings, cluster: ChaosCluster, record: Record, copies: Copies) -> None:
         self.name, self._settings, self._cluster, self._record = name, settings, cluster, record
         self.injector = Injector(cluster, record, copies, settings.watcher)
+        self._majorities = HealthyMajorities(cluster, self.injector)
         self._copies = copies
         self._calm_since = math.inf
         self.causes: Counter[str] = Counter()
@@ -125,12 +127,13 @@ class Round:
         self._copies.expects_dispute = False
         self._copies.start()
         with self.injector.long_round_trips(), self._observers:
-            self.injector.run(planned, self._settings.round_seconds)
-            self.healed = time.monotonic()
-            self._raise_problems()
-            if self._settings.sabotage is not None:
-                self._settings.sabotage(self._cluster)
-            self._run_without_faults()
+            with self._majorities.sampled():
+                self.injector.run(planned, self._settings.round_seconds)
+                self.healed = time.monotonic()
+                self._raise_problems()
+                if self._settings.sabotage is not None:
+                    self._settings.sabotage(self._cluster)
+                self._run_without_faults()
             self._copies.kill()  # The members would count their calls too.
             check_response_counters(self._cluster, self._record, self._observers)
             self._observers.settle()
@@ -140,6 +143,12 @@ class Round:
         check_prefix_quota(checked.timeline, self._cluster.epoch.prefix_quota_keys)
         self.causes = self.explain_failures()
         self.checked = checked
+
+    def pause_with_majority(self) -> Pause:
+        """Returns the longest time without an acknowledged write in which one majority was healthy."""
+        start, end = self._majorities.longest_pause(self._record.gaps(self.began, time.monotonic()))
+        faults = [one for one in self.injector.injected_faults if one.began < end and start < (one.ended or math.inf)]
+        return Pause(end - start, self.name, start - self.began, tuple(faults))
 
     def _run_without_faults(self) -> None:
         check_service(self._cluster, self._record)
@@ -236,6 +245,7 @@ def _play_epoch(name: str, epoch: Epoch, settings: Settings, totals: Totals, beg
                 finally:
                     healed = one.healed or time.monotonic()
                     totals.add_round(one.injector, record, one.began, healed, survived=one.checked is not None)
+                    totals.add_pause(one.pause_with_majority())
                 totals.recovered(one.recovered)
                 totals.causes += one.causes
                 checked = one.checked
@@ -273,7 +283,8 @@ def _line(one: Round, record: Record) -> str:
     assert checked is not None
     return (
         f"round {one.name}: {sum(kinds.values())} faults, {one.injector.skipped} skipped; "
-        f"writes pause for {gap:.1f} s at most, back {one.recovered:.1f} s after healing; "
+        f"writes pause for {gap:.1f} s at most, {one.pause_with_majority().seconds:.1f} s with a healthy majority, "
+        f"back {one.recovered:.1f} s after healing; "
         f"{checked.acknowledged_writes} writes, {checked.linearizable_reads} linearizable reads, "
         f"{checked.unknown} unknown ({checked.unknown_took_effect} took effect), {checked.watch_events} events: "
         "all true"
