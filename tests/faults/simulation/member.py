@@ -139,7 +139,7 @@ class MemberNode:
             *("--name", f"n{self.id}", "--data-dir", str(folder / "data")),
             *("--heartbeat-interval", "100", "--election-timeout", "1000"),
             *("--log-retention-entries", str(world.setup.retention_entries)),
-            *("--newest-disk-patience", "500ms"),
+            *world.setup.wait_flags,
             *(() if self._disk_mode else ("--adr-path", str(folder / "pmem"))),
             *(("--adr-medium=local-disk", "--adr-survives-power-loss") if world.setup.local_disks else ()),
         ]

@@ -29,10 +29,8 @@ if TYPE_CHECKING:
     from tests.faults.simulation.member import SimulatedWorld
 
 CHUNK_BYTES = 600
-SMALL_TRANSFERS = {
-    "CHUNK_BYTES": CHUNK_BYTES,
-    "WINDOW_BYTES": 4 * CHUNK_BYTES,
-    "MAX_TRANSFERS": 2,
+SMALL_TRANSFERS = {"CHUNK_BYTES": CHUNK_BYTES, "WINDOW_BYTES": 4 * CHUNK_BYTES, "MAX_TRANSFERS": 2}
+SHORT_TRANSFER_WAITS = {
     "STALL_SECONDS": 5.0,
     "BASE_TIMEOUT_SECONDS": 15.0,
     "RESEND_SECONDS": 0.3,
@@ -40,6 +38,7 @@ SMALL_TRANSFERS = {
     "RETRY_SECONDS": 0.2,
     "RETRY_MAXIMUM_SECONDS": 1.0,
 }
+DEFAULT_TRANSFER_WAITS = {name: getattr(sending_module, name) for name in SHORT_TRANSFER_WAITS}
 MAX_HELD_SEGMENTS = 256
 """A run must not depend on the machine's limit on file descriptors."""
 CLOCK_STEP_SECONDS = 0.0001
@@ -58,7 +57,7 @@ def installed(world: SimulatedWorld) -> Iterator[None]:
             "WINDOW_ENTRIES": world.setup.window_entries,
             "COMPACT_EVERY_ENTRIES": world.setup.window_entries // 3,
         },
-        sending_module: SMALL_TRANSFERS,
+        sending_module: SMALL_TRANSFERS | ({} if world.setup.default_waits else SHORT_TRANSFER_WAITS),
         receiving_module: {"CHUNK_BYTES": CHUNK_BYTES, "QUEUE_BYTES": 4 * CHUNK_BYTES},
         snapshot_module: {
             "PIECE_BYTES": CHUNK_BYTES // 2,

@@ -8,6 +8,9 @@ from dataclasses import dataclass, field
 
 from tests.faults.simulation.node import Timing
 
+DEFAULT_WAITS_SHARE = 0.3
+"""The share of the runs with production members that set `Setup.default_waits`."""
+
 
 @dataclass(frozen=True)
 class Faults:
@@ -22,6 +25,8 @@ class Faults:
     """Some links of a member carry nothing in one direction."""
     reset: float = 0.0
     """The connections between a member and its leader close, although both keep running."""
+    host_reset: float = 0.0
+    """All connections of one member close at once, as when its sidecar restarts (in a `CombinedWorld`)."""
     sleep: float = 0.15
     change: float = 0.3
     transfer: float = 0.1
@@ -105,6 +110,9 @@ class Setup:
     """One-way delays between zones (and within one), in units; where there is none it is 1 to 3."""
     local_disks: bool = False
     """Whether log buffers are on local disks. Requires that `slow_disks` is false."""
+    default_waits: bool = False
+    """Whether members keep the default `--newest-disk-patience` and snapshot timeouts. Shorter waits fit more faults
+    into a run."""
     features_seed: int = 0
     """Seed from which the combined test draws its features, thresholds and the settings of each member."""
     skip: tuple[str, ...] = ()
@@ -114,6 +122,10 @@ class Setup:
     def operated(self) -> bool:
         """Whether the leader manages the members' roles."""
         return self.promote_after > 0
+
+    @property
+    def wait_flags(self) -> tuple[str, ...]:
+        return () if self.default_waits else ("--newest-disk-patience=500ms",)
 
 
 def churn(rng: random.Random) -> Setup:

@@ -18,7 +18,7 @@ from tests.faults.simulation.combined.configuration import combined
 from tests.faults.simulation.combined.world import CombinedWorld
 from tests.faults.simulation.hardware_world import HardwareWorld, failing_disks, losses, zones
 from tests.faults.simulation.node import Timing
-from tests.faults.simulation.setup import Faults, Setup
+from tests.faults.simulation.setup import DEFAULT_WAITS_SHARE, Faults, Setup
 
 SHOWN_TRACE_LINES = 60
 RUN_SECONDS = 600
@@ -50,6 +50,7 @@ REQUIRED_EVENTS = (
     "bridged partitions",
     "one-way cuts",
     "connections reset",
+    "runs with default waits",
     "pauses",
     "zones lost",
     "deaths of a process or machine",
@@ -118,7 +119,11 @@ def run_of(seed: int, only_world: str = "") -> Run:
     """Returns the run of a seed. Consecutive seeds alternate between the shapes of `only_world`, or of `TURNS`."""
     turns = [turn for turn in (*TURNS, ("combined", combined)) if turn[0] == only_world] or TURNS
     world, shape = turns[seed % len(turns)]
-    return Run(world, seed, shape(random.Random(seed ^ 0x50AC)))
+    rng = random.Random(seed ^ 0x50AC)
+    setup = shape(rng)
+    if world != "combined":  # That shape draws this setting itself.
+        setup = dataclasses.replace(setup, default_waits=rng.random() < DEFAULT_WAITS_SHARE)
+    return Run(world, seed, setup)
 
 
 class HangError(BaseException):
@@ -162,6 +167,7 @@ def counts_of(world: MemberWorld) -> Counter[str]:
     counts.update(
         {
             "events": world.sequence,
+            "runs with default waits": int(world.setup.default_waits),
             "steps of members checked": world.checks.steps,
             "simulated seconds": round(world.seconds()),
             "elections": len(world.checks.leaders),

@@ -36,7 +36,7 @@ def test_d32_a_voter_saves_an_old_segment_with_uncommitted_entries_and_completes
         assert not stage.deletions.pending
         assert stage.write(stage.followers[0]).response
 
-    Stage(script).run()
+    Stage(script, default_waits=True).run()
 
 
 def test_d32_a_voter_that_lacked_the_descriptors_to_save_a_segment_does_not_vote() -> None:
@@ -46,4 +46,4 @@ def test_d32_a_voter_that_lacked_the_descriptors_to_save_a_segment_does_not_vote
         assert SEGMENT_CLOSED in stage.leader.node.integrity.deleted_files.describe()
         assert len(stage.checks.leaders) == 1
 
-    Stage(script).run()
+    Stage(script, default_waits=True).run()

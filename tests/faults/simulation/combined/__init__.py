@@ -8,4 +8,6 @@
 | `calls`, `load` | the clients |
 | `model`, `responses`, `watches` | the expected results, and the errors that a fault or a limit explains |
 | `world` | injects slow and full volumes, and checks availability and lease expiry |
+| `host_resets` | resets all connections of one member, and checks that the leader stays |
+| `permanent_faults` | heals only one majority, and checks that it serves |
 """

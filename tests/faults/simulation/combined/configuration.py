@@ -10,7 +10,7 @@ from raftkv_node.config import NodeConfig, parse_arguments
 
 from tests.faults.simulation.combined.scale import MIB
 from tests.faults.simulation.node import Timing
-from tests.faults.simulation.setup import Faults, Setup
+from tests.faults.simulation.setup import DEFAULT_WAITS_SHARE, Faults, Setup
 from tests.support.combined import thresholds
 
 MEDIA = ("pmem", "memory", "local-disk", "disk", "wal-dir")
@@ -65,7 +65,8 @@ def combined(rng: random.Random) -> Setup:
     if (faults.damage or faults.deletion or faults.dispute) and setup.members > 1 and rng.random() < 0.3:
         dispute = 0.0 if faults.change else 0.5  # A removal could delete the only member of a group.
         faults = dataclasses.replace(faults, damage=0.7, deletion=0.5, dispute=dispute, fault_every=400 * pace)
-    return dataclasses.replace(setup, faults=faults)
+    faults = dataclasses.replace(faults, host_reset=sometimes(0.7))
+    return dataclasses.replace(setup, faults=faults, default_waits=rng.random() < DEFAULT_WAITS_SHARE)
 
 
 class Features:
@@ -111,7 +112,7 @@ class Features:
             f"--data-dir={directory / 'data'}",
             f"--election-timeout={100 * setup.timing.election_ticks}",
             f"--log-retention-entries={setup.retention_entries}",
-            *("--heartbeat-interval=100", "--newest-disk-patience=500ms", "--bcrypt-cost=4"),
+            *("--heartbeat-interval=100", "--bcrypt-cost=4", *setup.wait_flags),
             *(["--auto-compaction-retention=5s"] if self.auto_compacts else []),
             f"--auto-compaction-when-full={self.compacts_when_full}",
             f"--scrub-interval={10 + member}s",

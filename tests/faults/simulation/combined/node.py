@@ -6,6 +6,7 @@ import errno
 import io
 import math
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
@@ -15,7 +16,7 @@ from raftkv_node.adr.disk_log import DiskLog
 from raftkv_node.adr.ring_log import DrainedLog
 from raftkv_node.adr.segments import SEGMENT_SUFFIX
 from raftkv_node.api.methods import Method
-from raftkv_node.config import NodeConfig
+from raftkv_node.config import NodeConfig, parse_arguments
 from raftkv_node.raft import Message
 from raftkv_node.server.datadir.damage import DamageMarker, read_marker, write_marker
 from raftkv_node.server.datadir.dispute import REPLACE_FILE
@@ -75,12 +76,17 @@ class CombinedNode(LeaseNode):
     _stored_bytes = 0
     crowded_at = 0
     """The latest time at which open calls may have filled a queue that the memory limit bounds."""
+    started_at = 0
     reloaded_at = 0
     """The latest restart or snapshot transfer. Both lose tokens and the pins of running reads."""
 
     def configure(self) -> NodeConfig:
         self.medium = self.world.features.medium_of(self.id)
         return self.world.features.config_of(self.id, self.place.folder)
+
+    def use_default_patience(self) -> None:
+        """Takes effect at the next start."""
+        self._config = replace(self._config, newest_disk_patience=parse_arguments([], {}).newest_disk_patience)
 
     def log_buffer_bytes(self, options: adr.LogOptions) -> int:
         return options.adr_size_bytes
@@ -94,7 +100,8 @@ class CombinedNode(LeaseNode):
         self._wake_times: set[int] = set()
         self._defragment_calls: dict[Call, int] = {}
         """The Defragment calls to this process, each with the number of defragmentations that had ended before it."""
-        self.used_bytes, self.reloaded_at = INTERPRETER_BYTES, self.world.now
+        self.used_bytes = INTERPRETER_BYTES
+        self.started_at = self.reloaded_at = self.world.now
         self._measured_buffer_bytes, self._is_commit_urgent = 0, False
         self.engine: Any = LoopEngine(self)
         self.workers: Any = LoopWorkers(self)

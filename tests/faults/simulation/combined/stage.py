@@ -21,12 +21,15 @@ from tests.faults.simulation.scripted import NO_FAULTS
 class Stage(CombinedWorld):
     """Runs a script instead of the random clients and faults. The script checks the errors."""
 
-    def __init__(self, script: Callable[[Stage], None], members: int = 3, medium: str = "") -> None:
+    def __init__(
+        self, script: Callable[[Stage], None], members: int = 3, medium: str = "", default_waits: bool = False
+    ) -> None:
         """If `medium` is empty, the members have different media."""
         timing = Timing(election_ticks=10, heartbeat_ticks=1, max_inflight_messages=256)
         shape = {"members": members, "clients": 0, "duration": 8 * SECOND, "retention_entries": 5000}
         setup = dataclasses.replace(combined(random.Random(0)), faults=NO_FAULTS, timing=timing, **shape)
-        super().__init__(0, dataclasses.replace(setup, latencies=dict.fromkeys(setup.latencies, 1)))
+        latencies = dict.fromkeys(setup.latencies, 1)
+        super().__init__(0, dataclasses.replace(setup, latencies=latencies, default_waits=default_waits))
         self._script = script
         if medium:
             self.features.medium_of = lambda _member: medium  # type: ignore[method-assign, assignment]

@@ -10,6 +10,8 @@ excuses errors at healthy members only for `SETTLE_TIMEOUTS` after it begins or 
 Volumes that fill together excuse only NOSPACE. `VOLUME_FITS`: no member's files outgrow the volume.
 
 `NO_FALSE_ALARM`: a member reports only injected damage and injected disputes. A repair counts as a fault.
+
+Before all faults end, `permanent_faults.py` heals only one majority.
 """
 
 from __future__ import annotations
@@ -42,9 +44,11 @@ from tests.faults.simulation.combined.damage import DAMAGE_MECHANISMS, DamageInj
 from tests.faults.simulation.combined.deletions import DeletionFault
 from tests.faults.simulation.combined.disputes import ALL_DISK_FAULTS, DisputeFault
 from tests.faults.simulation.combined.held_clients import LEFT_BEHIND, HeldClients
+from tests.faults.simulation.combined.host_resets import HOST_RESET, HostResets
 from tests.faults.simulation.combined.load import Load, Steps
 from tests.faults.simulation.combined.model import CombinedChecks
 from tests.faults.simulation.combined.node import CombinedNode
+from tests.faults.simulation.combined.permanent_faults import PERMANENT_FAULTS, PermanentFaults
 from tests.faults.simulation.combined.repair_mode import simulated_repairs
 from tests.faults.simulation.combined.responses import ResponseChecks, is_read
 from tests.faults.simulation.combined.scale import MIB, scaled
@@ -76,12 +80,14 @@ PATCHES: Mapping[Any, Mapping[str, Any]] = {
 CLOCK_STEP_SECONDS = 0.00002
 """Each reading advances the clock, so that the time budgets of a turn run out."""
 COMBINED_RUNS = "combined runs"
+WAIT_FOR_VOTERS = "default wait for unreachable voters"
 MECHANISMS = (
     *coverage.PROBES,
     "volumes fill together",
     LEFT_BEHIND,
     *("deleted files", "dispute", "rejected data", ALL_DISK_FAULTS),
     *DAMAGE_MECHANISMS,
+    *(PERMANENT_FAULTS, HOST_RESET, WAIT_FOR_VOTERS),
     *(f"medium {medium}" for medium in MEDIA),
     *("backpressure", "lock", "prefix quota", "stalled client", "stalled volume", "full volume", "long round trip"),
 )
@@ -109,6 +115,7 @@ class CombinedWorld(LeaseWorld):
         """The time until which full volumes explain NOSPACE."""
         self._has_full_log_until = -math.inf
         self.deletions, self.disputes = DeletionFault(self), DisputeFault(self)
+        self.host_resets, self.permanent_faults = HostResets(self), PermanentFaults(self)
         self._load = Load(self)
         self._held_clients = HeldClients(self)
         self.damage = DamageInjector(self)
@@ -230,6 +237,7 @@ class CombinedWorld(LeaseWorld):
         self.coverage.ran("prefix quota", "quota exceeded" in error)
         self._responses.check(call)
         self._load.finished(call)
+        self.permanent_faults.finished(call)
         call.on_end()
 
     def drop_calls_of(self, node: Any) -> None:
@@ -262,6 +270,9 @@ class CombinedWorld(LeaseWorld):
             self._fill_volumes(self.rng.choice(FILL_UNITS))
             self.at(self.rng.choice(VOLUME_FAULT_TIMEOUTS) * self.election_timeout, self._fill_volumes, None)
         super().faults()
+        if len(self.nodes) > 1 and self.fault_occurs("host reset", self.setup.faults.host_reset):
+            # The delay separates the reset from the other faults of this event, which would excuse an election.
+            self.at(self.rng.randint(1, self.setup.faults.fault_every), self.host_resets.inject)
 
     def crash_point(self, node: Any, point: str) -> None:
         if node.id not in self.deletions.pending:
@@ -308,6 +319,24 @@ class CombinedWorld(LeaseWorld):
         if self.now <= self.lacks_space_until:  # A fault can keep the member that raised the alarm from clearing it.
             self.lacks_space_until = max(self.lacks_space_until, self._settled_at + DISCONNECTED_SECONDS * SECOND)
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether the members have had time to adapt to the latest change of the faults."""
+        return self.now >= self._settled_at
+
+    def waits_for_voters(self, node: CombinedNode) -> bool:
+        """Whether a restarted member may still withhold its vote, because a voter cannot confirm its disk (M5)."""
+        if not node.up or node.member.may_vote:
+            return False
+        patience_seconds = node.member.config.newest_disk_patience
+        return self.now <= node.started_at + patience_seconds * SECOND and not all(
+            voter.up
+            and not voter.is_stalled
+            and self.connected(node.id, voter.id)
+            and self.connected(voter.id, node.id)
+            for voter in map(self.nodes.__getitem__, node.member.configuration.all_voters)
+        )
+
     def has_removed(self, member: int) -> bool:
         return bool(self.checks.members) and not any(member in role for role in self.checks.members)
 
@@ -350,6 +379,9 @@ class CombinedWorld(LeaseWorld):
             node.member.snapshot_receiver.in_progress and self._is_healthy(node.id) for node in running
         )
         if is_lossy or is_bridged or self.cuts or is_catching_up or not any(map(self._is_healthy, self.nodes)):
+            self.disturb()
+        for node in filter(self.waits_for_voters, running):
+            self.coverage.ran(WAIT_FOR_VOTERS, self.now > node.started_at + SECOND)
             self.disturb()
         self._held_clients.each_second(is_network_reliable=not (is_lossy or is_bridged))
         self._check_leases()
@@ -406,16 +438,15 @@ class CombinedWorld(LeaseWorld):
         self.at(call.stalls_for + LATE_TIMEOUTS * self.election_timeout, require_delivered)
 
     def liveness(self) -> None:
-        """Ends the faults, and continues the load until every member must have served it."""
-        self.end_faults()
+        """Heals one majority and then all members, and continues the load until every member must have served it."""
+        self.faulty = False
         self._fill_volumes(None)
-        for node in self.nodes.values():
-            node.is_stalled = node.is_full = False
-            if node.up:
-                find_damage(node.member.store.backend)  # The final comparison reads every record.
-        self.wait_for(
-            "repair", lambda: all(self.nodes[one].up or self.has_removed(one) for one in self.nodes.keys() - self.gone)
-        )
+        has_had_damage = any(node.damaged_file for node in self.nodes.values())
+        if has_had_damage or self._has_data_fault():  # The only intact copy may be outside the majority.
+            self._heal_all()
+            self.wait_for("intact data", lambda: not self._has_data_fault())
+        self.permanent_faults.run()
+        self._heal_all()
         self.wait_for("recovery from the faults", lambda: self.now >= self._settled_at + 3 * self.election_timeout)
         self._is_loading = False
         self.wait_for("end of the calls", lambda: all(call.timeout for call in self._open_calls.values()))
@@ -426,6 +457,26 @@ class CombinedWorld(LeaseWorld):
         for node in self.nodes.values():
             if node.repair or (node.up and self.has_removed(node.id) and node.member.store.backend.damage is not None):
                 node.crash()
+
+    def _heal_all(self) -> None:
+        self.end_faults()
+        for node in self.nodes.values():
+            node.is_stalled = node.is_full = False
+        self.wait_for(
+            "repair", lambda: all(self.nodes[one].up or self.has_removed(one) for one in self.nodes.keys() - self.gone)
+        )
+        for node in self.nodes.values():
+            if node.up:
+                find_damage(node.member.store.backend)  # The final comparison reads every record.
+
+    def _has_data_fault(self) -> bool:
+        """Whether a member has yet to save deleted files, repair damage or replace disputed data."""
+        is_repairing = any(
+            node.member.store.backend.damage if node.up else node.repair or node.damaged_file
+            for node in self.nodes.values()
+            if not self.has_removed(node.id)
+        )
+        return is_repairing or bool(self.deletions.pending) or self.disputes.is_active
 
     def _is_defragmenting(self, member: int) -> bool:
         return self._is_healthy(member) and self.nodes[member].owes_defragmentation()
