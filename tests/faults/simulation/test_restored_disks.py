@@ -8,22 +8,20 @@ rule needs no timing assumption (docs/decisions/0005-openings.md). An injected b
 from __future__ import annotations
 
 import dataclasses
-import shutil
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any
 
 import pytest
-from raftkv_node import adr
 from raftkv_node.adr import Refusal, Refused
+from raftkv_node.config import NodeConfig
 from raftkv_node.server.peers import admission as admission_module
 from raftkv_node.server.peers import hello as hello_module
 from raftkv_node.server.peers.vote_gate import Gate
 
 from tests.faults.simulation.checks import Violation
 from tests.faults.simulation.cluster import MemberWorld
-from tests.faults.simulation.log_model import Durable, DurableLogModel
-from tests.faults.simulation.member import MemberNode
+from tests.faults.simulation.restorable import RestorableNode
 from tests.faults.simulation.setup import Faults, Setup
 
 SEEDS = range(6)
@@ -32,52 +30,11 @@ APART = 600
 """Time units between copying the disk and restoring it."""
 
 
-class Believing(DurableLogModel):
-    """The log model for a restored disk, which accepts any recovered contents."""
+class WaitingNode(RestorableNode):
+    """A member that waits indefinitely for the other voters to confirm its disk."""
 
-    def __init__(self, former: DurableLogModel) -> None:
-        super().__init__()
-        self._former = former
-
-    def holds(self, index: int, term: int) -> bool:
-        """Counts entries that were durable before the disk was lost, because no quorum outlives its disks."""
-        return super().holds(index, term) or self._former.holds(index, term)
-
-    def has_kept(self, index: int, term: int) -> bool:
-        """Also counts those entries for commits. The leader's own flush may finish after the disk is lost."""
-        return super().has_kept(index, term) or self._former.has_kept(index, term)
-
-    def recovered(self, found: adr.Recovered) -> None:
-        entries = [(one.term, one.payload) for one in found.entries]
-        membership = (0, 0, b"") if found.configuration is None else tuple(found.configuration)
-        self.durable = Durable(tuple(found.hard_state), entries, membership)
-        self.pending.clear()
-
-
-class RestorableNode(MemberNode):
-    """A member whose disk can be copied after a clean stop, and put back."""
-
-    restored = False
-
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
-        self._config = dataclasses.replace(self._config, newest_disk_patience=0.0)
-
-    def stop(self) -> None:
-        """Stops the member cleanly and copies its disk."""
-        self.member.close(clean=True)
-        self._open = []
-        shutil.copytree(self.place.folder / "data", self.place.folder / "copy")
-
-    def restore(self) -> None:
-        """Replaces the stopped member's disk with the copy."""
-        shutil.rmtree(self.place.folder / "data")
-        (self.place.folder / "copy").rename(self.place.folder / "data")
-        self.place.disk = self.place.as_synced()
-        self.place._uncertain = {}
-        self.log = Believing(self.log)
-        self.committed_index = 0
-        self.restored = True
+    def configure(self) -> NodeConfig:
+        return dataclasses.replace(super().configure(), newest_disk_patience=0.0)
 
 
 class RestoringWorld(MemberWorld):
@@ -89,7 +46,7 @@ class RestoringWorld(MemberWorld):
             fault_every=80, restart=60,
         )  # fmt: skip
         setup = Setup(3, slow_disks=True, faults=faults, duration=4000, clients=8)
-        super().__init__(seed, setup, node_class=RestorableNode, injected=injected)
+        super().__init__(seed, setup, node_class=WaitingNode, injected=injected)
         self.victim = 1 + seed % 3
         self.copied_at = 0
         self.found = False
