@@ -152,7 +152,8 @@ class Channels:
             try:
                 while self._advance(race):
                     if step.timeout is not None and time.monotonic() - started_at >= step.timeout:
-                        raise Failure("UNAVAILABLE", f"{NOT_CONNECTED}: no member responded at {self._targets[0]}")
+                        text = f"{NOT_CONNECTED}: no member responded at {self._targets[0]}"
+                        raise Failure("DEADLINE_EXCEEDED", text)
                     yield Pause(RACE_POLL_SECONDS)
             finally:
                 self._leave(race)

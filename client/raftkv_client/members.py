@@ -41,7 +41,7 @@ _AUTH_DISABLED = "authentication is not enabled"
 
 def had_no_effect(failure: Failure) -> bool:
     """Returns True if the failed request cannot have had any effect."""
-    not_sent = failure.code == "UNAVAILABLE" and failure.text.startswith(_NOT_SENT)
+    not_sent = failure.code in FAILOVER_CODES and failure.text.startswith(_NOT_SENT)
     return not_sent or failure.text in _REJECTED_BEFORE_PROPOSAL
 
 

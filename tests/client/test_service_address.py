@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing, contextmanager
 
 import grpc
 import pytest
-from raftkv_client import Client, DeadlineExceeded, Put, Unavailable
+from raftkv_client import Client, DeadlineExceeded, Put
 
 from tests.support.client.clusters import endpoints
 from tests.support.client.fake_member import FakeMember
@@ -108,7 +108,7 @@ def test_a_client_whose_members_are_all_silent_holds_one_connection_and_recovers
         service.silent.add(fake.endpoint)
         with pytest.raises(DeadlineExceeded):
             client.get("k", timeout=1)
-        with pytest.raises(Unavailable, match="no member responded") as raised:
+        with pytest.raises(DeadlineExceeded, match="no member responded") as raised:
             client.create("k", "v", timeout=1)
         assert not raised.value.may_have_happened
         wait_until("one connection", lambda: len(service.connections) <= 1)
