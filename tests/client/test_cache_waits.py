@@ -14,6 +14,7 @@ def event(kind, key, revision):
     return {"type": kind, "kv": {"key": key, "mod_revision": revision}}
 
 
+@pytest.mark.slow
 def test_a_wait_for_a_revision_ends_whether_or_not_it_changed_the_prefix(connect, three, client):
     for number in range(3):
         client.put(f"c/{number}", "v")
@@ -34,6 +35,7 @@ def test_a_wait_for_a_revision_ends_whether_or_not_it_changed_the_prefix(connect
             assert [wait.result() for wait in waits] == [None] * 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["put", "delete", "replace"])
 def test_a_wait_for_a_revision_does_not_end_ahead_of_a_delayed_event(connect, three, client, monkeypatch, change):
     monkeypatch.setattr(CacheKeeper, "_apply", lambda *_: None)
@@ -71,6 +73,7 @@ def test_a_restore_below_a_confirmed_revision_is_detected_and_counts_as_a_change
         assert list(after) == [b"c/restored"] and after.revision == 55
 
 
+@pytest.mark.slow
 def test_a_loop_of_waits_reaches_the_last_change(connect, three, client):
     with ThreadPoolExecutor() as threads, connect(endpoints(three)) as reader, reader.cache("c/") as cache:
         snapshot = cache.snapshot()

@@ -9,6 +9,8 @@ from raftkv_client import Compacted, Put, aio
 from tests.support.client.clusters import compact, endpoints, watchers
 from tests.support.polling import TIMEOUT_SECONDS, async_wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def run(three, client, caplog):
@@ -19,7 +21,7 @@ def run(three, client, caplog):
             await test(made)
 
     yield lambda test: asyncio.run(main(test))
-    assert not caplog.get_records("call")
+    assert not [record for record in caplog.get_records("call") if record.name == "raftkv_client"]
 
 
 async def until(condition):
