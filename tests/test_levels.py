@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import durations, level_report, levels
+from tests.support.adr.crash_scenarios import SCENARIOS
 from tests.support.sample_run import run
 from tools import ROOT
 
@@ -41,6 +42,17 @@ def test_every_test_has_one_level_and_a_suite_that_runs_it(tests):
         assert is_in_ci == (levels.ALL not in markers), test
 
 
+def test_ci_omits_only_the_tests_that_are_marked_long_or_listed(tests):
+    omitted = [test for test, markers in tests.items() if levels.ALL in markers and "long" not in markers]
+    assert [test for test in omitted if not test.startswith(levels.ONLY_IN_TEST_ALL)] == []
+
+
+def test_ci_runs_every_simulated_power_cut(tests):
+    cuts = [test for test in tests if test.startswith("tests/node/adr/test_crash_states.py")]
+    assert len(cuts) > len(SCENARIOS)
+    assert [test for test in cuts if levels.ALL in tests[test]] == []
+
+
 def test_the_makefile_runs_every_suite():
     assert set(re.findall(r"--suite (\w+)", (ROOT / "Makefile").read_text())) == levels.SUITES.keys()
 
@@ -72,7 +84,7 @@ def test_make_test_reaches_every_package(quick_files):
 
 
 def test_every_listed_prefix_matches_a_test(tests):
-    lists = (levels.SAMPLE, levels.SLOW, levels.ONLY_IN_TEST_ALL, levels.EVERY_CASE_IN_CI, levels.TIMING)
+    lists = (levels.SAMPLE, levels.SLOW, levels.ONLY_IN_TEST_ALL, levels.TIMING)
     lists += (levels.CONTROL_PLANE, levels.LONGEST, *levels.GROUP_PATHS.values())
     assert [prefix for one in lists for prefix in one if not any(test.startswith(prefix) for test in tests)] == []
 
@@ -92,11 +104,11 @@ def test_a_new_test_is_quick_unless_it_is_slow_or_uses_a_shared_fixture(tmp_path
     assert run(tmp_path, source, options=["--suite=quick"]) == "10 passed, 2 deselected"
 
 
-def test_cases_beyond_a_budget_run_at_the_next_level(tmp_path):
-    cheap, expensive = levels.QUICK_BUDGET_SECONDS / 1.5, levels.CI_BUDGET_SECONDS / 4.5
+def test_ci_runs_every_case_that_exceeds_the_budget_of_make_test(tmp_path):
+    cheap = levels.QUICK_BUDGET_SECONDS / 1.5
     assert run(tmp_path, TEN_CASES, options=["--suite=sources"], seconds=cheap) == "9 passed, 1 deselected"
-    assert run(tmp_path, TEN_CASES, options=["--suite=sources"], seconds=expensive) == "4 passed, 6 deselected"
-    assert run(tmp_path, TEN_CASES, options=["--suite=sources"], seconds=expensive, LONG="1") == "10 passed"
+    assert run(tmp_path, TEN_CASES, options=["--suite=sources"], seconds=100) == "10 passed"
+    assert run(tmp_path, TEN_CASES, options=["--suite=sources"], seconds=cheap, LONG="1") == "10 passed"
 
 
 def test_pytest_without_a_suite_omits_only_the_tests_marked_long(tmp_path):

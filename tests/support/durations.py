@@ -1,4 +1,4 @@
-"""The recorded cost of the tests, from which `levels.py` fills its budgets.
+"""The recorded cost of the tests, from which `levels.py` fills the budget of `make test`.
 
 `tests/durations.json` has the rough seconds per case of each test function, by file. `make durations` updates it.
 """
@@ -14,7 +14,7 @@ from xml.etree import ElementTree
 
 FILE = "tests/durations.json"
 MIN_RECORDED_SECONDS = 0.05
-"""A function with faster cases has no record, so that no budget limits it."""
+"""A function with faster cases has no record, so that the budget does not limit it."""
 CPU_PROPERTY = "cpu_seconds"
 """A property of a test's report that replaces its elapsed time."""
 

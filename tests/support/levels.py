@@ -5,11 +5,12 @@ Every test gets one marker for its level, which is the first command that runs i
 =============  ===============  =====================================================================
 `level_quick`  `make test`      cheap tests and the tests in `SAMPLE`
 `level_ci`     `make test-ci`   tests that are marked `slow`, or are too expensive for `make test`
-`level_all`    `make test-all`  tests that are marked `long`, and further cases of expensive functions
+`level_all`    `make test-all`  tests that are marked `long`, or are in `ONLY_IN_TEST_ALL`
 =============  ===============  =====================================================================
 
-Each test function has a time budget at the first two levels, and runs as many of its cases as fit. Their cost is
-recorded in `tests/durations.json` (see `durations.py`). A function without a record counts as cheap.
+Each test function has a time budget in `make test`, which runs as many of its cases as fit. Their cost is recorded in
+`tests/durations.json` (see `durations.py`). A function without a record counts as cheap. CI runs the remaining cases.
+It has no budget, because a budget cannot distinguish a surplus seed from the only test of a scenario.
 
 Every test also gets one marker for its group, which says what it runs on. `SUITES` selects by these two markers.
 Without `--suite`, pytest runs all requested tests, except that those marked `long` require `LONG=1`.
@@ -33,10 +34,6 @@ from tests.support import durations
 
 QUICK_BUDGET_SECONDS = 0.25
 """Time for all cases of one test function in `make test`."""
-CI_BUDGET_SECONDS = 8.0
-"""Time for all cases of one test function in CI."""
-MIN_CI_CASES = 2
-"""Number of a function's cases that CI runs even if they exceed the budget."""
 
 SAMPLE = (
     # Tests that depend on the host's storage.
@@ -95,20 +92,6 @@ ONLY_IN_TEST_ALL = (
     "tests/interop/applications/test_suites.py",
 )
 """Tests that CI omits."""
-
-EVERY_CASE_IN_CI = (
-    # Each case checks another release, rule or limit.
-    "tests/releases/",
-    "tests/node/adr/test_durability_rules.py",
-    "tests/node/server/auth/",
-    "tests/node/server/test_internal_errors.py",
-    "tests/benchmarks/test_instructions.py",
-    # The cases share a cluster, whose start takes most of the time.
-    "tests/deployment/",
-    "tests/interop/conformance/",
-    "tests/interop/control_plane/",
-)
-"""Tests that have no budget in CI."""
 
 TIMING = (
     "tests/interop/conformance/kubernetes/test_replay.py",
@@ -291,18 +274,14 @@ def _group(item: pytest.Item) -> str:
 
 def _levels(function: str, cases: list[pytest.Item], case_seconds: float | None) -> Iterator[tuple[pytest.Item, str]]:
     """Yields each case of a test function with its level."""
-    quick_cases = ci_cases = len(cases)
+    quick_cases = int(QUICK_BUDGET_SECONDS / case_seconds) if case_seconds else len(cases)
     # The first user of a shared fixture pays for it, so the recorded time says little about the other users.
     shares_fixture = _uses_shared_fixture(cases[0])
-    if case_seconds:
-        quick_cases = int(QUICK_BUDGET_SECONDS / case_seconds)
-        if not function.startswith(EVERY_CASE_IN_CI):
-            ci_cases = max(MIN_CI_CASES, int(CI_BUDGET_SECONDS / case_seconds))
     needs_sample = function.startswith(SAMPLE)
     # The first cases of a grid differ in only one parameter. A hash spreads the choice, and is the same in every run.
     for item in sorted(cases, key=lambda item: zlib.crc32(item.name.encode())):
         markers = markers_of(item)
-        if "long" in markers or item.nodeid.startswith(ONLY_IN_TEST_ALL) or ci_cases == 0:
+        if "long" in markers or item.nodeid.startswith(ONLY_IN_TEST_ALL):
             yield item, ALL
             continue
         is_slow = "slow" in markers or function.startswith(SLOW) or shares_fixture or quick_cases <= 0
@@ -310,7 +289,6 @@ def _levels(function: str, cases: list[pytest.Item], case_seconds: float | None)
         yield item, QUICK if is_quick else CI
         needs_sample = False
         quick_cases -= is_quick
-        ci_cases -= 1
 
 
 def _uses_shared_fixture(item: pytest.Item) -> bool:

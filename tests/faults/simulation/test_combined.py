@@ -44,7 +44,7 @@ def play_checked(seed: int, monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     return Counter(outcome.counts)
 
 
-@pytest.mark.parametrize("seed", SEEDS[-6:])
+@pytest.mark.parametrize("seed", [*(pytest.param(n, marks=pytest.mark.long) for n in SEEDS[-6:-3]), *SEEDS[-3:]])
 def test_a_fixed_seed_violates_no_invariant(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     play_checked(seed, monkeypatch)
 

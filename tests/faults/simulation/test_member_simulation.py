@@ -20,6 +20,7 @@ from tests.faults.simulation.setup import freezes
 
 SEEDS = os.environ.get("RAFT_SIMULATION_SEEDS")
 FIRST, LAST = (int(part) for part in (SEEDS or "0:18").split(":"))
+CI_SEEDS = 2 * len(SHAPES)
 FRESH = 6 if os.environ.get("FRESH") else 0
 MAX_SEEDS = 40
 RARE = 120
@@ -37,7 +38,9 @@ def run(seed: int) -> MemberWorld:
         ) from violation
 
 
-@pytest.mark.parametrize("seed", range(FIRST, LAST))
+@pytest.mark.parametrize(
+    "seed", [pytest.param(n, marks=() if SEEDS or n < CI_SEEDS else pytest.mark.long) for n in range(FIRST, LAST)]
+)
 def test_a_fixed_seed_violates_no_member_invariant(seed: int) -> None:
     assert run(seed).acknowledged, "nothing was ever acknowledged"
 

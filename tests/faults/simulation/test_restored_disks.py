@@ -91,7 +91,7 @@ def run(world: RestoringWorld) -> RestoringWorld:
     return world
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [*SEEDS[:3], *(pytest.param(n, marks=pytest.mark.long) for n in SEEDS[3:])])
 def test_m5_a_disk_restored_from_an_old_copy_is_detected_before_the_member_votes(seed: int) -> None:
     world = run(RestoringWorld(seed))
     node: Any = world.nodes[world.victim]

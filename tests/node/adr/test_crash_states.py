@@ -1,7 +1,7 @@
 """A short version of `make crash-states` that runs each scenario and each injected bug once.
 
-The real log runs on a simulated disk and memory that lose all data that is not durable. The scenarios use a new seed in
-each run. A failure prints the seed.
+The real log runs on a simulated disk and memory that lose all data that is not durable. The seed is fixed, unless
+`FRESH=1` is set.
 """
 
 from __future__ import annotations

@@ -100,7 +100,7 @@ def test_the_cluster_is_reported_as_stalled_if_tls_is_requested_on_a_version_wit
     assert "spec.tls requires version 0.2.0" in world.condition("Stalled")["message"]
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(n, marks=pytest.mark.long) for n in range(3, 5))])
 def test_members_converge_to_the_last_tls_spec_after_random_edits_and_faults(seed: int) -> None:
     """TLS changes overlap with each other, hibernation, deleted pods and operator crashes."""
     chance, world = Random(seed), settled(3)
