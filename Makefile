@@ -116,7 +116,7 @@ help:
 	  /^## / { text = text (text ? sprintf("\n%24s", "") : "") substr($$0, 4) } \
 	  /^[a-z0-9-]+:/ && text { printf "  %-20s%s\n", substr($$1, 1, length($$1) - 1), text; text = "" }' $(MAKEFILE_LIST)
 
-## Check the prerequisites, and download Rust, kubectl and etcdctl into build/ if they are missing.
+## Check the prerequisites, and download Rust, kubectl and etcdctl into build/ unless PATH has a supported version.
 binaries: $(VENV)/.runtime
 	@$(BIN)/python -m tools.binaries $(if $(filter binaries,$(MAKECMDGOALS)),--retry)
 
@@ -161,7 +161,7 @@ packages:
 ## Run the end-to-end demo unattended.
 ## INTERPRETED=1 omits the compilation.
 demo: $(if $(INTERPRETED),venv,compiled)
-	$(if $(INTERPRETED),,$(WITH_COMPILED)) $(BIN)/python -m tests.deployment.e2e.demo
+	$(if $(INTERPRETED),,$(WITH_COMPILED)) $(BIN)/python -m tests.deployment.e2e.demo $(OR_SKIP)
 
 ##@ Build and release
 

@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import socketserver
 import subprocess
 import sys
@@ -11,10 +10,10 @@ import threading
 import pytest
 
 from tests.deployment.e2e.kube import playground
-from tools import ROOT
+from tools import ROOT, binaries
 from tools.isolation import MARKER
 
-pytestmark = pytest.mark.skipif(shutil.which("kubectl") is None, reason="kubectl is not installed (make binaries)")
+pytestmark = pytest.mark.skipif(binaries.KUBECTL.find() is None, reason=binaries.KUBECTL.skip_reason)
 E2E_TEST = "tests/deployment/e2e/test_invalid_resources.py::test_the_api_server_rejects_an_invalid_resource"
 
 

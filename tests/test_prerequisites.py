@@ -1,6 +1,7 @@
 """A machine that cannot build RaftKV is reported before anything is installed (`tools/prerequisites.sh`)."""
 
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -11,6 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 from packaging.specifiers import SpecifierSet
 
+from tests.chart import helm
 from tools import ROOT, binaries, conda
 
 
@@ -91,9 +93,52 @@ def test_all_missing_packages_are_listed_with_the_install_command_for_the_linux_
     ("script", "recent"),
     [("echo cargo 1.75.0", False), ("echo cargo 1.85.0", True), ("echo cargo 1.100.1", True), ("exit 1", False)],
 )
-def test_an_old_or_broken_cargo_is_not_used(replace_binary, script, recent):
-    replace_binary("cargo", script)
-    assert binaries.has_recent_cargo() is recent
+@pytest.mark.parametrize("name", ["cargo", "rustc"])
+def test_an_old_or_broken_rust_is_not_used(replace_binary, name, script, recent):
+    for binary in ("cargo", "rustc"):
+        replace_binary(binary, script if binary == name else "echo 1.90.0")
+    assert binaries.has_recent_rust() is recent
+
+
+@pytest.mark.parametrize(
+    ("client", "script", "is_used"),
+    [
+        (binaries.KUBECTL, "echo 'Client Version: v1.29.4\nKustomize Version: v5.0.4'", True),
+        (binaries.KUBECTL, "echo 'Client Version: v1.34.1-eks-113cf36'", True),
+        (binaries.KUBECTL, "echo 'Client Version: v1.35.0'", False),
+        (binaries.KUBECTL, """echo 'version.Info{Major:"1", Minor:"20", GitVersion:"v1.20.2"}'""", False),
+        (binaries.KUBECTL, "echo 'No version is set. Select 1.34.0'; exit 126", False),
+        (binaries.ETCDCTL, "echo 'etcdctl version: 3.5.16\nAPI version: 3.5'", True),
+        (binaries.ETCDCTL, "echo 'etcdctl version: 3.3.25\nAPI version: 3.3'", False),
+        (binaries.HELM, "echo v4.2.0+g0646808", True),
+        (binaries.HELM, "echo v3.19.0+g3d8990f", False),
+        (binaries.HELM, "true", False),
+    ],
+    ids=lambda value: getattr(value, "name", None),
+)
+def test_only_a_checked_version_of_a_client_is_used(replace_binary, tmp_path, client, script, is_used):
+    replace_binary(client.name, script)
+    assert client.find() == (str(tmp_path / client.name) if is_used else None)
+
+
+def test_pinned_clients_replace_old_ones_on_path_and_links_to_other_packages(replace_binary, tmp_path, monkeypatch):
+    links = tmp_path / "bin"
+    links.mkdir()
+    replace_binary("kubectl", "echo v1.20.2")
+    replace_binary("etcdctl", "echo 3.3.25")
+    (links / "kubectl").symlink_to(tmp_path / "kubectl")
+    monkeypatch.setenv("PATH", str(links), prepend=os.pathsep)
+    monkeypatch.setattr(binaries, "BINARIES", links)
+    monkeypatch.setattr(binaries, "installed", lambda package: tmp_path / package)
+    binaries.link_clients()
+    for client in (binaries.KUBECTL, binaries.ETCDCTL):
+        assert (links / client.name).readlink() == tmp_path / client.package / client.name
+
+
+def test_the_chart_tests_download_helm_4_if_path_has_helm_3(replace_binary, tmp_path, monkeypatch):
+    replace_binary("helm", "echo v3.19.0+g3d8990f")
+    monkeypatch.setattr(helm, "installed", lambda package: tmp_path / package)
+    assert helm.program.__wrapped__() == str(tmp_path / binaries.HELM.package / "helm")
 
 
 @pytest.mark.slow
@@ -111,7 +156,7 @@ def test_a_failed_optional_download_is_repeated_only_on_request_or_from_another_
         monkeypatch.setenv("CONDA_FORGE_URL", f"http://127.0.0.1:{server.server_port}/{mirror}")
         binaries.link_clients(**options)
         output = capsys.readouterr()
-        assert "without kubectl and etcdctl" in output.err and "make binaries" in output.err
+        assert re.search("without kubectl .* and etcdctl .* make binaries", output.err)
         return output.out.count("Downloading")
 
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -125,3 +170,9 @@ def test_a_failed_optional_download_is_repeated_only_on_request_or_from_another_
         finally:
             server.shutdown()
     assert {path.split("/")[1] for path in requests} == {"a", "b"}
+
+
+def test_the_manual_lists_the_checked_versions_of_the_clients():
+    table = (ROOT / "docs/build.md").read_text().replace(" | ", " ")
+    for client in (binaries.KUBECTL, binaries.ETCDCTL, binaries.HELM):
+        assert f"| {client.requirement}" in table

@@ -1,4 +1,8 @@
-"""Downloads Rust, kubectl and etcdctl if this machine lacks them, and links them into `build/bin`."""
+"""Decides which external binaries on PATH are usable, and downloads pinned versions of the others.
+
+Rust, kubectl and etcdctl are linked into `build/bin`, which precedes the user's own versions on PATH. The tests
+download Helm when they first need it. They never use the machine's etcd, Go or promtool.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +14,8 @@ import shutil
 import subprocess
 import sys
 import tomllib
+from dataclasses import dataclass
+from functools import cache
 
 from tools import BINARIES, ROOT, PackageUnavailable
 from tools.conda import channel, installed
@@ -17,31 +23,78 @@ from tools.conda import channel, installed
 RUST = "rust=1.95"
 """The toolchain for machines without a recent one. PINNED_RUST=1 always uses it, because each clippy adds lints."""
 _RUST_BINARIES = ("cargo", "rustc", "rustdoc", "cargo-clippy", "clippy-driver", "cargo-fmt", "rustfmt")
-_CLIENTS = {"kubectl": "kubernetes-client", "etcdctl": "etcd"}
+_VERSION_SECONDS = 60
 
 
-def _version(text: str) -> list[int]:
-    return [int(number) for number in re.findall(r"\d+", text)[:2]]
+@dataclass(frozen=True)
+class Client:
+    """A command-line client, and the range of its minor versions with which the README and the tests have been run."""
+
+    name: str
+    package: str
+    """The pinned package on conda-forge."""
+    version_arguments: tuple[str, ...]
+    oldest: tuple[int, int]
+    newest: tuple[int, int]
+
+    def find(self) -> str | None:
+        """Returns the path of the client on PATH, or None if it is missing, broken or of another version."""
+        path = shutil.which(self.name)
+        return path if path and self.oldest <= _version(path, *self.version_arguments) <= self.newest else None
+
+    @property
+    def requirement(self) -> str:
+        """The name with the usable versions, for example `kubectl 1.29 to 1.34`."""
+        versions = (f"{major}.{minor}" for major, minor in sorted({self.oldest, self.newest}))
+        return f"{self.name} {' to '.join(versions)}"
+
+    @property
+    def skip_reason(self) -> str:
+        return f"{self.requirement} is not installed (make binaries)"
 
 
-def has_recent_cargo() -> bool:
-    """Whether the cargo on PATH can build the engine. Most distributions package an older version."""
-    if shutil.which("cargo") is None:
-        return False
-    required = tomllib.loads((ROOT / "node/native/Cargo.toml").read_text())["package"]["rust-version"]
-    found = subprocess.run(["cargo", "--version"], capture_output=True, text=True, check=False).stdout
-    return _version(found) >= _version(required)
+KUBECTL = Client("kubectl", "kubernetes-client=1.34", ("version", "--client"), (1, 29), (1, 34))
+ETCDCTL = Client("etcdctl", "etcd=3.4", ("version",), (3, 4), (3, 5))
+HELM = Client("helm", "kubernetes-helm=4.2", ("version", "--short"), (4, 2), (4, 2))
+
+
+@cache
+def _version(path: str, *arguments: str) -> tuple[int, ...]:
+    """Returns the major and minor version that a binary prints first, or an empty tuple if the binary fails."""
+    # Some wrappers of kubectl choose their version by asking the current context's server.
+    environment = os.environ | {"KUBECONFIG": os.devnull}
+    try:
+        output = subprocess.check_output(
+            [path, *arguments],
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            timeout=_VERSION_SECONDS,
+        )
+    except (OSError, subprocess.SubprocessError):
+        return ()
+    found = re.search(rb"(\d+)\.(\d+)\.\d", output)
+    return tuple(map(int, found.groups())) if found else ()
+
+
+def has_recent_rust() -> bool:
+    """Whether the cargo and the rustc on PATH can build the engine. Most distributions package an older version."""
+    declared = tomllib.loads((ROOT / "node/native/Cargo.toml").read_text())["package"]["rust-version"]
+    required = tuple(map(int, declared.split(".")[:2]))
+    paths = map(shutil.which, ("cargo", "rustc"))
+    return all(path and _version(path, "--version") >= required for path in paths)
 
 
 def _link(package: str, *names: str) -> None:
-    if all((BINARIES / name).exists() for name in names):
+    links = [BINARIES / name for name in names]
+    if all(link.is_symlink() and link.exists() and package in link.readlink().parts for link in links):
         return
     print(f"Downloading {names[0]} into build/", flush=True)
     directory = installed(package)
     BINARIES.mkdir(parents=True, exist_ok=True)
-    for name in names:
-        (BINARIES / name).unlink(missing_ok=True)
-        (BINARIES / name).symlink_to(directory / name)
+    for link in links:
+        link.unlink(missing_ok=True)
+        link.symlink_to(directory / link.name)
 
 
 def link_clients(*, retry: bool = False) -> None:
@@ -52,10 +105,10 @@ def link_clients(*, retry: bool = False) -> None:
     failed = BINARIES / f".failed-{hashlib.sha256(channel().encode()).hexdigest()[:16]}"
     if retry:
         failed.unlink(missing_ok=True)
-    missing = [name for name in _CLIENTS if shutil.which(name) is None]
+    missing = [client for client in (KUBECTL, ETCDCTL) if client.find() is None]
     while missing and not failed.exists():
         try:
-            _link(_CLIENTS[missing[0]], missing[0])
+            _link(missing[0].package, missing[0].name)
             del missing[0]
         except PackageUnavailable as error:
             print(error, file=sys.stderr)
@@ -63,7 +116,7 @@ def link_clients(*, retry: bool = False) -> None:
             failed.touch()
     if missing:
         print(
-            f"Continuing without {' and '.join(missing)}, because a download failed. "
+            f"Continuing without {' and '.join(client.requirement for client in missing)}, because a download failed. "
             "Run make binaries to retry, set CONDA_FORGE_URL to a mirror, or use your package manager.",
             file=sys.stderr,
         )
@@ -73,7 +126,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--retry", action="store_true", help="repeat a failed download of kubectl or etcdctl")
     options = parser.parse_args()
-    if os.environ.get("PINNED_RUST") or not has_recent_cargo():
+    if os.environ.get("PINNED_RUST") or not has_recent_rust():
         try:
             _link(RUST, *_RUST_BINARIES)
         except PackageUnavailable as error:

@@ -1,10 +1,9 @@
-"""Renders the chart with the Helm on the PATH, or else with conda-forge's."""
+"""Runs the pinned version of Helm, and renders the charts with it. Helm 3 would need a cluster for that."""
 
 from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import tempfile
 from dataclasses import dataclass
@@ -15,17 +14,17 @@ from typing import Any
 import yaml
 
 from tools import PackageUnavailable
+from tools.binaries import HELM
 from tools.conda import installed
 
 CHART = Path(__file__).parents[2] / "charts" / "raftkv-operator"
 CLUSTER_CHART = CHART.with_name("raftkv-cluster")
-_PACKAGE = "kubernetes-helm=4.2"
 
 
 @cache
 def program() -> str:
     """Returns the Helm binary. Raises `PackageUnavailable`."""
-    return shutil.which("helm") or str(installed(_PACKAGE) / "helm")
+    return HELM.find() or str(installed(HELM.package) / "helm")
 
 
 def missing_prerequisite() -> str | None:
@@ -65,10 +64,11 @@ class _UniqueKeys(yaml.CSafeLoader):
         return super().construct_mapping(node, deep)
 
 
-def helm(*arguments: str, kubeconfig: Path | None = None) -> str:
+def helm(*arguments: str, kubeconfig: Path | None = None, binary: Path | None = None) -> str:
     """Runs Helm and returns its output. Raises RenderError."""
     environment = {**os.environ, "KUBECONFIG": str(kubeconfig or os.devnull)}
-    done = subprocess.run([program(), *arguments], capture_output=True, text=True, check=False, env=environment)
+    command = [str(binary or program()), *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
     if done.returncode != 0:
         raise RenderError((done.stderr + done.stdout).strip())
     return done.stdout

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import signal
 import subprocess
 import threading
@@ -14,9 +13,10 @@ from raftkv_client import Client, DeadlineExceeded, LeaseLost, Put, locks
 from tests.support.client.clusters import compact, endpoints
 from tests.support.polling import wait_until
 from tests.support.server.processes import START_SECONDS, Cluster
+from tools import binaries
 
-ETCDCTL = shutil.which("etcdctl")
-needs_etcdctl = pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")
+ETCDCTL = binaries.ETCDCTL.find()
+needs_etcdctl = pytest.mark.skipif(ETCDCTL is None, reason=binaries.ETCDCTL.skip_reason)
 
 
 def test_lease_is_renewed_while_open_and_revoked_on_close(client: Client) -> None:

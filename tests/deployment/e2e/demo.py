@@ -38,6 +38,7 @@ from tests.deployment.e2e.kube import (
 )
 from tests.deployment.e2e.write_checks import check_writes
 from tests.support.writer import Writer
+from tools import EXIT_UNAVAILABLE, PackageUnavailable
 
 # The timeouts are generous enough for a small, busy machine. They detect hangs, not slowness.
 _STEP_SECONDS = 180.0
@@ -208,6 +209,9 @@ def main() -> int:
         except ScenarioError as error:
             print_progress(f"FAILED: {error}")
             return 1
+        except PackageUnavailable as error:
+            print_progress(f"skipped: {error}")
+            return EXIT_UNAVAILABLE
     print_progress("demo passed")
     return 0
 

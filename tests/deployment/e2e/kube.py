@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -20,7 +19,7 @@ from typing import Any
 import yaml
 
 from tests.support import polling
-from tools import PackageUnavailable
+from tools import PackageUnavailable, binaries
 
 ROOT = Path(__file__).parents[3]
 SAMPLE = ROOT / "deploy" / "samples" / "three-nodes.yaml"
@@ -124,8 +123,8 @@ def playground(
     state: Path, *options: str, ready: tuple[str, ...] = ("get", "crd", "raftkvclusters.raftkv.dev")
 ) -> Iterator[Kubectl]:
     """Starts a playground as a user would, and stops it like Ctrl-C. The kubectl call ``ready`` detects readiness."""
-    if shutil.which("kubectl") is None:
-        raise PackageUnavailable("kubectl is not installed (make binaries)")
+    if binaries.KUBECTL.find() is None:
+        raise PackageUnavailable(binaries.KUBECTL.skip_reason)
     kubeconfig = state / "kubeconfig"
     command = [str(Path(sys.executable).with_name("raftkv")), "playground", "up"]
     command += ["--state-dir", str(state / "state"), "--kubeconfig", str(kubeconfig), *options]

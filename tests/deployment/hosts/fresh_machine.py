@@ -22,7 +22,7 @@ from contextlib import AbstractContextManager, ExitStack
 from functools import cache
 from pathlib import Path
 
-from tests.deployment.hosts import readme
+from tests.deployment.hosts import old_binaries, readme
 from tests.deployment.hosts.containers import SHARED, USER, Machine, container, delete_shared
 from tests.deployment.image.build import base_image, missing_prerequisite
 from tools import EXIT_UNAVAILABLE, ROOT, PackageUnavailable
@@ -53,19 +53,22 @@ def _machine(*options: str, user: str = USER) -> AbstractContextManager[Machine]
     return container(*options, user=user)
 
 
-def _follow_readme(*options: str, user: str = USER, has_mirror: bool = False, tests: str = _HOST_TESTS) -> str:
+def _follow_readme(*options: str, tests: str = _HOST_TESTS) -> str:
     """Runs both commands in a container. Returns the durability level that the README's manifest gets."""
-    with _machine(*options, user=user) as machine:
-        if not has_mirror:
-            machine.run("rm /etc/apt/sources.list", "root")  # Other distributions have no Debian mirror.
+    with _machine(*options) as machine:
+        machine.run("rm /etc/apt/sources.list", "root")  # Other distributions have no Debian mirror.
         level = readme.run_example(machine)
         machine.run(tests)
     return level
 
 
 def docker() -> None:
-    """Root in a default container, with a tmpfs on /tmp as on Debian 13 and Fedora."""
-    _follow_readme("--tmpfs=/tmp:exec", user="root", has_mirror=True, tests="make test")
+    """Root in a default container, with a tmpfs on /tmp as on Debian 13 and Fedora, and old binaries on PATH."""
+    with _machine("--tmpfs=/tmp:exec", *old_binaries.mounts(), user="root") as machine:
+        old_binaries.put_on_path(machine)
+        readme.run_example(machine)
+        machine.run("make test")
+        machine.run("rm -r build/bin")  # The next host must notice by itself that it has none of these binaries.
 
 
 def small() -> None:

@@ -19,6 +19,7 @@ from raftkv_node.config import flags_help
 from raftkv_node.util.usage import subcommands
 
 from tests.support.scripts import shebang
+from tools import binaries
 
 BASH = """
 read -ra COMP_WORDS <<< "$1"; [[ $1 == *" " ]] && COMP_WORDS+=("")
@@ -89,8 +90,8 @@ def test_kubectl_plugin_completion_offers_commands_flags_and_values(
 
 
 def test_real_kubectl_invokes_the_plugin_completion(tmp_path: Path) -> None:
-    if (kubectl := shutil.which("kubectl")) is None:
-        pytest.skip("kubectl is not installed")
+    if (kubectl := binaries.KUBECTL.find()) is None:
+        pytest.skip(binaries.KUBECTL.skip_reason)
     for name, call in (("kubectl-raftkv", "cli:main"), ("kubectl_complete-raftkv", "completion:for_kubectl")):
         module, _, function = call.partition(":")
         program = tmp_path / name

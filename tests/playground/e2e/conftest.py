@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.playground.e2e.harness import Playground
+from tools import binaries
 
 
 @pytest.fixture(scope="module")
 def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]:
-    if shutil.which("kubectl") is None:
-        pytest.skip("kubectl is not installed (make packages)")
+    if binaries.KUBECTL.find() is None:
+        pytest.skip(binaries.KUBECTL.skip_reason)
     running = Playground(tmp_path_factory.mktemp("playground"))
     try:
         yield running
@@ -28,8 +28,8 @@ def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]
 @pytest.fixture
 def fresh(tmp_path: Path) -> Iterator[Playground]:
     """A dedicated playground for a test that breaks it."""
-    if shutil.which("kubectl") is None:
-        pytest.skip("kubectl is not installed (make packages)")
+    if binaries.KUBECTL.find() is None:
+        pytest.skip(binaries.KUBECTL.skip_reason)
     running = Playground(tmp_path)
     try:
         yield running

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import pytest
 
 from tests.playground.e2e.harness import Playground, eventually, fetch
 from tests.playground.e2e.manifests import app_stateful_set
+from tools import binaries
 
 NODE_GRACE_SECONDS = 21
 """A kubelet reports every ten seconds."""
@@ -17,8 +17,8 @@ NODE_GRACE_SECONDS = 21
 
 @pytest.fixture(scope="module")
 def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]:
-    if shutil.which("kubectl") is None:
-        pytest.skip("kubectl is not installed (make packages)")
+    if binaries.KUBECTL.find() is None:
+        pytest.skip(binaries.KUBECTL.skip_reason)
     running = Playground(tmp_path_factory.mktemp("playground"), f"--node-grace={NODE_GRACE_SECONDS}")
     try:
         yield running

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 from collections.abc import Iterator
 from typing import Any
@@ -13,8 +12,9 @@ from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import START_SECONDS, Cluster, channel, cluster
+from tools import binaries
 
-ETCDCTL = shutil.which("etcdctl")
+ETCDCTL = binaries.ETCDCTL.find()
 Code = grpc.StatusCode
 
 
@@ -95,7 +95,7 @@ def run(under_test: Cluster, *arguments: str, stdin: str = "") -> str:
     return result.stdout + result.stderr
 
 
-@pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")
+@pytest.mark.skipif(ETCDCTL is None, reason=binaries.ETCDCTL.skip_reason)
 def test_etcdctl_manages_users_and_roles(three: Cluster) -> None:
     assert run(three, "user", "add", "ann:secret") == "User ann created\n"
     assert run(three, "user", "add", "cert", "--no-password") == "User cert created\n"
@@ -112,7 +112,7 @@ def test_etcdctl_manages_users_and_roles(three: Cluster) -> None:
         assert run(three, "user", "delete", user) == f"User {user} deleted\n"
 
 
-@pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")
+@pytest.mark.skipif(ETCDCTL is None, reason=binaries.ETCDCTL.skip_reason)
 def test_etcdctl_works_with_credentials_while_auth_is_disabled(three: Cluster) -> None:
     assert run(three, "--user", "root:pw", "put", "x", "1").startswith("OK\n")
     assert run(three, "--user", "root:pw", "get", "x").startswith("x\n1\n")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -13,8 +12,9 @@ import pytest
 
 from tests.interop.conformance.etcd.auth_calls import answers
 from tests.support.server.processes import START_SECONDS, Cluster, cluster
+from tools import binaries
 
-ETCDCTL = shutil.which("etcdctl")
+ETCDCTL = binaries.ETCDCTL.find()
 RECORDED = Path(__file__).with_name("auth-etcd-3.5.30.txt")
 DENIED = "PERMISSION_DENIED etcdserver: permission denied"
 REASON = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
@@ -72,7 +72,7 @@ def run(under_test: Cluster, user: str, *arguments: str) -> str:
     return result.stdout + result.stderr
 
 
-@pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")
+@pytest.mark.skipif(ETCDCTL is None, reason=binaries.ETCDCTL.skip_reason)
 def test_etcdctl_enables_and_disables_auth(three: Cluster) -> None:
     root, ann = "root:secret", "ann:pw"
     assert "root user does not exist" in run(three, "", "auth", "enable")
@@ -96,7 +96,7 @@ def test_etcdctl_enables_and_disables_auth(three: Cluster) -> None:
     assert run(three, "", "get", "pets/cat") == "pets/cat\n1\n"
 
 
-@pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")
+@pytest.mark.skipif(ETCDCTL is None, reason=binaries.ETCDCTL.skip_reason)
 def test_the_examples_in_the_auth_guide_work(tmp_path: Path) -> None:
     """Runs the examples verbatim, except for the address."""
     (tmp_path / "token").write_text("TOKEN")

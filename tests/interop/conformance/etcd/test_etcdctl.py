@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import signal
 import subprocess
 import threading
@@ -18,9 +17,10 @@ from raftkv_node.pb import election_pb2, election_pb2_grpc, rpc_pb2, rpc_pb2_grp
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import START_SECONDS, Cluster, NodeProcess, channel, cluster, free_ports
+from tools import binaries
 
-ETCDCTL = shutil.which("etcdctl")
-pytestmark = pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")
+ETCDCTL = binaries.ETCDCTL.find()
+pytestmark = pytest.mark.skipif(ETCDCTL is None, reason=binaries.ETCDCTL.skip_reason)
 
 
 @pytest.fixture(scope="module")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import socket
 import ssl
 import subprocess
@@ -19,6 +18,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.support.engine.certificates import CertificateAuthority, Pair
 from tests.support.polling import wait_until
 from tests.support.server.processes import START_SECONDS, NodeProcess, free_ports
+from tools import binaries
 
 
 @dataclass
@@ -150,7 +150,7 @@ def test_metrics_and_health_need_no_certificate_on_their_own_port(secured: Secur
         assert member.get("/readyz")[0] == 200
 
 
-@pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed (Debian's package etcd-client)")
+@pytest.mark.skipif(binaries.ETCDCTL.find() is None, reason=binaries.ETCDCTL.skip_reason)
 def test_etcdctl_connects_with_a_client_certificate(secured: Secured) -> None:
     endpoints = ",".join(f"https://localhost:{one.client_port}" for one in secured.members)
     files = ["--cacert", secured.authority.file, "--cert", secured.client.cert, "--key", secured.client.key]
