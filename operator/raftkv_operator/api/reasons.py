@@ -432,7 +432,7 @@ MEMBER_REASONS: Final = "Absent Corrupt Gone InjectedContainer NotStarted OOMKil
 REMEDIES: Final[Mapping[str, str]] = {
     "AddNode": "Add a Kubernetes node for a replacement that cannot be scheduled.",
     "Adopt": "Confirm the cluster whose data is on the existing claims.",
-    "AdmitPods": "Correct the webhook, quota or policy that rejects new pods.",
+    "AdmitPods": "Correct the webhook, quota or policy that rejects new pods. On OpenShift, set `securityContext: {}`.",
     "AllowChange": "Stop a webhook or another controller from undoing a change.",
     "AllowTraffic": "Let the operator reach the members' client port, or let the members reach each other.",
     "ApproveRestart": "Allow one restart that the operator would not perform by itself.",

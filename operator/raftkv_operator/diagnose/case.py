@@ -85,7 +85,7 @@ class Case:
         observed = self.observed
         found = with_alarm(self.decided, self.alarm, all_respond=len(observed.nodes) == len(self.members))
         if found.remedy is None and found.reconciling and not found.errors and observed.resource.deleting_since is None:
-            return replace(found, remedy=unblock(observed, found))
+            return replace(found, remedy=unblock(self.spec, observed, found))
         return found
 
     @property

@@ -7,9 +7,11 @@ from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.api.remedy import Remedy, patch_spec
+from raftkv_operator.api.template import DEFAULT_SECURITY_CONTEXT
 from raftkv_operator.api.types import ClusterSpec, hex_id
 from raftkv_operator.diagnose.members import REPORT_AFTER, injected_problem
 from raftkv_operator.diagnose.summary import DecisionSummary
+from raftkv_operator.observe.openshift import rejected_ids
 from raftkv_operator.observe.state import Observed
 
 RESTART_TIME: Final = timedelta(minutes=1)
@@ -92,11 +94,16 @@ def _may_be_a_trial(observed: Observed) -> bool:
     return identity is None or identity.phase != "Opened" or len(observed.current_members) == 1
 
 
-def admit_pods(observed: Observed) -> Remedy | None:
+def admit_pods(spec: ClusterSpec, observed: Observed) -> Remedy | None:
     """Returns the remedy for pods that Kubernetes refuses to create, or None if it refuses none."""
-    refused = [number for number in observed.health.warning_events if number not in observed.pods]
-    instruction = "Correct the webhook, quota or policy that rejects the pod"
-    return Remedy("AdmitPods", instruction) if refused else None
+    errors = [text for number, text in observed.health.warning_events.items() if number not in observed.pods]
+    own_ids = DEFAULT_SECURITY_CONTEXT if spec.security_context is None else spec.security_context
+    if any(rejected_ids(error).intersection(own_ids.values()) for error in errors):
+        # A merge patch removes an existing field only if it sets that field to null.
+        patch = {"securityContext": dict.fromkeys(spec.security_context or ())}
+        command = patch_spec(observed.namespace, observed.name, patch)
+        return Remedy("AdmitPods", "Set securityContext: {} in the spec, so that OpenShift assigns the IDs", command)
+    return Remedy("AdmitPods", "Correct the webhook, quota or policy that rejects the pod") if errors else None
 
 
 def fix_injection(observed: Observed) -> Remedy | None:
@@ -130,12 +137,18 @@ def undo_edits(observed: Observed) -> Remedy:
     return Remedy("UndoEdit", "Undo the edit with a rolling restart", command)
 
 
-def unblock(observed: Observed, summary: DecisionSummary) -> Remedy | None:
+def unblock(spec: ClusterSpec, observed: Observed, summary: DecisionSummary) -> Remedy | None:
     """Returns the remedy for an obstacle in Kubernetes, which can prolong any kind of wait."""
     identity = observed.cluster_identity
     # A new member is of no use without a leader, unless it is the first member of a recovered cluster.
     restores = identity is not None and identity.abandoned and not observed.current_members
     needs_members = (observed.configuration is not None or restores) and summary.kind != "Preparing"
     node = add_node(observed, quote_scheduler=False) if needs_members else None
-    steps = (admit_pods(observed), node, provide_volume(observed), fix_injection(observed), delete_stuck_pod(observed))
+    steps = (
+        admit_pods(spec, observed),
+        node,
+        provide_volume(observed),
+        fix_injection(observed),
+        delete_stuck_pod(observed),
+    )
     return next(filter(None, steps), None)

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.interfaces import KubeError, KubeReader
 from raftkv_operator.observe.object_views import one_line
+from raftkv_operator.observe.openshift import shorten_rejection
 from raftkv_operator.observe.state import Observed
 
 LOOKUP_DELAY: Final = timedelta(seconds=10)
@@ -115,7 +116,7 @@ def _latest(events: list[Object]) -> str:
         return ""
     # Keeps only the cause from a message such as:
     # "create Pod demo-1-0 in StatefulSet demo-1 failed error: pods "demo-1-0" is forbidden: ..."
-    return str(newest.get("message") or newest.get("reason") or "").rpartition(" failed error: ")[2]
+    return shorten_rejection(str(newest.get("message") or newest.get("reason") or "").rpartition(" failed error: ")[2])
 
 
 def _is_pulling(events: list[Object]) -> bool:
