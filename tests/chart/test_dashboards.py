@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import re
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 import yaml
@@ -48,3 +50,29 @@ def test_narrow_panels_have_their_legend_below_the_plot() -> None:
     for panel in json.loads(DASHBOARD.read_text())["panels"]:
         if panel["type"] == "timeseries" and panel["gridPos"]["w"] < 12:
             assert panel["options"]["legend"]["placement"] == "bottom", panel["title"]
+
+
+def _links(node: object) -> Iterator[dict[str, Any]]:
+    """Yields the links of a dashboard, of its panels and of their fields, including those in overrides."""
+    if isinstance(node, dict):
+        yield from node.get("links", node["value"] if node.get("id") == "links" else ())
+    for child in node.values() if isinstance(node, dict) else node if isinstance(node, list) else ():
+        yield from _links(child)
+
+
+def test_every_link_passes_only_values_that_its_target_accepts() -> None:
+    """Grafana accepts any value from a URL. `All` or a list matches no series if the target expects a single value."""
+    boards = [json.loads(path.read_text()) for path in DASHBOARD.parent.glob("*.json")]
+    variables = {board["uid"]: {one["name"]: one for one in board["templating"]["list"]} for board in boards}
+    links = [(board["uid"], link) for board in boards for link in _links(board)]
+    assert links
+    for source, link in links:
+        url = link.get("url", "")
+        # Each pair has the target's variable, and the source's variable or table field that provides the value.
+        passed = re.findall(r"var-(\w+)=\$\{?(\w+)", url)
+        same_name = variables[source] if link.get("includeVars") else re.findall(r"\$\{(\w+):queryparam\}", url)
+        passed += [(name, name) for name in same_name]
+        for target in variables.keys() - {source} if link["type"] == "dashboards" else re.findall(r"^/d/([\w-]+)", url):
+            for name, origin in passed:
+                offered, accepted = variables[source].get(origin, {}), variables[target][name]
+                assert all(accepted.get(kind) for kind in ("multi", "includeAll") if offered.get(kind)), (link, name)
