@@ -1036,13 +1036,14 @@ spec:
                       description: Key prefixes under which writes are also recorded, for example /registry/secrets/.
                       type: array
                       maxItems: 50
-                      x-kubernetes-list-type: set
+                      # Server-side apply records no owner for an empty set. Applying one would remove all of audit.
+                      x-kubernetes-list-type: atomic
                       items: {type: string, minLength: 1, maxLength: 256}
                     readPrefixes:
                       description: Key prefixes under which reads and watches are also recorded.
                       type: array
                       maxItems: 50
-                      x-kubernetes-list-type: set
+                      x-kubernetes-list-type: atomic
                       items: {type: string, minLength: 1, maxLength: 256}
                 upgrade:
                   description: Controls how long an upgrade can be rolled back.
