@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.support import procedures
-from tests.support.manual import ROOT
+from tests.support.manual import PAGES, ROOT
 from tests.support.procedures import Procedure
 
 _PROCEDURES = {name: value for name, value in vars(procedures).items() if isinstance(value, Procedure)}
@@ -31,3 +33,11 @@ def test_every_operational_procedure_is_documented_and_run_by_a_cluster_or_e2e_t
 def test_a_procedure_step_that_is_missing_or_misplaced_in_the_docs_is_detected(procedure: Procedure) -> None:
     with pytest.raises(AssertionError, match="lacks the"):
         procedure.steps()
+
+
+def test_every_documented_helm_upgrade_keeps_the_users_values() -> None:
+    files = [*PAGES, *ROOT.glob("charts/*/templates/NOTES.txt")]
+    pattern = re.compile(r"^ *(?:\$ )?helm upgrade .*", re.MULTILINE)
+    commands = [command for file in files for command in pattern.findall(file.read_text())]
+    assert commands
+    assert [command for command in commands if not re.search("reuse-values|--values", command)] == []

@@ -25,6 +25,7 @@ _FOREIGN = {
     "kubectl delete rkv",
     "path ... does not exist",
     "quantities must match the regular expression",
+    'Invalid value: "null"',
     "unable to validate against any security context constraint",
     "violates PodSecurity ... hostPath",
 }

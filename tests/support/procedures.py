@@ -79,6 +79,7 @@ CLUSTER_CHART = Procedure(
     "## Install, scale and uninstall",
     *("spec:", "helm install", _WAIT, "helm upgrade", "helm uninstall", "kubectl delete pvc"),
 )
+UPGRADE_CLUSTER_CHART = Procedure("../charts/raftkv-cluster/README.md", "## Upgrade", "helm upgrade", _WAIT)
 ONE_NODE = Procedure("install.md", "## On one node", "make image", "kind load", "helm install", _APPLY, _WAIT)
 DOCKER_RUN = Procedure("install.md", "## On macOS or Windows", "docker build", "docker run", "docker run")
 PROBE = Procedure("log-buffer-media.md", "### Persistent memory", "docker run")

@@ -11,7 +11,6 @@ VERSION_COMMANDS = {
     "etcd=3.3": ("etcd --version", "etcdctl --version"),
     "go-nocgo=1.12": ("go version",),
     "rust=1.75": ("cargo --version", "rustc --version"),
-    "prometheus=2.14": ("promtool --version",),
 }
 """For each package on conda-forge, the commands that print the versions of its binaries."""
 
@@ -26,3 +25,5 @@ def put_on_path(machine: Machine) -> None:
     for package, commands in VERSION_COMMANDS.items():
         for command in commands:
             machine.run(f"ln -s /opt/old/{package}/bin/{command.split()[0]} /usr/local/bin; {command}", "root")
+    # conda-forge has no promtool. This one fails any test that uses it.
+    machine.run("ln -s /bin/false /usr/local/bin/promtool", "root")

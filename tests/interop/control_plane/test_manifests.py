@@ -10,15 +10,18 @@ from typing import Any
 import pytest
 import yaml
 from raftkv_operator.api import constants
+from raftkv_operator.api.options import RELEASE
 from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.resources import member, network_policy, shared
 from raftkv_operator.resources.common import Owner
 
-from tests.chart.helm import missing_prerequisite, render
+from tests.chart.helm import CLUSTER_CHART, helm, missing_prerequisite, render
 from tests.chart.values import EVERYTHING
 from tests.deployment.e2e.kube import ROOT, wait_until
 from tests.interop.control_plane.control_plane import ApiServer
+from tests.support import procedures
+from tests.support.empty_objects import documented_forms
 from tests.support.operator import crd_messages
 from tests.support.operator.pod_settings import AFFINITY, ENV, HELPER_PODS
 from tests.support.operator.schema import OWNER
@@ -205,3 +208,57 @@ def test_service_fields_are_stored_as_written_and_require_a_matching_service_typ
     service.body["metadata"]["namespace"] = "default"
     stored = served.call("POST", "/api/v1/namespaces/default/services?dryRun=All", service.body)[1]
     assert shared.in_place(stored, service), stored
+
+
+def _helm(api: ApiServer, command: str, values_file: Path) -> None:
+    """Runs a command of the cluster chart's README."""
+    paths = {"charts/raftkv-cluster": str(CLUSTER_CHART), "demo-values.yaml": str(values_file)}
+    helm(*(paths.get(word, word) for word in command.split()[1:]), kubeconfig=api.kubectl.kubeconfig)
+
+
+def test_the_cluster_charts_documented_upgrade_changes_only_the_version(served: ApiServer, tmp_path: Path) -> None:
+    values, install, _, scale, uninstall, _ = procedures.CLUSTER_CHART.steps()
+    upgrade, _ = procedures.UPGRADE_CLUSTER_CHART.steps()
+    file = tmp_path / "values.yaml"
+    file.write_text(values)
+    for command in (install, scale):
+        _helm(served, command, file)
+    before = served.call("GET", f"{CLUSTERS}/demo")[1]["spec"]
+    assert before["replicas"] == 5 and before.keys() >= {"tls", "auth"}
+    _helm(served, upgrade.replace("NEW", "9.9.9"), file)
+    assert served.call("GET", f"{CLUSTERS}/demo")[1]["spec"] == {**before, "version": "9.9.9"}
+    _helm(served, uninstall, file)
+
+
+def test_helm_4_can_remove_the_last_entry_of_a_field_as_the_manual_describes(served: ApiServer, tmp_path: Path) -> None:
+    def apply(fields: dict[str, Any]) -> dict[str, Any]:
+        """Returns the stored values of the fields."""
+        spec = {"version": RELEASE, **fields}
+        schedule = {"to": {"volume": {"claimName": "backups"}}, "archive": spec.pop("archive")}
+        file = tmp_path / "values.yaml"
+        file.write_text(yaml.safe_dump({"spec": spec, "backupSchedule": schedule}))
+        _helm(served, "helm upgrade --install emptied charts/raftkv-cluster --values demo-values.yaml", file)
+        paths = (CLUSTERS, f"{CLUSTERS.rpartition('/')[0]}/raftkvbackupschedules")
+        cluster, schedule = (served.call("GET", f"{path}/emptied")[1]["spec"] for path in paths)
+        return {name: (cluster | schedule)[name] for name in fields}
+
+    forms = documented_forms()
+    entries: dict[str, Any] = {
+        "tls": {"clients": "Both"},
+        "auth": {"rootPasswordSecretName": "root"},
+        "audit": {"readPrefixes": ["/secrets/"]},
+        "defragmentation": {"minReclaimablePercent": 10},
+        "securityContext": {"runAsUser": 1000},
+        "archive": {"keep": "1d"},
+    }
+    expected = apply(forms)
+    apply(entries)
+    # A default of another field keeps these objects from becoming empty.
+    assert apply(forms | {name: {} for name in ("tls", "auth", "defragmentation", "archive")}) == expected
+    # No default helps if the removed entry is the defaulted field itself.
+    apply(entries | {"tls": {"clientCertAuth": True}, "auth": {"enabled": False}})
+    assert apply(forms) == expected
+    # An empty list must not remove its parent, which would stop the audit log or leave a removed user in place.
+    apply(entries | {"auth": {"users": [{"name": "shop"}]}})
+    stored = apply(forms | {"audit": {"readPrefixes": []}, "auth": {"enabled": True, "users": []}})
+    assert stored["audit"] == {"readPrefixes": []} and not stored["auth"].get("users")
