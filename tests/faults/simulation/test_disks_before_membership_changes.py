@@ -59,6 +59,8 @@ COPIES = [
 ]
 """The configuration in which the disk is copied, and the one in which it is restored."""
 ONLY_VOTER = ("1", "1 learners 2", "1 learners 23", "1 after removals", "1 learners 67")
+SAMPLE = (("1", "123"), ("1 learners 2", "1 learners 23"), ("123", "145"))
+CASES = [pytest.param(*copy, marks=() if copy in SAMPLE else pytest.mark.long) for copy in COPIES]
 
 
 def name_of(configuration: Configuration) -> str:
@@ -165,7 +167,7 @@ class History(ScriptedWorld):
 
 @pytest.mark.parametrize("silent_after_start", [None, SECOND // 2], ids=["reachable", "silent"])
 @pytest.mark.parametrize("state", ["stopped", "running"])
-@pytest.mark.parametrize(("copied_in", "restored_in"), COPIES)
+@pytest.mark.parametrize(("copied_in", "restored_in"), CASES)
 def test_m5_a_disk_from_an_earlier_configuration_serves_nothing_outdated(
     copied_in: str, restored_in: str, state: str, silent_after_start: int | None
 ) -> None:
@@ -214,7 +216,7 @@ class SplitHistory(History):
 
 
 @pytest.mark.parametrize("state", ["stopped", "running"])
-@pytest.mark.parametrize(("copied_in", "restored_in"), [copy for copy in COPIES if copy[0] in ONLY_VOTER])
+@pytest.mark.parametrize(("copied_in", "restored_in"), [case for case in CASES if case.values[0] in ONLY_VOTER])
 def test_m5_an_only_voters_disk_that_has_served_unseen_exits_once_its_peers_reach_it(
     copied_in: str, restored_in: str, state: str
 ) -> None:
