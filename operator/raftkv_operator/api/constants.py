@@ -124,7 +124,9 @@ TLS_DIR: Final = "/etc/raftkv/tls"
 CLIENT_TLS_DIR: Final = "/etc/raftkv/client-tls"
 NODE_USER_ID: Final = 65532
 TERMINATION_GRACE_SECONDS: Final = 60
-"""A member drains its log buffer to disk before it exits (D9)."""
+"""Time from SIGTERM to SIGKILL. A member drains its log buffer to disk before it exits (D9)."""
+PRE_STOP_SECONDS: Final = 3
+"""Time for which a terminating pod keeps serving before SIGTERM, so that every kube-proxy stops routing to it."""
 
 # Exit codes of the member process. docs/reference/custom-resource.md explains how the operator reacts to each.
 EXIT_USAGE: Final = 64

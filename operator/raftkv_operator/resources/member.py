@@ -21,10 +21,13 @@ from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.template import DEFAULT_SECURITY_CONTEXT, Template, settings
 from raftkv_operator.api.tls import Stage
 from raftkv_operator.api.types import ClusterSpec, Names, Object
+from raftkv_operator.api.versions import older
 from raftkv_operator.resources import common, first_release
 from raftkv_operator.resources.preparation import prepared
 
 _PROBE_PERIOD_SECONDS = 1
+_FIRST_VERSION_WITH_PRE_STOP = "0.8.0-0"
+"""Includes the pre-releases of 0.8.0."""
 _PATTERN = common.Owner(Names("namespace", "cluster"), "", 0)
 
 
@@ -225,7 +228,8 @@ def _pod(spec: ClusterSpec, names: Names, number: int, host: str) -> Object:
     return {
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
-        "terminationGracePeriodSeconds": constants.TERMINATION_GRACE_SECONDS,
+        # The kubelet counts the hook against the grace period. M11 limits the sum.
+        "terminationGracePeriodSeconds": _pre_stop_seconds(spec) + constants.TERMINATION_GRACE_SECONDS,
         "securityContext": {
             "runAsNonRoot": True,
             **(DEFAULT_SECURITY_CONTEXT if spec.security_context is None else spec.security_context),
@@ -267,6 +271,7 @@ def _container(spec: ClusterSpec, names: Names, number: int, mounts: list[Object
         "startupProbe": _probe("/livez", period=_PROBE_PERIOD_SECONDS, failures=600),
         "livenessProbe": _probe("/livez", period=10, failures=6),
         "readinessProbe": _probe("/readyz", period=_PROBE_PERIOD_SECONDS, failures=2),
+        **_lifecycle(spec),
         "resources": dict(spec.resources),
         "securityContext": {
             "allowPrivilegeEscalation": False,
@@ -276,6 +281,22 @@ def _container(spec: ClusterSpec, names: Names, number: int, mounts: list[Object
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": mounts,
     }
+
+
+def _pre_stop_seconds(spec: ClusterSpec) -> int:
+    """Returns the pause before SIGTERM. Members of older releases keep the pod that their operator created."""
+    return 0 if older(spec.version, _FIRST_VERSION_WITH_PRE_STOP) else constants.PRE_STOP_SECONDS
+
+
+def _lifecycle(spec: ClusterSpec) -> Object:
+    """Returns the hook that keeps a member's port open until the Service has dropped its pod.
+
+    Most gRPC clients fail their calls if a connection is refused. The native ``sleep`` action requires Kubernetes 1.30.
+    The command needs no shell, and comes from the same package as the image's entry point. If an image lacks it, the
+    kubelet records an Event and sends SIGTERM at once.
+    """
+    seconds = _pre_stop_seconds(spec)
+    return {"lifecycle": {"preStop": {"exec": {"command": ["sleep", str(seconds)]}}}} if seconds else {}
 
 
 def _later_flags(spec: ClusterSpec) -> list[Object]:
