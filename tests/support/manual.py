@@ -25,8 +25,13 @@ def anchors(page: Path) -> set[str]:
     return derived | set(re.findall(r'<a id="([^"]+)"></a>', text))
 
 
-def python_example(page: str, fragment: str) -> str:
-    """Returns the only Python example on a page that contains `fragment`."""
-    examples = re.findall(r"^```python\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
+def code_example(page: str, language: str, fragment: str) -> str:
+    """Returns the only example in a language on a page that contains `fragment`."""
+    examples = re.findall(rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
     (found,) = (example for example in examples if fragment in example)
     return found
+
+
+def python_example(page: str, fragment: str) -> str:
+    """Returns the only Python example on a page that contains `fragment`."""
+    return code_example(page, "python", fragment)
