@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import subprocess
+import tempfile
+from collections.abc import Mapping
 from pathlib import Path
 
 from tools import ROOT, conda, debian
@@ -27,3 +30,17 @@ def run_go(directory: Path, *arguments: str | Path) -> None:
     settings["GOCACHE"] = str(ROOT / ".cache" / "go-build")
     command = [conda.installed("go-nocgo") / "go", *arguments]
     subprocess.run(command, cwd=directory, env=os.environ | settings, timeout=_BUILD_TIMEOUT_SECONDS, check=True)
+
+
+def binary(name: str, sources: Mapping[str, str]) -> Path:
+    """Returns a program, and compiles it if its sources have changed. `sources` has the text of each file by name."""
+    digest = hashlib.sha256("".join(sources[file] for file in sorted(sources)).encode()).hexdigest()
+    built = etcd_root().with_name(f"{name}-{digest[:12]}")
+    if not built.exists():
+        unfinished = built.with_suffix(f".{os.getpid()}")
+        with tempfile.TemporaryDirectory() as directory:
+            for file, text in sources.items():
+                Path(directory, file).write_text(text)
+            run_go(Path(directory), "build", "-o", unfinished)
+        unfinished.rename(built)
+    return built

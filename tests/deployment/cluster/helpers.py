@@ -57,7 +57,20 @@ def member_hosts(trial: Trial) -> dict[str, str]:
 
 @contextmanager
 def crashed(trial: Trial, *nodes: str) -> Iterator[None]:
-    """Crashes hosts for the duration of the block. Afterwards, waits until their members run again.
+    """Crashes hosts for the duration of the block. Afterwards, waits until their members run again."""
+    with restarting(trial, *nodes):
+        for node in nodes:
+            hosts.kill(node)
+        try:
+            yield
+        finally:
+            for node in nodes:
+                hosts.start(node)
+
+
+@contextmanager
+def restarting(trial: Trial, *nodes: str) -> Iterator[None]:
+    """Waits after the block until the members on these hosts have restarted.
 
     The API server reports a dead host's pods as ready for a while, so only a new container is evidence of a restart.
     """
@@ -74,11 +87,5 @@ def crashed(trial: Trial, *nodes: str) -> Iterator[None]:
         now = containers()
         return all(now[pod][0] != old and now[pod][1] for pod, old in before.items())
 
-    for node in nodes:
-        hosts.kill(node)
-    try:
-        yield
-    finally:
-        for node in nodes:
-            hosts.start(node)
+    yield
     trial.wait("the crashed members to restart", restarted)

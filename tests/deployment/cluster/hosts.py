@@ -9,6 +9,8 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from tools.conda import installed
@@ -175,6 +177,28 @@ def execute(host: str, *command: str) -> str:
 def kill(host: str) -> None:
     """Crashes a host. Its page cache survives, so this is not a power failure."""
     docker("kill", container(host))
+
+
+@contextmanager
+def powered_off(worker: str) -> Iterator[None]:
+    """Disconnects a worker and then kills it, so that it closes no connection. Starts it again after the block.
+
+    The other workers keep its hardware address. They would otherwise report it as unreachable within seconds, whereas a
+    routed network drops the packets in silence.
+    """
+    others = [host for host in running_workers() if host != worker]
+    neighbour = (address(worker), "dev", "eth0")
+    hardware_address = execute(worker, "cat", "/sys/class/net/eth0/address")
+    for host in others:
+        execute(host, "ip", "neighbour", "replace", *neighbour, "lladdr", hardware_address, "nud", "permanent")
+    try:
+        execute(worker, "ip", "link", "set", "eth0", "down")
+        kill(worker)
+        yield
+    finally:
+        for host in others:
+            execute(host, "ip", "neighbour", "delete", *neighbour)
+        start(worker)
 
 
 def shut_down(worker: str, grace_seconds: int) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -27,6 +28,8 @@ from tests.deployment.e2e.media import (
 from tests.deployment.e2e.trials import DISK, Trial
 
 NewCluster = Callable[..., Trial]
+_MIN_SHUTDOWN_SECONDS = 15
+"""The shortest time for a node's shutdown that docs/node-pools.md allows."""
 
 
 @pytest.fixture
@@ -94,6 +97,29 @@ def test_a_member_with_a_buffer_in_memory_survives_a_node_drain(kubectl: Kubectl
         home = trial.host_of(pod)
         kubectl.run("drain", home, "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--timeout=280s")
         _wait_for_move(trial, pod, home)
+    trial.check_no_member_replaced()
+
+
+@pytest.mark.parametrize("count", [1, 3], ids=["leader", "all"])
+def test_a_buffer_in_memory_is_drained_in_a_short_node_shutdown(
+    count: int, kubectl: Kubectl, new_cluster: NewCluster
+) -> None:
+    """The hosts have no systemd. A deletion with a grace period runs the same hook and signals as a node's shutdown."""
+    trial = new_cluster("preempted", logBuffer=MEMORY, scheduling=ONE_PER_HOST, consensus={})
+    with trial.under_writes():
+        pods = [trial.leader(), *trial.followers()][:count]
+        nodes, before = [trial.host_of(pod) for pod in pods], trial.pods()
+        kubectl.run("cordon", *nodes)  # A node that is shutting down starts no pod.
+        kubectl.run("delete", "pods", *pods, f"--grace-period={_MIN_SHUTDOWN_SECONDS}", "--wait=false")
+        time.sleep(_MIN_SHUTDOWN_SECONDS)
+        for node in nodes:
+            hosts.kill(node)
+        kubectl.run("uncordon", *nodes)
+        for node in nodes:
+            hosts.start(node)
+        wait_for_operator()
+        trial.wait("new pods", lambda: all(trial.pods()[pod] != before[pod] for pod in pods))
+        trial.wait_for_writes()
     trial.check_no_member_replaced()
 
 

@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from tests.deployment.cluster import hosts
-from tests.deployment.cluster.helpers import member_hosts
+from tests.deployment.cluster.clients import client_pod
+from tests.deployment.cluster.helpers import member_hosts, plugin
 from tests.deployment.cluster.setup import VERSION, report
 from tests.deployment.cluster.shell import shell
 from tests.deployment.e2e.kube import CLIENT_PORT, START_SECONDS
@@ -19,7 +20,7 @@ _BINARY = "steady-client"
 
 
 @contextmanager
-def _client_pod(trial: Trial, name: str, *flags: str) -> Iterator[Report]:
+def _go_client_pod(trial: Trial, name: str, *flags: str) -> Iterator[Report]:
     """Runs etcd's Go client in a pod, with the Service as its only endpoint. The report is filled in afterwards."""
     (hosts.VOLUMES / _BINARY).unlink(missing_ok=True)  # A binary that is running cannot be overwritten.
     shutil.copy(steady_client.binary(), hosts.VOLUMES / _BINARY)
@@ -60,7 +61,7 @@ def _client_pod(trial: Trial, name: str, *flags: str) -> Iterator[Report]:
 
 def _restart_all(trial: Trial) -> None:
     before = set(trial.pods().values())
-    trial.patch({"pod": {"annotations": {"restart": "1"}}})
+    assert plugin(trial.kubectl, "restart", trial.name).returncode == 0
     trial.wait("the rolling restart", lambda: before.isdisjoint(trial.pods().values()) and trial.matches_spec())
 
 
@@ -81,21 +82,26 @@ def test_no_request_fails_during_a_rolling_restart_a_drain_and_scaling(new_clust
     trial.create()
     nodes = sorted(set(member_hosts(trial).values()))
     assert len(nodes) == 3, "a drain cannot evict two members whose volumes are on one host"
-    with _client_pod(trial, "client", "-watch", "-lock") as result:
-        report("restarting all members")
-        _restart_all(trial)
-        for node in nodes:  # This includes the hosts of the leader and of the client's member.
-            report(f"draining {node}")
-            _drain(trial, node)
+    with _go_client_pod(trial, "client", "-watch", "-lock") as result:
+        with client_pod(trial, "plain", writers=20) as plain:
+            report("restarting all members")
+            _restart_all(trial)
+            for node in nodes:  # This includes the hosts of the leader and of the client's member.
+                report(f"draining {node}")
+                _drain(trial, node)
         report("scaling to five members")
         trial.scale(5)
         trial.wait("five members", trial.matches_spec)
         # The newest members leave, and only a client that connects now can be using them.
-        with _client_pod(trial, "late-clients", "-clients=20") as late:
+        with (
+            _go_client_pod(trial, "late-clients", "-clients=20") as late,
+            client_pod(trial, "plain", writers=20) as late_plain,
+        ):
             report("scaling to three members")
             trial.scale(3)
             trial.wait("three members", trial.matches_spec)
-    assert (result.errors, late.errors) == ({}, {})
+    assert (result.errors, late.errors, plain.errors(), late_plain.errors()) == ({}, {}, {}, {})
+    assert all(outcome.puts and outcome.works for outcome in plain.outcomes + late_plain.outcomes)
     assert late.succeeded.keys() == {"put", "read"}
     assert result.succeeded.keys() == {"put", "read", "watch", "lock"}
 
@@ -104,7 +110,7 @@ def test_no_request_fails_while_the_only_member_is_replaced(new_cluster: Callabl
     trial = new_cluster("lone", replicas=1, tls={}, consensus={})
     trial.create()
     (member,) = trial.pods()
-    with _client_pod(trial, "client", "-watch", "-lock") as result:
+    with _go_client_pod(trial, "client", "-watch", "-lock") as result:
         shell(f"kubectl raftkv replace {trial.name} {member.removesuffix('-0')} --namespace={trial.kubectl.namespace}")
         trial.wait("the replacement", lambda: member not in trial.pods() and trial.matches_spec())
     assert result.errors == {}

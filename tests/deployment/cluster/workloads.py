@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from tests.deployment.cluster import hosts
+from tests.deployment.cluster import clients, hosts
 from tests.deployment.cluster.setup import VERSION, load_images, tag_image
 from tests.deployment.e2e.kube import START_SECONDS, Kubectl, wait_until
 from tests.deployment.e2e.trials import Trial
@@ -31,7 +31,8 @@ ENTRYPOINT ["/opt/raftkv/bin/raftkv"]
 
 
 def prepare_workloads() -> None:
-    """Downloads MinIO, and builds the steady Go client and the previous release."""
+    """Downloads MinIO, and builds the Go clients and the previous release."""
+    clients.go_binary()
     steady_client.binary()
     installed("minio-server")
     release(PREVIOUS)

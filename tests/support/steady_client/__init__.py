@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
-import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -39,13 +37,7 @@ class Report:
 
 def binary() -> Path:
     """Returns the client, and compiles it if its source has changed. Raises `PackageUnavailable`."""
-    digest = hashlib.sha256(b"".join(path.read_bytes() for path in sorted(_SOURCES.glob("*.go")))).hexdigest()
-    built = golang.etcd_root().with_name(f"steady-client-{digest[:12]}")
-    if not built.exists():
-        unfinished = built.with_suffix(f".{os.getpid()}")
-        golang.run_go(_SOURCES, "build", "-o", unfinished)
-        unfinished.rename(built)
-    return built
+    return golang.binary("steady-client", {path.name: path.read_text() for path in _SOURCES.glob("*.go")})
 
 
 @contextmanager
