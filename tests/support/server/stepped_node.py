@@ -63,6 +63,10 @@ class SteppedNode:
     def event(self, *event: Any) -> None:
         self.node._handle_batch(SimpleNamespace(unary=[], events=[event], peer=[]), self.now)
 
+    def finish_reads(self) -> None:
+        """Resumes the calls that wait for a linearizable read, such as changes that are authorized after one."""
+        wait_until("the reads", lambda: not (self.node.frontend.advance(self.now) or self.member.reads.waiting))
+
     def tick(self, now: float) -> None:
         self.now = now
         self.node.queues.tick(now)

@@ -73,6 +73,7 @@ def test_l5_a_waiting_call_is_served_once_its_feature_level_is_reached_unless_ex
     for level, served in ((1, [3]), (1, [3]), (2, [3, 4])):
         early.member.feature_level = level
         early.tick(8.0)
+        early.finish_reads()
         assert early.served_ids == served
 
 
@@ -88,7 +89,8 @@ def test_l5_an_admin_call_waits_for_an_imminent_feature_level_increase(
     assert (early.errors, early.served) == ({}, [])
     vars(early.member).update(change)
     early.tick(2.0)
-    assert (early.errors, early.served_ids) == ({}, list(GATED_ADMIN_METHODS))
+    early.finish_reads()
+    assert (early.errors, sorted(early.served_ids)) == ({}, list(GATED_ADMIN_METHODS))
 
 
 @pytest.mark.interpreted("a fake engine")
