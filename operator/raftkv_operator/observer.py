@@ -151,7 +151,8 @@ class Observer:
         observed = replace(await observe(objects, members, self.clock(), owned, self._prober), placement=placement)
         observed = await self._hosts.observe(observed, spec.leave_hosts if spec is not None else ())
         warnings, pulling = await self._warning_events.of(observed), await self._warning_events.pulling(observed)
-        health = replace(observed.health, warning_events=warnings, pulling_images=pulling)
+        resize_errors = await self._warning_events.resize_errors(observed)
+        health = replace(observed.health, warning_events=warnings, pulling_images=pulling, resize_errors=resize_errors)
         if spec is None:
             return None, replace(observed, health=health)
         has_leader = observed.configuration is not None and not observed.history.missed_leader

@@ -24,6 +24,7 @@ from typing import Final
 
 from raftkv_operator import metrics
 from raftkv_operator.api.backoff import backoff_seconds
+from raftkv_operator.decide.actions.objects import GrowDisk
 from raftkv_operator.decide.decisions import Action
 from raftkv_operator.observe.interfaces import KubeError, MemberError
 from raftkv_operator.resources.writes import Write
@@ -101,8 +102,8 @@ class Failure:
     deferred: bool = True
     """Whether the action is deferred: other actions run first during its backoff, and the failure is reported."""
     denied: bool = False
-    """Whether the action only lacks permission for now, from the leader or a disruption budget. This is not an
-    error."""
+    """Whether the action only lacks permission for now, from the leader, a disruption budget or a storage class.
+    This is not an error."""
     rejected: bool = False
     """Whether the API server has rejected the request itself, for example because of an admission policy."""
     ineffective: bool = False
@@ -187,7 +188,9 @@ class Backoff:
         """Records that an action is not permitted at the moment."""
         before = self._before(action, denied=True)
         attempts = before.attempts + 1 if before is not None else 1
-        pause = backoff_seconds(attempts, FIRST_SECONDS, DENIED_LIMIT_SECONDS)
+        # A storage class may forbid an expansion for months.
+        limit_seconds = LIMIT_SECONDS if isinstance(action, GrowDisk) else DENIED_LIMIT_SECONDS
+        pause = backoff_seconds(attempts, FIRST_SECONDS, limit_seconds)
         self._failures[action.task] = Failure(action, reason, now, pause, attempts, denied=True)
 
     def check_effect(self, action: Action | Write) -> None:
@@ -201,6 +204,13 @@ class Backoff:
 
     def done(self, action: Action | Write) -> None:
         """Records a success. It clears the action's failure, unless earlier successes had no effect."""
+        if isinstance(action, GrowDisk) and action.was_refused:
+            # The other claims probably have the same class. An outdated refusal would keep a replacement going (J24).
+            self._failures = {
+                task: failure
+                for task, failure in self._failures.items()
+                if not (failure.denied and isinstance(failure.action, GrowDisk))
+            }
         if (known := self._ineffective(action)) is not None:
             self._failures[action.task] = replace(known, retried=True)
         else:

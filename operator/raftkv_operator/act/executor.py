@@ -101,7 +101,7 @@ class NameTakenError(Exception):
 
 
 class ActionDeniedError(Exception):
-    """The leader or a disruption budget does not permit an action at the moment. The message gives the reason."""
+    """The leader, a disruption budget or a storage class does not permit an action now. The message has the reason."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -291,9 +291,8 @@ class Executor:
         namespace = self.observed.namespace
         match action:
             case CreateClaim(number=number):
-                body = member_objects.claim(
-                    self.spec, self._owner(), number, claims.access_mode(self.spec, self.observed)
-                )
+                mode = claims.access_mode(self.spec, self.observed)
+                body = member_objects.claim(self.spec, self._owner(), number, mode, self.observed.rejected.size)
                 await self._create_claim(number, body)
             case CreateStatefulSet(number=number, preparation=preparation, buffers=buffers, host=host):
                 body = member_objects.stateful_set(
@@ -337,12 +336,19 @@ class Executor:
         """
         place = self.observed.namespace, self._names.claim(action.number)
         requests = {"requests": {"storage": action.size}}
+        size, storage_class = (
+            self.observed.rejected.size or action.size,
+            self.observed.claims[action.number].requested_class,
+        )
+        accepted = {constants.ANNOTATION_REQUESTED: f"{size},{storage_class}", constants.ANNOTATION_CANNOT_GROW: None}
         try:
-            patch = {"metadata": {"uid": action.claim_uid}, "spec": {"resources": requests}}
+            patch = {"metadata": {"uid": action.claim_uid, "annotations": accepted}, "spec": {"resources": requests}}
             await self.kube.merge(CLAIMS, *place, patch)
         except KubeError as error:
             if not any(error.code == code and outcome in error.message for code, outcome in _RESIZE_REJECTIONS):
                 raise
+            if action.was_refused:
+                raise ActionDeniedError(error.message) from error
             values = {constants.ANNOTATION_CANNOT_GROW: action.size}
             await self.kube.merge(CLAIMS, *place, {"metadata": {"uid": action.claim_uid, "annotations": values}})
 
@@ -500,7 +506,7 @@ class Executor:
 
 
 _RESIZE_REJECTIONS = ((403, "must support resize"), (422, "can not be less than"))
-"""API errors, as (HTTP status, part of the message), that permanently reject a resize: the storage class does not allow
+"""API errors, as (HTTP status, part of the message), that justify replacing a member: the storage class does not allow
 expansion, or a claim may not lower its request. Other errors, such as an exceeded quota, may be temporary."""
 _OWN_ANNOTATIONS = (
     constants.ANNOTATION_TEMPLATE,

@@ -14,6 +14,8 @@ from raftkv_operator.api import constants
 
 READ_WRITE_ONCE: Final = "ReadWriteOnce"
 READ_WRITE_ONCE_POD: Final = "ReadWriteOncePod"
+SELECTED_NODE: Final = "volume.kubernetes.io/selected-node"
+"""The annotation with which the scheduler requests a volume for a host."""
 
 _PROTECTION: Final = {
     "argocd.argoproj.io/sync-options": ("Prune=false", "Delete=false"),

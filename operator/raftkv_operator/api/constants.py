@@ -45,12 +45,14 @@ ANNOTATION_CONFIGURATION: Final = f"{GROUP}/configuration"
 ANNOTATION_OLDEST: Final = f"{GROUP}/oldest-version"
 # Claim annotation: the TLS mode of the members' client ports, which is "Off", "Both" or "Required".
 ANNOTATION_CLIENTS: Final = f"{GROUP}/clients"
-# Claim annotation: a requested size that the storage class or the API server rejected for this claim.
+# Claim annotation: a requested size that the storage class or the API server rejected for this claim. The next
+# accepted request removes it.
 ANNOTATION_CANNOT_GROW: Final = f"{GROUP}/cannot-grow-to"
 # Claim annotation: "true" if the spec named the claim's storage class. On other claims, the API server fills in the
 # default class.
 ANNOTATION_CLASS_NAMED: Final = f"{GROUP}/class-named"
-# Claim annotation: the size and storage class that the operator requested, which a webhook may have changed.
+# Claim annotation: "SIZE,CLASS" from the spec, when the operator created the claim or last expanded it. A webhook or an
+# autoresizer may have changed the claim's own values.
 ANNOTATION_REQUESTED: Final = f"{GROUP}/requested"
 # Claim annotation: a copy of ``status.identity.defaults``, the per-cluster defaults for unset spec fields.
 ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"

@@ -220,7 +220,7 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "Raise `spec.version`.",
     ),
     "Blocked": (
-        "An error or a stuck pod has blocked the cluster for ten minutes. The message quotes the cause.",
+        "An error, or a stuck pod or volume, has blocked the cluster for ten minutes. The message quotes the cause.",
         "Fix the error. The operator keeps retrying, and the stall then clears by itself.",
     ),
     "BootstrapFailed": (
@@ -256,7 +256,10 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "A member cannot hibernate, because its claim is being deleted and the data would be lost with the pod.",
         "Raise `replicas` again, so that the member is replaced first.",
     ),
-    "DisksOnlyGrow": ("`storage.size` is smaller than the existing volumes.", "Set their actual size or a larger one."),
+    "DisksOnlyGrow": (
+        "`storage.size` is smaller than the existing volumes, and than the size that the operator requested.",
+        "Set their actual size or a larger one.",
+    ),
     "DurabilityTooWeak": (
         "The storage provides less than `logBuffer.minimumDurability`.",
         "[Use disk mode or more durable storage](../troubleshoot.md#durabilitytooweak).",

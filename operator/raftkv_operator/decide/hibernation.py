@@ -147,6 +147,7 @@ WAKING_RULES: Final = (
     workloads,
     misplaced,
     resize.grow,
+    resize.repeat_refused,
     restarts.restart_down_members,
     replacement.mark,
     replacement.missing,

@@ -79,6 +79,9 @@ _PROTECTION: Final[Rules] = (
 )
 """These steps protect data or reduce access, so they must not queue behind a long scaling or rollout."""
 
+_CANCELLATIONS: Final[Rules] = (resize.repeat_refused,)
+"""An accepted resize cancels a replacement, so it precedes the steps that start a replacement or move a vote."""
+
 _RECORDS: Final[Rules] = (
     scale_up.numbers,
     quorum_loss.record_first_start,
@@ -166,6 +169,7 @@ _COMPLETION: Final[Rules] = (
 RULES: Final[Rules] = (
     *_PREREQUISITES,
     *_PROTECTION,
+    *_CANCELLATIONS,
     *_RECORDS,
     *_WORKLOADS,
     *_REPLACEMENT,

@@ -23,6 +23,7 @@ from raftkv_operator.diagnose.observations import failed_calls
 from raftkv_operator.diagnose.remedies import RESTART_TIME
 from raftkv_operator.diagnose.silent_waits import silent_wait
 from raftkv_operator.diagnose.stalled_disks import blocking_stall
+from raftkv_operator.diagnose.volumes import slow_expansions, undeleted_claims
 from raftkv_operator.observe.object_views import PodView
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import parse_time
@@ -93,10 +94,20 @@ def _errors(case: Case) -> Iterator[Finding]:
     yield from (Finding(evidence=error) for error in decision.errors)
     if decision.is_error:
         yield Finding(evidence=decision.text)
-    if not case.is_managed or case.spec.hibernates:
+    if decision.kind in ("DeleteClaim", "InspectDisk") and not decision.is_action:
+        yield from undeleted_claims(observed)
+    if not case.is_managed or case.spec.hibernates or observed.cluster_identity is None:
         return
+    view = ClusterView(case.spec, observed, observed.cluster_identity)
+    yield from slow_expansions(view, full=True)  # these members' own errors are only symptoms
+    yield from _member_errors(case, view)
+    yield from slow_expansions(view, full=False)
+
+
+def _member_errors(case: Case, view: ClusterView) -> Iterator[Finding]:
+    observed = case.observed
     yield from filter(None, (case.peer_failure, blocking_stall(observed)))
-    awaited = _awaited_members(case)
+    awaited = _awaited_members(view)
     down = [m for m in case.members if m["number"] in awaited and not m["ready"]]
     yield from (Finding(evidence=f"{m['name']}: {m['message']}") for m in down if "message" in m)
     if not awaited.isdisjoint(observed.health.call_errors) and (calls := failed_calls(observed)):
@@ -106,13 +117,9 @@ def _errors(case: Case) -> Iterator[Finding]:
     yield from filter(None, (silent_wait(observed, member["number"]) for member in down))
 
 
-def _awaited_members(case: Case) -> set[int]:
+def _awaited_members(view: ClusterView) -> set[int]:
     """Returns the numbers of the members that must run, without those that are loading or are going to be replaced."""
-    observed = case.observed
-    if observed.cluster_identity is None:
-        return set()
-    view = ClusterView(case.spec, observed, observed.cluster_identity)
-    found = set()
+    observed, found = view.observed, set()
     for member in view.staying:
         cause, pod = replacement_cause(observed, member), member.pod
         if cause is not None and not cause.open and view.configuration is not None:

@@ -14,6 +14,7 @@ from raftkv_operator.diagnose.peer_links import blocked_from_leader
 from raftkv_operator.diagnose.quorum_loss import Outage, find_outage
 from raftkv_operator.diagnose.remedies import unblock
 from raftkv_operator.diagnose.summary import DecisionSummary
+from raftkv_operator.diagnose.volumes import prefer_expansion
 from raftkv_operator.observe.state import Observed
 
 
@@ -85,7 +86,7 @@ class Case:
         observed = self.observed
         found = with_alarm(self.decided, self.alarm, all_respond=len(observed.nodes) == len(self.members))
         if found.remedy is None and found.reconciling and not found.errors and observed.resource.deleting_since is None:
-            return replace(found, remedy=unblock(self.spec, observed, found))
+            return replace(found, remedy=prefer_expansion(self.spec, observed, unblock(self.spec, observed, found)))
         return found
 
     @property

@@ -33,6 +33,7 @@ from raftkv_operator.diagnose import (
 from raftkv_operator.diagnose.case import Case
 from raftkv_operator.diagnose.diagnosis import Diagnosis
 from raftkv_operator.diagnose.finding import DEGRADED, READY, STALLED, UNOBSERVED, Finding
+from raftkv_operator.diagnose.missing_members import missing_members
 from raftkv_operator.diagnose.quorum import quorum_state
 from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.observe.state import Observed
@@ -115,6 +116,7 @@ def diagnose(spec: ClusterSpec | None, observed: Observed, decided: DecisionSumm
         summary=summary,
         quorum="Unknown" if case.spec.hibernates else quorum_state(observed, old),
         blocked_since=blockers.blocked_since(case, case.of(STALLED)),
+        missing_members=missing_members(case, step, summary),
         alarm=case.alarm,
         members=case.members,
         recovery=case.outage.report if case.outage is not None else None,

@@ -22,6 +22,8 @@ class Diagnosis:
     """The state to report: reconciled, reconciling or stalled."""
     quorum: str
     blocked_since: datetime | None
+    missing_members: str
+    """A sentence about the members that are down, if ``step`` and ``summary`` would hide them (J22)."""
     alarm: Finding | None
     members: list[MemberStatus]
     recovery: RecoveryStatus | None

@@ -25,6 +25,7 @@ from raftkv_operator.diagnose.remedies import (
     undo_edits,
 )
 from raftkv_operator.diagnose.risky_settings import editors
+from raftkv_operator.diagnose.volumes import prefer_expansion
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import DISK_FULL, Observed
 
@@ -128,7 +129,7 @@ def _while_growing(spec: ClusterSpec, observed: Observed, incident: Finding, ful
     fixed = {
         number: claim.storage_class
         for number, claim in full.items()
-        if claim.denied_size == spec.storage_size or spec.storage_class not in (None, claim.storage_class)
+        if claim.is_refused(spec.storage_size) or spec.storage_class not in (None, claim.storage_class)
     }
     if not fixed:
         return incident
@@ -136,9 +137,10 @@ def _while_growing(spec: ClusterSpec, observed: Observed, incident: Finding, ful
     stopped = [number for number in fixed if observed.is_out_of_space(number)]
     voters = len(observed.configuration.voters if observed.configuration else observed.current_members)
     if 2 * len(stopped) < voters or not quorum_needs(observed, stopped):
-        return replace(incident, evidence=cause, remedy=add_node(observed) if observed.configuration else None)
+        remedy = add_node(observed) if observed.configuration else None
+        return replace(incident, evidence=cause, remedy=prefer_expansion(spec, observed, remedy))
     cause += ". The members cannot move to larger volumes, because that requires a quorum that can write"
-    return replace(incident, evidence=cause, remedy=salvage(observed))
+    return replace(incident, evidence=cause, remedy=prefer_expansion(spec, observed, salvage(observed)))
 
 
 def cannot_restart(case: Case) -> Finding | None:

@@ -33,9 +33,7 @@ def _settings(spec: ClusterSpec, observed: Observed) -> Iterable[str]:
     if timedelta(milliseconds=spec.replace_after_milliseconds) < MIN_REPLACE_AFTER:
         yield "nodeLossPolicy.replaceAfter is below the minimum, so one minute is used"
     if observed.rejected.size:
-        yield (
-            f"storage.size is not applied because disks cannot shrink, so the current size {spec.storage_size} is used"
-        )
+        yield f"the disks are larger than storage.size, so the current size {spec.storage_size} is used for new members"
     unknown = [claim.name for number, claim in sorted(observed.claims.items()) if _is_unknown(observed, number, claim)]
     if unknown:
         yield (

@@ -11,6 +11,7 @@ from raftkv_operator.api.template import DEFAULT_SECURITY_CONTEXT
 from raftkv_operator.api.types import ClusterSpec, hex_id
 from raftkv_operator.diagnose.members import REPORT_AFTER, injected_problem
 from raftkv_operator.diagnose.summary import DecisionSummary
+from raftkv_operator.observe.host_view import HostView
 from raftkv_operator.observe.openshift import rejected_ids
 from raftkv_operator.observe.state import Observed
 
@@ -66,6 +67,8 @@ def add_node(observed: Observed, *, quote_scheduler: bool = True) -> Remedy | No
         if pod.blocked_reason and observed.unready_for(entry.number) >= REPORT_AFTER:
             if observed.awaited_claim(entry.number) is not None:
                 return provide_volume(observed)  # another node would not help
+            if remedy := _delay_binding(observed, entry.number):
+                return remedy
             why = f" ({pod.blocked_reason.removesuffix('.')})" if quote_scheduler else ""
             if pod.requires_own_host and "anti-affinity" in pod.blocked_reason and _may_be_a_trial(observed):
                 why += ". For a test cluster, set spec.scheduling.antiAffinity to Preferred instead"
@@ -74,8 +77,10 @@ def add_node(observed: Observed, *, quote_scheduler: bool = True) -> Remedy | No
 
 
 def provide_volume(observed: Observed) -> Remedy | None:
-    """Returns the remedy for a claim that gets no volume on any host, or None if there is no such claim."""
+    """Returns the remedy for a claim that gets no volume on a suitable host, or None if there is no such claim."""
     for number in sorted(observed.pods):
+        if remedy := _delay_binding(observed, number):
+            return remedy
         claim = observed.awaited_claim(number)
         if claim is None or not observed.blocked_reason(number) or observed.unready_for(number) < REPORT_AFTER:
             continue
@@ -86,6 +91,31 @@ def provide_volume(observed: Observed) -> Remedy | None:
             "or set another class in the spec",
         )
     return None
+
+
+def _delay_binding(observed: Observed, number: int) -> Remedy | None:
+    """Returns the remedy for a new member whose volume was placed regardless of where its pod can run (J26)."""
+    pod, disk, identity = observed.pods[number], observed.claims.get(number), observed.cluster_identity
+    # A backup's volume can cause the same conflict. The restore has its own remedy for that.
+    is_stranded = pod.has_volume_conflict and not pod.mounts_other_claim
+    entry = identity.member(number) if identity is not None else None
+    is_new = entry is not None and not entry.bound and disk is not None and disk.unused_by(observed.uid)
+    host = observed.placement.hosts.get(observed.placement.disk_hosts.get(number, ""), HostView())
+    if not is_stranded or not is_new or not host.usable or observed.unready_for(number) < REPORT_AFTER:
+        return None
+    buffer = observed.buffer_claim(number, pod.log_buffer)
+    claims = (buffer,) if number in observed.placement.buffer_hosts else (disk, buffer)
+    claim = next((c for c in claims if c is not None and c.volume and not c.placed_by_scheduler), None)
+    if claim is None:
+        return None
+    field = "storage" if claim is disk else "logBuffer.source.volumeClaimTemplate.spec"
+    instruction = f"Set spec.{field}.storageClassName to a class with volumeBindingMode: WaitForFirstConsumer"
+    if claim.storage_class:
+        instruction += (
+            f', or re-create storage class "{claim.storage_class}" with that mode and delete the unused claim '
+            f"{claim.name}"
+        )
+    return Remedy("FixStorage", instruction)
 
 
 def _may_be_a_trial(observed: Observed) -> bool:

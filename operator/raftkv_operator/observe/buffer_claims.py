@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Self
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.claims import missing_protection
+from raftkv_operator.api.claims import SELECTED_NODE, missing_protection
 from raftkv_operator.api.log_buffer import ClaimTemplate, claim_suffix, split_suffix
 from raftkv_operator.api.types import Object
 
@@ -27,6 +27,8 @@ class BufferClaimView:
     volume: str = ""
     """Name of the PersistentVolume that the claim is bound to."""
     storage_class: str = ""
+    placed_by_scheduler: bool = False
+    """Whether the volume was provisioned for the host that the scheduler had selected (``WaitForFirstConsumer``)."""
     lost: bool = False
     """Whether the bound volume has been deleted."""
     drained: bool = False
@@ -70,6 +72,7 @@ class BufferClaimView:
             ),
             volume=(raw.get("spec") or {}).get("volumeName") or "",
             storage_class=(raw.get("spec") or {}).get("storageClassName") or "",
+            placed_by_scheduler=SELECTED_NODE in annotations,
             lost=(raw.get("status") or {}).get("phase") == "Lost",
             drained=constants.ANNOTATION_DRAINED in annotations,
             deleting="deletionTimestamp" in meta,

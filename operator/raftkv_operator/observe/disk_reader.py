@@ -65,4 +65,5 @@ def _lacks_disks(spec: ClusterSpec, observed: Observed) -> bool:
 def _named(pattern: str, claims: Iterable[Object]) -> Iterator[UnexplainedClaim]:
     for meta in claims:
         if found := re.fullmatch(pattern, meta["name"]):
-            yield UnexplainedClaim(meta["name"], meta["uid"], int(found[1]), "deletionTimestamp" in meta)
+            finalizers = tuple(meta.get("finalizers") or ())
+            yield UnexplainedClaim(meta["name"], meta["uid"], int(found[1]), "deletionTimestamp" in meta, finalizers)

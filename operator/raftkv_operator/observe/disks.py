@@ -118,6 +118,7 @@ class UnexplainedClaim:
     uid: str
     number: int
     deleting: bool
+    finalizers: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

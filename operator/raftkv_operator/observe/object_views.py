@@ -13,13 +13,14 @@ from typing import Any, Self, TypeVar
 from raftkv_operator.api import constants
 from raftkv_operator.api.addresses import host_port
 from raftkv_operator.api.bootstrap_requests import decode_requests
-from raftkv_operator.api.claims import ClaimMetadata, missing_protection
+from raftkv_operator.api.claims import SELECTED_NODE, ClaimMetadata, missing_protection
 from raftkv_operator.api.cluster_defaults import Defaults, read_defaults
 from raftkv_operator.api.log_buffer import VOLUME, BufferState, LogBuffer, UsedBuffers
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.tls import Stage
 from raftkv_operator.api.types import Object, hex_id
+from raftkv_operator.observe.claim_resize import Resize, read_resize
 from raftkv_operator.observe.containers import (
     MEMBER_CONTAINER,
     MESSAGE_LIMIT_CHARACTERS,
@@ -33,6 +34,8 @@ from raftkv_operator.observe.pod_readiness import Readiness, read_readiness
 from raftkv_operator.observe.template_edits import kept_fields, template_edits
 from raftkv_operator.observe.timestamps import parse_time
 
+_VOLUME_CONFLICTS = ("volume node affinity conflict", "PersistentVolume's node affinity", "[VolumeBinding]")
+"""The wordings of different scheduler releases for a host that cannot use a pod's bound volume."""
 RAISE_MEMORY = ". Raise the memory in spec.resources"
 _STOPPED_FROM_OUTSIDE = (None, 0, 137, 143, 255)
 """No exit, and the exit codes after a host's shutdown or crash: a clean exit, SIGKILL, SIGTERM and an unknown cause."""
@@ -117,13 +120,13 @@ class ClaimView:
     """Whether the spec named ``storage_class``, as opposed to Kubernetes filling in its default."""
     requested_size: str = ""
     requested_class: str = ""
-    """The values with which the claim was created, before admission. Empty if they are unknown."""
+    """The spec's values when the operator created the claim or last expanded it. Empty if they are unknown."""
     denied_size: str = ""
     """A size that was requested for this claim and rejected. Empty if there is none."""
-    resize: str = ""
-    """The messages of the claim's conditions, which describe the progress of a resize."""
-    resize_failed: bool = False
-    """Whether one of these conditions reports an error."""
+    resize: Resize | None = None
+    placed_by_scheduler: bool = False
+    """Whether the volume was provisioned for the host that the scheduler had selected (``WaitForFirstConsumer``)."""
+    finalizers: tuple[str, ...] = ()
     access_mode: str = ""
     missing_protection: Mapping[str, str] = field(default_factory=dict)
     """Annotations that the claim needs so that Argo CD does not prune it."""
@@ -152,10 +155,23 @@ class ClaimView:
     def needs_resize_to(self, size: str) -> bool:
         """Returns whether the claim's request must be changed for the disk to reach ``size``.
 
-        That is the case if ``granted`` is below ``size``, and the claim requests either less than ``size`` or a larger
-        size that may never be granted.
+        That is the case if the volume is smaller than ``size``, and the claim requests either less than ``size`` or a
+        larger size that may never be granted. A static volume can be far larger than its claim requests (J25).
         """
-        return quantity(self.granted or self.size) < quantity(size) != quantity(self.size)
+        return quantity(self.capacity or self.size) < quantity(size) != quantity(self.size)
+
+    def is_refused(self, size: str) -> bool:
+        """Returns whether the claim still needs a resize to ``size``, and the last request for that was rejected."""
+        return bool(size) and self.denied_size == size and self.needs_resize_to(size)
+
+    def requests_more_than(self, size: str) -> bool:
+        """Returns whether a resize to ``size`` would lower the claim's request."""
+        return quantity(self.size) > quantity(size)
+
+    @property
+    def is_growing(self) -> bool:
+        """Whether the claim requests more than its volume has."""
+        return bool(self.capacity and self.size) and self.requests_more_than(self.capacity)
 
     def unused_by(self, uid: str) -> bool:
         """Returns whether the claim was created for the custom resource ``uid`` and never had an identity.
@@ -207,10 +223,9 @@ class ClaimView:
             requested_size=annotations.get(constants.ANNOTATION_REQUESTED, "").partition(",")[0],
             requested_class=annotations.get(constants.ANNOTATION_REQUESTED, "").partition(",")[2],
             denied_size=annotations.get(constants.ANNOTATION_CANNOT_GROW, ""),
-            resize="; ".join(
-                condition["message"] for condition in status.get("conditions") or () if condition.get("message")
-            ),
-            resize_failed=any(c.get("type", "").endswith("ResizeError") for c in status.get("conditions") or ()),
+            resize=read_resize(status),
+            placed_by_scheduler=SELECTED_NODE in annotations,
+            finalizers=tuple(meta.get("finalizers") or ()),
             access_mode=next(iter(spec.get("accessModes") or ()), ""),
             missing_protection=missing_protection(annotations),
             resource_version=meta.get("resourceVersion", ""),
@@ -348,6 +363,11 @@ class PodView:
     def has_failed(self) -> bool:
         """Whether the member ran out of memory or exited with an error of its own."""
         return self.oom_killed or self.exit_code not in _STOPPED_FROM_OUTSIDE
+
+    @property
+    def has_volume_conflict(self) -> bool:
+        """Whether the pod is unscheduled, and a bound volume excludes some hosts."""
+        return not self.host and any(message in self.blocked_reason for message in _VOLUME_CONFLICTS)
 
     @property
     def client_address(self) -> str:

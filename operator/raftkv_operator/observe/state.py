@@ -326,7 +326,7 @@ class Observed:
         report, claim = self.health.integrity.get(number), self.claims.get(number)
         if loss := self.permanent_loss(number):
             return loss
-        if claim is not None and claim.denied_size and self.is_out_of_space(number):
+        if claim is not None and claim.is_refused(claim.denied_size) and self.is_out_of_space(number):
             return "disk full"
         others = (entry.number for entry in self.current_members)
         all_asked = all(other in self.health.integrity or self.permanent_loss(other) for other in others)

@@ -117,6 +117,8 @@ class Health:
     """Messages about the other failed observations without which the pass has continued."""
     warning_events: Mapping[int, str] = field(default_factory=dict)
     """Warning Event messages that explain why a member cannot start, by member number."""
+    resize_errors: Mapping[int, str] = field(default_factory=dict)
+    """Event messages about failed resizes, by member number. Older clusters report these in no claim condition."""
     pulling_images: frozenset[int] = frozenset()
     """Numbers of the members whose pods wait for a running image pull."""
 

@@ -4,7 +4,8 @@ If a policy or a quota forbids a pod, the only trace is a Warning Event on its S
 Warning Events on the pod. Events are read only for members that have been unready for a while with no other known
 cause, and at most once per ``CACHE_SECONDS`` for each object. A healthy cluster therefore causes no requests.
 
-The same lookup finds a running image pull, which a pod's status does not distinguish from a stuck container runtime.
+The same lookup finds a running image pull, which a pod's status does not distinguish from a stuck container runtime. It
+also finds the error of a resize whose claim has no message.
 """
 
 from __future__ import annotations
@@ -32,10 +33,12 @@ IGNORED_REASONS: Final = ("FailedScheduling", "Unhealthy")
 The pod's status already has the scheduler's result, and its Event can be stale while the image is being pulled. A
 failed probe means that the container has started, and the Event can arrive before the pod's status shows that.
 """
+_RESIZE_FAILURES: Final = ("VolumeResizeFailed", "FileSystemResizeFailed")
 
 
 class _Lookup(NamedTuple):
     warning: str
+    resize_error: str
     is_pulling: bool
     expires_at: float
 
@@ -69,6 +72,14 @@ class WarningEvents:
                 found.add(number)
         return frozenset(found)
 
+    async def resize_errors(self, observed: Observed) -> Mapping[int, str]:
+        """Returns the latest resize error for each growing claim whose conditions have no message, by member number."""
+        found = {}
+        for claim in observed.member_claims:
+            if claim.is_growing and not (claim.resize is not None and claim.resize.message):
+                found[claim.number] = one_line((await self._look_up(observed.namespace, claim.uid)).resize_error)
+        return found
+
     async def about(self, namespace: str, uid: str) -> str:
         """Returns the latest Warning message for an object, or an empty string."""
         return (await self._look_up(namespace, uid)).warning
@@ -84,7 +95,8 @@ class WarningEvents:
         if len(self._cache) >= MAX_OBJECTS:
             self._cache.clear()
         warnings = [event for event in events if event.get("type") != "Normal"]
-        self._cache[uid] = _Lookup(_latest(warnings), _is_pulling(events), now + CACHE_SECONDS)
+        resize_error = _latest([event for event in warnings if event.get("reason") in _RESIZE_FAILURES])
+        self._cache[uid] = _Lookup(_latest(warnings), resize_error, _is_pulling(events), now + CACHE_SECONDS)
         return self._cache[uid]
 
 

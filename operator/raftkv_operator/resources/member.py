@@ -31,12 +31,17 @@ _FIRST_VERSION_WITH_PRE_STOP = "0.8.0-0"
 _PATTERN = common.Owner(Names("namespace", "cluster"), "", 0)
 
 
-def claim(spec: ClusterSpec, owner: common.Owner, number: int, access_mode: str = "") -> Object:
+def claim(
+    spec: ClusterSpec, owner: common.Owner, number: int, access_mode: str = "", rejected_size: str = ""
+) -> Object:
     """Builds the PersistentVolumeClaim for a member's disk.
 
     The claim has no owner reference, so only the retention policy deletes it. An annotation records the custom resource
     that it was created for. Without that, an empty claim would look like a claim with data that has lost its
     annotations.
+
+    ``rejected_size`` is ``storage.size`` if the existing disks are larger. The claim records that value, so that a size
+    that it inherits from an autoresizer does not count as the operator's own request (J25).
     """
     names = owner.names
     named = {constants.ANNOTATION_CLASS_NAMED: "true"} if spec.storage_class is not None else {}
@@ -51,7 +56,7 @@ def claim(spec: ClusterSpec, owner: common.Owner, number: int, access_mode: str 
                 **missing_protection({}),
                 **spec.claim_metadata.annotations,
                 constants.ANNOTATION_ISSUED_FOR: owner.uid,
-                constants.ANNOTATION_REQUESTED: f"{spec.storage_size},{spec.storage_class or ''}",
+                constants.ANNOTATION_REQUESTED: f"{rejected_size or spec.storage_size},{spec.storage_class or ''}",
                 **named,
             },
         },

@@ -30,6 +30,8 @@ def describe_cause(spec: ClusterSpec | None, observed: Observed, diagnosis: Diag
     is_repeated = step.evidence in stated or step.evidence in cause
     if step.condition == READY and not is_repeated:
         cause = f"{cause.removesuffix('.')}. {sentence(step.evidence)}"
+    if diagnosis.missing_members:
+        cause = f"{cause.removesuffix('.')}. {diagnosis.missing_members}"
     return cause
 
 

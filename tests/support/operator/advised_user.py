@@ -10,6 +10,7 @@ from raftkv_operator.api import reasons
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.types import Object, hex_id
 from raftkv_operator.decide import Action, Rest
+from raftkv_operator.decide.actions.objects import GrowDisk
 from raftkv_operator.observe.interfaces import CLAIMS, NODES, PERSISTENT_VOLUMES, PODS, STATEFUL_SETS
 
 from tests.support.operator.deletions import INSPECTIONS
@@ -51,6 +52,9 @@ class AdvisedUser:
         world = self.world
         for _ in range(passes):
             decision = world.step(self.loop).decision
+            for _ in world.of(CLAIMS):  # A repeated request leaves the status unchanged, so it is no pass to read.
+                if isinstance(decision, GrowDisk) and decision.was_refused:
+                    decision = world.step(self.loop).decision
             if not isinstance(decision, Action):
                 world.tick(9)
             self._check_message()

@@ -116,9 +116,7 @@ class FakeKube(ObjectApi):
         self.world.validate(patch)
         if resource is CLAIMS and "spec" in patch:
             self._check_growth(current, patch)
-            asked, largest = patch["spec"]["resources"]["requests"], self.world.largest_disk
-            if not largest or quantity(asked["storage"]) <= quantity(largest):
-                current["status"]["capacity"] = asked
+            self.world.expand(current, patch["spec"]["resources"]["requests"]["storage"])
         super()._patch(resource, current, patch, subresource)
         if subresource == "status" and self.world.expects_remedies:
             _check_remedy(current["status"])
@@ -129,7 +127,7 @@ class FakeKube(ObjectApi):
             raise KubeError(403, "Forbidden", EXPANSION_FORBIDDEN)
         before, wished = (one["spec"]["resources"]["requests"]["storage"] for one in (claim, patch))
         has = claim["status"]["capacity"]["storage"]
-        if quantity(wished) == quantity(before) or quantity(wished) <= min(quantity(before), quantity(has)):
+        if quantity(wished) == quantity(before) or quantity(wished) <= quantity(has):
             raise ViolationError(f"a disk of {has} that asks for {before} is asked to grow to {wished}")
         if quantity(wished) < quantity(before) and not self.world.lowers_requests:
             raise KubeError(422, "Invalid", SHRINKING_FORBIDDEN)

@@ -17,6 +17,7 @@ from typing import Any
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.pods import LABEL_ZONE
+from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.admin_types import DefragmentationState, Integrity, NodeIdentity
 from raftkv_operator.observe.affinity import reaches, selects
@@ -90,6 +91,8 @@ class Machines:
         """Whether new volumes are local to the host on which they are first used."""
         self.immediate_binding_host = ""
         """If set, new volumes are created on this host before their pods are scheduled."""
+        self.waiting_classes: set[str] = set()
+        """Storage classes with ``WaitForFirstConsumer``, to which ``immediate_binding_host`` does not apply."""
         self.topology_key = HOSTNAME
         """The Node label by which a local volume names its host. A CSI driver has its own."""
         self.parks_pods = False
@@ -349,7 +352,9 @@ class Machines:
         if self.now < self._retry_at.get(pod["metadata"]["uid"], self.now):
             return
         if self.immediate_binding_host:
-            self._provide_volume(pod, self.immediate_binding_host)
+            for claim in (self.claim_of(pod), self.buffer_claim_of(pod)):
+                if claim is not None and claim["spec"].get("storageClassName", "standard") not in self.waiting_classes:
+                    self._bind(claim, self.immediate_binding_host)
         reasons: Counter[str] = Counter()
         fit: list[str] = []
         for node in self.of(NODES):
@@ -381,7 +386,14 @@ class Machines:
 
     def _provide_volume(self, pod: Object, host: str) -> None:
         for claim in (self.claim_of(pod), self.buffer_claim_of(pod)):
-            self._bind(claim, host)
+            if claim is not None and not claim["spec"].get("volumeName"):
+                claim["metadata"].setdefault("annotations", {})["volume.kubernetes.io/selected-node"] = host
+                self._bind(claim, host)
+
+    def expand(self, claim: Object, size: str) -> None:
+        """Reacts to an accepted change of a claim's request, as a driver that expands volumes in use does."""
+        if not self.largest_disk or quantity(size) <= quantity(self.largest_disk):
+            claim["status"]["capacity"] = {"storage": size}
 
     def _bind(self, claim: Object | None, host: str) -> None:
         if claim is None or claim["spec"].get("volumeName"):

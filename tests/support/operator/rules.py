@@ -96,7 +96,11 @@ class Rules:
             return True
         kind, size = claim["spec"].get("storageClassName"), claim["spec"]["resources"]["requests"]["storage"]
         too_much = not self._world.lowers_requests and quantity(size) > quantity(spec.storage_size)
-        fixed = too_much or (kind in self._world.fixed_classes and size != spec.storage_size)
+        # The operator learns that a class allows expansion only from its next request.
+        is_refused = constants.ANNOTATION_CANNOT_GROW in claim["metadata"].get("annotations", {})
+        capacity = claim.get("status", {}).get("capacity", {}).get("storage", size)
+        is_too_small = quantity(capacity) < quantity(spec.storage_size)
+        fixed = is_too_small and (too_much or is_refused or kind in self._world.fixed_classes)
         return fixed or spec.storage_class not in (None, kind)
 
     def has_failing_disk(self, number: int) -> bool:

@@ -103,7 +103,19 @@ class StatusClaims:
         succeeded = request and f"{request.cluster_id:016x}" == status.get("identity", {}).get("givenUp")
         if succeeded and "spec.recovery is ignored" in text:
             yield "a recovery had no effect"
+        yield from self._hidden_members(raft)
         yield from self._false_advice(raft)
+
+    def _hidden_members(self, raft: Raft) -> Iterator[str]:
+        """J22: the message of a stalled cluster names each member that is down."""
+        world = self._world
+        is_meant_to_run = not world.spec.hibernates and "deletionTimestamp" not in world.cluster["metadata"]
+        if world.status["phase"] != "Stalled" or not is_meant_to_run:
+            return
+        for member in world.status["members"]:
+            is_down = int(member.get("id", "0"), 16) in raft.members and member["number"] not in world.running()
+            if is_down and not re.search(rf"{member['name']}\b", world.status["message"]):
+                yield f"{member['name']} is not missing"
 
     def _false_advice(self, raft: Raft) -> Iterator[str]:
         world = self._world

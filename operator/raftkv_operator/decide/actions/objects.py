@@ -208,6 +208,8 @@ class GrowDisk(MemberAction):
     claim_uid: str
     before: str
     size: str
+    was_refused: bool = False
+    """Whether the claim already records the rejection of this size."""
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""

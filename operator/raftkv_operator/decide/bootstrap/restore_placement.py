@@ -30,8 +30,6 @@ MAX_EXTRA_MEMBERS: Final = 2
 _SCHEDULER_DELAY: Final = timedelta(seconds=30)
 """Time for the scheduler to update its message after a host has become ready."""
 _TEMPORARY_OBSTACLES: Final = ("Insufficient", "Too many pods", "were unschedulable")
-_VOLUME_CONFLICTS = ("volume node affinity conflict", "PersistentVolume's node affinity")
-"""The scheduler's wording before and since Kubernetes 1.32."""
 
 
 def member_limit(view: ClusterView) -> int:
@@ -100,7 +98,7 @@ def unschedulable(view: ClusterView, member: MemberView) -> Wait | None:
     pod, claim = member.pod, member.claim
     if pod is None or pod.host or not pod.mounts_other_claim or claim is None or not claim.volume:
         return None
-    if not any(message in pod.blocked_reason for message in _VOLUME_CONFLICTS):
+    if not pod.has_volume_conflict:
         return None
     return Wait(
         "Preparing",

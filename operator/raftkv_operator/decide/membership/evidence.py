@@ -15,7 +15,6 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import FINAL, MIN_REPLACE_AFTER, ClusterSpec, ReplacementReason
 from raftkv_operator.decide.member_view import MemberView, member_views
 from raftkv_operator.decide.storage.buffer_move import can_leave_claim
@@ -46,6 +45,8 @@ class ReplacementCause:
 
     Until then, the elapsed time is recorded but the member is not replaced.
     """
+    resize_refused: bool = False
+    """Whether the only cause is a rejected resize, so that an accepted one cancels the replacement (J24)."""
 
     @property
     def final(self) -> bool:
@@ -132,9 +133,9 @@ def needs_new_disk(spec: ClusterSpec, observed: Observed, member: MemberView) ->
         return ReplacementCause(
             "OtherDisk", f"its disk has storage class {claim.storage_class}, but the spec requires {spec.storage_class}"
         )
-    if claim.denied_size != spec.storage_size or not claim.needs_resize_to(spec.storage_size):
+    if not claim.is_refused(spec.storage_size):
         return None
-    if quantity(claim.size) > quantity(spec.storage_size):
+    if claim.requests_more_than(spec.storage_size):
         text = (
             f"its claim requests {claim.size}, and the API server does not allow lowering the request to "
             f"{claim.denied_size}"
@@ -142,9 +143,9 @@ def needs_new_disk(spec: ClusterSpec, observed: Observed, member: MemberView) ->
     else:
         text = (
             f"storage class {claim.storage_class} does not allow expanding its disk from {claim.size} to "
-            f"{claim.denied_size}"
+            f"{claim.denied_size} without allowVolumeExpansion"
         )
-    return ReplacementCause("OtherDisk", text)
+    return ReplacementCause("OtherDisk", text, resize_refused=True)
 
 
 def disk_being_deleted(member: MemberView) -> bool:

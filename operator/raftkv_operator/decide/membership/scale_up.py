@@ -93,19 +93,26 @@ def _is_unusable(view: ClusterView, member: MemberView) -> bool:
 
     That is the case if its claim is being deleted or its host has been lost for ``replaceAfter``. It is also the case
     if its claim has no volume and no longer matches the spec, for example because it names a storage class that does
-    not exist.
+    not exist. An empty volume that keeps the pod from being scheduled is deleted when the spec names another class.
     """
     claim, spec = member.claim, view.spec
     if claim is not None and claim.deleting:
         return True
-    if claim is not None and not claim.volume and claim.size:
-        other_class = claim.class_named if spec.storage_class is None else not claim.has_class(spec.storage_class)
-        if other_class or quantity(spec.storage_size) not in map(
-            quantity, (claim.size, claim.requested_size or claim.size)
-        ):
-            return True
-    late = view.observed.unready_for(member.number) >= view.spec.replace_after
+    if claim is not None and claim.size and _is_outdated(view, member, claim):
+        return True
+    late = view.observed.unready_for(member.number) >= spec.replace_after
     return late and host_lost(view.observed, member) is not None
+
+
+def _is_outdated(view: ClusterView, member: MemberView, claim: ClaimView) -> bool:
+    spec, observed = view.spec, view.observed
+    other_class = claim.class_named if spec.storage_class is None else not claim.has_class(spec.storage_class)
+    if claim.volume:
+        is_stranded = member.pod is not None and member.pod.has_volume_conflict
+        return other_class and is_stranded and claim.unused_by(observed.uid)
+    # A webhook may have changed the claim's size, so the recorded size also counts.
+    is_recorded = quantity(claim.requested_size or claim.size) == quantity(observed.rejected.size or spec.storage_size)
+    return other_class or not (is_recorded or quantity(claim.size) == quantity(spec.storage_size))
 
 
 def _reserve(view: ClusterView, missing: int) -> Action:
