@@ -23,6 +23,7 @@ from tests.support.polling import wait_until
 from tests.support.server.full_database import COMPACTIONS, FLAG
 from tests.support.server.processes import Cluster, channel, cluster
 
+NAMESPACES = 97
 MAX_TXN_PUTS = 128
 MAX_TXN_BYTES = 1 << 20
 TIMEOUT_SECONDS = 600.0
@@ -44,7 +45,7 @@ class Writer:
         request = rpc_pb2.TxnRequest()
         for number in itertools.islice(self._numbers, self.puts_per_txn):
             put = request.success.add().request_put
-            put.key, put.value = b"/registry/pods/namespace-%d/pod-%08d" % (number % 97, number), self._value
+            put.key, put.value = b"/registry/pods/namespace-%d/pod-%08d" % (number % NAMESPACES, number), self._value
         try:
             self._kv.Txn(request, timeout=TIMEOUT_SECONDS, wait_for_ready=True)
         except grpc.RpcError as error:
@@ -114,7 +115,9 @@ def compact_deleted(made: Cluster, kv: rpc_pb2_grpc.KVStub, writer: Writer, keys
     """Writes and deletes the keys, and times their compaction."""
     for _ in range(keys // writer.puts_per_txn):
         writer.write()
-    kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"/", range_end=b"0"), timeout=TIMEOUT_SECONDS)
+    for number in range(NAMESPACES):
+        prefix = b"/registry/pods/namespace-%d" % number
+        kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=prefix + b"/", range_end=prefix + b"0"), timeout=TIMEOUT_SECONDS)
     revision = kv.Put(rpc_pb2.PutRequest(key=b"last"), timeout=TIMEOUT_SECONDS).header.revision
     kv.Compact(rpc_pb2.CompactionRequest(revision=1, physical=True), timeout=TIMEOUT_SECONDS)
     with timed(made, "compaction"):

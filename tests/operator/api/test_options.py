@@ -210,9 +210,12 @@ def test_when_full_restarts_the_members_only_if_it_is_true() -> None:
     world.apply({**spec, "options": {"autoCompaction": {"whenFull": False}}})
     world.settle(loop)
     assert (pods(world), compact_when_full(world)) == (before, [False] * 3)
+    world.alarms.add(("NOSPACE", 0))  # The runbook offers the field as a remedy for this alarm.
     world.apply({**spec, "options": {"autoCompaction": {"whenFull": True}}})
     world.settle(loop)
     assert compact_when_full(world) == [True] * 3
+    world.alarms.clear()
+    world.settle(loop)
     world.check_settled()
 
 

@@ -5,7 +5,8 @@ an administrator intervenes. A member can also compare hashes with the others at
 If the others take long, the member starts to serve, and the comparison continues.
 
 The hash covers all records. It is computed on a separate thread, which works in slices and pauses most of the time.
-Reads and writes continue in the meantime. Purging the history that the hash needs is postponed.
+Reads and writes continue in the meantime. Purging the history that the hash needs is postponed, so the thread
+does not pause while writes depend on that space.
 """
 
 from __future__ import annotations
@@ -303,7 +304,8 @@ class CorruptionChecks:
         """Hashes this member's data up to `revision` on a background thread, and passes the result to `done`."""
 
         def pause(work_seconds: float) -> None:
-            clients_wait = is_own_check and not self.may_serve
+            delays_urgent_purge = self._member.history_purge.is_urgent and self._member.store.compacting
+            clients_wait = delays_urgent_purge or (is_own_check and not self.may_serve)
             self._workers.pause(0.0 if clients_wait else PAUSE_RATIO * work_seconds)
 
         try:

@@ -38,10 +38,12 @@ class StartingMember:
             configuration=SimpleNamespace(ids=ids),
             raft=SimpleNamespace(is_leader=False),
             store=SimpleNamespace(revision=2, db_size_in_use_bytes=DATABASE_BYTES, start_hash=self._start_hash),
+            history_purge=SimpleNamespace(is_urgent=False),
             peers=self._peers,
             conditions=Conditions(),
             pending_requests=self._requests,
         )
+        self.member = member
         self._jobs: list[Callable[[], None]] = []
         self._workers: Any = SimpleNamespace(run_dedicated=self._jobs.append, pause=self.pauses.append, done=[])
         config: Any = SimpleNamespace(checks_at_start=True, election_timeout=5000)
@@ -93,6 +95,15 @@ def test_a_member_serves_clients_after_a_bounded_wait_while_a_slow_corruption_ch
     member.finish_hashes({OWN_ID: RIGHT, 2: RIGHT, 3: RIGHT})
     assert "finished the initial corruption check members=3" in member.log.getvalue()
     assert "incomplete" not in member.log.getvalue()
+
+
+def test_the_hash_does_not_pause_while_it_delays_a_compaction_that_writes_depend_on() -> None:
+    starting = StartingMember()
+    starting.tick(STARTUP_WAIT_SECONDS)
+    starting.member.history_purge.is_urgent = True
+    for starting.member.store.compacting in (False, True):
+        starting.after_slice(1.0)
+    assert starting.pauses == [PAUSE_RATIO, 0.0]
 
 
 def test_a_member_that_has_all_peer_hashes_serves_no_clients_until_its_own_hash_is_computed() -> None:
