@@ -7,10 +7,12 @@ clients create history so fast that the sweep would fall behind. One slice per t
 saturated member's turns are long and change more keys than one slice examines.
 
 The share is large in two cases: while the member is idle, and while writes depend on the space that the sweep frees.
+The backend thread then also deletes the records without pausing.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from time import monotonic
 from typing import Final
@@ -60,10 +62,12 @@ class HistoryPurge:
         """
         if not store.compacting:
             self.due_at = None
+            store.backend.queue.unpaced_at = math.inf
             return
         until = now = self._clock()
         if inputs != self._inputs:
             self._inputs, self._idle_at = inputs, now + IDLE_SECONDS
+        store.backend.queue.unpaced_at = now if self.is_urgent else self._idle_at
         changes = store.puts_total + store.deletes_total
         ratio = self._pause_ratio(now, changes - self._changes >= BUSY_CHANGES)
         if self.due_at is not None:

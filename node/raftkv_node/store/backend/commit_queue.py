@@ -9,6 +9,7 @@ Never compiled (`docs/internals/map.md`): background threads run this code, and 
 
 from __future__ import annotations
 
+import math
 import threading
 from bisect import bisect_right
 from operator import attrgetter
@@ -60,6 +61,8 @@ class CommitQueue:
         self.wake = threading.Event()
         self.urgent = threading.Event()
         """Set to start the next commit early, or to end the pause of a running commit."""
+        self.unpaced_at = math.inf
+        """Monotonic time from which commits do not pause, because a compaction may run at its faster pace."""
         self.added_bytes = 0
         self.committed_bytes = 0
         self._added_entry_bytes = 0

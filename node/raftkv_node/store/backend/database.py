@@ -432,8 +432,8 @@ class Backend:
         self.path = self.database.directory = self.database.damage.directory = self.path.with_name(name)
 
     def pause(self, worked_seconds: float) -> float:
-        """Pauses to leave the CPU to other threads, unless the commit is urgent. Returns the seconds paused."""
-        if self._thread is None:
+        """Pauses to leave the CPU to other threads, unless the commit is urgent or unpaced. Returns the seconds."""
+        if self._thread is None or time.monotonic() >= self.queue.unpaced_at:
             return 0.0
         began = time.monotonic()
         self._wait(min(PAUSE_PER_WORK * worked_seconds, MAX_PAUSE_SECONDS))

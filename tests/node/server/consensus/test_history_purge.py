@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import time
+from types import SimpleNamespace
+
 import pytest
-from raftkv_node.server.consensus.history_purge import MAX_WORK_SECONDS, HistoryPurge
+from raftkv_node.server.consensus.history_purge import IDLE_SECONDS, MAX_WORK_SECONDS, HistoryPurge
+
+from tests.support.store.driver import Driver
 
 SLICE_SECONDS = 0.0003
 TURN_SECONDS = 0.00002
@@ -17,6 +22,7 @@ class EndlessSweep:
     def __init__(self):
         self.now = self.worked_seconds = 0.0
         self.puts_total = self.deletes_total = 0
+        self.backend = SimpleNamespace(queue=SimpleNamespace())
 
     def background(self):
         self.now += SLICE_SECONDS
@@ -55,3 +61,24 @@ def test_the_sweep_is_fast_only_if_the_member_is_idle_or_lacks_space(load, share
     found, longest_seconds = run_loop(**load)
     assert found == pytest.approx(share, rel=0.15)
     assert longest_seconds <= MAX_WORK_SECONDS
+
+
+def test_the_backend_thread_pauses_unless_a_compaction_runs_on_a_member_that_is_idle_or_lacks_space(tmp_path):
+    driver = Driver(tmp_path, start_thread=True)
+    store = driver.store
+
+    def pauses(seconds_since_input, is_urgent):
+        purge = HistoryPurge(lambda: time.monotonic() - seconds_since_input)
+        purge.is_urgent = is_urgent
+        purge.run(store, inputs=1)
+        return store.backend.pause(0.001) > 0
+
+    for _ in range(3):
+        driver.put(b"key")
+    store.pin(2)  # The compaction stays unfinished.
+    assert pauses(IDLE_SECONDS, is_urgent=True)
+    driver.compact(3)
+    assert not pauses(IDLE_SECONDS, is_urgent=False)
+    assert not pauses(0, is_urgent=True)
+    assert pauses(-60, is_urgent=False)  # Input keeps arriving.
+    driver.close()
