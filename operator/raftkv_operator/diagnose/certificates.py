@@ -19,7 +19,7 @@ from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
 
 _RUNBOOK: Final = "docs/troubleshoot.md#a-certificate-or-its-ca-expires"
-_PROPAGATING: Final = "the members receive new certificates, which takes up to three minutes"
+_PROPAGATING: Final = "the members are receiving new certificates, which takes up to three minutes"
 
 
 def first_expiry(spec: ClusterSpec, observed: Observed) -> Finding | None:
@@ -57,7 +57,7 @@ def _describe(spec: ClusterSpec, observed: Observed, found: Certificates, entry:
     subject = f"the certificate in Secret {entry.secret}"
     if entry.limited_by:
         subject = f'the CA "{entry.limited_by}", which {subject} needs,'
-    verb = "has expired" if entry.has_passed(observed.now) else "expires"
+    verb = "expired" if entry.has_passed(observed.now) else "expires"
     return Finding(
         evidence=f"{subject} {verb} at {format_time(entry.until)}", remedy=_remedy(spec, observed, found, entry)
     )
@@ -78,5 +78,5 @@ def _remedy(spec: ClusterSpec, observed: Observed, found: Certificates, entry: C
     if spec.tls.issuer is None:
         names = " and ".join(dict.fromkeys(map(desired.external, LEAVES)))
         return Remedy("FixError", f"Update Secrets {names} with renewed certificates and CAs ({_RUNBOOK})")
-    first = "Renew that CA if the issuer still uses it" if entry.limited_by else "Make cert-manager and the issuer work"
+    first = "Renew that CA if the issuer still uses it" if entry.limited_by else "Check cert-manager and the issuer"
     return Remedy("FixError", f"{first} ({_RUNBOOK}), and reissue both certificates", desired.reissue_command(*LEAVES))
