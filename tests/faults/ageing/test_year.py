@@ -25,7 +25,7 @@ from tests.support.operator.world import NAME, copy_of, sample
 
 pytestmark = pytest.mark.slow
 DAYS = 400
-WEEK = timedelta(days=7)
+WARNING_DAYS = 7
 POD_RESTART_DAYS, OPERATOR_RESTART_DAYS = 11, 17
 KEPT_BACKUPS, KEPT_FAILURES = 14, 3
 GROWTH_BYTES = 4096
@@ -102,7 +102,7 @@ def run_year(world, spec, schedule=NIGHTLY, cause="", each_day=lambda _day: None
         serves = all(map(world.serves_new_clients, _clients(world)))
         is_backed_up, message = backups.run_night(), world.status["message"]
         if cause and cause in message and world.firing_expiry_alerts():
-            warned_since = warned_since or world.now
+            warned_since = warned_since or day
         else:
             warned_since = None
             assert not world.firing_expiry_alerts(), f"day {day}: {message}"
@@ -112,7 +112,7 @@ def run_year(world, spec, schedule=NIGHTLY, cause="", each_day=lambda _day: None
             assert cause or world.spec.tls is None or world.condition("CertificatesReady")["status"] == "True"
         else:
             failed_days += 1
-            assert warned_since and world.now - warned_since >= WEEK, f"day {day}: {message}"
+            assert warned_since and day - warned_since >= WARNING_DAYS, f"day {day}: {message}"
             assert world.condition("Ready")["status"] == "False"
             assert "command" not in (world.status.get("recovery") or {})
         assert min(day - failed_days, KEPT_BACKUPS) == len(backups.files)
