@@ -13,7 +13,7 @@ import pytest
 from packaging.specifiers import SpecifierSet
 
 from tests.chart import helm
-from tools import ROOT, binaries, conda
+from tools import ROOT, binaries, conda, golang
 
 
 @pytest.fixture
@@ -176,3 +176,13 @@ def test_the_manual_lists_the_checked_versions_of_the_clients():
     table = (ROOT / "docs/build.md").read_text().replace(" | ", " ")
     for client in (binaries.KUBECTL, binaries.ETCDCTL, binaries.HELM):
         assert f"| {client.requirement}" in table
+
+
+def test_the_downloaded_go_ignores_the_settings_of_the_machines_own_go(replace_binary, tmp_path, monkeypatch, capfd):
+    replace_binary("go", 'echo "${GOROOT-unset} ${GOFLAGS-unset} $GOENV"')
+    monkeypatch.setenv("GOROOT", "/usr/lib/go-1.12")
+    monkeypatch.setenv("GOFLAGS", "-mod=vendor")
+    monkeypatch.setattr(conda, "installed", lambda _: tmp_path)
+    monkeypatch.setattr(golang, "gopath", lambda: tmp_path)
+    golang.run_go(tmp_path, "build")
+    assert capfd.readouterr().out == "unset unset off\n"

@@ -28,8 +28,11 @@ def run_go(directory: Path, *arguments: str | Path) -> None:
     """Runs the `go` command in a directory. The binaries that it builds are linked statically."""
     settings = {"GO111MODULE": "off", "GOPATH": str(gopath()), "CGO_ENABLED": "0", "GOTOOLCHAIN": "local"}
     settings["GOCACHE"] = str(ROOT / ".cache" / "go-build")
+    # GOROOT, GOFLAGS and the file of `go env -w` belong to the machine's own Go, and can break this one.
+    settings["GOENV"] = "off"
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("GO", "CGO_"))}
     command = [conda.installed("go-nocgo") / "go", *arguments]
-    subprocess.run(command, cwd=directory, env=os.environ | settings, timeout=_BUILD_TIMEOUT_SECONDS, check=True)
+    subprocess.run(command, cwd=directory, env=inherited | settings, timeout=_BUILD_TIMEOUT_SECONDS, check=True)
 
 
 def binary(name: str, sources: Mapping[str, str]) -> Path:
