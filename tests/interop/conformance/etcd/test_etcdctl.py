@@ -134,7 +134,7 @@ def test_member_list_and_endpoint_commands_report_all_members(three: Cluster) ->
         "client URLs of all", lambda: all(one.get("clientURLs") for one in as_json(three, "member", "list")["members"])
     )
     table = run(three, "endpoint", "status", "-w", "table")
-    assert table.count("| true |") + table.count("|      true |") == 1, table
+    assert re.findall(r"\btrue\b", table) == ["true"], table  # The borders differ between versions of etcdctl.
     statuses = as_json(three, "endpoint", "status")
     assert len({one["Status"]["header"]["cluster_id"] for one in statuses}) == 1
     assert len({one["Status"]["leader"] for one in statuses}) == 1
