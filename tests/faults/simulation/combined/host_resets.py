@@ -29,6 +29,14 @@ class HostResets:
         if world.faulty and running:
             self.reset_and_check(world.rng.choice([*running, *world.leaders() * len(running)]))
 
+    def reset_recovered_leader(self) -> None:
+        """Checks a reset after all other faults have ended. They excuse an election after most earlier resets."""
+        world = self._world
+        for leader in world.leaders():
+            if world.linked(leader.id):
+                self.reset_and_check(leader)
+                world.run_until(world.now + WATCH_TIMEOUTS * world.election_timeout)
+
     def reset(self, node: CombinedNode) -> None:
         world = self._world
         for other in sorted(world.linked(node.id)):
@@ -40,7 +48,8 @@ class HostResets:
         has_volume_fault = any(one.is_stalled or one.is_full for one in world.nodes.values())
         is_calm = world.is_settled and not has_volume_fault and world.lacks_space_until < world.now
         leaders = world.leaders() if is_calm else []
-        self.reset(node)
+        with world.brief_fault(WATCH_TIMEOUTS):  # A longer excuse would hide the effects of a stalled volume.
+            self.reset(node)
         for leader in leaders:
             world.coverage.ran(HOST_RESET, leader is node)
             delay = WATCH_TIMEOUTS * world.election_timeout

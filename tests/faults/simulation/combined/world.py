@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from types import MappingProxyType, SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -319,6 +319,14 @@ class CombinedWorld(LeaseWorld):
         if self.now <= self.lacks_space_until:  # A fault can keep the member that raised the alarm from clearing it.
             self.lacks_space_until = max(self.lacks_space_until, self._settled_at + DISCONNECTED_SECONDS * SECOND)
 
+    @contextlib.contextmanager
+    def brief_fault(self, timeouts: int) -> Iterator[None]:
+        """Lets the faults of the block excuse errors only for this many election timeouts, if no other fault does."""
+        was_settled = self.is_settled
+        yield
+        if was_settled:
+            self._settled_at = self.now + timeouts * self.election_timeout
+
     @property
     def is_settled(self) -> bool:
         """Whether the members have had time to adapt to the latest change of the faults."""
@@ -448,6 +456,8 @@ class CombinedWorld(LeaseWorld):
         self.permanent_faults.run()
         self._heal_all()
         self.wait_for("recovery from the faults", lambda: self.now >= self._settled_at + 3 * self.election_timeout)
+        if self.setup.faults.host_reset:
+            self.host_resets.reset_recovered_leader()
         self._is_loading = False
         self.wait_for("end of the calls", lambda: all(call.timeout for call in self._open_calls.values()))
         for call in list(self._open_calls.values()):
