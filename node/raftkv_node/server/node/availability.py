@@ -186,7 +186,8 @@ def requires_leader(metadata: _engine.Metadata) -> bool:
 
 def _may_be_last_copy(member: Member) -> bool:
     """Whether a removed member serves backups. Its cluster may be lost if no peer has rejected it since its start."""
-    return not member.is_removal_confirmed and member.conditions.can_despite(Condition.REMOVED, Ability.SERVE_LOCALLY)
+    is_only_remembered = member.removed_from_cluster and not member.is_removal_confirmed
+    return is_only_remembered and member.conditions.can_despite(Condition.REMOVED, Ability.SERVE_LOCALLY)
 
 
 def _level_error(member: Member, method: int) -> EtcdError:
