@@ -12,7 +12,7 @@ from tests.support.server.users import Client
 from tests.support.values import incompressible
 
 FLAG = "--auto-compaction-when-full"
-COMPACTIONS = "raftkv_quota_compactions_total"
+COMPACTIONS = "raftkv_compactions_when_full_total"
 VALUE = incompressible(40_000)
 
 

@@ -235,7 +235,7 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
             "Also 1 on the leader while no quorum has room on its volumes.",
         ),
         _counter(
-            "raftkv_quota_compactions_total",
+            "raftkv_compactions_when_full_total",
             "Compactions that this member has started [to stay within the quota](../planning.md#compact-when-full).",
         ),
         _gauge("raftkv_volume_size_bytes", "Size of the data volume, or of the log's volume if that has less room."),
