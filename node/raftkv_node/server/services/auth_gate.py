@@ -111,8 +111,13 @@ class AuthGate:
         return bool(kept)
 
     def _needs_current_users(self, method: int) -> bool:
-        """A member that only forwards or rejects a change does not wait, so it can still do that while it lags."""
-        return method in AUTHORIZED_AFTER_READ and (method not in LEADER_CHANGES or self._member.raft.is_leader)
+        """A member that only forwards or rejects an anonymous change does not wait, so it can do that while it lags.
+
+        With authentication it waits too. The leader receives only the user's name, and cannot detect a revoked token.
+        """
+        member = self._member
+        only_passes_on = method in LEADER_CHANGES and not (member.raft.is_leader or member.store.accounts.enabled)
+        return method in AUTHORIZED_AFTER_READ and not only_passes_on
 
     def _is_independent_of_users(self, method: int, metadata: _engine.Metadata) -> bool:
         return method in ADMIN_TOKEN_METHODS and self._admin_token.is_set and self._uses_admin_token(method, metadata)

@@ -6,7 +6,7 @@ import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from time import monotonic
+from time import monotonic, sleep
 from typing import Any
 from unittest.mock import Mock, patch
 
@@ -174,6 +174,25 @@ def test_a_member_without_a_leader_rejects_a_call_for_the_leader_at_once(server:
         calls = [server.send(method, **WRITES[method]) for method in (Method.MEMBER_REMOVE, Method.MOVE_LEADER)]
     read.assert_not_called()
     assert [server.error_of(call_id) for call_id in calls] == [NO_LEADER.message, NOT_LEADER.message]
+
+
+@pytest.mark.slow
+def test_a_paused_follower_forwards_no_membership_change_with_a_revoked_token(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, "disk", ("--bcrypt-cost=4",)) as running:
+        leader = running.leader()
+        paused, other = (one for one in running.members if one is not leader)
+        root = users.enable(leader)
+        old = root.at(paused)
+        old.cluster.MemberList(rpc_pb2.MemberListRequest(linearizable=True))
+        other_id = root.at(other).maintenance.Status(rpc_pb2.StatusRequest()).header.member_id
+        paused.signal(signal.SIGSTOP)
+        root.auth.UserChangePassword(rpc_pb2.AuthUserChangePasswordRequest(name="root", password="new"))
+        request = rpc_pb2.MemberUpdateRequest(ID=other_id, peerURLs=[other.peer_url])
+        call = old.cluster.stub.MemberUpdate.future(request, timeout=users.SECONDS, metadata=old.metadata)
+        sleep(0.3)  # The call must be in the socket before the member can apply the change.
+        paused.signal(signal.SIGCONT)
+        with pytest.raises(grpc.RpcError, match="invalid auth token"):
+            call.result()
 
 
 @pytest.mark.slow
