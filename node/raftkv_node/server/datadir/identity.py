@@ -37,6 +37,7 @@ RESTORING = "restoring"
 STALE_DISK_MESSAGE = (
     "this member's disk is a copy, or older than its peers have seen (was a volume restored?). Replace the member"
 )
+NEW_CLUSTER_ADVICE = "To create a new cluster instead, first stop the old members, and use an empty data directory"
 _MEMBER_FILES = frozenset(
     {MANIFEST_FILE, SEGMENT_DIRECTORY, install.BACKEND, install.REPLACED, install.COMPLETE, install.PARTIAL}
 )

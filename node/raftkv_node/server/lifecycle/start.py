@@ -35,6 +35,7 @@ from raftkv_node.server.datadir import damage, data_loss, etcd_guard, newer_data
 from raftkv_node.server.datadir.dispute import REPLACE_FILE
 from raftkv_node.server.datadir.identity import (
     FILE_NAME,
+    NEW_CLUSTER_ADVICE,
     STALE_DISK_MESSAGE,
     Identity,
     load_or_format,
@@ -109,7 +110,8 @@ def start_node(config: NodeConfig, logger: Logger, environment: DeferredSigterm)
     if config.found_anew is not None:
         return None
     if identity.disowned:
-        raise StartError(STALE_DISK_MESSAGE, EXIT_MISMATCH)
+        advice = "" if config.operated else f". {NEW_CLUSTER_ADVICE}"
+        raise StartError(STALE_DISK_MESSAGE + advice, EXIT_MISMATCH)
     signed = _load_signed_tokens(config, logger)
     if is_due(config, identity):
         identity = force(config, identity, _print)

@@ -47,8 +47,9 @@ from raftkv_node.server.runtime.log import member as format_member
 from raftkv_node.server.runtime.versions import RAFTKV_VERSION
 
 FIRST_CONTACT_SECONDS: Final = 30.0
-"""Time after bootstrapping alone in which a peer can report that this cluster already exists. The members of a running
-cluster dial sooner. A later report comes from a forgotten member of an earlier cluster with the same IDs."""
+"""Time after the first start of a lone member in which a peer can report that this cluster already exists. The members
+of a running cluster dial sooner. A later report comes from a forgotten member of an earlier cluster with the same
+IDs."""
 
 
 class AdmissionHost(Protocol):
@@ -115,7 +116,7 @@ class Admission:
             recovered.fresh or not self._initial_peers <= identity.bindings.keys()
         )
         self._initial_peers_seen = not self._initial_peers
-        is_first_member = recovered.fresh and initial_configuration.ids == {identity.member_id}
+        is_first_member = raft.configuration.ids == {identity.member_id} and not raft.vote
         self._first_contact_until = clock() + FIRST_CONTACT_SECONDS if is_first_member else 0.0
         self._has_logged_wait = False
         self._generations = peer_generations
@@ -318,12 +319,14 @@ class Admission:
             self._host.update_identity(lambda identity: replace(identity, disowned=True))
         if is_outdated_disk(reason):
             raise Refused(Refusal.MISMATCH, f"{identities.STALE_DISK_MESSAGE} (member {by:x} reports: {reason})")
-        if has_lost_disk or (BOOTSTRAPPED in reason and self._is_bootstrapping):
+        # Any other peer may be a forgotten member of an earlier cluster, and must not stop a working one.
+        awaits_sender = self._is_bootstrapping and by in self._initial_peers and not self._gate.is_open
+        if has_lost_disk or (BOOTSTRAPPED in reason and awaits_sender):
             raise Refused(
                 Refusal.MISMATCH,
                 f"{reason} (reported by member {by:x}): this disk is new, but the cluster is already running; remove "
                 "the member, add it again, and start it on an empty data directory with "
-                "--initial-cluster-state existing",
+                f"--initial-cluster-state existing. {identities.NEW_CLUSTER_ADVICE}",
             )
         if REMOVED in reason:
             self._host.was_removed()

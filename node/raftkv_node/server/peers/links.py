@@ -13,7 +13,7 @@ A frame consists of a kind (one byte) and a body:
     PING      8 bytes that are echoed in a PONG
     MEMBERS   cluster id u64 | the configuration    the response to an ASKING hello
     OPENINGS  the voters, and the members' stored log generations (generations.py)
-    REFUSAL   text    why the dialing member rejects the disk of the member that accepted its connection (M5)
+    REFUSAL   generation u64 | nonce u64 | text    why the dialing member rejects the disk of that process (M5)
 
 All integers are little-endian. A malformed frame closes the connection on which it arrived.
 """
@@ -43,6 +43,7 @@ from raftkv_node.util.histogram import Histogram
 _REQUEST: Final = struct.Struct("<QH")
 _NAME: Final = struct.Struct("<H")
 _RESPONSE: Final = struct.Struct("<QB")
+_PROCESS: Final = struct.Struct("<QQ")
 _CLUSTER: Final = struct.Struct("<Q")
 PING_INTERVAL_SECONDS: Final = 5.0
 REFUSED_PAUSE_SECONDS: Final = 1.0
@@ -549,13 +550,14 @@ class Peers:
     def _up(self, link_id: int, link: Link, data: bytes) -> None:
         try:
             hello = Hello.decode(data)
-            refusal = self._handshake.refusal(hello)
-            if refusal is None and hello.from_id != link.member_id:
-                refusal = f"member {hello.from_id:x} responded instead of member {link.member_id:x}"
         except HelloError as error:
-            refusal = str(error)
+            self._refuse_link(link_id, link, str(error))
+            return
+        refusal = self._handshake.refusal(hello)
+        if refusal is None and hello.from_id != link.member_id:
+            refusal = f"member {hello.from_id:x} responded instead of member {link.member_id:x}"
         if refusal is not None:
-            self._refuse_link(link_id, link, refusal)
+            self._refuse_link(link_id, link, refusal, _PROCESS.pack(hello.generation, hello.nonce))
             return
         link.up = True
         link.last_refusal = ""
@@ -564,7 +566,7 @@ class Peers:
         self._log.info("peer link is up", peer=member(link.member_id), url=link.url)
         self._send_frame(link_id, _OPENINGS + self._handshake.encode_generations())
 
-    def _refuse_link(self, link_id: int, link: Link, reason: str) -> None:
+    def _refuse_link(self, link_id: int, link: Link, reason: str, process: bytes = b"") -> None:
         """Stops using a link whose peer this member has rejected, and dials again after a pause.
 
         A peer with a wrong disk must learn the reason, because its configuration may list no member to dial. It would
@@ -581,7 +583,7 @@ class Peers:
         elif BOOTSTRAPPED not in reason:
             self._drop_link(link.member_id)
             return
-        self._send_frame(link_id, bytes((FrameKind.REFUSAL,)) + reason.encode())
+        self._send_frame(link_id, bytes((FrameKind.REFUSAL,)) + process + reason.encode())
         link.is_refused = True  # Closing the connection now could discard these frames.
 
     def tick(self, now: float) -> None:
@@ -673,7 +675,10 @@ class Peers:
         elif kind == FrameKind.OPENINGS:
             self._handshake.handle_generations(sender, frame[1:])
         elif kind == FrameKind.REFUSAL:
-            self._handle_rejection(sender, frame[1:].decode(errors="replace"))
+            own = self._handshake.hello(sender)
+            # The sender's engine may have reconnected since it received the hello of an earlier process.
+            if _PROCESS.unpack_from(frame, 1) == (own.generation, own.nonce):
+                self._handle_rejection(sender, frame[1 + _PROCESS.size :].decode(errors="replace"))
         else:
             raise MessageError(f"unknown frame kind {kind}")
 

@@ -385,6 +385,18 @@ def test_a_member_is_gone_only_once_its_connections_have_closed_and_a_redial_has
         made.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER).encode(), "address"))
 
 
+def refusal_frame(generation: int, reason: str) -> bytes:
+    return bytes((FrameKind.REFUSAL,)) + 2 * generation.to_bytes(8, "little") + reason.encode()
+
+
+def test_m5_a_refusal_of_an_earlier_process_is_ignored() -> None:
+    made, reasons = Fixture(), []
+    made.host.rejected = lambda _by, reason: reasons.append(reason)
+    made.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER).encode(), "address"))
+    made.peers.receive([(INBOUND, [refusal_frame(0, "earlier"), refusal_frame(1, "current")])], 0.0)
+    assert reasons == ["current"]
+
+
 @pytest.mark.parametrize(("problem", "reports"), [(OLDER_DISK, 1), (RUNS_TWICE, 1), (BOOTSTRAPPED, 0)])
 def test_m5_a_dialed_peer_learns_why_its_disk_is_refused_before_the_link_closes(problem: str, reports: int) -> None:
     made = Fixture()
@@ -392,7 +404,7 @@ def test_m5_a_dialed_peer_learns_why_its_disk_is_refused_before_the_link_closes(
     made.peers.set_members({OTHER: "http://host-2:2380"})
     link = made.up(OTHER)
     assert made.transport.told == [link] * reports
-    assert made.transport.sent == [(link, bytes((FrameKind.REFUSAL,)) + f"member 2 {problem}".encode())]
+    assert made.transport.sent == [(link, refusal_frame(1, f"member 2 {problem}"))]
     assert not made.peers.connected and not made.transport.closed
     made.peers.handle((_engine.EV_PEER_DOWN, link))
     made.peers.tick(REFUSED_PAUSE_SECONDS / 2)

@@ -12,7 +12,7 @@ from raftkv_node.adr import Refused
 from raftkv_node.raft import Configuration, initial_configuration
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.peers.admission import Admission
+from raftkv_node.server.peers.admission import FIRST_CONTACT_SECONDS, Admission
 from raftkv_node.server.peers.generations import GenerationReport, PeerGenerations
 from raftkv_node.server.peers.hello import BOOTSTRAPPED, OLDER_DISK, REMOVED, HelloDeferred
 from raftkv_node.server.runtime.log import Logger
@@ -40,6 +40,7 @@ class Started:
         self.workers = Workers()
         self.generations = PeerGenerations(directory, Workers(), Mock(), pytest.fail)
         raft = Mock(configuration=configuration, configuration_index=CONFIGURATION_INDEX, durable_index=int(not fresh))
+        raft.vote, self.now = 0, 0.0
         raft.committed_configuration = CONFIGURATION_INDEX, configuration
         self.admission = Admission(
             identity,
@@ -52,7 +53,7 @@ class Started:
             host=self.host,
             workers=self.workers,
             logger=Logger(stream=self.log),
-            clock=lambda: 0.0,
+            clock=lambda: self.now,
         )
         self.admission.configured(configuration)
 
@@ -156,6 +157,26 @@ def test_m6_only_a_bootstrapping_member_stops_if_its_id_is_bound_to_another_disk
             member.admission.rejected(OTHER, BOOTSTRAPPED)
     else:
         member.admission.rejected(OTHER, BOOTSTRAPPED)
+
+
+def test_m6_a_forgotten_member_of_an_earlier_cluster_stops_no_initial_member(tmp_path: Path) -> None:
+    member = Started(tmp_path, fresh=True)
+    member.admission.rejected(8, BOOTSTRAPPED)
+    member.report(OTHER)
+    member.report(THIRD)
+    member.admission.rejected(OTHER, BOOTSTRAPPED)
+    assert member.admission.may_vote and not member.host.identity.disowned
+
+
+@pytest.mark.parametrize("fresh", [True, False], ids=["new", "restored"])
+def test_m6_a_lone_member_believes_only_an_early_report_that_its_cluster_exists(tmp_path: Path, fresh: bool) -> None:
+    member = Started(tmp_path, fresh=fresh, configuration=initial_configuration([OWN]))
+    member.now = FIRST_CONTACT_SECONDS
+    member.admission.rejected(8, BOOTSTRAPPED)
+    member.now -= 1
+    with pytest.raises(Refused, match="first stop the old members"):
+        member.admission.rejected(8, BOOTSTRAPPED)
+    assert member.host.identity.disowned
 
 
 @pytest.mark.parametrize("state", [{}, {"fresh": True}, {"began_level": FEATURE_LEVEL}])
