@@ -31,7 +31,8 @@ def test_the_native_engine_does_not_refer_to_etcd_or_raft(path: Path) -> None:
 
 @pytest.mark.parametrize("path", _rust_sources(), ids=lambda p: str(p.relative_to(_NATIVE)))
 def test_unsafe_rust_is_limited_to_pmem_and_the_c_library_wrappers(path: Path) -> None:
-    wrappers = [_NATIVE / "transport" / "h2.rs", _NATIVE / "transport" / "h2" / "hpack.rs"]
+    protocol = _NATIVE / "transport" / "protocol"
+    wrappers = [protocol / "h2.rs", protocol / "h2" / "hpack.rs"]
     allowed = path.is_relative_to(_NATIVE / "pmem") or path in wrappers
     if not allowed:
         assert not re.search(r"\bunsafe\b", _code(path))

@@ -2,7 +2,7 @@
 
 pub use crate::bolt::fuzz::bolt;
 pub use crate::pmem::fuzz::{log_bytes, log_records};
-pub use crate::transport::fuzz::{grpc, h2, http1, json, peer_frame};
+pub use crate::transport::protocol::fuzz::{grpc, h2, http1, json, peer_frame};
 
 /// Runs a fuzz target on each of its seeds and on `MUTATIONS` mutations of each seed. Requires no fuzzer.
 #[cfg(test)]

@@ -1,7 +1,7 @@
 """The HTTP paths of etcd's JSON gateway, and the RPC that each one maps to.
 
-The engine implements the gateway itself (``node/native/src/transport/gateway.rs``). All of etcd's paths are listed. If
-an RPC is not served, the engine responds as etcd does for UNIMPLEMENTED.
+The engine implements the gateway itself (``node/native/src/transport/clients/gateway.rs``). All of etcd's paths
+are listed. If an RPC is not served, the engine responds as etcd does for UNIMPLEMENTED.
 """
 
 from __future__ import annotations

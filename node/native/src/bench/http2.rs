@@ -8,8 +8,8 @@
 //! the decoder's table. Such a block is skipped at the start of a response, and repeated trailers of that kind reuse
 //! the status decoded earlier.
 
-use crate::transport::h2::hpack::Inflater;
-use crate::transport::sock::{Got, Sock};
+use crate::transport::net::socket::{Got, Sock};
+use crate::transport::protocol::h2::hpack::Inflater;
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, ErrorKind};
 

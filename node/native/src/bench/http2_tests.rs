@@ -1,5 +1,5 @@
 use super::*;
-use crate::transport::stream::Stream;
+use crate::transport::net::stream::Stream;
 
 fn encoded(text: &str) -> String {
     percent_decoded(text)

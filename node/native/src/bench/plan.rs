@@ -3,8 +3,8 @@
 //! The generator has no knowledge of any service's messages. The plan supplies the request bytes and the offsets at
 //! which keys, values and captured numbers are inserted. It also supplies the field numbers to read from responses.
 
-use super::fields::Path;
-use crate::transport::tls::ClientTls;
+use crate::bench::fields::Path;
+use crate::transport::net::tls::ClientTls;
 use std::net::SocketAddr;
 use std::time::Duration;
 

@@ -1,12 +1,12 @@
 //! Python bindings for the load generator. `_engine.pyi` documents them.
 
-use super::histogram::Histogram as Counts;
-use super::plan::{
+use crate::bench::histogram::Histogram as Counts;
+use crate::bench::plan::{
     Beat, Capture, Endpoint, Keys, Memory, Operation, Patch, Plan, Remembered, Stream, When,
 };
-use super::run::{self, WAKE};
-use super::stats::{Phase, Shared, Stats};
-use crate::transport::tls::{TlsConfig, HTTP2};
+use crate::bench::run::{self, WAKE};
+use crate::bench::stats::{Phase, Shared, Stats};
+use crate::transport::net::tls::{TlsConfig, HTTP2};
 use mio::Waker;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;

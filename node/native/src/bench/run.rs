@@ -5,16 +5,16 @@
 //! is measured from the due time, so a stall of the server counts against the calls that it delayed. This avoids
 //! coordinated omission.
 
-use super::answers::{Answers, Owner, Owners, StreamState};
-use super::beats::Beats;
-use super::choice::Choice;
-use super::clients::{Client, Clients, KEPT_ANSWER_BYTES};
-use super::http2::{self, status, Connection};
-use super::plan::{Operation, Plan};
-use super::stats::{End, Phase, Shared, Stats};
-use crate::transport::sock::{self, Sock};
-use crate::transport::stream;
-use crate::transport::tls::ClientTls;
+use crate::bench::answers::{Answers, Owner, Owners, StreamState};
+use crate::bench::beats::Beats;
+use crate::bench::choice::Choice;
+use crate::bench::clients::{Client, Clients, KEPT_ANSWER_BYTES};
+use crate::bench::http2::{self, status, Connection};
+use crate::bench::plan::{Operation, Plan};
+use crate::bench::stats::{End, Phase, Shared, Stats};
+use crate::transport::net::socket::{self, Sock};
+use crate::transport::net::stream;
+use crate::transport::net::tls::ClientTls;
 use mio::net::TcpStream;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
@@ -637,7 +637,7 @@ impl Load {
     fn connect(&mut self, at: usize) -> io::Result<()> {
         let endpoint = &self.plan.endpoints[at % self.plan.endpoints.len()];
         let mut tcp = TcpStream::connect(endpoint.address)?;
-        sock::tune(&tcp, None);
+        socket::tune(&tcp, None);
         let tls = endpoint.tls.as_ref().map(ClientTls::connect).transpose()?;
         let both = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut tcp, Token(at), both)?;

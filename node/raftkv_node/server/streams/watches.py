@@ -1,8 +1,8 @@
 """Connects the engine's Watch streams to the store's watch hub.
 
 Responses that a client has not read are queued in the engine, which reports the queue's size. Each stream may queue a
-few MiB, and less if other streams hold a lot (`node/native/src/transport/gauge.rs`). Further events stay in the store
-until the queue has capacity.
+few MiB, and less if other streams hold a lot (`node/native/src/transport/queues/stream_backlog.rs`). Further
+events stay in the store until the queue has capacity.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ pub mod hpack;
 pub mod request;
 mod round;
 
-use super::wire::Put;
+use super::responder::Put;
 use libnghttp2_sys as ng;
 use round::Round;
 use std::ffi::{c_int, CStr};
@@ -50,7 +50,7 @@ const SETTINGS_MAX_CONCURRENT_STREAMS: i32 = 3;
 const SETTINGS_INITIAL_WINDOW_SIZE: i32 = 4;
 const SETTINGS_MAX_HEADER_LIST_SIZE: i32 = 6;
 
-/// Initial flow-control window of each stream. A client needs a window update to send more (see `intake`).
+/// Initial flow-control window of each stream. A client needs a window update to send more (see `clients::admission`).
 pub const FIRST_WINDOW_BYTES: u32 = 256 << 10;
 /// Flow-control window of a whole connection. It limits the bytes in flight, not memory use.
 const CONNECTION_WINDOW_BYTES: i32 = 1 << 24;

@@ -19,11 +19,11 @@
 //! A link outlives its connections. The connecting side reconnects until the link
 //! is removed. Frames that are queued when a connection closes are dropped, and never sent on the next connection.
 
-use super::serve::World;
-use super::shared::{add, lock, Arena, Command, Event, LinkGauge, Message};
-use super::sock::{Got, Sock};
-use super::tls::source::{self, Verdict};
-use super::wheel::Timer;
+use crate::transport::clients::requests::World;
+use crate::transport::net::socket::{Got, Sock};
+use crate::transport::net::timers::Timer;
+use crate::transport::net::tls::source::{self, Verdict};
+use crate::transport::queues::exchange::{add, lock, Arena, Command, Event, LinkGauge, Message};
 use std::fmt::Display;
 use std::io::ErrorKind;
 use std::net::SocketAddr;

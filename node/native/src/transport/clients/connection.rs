@@ -4,16 +4,16 @@
 //! must be closed and its open calls reported as cancelled.
 
 use super::gateway;
-use super::grpc::status;
-use super::h2::{code, Body, Session, Template};
-use super::http1::{self, Limits, Parsed, Reading};
-use super::partial::Progress;
-use super::scope::Scope;
-use super::serve::{ConnectionState, Server, World, GOAWAY_NOTICE};
-use super::shared::{add, HttpReply, HttpRequest};
-use super::sock::{Got, Sock};
-use super::wheel::Timer;
-use super::wire::{self, Wire};
+use super::requests::{ConnectionState, Server, World, GOAWAY_NOTICE};
+use crate::transport::net::socket::{Got, Sock};
+use crate::transport::net::timers::Timer;
+use crate::transport::protocol::grpc::status;
+use crate::transport::protocol::h2::{code, Body, Session, Template};
+use crate::transport::protocol::http1::{self, Limits, Parsed, Reading};
+use crate::transport::protocol::responder::{self, Wire};
+use crate::transport::queues::exchange::{add, HttpReply, HttpRequest};
+use crate::transport::queues::listener_scope::Scope;
+use crate::transport::reactor::partial_requests::Progress;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -67,8 +67,8 @@ struct Http1 {
     progress: Progress,
     /// Slot of the request that is being answered.
     call: Option<usize>,
-    answer: wire::Answer,
-    piece: wire::Piece,
+    answer: responder::Answer,
+    piece: responder::Piece,
     /// "100 Continue" was sent for the request in `buf`.
     continued: bool,
 }

@@ -4,7 +4,7 @@
 //! may be absent, or any field value. The engine never uses it, and gRPC clients send socket paths and endpoint lists
 //! in it, for example `#initially=[127.0.0.1:2379]`.
 
-use crate::transport::http1::is_token;
+use crate::transport::protocol::http1::is_token;
 
 /// The reason why a request is malformed. It quotes nothing from the request, which may hold credentials.
 pub type Malformed = &'static str;

@@ -3,12 +3,12 @@
 //! A call id combines the slot number with the slot's use count. A reply therefore finds its call without a map, and a
 //! stale id matches nothing. Slots keep their buffers, so a call needs no allocation once the slab has warmed up.
 
+use super::call_tracing::{Reporting, Trace};
 use super::gateway::JsonAnswer;
-use super::gauge::StreamGauge;
-use super::h2::request::RequestCheck;
-use super::partial::Progress;
-use super::reports::{Reporting, Trace};
-use super::shared::{HttpRequest, Metadata};
+use crate::transport::protocol::h2::request::RequestCheck;
+use crate::transport::queues::exchange::{HttpRequest, Metadata};
+use crate::transport::queues::stream_backlog::StreamGauge;
+use crate::transport::reactor::partial_requests::Progress;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -83,7 +83,7 @@ pub struct Call {
     /// Request bytes that have been received but not yet passed to Python.
     pub received: Vec<u8>,
     /// Whether the request message has asked for buffer space because of its size. `reserved_bytes` is the number of bytes
-    /// reserved for it (see `intake`).
+    /// reserved for it (see `admission`).
     pub asked: bool,
     pub reserved_bytes: usize,
     /// Memory of the call and its headers while the request is partial, otherwise 0.

@@ -5,10 +5,10 @@
 //! after each read, and cancels requests in the order of [`Rank`]. A request that arrives in one read is never counted,
 //! and neither are peers.
 
-use super::calls::Call;
-use super::grpc::status;
-use super::reactor::{Conn, Reactor};
-use super::shared::add;
+use super::event_loop::{Conn, Reactor};
+use crate::transport::clients::calls::Call;
+use crate::transport::protocol::grpc::status;
+use crate::transport::queues::exchange::add;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 

@@ -4,18 +4,20 @@
 //! input, and publishes it to Python immediately. Finally it executes Python's commands, fires timers and writes the
 //! output. All operations are non-blocking. Host names are resolved on separate threads.
 
-use super::client::{Client, Disposition};
 use super::descriptors;
-use super::failures::{Reporter, Side};
-use super::h2::Template;
-use super::links::Link;
-use super::peer::{self, Peer};
-use super::serve::{Server, World};
-use super::shared::{add, lock, sub, Arena, Command, Event, ListenKind, Outbox};
-use super::sock::{self, Sock};
-use super::stream::{Listener, Stream};
-use super::wheel::Timer;
-use super::wire::Wire;
+use super::dialing::Link;
+use crate::transport::clients::connection::{Client, Disposition};
+use crate::transport::clients::requests::{Server, World};
+use crate::transport::net::failures::{Reporter, Side};
+use crate::transport::net::socket::{self, Sock};
+use crate::transport::net::stream::{Listener, Stream};
+use crate::transport::net::timers::Timer;
+use crate::transport::peers::connection::{Peer, USER_TIMEOUT};
+use crate::transport::protocol::h2::Template;
+use crate::transport::protocol::responder::Wire;
+use crate::transport::queues::exchange::{
+    add, lock, sub, Arena, Command, Event, ListenKind, Outbox,
+};
 use mio::{Events, Interest, Poll, Token};
 
 use std::collections::HashMap;
@@ -365,7 +367,7 @@ impl Reactor {
             ListenKind::Peer(tls) => (tls, None),
         };
         if let Stream::Tcp(tcp) = &stream {
-            sock::tune(tcp, (!is_client).then_some(peer::USER_TIMEOUT));
+            socket::tune(tcp, (!is_client).then_some(USER_TIMEOUT));
         }
         let or_plain = tls.as_ref().is_some_and(|tls| tls.or_plain);
         let Ok(session) = tls.map(|tls| tls.accept()).transpose() else {

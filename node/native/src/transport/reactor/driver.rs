@@ -13,8 +13,8 @@
 //! sleeps and checks periodically. If the caller has stayed out of `poll` for too long, it is in a long turn and the
 //! I/O thread takes over. No socket waits much longer than that timeout.
 
-use super::reactor::Reactor;
-use super::shared::{lock, Deferral, Health, Inbox, Shared};
+use super::event_loop::Reactor;
+use crate::transport::queues::exchange::{lock, Deferral, Health, Inbox, Shared};
 use std::io;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};

@@ -11,16 +11,16 @@
 //!   its size, so the whole line is converted before any of it is sent.
 
 use super::calls::{Ending, Kind, Method};
-use super::failures::Side;
-use super::grpc::{self, status};
-use super::h2::{code, Body, Header};
-use super::http1::is_field_safe;
-use super::json::print::{quoted, Malformed, Printer, Shapes};
-use super::json::read;
-use super::serve::{unknown_method, Server};
-use super::shared::{Event, HttpReply, HttpRequest};
-use super::wheel::Timer;
-use super::wire::{Put, Wire};
+use super::requests::{unknown_method, Server};
+use crate::transport::net::failures::Side;
+use crate::transport::net::timers::Timer;
+use crate::transport::protocol::grpc::{self, status};
+use crate::transport::protocol::h2::{code, Body, Header};
+use crate::transport::protocol::http1::is_field_safe;
+use crate::transport::protocol::json::print::{quoted, Malformed, Printer, Shapes};
+use crate::transport::protocol::json::read;
+use crate::transport::protocol::responder::{Put, Wire};
+use crate::transport::queues::exchange::{Event, HttpReply, HttpRequest};
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;

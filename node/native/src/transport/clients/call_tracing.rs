@@ -4,9 +4,9 @@
 //! engine can therefore detect a slow call without any work in Python for the calls that are not slow. Such a call
 //! costs a copy of the start of its request and a comparison of two times.
 
-use super::grpc;
-use super::serve::{ConnectionState, Server};
-use super::shared::{add, Event, Message, Metadata};
+use super::requests::{ConnectionState, Server};
+use crate::transport::protocol::grpc;
+use crate::transport::queues::exchange::{add, Event, Message, Metadata};
 use rustix::time::{clock_gettime, ClockId};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

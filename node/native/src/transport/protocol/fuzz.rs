@@ -3,12 +3,16 @@
 //! Each target accepts arbitrary bytes, must not panic, and asserts the parser's invariants. `make fuzz` runs the
 //! targets (see tests/faults/fuzz). The crate's tests replay their seeds.
 
+use super::grpc;
+use super::gzip;
 use super::h2::{Body, Handler, Header, Ops, Session, Sink, Template};
+use super::http1;
 use super::json::print::{Printer, Shapes};
-use super::json::{read, samples};
-use super::shared::HttpRequest;
-use super::wire::Put;
-use super::{grpc, gzip, http1, peer};
+use super::json::read;
+use super::json::samples;
+use super::responder::Put;
+use crate::transport::peers::connection;
+use crate::transport::queues::exchange::HttpRequest;
 
 const MAX_HEADER_BYTES: usize = 8 << 10;
 const MAX_BODY_BYTES: usize = 4 << 10;
@@ -101,16 +105,16 @@ pub fn json(data: &[u8]) {
 /// Fuzzes the framing of peer links. Frames must respect the size limit, and a written frame must read back unchanged.
 pub fn peer_frame(data: &[u8]) {
     let mut rest = data;
-    while let peer::Frame::Complete(payload) = peer::read_frame(rest, MAX_FRAME_BYTES) {
+    while let connection::Frame::Complete(payload) = connection::read_frame(rest, MAX_FRAME_BYTES) {
         assert!(payload.len() <= MAX_FRAME_BYTES);
-        rest = &rest[peer::framed_bytes(payload.len())..];
+        rest = &rest[connection::framed_bytes(payload.len())..];
     }
     let mut out = Vec::new();
     let half = data.len() / 2;
-    peer::write_frame(&mut out, &[&data[..half], &data[half..]]);
+    connection::write_frame(&mut out, &[&data[..half], &data[half..]]);
     assert_eq!(
-        peer::read_frame(&out, data.len()),
-        peer::Frame::Complete(data)
+        connection::read_frame(&out, data.len()),
+        connection::Frame::Complete(data)
     );
 }
 

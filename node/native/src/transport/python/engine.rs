@@ -4,25 +4,25 @@
 //! Blocking operations (waiting, name resolution, joining a thread) run without the GIL.
 
 use super::batch::{kind, Batch};
-use super::calls::{Calls, Method};
-use super::descriptors;
-use super::driver::{Choice, Driver};
-use super::failures::Failure;
-use super::gateway::Gateway;
-use super::gauge::StreamGauge;
-use super::grpc;
-use super::peer::{framed_bytes, MAX_HELLO_BYTES};
-use super::reactor::{Reactor, FIRST_INBOUND, WAKER};
-use super::reports::{Reporting, MAX_METHOD_ID};
-use super::scope::Scope;
-use super::serve::{headers_are_safe, World};
-use super::shared::{
+use crate::transport::clients::call_tracing::{Reporting, MAX_METHOD_ID};
+use crate::transport::clients::calls::{Calls, Method};
+use crate::transport::clients::gateway::Gateway;
+use crate::transport::clients::requests::{headers_are_safe, World};
+use crate::transport::net::failures::Failure;
+use crate::transport::net::stream::Listener;
+use crate::transport::net::timers::Wheel;
+use crate::transport::net::tls::{self, TlsConfig};
+use crate::transport::peers::connection::{framed_bytes, MAX_HELLO_BYTES};
+use crate::transport::protocol::grpc;
+use crate::transport::queues::exchange::{
     add, lock, Command, Config, Deferral, Health, HttpReply, Inbox, LinkGauge, ListenKind, Message,
     Outbox, PeerTarget, Shared, TIMEOUT_PREFIX,
 };
-use super::stream::Listener;
-use super::tls::{self, TlsConfig};
-use super::wheel::Wheel;
+use crate::transport::queues::listener_scope::Scope;
+use crate::transport::queues::stream_backlog::StreamGauge;
+use crate::transport::reactor::descriptors;
+use crate::transport::reactor::driver::{Choice, Driver};
+use crate::transport::reactor::event_loop::{Reactor, FIRST_INBOUND, WAKER};
 use prost_reflect::DescriptorPool;
 use pyo3::exceptions::{PyOSError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;

@@ -1,32 +1,32 @@
 //! Interprets HTTP/2 streams as gRPC calls (unary and streaming) and plain HTTP requests.
 //!
 //! [`Server`] implements [`Handler`]. It combines the two things that a callback needs: the connection's state and the
-//! shared [`World`]. The `answer` module completes calls. These rules apply:
+//! shared [`World`]. The `responses` module completes calls. These rules apply:
 //!
 //! * A call is announced to Python when its request is complete (unary, HTTP) or when it opens (streaming). If an
 //!   announced call ends early for a reason that did not come from Python, it is reported as cancelled, once.
 //! * Rejected requests (unknown method, too large, malformed) are answered here and never reach Python.
-//! * `intake` bounds the memory of each connection, based on its received request bytes and unsent response bytes.
-//!   `gauge` counts the bytes queued on streams, and `Shared::answers_queued` counts all other unsent responses. Python
-//!   uses both counts for backpressure.
+//! * `admission` bounds the memory of each connection, based on its received request bytes and unsent response bytes.
+//!   `stream_backlog` counts the bytes queued on streams, and `Shared::answers_queued` counts all other unsent
+//!   responses. Python uses both counts for backpressure.
 
+use super::admission::Intake;
+use super::call_tracing::ConnectionTrace;
 use super::calls::{Call, Calls, Ending, Kind, Method, KEPT_BUFFER_BYTES};
-use super::failures::{Reporter, Side};
 use super::gateway::Gateway;
-use super::gauge::StreamGauge;
-use super::grpc::{self, status, Front};
-use super::gzip;
-use super::h2::request::{Malformed, RequestCheck};
-use super::h2::{code, Body, Handler, Header, Ops, Sink};
-use super::http1;
-use super::intake::Intake;
-use super::reports::ConnectionTrace;
-use super::scope::Scope;
-use super::shared::{
+use crate::transport::net::failures::{Reporter, Side};
+use crate::transport::net::timers::{Timer, Wheel};
+use crate::transport::protocol::grpc::{self, status, Front};
+use crate::transport::protocol::gzip;
+use crate::transport::protocol::h2::request::{Malformed, RequestCheck};
+use crate::transport::protocol::h2::{code, Body, Handler, Header, Ops, Sink};
+use crate::transport::protocol::http1;
+use crate::transport::protocol::responder::{Put, Wire};
+use crate::transport::queues::exchange::{
     add, lock, sub, Event, HttpReply, HttpRequest, Inbox, Metadata, Shared, COMMON_NAME,
 };
-use super::wheel::{Timer, Wheel};
-use super::wire::{Put, Wire};
+use crate::transport::queues::listener_scope::Scope;
+use crate::transport::queues::stream_backlog::StreamGauge;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -74,7 +74,7 @@ pub struct ConnectionState {
     pub(super) trace: ConnectionTrace,
     /// Bytes of non-streaming responses that are still unsent.
     pub queued: usize,
-    pub(super) intake: Intake,
+    pub intake: Intake,
     /// Slots of the calls that are open, in any order.
     pub calls: Vec<u32>,
     /// Close as soon as what is pending is written.

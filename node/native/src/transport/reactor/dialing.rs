@@ -15,14 +15,16 @@
 //!
 //! Only the first failed attempt in a row raises an event. Python polls for the latest error.
 
-use super::failures::{Reporter, Side};
-use super::peer::{self, Ending, Peer};
-use super::reactor::{Conn, Reactor, Slot, FIRST_INBOUND};
-use super::serve::World;
-use super::shared::{add, lock, Command, Config, Event, LinkGauge, PeerTarget};
-use super::sock::{self, Sock};
-use super::stream::Stream;
-use super::wheel::Timer;
+use super::event_loop::{Conn, Reactor, Slot, FIRST_INBOUND};
+use crate::transport::clients::requests::World;
+use crate::transport::net::failures::{Reporter, Side};
+use crate::transport::net::socket::{self, Sock};
+use crate::transport::net::stream::Stream;
+use crate::transport::net::timers::Timer;
+use crate::transport::peers::connection::{Ending, Peer, USER_TIMEOUT};
+use crate::transport::queues::exchange::{
+    add, lock, Command, Config, Event, LinkGauge, PeerTarget,
+};
 use mio::net::TcpStream;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -232,7 +234,7 @@ impl Reactor {
                 )
             }
         };
-        sock::tune(&tcp, Some(peer::USER_TIMEOUT));
+        socket::tune(&tcp, Some(USER_TIMEOUT));
         let tls = match &target.tls {
             None => None,
             // The peer may not have switched to TLS yet, or may have switched back. Use plaintext in every other round.

@@ -6,11 +6,11 @@
 
 use super::calls::{Call, Ending, Kind};
 use super::gateway::CONTENT_TYPE_JSON;
-use super::grpc::{self, status};
-use super::h2::{code, Header};
-use super::serve::Server;
-use super::shared::{add, Arena, Event, HttpReply, Message};
-use super::wire::Wire;
+use super::requests::Server;
+use crate::transport::protocol::grpc::{self, status};
+use crate::transport::protocol::h2::{code, Header};
+use crate::transport::protocol::responder::Wire;
+use crate::transport::queues::exchange::{add, Arena, Event, HttpReply, Message};
 
 pub const STATUS_200: Header = Header::fixed(b":status", b"200");
 const CONTENT_TYPE_GRPC: Header = Header::fixed(b"content-type", b"application/grpc");
@@ -40,7 +40,7 @@ impl Server<'_> {
 
     /// Rejects a request. A gRPC or JSON gateway request fails with the gRPC `status`, and a plain HTTP request with
     /// `http_status`.
-    pub(super) fn refuse(
+    pub fn refuse(
         &mut self,
         ops: &mut dyn Wire,
         slot: usize,

@@ -9,14 +9,14 @@
 //! Wake-ups are sent only when needed. The I/O thread notifies the condition variable only while a poll is waiting, and
 //! Python writes the eventfd only while the I/O thread sleeps. Under load, neither happens.
 
-use super::callers::Callers;
-use super::failures::FailureLog;
-use super::gauge::StreamGauge;
-use super::grpc;
-use super::reports::{Report, Statuses};
-use super::scope::Scope;
-use super::stream::Listener;
-use super::tls::{ClientTls, ServerTls};
+use super::call_connections::Callers;
+use super::listener_scope::Scope;
+use super::stream_backlog::StreamGauge;
+use crate::transport::clients::call_tracing::{Report, Statuses};
+use crate::transport::net::failures::FailureLog;
+use crate::transport::net::stream::Listener;
+use crate::transport::net::tls::{ClientTls, ServerTls};
+use crate::transport::protocol::grpc;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicU8, Ordering};
@@ -382,7 +382,7 @@ pub enum Command {
     PeerSourceChecked {
         link: u64,
         hello: Vec<u8>,
-        verdict: super::tls::source::Verdict,
+        verdict: crate::transport::net::tls::source::Verdict,
     },
     PeerDisconnect {
         link: u64,

@@ -1,0 +1,3 @@
+//! One connection of a peer link.
+
+pub mod connection;

@@ -1,0 +1,10 @@
+//! Wire formats: HTTP/2, HTTP/1.1, gRPC framing, gzip, JSON and peer frames. This layer has no knowledge of calls.
+
+#[cfg(any(fuzzing, test))]
+pub mod fuzz;
+pub mod grpc;
+pub mod gzip;
+pub mod h2;
+pub mod http1;
+pub mod json;
+pub mod responder;
