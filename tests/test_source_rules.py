@@ -10,6 +10,9 @@ import pytest
 
 _ROOT = Path(__file__).parents[1]
 _NATIVE = _ROOT / "node" / "native" / "src"
+_TRANSPORT = _NATIVE / "transport"
+_TRANSPORT_LAYERS = [{"python"}, {"reactor"}, {"clients", "peers"}, {"queues"}, {"protocol"}, {"net"}]
+"""The directories of the engine's transport, from top to bottom. Directories of one layer do not use each other."""
 
 
 def _rust_sources() -> list[Path]:
@@ -29,10 +32,48 @@ def test_the_native_engine_does_not_refer_to_etcd_or_raft(path: Path) -> None:
     assert not re.search(r"etcd|(?<!d)raft", code, flags=re.IGNORECASE)  # allows the word "draft"
 
 
+def _layer_violations(path: Path, code: str) -> list[str]:
+    """Returns the Rust paths in `code` that break the layers. `path` is relative to the transport's directory.
+
+    Another directory must be named as `crate::transport::NAME`. Groups, globs and `super` would hide the name.
+    """
+    directory = path.parts[0]
+    level = next(level for level, layer in enumerate(_TRANSPORT_LAYERS) if directory in layer)
+    allowed = {directory}.union(*_TRANSPORT_LAYERS[level + 1 :])
+    found = [match[0] for match in re.finditer(r"\btransport(?:::(\w*)| as )", code) if match[1] not in allowed]
+    depth = len(path.parts) - (2 if path.name == "mod.rs" else 1)
+    for nesting, part in enumerate(code.split("mod tests {", 1)):
+        found += [chain for chain in re.findall(r"\b(?:super::)+", part) if chain.count("super") > depth + nesting]
+    return found
+
+
+def test_a_directory_of_the_transport_uses_only_the_layers_below_it() -> None:
+    assert {path.name for path in _TRANSPORT.iterdir()} == {"mod.rs"}.union(*_TRANSPORT_LAYERS)
+    for path in _TRANSPORT.glob("*/**/*.rs"):
+        violations = _layer_violations(path.relative_to(_TRANSPORT), _code(path))
+        assert not violations, f"{path} may use only lower layers, as crate::transport::NAME (docs/internals/map.md)"
+
+
+@pytest.mark.parametrize(
+    ("path", "code", "is_allowed"),
+    [
+        ("peers/connection.rs", "use crate::transport::queues::inbox::Inbox;", True),
+        ("peers/connection.rs", "use crate::transport::clients::calls::Call;", False),
+        ("net/socket.rs", "let prefix = crate::transport::protocol::grpc::prefix(0);", False),
+        ("net/socket.rs", "use crate::transport::{net::tls, reactor};", False),
+        ("net/socket.rs", "use super::super::reactor;", False),
+        ("net/mod.rs", "use super::reactor;", False),
+        ("net/tls/trust.rs", "use super::super::stream;", True),
+        ("net/socket.rs", "mod tests { use super::super::stream; }", True),
+    ],
+)
+def test_the_layer_check_detects_upward_and_sideways_paths(path: str, code: str, is_allowed: bool) -> None:
+    assert (not _layer_violations(Path(path), code)) == is_allowed
+
+
 @pytest.mark.parametrize("path", _rust_sources(), ids=lambda p: str(p.relative_to(_NATIVE)))
 def test_unsafe_rust_is_limited_to_pmem_and_the_c_library_wrappers(path: Path) -> None:
-    protocol = _NATIVE / "transport" / "protocol"
-    wrappers = [protocol / "h2.rs", protocol / "h2" / "hpack.rs"]
+    wrappers = [_TRANSPORT / "protocol" / "h2.rs", _TRANSPORT / "protocol" / "h2" / "hpack.rs"]
     allowed = path.is_relative_to(_NATIVE / "pmem") or path in wrappers
     if not allowed:
         assert not re.search(r"\bunsafe\b", _code(path))

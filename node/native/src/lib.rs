@@ -17,6 +17,7 @@ mod bolt;
 mod checksums;
 #[cfg(any(fuzzing, test))]
 pub mod fuzzing;
+mod locks;
 mod lz4;
 mod panics;
 mod pmem;

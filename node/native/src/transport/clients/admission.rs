@@ -9,10 +9,10 @@
 //! `max_queued_bytes_per_connection` is the limit, and applies to each of the two separately.
 
 use super::calls::{Kind, KEPT_BUFFER_BYTES};
-use super::requests::Server;
+use super::context::Server;
+use super::progress::{Progress, CALL_BYTES};
 use crate::transport::protocol::grpc;
 use crate::transport::protocol::h2::{Ops, FIRST_WINDOW_BYTES};
-use crate::transport::reactor::partial_requests::{Progress, CALL_BYTES};
 use std::collections::VecDeque;
 
 /// The admitted and the waiting requests of one connection.

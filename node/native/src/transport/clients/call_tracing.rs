@@ -4,16 +4,18 @@
 //! engine can therefore detect a slow call without any work in Python for the calls that are not slow. Such a call
 //! costs a copy of the start of its request and a comparison of two times.
 
-use super::requests::{ConnectionState, Server};
+use super::context::{ConnectionState, Server};
 use crate::transport::protocol::grpc;
-use crate::transport::queues::exchange::{add, Event, Message, Metadata};
+use crate::transport::protocol::http::Metadata;
+use crate::transport::queues::config::CLIENT;
+use crate::transport::queues::counters::add;
+use crate::transport::queues::inbox::{Event, Report, SlowCall};
+use crate::transport::queues::message::Message;
 use rustix::time::{clock_gettime, ClockId};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The pseudo-header name in `Config::capture` for the client's address and certificate. No real header has this name.
-pub const CLIENT: &[u8] = b":client";
 /// Number of bytes kept from the start of a request. The keys of a request come before its values.
 const REQUEST_HEAD_BYTES: usize = 512;
 /// Number of bytes reported from the start of a response. They hold its header and its first small field.
@@ -21,74 +23,6 @@ const RESPONSE_HEAD_BYTES: usize = 64;
 /// Minimum time between two reports of slow calls to the same method on the same connection. All calls to an
 /// overloaded server are slow, and reporting each of them would add to the load.
 const SLOW_REPORT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Method IDs must be below this limit.
-pub const MAX_METHOD_ID: u32 = 4096;
-/// Number of status codes that gRPC defines.
-const STATUS_CODES: u32 = 17;
-/// The status as which gRPC clients treat an undefined code.
-const UNKNOWN: u32 = 2;
-
-/// Upper bounds of the buckets of durations, which are Prometheus' defaults. One more bucket has no bound.
-const BUCKET_MILLIS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
-
-/// The ended calls of one method.
-#[derive(Default)]
-struct Ended {
-    by_status: [AtomicU64; STATUS_CODES as usize],
-    by_duration: [AtomicU64; BUCKET_MILLIS.len() + 1],
-    total_micros: AtomicU64,
-}
-
-/// The statuses and durations of the ended calls, by method. Only the reactor writes it.
-pub struct Statuses(Box<[OnceLock<Box<Ended>>]>);
-
-impl Default for Statuses {
-    fn default() -> Self {
-        Statuses((0..MAX_METHOD_ID).map(|_| OnceLock::new()).collect())
-    }
-}
-
-impl Statuses {
-    fn count(&self, method: u32, status: u32, duration: Duration) {
-        let ended = self.0[method as usize].get_or_init(Box::default);
-        let count = ended.by_status.get(status as usize);
-        add(count.unwrap_or(&ended.by_status[UNKNOWN as usize]), 1);
-        let micros = duration.as_micros() as u64;
-        let exceeded = BUCKET_MILLIS
-            .iter()
-            .take_while(|millis| micros > *millis * 1000);
-        add(&ended.by_duration[exceeded.count()], 1);
-        add(&ended.total_micros, micros);
-    }
-
-    /// Returns (method, calls in each bucket, total seconds) for each method that has been called.
-    pub fn durations(&self) -> Vec<(u32, Vec<u64>, f64)> {
-        let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let methods = (0..).zip(self.0.iter()).filter_map(|(method, ended)| {
-            let ended = ended.get()?;
-            let seconds = load(&ended.total_micros) as f64 / 1e6;
-            Some((
-                method,
-                ended.by_duration.iter().map(load).collect(),
-                seconds,
-            ))
-        });
-        methods.collect()
-    }
-
-    /// Returns (method, status, calls) for each combination that has occurred.
-    pub fn each(&self) -> Vec<(u32, u32, u64)> {
-        let mut found = Vec::new();
-        for (method, counts) in (0..).zip(self.0.iter()) {
-            let counts = counts.get().into_iter().flat_map(|ended| &ended.by_status);
-            let counts = (0..).zip(counts.map(|count| count.load(Ordering::Relaxed)));
-            found.extend(counts.map(|(status, calls)| (method, status, calls)));
-        }
-        found.retain(|(_, _, calls)| *calls > 0);
-        found
-    }
-}
 
 /// The reports that Python has requested for the calls to one method.
 #[derive(Clone, Copy, Default)]
@@ -121,27 +55,6 @@ pub struct ConnectionTrace {
     metadata: Option<Arc<Metadata>>,
     /// When a slow call was last reported, by method.
     slow_reports: Vec<(u32, Instant)>,
-}
-
-/// The end of a call. `_engine.pyi` describes the fields under `EV_CALL_ENDED`.
-pub struct Report {
-    pub call: u64,
-    pub method: u32,
-    pub status: u32,
-    pub text: String,
-    pub response_bytes: usize,
-    pub response_head: Vec<u8>,
-    pub slow: Option<SlowCall>,
-}
-
-pub struct SlowCall {
-    pub client: Vec<u8>,
-    pub metadata: Metadata,
-    pub request_head: Vec<u8>,
-    pub request_bytes: usize,
-    pub began_at: f64,
-    pub ended_at: f64,
-    pub slow_calls: u64,
 }
 
 impl Trace {

@@ -5,29 +5,18 @@
 
 use super::call_tracing::{Reporting, Trace};
 use super::gateway::JsonAnswer;
+use super::progress::Progress;
 use crate::transport::protocol::h2::request::RequestCheck;
-use crate::transport::queues::exchange::{HttpRequest, Metadata};
+use crate::transport::protocol::http::{HttpRequest, Metadata};
+use crate::transport::queues::call_id::{slot_of, ID_LIMIT, MAX_SLOTS, SLOT_BITS};
 use crate::transport::queues::stream_backlog::StreamGauge;
-use crate::transport::reactor::partial_requests::Progress;
 use std::sync::Arc;
 use std::time::Instant;
 
-const SLOT_BITS: u32 = 24;
-/// Maximum number of slots that a call id can address.
-pub const MAX_SLOTS: usize = 1 << SLOT_BITS;
-const SLOT_MASK: u64 = (1 << SLOT_BITS) - 1;
-/// Ids restart below this limit, because Python reads them as signed and compiled code keeps only 62 bits unboxed.
-/// An id therefore repeats after 2^38 calls in one slot, which takes months.
-const ID_LIMIT: u64 = 1 << 62;
 /// A buffer with a larger capacity is freed when its call closes, instead of staying with the slot.
 pub const KEPT_BUFFER_BYTES: usize = 16 << 10;
 /// Capacity to which the send buffer of an open call shrinks after a burst. A stream may stay open for weeks.
 const KEPT_STREAM_BUFFER_BYTES: usize = 128 << 10;
-
-/// Returns the slot that a call id addresses.
-pub fn slot_of(id: u64) -> usize {
-    (id & SLOT_MASK) as usize
-}
 
 /// The type of a call, as far as it is known.
 #[derive(Default)]

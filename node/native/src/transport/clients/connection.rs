@@ -3,17 +3,19 @@
 //! All methods run within a reactor round and never block. An `Err` or `Disposition::Close` means only that the connection
 //! must be closed and its open calls reported as cancelled.
 
+use super::context::{ConnectionState, Server, World};
 use super::gateway;
-use super::requests::{ConnectionState, Server, World, GOAWAY_NOTICE};
+use super::progress::Progress;
+use super::requests::GOAWAY_NOTICE;
 use crate::transport::net::socket::{Got, Sock};
 use crate::transport::net::timers::Timer;
 use crate::transport::protocol::grpc::status;
 use crate::transport::protocol::h2::{code, Body, Session, Template};
+use crate::transport::protocol::http::{HttpReply, HttpRequest};
 use crate::transport::protocol::http1::{self, Limits, Parsed, Reading};
 use crate::transport::protocol::responder::{self, Wire};
-use crate::transport::queues::exchange::{add, HttpReply, HttpRequest};
+use crate::transport::queues::counters::add;
 use crate::transport::queues::listener_scope::Scope;
-use crate::transport::reactor::partial_requests::Progress;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

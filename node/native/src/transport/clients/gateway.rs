@@ -11,16 +11,19 @@
 //!   its size, so the whole line is converted before any of it is sent.
 
 use super::calls::{Ending, Kind, Method};
-use super::requests::{unknown_method, Server};
+use super::context::Server;
+use super::requests::unknown_method;
 use crate::transport::net::failures::Side;
 use crate::transport::net::timers::Timer;
+use crate::transport::protocol::body_buffer::Put;
 use crate::transport::protocol::grpc::{self, status};
 use crate::transport::protocol::h2::{code, Body, Header};
+use crate::transport::protocol::http::{HttpReply, HttpRequest};
 use crate::transport::protocol::http1::is_field_safe;
 use crate::transport::protocol::json::print::{quoted, Malformed, Printer, Shapes};
 use crate::transport::protocol::json::read;
-use crate::transport::protocol::responder::{Put, Wire};
-use crate::transport::queues::exchange::{Event, HttpReply, HttpRequest};
+use crate::transport::protocol::responder::Wire;
+use crate::transport::queues::inbox::Event;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;

@@ -4,6 +4,8 @@ pub mod admission;
 pub mod call_tracing;
 pub mod calls;
 pub mod connection;
+pub mod context;
 pub mod gateway;
+pub mod progress;
 pub mod requests;
 pub mod responses;

@@ -10,29 +10,28 @@
 //!   `stream_backlog` counts the bytes queued on streams, and `Shared::answers_queued` counts all other unsent
 //!   responses. Python uses both counts for backpressure.
 
-use super::admission::Intake;
-use super::call_tracing::ConnectionTrace;
-use super::calls::{Call, Calls, Ending, Kind, Method, KEPT_BUFFER_BYTES};
-use super::gateway::Gateway;
+use super::calls::{Call, Ending, Kind, Method, KEPT_BUFFER_BYTES};
+use super::context::Server;
+use crate::locks::lock;
 use crate::transport::net::failures::{Reporter, Side};
-use crate::transport::net::timers::{Timer, Wheel};
+use crate::transport::net::timers::Timer;
+use crate::transport::protocol::body_buffer::Put;
 use crate::transport::protocol::grpc::{self, status, Front};
 use crate::transport::protocol::gzip;
 use crate::transport::protocol::h2::request::{Malformed, RequestCheck};
 use crate::transport::protocol::h2::{code, Body, Handler, Header, Ops, Sink};
+use crate::transport::protocol::http::{HttpReply, HttpRequest, Metadata};
 use crate::transport::protocol::http1;
-use crate::transport::protocol::responder::{Put, Wire};
-use crate::transport::queues::exchange::{
-    add, lock, sub, Event, HttpReply, HttpRequest, Inbox, Metadata, Shared, COMMON_NAME,
-};
-use crate::transport::queues::listener_scope::Scope;
+use crate::transport::protocol::responder::Wire;
+use crate::transport::queues::config::COMMON_NAME;
+use crate::transport::queues::counters::{add, sub};
+use crate::transport::queues::inbox::{Event, Inbox};
 use crate::transport::queues::stream_backlog::StreamGauge;
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::ops::Range;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Number of too-frequent pings tolerated before a client receives GOAWAY, as in the gRPC libraries.
 const MAX_PING_STRIKES: u32 = 2;
@@ -47,79 +46,6 @@ const TOO_MANY_PARTIAL_REQUESTS: &str = "too many partially sent requests on thi
 const CLOSED_BY_GO_CLIENT: &str = "GOAWAY: invalid last_stream_id";
 
 const GRPC_STATUS_OK: Header = Header::fixed(b"grpc-status", b"0");
-
-/// The reactor state that all connections share.
-pub struct World {
-    pub shared: Arc<Shared>,
-    pub methods: HashMap<Vec<u8>, Method>,
-    pub gateway: Option<Arc<Gateway>>,
-    pub calls: Calls,
-    pub inbox: Inbox,
-    pub wheel: Wheel,
-    pub now: Instant,
-    /// Number of reads in the current round from clients that are in a TLS handshake.
-    pub handshake_steps: usize,
-}
-
-/// The per-connection state that stream handling needs.
-pub struct ConnectionState {
-    pub token: usize,
-    pub scope: Scope,
-    /// The client has presented a certificate that was accepted.
-    pub is_authenticated: bool,
-    /// The common name of the client's certificate.
-    pub common_name: Option<Vec<u8>>,
-    /// The client's address. `None` on a Unix socket.
-    pub remote: Option<SocketAddr>,
-    pub(super) trace: ConnectionTrace,
-    /// Bytes of non-streaming responses that are still unsent.
-    pub queued: usize,
-    pub intake: Intake,
-    /// Slots of the calls that are open, in any order.
-    pub calls: Vec<u32>,
-    /// Close as soon as what is pending is written.
-    pub closing: bool,
-    /// A graceful GOAWAY has been sent. The final GOAWAY follows when the client acknowledges the accompanying ping.
-    pub draining: bool,
-    pub drained: bool,
-    last_ping: Option<Instant>,
-    ping_strikes: u32,
-    pub(super) sent_since_ping: bool,
-    last_path: Vec<u8>,
-    last_method: Option<Method>,
-    /// Bytes queued on all streaming calls of the connection.
-    streams_queued: Arc<AtomicI64>,
-}
-
-impl ConnectionState {
-    pub fn new(token: usize, scope: Scope) -> Self {
-        ConnectionState {
-            token,
-            scope,
-            is_authenticated: false,
-            common_name: None,
-            remote: None,
-            trace: ConnectionTrace::default(),
-            queued: 0,
-            intake: Intake::default(),
-            calls: Vec::new(),
-            closing: false,
-            draining: false,
-            drained: false,
-            last_ping: None,
-            ping_strikes: 0,
-            sent_since_ping: false,
-            last_path: Vec::new(),
-            last_method: None,
-            streams_queued: Arc::default(),
-        }
-    }
-}
-
-pub struct Server<'a> {
-    pub w: &'a mut World,
-    pub c: &'a mut ConnectionState,
-}
 
 impl Handler for Server<'_> {
     fn begin_stream(&mut self, _ops: &mut Ops, stream_id: i32) -> Option<usize> {

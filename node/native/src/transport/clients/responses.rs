@@ -5,12 +5,15 @@
 //! round.
 
 use super::calls::{Call, Ending, Kind};
+use super::context::Server;
 use super::gateway::CONTENT_TYPE_JSON;
-use super::requests::Server;
 use crate::transport::protocol::grpc::{self, status};
 use crate::transport::protocol::h2::{code, Header};
+use crate::transport::protocol::http::HttpReply;
 use crate::transport::protocol::responder::Wire;
-use crate::transport::queues::exchange::{add, Arena, Event, HttpReply, Message};
+use crate::transport::queues::counters::add;
+use crate::transport::queues::inbox::Event;
+use crate::transport::queues::message::{Arena, Message};
 
 pub const STATUS_200: Header = Header::fixed(b":status", b"200");
 const CONTENT_TYPE_GRPC: Header = Header::fixed(b"content-type", b"application/grpc");

@@ -4,7 +4,7 @@
 //! and reason are therefore merged into one entry. The number of entries is limited, and further failures are only
 //! counted.
 
-use crate::transport::queues::exchange::lock;
+use crate::locks::lock;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 

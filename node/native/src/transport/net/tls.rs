@@ -14,7 +14,7 @@ pub mod session;
 pub mod source;
 mod trust;
 
-use crate::transport::queues::exchange::lock;
+use crate::locks::lock;
 use files::{Files, Identity, Validity};
 use openssl::error::ErrorStack;
 use openssl::ex_data::Index;

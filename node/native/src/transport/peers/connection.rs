@@ -1,13 +1,6 @@
 //! Peer links: long-lived TCP or TLS connections that carry opaque frames in both directions.
 //!
-//! Wire format (integers are little-endian):
-//!
-//! ```text
-//! preface  8 bytes   "RKVLINK" and the version, 1
-//! frame    4 bytes   length n of the payload
-//!          4 bytes   CRC32C of the four length bytes and the payload
-//!          n bytes   payload
-//! ```
+//! `protocol::peer_frame` defines the preface and the frames.
 //!
 //! The connecting side sends the preface and one frame, its hello. The other side responds with the preface and one
 //! frame. The first byte of that frame is 1 (accepted) or 0 (rejected), followed by the reply or the reason. A rejected
@@ -19,20 +12,23 @@
 //! A link outlives its connections. The connecting side reconnects until the link
 //! is removed. Frames that are queued when a connection closes are dropped, and never sent on the next connection.
 
-use crate::transport::clients::requests::World;
+use crate::locks::lock;
 use crate::transport::net::socket::{Got, Sock};
-use crate::transport::net::timers::Timer;
+use crate::transport::net::timers::{Timer, Wheel};
 use crate::transport::net::tls::source::{self, Verdict};
-use crate::transport::queues::exchange::{add, lock, Arena, Command, Event, LinkGauge, Message};
+use crate::transport::protocol::peer_frame::{read_frame, write_frame, Frame, HEAD_BYTES, PREFACE};
+use crate::transport::queues::counters::add;
+use crate::transport::queues::exchange::Shared;
+use crate::transport::queues::inbox::{Event, Inbox};
+use crate::transport::queues::link_status::LinkGauge;
+use crate::transport::queues::message::{Arena, Message};
+use crate::transport::queues::outbox::Command;
 use std::fmt::Display;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub const VERSION: u8 = 1;
-const PREFACE: [u8; 8] = [b'R', b'K', b'V', b'L', b'I', b'N', b'K', VERSION];
-const HEAD_BYTES: usize = 8;
 /// Maximum size of a hello or of the reply to it.
 pub const MAX_HELLO_BYTES: usize = 64 << 10;
 const READ_BUDGET_BYTES: usize = 1 << 20;
@@ -40,50 +36,6 @@ const READ_BUDGET_BYTES: usize = 1 << 20;
 const TIMED_OUT: &str = "i/o timeout";
 /// TCP user timeout: the connection is closed if sent data stays unacknowledged for this long.
 pub const USER_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Appends a frame to `out`.
-pub fn write_frame(out: &mut Vec<u8>, payload: &[&[u8]]) {
-    let len = payload.iter().map(|p| p.len()).sum::<usize>() as u32;
-    let crc = payload
-        .iter()
-        .fold(crc32c::crc32c(&len.to_le_bytes()), |crc, p| {
-            crc32c::crc32c_append(crc, p)
-        });
-    out.extend_from_slice(&len.to_le_bytes());
-    out.extend_from_slice(&crc.to_le_bytes());
-    payload.iter().for_each(|p| out.extend_from_slice(p));
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub enum Frame<'a> {
-    Incomplete,
-    /// The payload of a complete frame. The whole frame is `HEAD_BYTES` longer.
-    Complete(&'a [u8]),
-    TooLarge,
-    Corrupt,
-}
-
-/// Parses the frame at the start of `buf`.
-pub fn read_frame(buf: &[u8], max_bytes: usize) -> Frame<'_> {
-    let Some((head, rest)) = buf.split_first_chunk::<HEAD_BYTES>() else {
-        return Frame::Incomplete;
-    };
-    let [l0, l1, l2, l3, c0, c1, c2, c3] = *head;
-    let len_bytes = [l0, l1, l2, l3];
-    let len = u32::from_le_bytes(len_bytes) as usize;
-    if len > max_bytes {
-        return Frame::TooLarge;
-    }
-    let Some(payload) = rest.get(..len) else {
-        return Frame::Incomplete;
-    };
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&len_bytes), payload);
-    if crc == u32::from_le_bytes([c0, c1, c2, c3]) {
-        Frame::Complete(payload)
-    } else {
-        Frame::Corrupt
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -108,6 +60,14 @@ pub enum Ending {
     Rejected,
     /// Any other failure, such as a TLS error.
     Failed,
+}
+
+/// The part of the event loop's state that a peer connection uses.
+pub struct PeerContext<'a> {
+    pub shared: &'a Arc<Shared>,
+    pub inbox: &'a mut Inbox,
+    pub wheel: &'a mut Wheel,
+    pub now: Instant,
 }
 
 /// One connection of a link.
@@ -138,7 +98,7 @@ impl Peer {
         link: u64,
         sock: Sock,
         remote: SocketAddr,
-        w: &mut World,
+        w: &mut PeerContext<'_>,
     ) -> Self {
         let gauge = Arc::new(LinkGauge::default());
         Self::new(token, serial, link, sock, remote, gauge, None, w)
@@ -154,7 +114,7 @@ impl Peer {
         remote: SocketAddr,
         gauge: Arc<LinkGauge>,
         hello: &[u8],
-        w: &mut World,
+        w: &mut PeerContext<'_>,
     ) -> Self {
         Self::new(token, serial, link, sock, remote, gauge, Some(hello), w)
     }
@@ -168,7 +128,7 @@ impl Peer {
         remote: SocketAddr,
         gauge: Arc<LinkGauge>,
         hello: Option<&[u8]>,
-        w: &mut World,
+        w: &mut PeerContext<'_>,
     ) -> Self {
         if let Some(hello) = hello {
             let mut out = PREFACE.to_vec();
@@ -234,7 +194,7 @@ impl Peer {
     }
 
     /// Returns whether the handshake deadline has passed. The connection must then be closed.
-    pub fn timer(&self, w: &World) -> bool {
+    pub fn timer(&self, w: &PeerContext<'_>) -> bool {
         let has_expired = self.deadline.is_some_and(|at| at <= w.now);
         if has_expired {
             self.dial_failed(TIMED_OUT);
@@ -248,7 +208,7 @@ impl Peer {
 
     /// Handles a writable event, which means that the socket has connected or has free buffer space. Returns false if
     /// the connection must be closed.
-    pub fn writable(&mut self, w: &mut World) -> bool {
+    pub fn writable(&mut self, w: &mut PeerContext<'_>) -> bool {
         if self.stage == Stage::Connecting {
             if let Ok(Some(error)) | Err(error) = self.sock.stream.socket().take_error() {
                 match error.kind() {
@@ -272,7 +232,7 @@ impl Peer {
 
     /// Reads the available data, up to the read budget. Returns whether more may be available, or `None` if the
     /// connection must be closed.
-    pub fn read(&mut self, w: &mut World, scratch: &mut [u8]) -> Option<bool> {
+    pub fn read(&mut self, w: &mut PeerContext<'_>, scratch: &mut [u8]) -> Option<bool> {
         if self.stage == Stage::Connecting {
             return Some(false);
         }
@@ -307,7 +267,7 @@ impl Peer {
         self.flush(w).then_some(budget == 0)
     }
 
-    fn feed(&mut self, w: &mut World, bytes: &[u8]) -> bool {
+    fn feed(&mut self, w: &mut PeerContext<'_>, bytes: &[u8]) -> bool {
         if self.buf.is_empty() && self.stage == Stage::Open {
             let Some(used) = self.frames(w, bytes) else {
                 return false;
@@ -335,7 +295,7 @@ impl Peer {
 
     /// Processes the complete frames at the start of `buf`. Returns the number of bytes consumed, or `None` if the
     /// connection must be closed.
-    fn frames(&mut self, w: &mut World, buf: &[u8]) -> Option<usize> {
+    fn frames(&mut self, w: &mut PeerContext<'_>, buf: &[u8]) -> Option<usize> {
         let mut at = 0;
         while matches!(self.stage, Stage::AwaitingHello | Stage::Open) {
             if !self.hello_received {
@@ -380,7 +340,7 @@ impl Peer {
 
     /// Handles the other side's first frame, which is a hello or the reply to one. Returns false if the connection must
     /// be closed.
-    fn handle_hello(&mut self, w: &mut World, payload: &[u8]) -> bool {
+    fn handle_hello(&mut self, w: &mut PeerContext<'_>, payload: &[u8]) -> bool {
         if !self.outbound {
             self.stage = Stage::Deciding;
             let (link, hello) = (self.link, payload.to_vec());
@@ -426,7 +386,12 @@ impl Peer {
 
     /// Passes an inbound hello to Python if the source address is acceptable. Returns false if the connection must be
     /// closed.
-    pub fn source_checked(&mut self, w: &mut World, hello: Vec<u8>, verdict: Verdict) -> bool {
+    pub fn source_checked(
+        &mut self,
+        w: &mut PeerContext<'_>,
+        hello: Vec<u8>,
+        verdict: Verdict,
+    ) -> bool {
         if let Err(reason) = verdict {
             self.sock.report(reason.into());
             return false;
@@ -464,12 +429,12 @@ impl Peer {
 
     /// Processes the frames that arrived while Python decided on the hello. Returns false if the connection must be
     /// closed.
-    pub fn resume(&mut self, w: &mut World) -> bool {
+    pub fn resume(&mut self, w: &mut PeerContext<'_>) -> bool {
         self.feed(w, &[])
     }
 
     /// Queues a frame for the socket.
-    pub fn send(&mut self, w: &mut World, frame: &Message, arena: &Arena) {
+    pub fn send(&mut self, w: &mut PeerContext<'_>, frame: &Message, arena: &Arena) {
         let payload = frame.bytes(arena);
         write_frame(self.sock.queue(), &[payload]);
         self.counted += payload.len() + HEAD_BYTES;
@@ -477,7 +442,7 @@ impl Peer {
     }
 
     /// Writes as much pending output as the socket accepts. Returns false if the connection must be closed.
-    pub fn flush(&mut self, w: &mut World) -> bool {
+    pub fn flush(&mut self, w: &mut PeerContext<'_>) -> bool {
         if self.stage == Stage::Connecting {
             return true;
         }
@@ -515,53 +480,5 @@ impl Peer {
 
     pub fn epoch(&self) -> u64 {
         lock(&self.gauge.state).epoch
-    }
-}
-
-/// Returns the number of bytes that a frame with `payload` payload bytes adds to a link's queue.
-pub fn framed_bytes(payload: usize) -> usize {
-    payload + HEAD_BYTES
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_frame_reads_back() {
-        let mut out = Vec::new();
-        write_frame(&mut out, &[b"he", b"llo"]);
-        write_frame(&mut out, &[]);
-        assert_eq!(read_frame(&out, 5), Frame::Complete(b"hello"));
-        assert_eq!(read_frame(&out[13..], 5), Frame::Complete(b""));
-        assert_eq!(read_frame(&out, 4), Frame::TooLarge);
-        for n in 0..13 {
-            assert_eq!(read_frame(&out[..n], 5), Frame::Incomplete);
-        }
-    }
-
-    #[test]
-    fn the_layout_is_as_written() {
-        let mut out = Vec::new();
-        write_frame(&mut out, &[b"123456789"]);
-        let mut covered = vec![9, 0, 0, 0];
-        covered.extend_from_slice(b"123456789");
-        assert_eq!(&out[..4], [9, 0, 0, 0]);
-        assert_eq!(out[4..8], crc32c::crc32c(&covered).to_le_bytes());
-        assert_eq!(crc32c::crc32c(b"123456789"), 0xe306_9283); // the polynomial's check value
-    }
-
-    #[test]
-    fn every_flipped_bit_is_noticed() {
-        let mut out = Vec::new();
-        write_frame(&mut out, &[b"payload"]);
-        for bit in 0..out.len() * 8 {
-            let mut bad = out.clone();
-            bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(
-                !matches!(read_frame(&bad, 1 << 30), Frame::Complete(_)),
-                "bit {bit}"
-            );
-        }
     }
 }

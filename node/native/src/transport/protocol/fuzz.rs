@@ -3,16 +3,13 @@
 //! Each target accepts arbitrary bytes, must not panic, and asserts the parser's invariants. `make fuzz` runs the
 //! targets (see tests/faults/fuzz). The crate's tests replay their seeds.
 
-use super::grpc;
-use super::gzip;
+use super::body_buffer::Put;
 use super::h2::{Body, Handler, Header, Ops, Session, Sink, Template};
-use super::http1;
+use super::http::HttpRequest;
 use super::json::print::{Printer, Shapes};
 use super::json::read;
 use super::json::samples;
-use super::responder::Put;
-use crate::transport::peers::connection;
-use crate::transport::queues::exchange::HttpRequest;
+use super::{grpc, gzip, http1, peer_frame};
 
 const MAX_HEADER_BYTES: usize = 8 << 10;
 const MAX_BODY_BYTES: usize = 4 << 10;
@@ -105,16 +102,16 @@ pub fn json(data: &[u8]) {
 /// Fuzzes the framing of peer links. Frames must respect the size limit, and a written frame must read back unchanged.
 pub fn peer_frame(data: &[u8]) {
     let mut rest = data;
-    while let connection::Frame::Complete(payload) = connection::read_frame(rest, MAX_FRAME_BYTES) {
+    while let peer_frame::Frame::Complete(payload) = peer_frame::read_frame(rest, MAX_FRAME_BYTES) {
         assert!(payload.len() <= MAX_FRAME_BYTES);
-        rest = &rest[connection::framed_bytes(payload.len())..];
+        rest = &rest[peer_frame::framed_bytes(payload.len())..];
     }
     let mut out = Vec::new();
     let half = data.len() / 2;
-    connection::write_frame(&mut out, &[&data[..half], &data[half..]]);
+    peer_frame::write_frame(&mut out, &[&data[..half], &data[half..]]);
     assert_eq!(
-        connection::read_frame(&out, data.len()),
-        connection::Frame::Complete(data)
+        peer_frame::read_frame(&out, data.len()),
+        peer_frame::Frame::Complete(data)
     );
 }
 

@@ -19,7 +19,7 @@ pub mod hpack;
 pub mod request;
 mod round;
 
-use super::responder::Put;
+use super::body_buffer::Put;
 use libnghttp2_sys as ng;
 use round::Round;
 use std::ffi::{c_int, CStr};

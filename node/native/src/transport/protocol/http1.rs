@@ -8,7 +8,7 @@
 //! processed. An incomplete head is parsed again for each piece, which is acceptable because a head is small.
 
 use super::grpc;
-use crate::transport::queues::exchange::{HttpReply, HttpRequest};
+use super::http::{HttpReply, HttpRequest};
 use std::io::Write;
 
 /// Maximum number of header fields per request.

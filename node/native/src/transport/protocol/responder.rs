@@ -1,6 +1,7 @@
 //! The destinations of a response: an HTTP/2 session ([`Ops`]), or the single current response of an HTTP/1.1
 //! connection.
 
+use super::body_buffer::Put;
 use super::h2::{Header, Ops};
 use super::http1;
 use std::io::Write;
@@ -31,11 +32,6 @@ impl Wire for Ops {
     fn reset(&mut self, stream_id: i32, error_code: u32) {
         Ops::reset(self, stream_id, error_code);
     }
-}
-
-/// A destination for body bytes. `put` accepts as many bytes as fit, and returns their number.
-pub trait Put {
-    fn put(&mut self, bytes: &[u8]) -> usize;
 }
 
 /// A buffer for one piece of an HTTP/1.1 response body.

@@ -3,8 +3,9 @@
 //! Unary calls are grouped by method, as a list of ids and a list of messages. That form is the cheapest to build and
 //! to iterate over (docs/decisions/0002-batch-crossing.md). All other events form one ordered list of tuples.
 
-use crate::transport::clients::call_tracing::{Report, SlowCall};
-use crate::transport::queues::exchange::{Arena, Event, Inbox, Message, Metadata, UnaryGroup};
+use crate::transport::protocol::http::Metadata;
+use crate::transport::queues::inbox::{Event, Inbox, Report, SlowCall, UnaryGroup};
+use crate::transport::queues::message::{Arena, Message};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
 use pyo3::IntoPyObjectExt;

@@ -4,21 +4,29 @@
 //! Blocking operations (waiting, name resolution, joining a thread) run without the GIL.
 
 use super::batch::{kind, Batch};
-use crate::transport::clients::call_tracing::{Reporting, MAX_METHOD_ID};
+use crate::locks::lock;
+use crate::transport::clients::call_tracing::Reporting;
 use crate::transport::clients::calls::{Calls, Method};
+use crate::transport::clients::context::World;
 use crate::transport::clients::gateway::Gateway;
-use crate::transport::clients::requests::{headers_are_safe, World};
+use crate::transport::clients::requests::headers_are_safe;
 use crate::transport::net::failures::Failure;
 use crate::transport::net::stream::Listener;
 use crate::transport::net::timers::Wheel;
 use crate::transport::net::tls::{self, TlsConfig};
-use crate::transport::peers::connection::{framed_bytes, MAX_HELLO_BYTES};
+use crate::transport::peers::connection::MAX_HELLO_BYTES;
 use crate::transport::protocol::grpc;
-use crate::transport::queues::exchange::{
-    add, lock, Command, Config, Deferral, Health, HttpReply, Inbox, LinkGauge, ListenKind, Message,
-    Outbox, PeerTarget, Shared, TIMEOUT_PREFIX,
-};
+use crate::transport::protocol::http::HttpReply;
+use crate::transport::protocol::peer_frame::framed_bytes;
+use crate::transport::queues::call_stats::MAX_METHOD_ID;
+use crate::transport::queues::config::{Config, TIMEOUT_PREFIX};
+use crate::transport::queues::counters::add;
+use crate::transport::queues::exchange::{Deferral, Health, Shared};
+use crate::transport::queues::inbox::Inbox;
+use crate::transport::queues::link_status::LinkGauge;
 use crate::transport::queues::listener_scope::Scope;
+use crate::transport::queues::message::Message;
+use crate::transport::queues::outbox::{Command, ListenKind, Outbox, PeerTarget};
 use crate::transport::queues::stream_backlog::StreamGauge;
 use crate::transport::reactor::descriptors;
 use crate::transport::reactor::driver::{Choice, Driver};

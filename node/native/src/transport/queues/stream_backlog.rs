@@ -6,7 +6,7 @@
 //! for the others, however many they are. Each stream waits only for its own client, so a stalled client never blocks
 //! one that reads.
 
-use super::exchange::Config;
+use super::config::Config;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::sync::Arc;
 

@@ -7,8 +7,9 @@
 //! No counting is needed. The kernel gives a new socket the lowest free descriptor number, so a number in the reserved
 //! range shows that all lower ones are in use.
 
-use crate::transport::queues::exchange::{Config, ListenKind};
+use crate::transport::queues::config::Config;
 use crate::transport::queues::listener_scope::Scope;
+use crate::transport::queues::outbox::ListenKind;
 use rustix::process::{getrlimit, Resource};
 
 /// Returns whether a connection that received the descriptor `number` may stay open.

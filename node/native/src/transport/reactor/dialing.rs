@@ -15,16 +15,18 @@
 //!
 //! Only the first failed attempt in a row raises an event. Python polls for the latest error.
 
-use super::event_loop::{Conn, Reactor, Slot, FIRST_INBOUND};
-use crate::transport::clients::requests::World;
+use super::event_loop::{peer_context, Conn, Reactor, Slot, FIRST_INBOUND};
+use crate::locks::lock;
 use crate::transport::net::failures::{Reporter, Side};
 use crate::transport::net::socket::{self, Sock};
 use crate::transport::net::stream::Stream;
 use crate::transport::net::timers::Timer;
-use crate::transport::peers::connection::{Ending, Peer, USER_TIMEOUT};
-use crate::transport::queues::exchange::{
-    add, lock, Command, Config, Event, LinkGauge, PeerTarget,
-};
+use crate::transport::peers::connection::{Ending, Peer, PeerContext, USER_TIMEOUT};
+use crate::transport::queues::config::Config;
+use crate::transport::queues::counters::add;
+use crate::transport::queues::inbox::Event;
+use crate::transport::queues::link_status::LinkGauge;
+use crate::transport::queues::outbox::{Command, PeerTarget};
 use mio::net::TcpStream;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -274,7 +276,7 @@ impl Reactor {
             address,
             gauge,
             &target.hello,
-            &mut self.w,
+            &mut peer_context(&mut self.w),
         );
         entry.insert(Slot::new(Conn::Peer(Box::new(peer))));
         add(&self.w.shared.counters.peer_connects, 1);
@@ -288,7 +290,11 @@ impl Reactor {
         self.links.get(&link).and_then(|link| link.connection)
     }
 
-    pub(super) fn with_peer(&mut self, link: u64, run: impl FnOnce(&mut Peer, &mut World) -> bool) {
+    pub(super) fn with_peer(
+        &mut self,
+        link: u64,
+        run: impl FnOnce(&mut Peer, &mut PeerContext<'_>) -> bool,
+    ) {
         let Some(token) = self.peer_token(link) else {
             return;
         };
@@ -298,7 +304,7 @@ impl Reactor {
         let Conn::Peer(peer) = &mut slot.conn else {
             return;
         };
-        if run(peer, &mut self.w) {
+        if run(peer, &mut peer_context(&mut self.w)) {
             Self::mark_dirty(&mut self.dirty, token, slot);
         } else {
             self.close(token);

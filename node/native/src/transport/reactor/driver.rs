@@ -14,7 +14,9 @@
 //! I/O thread takes over. No socket waits much longer than that timeout.
 
 use super::event_loop::Reactor;
-use crate::transport::queues::exchange::{lock, Deferral, Health, Inbox, Shared};
+use crate::locks::lock;
+use crate::transport::queues::exchange::{Deferral, Health, Shared};
+use crate::transport::queues::inbox::Inbox;
 use std::io;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};

@@ -4,27 +4,22 @@
 //! input, and publishes it to Python immediately. Finally it executes Python's commands, fires timers and writes the
 //! output. All operations are non-blocking. Host names are resolved on separate threads.
 
-use super::descriptors;
 use super::dialing::Link;
+use crate::locks::lock;
 use crate::transport::clients::connection::{Client, Disposition};
-use crate::transport::clients::requests::{Server, World};
-use crate::transport::net::failures::{Reporter, Side};
-use crate::transport::net::socket::{self, Sock};
-use crate::transport::net::stream::{Listener, Stream};
+use crate::transport::clients::context::{Server, World};
+use crate::transport::net::stream::Listener;
 use crate::transport::net::timers::Timer;
-use crate::transport::peers::connection::{Peer, USER_TIMEOUT};
+use crate::transport::peers::connection::{Peer, PeerContext};
 use crate::transport::protocol::h2::Template;
 use crate::transport::protocol::responder::Wire;
-use crate::transport::queues::exchange::{
-    add, lock, sub, Arena, Command, Event, ListenKind, Outbox,
-};
+use crate::transport::queues::counters::{add, sub};
+use crate::transport::queues::inbox::Event;
+use crate::transport::queues::message::Arena;
+use crate::transport::queues::outbox::{Command, ListenKind, Outbox};
 use mio::{Events, Interest, Poll, Token};
-
 use std::collections::HashMap;
 use std::io::ErrorKind;
-use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,10 +30,6 @@ const FIRST_CONNECTION: usize = 1024;
 /// The first id of inbound links. The ids of outbound links, which the caller chooses, are lower.
 pub const FIRST_INBOUND: u64 = 1 << 32;
 const SCRATCH_BYTES: usize = 64 << 10;
-/// How long listeners pause after `accept` fails, for example when file descriptors run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Maximum number of connections that a listener accepts before other sockets are served.
-const ACCEPTS_PER_ROUND: usize = 1024;
 /// Bounds of the time between two keep-alive checks of all clients.
 const MIN_KEEPALIVE_PERIOD: Duration = Duration::from_millis(50);
 const MAX_KEEPALIVE_PERIOD: Duration = Duration::from_secs(10);
@@ -69,11 +60,11 @@ impl Slot {
 pub struct Reactor {
     poll: Poll,
     pub(super) w: World,
-    template: Arc<Template>,
+    pub(super) template: Arc<Template>,
     pub(super) conns: slab::Slab<Slot>,
-    listeners: Vec<(Listener, ListenKind)>,
+    pub(super) listeners: Vec<(Listener, ListenKind)>,
     /// A timer is pending that makes all listeners retry `accept`.
-    accept_due: bool,
+    pub(super) accept_due: bool,
     pub(super) links: HashMap<u64, Link>,
     pub(super) inbound: HashMap<u64, usize>,
     pub(super) dirty: Vec<usize>,
@@ -81,7 +72,7 @@ pub struct Reactor {
     again: Vec<usize>,
     scratch: Vec<u8>,
     pub(super) serial: u64,
-    next_inbound: u64,
+    pub(super) next_inbound: u64,
     pub(super) random: u64,
     draining: bool,
     done: bool,
@@ -225,7 +216,9 @@ impl Reactor {
             slot.again = false;
             let disposition = match &mut slot.conn {
                 Conn::Client(client) => client.read(&mut self.w, &mut self.scratch),
-                Conn::Peer(peer) => peer_disposition(peer.read(&mut self.w, &mut self.scratch)),
+                Conn::Peer(peer) => {
+                    peer_disposition(peer.read(&mut peer_context(&mut self.w), &mut self.scratch))
+                }
             };
             self.apply_disposition(token, disposition);
         }
@@ -257,10 +250,12 @@ impl Reactor {
                 if event.is_readable() {
                     peer.readable();
                 }
-                if event.is_writable() && !peer.writable(&mut self.w) {
+                if event.is_writable() && !peer.writable(&mut peer_context(&mut self.w)) {
                     disposition = Disposition::Close;
                 } else if event.is_readable() && !full {
-                    disposition = peer_disposition(peer.read(&mut self.w, &mut self.scratch));
+                    disposition = peer_disposition(
+                        peer.read(&mut peer_context(&mut self.w), &mut self.scratch),
+                    );
                 }
             }
         }
@@ -309,7 +304,7 @@ impl Reactor {
             slot.dirty = false;
             let disposition = match &mut slot.conn {
                 Conn::Client(client) => client.flush(&mut self.w),
-                Conn::Peer(peer) => match peer.flush(&mut self.w) {
+                Conn::Peer(peer) => match peer.flush(&mut peer_context(&mut self.w)) {
                     true => Disposition::Keep,
                     false => Disposition::Close,
                 },
@@ -323,91 +318,6 @@ impl Reactor {
 
     /// Accepts a listener's pending connections. Readiness is edge-triggered, so a retry is scheduled if this stops
     /// before the backlog is empty.
-    fn accept(&mut self, index: usize) {
-        for _ in 0..ACCEPTS_PER_ROUND {
-            let Some((listener, kind)) = self.listeners.get(index) else {
-                return;
-            };
-            match listener.accept() {
-                Ok((stream, remote)) => {
-                    let kind = kind.clone();
-                    self.accepted(stream, remote, kind);
-                }
-                Err(e)
-                    if matches!(
-                        e.kind(),
-                        ErrorKind::Interrupted | ErrorKind::ConnectionAborted
-                    ) => {}
-                Err(e) if e.kind() == ErrorKind::WouldBlock => return,
-                Err(_) => return self.accept_later(ACCEPT_PAUSE),
-            }
-        }
-        self.accept_later(Duration::ZERO);
-    }
-
-    /// Schedules a retry of `accept` after `pause`. All listeners share one timer, because timers would multiply if
-    /// each failing listener set its own.
-    fn accept_later(&mut self, pause: Duration) {
-        if !std::mem::replace(&mut self.accept_due, true) {
-            self.w.wheel.set(self.w.now + pause, Timer::Accept);
-        }
-    }
-
-    fn accepted(&mut self, stream: Stream, remote: Option<SocketAddr>, kind: ListenKind) {
-        let shared = self.w.shared.clone();
-        let clients = shared.counters.connections.load(Ordering::Relaxed);
-        let is_client = !matches!(kind, ListenKind::Peer(_));
-        if !descriptors::fits(&shared.config, &kind, stream.as_fd().as_raw_fd())
-            || (is_client && clients >= shared.config.max_connections as u64)
-        {
-            return add(&shared.counters.connections_rejected, 1); // dropping `stream` closes it
-        }
-        let (tls, scope) = match kind {
-            ListenKind::Client(scope, tls) => (tls, Some(scope)),
-            ListenKind::Peer(tls) => (tls, None),
-        };
-        if let Stream::Tcp(tcp) = &stream {
-            socket::tune(tcp, (!is_client).then_some(USER_TIMEOUT));
-        }
-        let or_plain = tls.as_ref().is_some_and(|tls| tls.or_plain);
-        let Ok(session) = tls.map(|tls| tls.accept()).transpose() else {
-            return add(&shared.counters.connection_errors, 1);
-        };
-        let mut sock = Sock::new(stream, session);
-        if or_plain {
-            sock.accept_plain();
-        }
-        let side = if is_client { Side::Client } else { Side::Peer };
-        sock.reporter = Some(Box::new(Reporter {
-            failures: shared.failures.clone(),
-            side,
-            remote,
-        }));
-        self.serial += 1;
-        let entry = self.conns.vacant_entry();
-        let token = entry.key();
-        let conn = match (scope, remote) {
-            (Some(scope), _) => {
-                add(&shared.counters.connections_accepted, 1);
-                let template = self.template.clone();
-                let mut client =
-                    Client::new(token, self.serial, sock, scope, template, &mut self.w);
-                client.state.remote = remote;
-                Conn::Client(Box::new(client))
-            }
-            (None, Some(remote)) => {
-                let link = self.next_inbound;
-                self.next_inbound += 1;
-                self.inbound.insert(link, token);
-                let peer = Peer::inbound(token, self.serial, link, sock, remote, &mut self.w);
-                Conn::Peer(Box::new(peer))
-            }
-            (None, None) => return, // peer listeners are always TCP
-        };
-        entry.insert(Slot::new(conn));
-        self.register(token);
-    }
-
     /// Registers a new connection with the poller, once, for edge-triggered events in both directions.
     pub(super) fn register(&mut self, token: usize) {
         let counters = &self.w.shared.counters;
@@ -633,7 +543,9 @@ impl Reactor {
                 };
                 let disposition = match &mut slot.conn {
                     Conn::Client(client) if client.serial == serial => client.timer(&mut self.w),
-                    Conn::Peer(peer) if peer.serial == serial && peer.timer(&self.w) => {
+                    Conn::Peer(peer)
+                        if peer.serial == serial && peer.timer(&peer_context(&mut self.w)) =>
+                    {
                         Disposition::Close
                     }
                     _ => Disposition::Keep,
@@ -665,5 +577,15 @@ fn peer_disposition(read: Option<bool>) -> Disposition {
         None => Disposition::Close,
         Some(true) => Disposition::Again,
         Some(false) => Disposition::Keep,
+    }
+}
+
+/// Borrows the part of the event loop's state that a peer connection uses.
+pub(super) fn peer_context(w: &mut World) -> PeerContext<'_> {
+    PeerContext {
+        shared: &w.shared,
+        inbox: &mut w.inbox,
+        wheel: &mut w.wheel,
+        now: w.now,
     }
 }

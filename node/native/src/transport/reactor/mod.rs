@@ -1,5 +1,6 @@
 //! The event loop, the choice of the thread that runs it, accepting and dialing, and the budget for partial requests.
 
+pub mod accepting;
 pub mod descriptors;
 pub mod dialing;
 pub mod driver;

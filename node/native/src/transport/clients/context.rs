@@ -1,0 +1,89 @@
+//! The state that the handling of a call needs: that of the event loop and that of the call's connection.
+
+use super::admission::Intake;
+use super::call_tracing::ConnectionTrace;
+use super::calls::{Calls, Method};
+use super::gateway::Gateway;
+use crate::transport::net::timers::Wheel;
+use crate::transport::queues::exchange::Shared;
+use crate::transport::queues::inbox::Inbox;
+use crate::transport::queues::listener_scope::Scope;
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicI64;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The reactor state that all connections share.
+pub struct World {
+    pub shared: Arc<Shared>,
+    pub methods: HashMap<Vec<u8>, Method>,
+    pub gateway: Option<Arc<Gateway>>,
+    pub calls: Calls,
+    pub inbox: Inbox,
+    pub wheel: Wheel,
+    pub now: Instant,
+    /// Number of reads in the current round from clients that are in a TLS handshake.
+    pub handshake_steps: usize,
+}
+
+/// The per-connection state that stream handling needs.
+pub struct ConnectionState {
+    pub token: usize,
+    pub scope: Scope,
+    /// The client has presented a certificate that was accepted.
+    pub is_authenticated: bool,
+    /// The common name of the client's certificate.
+    pub common_name: Option<Vec<u8>>,
+    /// The client's address. `None` on a Unix socket.
+    pub remote: Option<SocketAddr>,
+    pub(super) trace: ConnectionTrace,
+    /// Bytes of non-streaming responses that are still unsent.
+    pub queued: usize,
+    pub intake: Intake,
+    /// Slots of the calls that are open, in any order.
+    pub calls: Vec<u32>,
+    /// Close as soon as what is pending is written.
+    pub closing: bool,
+    /// A graceful GOAWAY has been sent. The final GOAWAY follows when the client acknowledges the accompanying ping.
+    pub draining: bool,
+    pub drained: bool,
+    pub(super) last_ping: Option<Instant>,
+    pub(super) ping_strikes: u32,
+    pub(super) sent_since_ping: bool,
+    pub(super) last_path: Vec<u8>,
+    pub(super) last_method: Option<Method>,
+    /// Bytes queued on all streaming calls of the connection.
+    pub(super) streams_queued: Arc<AtomicI64>,
+}
+
+impl ConnectionState {
+    pub fn new(token: usize, scope: Scope) -> Self {
+        ConnectionState {
+            token,
+            scope,
+            is_authenticated: false,
+            common_name: None,
+            remote: None,
+            trace: ConnectionTrace::default(),
+            queued: 0,
+            intake: Intake::default(),
+            calls: Vec::new(),
+            closing: false,
+            draining: false,
+            drained: false,
+            last_ping: None,
+            ping_strikes: 0,
+            sent_since_ping: false,
+            last_path: Vec::new(),
+            last_method: None,
+            streams_queued: Arc::default(),
+        }
+    }
+}
+
+/// Handles the calls of one connection. The other files in this directory add its methods.
+pub struct Server<'a> {
+    pub w: &'a mut World,
+    pub c: &'a mut ConnectionState,
+}

@@ -1,0 +1,116 @@
+//! Accepts the connections of clients and peers.
+
+use super::descriptors;
+use super::event_loop::{peer_context, Conn, Reactor, Slot};
+use crate::transport::clients::connection::Client;
+use crate::transport::net::failures::{Reporter, Side};
+use crate::transport::net::socket::{self, Sock};
+use crate::transport::net::stream::Stream;
+use crate::transport::net::timers::Timer;
+use crate::transport::peers::connection::{Peer, USER_TIMEOUT};
+use crate::transport::queues::counters::add;
+use crate::transport::queues::outbox::ListenKind;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, AsRawFd};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How long listeners pause after `accept` fails, for example when file descriptors run out.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum number of connections that a listener accepts before other sockets are served.
+const ACCEPTS_PER_ROUND: usize = 1024;
+
+impl Reactor {
+    pub(super) fn accept(&mut self, index: usize) {
+        for _ in 0..ACCEPTS_PER_ROUND {
+            let Some((listener, kind)) = self.listeners.get(index) else {
+                return;
+            };
+            match listener.accept() {
+                Ok((stream, remote)) => {
+                    let kind = kind.clone();
+                    self.accepted(stream, remote, kind);
+                }
+                Err(e)
+                    if matches!(
+                        e.kind(),
+                        ErrorKind::Interrupted | ErrorKind::ConnectionAborted
+                    ) => {}
+                Err(e) if e.kind() == ErrorKind::WouldBlock => return,
+                Err(_) => return self.accept_later(ACCEPT_PAUSE),
+            }
+        }
+        self.accept_later(Duration::ZERO);
+    }
+
+    /// Schedules a retry of `accept` after `pause`. All listeners share one timer, because timers would multiply if
+    /// each failing listener set its own.
+    fn accept_later(&mut self, pause: Duration) {
+        if !std::mem::replace(&mut self.accept_due, true) {
+            self.w.wheel.set(self.w.now + pause, Timer::Accept);
+        }
+    }
+
+    fn accepted(&mut self, stream: Stream, remote: Option<SocketAddr>, kind: ListenKind) {
+        let shared = self.w.shared.clone();
+        let clients = shared.counters.connections.load(Ordering::Relaxed);
+        let is_client = !matches!(kind, ListenKind::Peer(_));
+        if !descriptors::fits(&shared.config, &kind, stream.as_fd().as_raw_fd())
+            || (is_client && clients >= shared.config.max_connections as u64)
+        {
+            return add(&shared.counters.connections_rejected, 1); // dropping `stream` closes it
+        }
+        let (tls, scope) = match kind {
+            ListenKind::Client(scope, tls) => (tls, Some(scope)),
+            ListenKind::Peer(tls) => (tls, None),
+        };
+        if let Stream::Tcp(tcp) = &stream {
+            socket::tune(tcp, (!is_client).then_some(USER_TIMEOUT));
+        }
+        let or_plain = tls.as_ref().is_some_and(|tls| tls.or_plain);
+        let Ok(session) = tls.map(|tls| tls.accept()).transpose() else {
+            return add(&shared.counters.connection_errors, 1);
+        };
+        let mut sock = Sock::new(stream, session);
+        if or_plain {
+            sock.accept_plain();
+        }
+        let side = if is_client { Side::Client } else { Side::Peer };
+        sock.reporter = Some(Box::new(Reporter {
+            failures: shared.failures.clone(),
+            side,
+            remote,
+        }));
+        self.serial += 1;
+        let entry = self.conns.vacant_entry();
+        let token = entry.key();
+        let conn = match (scope, remote) {
+            (Some(scope), _) => {
+                add(&shared.counters.connections_accepted, 1);
+                let template = self.template.clone();
+                let mut client =
+                    Client::new(token, self.serial, sock, scope, template, &mut self.w);
+                client.state.remote = remote;
+                Conn::Client(Box::new(client))
+            }
+            (None, Some(remote)) => {
+                let link = self.next_inbound;
+                self.next_inbound += 1;
+                self.inbound.insert(link, token);
+                let peer = Peer::inbound(
+                    token,
+                    self.serial,
+                    link,
+                    sock,
+                    remote,
+                    &mut peer_context(&mut self.w),
+                );
+                Conn::Peer(Box::new(peer))
+            }
+            (None, None) => return, // peer listeners are always TCP
+        };
+        entry.insert(Slot::new(conn));
+        self.register(token);
+    }
+}
