@@ -8,7 +8,7 @@
 //! the decoder's table. Such a block is skipped at the start of a response, and repeated trailers of that kind reuse
 //! the status decoded earlier.
 
-use crate::transport::net::socket::{Got, Sock};
+use crate::transport::net::socket::{ReadOutcome, Socket};
 use crate::transport::protocol::h2::hpack::Inflater;
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, ErrorKind};
@@ -73,7 +73,7 @@ struct Held {
 }
 
 pub struct Connection {
-    pub sock: Sock,
+    pub socket: Socket,
     secure: bool,
     authority: String,
     /// The auth token to send with each call, for servers that require one.
@@ -106,14 +106,14 @@ pub struct Connection {
 
 impl Connection {
     pub fn new(
-        sock: Sock,
+        socket: Socket,
         secure: bool,
         authority: &str,
         token: Option<&str>,
         paths: &[String],
     ) -> Self {
         let mut connection = Connection {
-            sock,
+            socket,
             secure,
             authority: authority.to_owned(),
             token: token.map(str::to_owned),
@@ -136,7 +136,7 @@ impl Connection {
             established: false,
             going_away: false,
         };
-        connection.sock.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
+        connection.socket.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         let mut settings = SETTING_INITIAL_WINDOW_SIZE.to_be_bytes().to_vec();
         settings.extend_from_slice(&WINDOW_MAX_BYTES.to_be_bytes());
         connection.send_frame(FRAME_SETTINGS, 0, 0, &settings);
@@ -156,7 +156,7 @@ impl Connection {
     fn send_frame(&mut self, kind: u8, flags: u8, stream_id: u32, payload: &[u8]) {
         self.begin_frame(kind, flags, stream_id, payload.len());
         self.frame.extend_from_slice(payload);
-        self.sock.send(&self.frame);
+        self.socket.send(&self.frame);
     }
 
     /// Returns the HPACK indexed-field byte for the table entry with the insertion number `at`.
@@ -237,7 +237,7 @@ impl Connection {
             self.frame
                 .extend_from_slice(&(message.len() as u32).to_be_bytes());
             self.frame.extend_from_slice(message);
-            self.sock.send(&self.frame);
+            self.socket.send(&self.frame);
             self.send_window -= length as i64;
         } else {
             self.hold(stream_id, prefixed(message), true);
@@ -307,15 +307,15 @@ impl Connection {
     pub fn receive(&mut self, scratch: &mut [u8], to: &mut impl Receiver) -> io::Result<bool> {
         let mut taken = 0;
         while taken < READ_BUDGET_BYTES {
-            match self.sock.read(scratch)? {
-                Got::Nothing => return Ok(false),
-                Got::End => {
+            match self.socket.read(scratch)? {
+                ReadOutcome::Nothing => return Ok(false),
+                ReadOutcome::End => {
                     return Err(io::Error::new(
                         ErrorKind::UnexpectedEof,
                         "closed by the server",
                     ))
                 }
-                Got::Bytes(n) => {
+                ReadOutcome::Bytes(n) => {
                     taken += n;
                     self.parse(&scratch[..n], to)?;
                 }

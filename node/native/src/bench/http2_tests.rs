@@ -29,7 +29,7 @@ fn connection(authority: &str) -> (std::net::TcpListener, Connection) {
     let tcp = mio::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let paths = ["/a/B".to_owned(), "/c/D".to_owned()];
     let connection = Connection::new(
-        Sock::new(Stream::Tcp(tcp), None),
+        Socket::new(Stream::Tcp(tcp), None),
         false,
         authority,
         None,
@@ -125,9 +125,9 @@ fn trailers_end_a_call_with_their_status_however_the_bytes_are_cut() {
 fn a_body_larger_than_the_window_goes_out_as_the_server_allows() {
     let (_listener, mut connection) = connection("a:1");
     let mut seen = Seen::default();
-    let before = connection.sock.pending();
+    let before = connection.socket.pending();
     connection.request(0, &vec![7; 200_000]);
-    let sent = connection.sock.pending() - before;
+    let sent = connection.socket.pending() - before;
     assert!(
         (65_535..67_000).contains(&sent),
         "{sent}: one window and its frames"
@@ -137,14 +137,14 @@ fn a_body_larger_than_the_window_goes_out_as_the_server_allows() {
         .parse(&frame(FRAME_WINDOW_UPDATE, 0, 0, &window), &mut seen)
         .unwrap();
     assert_eq!(
-        connection.sock.pending() - before,
+        connection.socket.pending() - before,
         sent,
         "the stream's own window is full"
     );
     connection
         .parse(&frame(FRAME_WINDOW_UPDATE, 0, 1, &window), &mut seen)
         .unwrap();
-    assert!(connection.sock.pending() - before > 200_000);
+    assert!(connection.socket.pending() - before > 200_000);
     assert!(connection.held.is_empty());
 }
 

@@ -12,7 +12,7 @@ use crate::bench::clients::{Client, Clients, KEPT_ANSWER_BYTES};
 use crate::bench::http2::{self, status, Connection};
 use crate::bench::plan::{Operation, Plan};
 use crate::bench::stats::{End, Phase, Shared, Stats};
-use crate::transport::net::socket::{self, Sock};
+use crate::transport::net::socket::{self, Socket};
 use crate::transport::net::stream;
 use crate::transport::net::tls::ClientTls;
 use mio::net::TcpStream;
@@ -201,8 +201,8 @@ impl Load {
                     Token(link) => {
                         self.mark_dirty(link);
                         if let Some(connection) = &mut self.links[link].connection {
-                            connection.sock.readable |= event.is_readable();
-                            connection.sock.hung_up |= event.is_read_closed();
+                            connection.socket.readable |= event.is_readable();
+                            connection.socket.hung_up |= event.is_read_closed();
                             if event.is_readable() || event.is_read_closed() {
                                 ready.push(link);
                             }
@@ -462,7 +462,7 @@ impl Load {
             let Some(connection) = &mut self.links[at].connection else {
                 continue;
             };
-            if let Err(error) = connection.sock.flush() {
+            if let Err(error) = connection.socket.flush() {
                 self.on_connection_lost(at, Some(&error), stats);
             }
         }
@@ -568,7 +568,7 @@ impl Load {
         let _ = self
             .poll
             .registry()
-            .deregister(connection.sock.stream.source());
+            .deregister(connection.socket.stream.source());
         stats.connected -= u64::from(connection.established);
         link.retry_at = Instant::now() + link.retry_after;
         link.retry_after = (link.retry_after * 2).min(RECONNECT_MAX);
@@ -642,9 +642,9 @@ impl Load {
         let both = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut tcp, Token(at), both)?;
         let secure = tls.is_some();
-        let sock = Sock::new(stream::Stream::Tcp(tcp), tls);
+        let socket = Socket::new(stream::Stream::Tcp(tcp), tls);
         let connection = Connection::new(
-            sock,
+            socket,
             secure,
             &endpoint.authority,
             self.plan.token.as_deref(),

@@ -4,7 +4,7 @@
 //! engine can therefore detect a slow call without any work in Python for the calls that are not slow. Such a call
 //! costs a copy of the start of its request and a comparison of two times.
 
-use super::context::{ConnectionState, Server};
+use super::context::{CallHandler, ConnectionState};
 use crate::transport::protocol::grpc;
 use crate::transport::protocol::http::Metadata;
 use crate::transport::queues::config::CLIENT;
@@ -105,23 +105,23 @@ fn monotonic_seconds(at: Instant) -> f64 {
     now.tv_sec as f64 + now.tv_nsec as f64 / 1e9 - at.elapsed().as_secs_f64()
 }
 
-impl Server<'_> {
+impl CallHandler<'_> {
     /// Starts the trace of a call that is about to be queued for Python, and adds [`CLIENT`] to its `metadata` if the
     /// method asks for that. The request of a unary call must still be in its receive buffer.
     pub(super) fn begin_trace(&mut self, slot: usize, metadata: &mut Metadata) {
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         let Some(method) = call.method else {
             return;
         };
         let reporting = method.reporting;
         if reporting.with_client {
-            let capture = &self.w.shared.config.capture;
+            let capture = &self.context.shared.config.capture;
             if let Some(at) = capture.iter().position(|name| name == CLIENT) {
                 let all = metadata.get_or_insert_with(|| vec![None; capture.len()].into());
-                all[at] = Some(client_of(self.c));
+                all[at] = Some(client_of(self.connection));
             }
         }
-        call.trace.began = Some(self.w.now);
+        call.trace.began = Some(self.context.now);
         if reporting.slow_micros == 0 {
             return;
         }
@@ -132,7 +132,7 @@ impl Server<'_> {
             call.trace.keep_request(message);
         }
         if metadata.is_some() {
-            let latest = &mut self.c.trace.metadata;
+            let latest = &mut self.connection.trace.metadata;
             if latest.as_deref() != Some(metadata) {
                 *latest = Some(Arc::new(metadata.clone()));
             }
@@ -144,12 +144,15 @@ impl Server<'_> {
     /// invocation for a call has an effect. `response` is the whole response of a unary call, or empty.
     #[inline]
     pub(super) fn end_trace(&mut self, slot: usize, status: u32, text: &str, response: &[u8]) {
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         let (Some(began), Some(method)) = (call.trace.began.take(), call.method) else {
             return;
         };
-        let duration = self.w.now.duration_since(began);
-        self.w.shared.statuses.count(method.id, status, duration);
+        let duration = self.context.now.duration_since(began);
+        self.context
+            .shared
+            .call_stats
+            .count(method.id, status, duration);
         let limit = Duration::from_micros(method.reporting.slow_micros.into());
         let is_slow = !limit.is_zero() && duration >= limit;
         if !is_slow && !method.reporting.every_end {
@@ -158,7 +161,7 @@ impl Server<'_> {
         let slow = is_slow.then(|| self.slow_call(slot, method.id, began));
         let slow = slow.flatten();
         if slow.is_some() || method.reporting.every_end {
-            let call = self.w.calls.get(slot);
+            let call = self.context.calls.get(slot);
             let report = Report {
                 call: call.id,
                 method: method.id,
@@ -168,27 +171,27 @@ impl Server<'_> {
                 response_head: response[..response.len().min(RESPONSE_HEAD_BYTES)].to_vec(),
                 slow,
             };
-            self.w.inbox.push(Event::CallEnded(Box::new(report)));
+            self.context.inbox.push(Event::CallEnded(Box::new(report)));
         }
     }
 
     /// Counts a slow call. Returns its details unless the rate limit suppresses them.
     #[cold]
     fn slow_call(&mut self, slot: usize, method: u32, began: Instant) -> Option<SlowCall> {
-        let slow_calls = &self.w.shared.counters.slow_calls;
+        let slow_calls = &self.context.shared.counters.slow_calls;
         add(slow_calls, 1);
-        if !self.c.trace.may_report(method, self.w.now) {
+        if !self.connection.trace.may_report(method, self.context.now) {
             return None;
         }
-        let trace = &self.w.calls.get(slot).trace;
+        let trace = &self.context.calls.get(slot).trace;
         let began_at = monotonic_seconds(began);
         Some(SlowCall {
-            client: client_of(self.c),
+            client: client_of(self.connection),
             metadata: trace.metadata.as_deref().cloned().flatten(),
             request_head: trace.request_head.clone(),
             request_bytes: trace.request_bytes,
             began_at,
-            ended_at: began_at + self.w.now.duration_since(began).as_secs_f64(),
+            ended_at: began_at + self.context.now.duration_since(began).as_secs_f64(),
             slow_calls: slow_calls.load(Ordering::Relaxed),
         })
     }

@@ -9,7 +9,7 @@ use super::progress::Progress;
 use crate::transport::protocol::h2::request::RequestCheck;
 use crate::transport::protocol::http::{HttpRequest, Metadata};
 use crate::transport::queues::call_id::{slot_of, ID_LIMIT, MAX_SLOTS, SLOT_BITS};
-use crate::transport::queues::stream_backlog::StreamGauge;
+use crate::transport::queues::stream_backlog::StreamBacklog;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -92,7 +92,7 @@ pub struct Call {
     pub announced: bool,
     /// The outcome is decided, by a reply or by the engine. No cancellation is reported after that.
     pub finished: bool,
-    pub gauge: Option<Arc<StreamGauge>>,
+    pub backlog: Option<Arc<StreamBacklog>>,
     /// Set for a JSON gateway call. Converts the protobuf in the send buffer to JSON as it is sent.
     pub json: Option<Box<JsonAnswer>>,
     pub trace: Trace,
@@ -104,19 +104,19 @@ impl Call {
     }
 
     /// Switches a unary call to a streaming response. Returns false unless it is a unary call that awaits its response.
-    pub fn answer_in_parts(&mut self, gauge: Arc<StreamGauge>) -> bool {
+    pub fn answer_in_parts(&mut self, backlog: Arc<StreamBacklog>) -> bool {
         let waits = self.announced && !self.finished && matches!(self.kind, Kind::Unary);
         if waits {
             self.kind = Kind::Stream;
-            self.gauge = Some(gauge);
+            self.backlog = Some(backlog);
         }
         waits
     }
 
     /// Returns the unsent bytes of a response that was queued in one piece. Returns 0 for a streaming response, which
-    /// its gauge accounts for.
+    /// its backlog accounts for.
     pub fn unsent_answer(&self) -> u64 {
-        match self.gauge {
+        match self.backlog {
             Some(_) => 0,
             None => self.queued() as u64,
         }

@@ -3,17 +3,17 @@
 //! All methods run within a reactor round and never block. An `Err` or `Disposition::Close` means only that the connection
 //! must be closed and its open calls reported as cancelled.
 
-use super::context::{ConnectionState, Server, World};
+use super::context::{CallHandler, ConnectionState, LoopContext};
 use super::gateway;
 use super::progress::Progress;
 use super::requests::GOAWAY_NOTICE;
-use crate::transport::net::socket::{Got, Sock};
+use crate::transport::net::socket::{ReadOutcome, Socket};
 use crate::transport::net::timers::Timer;
 use crate::transport::protocol::grpc::status;
 use crate::transport::protocol::h2::{code, Body, Session, Template};
 use crate::transport::protocol::http::{HttpReply, HttpRequest};
 use crate::transport::protocol::http1::{self, Limits, Parsed, Reading};
-use crate::transport::protocol::responder::{self, Wire};
+use crate::transport::protocol::responder::{self, Responder};
 use crate::transport::queues::counters::add;
 use crate::transport::queues::listener_scope::Scope;
 use std::sync::Arc;
@@ -69,8 +69,8 @@ struct Http1 {
     progress: Progress,
     /// Slot of the request that is being answered.
     call: Option<usize>,
-    answer: responder::Answer,
-    piece: responder::Piece,
+    answer: responder::Http1Response,
+    piece: responder::BodyPiece,
     /// "100 Continue" was sent for the request in `buf`.
     continued: bool,
 }
@@ -95,7 +95,7 @@ pub struct Client {
     pub flush_due: bool,
     /// The bytes of this connection that the total of partial requests includes.
     pub counted_bytes: usize,
-    sock: Sock,
+    socket: Socket,
     protocol: Protocol,
     template: Arc<Template>,
     /// The time at which the connection is closed unless it makes progress.
@@ -115,76 +115,76 @@ impl Client {
     pub fn new(
         token: usize,
         serial: u64,
-        sock: Sock,
+        socket: Socket,
         scope: Scope,
         template: Arc<Template>,
-        w: &mut World,
+        context: &mut LoopContext,
     ) -> Self {
         let mut client = Client {
             serial,
             state: ConnectionState::new(token, scope),
             flush_due: false,
             counted_bytes: 0,
-            sock,
+            socket,
             protocol: Protocol::Sniffing(Vec::new()),
             template,
             deadline: None,
             read_paused: false,
             lingering: false,
-            last_read_at: w.now,
+            last_read_at: context.now,
             pinged_at: None,
         };
-        client.set_deadline(w, Some(w.shared.config.handshake_timeout));
+        client.set_deadline(context, Some(context.shared.config.handshake_timeout));
         client
     }
 
     pub fn source(&mut self) -> &mut dyn mio::event::Source {
-        self.sock.stream.source()
+        self.socket.stream.source()
     }
 
-    fn set_deadline(&mut self, w: &mut World, after: Option<Duration>) {
-        self.deadline = after.and_then(|after| w.now.checked_add(after));
+    fn set_deadline(&mut self, context: &mut LoopContext, after: Option<Duration>) {
+        self.deadline = after.and_then(|after| context.now.checked_add(after));
         if let Some(at) = self.deadline {
             let (token, serial) = (self.state.token, self.serial);
-            w.wheel.set(at, Timer::Connection { token, serial });
+            context.timers.set(at, Timer::Connection { token, serial });
         }
     }
 
     /// Handles an expired timer of this connection: sends the final GOAWAY of a drain, or closes the connection after
     /// its deadline.
-    pub fn timer(&mut self, w: &mut World) -> Disposition {
+    pub fn timer(&mut self, context: &mut LoopContext) -> Disposition {
         if self.state.draining && !self.state.drained && !self.lingering {
             if let Protocol::Http2(session) = &mut self.protocol {
                 self.state.drained = true;
                 session.ops().goaway(code::NO_ERROR, b"");
-                return self.flush(w);
+                return self.flush(context);
             }
         }
         match self.deadline {
-            Some(at) if at <= w.now => Disposition::Close,
+            Some(at) if at <= context.now => Disposition::Close,
             _ => Disposition::Keep,
         }
     }
 
     /// Pings a silent HTTP/2 client, and closes the connection if the client does not respond in time.
-    pub fn keep_alive(&mut self, w: &mut World) -> Disposition {
+    pub fn keep_alive(&mut self, context: &mut LoopContext) -> Disposition {
         let Protocol::Http2(session) = &mut self.protocol else {
             return Disposition::Keep;
         };
-        let config = &w.shared.config;
+        let config = &context.shared.config;
         // While the inbox is full, the response may be waiting unread in the socket.
-        let is_unread = self.sock.readable && !self.read_paused;
+        let is_unread = self.socket.readable && !self.read_paused;
         let is_notice_pending = self.state.draining && !self.state.drained;
         match self.pinged_at {
             _ if is_unread || is_notice_pending || self.lingering => Disposition::Keep,
-            Some(at) if w.now.duration_since(at) >= config.keepalive_timeout => {
-                add(&w.shared.counters.keepalive_timeouts, 1);
+            Some(at) if context.now.duration_since(at) >= config.keepalive_timeout => {
+                add(&context.shared.counters.keepalive_timeouts, 1);
                 Disposition::Close
             }
-            None if w.now.duration_since(self.last_read_at) >= config.keepalive_interval => {
-                self.pinged_at = Some(w.now);
+            None if context.now.duration_since(self.last_read_at) >= config.keepalive_interval => {
+                self.pinged_at = Some(context.now);
                 session.ops().ping();
-                self.flush(w)
+                self.flush(context)
             }
             _ => Disposition::Keep,
         }
@@ -202,60 +202,60 @@ impl Client {
     }
 
     pub fn hung_up(&mut self) {
-        self.sock.hung_up = true;
+        self.socket.hung_up = true;
     }
 
     /// Records a readable event. The event is edge-triggered, so it must be recorded even while reading is paused.
     pub fn readable(&mut self) {
-        self.sock.readable = true;
+        self.socket.readable = true;
     }
 
     /// Reads the available data, up to the read budget, and writes any resulting output.
-    pub fn read(&mut self, w: &mut World, scratch: &mut [u8]) -> Disposition {
-        if self.sock.is_handshaking() {
-            if w.handshake_steps == MAX_HANDSHAKE_STEPS_PER_ROUND {
-                add(&w.shared.counters.handshakes_deferred, 1);
+    pub fn read(&mut self, context: &mut LoopContext, scratch: &mut [u8]) -> Disposition {
+        if self.socket.is_handshaking() {
+            if context.handshake_steps == MAX_HANDSHAKE_STEPS_PER_ROUND {
+                add(&context.shared.counters.handshakes_deferred, 1);
                 return Disposition::Again;
             }
-            w.handshake_steps += 1;
+            context.handshake_steps += 1;
         }
         let mut budget = READ_BUDGET_BYTES;
         let mut end = false;
         while budget > 0 && (self.lingering || !self.state.closing) {
-            if self.has_response_backlog(w) {
+            if self.has_response_backlog(context) {
                 self.read_paused = true;
                 // A client that has hung up never reads its response, and its EOF is behind the unread data.
-                end = self.sock.hung_up && matches!(self.protocol, Protocol::Http1(_));
+                end = self.socket.hung_up && matches!(self.protocol, Protocol::Http1(_));
                 break;
             }
-            match self.sock.read(scratch) {
-                Ok(Got::Bytes(n)) if self.lingering => budget = budget.saturating_sub(n),
-                Ok(Got::Bytes(n)) => {
-                    (self.last_read_at, self.pinged_at) = (w.now, None);
-                    add(&w.shared.counters.client_bytes_in, n as u64);
+            match self.socket.read(scratch) {
+                Ok(ReadOutcome::Bytes(n)) if self.lingering => budget = budget.saturating_sub(n),
+                Ok(ReadOutcome::Bytes(n)) => {
+                    (self.last_read_at, self.pinged_at) = (context.now, None);
+                    add(&context.shared.counters.client_bytes_in, n as u64);
                     budget = budget.saturating_sub(n);
-                    if !self.feed(w, &scratch[..n]) {
+                    if !self.feed(context, &scratch[..n]) {
                         self.state.closing = true;
                     }
-                    if std::mem::take(&mut self.state.intake.is_asked) {
+                    if std::mem::take(&mut self.state.admission.is_asked) {
                         budget = 0;
                     }
                     if matches!(self.protocol, Protocol::Http2(_)) {
-                        add(&w.shared.counters.http2_bytes_in, n as u64);
+                        add(&context.shared.counters.http2_bytes_in, n as u64);
                     }
                 }
-                Ok(Got::Nothing) => break,
-                Ok(Got::End) => {
+                Ok(ReadOutcome::Nothing) => break,
+                Ok(ReadOutcome::End) => {
                     end = true;
                     break;
                 }
                 Err(_) => {
-                    let _ = self.sock.flush(); // a TLS alert may report the cause
+                    let _ = self.socket.flush(); // a TLS alert may report the cause
                     return Disposition::Close;
                 }
             }
         }
-        match self.flush(w) {
+        match self.flush(context) {
             Disposition::Keep if end => Disposition::Close,
             Disposition::Keep if budget == 0 => Disposition::Again,
             disposition => disposition,
@@ -266,14 +266,14 @@ impl Client {
     ///
     /// HTTP/2 response bodies are bounded elsewhere and must not count here. Some of them wait for a WINDOW_UPDATE
     /// frame from the client, which has to be read.
-    fn has_response_backlog(&self, w: &World) -> bool {
+    fn has_response_backlog(&self, context: &LoopContext) -> bool {
         match &self.protocol {
             Protocol::Sniffing(_) => false,
             Protocol::Http2(session) => {
-                self.sock.pending() > 0 && session.waiting_frames() > MAX_WAITING_FRAMES
+                self.socket.pending() > 0 && session.waiting_frames() > MAX_WAITING_FRAMES
             }
             Protocol::Http1(http1) => {
-                let config = &w.shared.config;
+                let config = &context.shared.config;
                 let whole_request = config.max_header_bytes + config.max_http_body_bytes;
                 http1.call.is_some() && http1.buf.len() - http1.done > whole_request
             }
@@ -282,57 +282,59 @@ impl Client {
 
     /// Processes bytes from the client. Returns false if the connection must be closed once its pending output is
     /// written.
-    fn feed(&mut self, w: &mut World, bytes: &[u8]) -> bool {
+    fn feed(&mut self, context: &mut LoopContext, bytes: &[u8]) -> bool {
         match &mut self.protocol {
             Protocol::Sniffing(seen) => {
                 seen.extend_from_slice(bytes);
                 let seen = std::mem::take(seen);
-                self.decide(w, seen)
+                self.decide(context, seen)
             }
             Protocol::Http2(session) => {
-                let mut server = Server {
-                    w,
-                    c: &mut self.state,
+                let mut server = CallHandler {
+                    context,
+                    connection: &mut self.state,
                 };
                 let received = session.receive(bytes, &mut server);
                 if let Err(error) = &received {
-                    add(&w.shared.counters.connection_errors, 1);
-                    self.sock.report(format!("http2: {error}"));
+                    add(&context.shared.counters.connection_errors, 1);
+                    self.socket.report(format!("http2: {error}"));
                 }
                 received.is_ok()
             }
             Protocol::Http1(http1) => {
-                http1.progress.advance(w.now, http1.buf.len(), bytes.len());
+                http1
+                    .progress
+                    .advance(context.now, http1.buf.len(), bytes.len());
                 http1.buf.extend_from_slice(bytes);
-                self.next_request(w)
+                self.next_request(context)
             }
         }
     }
 
-    fn decide(&mut self, w: &mut World, seen: Vec<u8>) -> bool {
+    fn decide(&mut self, context: &mut LoopContext, seen: Vec<u8>) -> bool {
         let common = seen.len().min(PREFACE.len());
         let is_http2 = !self.state.scope.is_monitoring()
-            && (self.sock.alpn_is_h2() || seen[..common] == PREFACE[..common]);
-        if is_http2 && common < PREFACE.len() && !self.sock.alpn_is_h2() {
+            && (self.socket.alpn_is_h2() || seen[..common] == PREFACE[..common]);
+        if is_http2 && common < PREFACE.len() && !self.socket.alpn_is_h2() {
             self.protocol = Protocol::Sniffing(seen);
             return true;
         }
-        self.state.is_authenticated = self.sock.is_authenticated();
+        self.state.is_authenticated = self.socket.is_authenticated();
         if is_http2 {
-            self.set_deadline(w, None);
-            self.state.common_name = self.sock.common_name();
+            self.set_deadline(context, None);
+            self.state.common_name = self.socket.common_name();
             self.protocol = Protocol::Http2(Box::new(Session::server(&self.template)));
         } else {
-            self.set_deadline(w, Some(w.shared.config.handshake_timeout));
+            self.set_deadline(context, Some(context.shared.config.handshake_timeout));
             self.protocol = Protocol::Http1(Http1::default());
         }
-        self.feed(w, &seen)
+        self.feed(context, &seen)
     }
 
     /// Parses the next HTTP/1.1 request from the buffer, unless one is in progress. Returns false if the connection
     /// must be closed.
-    fn next_request(&mut self, w: &mut World) -> bool {
-        let shared = w.shared.clone();
+    fn next_request(&mut self, context: &mut LoopContext) -> bool {
+        let shared = context.shared.clone();
         let config = &shared.config;
         let Protocol::Http1(http1) = &mut self.protocol else {
             return true;
@@ -341,7 +343,7 @@ impl Client {
             return true;
         }
         if http1.buf.is_empty() {
-            self.set_deadline(w, Some(config.idle_http1_timeout));
+            self.set_deadline(context, Some(config.idle_http1_timeout));
             return true;
         }
         let mut request = Box::<HttpRequest>::default();
@@ -355,20 +357,20 @@ impl Client {
             Parsed::Incomplete => {}
             Parsed::WantsContinue if !http1.continued => {
                 http1.continued = true;
-                self.sock.send(b"HTTP/1.1 100 Continue\r\n\r\n");
+                self.socket.send(b"HTTP/1.1 100 Continue\r\n\r\n");
             }
             Parsed::WantsContinue => {}
             Parsed::Bad(status) => {
                 add(&shared.counters.calls_rejected, 1);
-                let server = Server {
-                    w,
-                    c: &mut self.state,
+                let server = CallHandler {
+                    context,
+                    connection: &mut self.state,
                 };
                 let is_json = server.gateway(http1::target(buf)).is_some();
-                self.sock
+                self.socket
                     .report(format!("http: {status} {}", http1::reason(status)));
                 let reply = refusal(status, is_json);
-                self.sock.send(&http1::response(&reply, false, false));
+                self.socket.send(&http1::response(&reply, false, false));
                 return false;
             }
             Parsed::Request {
@@ -378,13 +380,13 @@ impl Client {
                 http1.take(consumed);
                 http1.answer.expect(keep_alive, request.takes_chunks);
                 http1.continued = false;
-                let mut server = Server {
-                    w,
-                    c: &mut self.state,
+                let mut server = CallHandler {
+                    context,
+                    connection: &mut self.state,
                 };
                 let Some(slot) = server.open(0) else {
                     let reply = refusal(503, server.gateway(&request.path).is_some());
-                    self.sock.send(&http1::response(&reply, false, false));
+                    self.socket.send(&http1::response(&reply, false, false));
                     return false;
                 };
                 http1.call = Some(slot);
@@ -397,19 +399,23 @@ impl Client {
         // The timeout for receiving a request starts with its first byte.
         if self
             .deadline
-            .is_none_or(|at| at > w.now + config.handshake_timeout)
+            .is_none_or(|at| at > context.now + config.handshake_timeout)
         {
-            self.set_deadline(w, Some(config.handshake_timeout));
+            self.set_deadline(context, Some(config.handshake_timeout));
         }
         true
     }
 
     /// Runs an operation on a call of this connection. The caller must flush the connection afterwards.
-    pub fn with_call(&mut self, w: &mut World, run: impl FnOnce(&mut Server<'_>, &mut dyn Wire)) {
+    pub fn with_call(
+        &mut self,
+        context: &mut LoopContext,
+        run: impl FnOnce(&mut CallHandler<'_>, &mut dyn Responder),
+    ) {
         let is_draining = self.state.draining;
-        let mut server = Server {
-            w,
-            c: &mut self.state,
+        let mut server = CallHandler {
+            context,
+            connection: &mut self.state,
         };
         match &mut self.protocol {
             Protocol::Http2(session) => run(&mut server, session.ops()),
@@ -425,7 +431,7 @@ impl Client {
     ///
     /// Completes at most `requests` requests, and decrements that budget. Returns false if more output is ready to be
     /// queued.
-    fn answer(&mut self, w: &mut World, requests: &mut usize) -> bool {
+    fn answer(&mut self, context: &mut LoopContext, requests: &mut usize) -> bool {
         loop {
             let Protocol::Http1(http1) = &mut self.protocol else {
                 return true;
@@ -433,12 +439,12 @@ impl Client {
             let (Some(slot), true) = (http1.call, http1.answer.has_begun) else {
                 return true;
             };
-            if self.sock.pending() >= WRITE_AHEAD_BYTES || *requests == 0 {
+            if self.socket.pending() >= WRITE_AHEAD_BYTES || *requests == 0 {
                 return false;
             }
-            let mut server = Server {
-                w,
-                c: &mut self.state,
+            let mut server = CallHandler {
+                context,
+                connection: &mut self.state,
             };
             let given = match http1.answer.has_body {
                 true => server.write_body(&mut http1.answer, slot, &mut http1.piece),
@@ -446,7 +452,7 @@ impl Client {
             };
             let ends = matches!(given, Body::End);
             http1.answer.send(&mut http1.piece, ends);
-            self.sock.send(&http1.answer.text);
+            self.socket.send(&http1.answer.text);
             http1.answer.text.clear();
             if http1.answer.is_broken {
                 self.state.closing = true;
@@ -461,7 +467,7 @@ impl Client {
             http1.call = None;
             let keep_alive = http1.answer.keep_alive;
             server.forget(slot);
-            if !keep_alive || !self.next_request(w) {
+            if !keep_alive || !self.next_request(context) {
                 self.state.closing = true;
                 return true;
             }
@@ -470,7 +476,7 @@ impl Client {
 
     /// Writes as much pending output as the socket accepts, up to the write budget. Returns the next step for the
     /// connection.
-    pub fn flush(&mut self, w: &mut World) -> Disposition {
+    pub fn flush(&mut self, context: &mut LoopContext) -> Disposition {
         if self.lingering {
             return Disposition::Keep;
         }
@@ -479,17 +485,17 @@ impl Client {
         loop {
             let mut exhausted = match self.protocol {
                 Protocol::Sniffing(_) => true,
-                Protocol::Http1(_) => self.answer(w, &mut requests),
+                Protocol::Http1(_) => self.answer(context, &mut requests),
                 Protocol::Http2(_) => false,
             };
             if let Protocol::Http2(session) = &mut self.protocol {
-                while self.sock.pending() < WRITE_AHEAD_BYTES {
-                    let mut server = Server {
-                        w,
-                        c: &mut self.state,
+                while self.socket.pending() < WRITE_AHEAD_BYTES {
+                    let mut server = CallHandler {
+                        context,
+                        connection: &mut self.state,
                     };
                     match session.pull(&mut server) {
-                        Ok(Some(bytes)) => self.sock.send(bytes),
+                        Ok(Some(bytes)) => self.socket.send(bytes),
                         Ok(None) => {
                             exhausted = true;
                             break;
@@ -501,25 +507,25 @@ impl Client {
                         }
                     }
                 }
-                let mut server = Server {
-                    w,
-                    c: &mut self.state,
+                let mut server = CallHandler {
+                    context,
+                    connection: &mut self.state,
                 };
                 if exhausted && server.admit_waiting(session.ops()) {
                     exhausted = false;
                 }
             }
-            match self.sock.flush() {
+            match self.socket.flush() {
                 Ok(n) => {
                     budget = budget.saturating_sub(n);
-                    add(&w.shared.counters.client_bytes_out, n as u64);
+                    add(&context.shared.counters.client_bytes_out, n as u64);
                     if matches!(self.protocol, Protocol::Http2(_)) {
-                        add(&w.shared.counters.http2_bytes_out, n as u64);
+                        add(&context.shared.counters.http2_bytes_out, n as u64);
                     }
                 }
                 Err(_) => return Disposition::Close,
             }
-            if self.sock.pending() > 0 {
+            if self.socket.pending() > 0 {
                 return Disposition::Keep; // a writable event will come
             }
             if exhausted {
@@ -539,9 +545,9 @@ impl Client {
             Protocol::Sniffing(_) => self.state.draining,
         };
         if self.state.closing || finished || (self.state.drained && self.state.calls.is_empty()) {
-            return self.linger(w);
+            return self.linger(context);
         }
-        if self.read_paused && !self.has_response_backlog(w) {
+        if self.read_paused && !self.has_response_backlog(context) {
             self.read_paused = false;
             return Disposition::Again;
         }
@@ -549,11 +555,11 @@ impl Client {
     }
 
     /// Shuts down the write side of the connection, and waits briefly for the client to close its side.
-    fn linger(&mut self, w: &mut World) -> Disposition {
-        self.sock.send_close();
-        let _ = self.sock.flush();
+    fn linger(&mut self, context: &mut LoopContext) -> Disposition {
+        self.socket.send_close();
+        let _ = self.socket.flush();
         if self
-            .sock
+            .socket
             .stream
             .socket()
             .shutdown(std::net::Shutdown::Write)
@@ -562,18 +568,18 @@ impl Client {
             return Disposition::Close;
         }
         self.lingering = true;
-        self.teardown(w);
-        self.set_deadline(w, Some(LINGER));
+        self.teardown(context);
+        self.set_deadline(context, Some(LINGER));
         Disposition::Keep
     }
 
     /// Starts a graceful shutdown of the connection. New calls are refused, and calls in progress continue.
-    pub fn drain(&mut self, w: &mut World) -> Disposition {
+    pub fn drain(&mut self, context: &mut LoopContext) -> Disposition {
         if self.lingering {
             return Disposition::Keep;
         }
-        self.begin_drain(w);
-        self.flush(w)
+        self.begin_drain(context);
+        self.flush(context)
     }
 
     pub fn is_http2(&self) -> bool {
@@ -581,25 +587,27 @@ impl Client {
     }
 
     /// Like `drain`, but leaves the flush to the caller.
-    pub fn begin_drain(&mut self, w: &mut World) {
+    pub fn begin_drain(&mut self, context: &mut LoopContext) {
         if std::mem::replace(&mut self.state.draining, true) {
             return;
         }
         if let Protocol::Http2(session) = &mut self.protocol {
             session.ops().shutdown_notice();
             let (token, serial) = (self.state.token, self.serial);
-            w.wheel
-                .set(w.now + GOAWAY_NOTICE, Timer::Connection { token, serial });
+            context.timers.set(
+                context.now + GOAWAY_NOTICE,
+                Timer::Connection { token, serial },
+            );
         }
     }
 
     /// Frees the calls of a closed connection, and reports unfinished ones to Python as cancelled.
-    pub fn teardown(&mut self, w: &mut World) {
+    pub fn teardown(&mut self, context: &mut LoopContext) {
         while let Some(slot) = self.state.calls.last() {
             let slot = *slot as usize;
-            Server {
-                w,
-                c: &mut self.state,
+            CallHandler {
+                context,
+                connection: &mut self.state,
             }
             .forget(slot);
         }

@@ -1,10 +1,10 @@
 //! The state that the handling of a call needs: that of the event loop and that of the call's connection.
 
-use super::admission::Intake;
+use super::admission::Admission;
 use super::call_tracing::ConnectionTrace;
 use super::calls::{Calls, Method};
 use super::gateway::Gateway;
-use crate::transport::net::timers::Wheel;
+use crate::transport::net::timers::TimerWheel;
 use crate::transport::queues::exchange::Shared;
 use crate::transport::queues::inbox::Inbox;
 use crate::transport::queues::listener_scope::Scope;
@@ -15,13 +15,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The reactor state that all connections share.
-pub struct World {
+pub struct LoopContext {
     pub shared: Arc<Shared>,
     pub methods: HashMap<Vec<u8>, Method>,
     pub gateway: Option<Arc<Gateway>>,
     pub calls: Calls,
     pub inbox: Inbox,
-    pub wheel: Wheel,
+    pub timers: TimerWheel,
     pub now: Instant,
     /// Number of reads in the current round from clients that are in a TLS handshake.
     pub handshake_steps: usize,
@@ -40,7 +40,7 @@ pub struct ConnectionState {
     pub(super) trace: ConnectionTrace,
     /// Bytes of non-streaming responses that are still unsent.
     pub queued: usize,
-    pub intake: Intake,
+    pub admission: Admission,
     /// Slots of the calls that are open, in any order.
     pub calls: Vec<u32>,
     /// Close as soon as what is pending is written.
@@ -67,7 +67,7 @@ impl ConnectionState {
             remote: None,
             trace: ConnectionTrace::default(),
             queued: 0,
-            intake: Intake::default(),
+            admission: Admission::default(),
             calls: Vec::new(),
             closing: false,
             draining: false,
@@ -83,7 +83,7 @@ impl ConnectionState {
 }
 
 /// Handles the calls of one connection. The other files in this directory add its methods.
-pub struct Server<'a> {
-    pub w: &'a mut World,
-    pub c: &'a mut ConnectionState,
+pub struct CallHandler<'a> {
+    pub context: &'a mut LoopContext,
+    pub connection: &'a mut ConnectionState,
 }

@@ -11,18 +11,18 @@
 //!   its size, so the whole line is converted before any of it is sent.
 
 use super::calls::{Ending, Kind, Method};
-use super::context::Server;
+use super::context::CallHandler;
 use super::requests::unknown_method;
 use crate::transport::net::failures::Side;
 use crate::transport::net::timers::Timer;
-use crate::transport::protocol::body_buffer::Put;
+use crate::transport::protocol::body_buffer::BodyBuffer;
 use crate::transport::protocol::grpc::{self, status};
 use crate::transport::protocol::h2::{code, Body, Header};
 use crate::transport::protocol::http::{HttpReply, HttpRequest};
 use crate::transport::protocol::http1::is_field_safe;
 use crate::transport::protocol::json::print::{quoted, Malformed, Printer, Shapes};
 use crate::transport::protocol::json::read;
-use crate::transport::protocol::responder::Wire;
+use crate::transport::protocol::responder::Responder;
 use crate::transport::queues::inbox::Event;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use std::collections::{HashMap, HashSet};
@@ -223,7 +223,7 @@ impl JsonAnswer {
         Ok(at)
     }
 
-    fn write_body(&mut self, sink: &mut impl Put) -> usize {
+    fn write_body(&mut self, sink: &mut impl BodyBuffer) -> usize {
         let n = sink.put(&self.text.as_bytes()[self.given..]);
         self.given += n;
         if self.given == self.text.len() {
@@ -235,35 +235,43 @@ impl JsonAnswer {
     }
 }
 
-impl Server<'_> {
+impl CallHandler<'_> {
     /// Returns the gateway if this listener serves it and it handles the request target `target`.
     pub fn gateway(&self, target: &str) -> Option<Arc<Gateway>> {
         let gateway = self
-            .w
+            .context
             .gateway
             .as_ref()
-            .filter(|_| self.c.scope.serves_gateway())?;
+            .filter(|_| self.connection.scope.serves_gateway())?;
         gateway.owns(target).then(|| gateway.clone())
     }
 
     /// Dispatches a complete non-gRPC request. A gateway path becomes an RPC call. Any other path is passed to Python
     /// as a plain HTTP request.
-    pub fn requested(&mut self, wire: &mut dyn Wire, slot: usize, request: Box<HttpRequest>) {
+    pub fn requested(
+        &mut self,
+        responder: &mut dyn Responder,
+        slot: usize,
+        request: Box<HttpRequest>,
+    ) {
         let gateway = self.gateway(&request.path);
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         call.is_head = request.method == "HEAD";
         let Some(gateway) = gateway else {
             call.kind = Kind::Http;
-            if let Some((code, text)) = self.c.scope.refusal(&request.path, self.c.is_authenticated)
+            if let Some((code, text)) = self
+                .connection
+                .scope
+                .refusal(&request.path, self.connection.is_authenticated)
             {
-                return self.refuse(wire, slot, status::PERMISSION_DENIED, code, text);
+                return self.refuse(responder, slot, status::PERMISSION_DENIED, code, text);
             }
             call.announced = true;
             let call = call.id;
-            return self.w.inbox.push(Event::Http { call, request });
+            return self.context.inbox.push(Event::Http { call, request });
         };
         if let Err((status, text)) = self.call(slot, &gateway, *request) {
-            self.fail(wire, slot, status, &text);
+            self.fail(responder, slot, status, &text);
         }
     }
 
@@ -273,8 +281,8 @@ impl Server<'_> {
         gateway: &Gateway,
         request: HttpRequest,
     ) -> Result<(), Refusal> {
-        let transcoded = gateway.transcode(&self.w.methods, &request)?;
-        let max = self.w.shared.config.max_message_bytes;
+        let transcoded = gateway.transcode(&self.context.methods, &request)?;
+        let max = self.context.shared.config.max_message_bytes;
         if let Some(large) = transcoded.messages.iter().find(|m| m.len() > max) {
             return Err((
                 status::RESOURCE_EXHAUSTED,
@@ -282,54 +290,63 @@ impl Server<'_> {
             ));
         }
         let method = transcoded.method;
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         call.json = Some(Box::new(transcoded.answer));
         call.method = Some(method);
         call.metadata = request.metadata;
         if let Some(timeout) = request.timeout {
-            call.deadline = self.w.now.checked_add(timeout);
+            call.deadline = self.context.now.checked_add(timeout);
         }
         if let Some(at) = call.deadline {
-            self.w.wheel.set(at, Timer::Call(call.id));
+            self.context.timers.set(at, Timer::Call(call.id));
         }
         if !method.streaming {
             let message = transcoded.messages.concat(); // there is exactly one message
             call.received
                 .extend_from_slice(&grpc::prefix(message.len()));
             call.received.extend_from_slice(&message);
-            self.c.intake.received += call.received.len();
+            self.connection.admission.received += call.received.len();
             self.begin_unary(slot);
             self.complete(slot);
             return Ok(());
         }
         self.begin_stream(slot, method);
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         if let (true, Some(request)) = (call.trace.awaits_request, transcoded.messages.first()) {
             call.trace.keep_request(request);
         }
         let call = call.id;
         for message in transcoded.messages {
-            let message = self.w.inbox.arena.put(&message);
-            self.w.inbox.push(Event::StreamMessage { call, message });
+            let message = self.context.inbox.arena.put(&message);
+            self.context
+                .inbox
+                .push(Event::StreamMessage { call, message });
         }
-        self.w.inbox.push(Event::StreamHalfClose { call });
+        self.context.inbox.push(Event::StreamHalfClose { call });
         Ok(())
     }
 
     /// Sends the response to a unary gateway call in one piece. Returns false, and sends nothing, if the message is too
     /// long for that or the call is not a gateway call.
-    pub(super) fn reply_json(&mut self, wire: &mut dyn Wire, slot: usize, message: &[u8]) -> bool {
-        let Some(json) = &mut self.w.calls.get(slot).json else {
+    pub(super) fn reply_json(
+        &mut self,
+        responder: &mut dyn Responder,
+        slot: usize,
+        message: &[u8],
+    ) -> bool {
+        let Some(json) = &mut self.context.calls.get(slot).json else {
             return false;
         };
         if message.len() > SHORT_BYTES {
             return false;
         }
         let text = json.whole(message);
-        self.w.calls.get(slot).json = None;
+        self.context.calls.get(slot).json = None;
         match text {
-            Ok(text) => self.http_reply(wire, slot, reply(200, text)),
-            Err(Malformed) => self.finish_json(wire, slot, status::INTERNAL, "malformed response"),
+            Ok(text) => self.http_reply(responder, slot, reply(200, text)),
+            Err(Malformed) => {
+                self.finish_json(responder, slot, status::INTERNAL, "malformed response")
+            }
         }
         true
     }
@@ -337,12 +354,12 @@ impl Server<'_> {
     /// Finishes a non-gRPC call with a gRPC status. An error is sent as JSON.
     pub(super) fn finish_json(
         &mut self,
-        wire: &mut dyn Wire,
+        responder: &mut dyn Responder,
         slot: usize,
         status: u32,
         text: &str,
     ) {
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         let is_stream = call.json.as_ref().is_some_and(|json| json.is_stream);
         let error = match (status, is_stream) {
             (0, _) => String::new(),
@@ -359,38 +376,38 @@ impl Server<'_> {
                 let challenge = ("WWW-Authenticate".to_owned(), text.to_owned());
                 reply.headers.push(challenge);
             }
-            return self.http_reply(wire, slot, reply);
+            return self.http_reply(responder, slot, reply);
         }
         self.close_request(slot);
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         call.ending = Some(Ending::Plain);
         if let Some(json) = &mut call.json {
             json.last = error;
         }
         if std::mem::take(&mut call.parked) {
-            wire.resume(call.stream_id);
+            responder.resume(call.stream_id);
         }
     }
 
-    /// Writes the next bytes of a JSON response body to `sink`. This is the gateway's variant of [`Server::write_body`].
+    /// Writes the next bytes of a JSON response body to `sink`. This is the gateway's variant of [`CallHandler::write_body`].
     pub(super) fn write_json_body(
         &mut self,
-        wire: &mut dyn Wire,
+        responder: &mut dyn Responder,
         slot: usize,
-        sink: &mut impl Put,
+        sink: &mut impl BodyBuffer,
     ) -> Body {
-        let shared = &self.w.shared;
+        let shared = &self.context.shared;
         let max_bytes = shared.config.max_queued_bytes_of_streams;
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         let Some(json) = &mut call.json else {
             return Body::End;
         };
         let (mut taken, mut awaits_parts, mut is_too_large) = (0, false, false);
         if json.given == 0 {
-            let whole_line = json.is_stream && wire.is_chunked() && !json.is_split;
+            let whole_line = json.is_stream && responder.is_chunked() && !json.is_split;
             let text_bytes = if whole_line { usize::MAX } else { TEXT_BYTES };
             let Ok(bytes) = json.print(&call.out[call.sent..], text_bytes) else {
-                self.abort(wire, slot, code::INTERNAL_ERROR);
+                self.abort(responder, slot, code::INTERNAL_ERROR);
                 return Body::Later;
             };
             taken = bytes;
@@ -401,7 +418,7 @@ impl Server<'_> {
             }
             if !awaits_parts {
                 json.is_split = json.printer.is_open();
-                wire.begin_chunk(json.text.len());
+                responder.begin_chunk(json.text.len());
             }
         }
         let given = if awaits_parts {
@@ -409,8 +426,8 @@ impl Server<'_> {
         } else {
             json.write_body(sink)
         };
-        if let Some(gauge) = &call.gauge {
-            gauge.hold(json.text.len());
+        if let Some(backlog) = &call.backlog {
+            backlog.hold(json.text.len());
         }
         let body = match call.ending {
             _ if given > 0 => Body::More,

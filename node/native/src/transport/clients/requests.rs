@@ -1,7 +1,7 @@
 //! Interprets HTTP/2 streams as gRPC calls (unary and streaming) and plain HTTP requests.
 //!
-//! [`Server`] implements [`Handler`]. It combines the two things that a callback needs: the connection's state and the
-//! shared [`World`]. The `responses` module completes calls. These rules apply:
+//! [`CallHandler`] implements [`Handler`]. It combines the two things that a callback needs: the connection's state and the
+//! shared [`LoopContext`]. The `responses` module completes calls. These rules apply:
 //!
 //! * A call is announced to Python when its request is complete (unary, HTTP) or when it opens (streaming). If an
 //!   announced call ends early for a reason that did not come from Python, it is reported as cancelled, once.
@@ -11,22 +11,22 @@
 //!   responses. Python uses both counts for backpressure.
 
 use super::calls::{Call, Ending, Kind, Method, KEPT_BUFFER_BYTES};
-use super::context::Server;
+use super::context::CallHandler;
 use crate::locks::lock;
 use crate::transport::net::failures::{Reporter, Side};
 use crate::transport::net::timers::Timer;
-use crate::transport::protocol::body_buffer::Put;
-use crate::transport::protocol::grpc::{self, status, Front};
+use crate::transport::protocol::body_buffer::BodyBuffer;
+use crate::transport::protocol::grpc::{self, status, FirstMessage};
 use crate::transport::protocol::gzip;
 use crate::transport::protocol::h2::request::{Malformed, RequestCheck};
 use crate::transport::protocol::h2::{code, Body, Handler, Header, Ops, Sink};
 use crate::transport::protocol::http::{HttpReply, HttpRequest, Metadata};
 use crate::transport::protocol::http1;
-use crate::transport::protocol::responder::Wire;
+use crate::transport::protocol::responder::Responder;
 use crate::transport::queues::config::COMMON_NAME;
 use crate::transport::queues::counters::{add, sub};
 use crate::transport::queues::inbox::{Event, Inbox};
-use crate::transport::queues::stream_backlog::StreamGauge;
+use crate::transport::queues::stream_backlog::StreamBacklog;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -47,14 +47,14 @@ const CLOSED_BY_GO_CLIENT: &str = "GOAWAY: invalid last_stream_id";
 
 const GRPC_STATUS_OK: Header = Header::fixed(b"grpc-status", b"0");
 
-impl Handler for Server<'_> {
+impl Handler for CallHandler<'_> {
     fn begin_stream(&mut self, _ops: &mut Ops, stream_id: i32) -> Option<usize> {
         self.open(stream_id)
     }
 
     fn header(&mut self, key: usize, name: &[u8], value: &[u8]) {
-        let config = &self.w.shared.config;
-        let call = self.w.calls.get(key);
+        let config = &self.context.shared.config;
+        let call = self.context.calls.get(key);
         // 32 bytes of overhead per field (RFC 9113)
         call.header_bytes += name.len() + value.len() + 32;
         if !call.check.field(name, value) || call.header_bytes > config.max_header_bytes {
@@ -62,11 +62,11 @@ impl Handler for Server<'_> {
         }
         match name {
             b":path" => {
-                if self.c.last_path != value {
-                    self.c.last_path = value.to_vec();
-                    self.c.last_method = self.w.methods.get(value).copied();
+                if self.connection.last_path != value {
+                    self.connection.last_path = value.to_vec();
+                    self.connection.last_method = self.context.methods.get(value).copied();
                 }
-                call.method = self.c.last_method;
+                call.method = self.connection.last_method;
                 if call.method.is_none() {
                     http_request(call).path = String::from_utf8_lossy(value).into_owned();
                 }
@@ -76,7 +76,7 @@ impl Handler for Server<'_> {
             }
             b"content-type" => call.is_grpc = value.starts_with(b"application/grpc"),
             b"grpc-timeout" => {
-                call.deadline = grpc::timeout(value).and_then(|t| self.w.now.checked_add(t))
+                call.deadline = grpc::timeout(value).and_then(|t| self.context.now.checked_add(t))
             }
             b"grpc-encoding" if value != b"identity" => call.encoding = Some(value.to_vec()),
             _ => {}
@@ -88,7 +88,7 @@ impl Handler for Server<'_> {
                 .unwrap_or(name),
         };
         for (i, captured) in config.capture.iter().enumerate() {
-            if captured == name && name != COMMON_NAME && !self.w.shared.is_paused(i) {
+            if captured == name && name != COMMON_NAME && !self.context.shared.is_paused(i) {
                 let all = call
                     .metadata
                     .get_or_insert_with(|| vec![None; config.capture.len()].into());
@@ -98,12 +98,12 @@ impl Handler for Server<'_> {
     }
 
     fn headers_complete(&mut self, ops: &mut Ops, key: usize, end_stream: bool) {
-        let is_trailers = !matches!(self.w.calls.get(key).kind, Kind::New);
+        let is_trailers = !matches!(self.context.calls.get(key).kind, Kind::New);
         if !self.passes(ops, key, |check| check.block_complete(end_stream)) || is_trailers {
             return;
         }
-        let config = &self.w.shared.config;
-        let call = self.w.calls.get(key);
+        let config = &self.context.shared.config;
+        let call = self.context.calls.get(key);
         if call.header_bytes > config.max_header_bytes {
             let text = format!(
                 "request headers are larger than {} bytes",
@@ -111,7 +111,7 @@ impl Handler for Server<'_> {
             );
             return self.refuse(ops, key, status::RESOURCE_EXHAUSTED, 431, &text);
         }
-        let counters = &self.w.shared.counters;
+        let counters = &self.context.shared.counters;
         if !call.is_grpc {
             call.kind = Kind::Http;
             if call.method.is_some() {
@@ -126,17 +126,17 @@ impl Handler for Server<'_> {
             add(&counters.http_calls, 1);
             return self.await_body(key);
         }
-        if !self.c.scope.serves_grpc() {
+        if !self.connection.scope.serves_grpc() {
             let text = "this address serves only HTTP";
             return self.refuse(ops, key, status::UNIMPLEMENTED, 404, text);
         }
         let Some(method) = call.method else {
             let path = call.http.as_ref().map_or("", |http| &http.path).to_owned();
-            let text = unknown_method(&self.w.methods, &path);
+            let text = unknown_method(&self.context.methods, &path);
             return self.refuse(ops, key, status::UNIMPLEMENTED, 404, &text);
         };
         if let Some(at) = call.deadline {
-            self.w.wheel.set(at, Timer::Call(call.id));
+            self.context.timers.set(at, Timer::Call(call.id));
         }
         match method.streaming {
             false => {
@@ -151,12 +151,12 @@ impl Handler for Server<'_> {
         if !self.passes(ops, key, |check| check.data(chunk.len())) {
             return;
         }
-        let config = &self.w.shared.config;
-        let call = self.w.calls.get(key);
+        let config = &self.context.shared.config;
+        let call = self.context.calls.get(key);
         let most = config
             .max_queued_bytes_per_connection
             .saturating_mul(MAX_RECEIVED_FACTOR);
-        if self.c.intake.received + chunk.len() > most {
+        if self.connection.admission.received + chunk.len() > most {
             return self.fail(
                 ops,
                 key,
@@ -164,9 +164,9 @@ impl Handler for Server<'_> {
                 TOO_MANY_PARTIAL_REQUESTS,
             );
         }
-        self.c.intake.received += chunk.len();
+        self.connection.admission.received += chunk.len();
         call.progress
-            .advance(self.w.now, call.received.len(), chunk.len());
+            .advance(self.context.now, call.received.len(), chunk.len());
         call.received.extend_from_slice(chunk);
         if !matches!(call.kind, Kind::Unary) {
             ops.taken(call.stream_id, chunk.len());
@@ -175,13 +175,13 @@ impl Handler for Server<'_> {
             Kind::Stream => self.stream_messages(ops, key),
             Kind::Unary => {
                 let received = call.received.len();
-                match grpc::front(&call.received, config.max_message_bytes) {
-                    Front::Incomplete => self.reserve_request_bytes(key),
-                    Front::Message(len) if received == len + grpc::PREFIX_BYTES => {}
-                    Front::Compressed(len) if received == len + grpc::PREFIX_BYTES => {
+                match grpc::first_message(&call.received, config.max_message_bytes) {
+                    FirstMessage::Incomplete => self.reserve_request_bytes(key),
+                    FirstMessage::Message(len) if received == len + grpc::PREFIX_BYTES => {}
+                    FirstMessage::Compressed(len) if received == len + grpc::PREFIX_BYTES => {
                         self.decompress(ops, key, most);
                     }
-                    Front::Message(_) | Front::Compressed(_) => self.fail(
+                    FirstMessage::Message(_) | FirstMessage::Compressed(_) => self.fail(
                         ops,
                         key,
                         status::INTERNAL,
@@ -205,16 +205,19 @@ impl Handler for Server<'_> {
     }
 
     fn end_stream(&mut self, ops: &mut Ops, key: usize) {
-        self.w.calls.get(key).half_closed = true;
+        self.context.calls.get(key).half_closed = true;
         if !self.passes(ops, key, RequestCheck::end) {
             return;
         }
-        let call = self.w.calls.get(key);
+        let call = self.context.calls.get(key);
         let received = call.received.len();
         match call.kind {
             Kind::Unary => {
                 // `data` has checked that there is at most one message, and its size.
-                if !matches!(grpc::front(&call.received, usize::MAX), Front::Message(_)) {
+                if !matches!(
+                    grpc::first_message(&call.received, usize::MAX),
+                    FirstMessage::Message(_)
+                ) {
                     let text = "the request ended before its message was complete";
                     return self.fail(ops, key, status::INTERNAL, text);
                 }
@@ -228,10 +231,13 @@ impl Handler for Server<'_> {
                     "the request ended in the middle of a message",
                 );
             }
-            Kind::Stream => self.w.inbox.push(Event::StreamHalfClose { call: call.id }),
+            Kind::Stream => self
+                .context
+                .inbox
+                .push(Event::StreamHalfClose { call: call.id }),
             Kind::Http => {
                 self.release_request(key);
-                let call = self.w.calls.get(key);
+                let call = self.context.calls.get(key);
                 let mut request = call.http.take().unwrap_or_default();
                 if request.method.is_empty() {
                     request.method.push_str("POST");
@@ -245,39 +251,44 @@ impl Handler for Server<'_> {
     }
 
     fn ping(&mut self, ops: &mut Ops) {
-        let now = self.w.now;
+        let now = self.context.now;
         // Allow 10% tolerance for the client's timers and for network jitter.
-        let interval = self.w.shared.config.keepalive_min_interval.mul_f32(0.9);
-        if std::mem::take(&mut self.c.sent_since_ping) {
-            self.c.ping_strikes = 0;
+        let interval = self
+            .context
+            .shared
+            .config
+            .keepalive_min_interval
+            .mul_f32(0.9);
+        if std::mem::take(&mut self.connection.sent_since_ping) {
+            self.connection.ping_strikes = 0;
         } else if self
-            .c
+            .connection
             .last_ping
             .is_some_and(|last| now.duration_since(last) < interval)
         {
-            self.c.ping_strikes += 1;
+            self.connection.ping_strikes += 1;
         } else {
-            self.c.ping_strikes = self.c.ping_strikes.saturating_sub(1);
+            self.connection.ping_strikes = self.connection.ping_strikes.saturating_sub(1);
         }
-        self.c.last_ping = Some(now);
-        if self.c.ping_strikes > MAX_PING_STRIKES && !self.c.closing {
-            add(&self.w.shared.counters.too_many_pings, 1);
+        self.connection.last_ping = Some(now);
+        if self.connection.ping_strikes > MAX_PING_STRIKES && !self.connection.closing {
+            add(&self.context.shared.counters.too_many_pings, 1);
             ops.goaway(code::ENHANCE_YOUR_CALM, b"too_many_pings");
-            self.c.closing = true;
+            self.connection.closing = true;
         }
     }
 
     fn ping_ack(&mut self, ops: &mut Ops) {
-        if self.c.draining && !self.c.drained {
-            self.c.drained = true;
+        if self.connection.draining && !self.connection.drained {
+            self.connection.drained = true;
             ops.goaway(code::NO_ERROR, b"");
         }
     }
 
     fn body(&mut self, ops: &mut Ops, key: usize, sink: &mut Sink) -> Body {
-        self.c.sent_since_ping = true;
+        self.connection.sent_since_ping = true;
         let given = self.write_body(ops, key, sink);
-        let call = self.w.calls.get(key);
+        let call = self.context.calls.get(key);
         if !matches!(given, Body::End) || !call.is_grpc {
             return given;
         }
@@ -310,9 +321,9 @@ impl Handler for Server<'_> {
     }
 }
 
-/// Subtracts `n` sent bytes from a stream's gauge, and emits a drained event if the sender is waiting for one.
+/// Subtracts `n` sent bytes from a stream's backlog, and emits a drained event if the sender is waiting for one.
 fn note_sent(inbox: &mut Inbox, call: &Call, n: usize) {
-    if call.gauge.as_ref().is_some_and(|gauge| gauge.sent(n)) {
+    if call.backlog.as_ref().is_some_and(|backlog| backlog.sent(n)) {
         inbox.push(Event::StreamDrained { call: call.id });
     }
 }
@@ -337,13 +348,13 @@ pub fn unknown_method(methods: &HashMap<Vec<u8>, Method>, path: &str) -> String 
     }
 }
 
-impl Server<'_> {
+impl CallHandler<'_> {
     /// Records a failure on this connection for the log.
     pub(super) fn report(&self, side: Side, reason: String) {
         let reporter = Reporter {
-            failures: self.w.shared.failures.clone(),
+            failures: self.context.shared.failures.clone(),
             side,
-            remote: self.c.remote,
+            remote: self.connection.remote,
         };
         reporter.failed(reason);
     }
@@ -355,7 +366,7 @@ impl Server<'_> {
         slot: usize,
         check: impl FnOnce(&mut RequestCheck) -> Result<(), Malformed>,
     ) -> bool {
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         if matches!(call.kind, Kind::Over) {
             return false;
         }
@@ -370,34 +381,37 @@ impl Server<'_> {
 
     /// Allocates a slot for a new request. Returns `None` if the maximum number of calls is reached.
     pub fn open(&mut self, stream_id: i32) -> Option<usize> {
-        let counters = &self.w.shared.counters;
-        let slot = self.w.calls.open(self.c.token, stream_id)?;
-        self.w.shared.callers.set(slot, self.c.token);
-        self.w.calls.get(slot).place = self.c.calls.len();
-        self.c.calls.push(slot as u32);
+        let counters = &self.context.shared.counters;
+        let slot = self.context.calls.open(self.connection.token, stream_id)?;
+        self.context
+            .shared
+            .call_connections
+            .set(slot, self.connection.token);
+        self.context.calls.get(slot).place = self.connection.calls.len();
+        self.connection.calls.push(slot as u32);
         add(&counters.calls, 1);
         add(&counters.calls_started, 1);
         Some(slot)
     }
 
     pub(super) fn begin_unary(&mut self, slot: usize) {
-        self.w.calls.get(slot).kind = Kind::Unary;
-        add(&self.w.shared.counters.unary_calls, 1);
+        self.context.calls.get(slot).kind = Kind::Unary;
+        add(&self.context.shared.counters.unary_calls, 1);
     }
 
     /// Opens a streaming call and announces it to Python.
     pub(super) fn begin_stream(&mut self, slot: usize, method: Method) {
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         call.kind = Kind::Stream;
         call.announced = true;
-        add(&self.w.shared.counters.stream_calls, 1);
-        let all = &self.w.shared.streams_queued;
-        let gauge = Arc::new(StreamGauge::new(&self.c.streams_queued, all));
-        call.gauge = Some(gauge.clone());
+        add(&self.context.shared.counters.stream_calls, 1);
+        let all = &self.context.shared.streams_queued;
+        let backlog = Arc::new(StreamBacklog::new(&self.connection.streams_queued, all));
+        call.backlog = Some(backlog.clone());
         let id = call.id;
-        lock(&self.w.shared.streams).insert(id, gauge);
+        lock(&self.context.shared.streams).insert(id, backlog);
         let metadata = self.metadata(slot);
-        self.w.inbox.push(Event::StreamOpen {
+        self.context.inbox.push(Event::StreamOpen {
             call: id,
             method: method.id,
             metadata,
@@ -410,18 +424,18 @@ impl Server<'_> {
     /// Gateway calls never get the common name. Their certificate may belong to an intermediary, or may not have been
     /// presented as the caller's identity.
     pub(super) fn metadata(&mut self, slot: usize) -> Metadata {
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         let mut metadata = call.metadata.take();
         if let Some(position) = call.method.and_then(|method| method.timeout_capture) {
-            let count = self.w.shared.config.capture.len();
+            let count = self.context.shared.config.capture.len();
             let left = call
                 .deadline
-                .map(|at| at.saturating_duration_since(self.w.now));
+                .map(|at| at.saturating_duration_since(self.context.now));
             metadata.get_or_insert_with(|| vec![None; count].into())[usize::from(position)] =
                 left.map(|left| left.as_millis().to_string().into_bytes());
         }
-        if let Some(name) = &self.c.common_name {
-            let shared = &self.w.shared;
+        if let Some(name) = &self.connection.common_name {
+            let shared = &self.context.shared;
             if call.json.is_none() && shared.report_common_names.load(Ordering::Relaxed) {
                 let capture = &shared.config.capture;
                 let all = metadata.get_or_insert_with(|| vec![None; capture.len()].into());
@@ -441,17 +455,17 @@ impl Server<'_> {
     /// Writes the next bytes of a call's response body to `sink`.
     pub(super) fn write_body(
         &mut self,
-        wire: &mut dyn Wire,
+        responder: &mut dyn Responder,
         slot: usize,
-        sink: &mut impl Put,
+        sink: &mut impl BodyBuffer,
     ) -> Body {
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         if call.json.is_some() {
-            return self.write_json_body(wire, slot, sink);
+            return self.write_json_body(responder, slot, sink);
         }
         let n = sink.put(&call.out[call.sent..]);
         self.taken(slot, n);
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         match call.ending {
             _ if !call.out.is_empty() => Body::More,
             Some(_) => Body::End,
@@ -465,145 +479,147 @@ impl Server<'_> {
 
     /// Records that `bytes` bytes of a call's queued output have been passed to the connection.
     pub(super) fn taken(&mut self, slot: usize, bytes: usize) {
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         call.sent += bytes;
-        if call.gauge.is_none() {
+        if call.backlog.is_none() {
             self.answered(bytes as u64);
         }
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         call.compact();
-        note_sent(&mut self.w.inbox, call, bytes);
+        note_sent(&mut self.context.inbox, call, bytes);
     }
 
     fn set_unsent(&mut self, bytes: usize) {
-        let callers = &self.w.shared.callers;
-        callers.set_unsent(self.c.token, self.c.queued, bytes);
-        self.c.queued = bytes;
+        let call_connections = &self.context.shared.call_connections;
+        call_connections.set_unsent(self.connection.token, self.connection.queued, bytes);
+        self.connection.queued = bytes;
     }
 
     /// Adds `bytes` to the counts of unsent response bytes.
     pub(super) fn add_unsent(&mut self, bytes: u64) {
-        self.set_unsent(self.c.queued + bytes as usize);
-        add(&self.w.shared.answers_queued, bytes);
+        self.set_unsent(self.connection.queued + bytes as usize);
+        add(&self.context.shared.answers_queued, bytes);
     }
 
     /// Subtracts `bytes` from the counts of unsent response bytes, because they were sent or discarded.
     pub(super) fn answered(&mut self, bytes: u64) {
-        self.set_unsent(self.c.queued - bytes as usize);
-        sub(&self.w.shared.answers_queued, bytes);
+        self.set_unsent(self.connection.queued - bytes as usize);
+        sub(&self.context.shared.answers_queued, bytes);
     }
 
     /// Frees the slot of a closed request. Reports a cancellation to Python if the call was announced and not finished.
     pub fn forget(&mut self, slot: usize) {
         self.end_trace(slot, status::CANCELLED, "context canceled", &[]);
         self.drop_request(slot);
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         let place = call.place;
         let unsent = call.unsent_answer();
         self.answered(unsent);
-        let call = self.w.calls.get(slot);
-        sub(&self.w.shared.counters.calls, 1);
-        if let Some(gauge) = &call.gauge {
-            lock(&self.w.shared.streams).remove(&call.id);
-            gauge.forget();
+        let call = self.context.calls.get(slot);
+        sub(&self.context.shared.counters.calls, 1);
+        if let Some(backlog) = &call.backlog {
+            lock(&self.context.shared.streams).remove(&call.id);
+            backlog.forget();
         }
         if call.announced && !call.finished {
-            add(&self.w.shared.counters.calls_cancelled, 1);
-            self.w.inbox.push(Event::Cancelled { call: call.id });
+            add(&self.context.shared.counters.calls_cancelled, 1);
+            self.context.inbox.push(Event::Cancelled { call: call.id });
         }
-        self.w.calls.close(slot);
-        self.c.calls.swap_remove(place);
-        if let Some(moved) = self.c.calls.get(place) {
-            self.w.calls.get(*moved as usize).place = place;
+        self.context.calls.close(slot);
+        self.connection.calls.swap_remove(place);
+        if let Some(moved) = self.connection.calls.get(place) {
+            self.context.calls.get(*moved as usize).place = place;
         }
     }
 
     /// Passes the complete messages of a streaming call to Python.
     fn stream_messages(&mut self, ops: &mut Ops, slot: usize) {
-        let max = self.w.shared.config.max_message_bytes;
+        let max = self.context.shared.config.max_message_bytes;
         let mut at = 0;
         let bad = loop {
-            let call = self.w.calls.get(slot);
-            match grpc::front(&call.received[at..], max) {
-                Front::Message(len) => {
+            let call = self.context.calls.get(slot);
+            match grpc::first_message(&call.received[at..], max) {
+                FirstMessage::Message(len) => {
                     let end = at + grpc::PREFIX_BYTES + len;
                     if call.trace.awaits_request {
                         let request = &call.received[at + grpc::PREFIX_BYTES..end];
                         call.trace.keep_request(request);
                     }
                     let message = if at == 0 && end == call.received.len() {
-                        self.w
+                        self.context
                             .inbox
                             .arena
                             .take(&mut call.received, grpc::PREFIX_BYTES)
                     } else {
-                        self.w
+                        self.context
                             .inbox
                             .arena
                             .put(&call.received[at + grpc::PREFIX_BYTES..end])
                     };
-                    self.w.inbox.push(Event::StreamMessage {
+                    self.context.inbox.push(Event::StreamMessage {
                         call: call.id,
                         message,
                     });
                     if call.received.is_empty() {
-                        self.c.intake.received -= end;
+                        self.connection.admission.received -= end;
                         return;
                     }
                     at = end;
                 }
-                Front::Compressed(len) => {
+                FirstMessage::Compressed(len) => {
                     let end = at + grpc::PREFIX_BYTES + len;
                     match self.plain(slot, at + grpc::PREFIX_BYTES..end) {
                         Ok(message) => {
-                            let trace = &mut self.w.calls.get(slot).trace;
+                            let trace = &mut self.context.calls.get(slot).trace;
                             if trace.awaits_request {
                                 trace.keep_request(&message);
                             }
-                            let message = self.w.inbox.arena.put(&message);
-                            let call = self.w.calls.get(slot).id;
-                            self.w.inbox.push(Event::StreamMessage { call, message });
+                            let message = self.context.inbox.arena.put(&message);
+                            let call = self.context.calls.get(slot).id;
+                            self.context
+                                .inbox
+                                .push(Event::StreamMessage { call, message });
                         }
                         Err((status, text)) => return self.fail(ops, slot, status, &text),
                     }
                     at = end;
                 }
-                Front::Incomplete => break None,
+                FirstMessage::Incomplete => break None,
                 bad => break Some(bad),
             }
         };
-        let received = &mut self.w.calls.get(slot).received;
+        let received = &mut self.context.calls.get(slot).received;
         received.drain(..at);
         if at > 0 {
             received.shrink_to(2 * KEPT_BUFFER_BYTES);
         }
-        self.c.intake.received -= at;
+        self.connection.admission.received -= at;
         if let Some(bad) = bad {
             self.fail_message(ops, slot, bad);
         }
     }
 
-    fn fail_message(&mut self, ops: &mut Ops, slot: usize, bad: Front) {
-        let max = self.w.shared.config.max_message_bytes;
+    fn fail_message(&mut self, ops: &mut Ops, slot: usize, bad: FirstMessage) {
+        let max = self.context.shared.config.max_message_bytes;
         match bad {
-            Front::TooLarge(len) => {
+            FirstMessage::TooLarge(len) => {
                 let text = grpc::too_large(len, max);
                 self.fail(ops, slot, status::RESOURCE_EXHAUSTED, &text);
             }
-            Front::BadFlags(flags) => {
+            FirstMessage::BadFlags(flags) => {
                 let text = format!("grpc: a message with unknown flags {flags:#x}");
                 self.fail(ops, slot, status::INTERNAL, &text);
             }
-            Front::Incomplete | Front::Message(_) | Front::Compressed(_) => {}
+            FirstMessage::Incomplete | FirstMessage::Message(_) | FirstMessage::Compressed(_) => {}
         }
     }
 
     /// Replaces the compressed request message of a unary call with its decompressed form. Fails the call if the
     /// connection's buffered requests would exceed `most` bytes.
     fn decompress(&mut self, ops: &mut Ops, slot: usize, most: usize) {
-        let len = self.w.calls.get(slot).received.len();
+        let len = self.context.calls.get(slot).received.len();
         match self.plain(slot, grpc::PREFIX_BYTES..len) {
-            Ok(message) if self.c.intake.received + message.len() > most => {
+            Ok(message) if self.connection.admission.received + message.len() > most => {
                 self.fail(
                     ops,
                     slot,
@@ -612,13 +628,13 @@ impl Server<'_> {
                 );
             }
             Ok(message) => {
-                let call = self.w.calls.get(slot);
+                let call = self.context.calls.get(slot);
                 call.received.clear();
                 call.received
                     .extend_from_slice(&grpc::prefix(message.len()));
                 call.received.extend_from_slice(&message);
-                self.c.intake.received += call.received.len();
-                self.c.intake.received -= len;
+                self.connection.admission.received += call.received.len();
+                self.connection.admission.received -= len;
             }
             Err((status, text)) => self.fail(ops, slot, status, &text),
         }
@@ -629,12 +645,12 @@ impl Server<'_> {
     /// A small input can expand enormously, and the inbox limit is otherwise checked only between rounds. This method
     /// therefore also applies that limit within a round.
     fn plain(&mut self, slot: usize, part: Range<usize>) -> Result<Vec<u8>, (u32, String)> {
-        let config = &self.w.shared.config;
-        if self.w.inbox.bytes > config.max_inbox_bytes {
+        let config = &self.context.shared.config;
+        if self.context.inbox.bytes > config.max_inbox_bytes {
             let text = "too many compressed messages at once";
             return Err((status::RESOURCE_EXHAUSTED, text.to_owned()));
         }
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         let compressed = &call.received[part];
         gzip::plain(
             call.encoding.as_deref(),

@@ -5,12 +5,12 @@
 //! round.
 
 use super::calls::{Call, Ending, Kind};
-use super::context::Server;
+use super::context::CallHandler;
 use super::gateway::CONTENT_TYPE_JSON;
 use crate::transport::protocol::grpc::{self, status};
 use crate::transport::protocol::h2::{code, Header};
 use crate::transport::protocol::http::HttpReply;
-use crate::transport::protocol::responder::Wire;
+use crate::transport::protocol::responder::Responder;
 use crate::transport::queues::counters::add;
 use crate::transport::queues::inbox::Event;
 use crate::transport::queues::message::{Arena, Message};
@@ -19,10 +19,10 @@ pub const STATUS_200: Header = Header::fixed(b":status", b"200");
 const CONTENT_TYPE_GRPC: Header = Header::fixed(b"content-type", b"application/grpc");
 const DEADLINE_TEXT: &str = "context deadline exceeded";
 
-impl Server<'_> {
+impl CallHandler<'_> {
     /// Fails a call on the engine's own initiative. If Python knows about the call, it receives a cancellation event.
-    pub fn fail(&mut self, ops: &mut dyn Wire, slot: usize, status: u32, text: &str) {
-        let call = self.w.calls.get(slot);
+    pub fn fail(&mut self, ops: &mut dyn Responder, slot: usize, status: u32, text: &str) {
+        let call = self.context.calls.get(slot);
         if call.finished {
             return;
         }
@@ -32,12 +32,12 @@ impl Server<'_> {
 
     /// Counts a call that the engine fails, and notifies Python if it knows about the call.
     pub(super) fn note_failed(&mut self, slot: usize) {
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         if call.announced {
-            add(&self.w.shared.counters.calls_cancelled, 1);
-            self.w.inbox.push(Event::Cancelled { call: call.id });
+            add(&self.context.shared.counters.calls_cancelled, 1);
+            self.context.inbox.push(Event::Cancelled { call: call.id });
         } else {
-            add(&self.w.shared.counters.calls_rejected, 1);
+            add(&self.context.shared.counters.calls_rejected, 1);
         }
     }
 
@@ -45,19 +45,19 @@ impl Server<'_> {
     /// `http_status`.
     pub fn refuse(
         &mut self,
-        ops: &mut dyn Wire,
+        ops: &mut dyn Responder,
         slot: usize,
         status: u32,
         http_status: u16,
         text: &str,
     ) {
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         let is_grpc = call.is_grpc;
         let path = call.http.as_ref().map_or("", |http| &http.path).to_owned();
         if is_grpc || self.gateway(&path).is_some() {
             return self.fail(ops, slot, status, text);
         }
-        add(&self.w.shared.counters.calls_rejected, 1);
+        add(&self.context.shared.counters.calls_rejected, 1);
         let reply = HttpReply {
             status: http_status,
             content_type: "text/plain".into(),
@@ -70,19 +70,19 @@ impl Server<'_> {
     /// Marks a call as finished. Further request data is discarded, and no cancellation is reported to Python.
     pub(super) fn close_request(&mut self, slot: usize) {
         self.drop_request(slot);
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         call.kind = Kind::Over;
         call.finished = true;
     }
 
     /// Finishes a call with a gRPC status, which is sent after any queued messages.
-    pub fn finish(&mut self, ops: &mut dyn Wire, slot: usize, status: u32, text: &str) {
-        let call = self.w.calls.get(slot);
+    pub fn finish(&mut self, ops: &mut dyn Responder, slot: usize, status: u32, text: &str) {
+        let call = self.context.calls.get(slot);
         if call.finished {
             return;
         }
         self.end_trace(slot, status, text, &[]);
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         if call.remaining_bytes > 0 {
             // A status cannot follow a partial message. Clients treat the reset as a transport failure and retry.
             return self.abort(ops, slot, code::INTERNAL_ERROR);
@@ -91,8 +91,8 @@ impl Server<'_> {
             return self.finish_json(ops, slot, status, text);
         }
         self.close_request(slot);
-        self.c.sent_since_ping = true;
-        let call = self.w.calls.get(slot);
+        self.connection.sent_since_ping = true;
+        let call = self.context.calls.get(slot);
         let text = grpc::percent_encode(text);
         if call.headers_sent {
             call.ending = Some(Ending::Status(status, text));
@@ -114,8 +114,8 @@ impl Server<'_> {
     }
 
     /// Sends the successful response to a unary call.
-    pub fn reply(&mut self, ops: &mut dyn Wire, slot: usize, message: Message, arena: &Arena) {
-        let call = self.w.calls.get(slot);
+    pub fn reply(&mut self, ops: &mut dyn Responder, slot: usize, message: Message, arena: &Arena) {
+        let call = self.context.calls.get(slot);
         if call.finished || !call.announced || !matches!(call.kind, Kind::Unary) {
             return;
         }
@@ -129,14 +129,14 @@ impl Server<'_> {
             return;
         }
         self.close_request(slot);
-        self.c.sent_since_ping = true;
-        let call = self.w.calls.get(slot);
+        self.connection.sent_since_ping = true;
+        let call = self.context.calls.get(slot);
         push_message(call, message, arena);
         call.ending = Some(Ending::Status(0, Vec::new()));
         call.headers_sent = true;
         let bytes = call.queued() as u64;
         self.add_unsent(bytes);
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         ops.respond(call.stream_id, slot, &begin(call), true);
     }
 
@@ -144,16 +144,16 @@ impl Server<'_> {
     /// on the queue size that is reported to it.
     pub fn stream_send(
         &mut self,
-        ops: &mut dyn Wire,
+        ops: &mut dyn Responder,
         slot: usize,
         message: Message,
         arena: &Arena,
     ) {
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         if call.finished || !matches!(call.kind, Kind::Stream) {
             return;
         }
-        self.c.sent_since_ping = true;
+        self.connection.sent_since_ping = true;
         call.trace
             .count_response(&message, call.remaining_bytes == 0);
         push_message(call, message, arena);
@@ -166,13 +166,13 @@ impl Server<'_> {
     }
 
     /// Sends the response to a plain HTTP request.
-    pub fn http_reply(&mut self, ops: &mut dyn Wire, slot: usize, reply: HttpReply) {
-        let call = self.w.calls.get(slot);
+    pub fn http_reply(&mut self, ops: &mut dyn Responder, slot: usize, reply: HttpReply) {
+        let call = self.context.calls.get(slot);
         if call.finished || call.is_grpc {
             return;
         }
         self.close_request(slot);
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         let status = reply.status.to_string();
         let length = reply.body.len().to_string();
         let extra: Vec<_> = reply
@@ -201,22 +201,22 @@ impl Server<'_> {
         call.headers_sent = true;
         let bytes = call.queued() as u64;
         self.add_unsent(bytes);
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         ops.respond(call.stream_id, slot, &headers, has_body);
     }
 
     /// Fails a call whose deadline has passed.
-    pub fn deadline(&mut self, ops: &mut dyn Wire, slot: usize) {
-        let call = self.w.calls.get(slot);
+    pub fn deadline(&mut self, ops: &mut dyn Responder, slot: usize) {
+        let call = self.context.calls.get(slot);
         if call.finished {
             return;
         }
-        add(&self.w.shared.counters.deadline_exceeded, 1);
+        add(&self.context.shared.counters.deadline_exceeded, 1);
         if call.headers_sent && call.queued() > 0 {
             // Messages are still queued, so reset the stream. The client tracks the deadline and reports the status
             // itself.
             if call.announced {
-                self.w.inbox.push(Event::Cancelled { call: call.id });
+                self.context.inbox.push(Event::Cancelled { call: call.id });
             }
             self.end_trace(slot, status::DEADLINE_EXCEEDED, DEADLINE_TEXT, &[]);
             return self.abort(ops, slot, code::CANCEL);
@@ -225,12 +225,12 @@ impl Server<'_> {
     }
 
     /// Resets a stream and drops its queued data. nghttp2 reports the stream as closed later.
-    pub(super) fn abort(&mut self, ops: &mut dyn Wire, slot: usize, error_code: u32) {
+    pub(super) fn abort(&mut self, ops: &mut dyn Responder, slot: usize, error_code: u32) {
         self.close_request(slot);
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         let unsent = call.unsent_answer();
         self.answered(unsent);
-        let call = self.w.calls.get(slot);
+        let call = self.context.calls.get(slot);
         call.out.clear();
         call.sent = 0;
         ops.reset(call.stream_id, error_code);

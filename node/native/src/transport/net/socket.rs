@@ -1,7 +1,7 @@
 //! A non-blocking socket, plaintext or TLS, with its write buffer.
 //!
 //! Sockets are registered once, edge-triggered for both directions, so no system call is spent on changing interest. In
-//! exchange, the owner must read until no data is left. [`Sock::read`] reports that condition and remembers it.
+//! exchange, the owner must read until no data is left. [`Socket::read`] reports that condition and remembers it.
 
 use super::failures::Reporter;
 use super::stream::Stream;
@@ -16,7 +16,7 @@ const KEPT_BUFFER_BYTES: usize = 16 << 10;
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-pub struct Sock {
+pub struct Socket {
     pub stream: Stream,
     tls: Option<Box<Session>>,
     /// The other side may use plaintext, which its first byte will show. Nothing is sent until that byte arrives.
@@ -36,7 +36,7 @@ pub struct Sock {
 
 /// The result of a read.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Got {
+pub enum ReadOutcome {
     Bytes(usize),
     Nothing,
     End,
@@ -57,9 +57,9 @@ pub fn tune(tcp: &TcpStream, user_timeout: Option<Duration>) {
     let _ = socket.set_tcp_keepalive(&keepalive);
 }
 
-impl Sock {
+impl Socket {
     pub fn new(stream: Stream, tls: Option<Session>) -> Self {
-        Sock {
+        Socket {
             stream,
             tls: tls.map(Box::new),
             or_plain: false,
@@ -79,15 +79,15 @@ impl Sock {
 
     /// Peeks at the first byte to detect TLS or plaintext. Returns `None` once the protocol is known, and otherwise the
     /// result for the read to return.
-    fn detect_tls(&mut self) -> io::Result<Option<Got>> {
+    fn detect_tls(&mut self) -> io::Result<Option<ReadOutcome>> {
         let mut first = [0];
         loop {
             match self.stream.peek(&mut first) {
-                Ok(0) => return Ok(Some(Got::End)),
+                Ok(0) => return Ok(Some(ReadOutcome::End)),
                 Ok(_) => break,
                 Err(e) if e.kind() == ErrorKind::WouldBlock => {
                     self.readable = false;
-                    return Ok(Some(Got::Nothing));
+                    return Ok(Some(ReadOutcome::Nothing));
                 }
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) => return Err(e),
@@ -139,12 +139,12 @@ impl Sock {
         self.plain.len() + self.out.len() - self.written
     }
 
-    /// Reads plaintext into `buf`, decrypting it if TLS is in use. `Got::Nothing` means that no more data is available
+    /// Reads plaintext into `buf`, decrypting it if TLS is in use. `ReadOutcome::Nothing` means that no more data is available
     /// for now.
-    pub fn read(&mut self, buf: &mut [u8]) -> io::Result<Got> {
+    pub fn read(&mut self, buf: &mut [u8]) -> io::Result<ReadOutcome> {
         if self.or_plain {
             if !self.readable {
-                return Ok(Got::Nothing);
+                return Ok(ReadOutcome::Nothing);
             }
             if let Some(got) = self.detect_tls()? {
                 return Ok(got);
@@ -155,18 +155,18 @@ impl Sock {
                 return self.read_plain(buf);
             };
             match tls.read(buf, &mut self.out) {
-                Ok(n) => return Ok(Got::Bytes(n)),
+                Ok(n) => return Ok(ReadOutcome::Bytes(n)),
                 Err(Stop::Starved) => {}
-                Err(Stop::Closed) => return Ok(Got::End),
+                Err(Stop::Closed) => return Ok(ReadOutcome::End),
                 Err(Stop::Failed(reason)) => return Err(self.tls_failed(reason)),
             }
             // A client that closes without sending anything has only checked whether the port is open.
             let is_mid_handshake = tls.is_mid_handshake();
             match (self.read_plain(buf), &mut self.tls) {
-                (Ok(Got::Bytes(n)), Some(tls)) => tls.receive(&buf[..n]),
-                (Ok(Got::End), _) if is_mid_handshake => {
+                (Ok(ReadOutcome::Bytes(n)), Some(tls)) => tls.receive(&buf[..n]),
+                (Ok(ReadOutcome::End), _) if is_mid_handshake => {
                     self.report("EOF".into());
-                    return Ok(Got::End);
+                    return Ok(ReadOutcome::End);
                 }
                 (Err(e), _) if is_mid_handshake => {
                     self.report(e.kind().to_string());
@@ -193,7 +193,7 @@ impl Sock {
         }
     }
 
-    /// Queues bytes; [`Sock::flush`] writes them.
+    /// Queues bytes; [`Socket::flush`] writes them.
     pub fn send(&mut self, bytes: &[u8]) {
         self.queue().extend_from_slice(bytes);
     }
@@ -274,21 +274,21 @@ impl Sock {
         Ok(total)
     }
 
-    fn read_plain(&mut self, buf: &mut [u8]) -> io::Result<Got> {
+    fn read_plain(&mut self, buf: &mut [u8]) -> io::Result<ReadOutcome> {
         if !self.readable {
-            return Ok(Got::Nothing);
+            return Ok(ReadOutcome::Nothing);
         }
         loop {
             match self.stream.read(buf) {
-                Ok(0) => return Ok(Got::End),
+                Ok(0) => return Ok(ReadOutcome::End),
                 Ok(n) => {
                     // A short read has emptied the kernel's buffer (see epoll(7)). Later data raises a new event.
                     self.readable = n == buf.len() || self.hung_up;
-                    return Ok(Got::Bytes(n));
+                    return Ok(ReadOutcome::Bytes(n));
                 }
                 Err(e) if e.kind() == ErrorKind::WouldBlock => {
                     self.readable = false;
-                    return Ok(Got::Nothing);
+                    return Ok(ReadOutcome::Nothing);
                 }
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) => return Err(e),

@@ -24,7 +24,7 @@ pub enum Timer {
     Shutdown,
 }
 
-pub struct Wheel {
+pub struct TimerWheel {
     start: Instant,
     /// The first tick that has not been processed.
     next_tick: u64,
@@ -34,9 +34,9 @@ pub struct Wheel {
     timers_until_pruning: usize,
 }
 
-impl Wheel {
+impl TimerWheel {
     pub fn new(now: Instant) -> Self {
-        Wheel {
+        TimerWheel {
             start: now,
             next_tick: 0,
             slots: (0..SLOTS).map(|_| Vec::new()).collect(),
@@ -124,7 +124,7 @@ mod tests {
         Duration::from_millis(n)
     }
 
-    fn fired(wheel: &mut Wheel, now: Instant) -> Vec<Timer> {
+    fn fired(wheel: &mut TimerWheel, now: Instant) -> Vec<Timer> {
         let mut due = Vec::new();
         wheel.advance(now, &mut due);
         due
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn fires_after_its_time_and_only_once() {
         let t0 = Instant::now();
-        let mut wheel = Wheel::new(t0);
+        let mut wheel = TimerWheel::new(t0);
         wheel.set(t0 + ms(100), Timer::Call(1));
         wheel.set(t0 + ms(20), Timer::Call(2));
         assert_eq!(fired(&mut wheel, t0 + ms(19)), vec![]);
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn waits_more_than_a_turn() {
         let t0 = Instant::now();
-        let mut wheel = Wheel::new(t0);
+        let mut wheel = TimerWheel::new(t0);
         let turn = TICK_MS * SLOTS as u64;
         wheel.set(t0 + ms(3 * turn + 50), Timer::Call(7));
         for t in (0..3 * turn + 48).step_by(1000) {
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn finished_calls_with_distant_deadlines_do_not_accumulate() {
         let t0 = Instant::now();
-        let mut wheel = Wheel::new(t0);
+        let mut wheel = TimerWheel::new(t0);
         for id in 0..10 * PRUNE_AFTER_TIMERS as u64 {
             wheel.set(t0 + ms((1 << 35) + id), Timer::Call(id));
             wheel.prune(|timer| timer != Timer::Call(7));
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn timers_are_exact_when_milliseconds_and_ticks_exceed_32_bits() {
         let t0 = Instant::now();
-        let mut wheel = Wheel::new(t0);
+        let mut wheel = TimerWheel::new(t0);
         for limit in [1 << 31, 1 << 32, TICK_MS << 32] {
             fired(&mut wheel, t0 + ms(limit - 50));
             wheel.set(t0 + ms(limit + 50), Timer::Accept);
@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn a_long_pause_fires_all() {
         let t0 = Instant::now();
-        let mut wheel = Wheel::new(t0);
+        let mut wheel = TimerWheel::new(t0);
         for i in 0..500 {
             wheel.set(t0 + ms(i * 37), Timer::Call(i));
         }
@@ -196,7 +196,7 @@ mod tests {
     #[test]
     fn past_deadlines_fire_at_the_next_tick() {
         let t0 = Instant::now();
-        let mut wheel = Wheel::new(t0);
+        let mut wheel = TimerWheel::new(t0);
         fired(&mut wheel, t0 + ms(1000));
         wheel.set(t0 + ms(10), Timer::Shutdown);
         assert_eq!(fired(&mut wheel, t0 + ms(1020)), vec![Timer::Shutdown]);

@@ -13,14 +13,14 @@
 //! is removed. Frames that are queued when a connection closes are dropped, and never sent on the next connection.
 
 use crate::locks::lock;
-use crate::transport::net::socket::{Got, Sock};
-use crate::transport::net::timers::{Timer, Wheel};
+use crate::transport::net::socket::{ReadOutcome, Socket};
+use crate::transport::net::timers::{Timer, TimerWheel};
 use crate::transport::net::tls::source::{self, Verdict};
 use crate::transport::protocol::peer_frame::{read_frame, write_frame, Frame, HEAD_BYTES, PREFACE};
 use crate::transport::queues::counters::add;
 use crate::transport::queues::exchange::Shared;
 use crate::transport::queues::inbox::{Event, Inbox};
-use crate::transport::queues::link_status::LinkGauge;
+use crate::transport::queues::link_status::LinkStatus;
 use crate::transport::queues::message::{Arena, Message};
 use crate::transport::queues::outbox::Command;
 use std::fmt::Display;
@@ -66,7 +66,7 @@ pub enum Ending {
 pub struct PeerContext<'a> {
     pub shared: &'a Arc<Shared>,
     pub inbox: &'a mut Inbox,
-    pub wheel: &'a mut Wheel,
+    pub timers: &'a mut TimerWheel,
     pub now: Instant,
 }
 
@@ -76,14 +76,14 @@ pub struct Peer {
     pub link: u64,
     pub outbound: bool,
     remote: SocketAddr,
-    sock: Sock,
+    socket: Socket,
     stage: Stage,
     buf: Vec<u8>,
     hello_received: bool,
     /// The other side has rejected the hello or failed the TLS handshake, if that is known.
     refusal: Option<Ending>,
-    gauge: Arc<LinkGauge>,
-    /// Bytes that are queued on the socket and still counted in the gauge.
+    status: Arc<LinkStatus>,
+    /// Bytes that are queued on the socket and still counted in `status`.
     counted: usize,
     deadline: Option<Instant>,
     /// Python has been notified of this connection: of its hello (inbound), or that the link is up (outbound).
@@ -96,12 +96,12 @@ impl Peer {
         token: usize,
         serial: u64,
         link: u64,
-        sock: Sock,
+        socket: Socket,
         remote: SocketAddr,
-        w: &mut PeerContext<'_>,
+        context: &mut PeerContext<'_>,
     ) -> Self {
-        let gauge = Arc::new(LinkGauge::default());
-        Self::new(token, serial, link, sock, remote, gauge, None, w)
+        let status = Arc::new(LinkStatus::default());
+        Self::new(token, serial, link, socket, remote, status, None, context)
     }
 
     /// Creates the state for a connection that is being dialed, and queues `hello` as its first frame.
@@ -110,13 +110,22 @@ impl Peer {
         token: usize,
         serial: u64,
         link: u64,
-        sock: Sock,
+        socket: Socket,
         remote: SocketAddr,
-        gauge: Arc<LinkGauge>,
+        status: Arc<LinkStatus>,
         hello: &[u8],
-        w: &mut PeerContext<'_>,
+        context: &mut PeerContext<'_>,
     ) -> Self {
-        Self::new(token, serial, link, sock, remote, gauge, Some(hello), w)
+        Self::new(
+            token,
+            serial,
+            link,
+            socket,
+            remote,
+            status,
+            Some(hello),
+            context,
+        )
     }
 
     #[allow(clippy::too_many_arguments)]
@@ -124,25 +133,27 @@ impl Peer {
         token: usize,
         serial: u64,
         link: u64,
-        mut sock: Sock,
+        mut socket: Socket,
         remote: SocketAddr,
-        gauge: Arc<LinkGauge>,
+        status: Arc<LinkStatus>,
         hello: Option<&[u8]>,
-        w: &mut PeerContext<'_>,
+        context: &mut PeerContext<'_>,
     ) -> Self {
         if let Some(hello) = hello {
             let mut out = PREFACE.to_vec();
             write_frame(&mut out, &[hello]);
-            sock.send(&out);
+            socket.send(&out);
         }
-        let deadline = w.now + w.shared.config.handshake_timeout;
-        w.wheel.set(deadline, Timer::Connection { token, serial });
+        let deadline = context.now + context.shared.config.handshake_timeout;
+        context
+            .timers
+            .set(deadline, Timer::Connection { token, serial });
         Peer {
             serial,
             link,
             outbound: hello.is_some(),
             remote,
-            sock,
+            socket,
             stage: if hello.is_some() {
                 Stage::Connecting
             } else {
@@ -151,7 +162,7 @@ impl Peer {
             buf: Vec::new(),
             hello_received: false,
             refusal: None,
-            gauge,
+            status,
             counted: 0,
             deadline: Some(deadline),
             announced: false,
@@ -159,7 +170,7 @@ impl Peer {
     }
 
     pub fn source(&mut self) -> &mut dyn mio::event::Source {
-        self.sock.stream.source()
+        self.socket.stream.source()
     }
 
     pub fn is_connecting(&self) -> bool {
@@ -168,7 +179,7 @@ impl Peer {
 
     /// Classifies an outbound connection that is being closed.
     pub fn ending(&self) -> Ending {
-        let has_tls_peer = self.sock.is_tls_established();
+        let has_tls_peer = self.socket.is_tls_established();
         match self.refusal {
             _ if self.announced => Ending::WasUp,
             Some(ending) => ending,
@@ -184,18 +195,18 @@ impl Peer {
             Stage::AwaitingHello if self.outbound => "handshake with",
             _ => return,
         };
-        *lock(&self.gauge.dial_error) = Some(format!("{step} {}: {cause}", self.remote));
+        *lock(&self.status.dial_error) = Some(format!("{step} {}: {cause}", self.remote));
     }
 
     fn protocol_violated(&mut self, reason: &str) {
         self.refusal = Some(Ending::Failed);
         self.dial_failed(reason);
-        self.sock.report(reason.into());
+        self.socket.report(reason.into());
     }
 
     /// Returns whether the handshake deadline has passed. The connection must then be closed.
-    pub fn timer(&self, w: &PeerContext<'_>) -> bool {
-        let has_expired = self.deadline.is_some_and(|at| at <= w.now);
+    pub fn timer(&self, context: &PeerContext<'_>) -> bool {
+        let has_expired = self.deadline.is_some_and(|at| at <= context.now);
         if has_expired {
             self.dial_failed(TIMED_OUT);
         }
@@ -203,53 +214,53 @@ impl Peer {
     }
 
     pub fn hung_up(&mut self) {
-        self.sock.hung_up = true;
+        self.socket.hung_up = true;
     }
 
     /// Handles a writable event, which means that the socket has connected or has free buffer space. Returns false if
     /// the connection must be closed.
-    pub fn writable(&mut self, w: &mut PeerContext<'_>) -> bool {
+    pub fn writable(&mut self, context: &mut PeerContext<'_>) -> bool {
         if self.stage == Stage::Connecting {
-            if let Ok(Some(error)) | Err(error) = self.sock.stream.socket().take_error() {
+            if let Ok(Some(error)) | Err(error) = self.socket.stream.socket().take_error() {
                 match error.kind() {
                     ErrorKind::TimedOut => self.dial_failed(TIMED_OUT),
                     _ => self.dial_failed(error),
                 }
                 return false;
             }
-            match self.sock.stream.socket().peer_addr() {
+            match self.socket.stream.socket().peer_addr() {
                 Ok(_) => self.stage = Stage::AwaitingHello,
                 Err(_) => return true, // not connected yet
             }
         }
-        self.flush(w)
+        self.flush(context)
     }
 
     /// Records a readable event. The event is edge-triggered, so it must be recorded even while reading is paused.
     pub fn readable(&mut self) {
-        self.sock.readable = true;
+        self.socket.readable = true;
     }
 
     /// Reads the available data, up to the read budget. Returns whether more may be available, or `None` if the
     /// connection must be closed.
-    pub fn read(&mut self, w: &mut PeerContext<'_>, scratch: &mut [u8]) -> Option<bool> {
+    pub fn read(&mut self, context: &mut PeerContext<'_>, scratch: &mut [u8]) -> Option<bool> {
         if self.stage == Stage::Connecting {
             return Some(false);
         }
         let mut budget = READ_BUDGET_BYTES;
         while budget > 0 {
-            match self.sock.read(scratch) {
-                Ok(Got::Bytes(n)) => {
-                    add(&w.shared.counters.peer_bytes_in, n as u64);
-                    add(&self.gauge.bytes_in, n as u64);
+            match self.socket.read(scratch) {
+                Ok(ReadOutcome::Bytes(n)) => {
+                    add(&context.shared.counters.peer_bytes_in, n as u64);
+                    add(&self.status.bytes_in, n as u64);
                     budget = budget.saturating_sub(n);
-                    if !self.feed(w, &scratch[..n]) {
-                        let _ = self.flush(w);
+                    if !self.feed(context, &scratch[..n]) {
+                        let _ = self.flush(context);
                         return None;
                     }
                 }
-                Ok(Got::Nothing) => break,
-                ended @ (Ok(Got::End) | Err(_)) => {
+                Ok(ReadOutcome::Nothing) => break,
+                ended @ (Ok(ReadOutcome::End) | Err(_)) => {
                     match ended {
                         Ok(_) => self.dial_failed("the other side closed the connection"),
                         Err(error) => {
@@ -259,17 +270,17 @@ impl Peer {
                             self.dial_failed(error)
                         }
                     }
-                    let _ = self.sock.flush();
+                    let _ = self.socket.flush();
                     return None;
                 }
             }
         }
-        self.flush(w).then_some(budget == 0)
+        self.flush(context).then_some(budget == 0)
     }
 
-    fn feed(&mut self, w: &mut PeerContext<'_>, bytes: &[u8]) -> bool {
+    fn feed(&mut self, context: &mut PeerContext<'_>, bytes: &[u8]) -> bool {
         if self.buf.is_empty() && self.stage == Stage::Open {
-            let Some(used) = self.frames(w, bytes) else {
+            let Some(used) = self.frames(context, bytes) else {
                 return false;
             };
             self.buf.extend_from_slice(&bytes[used..]);
@@ -277,7 +288,7 @@ impl Peer {
         }
         self.buf.extend_from_slice(bytes);
         let buf = std::mem::take(&mut self.buf);
-        let used = self.frames(w, &buf);
+        let used = self.frames(context, &buf);
         self.buf = buf;
         match used {
             Some(used) => {
@@ -295,7 +306,7 @@ impl Peer {
 
     /// Processes the complete frames at the start of `buf`. Returns the number of bytes consumed, or `None` if the
     /// connection must be closed.
-    fn frames(&mut self, w: &mut PeerContext<'_>, buf: &[u8]) -> Option<usize> {
+    fn frames(&mut self, context: &mut PeerContext<'_>, buf: &[u8]) -> Option<usize> {
         let mut at = 0;
         while matches!(self.stage, Stage::AwaitingHello | Stage::Open) {
             if !self.hello_received {
@@ -311,7 +322,7 @@ impl Peer {
                 at += common;
             }
             let max = match self.stage {
-                Stage::Open => w.shared.config.max_peer_frame_bytes,
+                Stage::Open => context.shared.config.max_peer_frame_bytes,
                 _ => MAX_HELLO_BYTES + 1,
             };
             match read_frame(&buf[at..], max) {
@@ -323,13 +334,13 @@ impl Peer {
                 Frame::Complete(payload) => {
                     at += HEAD_BYTES + payload.len();
                     if self.stage == Stage::Open {
-                        add(&w.shared.counters.peer_frames_in, 1);
+                        add(&context.shared.counters.peer_frames_in, 1);
                         let first = payload.first();
-                        let deferrable =
-                            first.is_some_and(|b| w.shared.config.deferrable_frames.contains(b));
-                        let frame = w.inbox.arena.put(payload);
-                        w.inbox.push_peer(self.link, frame, deferrable);
-                    } else if !self.handle_hello(w, payload) {
+                        let deferrable = first
+                            .is_some_and(|b| context.shared.config.deferrable_frames.contains(b));
+                        let frame = context.inbox.arena.put(payload);
+                        context.inbox.push_peer(self.link, frame, deferrable);
+                    } else if !self.handle_hello(context, payload) {
                         return None;
                     }
                 }
@@ -340,14 +351,14 @@ impl Peer {
 
     /// Handles the other side's first frame, which is a hello or the reply to one. Returns false if the connection must
     /// be closed.
-    fn handle_hello(&mut self, w: &mut PeerContext<'_>, payload: &[u8]) -> bool {
+    fn handle_hello(&mut self, context: &mut PeerContext<'_>, payload: &[u8]) -> bool {
         if !self.outbound {
             self.stage = Stage::Deciding;
             let (link, hello) = (self.link, payload.to_vec());
-            let Some(certificate) = self.sock.certificate_for_source_check() else {
-                return self.source_checked(w, hello, Ok(()));
+            let Some(certificate) = self.socket.certificate_for_source_check() else {
+                return self.source_checked(context, hello, Ok(()));
             };
-            let shared = w.shared.clone();
+            let shared = context.shared.clone();
             source::check(&certificate, self.remote.ip(), move |verdict| {
                 let checked = Command::PeerSourceChecked {
                     link,
@@ -358,12 +369,12 @@ impl Peer {
             });
             return true;
         }
-        *lock(&self.gauge.dial_error) = Some(String::new());
+        *lock(&self.status.dial_error) = Some(String::new());
         match payload.split_first() {
             Some((1, reply)) => {
                 self.announced = true;
                 self.open();
-                w.inbox.push(Event::PeerUp {
+                context.inbox.push(Event::PeerUp {
                     link: self.link,
                     hello_reply: reply.to_vec(),
                 });
@@ -371,7 +382,7 @@ impl Peer {
             }
             Some((0, reason)) => {
                 self.refusal = Some(Ending::Rejected);
-                w.inbox.push(Event::PeerRejected {
+                context.inbox.push(Event::PeerRejected {
                     link: self.link,
                     reason: reason.to_vec(),
                 });
@@ -388,17 +399,17 @@ impl Peer {
     /// closed.
     pub fn source_checked(
         &mut self,
-        w: &mut PeerContext<'_>,
+        context: &mut PeerContext<'_>,
         hello: Vec<u8>,
         verdict: Verdict,
     ) -> bool {
         if let Err(reason) = verdict {
-            self.sock.report(reason.into());
+            self.socket.report(reason.into());
             return false;
         }
         self.announced = true;
-        lock(&w.shared.links).insert(self.link, self.gauge.clone());
-        w.inbox.push(Event::PeerInbound {
+        lock(&context.shared.links).insert(self.link, self.status.clone());
+        context.inbox.push(Event::PeerInbound {
             link: self.link,
             hello,
             remote: self.remote,
@@ -409,7 +420,7 @@ impl Peer {
     fn open(&mut self) {
         self.stage = Stage::Open;
         self.deadline = None;
-        lock(&self.gauge.state).up = true;
+        lock(&self.status.state).up = true;
     }
 
     /// Applies Python's decision on an inbound hello, and queues the reply or the rejection reason `text`.
@@ -419,7 +430,7 @@ impl Peer {
         }
         let mut out = PREFACE.to_vec();
         write_frame(&mut out, &[&[u8::from(accept)], text]);
-        self.sock.send(&out);
+        self.socket.send(&out);
         if accept {
             self.open();
         } else {
@@ -429,40 +440,40 @@ impl Peer {
 
     /// Processes the frames that arrived while Python decided on the hello. Returns false if the connection must be
     /// closed.
-    pub fn resume(&mut self, w: &mut PeerContext<'_>) -> bool {
-        self.feed(w, &[])
+    pub fn resume(&mut self, context: &mut PeerContext<'_>) -> bool {
+        self.feed(context, &[])
     }
 
     /// Queues a frame for the socket.
-    pub fn send(&mut self, w: &mut PeerContext<'_>, frame: &Message, arena: &Arena) {
+    pub fn send(&mut self, context: &mut PeerContext<'_>, frame: &Message, arena: &Arena) {
         let payload = frame.bytes(arena);
-        write_frame(self.sock.queue(), &[payload]);
+        write_frame(self.socket.queue(), &[payload]);
         self.counted += payload.len() + HEAD_BYTES;
-        add(&w.shared.counters.peer_frames_out, 1);
+        add(&context.shared.counters.peer_frames_out, 1);
     }
 
     /// Writes as much pending output as the socket accepts. Returns false if the connection must be closed.
-    pub fn flush(&mut self, w: &mut PeerContext<'_>) -> bool {
+    pub fn flush(&mut self, context: &mut PeerContext<'_>) -> bool {
         if self.stage == Stage::Connecting {
             return true;
         }
-        let n = match self.sock.flush() {
+        let n = match self.socket.flush() {
             Ok(n) => n,
             Err(error) => {
                 self.dial_failed(error);
                 return false;
             }
         };
-        add(&w.shared.counters.peer_bytes_out, n as u64);
-        add(&self.gauge.bytes_out, n as u64);
-        let left = self.counted.min(self.sock.pending());
+        add(&context.shared.counters.peer_bytes_out, n as u64);
+        add(&self.status.bytes_out, n as u64);
+        let left = self.counted.min(self.socket.pending());
         if self.counted > left {
-            lock(&self.gauge.state).queued -= self.counted - left;
+            lock(&self.status.state).queued -= self.counted - left;
         }
         self.counted = left;
-        if self.stage == Stage::Closing && self.sock.pending() == 0 {
-            self.sock.send_close();
-            let _ = self.sock.flush();
+        if self.stage == Stage::Closing && self.socket.pending() == 0 {
+            self.socket.send_close();
+            let _ = self.socket.flush();
             return false;
         }
         true
@@ -471,7 +482,7 @@ impl Peer {
     /// Marks the link as down after its connection has closed. Resets the queue size and advances the epoch, so that
     /// frames still in the outbox are dropped.
     pub fn teardown(&mut self) {
-        let mut state = lock(&self.gauge.state);
+        let mut state = lock(&self.status.state);
         state.up = false;
         state.epoch += 1;
         state.queued = 0;
@@ -479,6 +490,6 @@ impl Peer {
     }
 
     pub fn epoch(&self) -> u64 {
-        lock(&self.gauge.state).epoch
+        lock(&self.status.state).epoch
     }
 }

@@ -3,7 +3,7 @@
 //! Each target accepts arbitrary bytes, must not panic, and asserts the parser's invariants. `make fuzz` runs the
 //! targets (see tests/faults/fuzz). The crate's tests replay their seeds.
 
-use super::body_buffer::Put;
+use super::body_buffer::BodyBuffer;
 use super::h2::{Body, Handler, Header, Ops, Session, Sink, Template};
 use super::http::HttpRequest;
 use super::json::print::{Printer, Shapes};
@@ -64,7 +64,7 @@ pub fn http1(data: &[u8]) {
 /// Fuzzes gRPC message framing, decompression, timeout parsing and status message encoding.
 pub fn grpc(data: &[u8]) {
     let mut rest = data;
-    while let grpc::Front::Message(len) = grpc::front(rest, MAX_FRAME_BYTES) {
+    while let grpc::FirstMessage::Message(len) = grpc::first_message(rest, MAX_FRAME_BYTES) {
         assert!(len <= MAX_FRAME_BYTES);
         rest = &rest[grpc::PREFIX_BYTES + len..];
     }

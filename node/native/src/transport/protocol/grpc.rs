@@ -25,7 +25,7 @@ pub mod status {
 
 /// The result of parsing the message at the start of a buffer.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Front {
+pub enum FirstMessage {
     Incomplete,
     /// A complete message with this many bytes after the prefix.
     Message(usize),
@@ -38,18 +38,18 @@ pub enum Front {
 }
 
 /// Parses the message at the start of `buf`. The size limit is checked as soon as the prefix has arrived.
-pub fn front(buf: &[u8], max_message_bytes: usize) -> Front {
+pub fn first_message(buf: &[u8], max_message_bytes: usize) -> FirstMessage {
     let Some((prefix, rest)) = buf.split_first_chunk::<PREFIX_BYTES>() else {
-        return Front::Incomplete;
+        return FirstMessage::Incomplete;
     };
     let [flags, len @ ..] = *prefix;
     let len = u32::from_be_bytes(len) as usize;
     match flags {
-        0 | 1 if len > max_message_bytes => Front::TooLarge(len),
-        0 | 1 if rest.len() < len => Front::Incomplete,
-        0 => Front::Message(len),
-        1 => Front::Compressed(len),
-        other => Front::BadFlags(other),
+        0 | 1 if len > max_message_bytes => FirstMessage::TooLarge(len),
+        0 | 1 if rest.len() < len => FirstMessage::Incomplete,
+        0 => FirstMessage::Message(len),
+        1 => FirstMessage::Compressed(len),
+        other => FirstMessage::BadFlags(other),
     }
 }
 
@@ -114,20 +114,41 @@ mod tests {
 
     #[test]
     fn fronts() {
-        assert_eq!(front(b"", 10), Front::Incomplete);
-        assert_eq!(front(b"\0\0\0\0", 10), Front::Incomplete);
-        assert_eq!(front(b"\0\0\0\0\0", 10), Front::Message(0));
-        assert_eq!(front(b"\0\0\0\0\x03ab", 10), Front::Incomplete);
-        assert_eq!(front(b"\0\0\0\0\x03abcd", 10), Front::Message(3));
-        assert_eq!(front(b"\0\0\0\0\x0b", 10), Front::TooLarge(11));
+        assert_eq!(first_message(b"", 10), FirstMessage::Incomplete);
+        assert_eq!(first_message(b"\0\0\0\0", 10), FirstMessage::Incomplete);
+        assert_eq!(first_message(b"\0\0\0\0\0", 10), FirstMessage::Message(0));
         assert_eq!(
-            front(b"\0\xff\xff\xff\xff", 10),
-            Front::TooLarge(0xffff_ffff)
+            first_message(b"\0\0\0\0\x03ab", 10),
+            FirstMessage::Incomplete
         );
-        assert_eq!(front(b"\x01\0\0\0\x03ab", 10), Front::Incomplete);
-        assert_eq!(front(b"\x01\0\0\0\x03abc", 10), Front::Compressed(3));
-        assert_eq!(front(b"\x01\0\0\0\x0b", 10), Front::TooLarge(11));
-        assert_eq!(front(b"\x02\0\0\0\x03", 10), Front::BadFlags(2));
+        assert_eq!(
+            first_message(b"\0\0\0\0\x03abcd", 10),
+            FirstMessage::Message(3)
+        );
+        assert_eq!(
+            first_message(b"\0\0\0\0\x0b", 10),
+            FirstMessage::TooLarge(11)
+        );
+        assert_eq!(
+            first_message(b"\0\xff\xff\xff\xff", 10),
+            FirstMessage::TooLarge(0xffff_ffff)
+        );
+        assert_eq!(
+            first_message(b"\x01\0\0\0\x03ab", 10),
+            FirstMessage::Incomplete
+        );
+        assert_eq!(
+            first_message(b"\x01\0\0\0\x03abc", 10),
+            FirstMessage::Compressed(3)
+        );
+        assert_eq!(
+            first_message(b"\x01\0\0\0\x0b", 10),
+            FirstMessage::TooLarge(11)
+        );
+        assert_eq!(
+            first_message(b"\x02\0\0\0\x03", 10),
+            FirstMessage::BadFlags(2)
+        );
         assert_eq!(prefix(258), [0, 0, 0, 1, 2]);
     }
 

@@ -19,7 +19,7 @@ pub mod hpack;
 pub mod request;
 mod round;
 
-use super::body_buffer::Put;
+use super::body_buffer::BodyBuffer;
 use libnghttp2_sys as ng;
 use round::Round;
 use std::ffi::{c_int, CStr};
@@ -124,7 +124,7 @@ pub struct Sink {
     written: usize,
 }
 
-impl Put for Sink {
+impl BodyBuffer for Sink {
     fn put(&mut self, bytes: &[u8]) -> usize {
         let n = bytes.len().min(self.left);
         // SAFETY: `at` is writable for `left` bytes. It points into nghttp2's buffer, which is valid for the callback

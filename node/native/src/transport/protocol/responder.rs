@@ -1,7 +1,7 @@
 //! The destinations of a response: an HTTP/2 session ([`Ops`]), or the single current response of an HTTP/1.1
 //! connection.
 
-use super::body_buffer::Put;
+use super::body_buffer::BodyBuffer;
 use super::h2::{Header, Ops};
 use super::http1;
 use std::io::Write;
@@ -10,7 +10,7 @@ use std::io::Write;
 const PIECE_BYTES: usize = 16 << 10;
 
 /// The response operations that HTTP/2 and HTTP/1.1 share. [`Ops`] documents them.
-pub trait Wire {
+pub trait Responder {
     fn respond(&mut self, stream_id: i32, key: usize, headers: &[Header<'_>], has_body: bool);
     fn resume(&mut self, stream_id: i32);
     fn reset(&mut self, stream_id: i32, error_code: u32);
@@ -22,7 +22,7 @@ pub trait Wire {
     fn begin_chunk(&mut self, _bytes: usize) {}
 }
 
-impl Wire for Ops {
+impl Responder for Ops {
     fn respond(&mut self, stream_id: i32, key: usize, headers: &[Header<'_>], has_body: bool) {
         Ops::respond(self, stream_id, key, headers, has_body);
     }
@@ -36,9 +36,9 @@ impl Wire for Ops {
 
 /// A buffer for one piece of an HTTP/1.1 response body.
 #[derive(Default)]
-pub struct Piece(Vec<u8>);
+pub struct BodyPiece(Vec<u8>);
 
-impl Put for Piece {
+impl BodyBuffer for BodyPiece {
     fn put(&mut self, bytes: &[u8]) -> usize {
         let n = bytes.len().min(PIECE_BYTES - self.0.len());
         self.0.extend_from_slice(&bytes[..n]);
@@ -48,7 +48,7 @@ impl Put for Piece {
 
 /// The state of an HTTP/1.1 response.
 #[derive(Default)]
-pub struct Answer {
+pub struct Http1Response {
     /// The connection stays open after this response.
     pub keep_alive: bool,
     /// The client supports chunked bodies, because it uses HTTP/1.1 and not 1.0.
@@ -65,7 +65,7 @@ pub struct Answer {
     pub text: Vec<u8>,
 }
 
-impl Wire for Answer {
+impl Responder for Http1Response {
     fn respond(&mut self, _: i32, _: usize, headers: &[Header<'_>], has_body: bool) {
         let text = &mut self.text;
         let mut has_length = false;
@@ -114,7 +114,7 @@ impl Wire for Answer {
     }
 }
 
-impl Answer {
+impl Http1Response {
     /// Prepares for the response to a new request.
     pub fn expect(&mut self, keep_alive: bool, takes_chunks: bool) {
         self.keep_alive = keep_alive;
@@ -123,7 +123,7 @@ impl Answer {
     }
 
     /// Moves `piece` to the output, with chunk framing if needed. `ends` marks the last piece of the body.
-    pub fn send(&mut self, piece: &mut Piece, ends: bool) {
+    pub fn send(&mut self, piece: &mut BodyPiece, ends: bool) {
         let size = piece.0.len();
         if self.chunk_bytes_left == 0 {
             self.begin_chunk(size);
@@ -146,13 +146,13 @@ mod tests {
     use super::*;
 
     fn sent_text(takes_chunks: bool, headers: &[Header<'_>], pieces: &[&[u8]]) -> (String, bool) {
-        let mut answer = Answer::default();
+        let mut answer = Http1Response::default();
         answer.expect(true, takes_chunks);
         answer.respond(0, 0, headers, !pieces.is_empty());
         for bytes in pieces {
-            answer.send(&mut Piece(bytes.to_vec()), false);
+            answer.send(&mut BodyPiece(bytes.to_vec()), false);
         }
-        answer.send(&mut Piece::default(), true);
+        answer.send(&mut BodyPiece::default(), true);
         (String::from_utf8(answer.text).unwrap(), answer.keep_alive)
     }
 
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_piece_has_its_bound() {
-        let mut piece = Piece::default();
+        let mut piece = BodyPiece::default();
         assert_eq!(piece.put(&[0; PIECE_BYTES + 5]), PIECE_BYTES);
         assert_eq!(piece.put(b"a"), 0);
     }

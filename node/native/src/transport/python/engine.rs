@@ -7,12 +7,12 @@ use super::batch::{kind, Batch};
 use crate::locks::lock;
 use crate::transport::clients::call_tracing::Reporting;
 use crate::transport::clients::calls::{Calls, Method};
-use crate::transport::clients::context::World;
+use crate::transport::clients::context::LoopContext;
 use crate::transport::clients::gateway::Gateway;
 use crate::transport::clients::requests::headers_are_safe;
 use crate::transport::net::failures::Failure;
 use crate::transport::net::stream::Listener;
-use crate::transport::net::timers::Wheel;
+use crate::transport::net::timers::TimerWheel;
 use crate::transport::net::tls::{self, TlsConfig};
 use crate::transport::peers::connection::MAX_HELLO_BYTES;
 use crate::transport::protocol::grpc;
@@ -23,11 +23,11 @@ use crate::transport::queues::config::{Config, TIMEOUT_PREFIX};
 use crate::transport::queues::counters::add;
 use crate::transport::queues::exchange::{Deferral, Health, Shared};
 use crate::transport::queues::inbox::Inbox;
-use crate::transport::queues::link_status::LinkGauge;
+use crate::transport::queues::link_status::LinkStatus;
 use crate::transport::queues::listener_scope::Scope;
 use crate::transport::queues::message::Message;
 use crate::transport::queues::outbox::{Command, ListenKind, Outbox, PeerTarget};
-use crate::transport::queues::stream_backlog::StreamGauge;
+use crate::transport::queues::stream_backlog::StreamBacklog;
 use crate::transport::reactor::descriptors;
 use crate::transport::reactor::driver::{Choice, Driver};
 use crate::transport::reactor::event_loop::{Reactor, FIRST_INBOUND, WAKER};
@@ -302,19 +302,19 @@ impl Engine {
         let shared = self.shared.clone();
         let methods = lock(&self.methods).clone();
         let now = Instant::now();
-        let world = World {
+        let context = LoopContext {
             shared: shared.clone(),
             methods,
             gateway: lock(&self.gateway).clone(),
             calls: Calls::new(shared.config.max_calls),
             inbox: Inbox::default(),
-            wheel: Wheel::new(now),
+            timers: TimerWheel::new(now),
             now,
             handshake_steps: 0,
         };
         let driver = Arc::new(Driver::new(
             shared,
-            Reactor::new(poll, world),
+            Reactor::new(poll, context),
             self.choice,
             self.takeover_timeout,
         ));
@@ -492,30 +492,30 @@ impl Engine {
     fn reply_in_parts(&self, call_id: u64) {
         // The connection is unknown here, so the response counts only towards the overall limit.
         let connection = Arc::default();
-        let gauge = Arc::new(StreamGauge::new(&connection, &self.shared.streams_queued));
-        lock(&self.shared.streams).insert(call_id, gauge.clone());
+        let backlog = Arc::new(StreamBacklog::new(&connection, &self.shared.streams_queued));
+        lock(&self.shared.streams).insert(call_id, backlog.clone());
         self.shared.submit(|outbox| {
             outbox.commands.push(Command::ReplyInParts {
                 call: call_id,
-                gauge,
+                backlog,
             })
         });
     }
 
     fn connection_runs(&self, call_ids: Vec<i64>) -> Vec<(u32, usize)> {
-        self.shared.callers.runs(&call_ids)
+        self.shared.call_connections.runs(&call_ids)
     }
 
     fn handled_calls(&self) -> Vec<(u32, u32, u64)> {
-        self.shared.statuses.each()
+        self.shared.call_stats.each()
     }
 
     fn handling_seconds(&self) -> Vec<(u32, Vec<u64>, f64)> {
-        self.shared.statuses.durations()
+        self.shared.call_stats.durations()
     }
 
     fn answers_queued_by_connection(&self) -> HashMap<u32, usize> {
-        lock(&self.shared.callers.unsent_bytes).clone()
+        lock(&self.shared.call_connections.unsent_bytes).clone()
     }
 
     fn answers_queued_bytes(&self) -> u64 {
@@ -581,17 +581,17 @@ impl Engine {
             hello: hello.to_vec(),
             tls,
         };
-        let gauge = Arc::new(LinkGauge::default());
+        let status = Arc::new(LinkStatus::default());
         let mut links = lock(&self.shared.links);
         if links.contains_key(&link_id) {
             return Err(PyValueError::new_err(format!("link {link_id} exists")));
         }
-        links.insert(link_id, gauge.clone());
+        links.insert(link_id, status.clone());
         drop(links);
         let command = Command::PeerConnect {
             link: link_id,
             target: Arc::new(target),
-            gauge,
+            status,
         };
         self.shared.submit(|outbox| outbox.commands.push(command));
         Ok(())
@@ -611,9 +611,9 @@ impl Engine {
         if inbound_id < FIRST_INBOUND {
             return Ok(());
         }
-        if let Some(gauge) = lock(&self.shared.links).get(&inbound_id) {
+        if let Some(status) = lock(&self.shared.links).get(&inbound_id) {
             // Mark the link as up now, so that frames can be sent immediately. The acceptance is queued before them.
-            lock(&gauge.state).up = true;
+            lock(&status.state).up = true;
         }
         self.decide(inbound_id, true, hello_reply);
         Ok(())
@@ -643,8 +643,8 @@ impl Engine {
         let outcome: Vec<(i64, u64)> = frames
             .iter()
             .map(|(link, frame)| {
-                let taken = links.get(link).and_then(|gauge| {
-                    let mut state = lock(&gauge.state);
+                let taken = links.get(link).and_then(|status| {
+                    let mut state = lock(&status.state);
                     let queued = state.queued + framed_bytes(frame.as_bytes().len());
                     let fits = state.up && queued <= config.max_queued_bytes_per_peer;
                     fits.then(|| {
@@ -694,8 +694,8 @@ impl Engine {
     }
 
     fn peer_dial_error(&self, link_id: u64) -> Option<String> {
-        let gauge = lock(&self.shared.links).get(&link_id)?.clone();
-        let error = lock(&gauge.dial_error);
+        let status = lock(&self.shared.links).get(&link_id)?.clone();
+        let error = lock(&status.dial_error);
         error.clone()
     }
 
@@ -727,17 +727,17 @@ impl Engine {
         stats.set_item("streams_queued_bytes", self.streams_queued_bytes())?;
         let links: Vec<_> = lock(&self.shared.links)
             .iter()
-            .map(|(id, gauge)| (*id, gauge.clone()))
+            .map(|(id, status)| (*id, status.clone()))
             .collect();
-        for (id, gauge) in links {
-            let state = *lock(&gauge.state);
+        for (id, status) in links {
+            let state = *lock(&status.state);
             stats.set_item(
                 format!("link.{id}.bytes_in"),
-                gauge.bytes_in.load(Ordering::Relaxed),
+                status.bytes_in.load(Ordering::Relaxed),
             )?;
             stats.set_item(
                 format!("link.{id}.bytes_out"),
-                gauge.bytes_out.load(Ordering::Relaxed),
+                status.bytes_out.load(Ordering::Relaxed),
             )?;
             stats.set_item(format!("link.{id}.queued_bytes"), state.queued)?;
             stats.set_item(format!("link.{id}.up"), u8::from(state.up))?;

@@ -18,22 +18,22 @@ const NO_CONNECTION: u32 = 0;
 const MIN_UNSENT_BYTES: usize = 64 << 10;
 
 /// The connection number of each call slot, and the unsent responses of each connection.
-pub struct Callers {
+pub struct CallConnections {
     pages: Vec<OnceLock<Box<[AtomicU32]>>>,
     pub unsent_bytes: Mutex<HashMap<u32, usize>>,
 }
 
-impl Default for Callers {
+impl Default for CallConnections {
     fn default() -> Self {
         let pages = (0..MAX_SLOTS / PAGE_SLOTS).map(|_| OnceLock::new());
-        Callers {
+        CallConnections {
             pages: pages.collect(),
             unsent_bytes: Mutex::default(),
         }
     }
 }
 
-impl Callers {
+impl CallConnections {
     /// Records that the call in `slot` belongs to the connection with this token.
     pub fn set(&self, slot: usize, token: usize) {
         let new_page = || (0..PAGE_SLOTS).map(|_| AtomicU32::default()).collect();
@@ -81,11 +81,14 @@ mod tests {
 
     #[test]
     fn consecutive_calls_of_a_connection_form_a_run() {
-        let callers = Callers::default();
+        let call_connections = CallConnections::default();
         for (slot, token) in [(1, 7), (2, 7), (3, 0), (PAGE_SLOTS + 1, 7)] {
-            callers.set(slot, token);
+            call_connections.set(slot, token);
         }
         let calls = [1, 2, 3, PAGE_SLOTS as i64 + 1, -1, 5 * PAGE_SLOTS as i64];
-        assert_eq!(callers.runs(&calls), [(8, 2), (1, 1), (8, 1), (0, 2)]);
+        assert_eq!(
+            call_connections.runs(&calls),
+            [(8, 2), (1, 1), (8, 1), (0, 2)]
+        );
     }
 }

@@ -17,22 +17,22 @@ const BUCKET_MILLIS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000
 
 /// The ended calls of one method.
 #[derive(Default)]
-struct Ended {
+struct MethodStats {
     by_status: [AtomicU64; STATUS_CODES as usize],
     by_duration: [AtomicU64; BUCKET_MILLIS.len() + 1],
     total_micros: AtomicU64,
 }
 
 /// The statuses and durations of the ended calls, by method. Only the reactor writes it.
-pub struct Statuses(Box<[OnceLock<Box<Ended>>]>);
+pub struct CallStats(Box<[OnceLock<Box<MethodStats>>]>);
 
-impl Default for Statuses {
+impl Default for CallStats {
     fn default() -> Self {
-        Statuses((0..MAX_METHOD_ID).map(|_| OnceLock::new()).collect())
+        CallStats((0..MAX_METHOD_ID).map(|_| OnceLock::new()).collect())
     }
 }
 
-impl Statuses {
+impl CallStats {
     pub fn count(&self, method: u32, status: u32, duration: Duration) {
         let ended = self.0[method as usize].get_or_init(Box::default);
         let count = ended.by_status.get(status as usize);

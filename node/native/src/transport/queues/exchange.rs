@@ -8,14 +8,14 @@
 //! Wake-ups are sent only when needed. The I/O thread notifies the condition variable only while a poll is waiting, and
 //! Python writes the eventfd only while the I/O thread sleeps. Under load, neither happens.
 
-use super::call_connections::Callers;
-use super::call_stats::Statuses;
+use super::call_connections::CallConnections;
+use super::call_stats::CallStats;
 use super::config::Config;
 use super::counters::{add, Counters};
 use super::inbox::Inbox;
-use super::link_status::LinkGauge;
+use super::link_status::LinkStatus;
 use super::outbox::Outbox;
-use super::stream_backlog::StreamGauge;
+use super::stream_backlog::StreamBacklog;
 use crate::locks::lock;
 use crate::transport::net::failures::FailureLog;
 use std::collections::HashMap;
@@ -81,14 +81,14 @@ pub enum Health {
 pub struct Shared {
     pub config: Config,
     pub counters: Counters,
-    pub callers: Callers,
-    pub statuses: Statuses,
-    pub streams: Mutex<HashMap<u64, Arc<StreamGauge>>>,
+    pub call_connections: CallConnections,
+    pub call_stats: CallStats,
+    pub streams: Mutex<HashMap<u64, Arc<StreamBacklog>>>,
     /// Bytes queued on all streaming calls.
     pub streams_queued: Arc<AtomicI64>,
     /// Unsent bytes of the responses to unary calls.
     pub answers_queued: AtomicU64,
-    pub links: Mutex<HashMap<u64, Arc<LinkGauge>>>,
+    pub links: Mutex<HashMap<u64, Arc<LinkStatus>>>,
     pub failures: FailureLog,
     /// Whether the common names of client certificates are passed to Python.
     pub report_common_names: AtomicBool,
@@ -116,8 +116,8 @@ impl Shared {
         Shared {
             config,
             counters: Counters::default(),
-            callers: Callers::default(),
-            statuses: Statuses::default(),
+            call_connections: CallConnections::default(),
+            call_stats: CallStats::default(),
             streams: Mutex::default(),
             streams_queued: Arc::default(),
             answers_queued: AtomicU64::new(0),
@@ -189,8 +189,8 @@ impl Shared {
     /// report, or -1 if the stream no longer exists.
     pub fn count_queued(&self, call: u64, bytes: usize) -> i64 {
         let streams = lock(&self.streams);
-        let gauge = streams.get(&call);
-        gauge.map_or(-1, |gauge| gauge.add(bytes, &self.config))
+        let backlog = streams.get(&call);
+        backlog.map_or(-1, |backlog| backlog.add(bytes, &self.config))
     }
 
     /// Submits commands to the reactor. `fill` runs under the outbox lock and must only copy data.

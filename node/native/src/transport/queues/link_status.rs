@@ -6,7 +6,7 @@ use std::sync::Mutex;
 /// A link's state as Python sees it, including its queued bytes with their framing. The epoch counts connections, so
 /// that frames for an earlier connection are not sent on the next one.
 #[derive(Default)]
-pub struct LinkGauge {
+pub struct LinkStatus {
     pub state: Mutex<LinkState>,
     /// Why the last connection attempt of an outbound link failed. Empty if its hello got a reply, and `None` until the
     /// first attempt has ended.

@@ -1,9 +1,9 @@
 //! The queue from Python to the event loop: replies and other commands.
 
-use super::link_status::LinkGauge;
+use super::link_status::LinkStatus;
 use super::listener_scope::Scope;
 use super::message::{Arena, Message};
-use super::stream_backlog::StreamGauge;
+use super::stream_backlog::StreamBacklog;
 use crate::transport::net::stream::Listener;
 use crate::transport::net::tls::source::Verdict;
 use crate::transport::net::tls::{ClientTls, ServerTls};
@@ -30,7 +30,7 @@ pub enum Command {
     /// Switches a unary call to a response whose single message is sent in parts.
     ReplyInParts {
         call: u64,
-        gauge: Arc<StreamGauge>,
+        backlog: Arc<StreamBacklog>,
     },
     HttpReply {
         call: u64,
@@ -39,7 +39,7 @@ pub enum Command {
     PeerConnect {
         link: u64,
         target: Arc<PeerTarget>,
-        gauge: Arc<LinkGauge>,
+        status: Arc<LinkStatus>,
     },
     PeerResolved {
         link: u64,

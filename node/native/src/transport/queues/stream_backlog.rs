@@ -14,7 +14,7 @@ use std::sync::Arc;
 const MIN_SHARE_BYTES: i64 = 16 << 10;
 
 /// Counts the bytes queued on one stream, including their framing.
-pub struct StreamGauge {
+pub struct StreamBacklog {
     queued: AtomicI64,
     /// The sender waits until fewer than this many bytes are queued. 0 if it is not waiting.
     awaited: AtomicI64,
@@ -25,9 +25,9 @@ pub struct StreamGauge {
     all: Arc<AtomicI64>,
 }
 
-impl StreamGauge {
+impl StreamBacklog {
     pub fn new(connection: &Arc<AtomicI64>, all: &Arc<AtomicI64>) -> Self {
-        StreamGauge {
+        StreamBacklog {
             queued: AtomicI64::new(0),
             awaited: AtomicI64::new(0),
             held: AtomicI64::new(0),

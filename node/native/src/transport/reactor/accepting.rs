@@ -1,10 +1,10 @@
 //! Accepts the connections of clients and peers.
 
 use super::descriptors;
-use super::event_loop::{peer_context, Conn, Reactor, Slot};
+use super::event_loop::{peer_context, Connection, Reactor, Slot};
 use crate::transport::clients::connection::Client;
 use crate::transport::net::failures::{Reporter, Side};
-use crate::transport::net::socket::{self, Sock};
+use crate::transport::net::socket::{self, Socket};
 use crate::transport::net::stream::Stream;
 use crate::transport::net::timers::Timer;
 use crate::transport::peers::connection::{Peer, USER_TIMEOUT};
@@ -48,12 +48,14 @@ impl Reactor {
     /// each failing listener set its own.
     fn accept_later(&mut self, pause: Duration) {
         if !std::mem::replace(&mut self.accept_due, true) {
-            self.w.wheel.set(self.w.now + pause, Timer::Accept);
+            self.context
+                .timers
+                .set(self.context.now + pause, Timer::Accept);
         }
     }
 
     fn accepted(&mut self, stream: Stream, remote: Option<SocketAddr>, kind: ListenKind) {
-        let shared = self.w.shared.clone();
+        let shared = self.context.shared.clone();
         let clients = shared.counters.connections.load(Ordering::Relaxed);
         let is_client = !matches!(kind, ListenKind::Peer(_));
         if !descriptors::fits(&shared.config, &kind, stream.as_fd().as_raw_fd())
@@ -72,27 +74,33 @@ impl Reactor {
         let Ok(session) = tls.map(|tls| tls.accept()).transpose() else {
             return add(&shared.counters.connection_errors, 1);
         };
-        let mut sock = Sock::new(stream, session);
+        let mut socket = Socket::new(stream, session);
         if or_plain {
-            sock.accept_plain();
+            socket.accept_plain();
         }
         let side = if is_client { Side::Client } else { Side::Peer };
-        sock.reporter = Some(Box::new(Reporter {
+        socket.reporter = Some(Box::new(Reporter {
             failures: shared.failures.clone(),
             side,
             remote,
         }));
         self.serial += 1;
-        let entry = self.conns.vacant_entry();
+        let entry = self.connections.vacant_entry();
         let token = entry.key();
-        let conn = match (scope, remote) {
+        let connection = match (scope, remote) {
             (Some(scope), _) => {
                 add(&shared.counters.connections_accepted, 1);
                 let template = self.template.clone();
-                let mut client =
-                    Client::new(token, self.serial, sock, scope, template, &mut self.w);
+                let mut client = Client::new(
+                    token,
+                    self.serial,
+                    socket,
+                    scope,
+                    template,
+                    &mut self.context,
+                );
                 client.state.remote = remote;
-                Conn::Client(Box::new(client))
+                Connection::Client(Box::new(client))
             }
             (None, Some(remote)) => {
                 let link = self.next_inbound;
@@ -102,15 +110,15 @@ impl Reactor {
                     token,
                     self.serial,
                     link,
-                    sock,
+                    socket,
                     remote,
-                    &mut peer_context(&mut self.w),
+                    &mut peer_context(&mut self.context),
                 );
-                Conn::Peer(Box::new(peer))
+                Connection::Peer(Box::new(peer))
             }
             (None, None) => return, // peer listeners are always TCP
         };
-        entry.insert(Slot::new(conn));
+        entry.insert(Slot::new(connection));
         self.register(token);
     }
 }

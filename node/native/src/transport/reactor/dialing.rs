@@ -15,17 +15,17 @@
 //!
 //! Only the first failed attempt in a row raises an event. Python polls for the latest error.
 
-use super::event_loop::{peer_context, Conn, Reactor, Slot, FIRST_INBOUND};
+use super::event_loop::{peer_context, Connection, Reactor, Slot, FIRST_INBOUND};
 use crate::locks::lock;
 use crate::transport::net::failures::{Reporter, Side};
-use crate::transport::net::socket::{self, Sock};
+use crate::transport::net::socket::{self, Socket};
 use crate::transport::net::stream::Stream;
 use crate::transport::net::timers::Timer;
 use crate::transport::peers::connection::{Ending, Peer, PeerContext, USER_TIMEOUT};
 use crate::transport::queues::config::Config;
 use crate::transport::queues::counters::add;
 use crate::transport::queues::inbox::Event;
-use crate::transport::queues::link_status::LinkGauge;
+use crate::transport::queues::link_status::LinkStatus;
 use crate::transport::queues::outbox::{Command, PeerTarget};
 use mio::net::TcpStream;
 use std::io;
@@ -40,7 +40,7 @@ const MAX_REDIAL_DELAY: Duration = Duration::from_millis(180);
 /// The target and the connection state of an outbound link.
 pub(super) struct Link {
     pub(super) target: Arc<PeerTarget>,
-    pub(super) gauge: Arc<LinkGauge>,
+    pub(super) status: Arc<LinkStatus>,
     pub(super) connection: Option<usize>,
     /// Number of the current attempt. Timers and resolver results of earlier attempts are ignored.
     pub(super) attempt: u64,
@@ -59,10 +59,10 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(target: Arc<PeerTarget>, gauge: Arc<LinkGauge>, now: Instant) -> Self {
+    pub(super) fn new(target: Arc<PeerTarget>, status: Arc<LinkStatus>, now: Instant) -> Self {
         Link {
             target,
-            gauge,
+            status,
             connection: None,
             attempt: 0,
             failures: 0,
@@ -101,22 +101,22 @@ impl Reactor {
         link.failures = 0;
         link.is_failure_reported = false;
         link.attempt += 1;
-        self.w.inbox.push(Event::PeerDown { link: id });
+        self.context.inbox.push(Event::PeerDown { link: id });
         // A peer that closes each connection immediately must not cause a busy loop.
-        let earliest = link.dialed_at + self.w.shared.config.peer_backoff_min;
-        if self.w.now >= earliest {
+        let earliest = link.dialed_at + self.context.shared.config.peer_backoff_min;
+        if self.context.now >= earliest {
             return self.connect(id);
         }
         let attempt = link.attempt;
-        self.w
-            .wheel
+        self.context
+            .timers
             .set(earliest, Timer::Link { link: id, attempt });
     }
 
     /// Records the error of an attempt that created no connection, and schedules the next attempt.
     fn attempt_failed(&mut self, id: u64, ending: Ending, error: String) {
         if let Some(link) = self.links.get(&id) {
-            *lock(&link.gauge.dial_error) = Some(error);
+            *lock(&link.status.dial_error) = Some(error);
         }
         self.retry_after_failure(id, ending);
     }
@@ -127,10 +127,10 @@ impl Reactor {
         };
         let is_dial_failure = ending != Ending::Rejected;
         if is_dial_failure && !link.is_failure_reported {
-            self.w.inbox.push(Event::PeerDialFailed { link: id });
+            self.context.inbox.push(Event::PeerDialFailed { link: id });
         }
         link.is_failure_reported = is_dial_failure;
-        let mut full = link.backoff(&self.w.shared.config);
+        let mut full = link.backoff(&self.context.shared.config);
         if ending == Ending::Unanswered {
             full = full.min(MAX_REDIAL_DELAY);
         }
@@ -143,9 +143,9 @@ impl Reactor {
         self.random ^= self.random << 17;
         let delay = full.mul_f64(0.5 + (self.random >> 11) as f64 / (1u64 << 54) as f64);
         let attempt = link.attempt;
-        self.w
-            .wheel
-            .set(self.w.now + delay, Timer::Link { link: id, attempt });
+        self.context
+            .timers
+            .set(self.context.now + delay, Timer::Link { link: id, attempt });
     }
 
     /// Handles a link's timer, which starts the next attempt or checks on the current one.
@@ -164,11 +164,12 @@ impl Reactor {
     ///
     /// The kernel repeats an unanswered SYN only after seconds. A shorter timeout would cut off distant peers instead.
     fn probe_silent_host(&mut self, id: u64, token: usize) {
-        let (Some(link), Some(slot)) = (self.links.get_mut(&id), self.conns.get(token)) else {
+        let (Some(link), Some(slot)) = (self.links.get_mut(&id), self.connections.get(token))
+        else {
             return;
         };
         let probe = link.probe.take();
-        if !matches!(&slot.conn, Conn::Peer(peer) if peer.is_connecting()) {
+        if !matches!(&slot.connection, Connection::Peer(peer) if peer.is_connecting()) {
             return;
         }
         let has_response =
@@ -181,7 +182,9 @@ impl Reactor {
             link: id,
             attempt: link.attempt,
         };
-        self.w.wheel.set(self.w.now + MAX_REDIAL_DELAY, timer);
+        self.context
+            .timers
+            .set(self.context.now + MAX_REDIAL_DELAY, timer);
     }
 
     /// Starts a connection attempt. A host name is first resolved on a separate thread, if a lookup is due.
@@ -196,10 +199,10 @@ impl Reactor {
             link.addresses = vec![SocketAddr::new(ip, target.port)];
             return self.connect(id);
         }
-        if !link.addresses.is_empty() && self.w.now < link.lookup_due {
+        if !link.addresses.is_empty() && self.context.now < link.lookup_due {
             return self.connect(id);
         }
-        let (shared, attempt) = (self.w.shared.clone(), link.attempt);
+        let (shared, attempt) = (self.context.shared.clone(), link.attempt);
         let resolve = move || {
             let found = (target.host.as_str(), target.port).to_socket_addrs();
             let addresses = found.map(Iterator::collect);
@@ -225,7 +228,7 @@ impl Reactor {
         };
         let (target, address) = (link.target.clone(), link.address());
         let round = link.choice as usize / link.addresses.len();
-        link.dialed_at = self.w.now;
+        link.dialed_at = self.context.now;
         let tcp = match TcpStream::connect(address) {
             Ok(tcp) => tcp,
             Err(error) => {
@@ -252,34 +255,36 @@ impl Reactor {
                 }
             },
         };
-        let mut sock = Sock::new(Stream::Tcp(tcp), tls);
-        sock.reporter = Some(Box::new(Reporter {
-            failures: self.w.shared.failures.clone(),
+        let mut socket = Socket::new(Stream::Tcp(tcp), tls);
+        socket.reporter = Some(Box::new(Reporter {
+            failures: self.context.shared.failures.clone(),
             side: Side::Link,
             remote: Some(address),
         }));
         self.serial += 1;
-        let entry = self.conns.vacant_entry();
+        let entry = self.connections.vacant_entry();
         let token = entry.key();
-        let gauge = link.gauge.clone();
+        let status = link.status.clone();
         link.connection = Some(token);
         let timer = Timer::Link {
             link: id,
             attempt: link.attempt,
         };
-        self.w.wheel.set(self.w.now + MAX_REDIAL_DELAY, timer);
+        self.context
+            .timers
+            .set(self.context.now + MAX_REDIAL_DELAY, timer);
         let peer = Peer::outbound(
             token,
             self.serial,
             id,
-            sock,
+            socket,
             address,
-            gauge,
+            status,
             &target.hello,
-            &mut peer_context(&mut self.w),
+            &mut peer_context(&mut self.context),
         );
-        entry.insert(Slot::new(Conn::Peer(Box::new(peer))));
-        add(&self.w.shared.counters.peer_connects, 1);
+        entry.insert(Slot::new(Connection::Peer(Box::new(peer))));
+        add(&self.context.shared.counters.peer_connects, 1);
         self.register(token);
     }
 
@@ -298,13 +303,13 @@ impl Reactor {
         let Some(token) = self.peer_token(link) else {
             return;
         };
-        let Some(slot) = self.conns.get_mut(token) else {
+        let Some(slot) = self.connections.get_mut(token) else {
             return;
         };
-        let Conn::Peer(peer) = &mut slot.conn else {
+        let Connection::Peer(peer) = &mut slot.connection else {
             return;
         };
-        if run(peer, &mut peer_context(&mut self.w)) {
+        if run(peer, &mut peer_context(&mut self.context)) {
             Self::mark_dirty(&mut self.dirty, token, slot);
         } else {
             self.close(token);
@@ -324,7 +329,8 @@ impl Reactor {
             Ok(addresses) if addresses.is_empty() => "no such host".into(),
             Ok(addresses) => {
                 link.addresses = addresses;
-                link.lookup_due = self.w.now + link.backoff(&self.w.shared.config).mul_f64(0.75);
+                link.lookup_due =
+                    self.context.now + link.backoff(&self.context.shared.config).mul_f64(0.75);
                 return self.connect(id);
             }
             Err(error) => error.to_string(),

@@ -7,12 +7,12 @@
 use super::dialing::Link;
 use crate::locks::lock;
 use crate::transport::clients::connection::{Client, Disposition};
-use crate::transport::clients::context::{Server, World};
+use crate::transport::clients::context::{CallHandler, LoopContext};
 use crate::transport::net::stream::Listener;
 use crate::transport::net::timers::Timer;
 use crate::transport::peers::connection::{Peer, PeerContext};
 use crate::transport::protocol::h2::Template;
-use crate::transport::protocol::responder::Wire;
+use crate::transport::protocol::responder::Responder;
 use crate::transport::queues::counters::{add, sub};
 use crate::transport::queues::inbox::Event;
 use crate::transport::queues::message::Arena;
@@ -34,13 +34,13 @@ const SCRATCH_BYTES: usize = 64 << 10;
 const MIN_KEEPALIVE_PERIOD: Duration = Duration::from_millis(50);
 const MAX_KEEPALIVE_PERIOD: Duration = Duration::from_secs(10);
 
-pub(super) enum Conn {
+pub(super) enum Connection {
     Client(Box<Client>),
     Peer(Box<Peer>),
 }
 
 pub(super) struct Slot {
-    pub(super) conn: Conn,
+    pub(super) connection: Connection,
     /// The connection has output to flush at the end of the round.
     pub(super) dirty: bool,
     /// The connection is listed in [`Reactor::again`].
@@ -48,9 +48,9 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    pub(super) fn new(conn: Conn) -> Self {
+    pub(super) fn new(connection: Connection) -> Self {
         Slot {
-            conn,
+            connection,
             dirty: false,
             again: false,
         }
@@ -59,9 +59,9 @@ impl Slot {
 
 pub struct Reactor {
     poll: Poll,
-    pub(super) w: World,
+    pub(super) context: LoopContext,
     pub(super) template: Arc<Template>,
-    pub(super) conns: slab::Slab<Slot>,
+    pub(super) connections: slab::Slab<Slot>,
     pub(super) listeners: Vec<(Listener, ListenKind)>,
     /// A timer is pending that makes all listeners retry `accept`.
     pub(super) accept_due: bool,
@@ -83,9 +83,9 @@ pub struct Reactor {
 }
 
 impl Reactor {
-    pub fn new(poll: Poll, mut w: World) -> Self {
-        schedule_keep_alive(&mut w);
-        let config = &w.shared.config;
+    pub fn new(poll: Poll, mut context: LoopContext) -> Self {
+        schedule_keep_alive(&mut context);
+        let config = &context.shared.config;
         let template = Template::new(
             config.max_concurrent_streams,
             config.max_header_bytes as u32,
@@ -93,9 +93,9 @@ impl Reactor {
         let random = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 1);
         Reactor {
             poll,
-            w,
+            context,
             template,
-            conns: slab::Slab::new(),
+            connections: slab::Slab::new(),
             listeners: Vec::new(),
             accept_due: false,
             links: HashMap::new(),
@@ -117,20 +117,20 @@ impl Reactor {
     /// Runs one round. Waits for a socket event, a wake-up, a timer or `limit`, then processes input, commands, timers
     /// and output.
     pub fn round(&mut self, limit: Option<Duration>) -> std::io::Result<()> {
-        let counters = &self.w.shared.counters;
+        let counters = &self.context.shared.counters;
         match limit {
             None => add(&counters.rounds_threaded, 1),
             Some(_) => add(&counters.rounds_inline, 1),
         }
-        let full = self.w.shared.inbox_is_full();
-        let mut timeout = self.w.wheel.next(Instant::now());
+        let full = self.context.shared.inbox_is_full();
+        let mut timeout = self.context.timers.next(Instant::now());
         if let Some(limit) = limit {
             timeout = Some(timeout.map_or(limit, |t| t.min(limit)));
         }
         if (!self.again.is_empty() && !full)
             || !self.dirty.is_empty()
             || limit == Some(Duration::ZERO)
-            || !self.w.shared.about_to_sleep(limit.is_some())
+            || !self.context.shared.about_to_sleep(limit.is_some())
         {
             timeout = Some(Duration::ZERO);
         }
@@ -143,9 +143,9 @@ impl Reactor {
                 return Err(e);
             }
         }
-        self.w.shared.awake();
-        self.w.now = Instant::now();
-        self.w.handshake_steps = 0;
+        self.context.shared.awake();
+        self.context.now = Instant::now();
+        self.context.handshake_steps = 0;
         self.read_round(&events, full);
         self.events = Some(events);
         self.publish();
@@ -155,9 +155,9 @@ impl Reactor {
 
     /// Executes Python's commands, fires due timers, and flushes the output.
     pub fn run_commands(&mut self) {
-        self.w.now = Instant::now();
+        self.context.now = Instant::now();
         let mut outbox = std::mem::take(&mut self.outbox);
-        self.w.shared.take_outbox(&mut outbox);
+        self.context.shared.take_outbox(&mut outbox);
         let mut commands = std::mem::take(&mut outbox.commands);
         for command in commands.drain(..) {
             self.command(command, &outbox.arena);
@@ -166,20 +166,21 @@ impl Reactor {
         outbox.clear();
         self.outbox = outbox;
         let mut due = std::mem::take(&mut self.due);
-        self.w.wheel.advance(self.w.now, &mut due);
+        self.context.timers.advance(self.context.now, &mut due);
         for timer in due.drain(..) {
             self.timer(timer);
         }
         self.due = due;
-        let is_stale = |timer| matches!(timer, Timer::Call(id) if self.w.calls.find(id).is_none());
-        self.w.wheel.prune(is_stale);
+        let is_stale =
+            |timer| matches!(timer, Timer::Call(id) if self.context.calls.find(id).is_none());
+        self.context.timers.prune(is_stale);
         self.flush_dirty();
         self.publish();
         if self.draining
             && !self
-                .conns
+                .connections
                 .iter()
-                .any(|(_, slot)| matches!(slot.conn, Conn::Client(_)))
+                .any(|(_, slot)| matches!(slot.connection, Connection::Client(_)))
         {
             self.done = true;
         }
@@ -191,8 +192,8 @@ impl Reactor {
     }
 
     fn publish(&mut self) {
-        if !self.w.inbox.is_empty() {
-            self.w.shared.publish(&mut self.w.inbox);
+        if !self.context.inbox.is_empty() {
+            self.context.shared.publish(&mut self.context.inbox);
         }
     }
 
@@ -210,27 +211,27 @@ impl Reactor {
             return;
         }
         for token in again {
-            let Some(slot) = self.conns.get_mut(token) else {
+            let Some(slot) = self.connections.get_mut(token) else {
                 continue;
             };
             slot.again = false;
-            let disposition = match &mut slot.conn {
-                Conn::Client(client) => client.read(&mut self.w, &mut self.scratch),
-                Conn::Peer(peer) => {
-                    peer_disposition(peer.read(&mut peer_context(&mut self.w), &mut self.scratch))
-                }
+            let disposition = match &mut slot.connection {
+                Connection::Client(client) => client.read(&mut self.context, &mut self.scratch),
+                Connection::Peer(peer) => peer_disposition(
+                    peer.read(&mut peer_context(&mut self.context), &mut self.scratch),
+                ),
             };
             self.apply_disposition(token, disposition);
         }
     }
 
     fn connection_event(&mut self, token: usize, event: &mio::event::Event, full: bool) {
-        let Some(slot) = self.conns.get_mut(token) else {
+        let Some(slot) = self.connections.get_mut(token) else {
             return;
         };
         let mut disposition = Disposition::Keep;
-        match &mut slot.conn {
-            Conn::Client(client) => {
+        match &mut slot.connection {
+            Connection::Client(client) => {
                 if event.is_read_closed() {
                     client.hung_up();
                 }
@@ -238,23 +239,24 @@ impl Reactor {
                     client.readable();
                 }
                 if event.is_readable() && !full {
-                    disposition = client.read(&mut self.w, &mut self.scratch); // also flushes
+                    disposition = client.read(&mut self.context, &mut self.scratch);
+                // also flushes
                 } else if event.is_writable() {
-                    disposition = client.flush(&mut self.w);
+                    disposition = client.flush(&mut self.context);
                 }
             }
-            Conn::Peer(peer) => {
+            Connection::Peer(peer) => {
                 if event.is_read_closed() {
                     peer.hung_up();
                 }
                 if event.is_readable() {
                     peer.readable();
                 }
-                if event.is_writable() && !peer.writable(&mut peer_context(&mut self.w)) {
+                if event.is_writable() && !peer.writable(&mut peer_context(&mut self.context)) {
                     disposition = Disposition::Close;
                 } else if event.is_readable() && !full {
                     disposition = peer_disposition(
-                        peer.read(&mut peer_context(&mut self.w), &mut self.scratch),
+                        peer.read(&mut peer_context(&mut self.context), &mut self.scratch),
                     );
                 }
             }
@@ -266,8 +268,8 @@ impl Reactor {
     }
 
     fn apply_disposition(&mut self, token: usize, disposition: Disposition) {
-        if let Some(slot) = self.conns.get_mut(token) {
-            if let Conn::Client(client) = &mut slot.conn {
+        if let Some(slot) = self.connections.get_mut(token) {
+            if let Connection::Client(client) = &mut slot.connection {
                 if std::mem::take(&mut client.flush_due) {
                     Self::mark_dirty(&mut self.dirty, token, slot);
                 }
@@ -276,7 +278,7 @@ impl Reactor {
         match disposition {
             Disposition::Keep => {}
             Disposition::Again => {
-                let slot = self.conns.get_mut(token);
+                let slot = self.connections.get_mut(token);
                 if slot.is_some_and(|slot| !std::mem::replace(&mut slot.again, true)) {
                     self.again.push(token);
                 }
@@ -298,13 +300,13 @@ impl Reactor {
         let count = self.dirty.len();
         for at in 0..count {
             let token = self.dirty[at];
-            let Some(slot) = self.conns.get_mut(token) else {
+            let Some(slot) = self.connections.get_mut(token) else {
                 continue;
             };
             slot.dirty = false;
-            let disposition = match &mut slot.conn {
-                Conn::Client(client) => client.flush(&mut self.w),
-                Conn::Peer(peer) => match peer.flush(&mut peer_context(&mut self.w)) {
+            let disposition = match &mut slot.connection {
+                Connection::Client(client) => client.flush(&mut self.context),
+                Connection::Peer(peer) => match peer.flush(&mut peer_context(&mut self.context)) {
                     true => Disposition::Keep,
                     false => Disposition::Close,
                 },
@@ -320,10 +322,10 @@ impl Reactor {
     /// before the backlog is empty.
     /// Registers a new connection with the poller, once, for edge-triggered events in both directions.
     pub(super) fn register(&mut self, token: usize) {
-        let counters = &self.w.shared.counters;
-        let (source, gauge) = match &mut self.conns[token].conn {
-            Conn::Client(client) => (client.source(), &counters.connections),
-            Conn::Peer(peer) => (peer.source(), &counters.peer_connections),
+        let counters = &self.context.shared.counters;
+        let (source, gauge) = match &mut self.connections[token].connection {
+            Connection::Client(client) => (client.source(), &counters.connections),
+            Connection::Peer(peer) => (peer.source(), &counters.peer_connections),
         };
         add(gauge, 1);
         let interest = Interest::READABLE | Interest::WRITABLE;
@@ -338,21 +340,21 @@ impl Reactor {
     }
 
     pub(super) fn close(&mut self, token: usize) {
-        let Some(mut slot) = self.conns.try_remove(token) else {
+        let Some(mut slot) = self.connections.try_remove(token) else {
             return;
         };
-        let shared = self.w.shared.clone();
-        match &mut slot.conn {
-            Conn::Client(client) => {
+        let shared = self.context.shared.clone();
+        match &mut slot.connection {
+            Connection::Client(client) => {
                 let _ = self.poll.registry().deregister(client.source());
-                client.teardown(&mut self.w);
+                client.teardown(&mut self.context);
                 sub(&shared.counters.connections, 1);
                 sub(
                     &shared.counters.partial_request_bytes,
                     client.counted_bytes as u64,
                 );
             }
-            Conn::Peer(peer) => {
+            Connection::Peer(peer) => {
                 let _ = self.poll.registry().deregister(peer.source());
                 peer.teardown();
                 sub(&shared.counters.peer_connections, 1);
@@ -363,7 +365,7 @@ impl Reactor {
                     self.inbound.remove(&link);
                     lock(&shared.links).remove(&link);
                     if peer.announced {
-                        self.w.inbox.push(Event::PeerInboundClosed { link });
+                        self.context.inbox.push(Event::PeerInboundClosed { link });
                     }
                 }
             }
@@ -372,7 +374,7 @@ impl Reactor {
 
     pub fn close_all(&mut self) {
         self.links.clear(); // so that nothing reconnects
-        let tokens: Vec<_> = self.conns.iter().map(|(token, _)| token).collect();
+        let tokens: Vec<_> = self.connections.iter().map(|(token, _)| token).collect();
         for token in tokens {
             self.close(token);
         }
@@ -384,23 +386,23 @@ impl Reactor {
     pub(super) fn with_call(
         &mut self,
         id: u64,
-        run: impl FnOnce(&mut Server<'_>, &mut dyn Wire, usize),
+        run: impl FnOnce(&mut CallHandler<'_>, &mut dyn Responder, usize),
     ) {
-        self.with_client(id, |client, w, call| {
-            client.with_call(w, |server, ops| run(server, ops, call))
+        self.with_client(id, |client, context, call| {
+            client.with_call(context, |server, ops| run(server, ops, call))
         });
     }
 
-    fn with_client(&mut self, id: u64, run: impl FnOnce(&mut Client, &mut World, usize)) {
-        let Some(call) = self.w.calls.find(id) else {
+    fn with_client(&mut self, id: u64, run: impl FnOnce(&mut Client, &mut LoopContext, usize)) {
+        let Some(call) = self.context.calls.find(id) else {
             return;
         };
-        let token = self.w.calls.get(call).connection;
-        let Some(slot) = self.conns.get_mut(token) else {
+        let token = self.context.calls.get(call).connection;
+        let Some(slot) = self.connections.get_mut(token) else {
             return;
         };
-        if let Conn::Client(client) = &mut slot.conn {
-            run(client, &mut self.w, call);
+        if let Connection::Client(client) = &mut slot.connection {
+            run(client, &mut self.context, call);
             Self::mark_dirty(&mut self.dirty, token, slot);
         }
     }
@@ -418,40 +420,42 @@ impl Reactor {
                     s.stream_send(ops, slot, message, arena)
                 });
             }
-            Command::ReplyInParts { call, gauge } => {
-                let slot = self.w.calls.find(call);
-                if !slot.is_some_and(|slot| self.w.calls.get(slot).answer_in_parts(gauge)) {
-                    let counted = lock(&self.w.shared.streams).remove(&call);
-                    if let Some(gauge) = counted {
-                        gauge.forget(); // a part may have been counted already
+            Command::ReplyInParts { call, backlog } => {
+                let slot = self.context.calls.find(call);
+                if !slot.is_some_and(|slot| self.context.calls.get(slot).answer_in_parts(backlog)) {
+                    let counted = lock(&self.context.shared.streams).remove(&call);
+                    if let Some(backlog) = counted {
+                        backlog.forget(); // a part may have been counted already
                     }
                 }
             }
             Command::HttpReply { call, reply } => {
                 self.with_call(call, |s, ops, slot| s.http_reply(ops, slot, *reply));
             }
-            Command::PeerSend { link, epoch, frame } => self.with_peer(link, |peer, w| {
+            Command::PeerSend { link, epoch, frame } => self.with_peer(link, |peer, context| {
                 if peer.epoch() == epoch {
-                    peer.send(w, &frame, arena);
+                    peer.send(context, &frame, arena);
                 }
                 true
             }),
-            Command::PeerDecide { link, accept, text } => self.with_peer(link, |peer, w| {
+            Command::PeerDecide { link, accept, text } => self.with_peer(link, |peer, context| {
                 peer.decide(accept, &text);
-                peer.resume(w)
+                peer.resume(context)
             }),
             Command::PeerSourceChecked {
                 link,
                 hello,
                 verdict,
-            } => self.with_peer(link, |peer, w| peer.source_checked(w, hello, verdict)),
+            } => self.with_peer(link, |peer, context| {
+                peer.source_checked(context, hello, verdict)
+            }),
             Command::PeerConnect {
                 link,
                 target,
-                gauge,
+                status,
             } => {
                 self.links
-                    .insert(link, Link::new(target, gauge, self.w.now));
+                    .insert(link, Link::new(target, status, self.context.now));
                 self.attempt(link);
             }
             Command::PeerResolved {
@@ -469,7 +473,7 @@ impl Reactor {
             }
             Command::Listen { socket, kind } => self.listen(socket, kind),
             Command::DrainCaller { call } => {
-                self.with_client(call, |client, w, _| client.begin_drain(w))
+                self.with_client(call, |client, context, _| client.begin_drain(context))
             }
             Command::DrainClients => self.drain_clients(Client::is_http2),
             Command::Shutdown { grace } => self.drain(grace),
@@ -492,16 +496,18 @@ impl Reactor {
     fn drain(&mut self, grace: Duration) {
         self.draining = true;
         self.listeners.clear();
-        self.w.wheel.set(self.w.now + grace, Timer::Shutdown);
+        self.context
+            .timers
+            .set(self.context.now + grace, Timer::Shutdown);
         self.drain_clients(|_| true);
     }
 
     fn drain_clients(&mut self, is_selected: fn(&Client) -> bool) {
-        let tokens: Vec<_> = self.conns.iter().map(|(token, _)| token).collect();
+        let tokens: Vec<_> = self.connections.iter().map(|(token, _)| token).collect();
         for token in tokens {
-            if let Conn::Client(client) = &mut self.conns[token].conn {
+            if let Connection::Client(client) = &mut self.connections[token].connection {
                 if is_selected(client) {
-                    let disposition = client.drain(&mut self.w);
+                    let disposition = client.drain(&mut self.context);
                     self.apply_disposition(token, disposition);
                 }
             }
@@ -511,9 +517,9 @@ impl Reactor {
     /// Checks all clients at once. Timers cannot be cancelled, so one per connection would accumulate for hours.
     fn keep_alive(&mut self) {
         let mut dispositions = Vec::new();
-        for (token, slot) in &mut self.conns {
-            if let Conn::Client(client) = &mut slot.conn {
-                let disposition = client.keep_alive(&mut self.w);
+        for (token, slot) in &mut self.connections {
+            if let Connection::Client(client) = &mut slot.connection {
+                let disposition = client.keep_alive(&mut self.context);
                 dispositions
                     .extend((disposition != Disposition::Keep).then_some((token, disposition)));
             }
@@ -521,30 +527,33 @@ impl Reactor {
         for (token, disposition) in dispositions {
             self.apply_disposition(token, disposition);
         }
-        schedule_keep_alive(&mut self.w);
+        schedule_keep_alive(&mut self.context);
     }
 
     fn timer(&mut self, timer: Timer) {
         match timer {
             Timer::Call(id) => {
-                let Some(slot) = self.w.calls.find(id) else {
+                let Some(slot) = self.context.calls.find(id) else {
                     return;
                 };
-                match self.w.calls.get(slot).deadline {
-                    Some(at) if at <= self.w.now => {
+                match self.context.calls.get(slot).deadline {
+                    Some(at) if at <= self.context.now => {
                         self.with_call(id, |s, ops, slot| s.deadline(ops, slot))
                     }
                     _ => {}
                 }
             }
             Timer::Connection { token, serial } => {
-                let Some(slot) = self.conns.get_mut(token) else {
+                let Some(slot) = self.connections.get_mut(token) else {
                     return;
                 };
-                let disposition = match &mut slot.conn {
-                    Conn::Client(client) if client.serial == serial => client.timer(&mut self.w),
-                    Conn::Peer(peer)
-                        if peer.serial == serial && peer.timer(&peer_context(&mut self.w)) =>
+                let disposition = match &mut slot.connection {
+                    Connection::Client(client) if client.serial == serial => {
+                        client.timer(&mut self.context)
+                    }
+                    Connection::Peer(peer)
+                        if peer.serial == serial
+                            && peer.timer(&peer_context(&mut self.context)) =>
                     {
                         Disposition::Close
                     }
@@ -563,12 +572,12 @@ impl Reactor {
     }
 }
 
-fn schedule_keep_alive(w: &mut World) {
-    let config = &w.shared.config;
+fn schedule_keep_alive(context: &mut LoopContext) {
+    let config = &context.shared.config;
     let shorter = config.keepalive_interval.min(config.keepalive_timeout);
     if !shorter.is_zero() {
         let period = (shorter / 2).clamp(MIN_KEEPALIVE_PERIOD, MAX_KEEPALIVE_PERIOD);
-        w.wheel.set(w.now + period, Timer::KeepAlive);
+        context.timers.set(context.now + period, Timer::KeepAlive);
     }
 }
 
@@ -581,11 +590,11 @@ fn peer_disposition(read: Option<bool>) -> Disposition {
 }
 
 /// Borrows the part of the event loop's state that a peer connection uses.
-pub(super) fn peer_context(w: &mut World) -> PeerContext<'_> {
+pub(super) fn peer_context(context: &mut LoopContext) -> PeerContext<'_> {
     PeerContext {
-        shared: &w.shared,
-        inbox: &mut w.inbox,
-        wheel: &mut w.wheel,
-        now: w.now,
+        shared: &context.shared,
+        inbox: &mut context.inbox,
+        timers: &mut context.timers,
+        now: context.now,
     }
 }

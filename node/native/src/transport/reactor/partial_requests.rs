@@ -5,7 +5,7 @@
 //! after each read, and cancels requests in the order of [`Rank`]. A request that arrives in one read is never counted,
 //! and neither are peers.
 
-use super::event_loop::{Conn, Reactor};
+use super::event_loop::{Connection, Reactor};
 use crate::transport::clients::progress::Rank;
 use crate::transport::protocol::grpc::status;
 use crate::transport::queues::counters::add;
@@ -17,25 +17,29 @@ const CANCELLED_TEXT: &str =
 impl Reactor {
     /// Updates the total with the bytes that a connection holds now.
     pub(super) fn count_partial_bytes(&mut self, token: usize) {
-        if let Some(Conn::Client(client)) = self.conns.get_mut(token).map(|slot| &mut slot.conn) {
-            let held = client.state.intake.held_bytes() + client.unparsed().0;
+        if let Some(Connection::Client(client)) = self
+            .connections
+            .get_mut(token)
+            .map(|slot| &mut slot.connection)
+        {
+            let held = client.state.admission.held_bytes() + client.unparsed().0;
             let counted = std::mem::replace(&mut client.counted_bytes, held);
             if held != counted {
                 let total = (self.partial_bytes() + held - counted) as u64;
-                let gauge = &self.w.shared.counters.partial_request_bytes;
+                let gauge = &self.context.shared.counters.partial_request_bytes;
                 gauge.store(total, Ordering::Relaxed);
             }
         }
     }
 
     fn partial_bytes(&self) -> usize {
-        let gauge = &self.w.shared.counters.partial_request_bytes;
+        let gauge = &self.context.shared.counters.partial_request_bytes;
         gauge.load(Ordering::Relaxed) as usize
     }
 
     /// Cancels requests if the budget is exceeded. It frees an eighth of the budget, so that the scan is rare.
     pub(super) fn limit_partial_bytes(&mut self) {
-        let max_bytes = self.w.shared.config.max_partial_request_bytes;
+        let max_bytes = self.context.shared.config.max_partial_request_bytes;
         if self.partial_bytes() <= max_bytes {
             return;
         }
@@ -43,7 +47,7 @@ impl Reactor {
             if self.partial_bytes() <= max_bytes - max_bytes / 8 {
                 break;
             }
-            add(&self.w.shared.counters.partial_requests_cancelled, 1);
+            add(&self.context.shared.counters.partial_requests_cancelled, 1);
             match call {
                 Some(id) => self.with_call(id, |server, ops, slot| {
                     server.refuse(ops, slot, status::RESOURCE_EXHAUSTED, 429, CANCELLED_TEXT)
@@ -56,16 +60,16 @@ impl Reactor {
 
     /// Returns the partial requests in order, each with its connection and, for HTTP/2, its call id.
     fn ranked_requests(&mut self) -> Vec<(Rank, usize, Option<u64>)> {
-        let (now, mut requests) = (self.w.now, Vec::new());
-        for (token, slot) in &self.conns {
-            let Conn::Client(client) = &slot.conn else {
+        let (now, mut requests) = (self.context.now, Vec::new());
+        for (token, slot) in &self.connections {
+            let Connection::Client(client) = &slot.connection else {
                 continue;
             };
             if let (bytes @ 1.., progress) = client.unparsed() {
                 requests.push((progress.rank(now, bytes), token, None));
             }
             for slot in &client.state.calls {
-                let call = self.w.calls.get(*slot as usize);
+                let call = self.context.calls.get(*slot as usize);
                 if let bytes @ 1.. = call.received.len() + call.head_bytes {
                     requests.push((call.progress.rank(now, bytes), token, Some(call.id)));
                 }
