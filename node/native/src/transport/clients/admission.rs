@@ -27,7 +27,7 @@ pub struct Admission {
     /// Ids of the calls whose message exceeds the initial window and waits for admission.
     large: VecDeque<u64>,
     /// A call was just added to `large`. Its window update should be sent immediately, before the client has to pause.
-    pub is_asked: bool,
+    pub(super) is_asked: bool,
     /// Ids of the complete calls that wait until the client has read its responses.
     complete: VecDeque<u64>,
 }
@@ -41,7 +41,7 @@ impl Admission {
 
 impl CallHandler<'_> {
     /// Counts a call as partial. Calls that stall after their headers would otherwise have no limit in bytes.
-    pub fn await_body(&mut self, slot: usize) {
+    pub(super) fn await_body(&mut self, slot: usize) {
         let call = self.context.calls.get(slot);
         call.head_bytes = CALL_BYTES + call.header_bytes;
         call.progress = Progress::start(self.context.now);
@@ -49,7 +49,7 @@ impl CallHandler<'_> {
     }
 
     /// Removes a request from the connection's counts. The caller must empty its buffer.
-    pub fn release_request(&mut self, slot: usize) {
+    pub(super) fn release_request(&mut self, slot: usize) {
         let call = self.context.calls.get(slot);
         self.connection.admission.received -= call.received.len();
         self.connection.admission.head_bytes -= std::mem::take(&mut call.head_bytes);
@@ -57,7 +57,7 @@ impl CallHandler<'_> {
     }
 
     /// Queues a unary call for admission if its incomplete message is larger than the initial window.
-    pub fn reserve_request_bytes(&mut self, slot: usize) {
+    pub(super) fn reserve_request_bytes(&mut self, slot: usize) {
         let call = self.context.calls.get(slot);
         let bytes = grpc::framed_bytes(&call.received);
         if bytes > FIRST_WINDOW_BYTES as usize && !std::mem::replace(&mut call.asked, true) {
@@ -67,7 +67,7 @@ impl CallHandler<'_> {
     }
 
     /// Passes a complete unary call to Python, or queues it if the client has too many unread responses.
-    pub fn complete(&mut self, slot: usize) {
+    pub(super) fn complete(&mut self, slot: usize) {
         if self.connection.admission.complete.is_empty() && self.may_receive_more(1) {
             return self.deliver(slot);
         }
@@ -77,7 +77,7 @@ impl CallHandler<'_> {
 
     /// Admits waiting requests as far as space allows. Returns whether any window update was submitted and needs
     /// sending.
-    pub fn admit_waiting(&mut self, ops: &mut Ops) -> bool {
+    pub(super) fn admit_waiting(&mut self, ops: &mut Ops) -> bool {
         let mut admitted = false;
         while let Some(id) = self.connection.admission.large.front() {
             if let Some(slot) = self.waiting(*id) {
@@ -107,7 +107,7 @@ impl CallHandler<'_> {
     }
 
     /// Discards a call's request data and releases the space reserved for it.
-    pub fn drop_request(&mut self, slot: usize) {
+    pub(super) fn drop_request(&mut self, slot: usize) {
         self.release_request(slot);
         let call = self.context.calls.get(slot);
         call.received.clear();

@@ -37,11 +37,11 @@ pub struct Reporting {
 
 /// The data that a call keeps for its report.
 #[derive(Default)]
-pub struct Trace {
+pub(super) struct Trace {
     /// When the call was queued for Python. `None` before that, and after the call has ended.
     began: Option<Instant>,
     /// Whether this is a streaming call whose first message is still to be kept.
-    pub awaits_request: bool,
+    pub(super) awaits_request: bool,
     pub request_head: Vec<u8>,
     request_bytes: usize,
     response_bytes: usize,
@@ -50,7 +50,7 @@ pub struct Trace {
 
 /// The data that a connection keeps for the reports of its calls.
 #[derive(Default)]
-pub struct ConnectionTrace {
+pub(super) struct ConnectionTrace {
     /// The metadata of the latest call that had any. Most clients repeat it, so their calls share one copy.
     metadata: Option<Arc<Metadata>>,
     /// When a slow call was last reported, by method.
@@ -59,7 +59,7 @@ pub struct ConnectionTrace {
 
 impl Trace {
     /// Keeps the start of the request `message`.
-    pub fn keep_request(&mut self, message: &[u8]) {
+    pub(super) fn keep_request(&mut self, message: &[u8]) {
         self.awaits_request = false;
         self.request_bytes = message.len();
         let head = &message[..message.len().min(REQUEST_HEAD_BYTES)];
@@ -67,7 +67,7 @@ impl Trace {
     }
 
     /// Counts a message of a streamed response. `starts_message` is false for all but the first part of a message.
-    pub fn count_response(&mut self, message: &Message, starts_message: bool) {
+    pub(super) fn count_response(&mut self, message: &Message, starts_message: bool) {
         self.response_bytes += match message {
             Message::Part(_) if starts_message => message.len().saturating_sub(grpc::PREFIX_BYTES),
             _ => message.len(),

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// A buffer with a larger capacity is freed when its call closes, instead of staying with the slot.
-pub const KEPT_BUFFER_BYTES: usize = 16 << 10;
+pub(super) const KEPT_BUFFER_BYTES: usize = 16 << 10;
 /// Capacity to which the send buffer of an open call shrinks after a burst. A stream may stay open for weeks.
 const KEPT_STREAM_BUFFER_BYTES: usize = 128 << 10;
 
@@ -56,46 +56,46 @@ pub struct Call {
     pub id: u64,
     pub connection: usize,
     /// Index of this call in its connection's list of calls.
-    pub place: usize,
+    pub(super) place: usize,
     /// HTTP/2 stream id, or 0 for an HTTP/1.1 request.
-    pub stream_id: i32,
+    pub(super) stream_id: i32,
     pub kind: Kind,
     pub method: Option<Method>,
-    pub is_grpc: bool,
-    pub header_bytes: usize,
-    pub check: RequestCheck,
+    pub(super) is_grpc: bool,
+    pub(super) header_bytes: usize,
+    pub(super) check: RequestCheck,
     pub metadata: Metadata,
-    pub encoding: Option<Vec<u8>>,
+    pub(super) encoding: Option<Vec<u8>>,
     pub deadline: Option<Instant>,
     pub http: Option<Box<HttpRequest>>,
-    pub is_head: bool,
+    pub(super) is_head: bool,
     /// Request bytes that have been received but not yet passed to Python.
     pub received: Vec<u8>,
     /// Whether the request message has asked for buffer space because of its size. `reserved_bytes` is the number of bytes
     /// reserved for it (see `admission`).
-    pub asked: bool,
-    pub reserved_bytes: usize,
+    pub(super) asked: bool,
+    pub(super) reserved_bytes: usize,
     /// Memory of the call and its headers while the request is partial, otherwise 0.
     pub head_bytes: usize,
     pub progress: Progress,
-    pub half_closed: bool,
+    pub(super) half_closed: bool,
     /// The send buffer. The bytes from offset `sent` on are still unsent.
-    pub out: Vec<u8>,
+    pub(super) out: Vec<u8>,
     pub sent: usize,
     /// For a message that is sent in parts, the number of its bytes that are not queued yet.
-    pub remaining_bytes: usize,
+    pub(super) remaining_bytes: usize,
     pub ending: Option<Ending>,
-    pub headers_sent: bool,
+    pub(super) headers_sent: bool,
     /// The response body is deferred: nghttp2 found nothing to send and waits to be resumed.
-    pub parked: bool,
+    pub(super) parked: bool,
     /// Python has been notified of this call, so it must also be notified if the call ends early.
     pub announced: bool,
     /// The outcome is decided, by a reply or by the engine. No cancellation is reported after that.
-    pub finished: bool,
+    pub(super) finished: bool,
     pub backlog: Option<Arc<StreamBacklog>>,
     /// Set for a JSON gateway call. Converts the protobuf in the send buffer to JSON as it is sent.
-    pub json: Option<Box<JsonAnswer>>,
-    pub trace: Trace,
+    pub(super) json: Option<Box<JsonAnswer>>,
+    pub(super) trace: Trace,
 }
 
 impl Call {
@@ -115,7 +115,7 @@ impl Call {
 
     /// Returns the unsent bytes of a response that was queued in one piece. Returns 0 for a streaming response, which
     /// its backlog accounts for.
-    pub fn unsent_answer(&self) -> u64 {
+    pub(super) fn unsent_answer(&self) -> u64 {
         match self.backlog {
             Some(_) => 0,
             None => self.queued() as u64,
@@ -124,7 +124,7 @@ impl Call {
 
     /// Drops sent bytes from the front of the send buffer if that is worth the copy, and frees capacity left from a
     /// burst.
-    pub fn compact(&mut self) {
+    pub(super) fn compact(&mut self) {
         if self.sent == self.out.len() {
             self.out.clear();
             self.sent = 0;

@@ -32,9 +32,9 @@ pub struct ConnectionState {
     pub token: usize,
     pub scope: Scope,
     /// The client has presented a certificate that was accepted.
-    pub is_authenticated: bool,
+    pub(super) is_authenticated: bool,
     /// The common name of the client's certificate.
-    pub common_name: Option<Vec<u8>>,
+    pub(super) common_name: Option<Vec<u8>>,
     /// The client's address. `None` on a Unix socket.
     pub remote: Option<SocketAddr>,
     pub(super) trace: ConnectionTrace,
@@ -44,10 +44,10 @@ pub struct ConnectionState {
     /// Slots of the calls that are open, in any order.
     pub calls: Vec<u32>,
     /// Close as soon as what is pending is written.
-    pub closing: bool,
+    pub(super) closing: bool,
     /// A graceful GOAWAY has been sent. The final GOAWAY follows when the client acknowledges the accompanying ping.
     pub draining: bool,
-    pub drained: bool,
+    pub(super) drained: bool,
     pub(super) last_ping: Option<Instant>,
     pub(super) ping_strikes: u32,
     pub(super) sent_since_ping: bool,

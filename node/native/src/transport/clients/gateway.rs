@@ -29,7 +29,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-pub const CONTENT_TYPE_JSON: Header = Header::fixed(b"content-type", JSON.as_bytes());
+pub(super) const CONTENT_TYPE_JSON: Header = Header::fixed(b"content-type", JSON.as_bytes());
 const JSON: &str = "application/json";
 /// Number of bytes of JSON text that are generated ahead of what the client has read, except for a chunked stream.
 const TEXT_BYTES: usize = 16 << 10;
@@ -161,7 +161,7 @@ impl Types {
 }
 
 /// The state of converting a call's response from protobuf to JSON.
-pub struct JsonAnswer {
+pub(super) struct JsonAnswer {
     shapes: Arc<Shapes>,
     shape: usize,
     is_stream: bool,
@@ -457,7 +457,7 @@ fn reply(status: u16, text: String) -> HttpReply {
 }
 
 /// Builds the JSON error response for a request that is rejected before it becomes a call.
-pub fn refusal(status: u32, text: &str) -> HttpReply {
+pub(super) fn refusal(status: u32, text: &str) -> HttpReply {
     let text = format!("{{\"code\":{status}, \"message\":{}}}", quoted(text));
     reply(http_status(status), text)
 }

@@ -1,11 +1,11 @@
 //! One client connection with its calls, admission control, responses and JSON gateway.
 
-pub mod admission;
-pub mod call_tracing;
-pub mod calls;
-pub mod connection;
-pub mod context;
-pub mod gateway;
-pub mod progress;
-pub mod requests;
-pub mod responses;
+mod admission;
+pub(super) mod call_tracing;
+pub(super) mod calls;
+pub(super) mod connection;
+pub(super) mod context;
+pub(super) mod gateway;
+pub(super) mod progress;
+pub(super) mod requests;
+mod responses;

@@ -4,7 +4,7 @@ use super::calls::Call;
 use std::time::{Duration, Instant};
 
 /// Memory of an open call, including its state in nghttp2.
-pub const CALL_BYTES: usize = size_of::<Call>() + 512;
+pub(super) const CALL_BYTES: usize = size_of::<Call>() + 512;
 /// A request is stalled once it is this far behind a rate of one byte per microsecond.
 const STALL_TIME: Duration = Duration::from_millis(250);
 /// Requests below this size, such as probes, are cancelled last unless they stall.

@@ -333,7 +333,7 @@ fn http_request(call: &mut Call) -> &mut HttpRequest {
 }
 
 /// Returns the error text for an RPC path that is not registered.
-pub fn unknown_method(methods: &HashMap<Vec<u8>, Method>, path: &str) -> String {
+pub(super) fn unknown_method(methods: &HashMap<Vec<u8>, Method>, path: &str) -> String {
     let Some((service, method)) = path.strip_prefix('/').and_then(|p| p.rsplit_once('/')) else {
         return format!("malformed method name: {path:?}");
     };
@@ -661,7 +661,7 @@ impl CallHandler<'_> {
 }
 
 /// How long a client has to answer the first, graceful GOAWAY before the final one is sent anyway.
-pub const GOAWAY_NOTICE: Duration = Duration::from_millis(500);
+pub(super) const GOAWAY_NOTICE: Duration = Duration::from_millis(500);
 
 /// Returns whether a reply's headers are valid in both HTTP/1.1 and HTTP/2.
 pub fn headers_are_safe(reply: &HttpReply) -> bool {

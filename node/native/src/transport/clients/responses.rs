@@ -15,13 +15,13 @@ use crate::transport::queues::counters::add;
 use crate::transport::queues::inbox::Event;
 use crate::transport::queues::message::{Arena, Message};
 
-pub const STATUS_200: Header = Header::fixed(b":status", b"200");
+const STATUS_200: Header = Header::fixed(b":status", b"200");
 const CONTENT_TYPE_GRPC: Header = Header::fixed(b"content-type", b"application/grpc");
 const DEADLINE_TEXT: &str = "context deadline exceeded";
 
 impl CallHandler<'_> {
     /// Fails a call on the engine's own initiative. If Python knows about the call, it receives a cancellation event.
-    pub fn fail(&mut self, ops: &mut dyn Responder, slot: usize, status: u32, text: &str) {
+    pub(super) fn fail(&mut self, ops: &mut dyn Responder, slot: usize, status: u32, text: &str) {
         let call = self.context.calls.get(slot);
         if call.finished {
             return;

@@ -1,7 +1,7 @@
 //! Sockets, TLS and timers.
 
-pub mod failures;
+pub(super) mod failures;
 pub mod socket;
 pub mod stream;
-pub mod timers;
+pub(super) mod timers;
 pub mod tls;

@@ -29,7 +29,7 @@ pub use trust::Host;
 use trust::Trust;
 
 /// Application protocols in order of preference, in ALPN's wire format.
-pub type Alpn = &'static [u8];
+type Alpn = &'static [u8];
 pub const HTTP2_OR_HTTP1: Alpn = b"\x02h2\x08http/1.1";
 pub const HTTP2: Alpn = b"\x02h2";
 pub const HTTP1: Alpn = b"\x08http/1.1";

@@ -1,3 +1,3 @@
 //! One connection of a peer link.
 
-pub mod connection;
+pub(super) mod connection;

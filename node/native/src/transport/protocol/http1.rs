@@ -330,7 +330,7 @@ pub fn target(buf: &[u8]) -> &str {
 }
 
 /// Appends a header name in its conventional capitalization, for example `content-type` as `Content-Type`.
-pub fn write_name(out: &mut Vec<u8>, name: &[u8]) {
+pub(super) fn write_name(out: &mut Vec<u8>, name: &[u8]) {
     let mut begins = true;
     for byte in name {
         out.push(if begins {

@@ -7,7 +7,7 @@
 //!          n bytes   payload
 //! ```
 
-pub const VERSION: u8 = 1;
+const VERSION: u8 = 1;
 pub const PREFACE: [u8; 8] = [b'R', b'K', b'V', b'L', b'I', b'N', b'K', VERSION];
 pub const HEAD_BYTES: usize = 8;
 

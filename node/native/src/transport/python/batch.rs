@@ -38,7 +38,7 @@ kinds!(
 
 /// The unary calls, events and peer frames that arrived since the last poll. `_engine.pyi` describes the fields.
 #[pyclass(frozen, module = "raftkv_node._engine")]
-pub struct Batch {
+pub(super) struct Batch {
     #[pyo3(get)]
     unary: Py<PyList>,
     #[pyo3(get)]
@@ -58,7 +58,7 @@ impl Batch {
 
 impl Batch {
     /// Converts the contents of `inbox` to Python objects.
-    pub fn new(py: Python<'_>, inbox: &mut Inbox) -> PyResult<Self> {
+    pub(super) fn new(py: Python<'_>, inbox: &mut Inbox) -> PyResult<Self> {
         let unary = PyList::empty(py);
         for group in inbox.unary.iter().filter(|group| !group.calls.is_empty()) {
             unary.append(group_to_python(py, group, &inbox.arena)?)?;

@@ -51,7 +51,7 @@ const DETACHED_REPLY_BYTES: usize = 2 << 20;
 /// The transport as a Python object: it owns the listeners, the peer links and the I/O thread. `_engine.pyi` documents
 /// its methods.
 #[pyclass(frozen, module = "raftkv_node._engine")]
-pub struct Engine {
+struct Engine {
     shared: Arc<Shared>,
     methods: Mutex<HashMap<Vec<u8>, Method>>,
     gateway: Mutex<Option<Arc<Gateway>>>,

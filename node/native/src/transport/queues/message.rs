@@ -49,7 +49,7 @@ impl Message {
             Message::Part(buf) => buf,
         }
     }
-    pub fn shift(&mut self, by: usize) {
+    pub(super) fn shift(&mut self, by: usize) {
         if let Message::Arena { start, .. } = self {
             *start += by;
         }

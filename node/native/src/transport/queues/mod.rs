@@ -1,14 +1,14 @@
 //! The data that Python's threads and the event loop exchange: the inbox, the outbox, the counters and the configuration.
 
-pub mod call_connections;
-pub mod call_id;
-pub mod call_stats;
-pub mod config;
-pub mod counters;
-pub mod exchange;
-pub mod inbox;
-pub mod link_status;
-pub mod listener_scope;
-pub mod message;
-pub mod outbox;
-pub mod stream_backlog;
+mod call_connections;
+pub(super) mod call_id;
+pub(super) mod call_stats;
+pub(super) mod config;
+pub(super) mod counters;
+pub(super) mod exchange;
+pub(super) mod inbox;
+pub(super) mod link_status;
+pub(super) mod listener_scope;
+pub(super) mod message;
+pub(super) mod outbox;
+pub(super) mod stream_backlog;

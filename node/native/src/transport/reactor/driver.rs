@@ -42,7 +42,7 @@ impl Choice {
 }
 
 /// Exponential moving averages of the arrivals per poll, and of the time that the caller spent between polls.
-pub struct Pace {
+struct Pace {
     arrivals: f64,
     turn_seconds: f64,
 }

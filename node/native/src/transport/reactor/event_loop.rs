@@ -44,7 +44,7 @@ pub(super) struct Slot {
     /// The connection has output to flush at the end of the round.
     pub(super) dirty: bool,
     /// The connection is listed in [`Reactor::again`].
-    pub(super) again: bool,
+    again: bool,
 }
 
 impl Slot {
@@ -116,7 +116,7 @@ impl Reactor {
 
     /// Runs one round. Waits for a socket event, a wake-up, a timer or `limit`, then processes input, commands, timers
     /// and output.
-    pub fn round(&mut self, limit: Option<Duration>) -> std::io::Result<()> {
+    pub(super) fn round(&mut self, limit: Option<Duration>) -> std::io::Result<()> {
         let counters = &self.context.shared.counters;
         match limit {
             None => add(&counters.rounds_threaded, 1),
@@ -154,7 +154,7 @@ impl Reactor {
     }
 
     /// Executes Python's commands, fires due timers, and flushes the output.
-    pub fn run_commands(&mut self) {
+    pub(super) fn run_commands(&mut self) {
         self.context.now = Instant::now();
         let mut outbox = std::mem::take(&mut self.outbox);
         self.context.shared.take_outbox(&mut outbox);
@@ -187,7 +187,7 @@ impl Reactor {
     }
 
     /// Returns whether a shutdown has completed.
-    pub fn done(&self) -> bool {
+    pub(super) fn done(&self) -> bool {
         self.done
     }
 
@@ -372,7 +372,7 @@ impl Reactor {
         }
     }
 
-    pub fn close_all(&mut self) {
+    pub(super) fn close_all(&mut self) {
         self.links.clear(); // so that nothing reconnects
         let tokens: Vec<_> = self.connections.iter().map(|(token, _)| token).collect();
         for token in tokens {
