@@ -9,6 +9,9 @@
 //! kernel ─ net::socket ─ protocol::h2 ─ clients::requests  ─ Inbox  ═ poll  ═► Python
 //! kernel ◄ net::socket ◄ protocol::h2 ◄ clients::responses ◄ Outbox ◄ reply ═  Python
 //! ```
+//!
+//! The directories are layers, and each uses only those below it. From top to bottom, they are [`python`], [`reactor`],
+//! [`clients`] beside [`peers`], [`queues`], [`protocol`] and [`net`].
 
 mod clients;
 pub mod net;

@@ -389,7 +389,8 @@ impl CallHandler<'_> {
         }
     }
 
-    /// Writes the next bytes of a JSON response body to `sink`. This is the gateway's variant of [`CallHandler::write_body`].
+    /// Writes the next bytes of a JSON response body to `sink`. This is the gateway's variant of
+    /// [`CallHandler::write_body`].
     pub(super) fn write_json_body(
         &mut self,
         responder: &mut dyn Responder,

@@ -1,7 +1,7 @@
 //! Interprets HTTP/2 streams as gRPC calls (unary and streaming) and plain HTTP requests.
 //!
-//! [`CallHandler`] implements [`Handler`]. It combines the two things that a callback needs: the connection's state and the
-//! shared [`LoopContext`]. The `responses` module completes calls. These rules apply:
+//! [`CallHandler`] implements [`Handler`]. It combines the two things that a callback needs: the connection's state
+//! and the shared `LoopContext`. The `responses` module completes calls. These rules apply:
 //!
 //! * A call is announced to Python when its request is complete (unary, HTTP) or when it opens (streaming). If an
 //!   announced call ends early for a reason that did not come from Python, it is reported as cancelled, once.

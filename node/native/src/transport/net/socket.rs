@@ -139,8 +139,8 @@ impl Socket {
         self.plain.len() + self.out.len() - self.written
     }
 
-    /// Reads plaintext into `buf`, decrypting it if TLS is in use. `ReadOutcome::Nothing` means that no more data is available
-    /// for now.
+    /// Reads plaintext into `buf`, decrypting it if TLS is in use. `ReadOutcome::Nothing` means that no more data is
+    /// available for now.
     pub fn read(&mut self, buf: &mut [u8]) -> io::Result<ReadOutcome> {
         if self.or_plain {
             if !self.readable {

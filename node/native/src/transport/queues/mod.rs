@@ -1,4 +1,6 @@
-//! The data that Python's threads and the event loop exchange: the inbox, the outbox, the counters and the configuration.
+//! The data that Python's threads and the event loop exchange.
+//!
+//! [`exchange`] holds the [`inbox`], the [`outbox`], the [`counters`] and the [`config`], and wakes the other side.
 
 mod call_connections;
 pub(super) mod call_id;
