@@ -368,10 +368,6 @@ class Segments:
         return self._chain[-1].end_lsn if self._chain else 0
 
     @property
-    def first_lsn(self) -> int:
-        return self._chain[0].start_lsn if self._chain else 0
-
-    @property
     def newest_lsn(self) -> int:
         """The start LSN of the newest segment, or -1 if there is no segment."""
         return self._chain[-1].start_lsn if self._chain else -1

@@ -104,7 +104,6 @@ LEASE_PROVIDED = _error(INVALID_ARGUMENT, "lease is provided")
 TOO_MANY_OPERATIONS = _error(INVALID_ARGUMENT, "too many operations in txn request")
 DUPLICATE_KEY = _error(INVALID_ARGUMENT, "duplicate key given in txn request")
 INVALID_SORT_OPTION = _error(INVALID_ARGUMENT, "invalid sort option")
-INVALID_CLIENT_API_VERSION = _error(INVALID_ARGUMENT, "invalid client api version")
 BAD_MEMBER_URLS = _error(INVALID_ARGUMENT, "given member URLs are invalid")
 REQUEST_TOO_LARGE = _error(INVALID_ARGUMENT, "request is too large")
 

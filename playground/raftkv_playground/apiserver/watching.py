@@ -34,7 +34,6 @@ class Lister:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._snapshots: OrderedDict[str, list[Object]] = OrderedDict()
-        self.open_watches = 0
 
     def select(self, kind: Kind, target: Target, query: Any) -> selectors.Predicate:
         """Returns a predicate that matches the query's selectors and the target's namespace and name."""
@@ -160,7 +159,6 @@ class Lister:
             await stream.open()
             await stream.write("ERROR", errors.expired(str(gone)).status())
             return await stream.close()
-        self.open_watches += 1
         try:
             # There is no await between subscribing and listing, so no change can be missed.
             start = [i for i in self._store.scan(kind.key) if predicate(i)] if from_now else []
@@ -176,7 +174,6 @@ class Lister:
             pass
         finally:
             self._store.unwatch(watcher)
-            self.open_watches -= 1
         return await stream.close()
 
     def _check_initial(self, query: Any, initial: str | None) -> None:

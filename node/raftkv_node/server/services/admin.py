@@ -512,9 +512,10 @@ def configuration_response(member: Member, now: float) -> admin_pb2.GetConfigura
     if response.settings.HasField("restart"):
         response.restart.CopyFrom(response.settings.restart)
         response.settings.ClearField("restart")
-    response.next_feature_level, response.level_waits_for, response.level_rises_in_seconds = member.levels.level_status(
-        now
-    )
+    next_level = member.levels.level_status(now)
+    response.next_feature_level = next_level.level
+    response.level_waits_for = next_level.waits_for
+    response.level_rises_in_seconds = next_level.rises_in_seconds
     states, runs = raft.status().members, member.admission.runs
     election_ticks = raft.config.election_ticks
     zone_of = zones(committed)
