@@ -81,3 +81,17 @@ def test_the_chart_passes_lint_and_has_the_version_of_the_operators_chart():
     helm("lint", "--strict", str(CLUSTER_CHART), "--set=spec.version=0.6.0")
     own, operators = (yaml.safe_load((chart / "Chart.yaml").read_text()) for chart in (CLUSTER_CHART, CHART))
     assert own["version"] == operators["version"]
+
+
+@pytest.mark.parametrize(
+    ("auth", "added"),
+    [
+        ({"users": []}, {"enabled": True}),
+        ({"users": [], "roles": []}, {"enabled": True}),
+        ({"enabled": False, "users": []}, {}),
+        ({"users": [], "roles": [{"name": "shop"}]}, {}),
+    ],
+)
+def test_only_an_auth_that_server_side_apply_would_remove_gets_enabled(auth, added):
+    (cluster,) = rendered(spec={**PINNED, "auth": auth}).objects
+    assert cluster["spec"]["auth"] == auth | added

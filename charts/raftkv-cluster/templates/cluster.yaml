@@ -1,4 +1,14 @@
 {{- $_ := required (printf "spec.version is required: set it to the RaftKV version that the members run, for example %s" .Chart.Version) .Values.spec.version -}}
+{{- /*
+Server-side apply removes an auth that has only empty lists. The operator would then keep the removed users.
+Any other auth passes through unchanged, so that Helm does not take over an enabled that someone else has set.
+*/ -}}
+{{- $spec := deepCopy .Values.spec -}}
+{{- with $spec.auth -}}
+{{- if not (or .users .roles (omit . "users" "roles")) -}}
+{{- $_ := set . "enabled" true -}}
+{{- end -}}
+{{- end -}}
 apiVersion: raftkv.dev/v1alpha1
 kind: RaftKVCluster
 metadata:
@@ -8,4 +18,4 @@ metadata:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  {{- toYaml .Values.spec | nindent 2 }}
+  {{- toYaml $spec | nindent 2 }}

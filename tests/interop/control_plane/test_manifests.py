@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import yaml
 from raftkv_operator.api import constants
+from raftkv_operator.api.auth import Auth
 from raftkv_operator.api.options import RELEASE
 from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.observe.object_views import StatefulSetView
@@ -262,3 +263,20 @@ def test_helm_4_can_remove_the_last_entry_of_a_field_as_the_manual_describes(ser
     apply(entries | {"auth": {"users": [{"name": "shop"}]}})
     stored = apply(forms | {"audit": {"readPrefixes": []}, "auth": {"enabled": True, "users": []}})
     assert stored["audit"] == {"readPrefixes": []} and not stored["auth"].get("users")
+
+
+def test_helm_4_keeps_auth_when_the_last_user_or_role_is_removed(served: ApiServer, tmp_path: Path) -> None:
+    """Without `spec.auth`, the operator would not delete the removed user, who could then still log in."""
+
+    def apply(**fields: Any) -> Any:
+        file = tmp_path / "values.yaml"
+        file.write_text(yaml.safe_dump({"spec": {"version": RELEASE, **fields}}))
+        _helm(served, "helm upgrade --install revoked charts/raftkv-cluster --values demo-values.yaml", file)
+        return served.call("GET", f"{CLUSTERS}/revoked")[1]["spec"].get("auth")
+
+    declared = {"users": [{"name": "shop"}], "roles": [{"name": "shop"}]}
+    for before, after in ((declared, {"users": []}), ({"enabled": True, **declared}, {"users": [], "roles": []})):
+        apply(auth=before)
+        assert Auth.parse({"auth": apply(auth=after)}) == Auth.parse({"auth": {}})
+    assert apply(auth={"enabled": False, "users": []})["enabled"] is False
+    assert apply() is None
