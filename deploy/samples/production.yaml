@@ -11,6 +11,7 @@ spec:
   version: 0.8.0
   tls: {}                           # members and clients; docs/connect.md says how applications connect
   auth:                             # the Secret orders-user-shop holds the application's credentials
+    enabled: true                   # without it, server-side apply of empty lists removes auth and keeps the users
     roles:
       - name: shop
         permissions:

@@ -120,8 +120,15 @@ def unmanaged_auth(case: Case) -> list[Finding]:
         return []
     root = observed.security.secrets.get(Names(observed.namespace, observed.name).user_secret(ROOT))
     if root is not None and root.controlled:
-        reason, problem = "AuthRemovedFromSpec", "spec.auth was removed, but authentication stays enabled"
-    elif observed.cluster_identity.origin:
+        # Server-side apply of `auth: {users: []}` stores the same object as a deliberate removal of `auth`, after which
+        # the users must keep working. So the operator cannot delete them.
+        problem = "spec.auth was removed, but authentication stays enabled and all users can still log in"
+        remedy = (
+            "Set spec.auth.enabled to true, which deletes the formerly declared users that spec.auth omits, or to "
+            "false to also turn authentication off"
+        )
+        return [_unmanaged("AuthRemovedFromSpec", problem, remedy)]
+    if observed.cluster_identity.origin:
         reason, problem = (
             "AuthNotInSpec",
             f"authentication is enabled in the data restored from {observed.cluster_identity.origin}",

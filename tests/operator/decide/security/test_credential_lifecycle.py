@@ -255,6 +255,19 @@ def test_auth_that_stays_on_after_its_removal_from_the_spec_is_reported(world):
     assert not world.accounts.enabled and "authentication" not in world.status["message"]
 
 
+def test_the_remedy_for_users_that_outlive_auth_deletes_them(world):
+    """Server-side apply of `auth: {users: []}` removes all of `auth`."""
+    declared = {user["name"] for user in secured()["auth"]["users"]}
+    world.apply({key: value for key, value in secured().items() if key != "auth"})
+    world.settle()
+    assert declared and declared <= world.accounts.users.keys()
+    assert "all users can still log in" in world.status["message"]
+    assert "Set spec.auth.enabled to true, which deletes" in world.condition("AuthManaged")["message"]
+    world.apply({**secured(), "auth": {"enabled": True}})
+    world.settle()
+    assert world.accounts.enabled and world.accounts.users.keys() == {"root"}
+
+
 def test_auth_that_is_enabled_in_a_restored_backup_but_missing_from_the_spec_is_reported():
     world = World({**sample(1), "bootstrap": {"restore": {"from": {"s3": {"bucket": "backups", "path": "a.db"}}}}})
     world.backups.places.add("s3://backups/a.db")
