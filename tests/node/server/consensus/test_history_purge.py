@@ -47,6 +47,7 @@ def run_loop(inputs_per_second, puts_per_input=0, is_urgent=False):
     return store.worked_seconds / store.now, longest_seconds
 
 
+@pytest.mark.interpreted("a fake store")
 @pytest.mark.parametrize(
     ("load", "share"),
     [
