@@ -119,6 +119,10 @@ class TlsConfig:
         """The period in which all own certificates are valid, as Unix times (start, end). None if there are none."""
 
     @property
+    def issuers_expiry(self) -> int | None:
+        """The first expiry of a CA that an own certificate needs, as a Unix time. None if no file has its issuer."""
+
+    @property
     def authorities_validity(self) -> tuple[int, int] | None:
         """The validity period of the CA certificate that expires last, as Unix times. None without a CA."""
 

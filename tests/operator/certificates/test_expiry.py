@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import shlex
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from functools import cache
 
 import pytest
@@ -15,6 +15,7 @@ from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.interfaces import CERTIFICATES, PODS, SECRETS
 from raftkv_operator.observe.timestamps import format_time
 
+from tests.support.ca_chains import START, ca, chains
 from tests.support.cert_manager import issue
 from tests.support.operator.certificates import CLIENTS, HOSTS, MEMBERS
 from tests.support.operator.object_api import merge_patch
@@ -23,7 +24,6 @@ from tests.support.operator.world import sample
 from tests.support.procedures import REISSUE_CERTIFICATES
 
 pytestmark = pytest.mark.slow
-START = datetime(2026, 1, 1, tzinfo=UTC)
 CA_EXPIRY = START + timedelta(days=90)
 FAST_KEYS = {"privateKey": {"algorithm": "ECDSA"}}
 SUPPLIED = {"secretName": "servers", "clientSecretName": "apps"}
@@ -195,12 +195,6 @@ def test_the_plugin_does_not_repeat_an_outdated_claim_that_the_certificates_are_
     assert "are valid" not in shown(world) and "has expired" in shown(world)
 
 
-def ca(name, days, parent=None, previous=None, since=START):
-    key = {"algorithm": "ECDSA", "rotationPolicy": "Never"}
-    spec = {"commonName": name, "secretName": name, "isCA": True, "duration": f"{days * 24}h", "privateKey": key}
-    return issue(spec, since, parent, previous)
-
-
 def supply(world, name, issuer, bundle=(), days=365):
     hosts = HOSTS if name == "servers" else ()
     spec = {"commonName": name, "secretName": name, "dnsNames": hosts, "duration": f"{days * 24}h", **FAST_KEYS}
@@ -216,23 +210,6 @@ def supplied(issuer, bundle=(), days=365, **tls):
     for name in ("servers", "apps"):
         supply(world, name, issuer, bundle, days)
     return world
-
-
-def chains():
-    short, long, expired = ca("root", 30), ca("root", 900), ca("root", 30, since=START - timedelta(days=60))
-    renewed, below_short = ca("root", 900, previous=expired), ca("intermediate", 900, short)
-    cross_signed = ca("new", 30, long, previous=(new := ca("new", 900)))
-    return {
-        "root": (short, (), "CN=root"),
-        "intermediate": (ca("intermediate", 30, long), (), "CN=intermediate"),
-        "root above an intermediate": (below_short, (), "CN=root"),
-        "root above an intermediate in the bundle": (below_short, (below_short, short), "CN=root"),
-        "needed CA beside a later one with its name": (short, (long, short), "CN=root"),
-        "retained expired CA": (long, (expired, long), None),
-        "retained expiring CA": (long, (short, long), None),
-        "retained CA with the same key": (renewed, (expired, renewed), None),
-        "unneeded cross-signed CA": (cross_signed, (long, new), None),
-    }
 
 
 @pytest.mark.parametrize("case", chains())

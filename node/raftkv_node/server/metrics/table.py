@@ -364,7 +364,7 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         _gauge(
             "raftkv_certificate_expiration_timestamp_seconds",
             "Expiry as Unix time. `port` is `client`, `peer` or `metrics`. `kind` is `certificate`, or `authority` "
-            "for the CA that expires last.",
+            "for the first CA to expire in that certificate's chain. It is no later than the last trusted CA's expiry.",
             "port",
             "kind",
         ),

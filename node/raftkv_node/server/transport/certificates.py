@@ -58,14 +58,18 @@ class PortCertificates:
         return [_file_version(path) for path in self._settings.files]
 
     def expirations(self) -> Iterator[tuple[str, int]]:
-        """Yields (kind, Unix time) for the expiry of this port's certificate and of its last CA to expire."""
-        if self.tls is not None:
-            for kind, validity in (
-                ("certificate", self.tls.validity),
-                ("authority", self.tls.authorities_validity),
-            ):
-                if validity is not None:
-                    yield kind, validity[1]
+        """Yields (kind, Unix time) for the expiry of this port's certificate, and of the CAs that the port needs.
+
+        It needs each CA in the chain of its certificate, and at least one trusted CA.
+        """
+        if self.tls is None:
+            return
+        if self.tls.validity is not None:
+            yield "certificate", self.tls.validity[1]
+        trusted = self.tls.authorities_validity
+        needed = [until for until in (self.tls.issuers_expiry, trusted[1] if trusted else None) if until is not None]
+        if needed:
+            yield "authority", min(needed)
 
     def check(self, now: float, logger: Logger) -> None:
         """Reloads the files if they have changed, and logs certificates that have expired."""

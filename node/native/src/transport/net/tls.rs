@@ -7,6 +7,7 @@
 //! A running cluster switches to TLS one member at a time. With `or_plain`, a listener also accepts plaintext on the same
 //! port, and a link alternates between TLS and plaintext until it connects.
 
+mod expiry;
 mod files;
 mod paths;
 mod protocol;
@@ -48,6 +49,7 @@ struct Material {
     /// A peer listener compares source addresses with certificates.
     check_source_address: bool,
     validity: Option<Validity>,
+    issuers_expiry: Option<i64>,
     files_digest: [u8; 32],
 }
 
@@ -225,7 +227,12 @@ impl TlsConfig {
         let server = (identity.as_ref()).map(|own| server_context(&protocol, own, trust.as_ref()));
         let client = protocol.context(client_identity.as_ref().or(identity.as_ref()));
         let own = [&identity, &client_identity].into_iter().flatten();
+        let trusted = trust.as_ref().map_or(&[][..], |trust| &trust.authorities);
+        let issuers_expiry = (own.clone())
+            .filter_map(|own| expiry::of_issuers(own, trusted))
+            .min();
         let material = Material {
+            issuers_expiry,
             server: server.transpose().map_err(unusable)?,
             client: client.map_err(unusable)?.build(),
             trust: trust.map(Arc::new),
@@ -278,6 +285,11 @@ impl TlsConfig {
     #[getter]
     fn validity(&self) -> Option<Validity> {
         self.material().validity
+    }
+
+    #[getter]
+    fn issuers_expiry(&self) -> Option<i64> {
+        self.material().issuers_expiry
     }
 
     #[getter]
