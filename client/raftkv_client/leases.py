@@ -147,4 +147,4 @@ class LeaseKeeper:
         if self._granted_id:
             seconds = min(self.ttl, self._members.timeout, total.left_seconds() + CLEANUP_SECONDS)
             with suppress(Error):
-                yield from self._members.send(requests.revoke(self._granted_id), seconds)
+                yield from self._members.send(requests.revoke(self._granted_id, brief=True), seconds)

@@ -102,9 +102,10 @@ def grant(ttl: int) -> Request[tuple[int, int]]:
     return Request("Lease/LeaseGrant", body, lambda response: (response.ID, response.TTL), repeatable=True, brief=True)
 
 
-def revoke(lease: LeaseId) -> Request[None]:
+def revoke(lease: LeaseId, brief: bool = False) -> Request[None]:
+    """Builds a LeaseRevoke request. Set `brief` only if errors are ignored: a retry may find the lease revoked."""
     body = message("LeaseRevokeRequest")(ID=lease_id(lease))
-    return Request("Lease/LeaseRevoke", body, lambda response: None, repeatable=True, writes=True, brief=True)
+    return Request("Lease/LeaseRevoke", body, lambda response: None, repeatable=True, writes=True, brief=brief)
 
 
 def keep_alive(lease: int) -> Request[int]:

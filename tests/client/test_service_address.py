@@ -114,3 +114,11 @@ def test_a_client_whose_members_are_all_silent_holds_one_connection_and_recovers
         wait_until("one connection", lambda: len(service.connections) <= 1)
         service.silent.clear()
         client.get("k")
+
+
+def test_a_slow_revocation_has_its_whole_timeout(connect, fake):
+    """A retry would report that the lease does not exist, although the first attempt has revoked it."""
+    fake.hanging = {"LeaseRevoke"}
+    with connect(fake.endpoint) as client, pytest.raises(DeadlineExceeded):
+        client.revoke(1, timeout=2)
+    assert fake.calls["LeaseRevoke"] == 1
