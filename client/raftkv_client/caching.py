@@ -89,6 +89,8 @@ class CacheKeeper:
 
     def wait_for_change(self, since: Snapshot | None, timeout: float | None) -> Flow[Snapshot]:
         """Waits until a key has changed after the snapshot `since`, or else after this call."""
+        if since is not None and not isinstance(since, Snapshot):
+            raise TypeError(f"since must be a snapshot of this cache, not {since!r}: pass a time limit as timeout=")
         self._check_loaded()
         version = self._version if since is None else since._version
         deadline = math.inf if timeout is None else time.monotonic() + timeout

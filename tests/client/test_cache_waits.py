@@ -98,3 +98,8 @@ def test_closing_ends_the_waits_with_an_error(connect, fake, closed):
             with pytest.raises(Error, match="is closed"):
                 wait.result(60)
         assert not cache._keeper._listeners
+
+
+def test_a_number_in_place_of_the_snapshot_is_rejected_with_advice(connect, fake):
+    with connect(fake.endpoint) as client, client.cache("c/") as cache, pytest.raises(TypeError, match="timeout="):
+        cache.wait_for_change(30)
