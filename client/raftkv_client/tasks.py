@@ -20,6 +20,8 @@ from raftkv_client.connections import Tls
 from raftkv_client.steps import Failure, Flow, Open, Pause, Receive, Send, Step, Wait
 
 T = TypeVar("T")
+UNWIND_SECONDS = 0.01
+"""Time for tasks that were cancelled just before their client is closed to run and begin their cleanups."""
 
 
 class _Stream:
@@ -118,6 +120,7 @@ class Tasks:
         self._cleanups: set[asyncio.Task[Any]] = set()
         self.event_loop: asyncio.AbstractEventLoop | None = None
         """The event loop of the streams, or None before the first stream."""
+        self.closed = False
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts a task that continues if its waiter is cancelled. It fails when the channels are closed."""
@@ -140,10 +143,15 @@ class Tasks:
 
     async def finish_cleanups(self, seconds: float) -> None:
         """Waits at most `seconds`. A cancellation does not shorten the wait, because the process may exit next."""
-        await _wait_despite_cancellation(self._cleanups, seconds)
+        try:
+            if self._running:  # An open lease has a background task.
+                await _wait_despite_cancellation({self.start(asyncio.sleep(UNWIND_SECONDS))}, seconds)
+        finally:
+            await _wait_despite_cancellation(self._cleanups, seconds)
 
     async def close(self, seconds: float) -> None:
         """Closes the channels, and waits at most `seconds` until the background tasks have ended."""
+        self.closed = True
         for task in self._endless:
             task.cancel()
         for item in self._channels.close():

@@ -259,6 +259,30 @@ def test_a_cancelled_scope_closes_its_client_only_after_the_release(one):
     assert not asyncio.run(read())
 
 
+@pytest.mark.parametrize("nesting", [0, 3])
+def test_closing_a_client_right_after_cancelling_a_holder_releases_the_lock(one, leases, nesting):
+    """The holder has not run since its cancellation, as when uvicorn's graceful shutdown times out."""
+
+    async def hold(client, acquired, depth):
+        if depth:
+            async with anyio.create_task_group() as group:
+                group.start_soon(hold, client, acquired, depth - 1)
+        else:
+            async with client.lock(f"locks/{nesting}", ttl=TTL):
+                acquired.set()
+                await anyio.sleep_forever()
+
+    async def main():
+        async with asyncio.timeout(TIMEOUT_SECONDS), aio.Client(endpoints(one)) as client:
+            holder = asyncio.create_task(hold(client, acquired := asyncio.Event(), nesting))
+            await acquired.wait()
+            holder.cancel()
+
+    known_leases = set(leases())
+    asyncio.run(main())
+    assert set(leases()) <= known_leases
+
+
 def test_closing_a_client_waits_only_its_timeout_for_a_release_that_hangs(fake):
     async def main():
         fake.hanging = {"LeaseRevoke"}
