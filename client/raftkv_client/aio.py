@@ -299,7 +299,7 @@ class Watch(StreamIterator[Event]):
         self._resumable = resumable
 
     async def __aenter__(self) -> Self:
-        self._readers.count += 1
+        self._readers.join()
         try:
             await self._tasks.run(self._resumable.open())
             self._readers.is_entered = True

@@ -5,6 +5,9 @@ looping over. Python has no hook for the end of an `async for` either. Each loop
 iterator. Only the interpreter refers to that copy, and frees it as soon as the loop is left. Once no loop and no wait
 remains, an iterator that was never entered as a context manager suspends its stream. The next wait resumes it.
 
+A program may poll with loops that time out before the stream has reconnected, and would then never receive an event.
+If a resumed loop is cancelled, a background task therefore prefetches the next events before the stream is suspended.
+
 An asynchronous generator would not do, because a cancelled `anext()` finishes it for all later calls.
 """
 
@@ -21,12 +24,16 @@ from raftkv_client.steps import Flow
 from raftkv_client.tasks import Tasks
 
 T_co = TypeVar("T_co", covariant=True)
+PREFETCH_SECONDS = 1.0
+"""Maximum duration of a prefetch. etcd sends the past events of a new watch after up to 0.1 seconds."""
 
 
 class Source(Protocol[T_co]):
     """A watch, or an observer of an election."""
 
     def next(self) -> Flow[T_co | None]: ...
+
+    def prefetch(self) -> Flow[None]: ...
 
     def suspend(self) -> None: ...
 
@@ -41,21 +48,53 @@ class _Readers(Generic[T_co]):
         self._source = source
         self._reading = asyncio.Lock()
         """Held by one wait at a time. A second wait on the stream would miss the events that the first has buffered."""
-        self.count = 0
+        self._prefetch: asyncio.Task[None] | None = None
+        self._was_suspended = False
+        self._needs_prefetch = False
+        """Whether the last wait was cancelled, and followed a suspension."""
+        self._count = 0
         self.is_entered = False
 
+    def join(self) -> None:
+        """Adds a reader. It takes over from a prefetch, because only one flow may advance the source."""
+        self._count += 1
+        prefetch, self._prefetch = self._prefetch, None
+        if prefetch is not None:
+            prefetch.cancel()
+
     async def next(self) -> T_co | None:
-        self.count += 1
+        self.join()
+        self._needs_prefetch = False
         try:
             async with self._reading:
                 return await self._tasks.run(self._source.next())
+        except asyncio.CancelledError:
+            self._needs_prefetch = self._was_suspended and self._tasks.event_loop is not None
+            raise
         finally:
-            self.count -= 1
+            self._count -= 1
 
     def leave(self) -> None:
-        self.count -= 1
-        if not self.count and not self.is_entered:
+        self._count -= 1
+        self._release_if_unused()
+
+    def _release_if_unused(self) -> None:
+        if self._count or self.is_entered:
+            return
+        if self._needs_prefetch and not self._tasks.closed:
+            self._needs_prefetch = False
+            prefetch = self._prefetch = self._tasks.start_endless(self._source.prefetch(), "raftkv-prefetch")
+            timer = prefetch.get_loop().call_later(PREFETCH_SECONDS, prefetch.cancel)
+            prefetch.add_done_callback(lambda _: timer.cancel())
+            prefetch.add_done_callback(self._prefetched)
+        else:
+            self._was_suspended = True
             self._source.suspend()
+
+    def _prefetched(self, prefetch: asyncio.Task[None]) -> None:
+        if prefetch is self._prefetch:
+            self._prefetch = None
+            self._release_if_unused()
 
 
 def _when_freed(subject: object, tasks: Tasks, callback: Callable[[], None]) -> None:
@@ -84,7 +123,7 @@ class StreamIterator(Generic[T_co]):
     def __aiter__(self) -> Self:
         own = copy.copy(self)
         own._original = self
-        self._readers.count += 1
+        self._readers.join()
         _when_freed(own, self._tasks, self._readers.leave)
         return own
 

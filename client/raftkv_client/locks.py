@@ -155,6 +155,11 @@ class LeaderObserver:
         if self._resumable is not None:
             self._resumable.suspend()
 
+    def prefetch(self) -> Flow[None]:
+        """Waits until the watch has an event for `next`."""
+        if self._resumable is not None:
+            yield from self._resumable.prefetch()
+
     def next(self) -> Flow[KeyValue | None]:
         """Waits until the leader or its value changes and returns the leader's key. Returns None after `close`."""
         while not self.closed:

@@ -62,6 +62,7 @@ class ResumableWatch:
         """If set, the watch does not continue on a cluster with another ID."""
         self._restore: tuple[str, int] | None = None
         """The arguments of Compacted after a restore. They are kept, because the new history may overtake the old."""
+        self._prefetch_error: Error | None = None
         self._state = _State.CONNECTING
         self._outage = OutageLog(f"the watch on {key!r}")
         self._deadline = None if timeout is None else time.monotonic() + timeout
@@ -135,6 +136,14 @@ class ResumableWatch:
             self._delivered = found.kv.mod_revision
         return found
 
+    def prefetch(self) -> Flow[None]:
+        """Waits until `next` can return without a wait. An error is also left for `next` to raise."""
+        try:
+            while not (self._pending or self.closed):
+                yield from self._advance(None)
+        except Error as error:
+            self._prefetch_error = error
+
     def next_revisions(self) -> Flow[list[Event]]:
         """Returns all events of the next one or more revisions, or no events if the watch was closed."""
         if (first := (yield from self.next())) is None:
@@ -148,6 +157,9 @@ class ResumableWatch:
         """Receives and processes one response, connecting first if necessary, or handles one failure."""
         if self._restore is not None:
             raise Compacted(*self._restore)
+        if (error := self._prefetch_error) is not None:
+            self._prefetch_error = None
+            raise error
         try:
             if self._stream is None or self._stream.cancelled():
                 yield from self._connect()

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+from contextlib import suppress
 
 import pytest
 from raftkv_client import Compacted, Put, aio
@@ -130,5 +131,42 @@ def test_the_result_of_aiter_survives_a_cancelled_wait_and_is_a_watch(run):
         assert (await anext(events)).kv.mod_revision == events.revision == revision
         events.close()
         assert await anext(events, None) is None
+
+    run(test)
+
+
+async def poll(watch):
+    """Returns the values that are available without a wait for the network."""
+    values = []
+    with suppress(TimeoutError):
+        async with asyncio.timeout(0):
+            async for event in watch:
+                values.append(event.kv.value)
+    await asyncio.sleep(0.01)
+    return values
+
+
+def test_loops_that_are_shorter_than_a_reconnection_receive_every_event(run, three):
+    async def test(client):
+        watch = client.watch("k", start_revision=(await client.put("k", "first")).revision)
+        for value in (b"first", b"second"):
+            delivered = watch.revision
+            while not (values := await poll(watch)):
+                assert watch.revision == delivered
+            assert values == [value]
+            await until(lambda: not watch.connected and not watchers(three) and len(asyncio.all_tasks()) == 1)
+            await client.put("k", "second")
+
+    run(test)
+
+
+def test_loops_that_are_shorter_than_a_reconnection_raise_compacted(run, three):
+    async def test(client):
+        revisions = [(await client.put("k", "v")).revision for _ in range(3)]
+        compact(three, revisions[-1])
+        watch = client.watch("k", start_revision=revisions[0])
+        with pytest.raises(Compacted):
+            while True:
+                assert not await poll(watch)
 
     run(test)
