@@ -72,7 +72,10 @@ README_DEPLOY = Procedure(
     "../README.md",
     "## Deploy on Kubernetes",
     *("make image", "helm install", _MANIFEST, _APPLY, _WAIT),
-    *("kubectl label node", "kubectl label namespace", "spec:", "kubectl scale"),
+    *("spec:", "kubectl scale"),
+)
+ADD_LOCAL_DISK = Procedure(
+    "log-buffer-media.md", "### Local disk", "kubectl label node", "kubectl label namespace", "spec:", _APPLY, _WAIT
 )
 CLUSTER_CHART = Procedure(
     "../charts/raftkv-cluster/README.md",

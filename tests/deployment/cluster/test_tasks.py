@@ -92,17 +92,21 @@ def test_the_procedure_installs_three_members_on_three_hosts(demo: Trial) -> Non
 
 @pytest.mark.usefixtures("installed")
 def test_the_readme_deploys_a_cluster_adds_a_log_buffer_and_scales(tmp_path: Path) -> None:
-    push, install, manifest, apply, wait, label_nodes, allow_host_path, buffer, scale = procedures.README_DEPLOY.steps()
+    push, install, manifest, apply, wait, persistent_memory, scale = procedures.README_DEPLOY.steps()
+    label_nodes, allow_host_path, buffer, apply_buffer, wait_for_buffer = procedures.ADD_LOCAL_DISK.steps()
     assert [push, install] == procedures.INSTALL.steps()[:2], "the fixture has installed the operator in this way"
     with own_namespace() as kubectl:
         workstation, trial, saved = Workstation(kubectl, tmp_path), Trial(kubectl, "demo"), tmp_path / "demo.yaml"
         saved.write_text(manifest)
         workstation.run(f"{apply}; {wait}")
+        # No host has persistent memory, so the API server only validates these fields.
+        saved.write_text(manifest + persistent_memory.removeprefix("spec:\n"))
+        workstation.run(f"{apply} --dry-run=server")
         with _writes(trial):
             workstation.run(label_nodes, {"node-1 node-2 node-3": " ".join(hosts.running_workers())})
             workstation.run(allow_host_path, {"namespace default": f"namespace {kubectl.namespace}"})
             saved.write_text(manifest + buffer.removeprefix("spec:\n"))
-            workstation.run(f"{apply}; {wait}")
+            workstation.run(f"{apply_buffer}; {wait_for_buffer}")
             assert media(trial) == {"local-disk"}
             workstation.run(scale)
             _wait_for(trial, 5)
