@@ -61,7 +61,7 @@ _TOOLBOX, _IN_TOOLBOX = "kubectl raftkv toolbox-manifest", f"{TOOLBOX_PROMPT}raf
 
 CONNECT_TO_PLAYGROUND = Procedure("start.md", "## Write and read a key", "export")
 STALL_DISKS = Procedure("start.md", "## See what the log buffer does", "etcdctl put", _PATCH, _WAIT, "etcdctl put")
-CERT_MANAGER_CA = Procedure("connect.md", "### Create a CA with cert-manager", _MANIFEST, "spec:")
+CERT_MANAGER_CA = Procedure("tls.md", "### Create a CA with cert-manager", _MANIFEST, "spec:")
 REISSUE_CERTIFICATES = Procedure(
     "troubleshoot.md", "### A certificate or its CA expires", f"{_PATCH} certificate", "cmctl renew demo-tls"
 )
@@ -89,7 +89,7 @@ PROBE = Procedure("log-buffer-media.md", "### Persistent memory", "docker run")
 BENCH_JOB = Procedure("log-buffer-media.md", "## Measure the gain", _APPLY, "kubectl logs", "kubectl delete")
 SIZES = Procedure("planning.md", "# Plan hardware and sizes", "spec:")
 BENCHMARK = Procedure("planning.md", "## Test your cluster", _IN_TOOLBOX, "etcdctl")
-TLS = Procedure("connect.md", "## TLS", _PATCH, _WAIT, "containers:", "https://")
+TLS = Procedure("tls.md", "## With the operator", _PATCH, _WAIT, "containers:", "https://")
 DELETED_NAMESPACE = Procedure(
     "troubleshoot.md", "### A namespace of a limited operator was deleted", "kubectl get", _WAIT, "helm upgrade"
 )

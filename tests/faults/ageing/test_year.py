@@ -35,7 +35,7 @@ NIGHTLY = {"schedule": "0 2 * * *"}
 SAMPLES = sorted((ROOT / "deploy/samples").glob("*.yaml"))
 RECIPES = [
     yaml.safe_load(block)["spec"]["tls"]
-    for block in re.findall(r"```yaml\n(spec:\n  tls:.*?)```", (ROOT / "docs/connect.md").read_text(), re.DOTALL)
+    for block in re.findall(r"```yaml\n(spec:\n  tls:.*?)```", (ROOT / "docs/tls.md").read_text(), re.DOTALL)
 ]
 
 
