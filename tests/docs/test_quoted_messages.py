@@ -1,4 +1,4 @@
-"""The messages that the troubleshooting page quotes occur in the source, so that searching for a message finds it."""
+"""The messages that the troubleshooting pages quote occur in the source, so that searching for a message finds it."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.manual import ROOT
 
+_PAGES = ("docs/troubleshoot.md", "docs/reference/exit-codes.md")
 _FOREIGN = {
     # etcdctl
     "context deadline exceeded",
@@ -60,7 +61,8 @@ def _missing_parts(quote: str) -> list[str]:
 
 def _quotes() -> list[str]:
     """Returns the code spans in headings, in the first column of tables, and in sentences that quote a message."""
-    text = re.sub(r"^ *```.*?^ *```", "", (ROOT / "docs/troubleshoot.md").read_text(), flags=re.MULTILINE | re.DOTALL)
+    pages = "\n".join((ROOT / page).read_text() for page in _PAGES)
+    text = re.sub(r"^ *```.*?^ *```", "", pages, flags=re.MULTILINE | re.DOTALL)
     places = re.findall(
         r"^#+ .*|^\| `[^-][^|]*|(?:message contains|warning|handshake as) `.*?`(?: or `.*?`)?", text, re.M
     )
@@ -69,9 +71,9 @@ def _quotes() -> list[str]:
 
 def test_every_quoted_message_occurs_in_the_source() -> None:
     quotes = _quotes()
-    assert {"IdentityConflict", "is on host X", "is damaged"} <= set(quotes)
+    assert {"IdentityConflict", "is on host X", "is on a network file system"} <= set(quotes)
     missing = {quote: parts for quote in quotes if quote not in _FOREIGN and (parts := _missing_parts(quote))}
-    assert missing == {}, "quote the current text in docs/troubleshoot.md, with ... or CAPITALS for its variable parts"
+    assert missing == {}, f"quote the current text in {_PAGES}, with ... or CAPITALS for its variable parts"
 
 
 def test_every_message_exempt_from_the_source_code_check_is_still_quoted_in_the_docs() -> None:
