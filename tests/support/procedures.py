@@ -118,9 +118,9 @@ UNBLOCK_REPAIR = Procedure(
 )
 _DISPUTE, _FORWARD, _ANNOTATE = "raftkv dispute", "kubectl port-forward", "kubectl annotate"
 RESOLVE_DISPUTE = Procedure(
-    "troubleshoot.md", "### Choose on standalone members", _DISPUTE, _SAVE, _SAVE, "raftkv diff", _DISPUTE
+    "troubleshoot.md", "### Choose the data to keep", _DISPUTE, _SAVE, _SAVE, "raftkv diff", _DISPUTE
 )
-ANNOTATE_DISPUTE = Procedure("troubleshoot.md", "### Choose under the operator", *[_IN_TOOLBOX] * 4, _ANNOTATE)
+ANNOTATE_DISPUTE = Procedure("troubleshoot.md", "### Choose the data to keep", *[_IN_TOOLBOX] * 4, _ANNOTATE)
 APPROVE_RESTART = Procedure("troubleshoot.md", "### `CannotRestart`", "hash=", _ANNOTATE)
 RESUME_HALTED = Procedure("troubleshoot.md", "### `DurabilityTooWeak`", _ANNOTATE)
 FIND_MESSAGE = Procedure(
