@@ -79,7 +79,7 @@ def test_rolling_the_operator_back_to_0_1_0_changes_no_pod_or_template(spec: dic
     world = World(spec)
     world.settle()
     before, made_from = pods(world), templates(world)
-    if spec["version"] != "0.1.0":  # the rollback step in docs/upgrade.md
+    if spec["version"] != "0.1.0":  # the rollback step in CHANGELOG.md
         del world.objects["poddisruptionbudgets", "demo"]
         run_passes(world, first_operator(world), 2)
     world.writes.clear()
