@@ -33,7 +33,7 @@ OWN_CONNECTION = ("grpc.use_local_subchannel_pool", 1)
 
 
 class Grpcio:
-    """A channel. With a TTL, it has the guide's options and renews a lease as the example in docs/locks.md does."""
+    """A channel. With a TTL, it has the guide's options and renews a lease as docs/locks.md advises."""
 
     def __init__(self, endpoint: str, ttl_seconds: int) -> None:
         options = [OWN_CONNECTION, *(OPTIONS if ttl_seconds else ())]
