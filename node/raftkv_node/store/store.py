@@ -82,12 +82,14 @@ class Store(StateMachine):
         on_commit: Callable[[int], None] | None = None,
         start_thread: bool = True,
         listed: MonitoredPrefixes | None = None,
+        estimates_history: bool = False,
     ) -> Store:
         """Opens or creates the store in the directory `path` and rebuilds its index.
 
         A `quota_backend_bytes` of 0 means etcd's default of 2 GiB. `on_commit(applied_index)` is called on the backend
         thread after each synced commit. If `start_thread` is false, commits happen only through `backend.commit_now`.
         `listed` holds the prefixes that have their own metrics, and is shared by all stores of a process.
+        `history_size` stays 0 unless `estimates_history` is set.
 
         Raises `StoreError` if the store cannot be used: `StoreUnusable` if the cause can be fixed, and `StoreCorrupt`
         if its files are inconsistent.
@@ -111,6 +113,7 @@ class Store(StateMachine):
         try:
             store = cls(backend, value_cache_bytes, buffer_limit_bytes)
             store.listed = listed
+            store.history_size.is_enabled = estimates_history
             store._recover()
         except BaseException:
             backend.env.close()

@@ -54,6 +54,7 @@ class MemberStorage:
         """Opens the log and the store, and resolves a snapshot installation that was interrupted."""
         self._data_dir = config.data_dir
         self._quota_bytes = config.quota_backend_bytes
+        self._estimates_history = config.auto_compaction_when_full
         self._memory = MemoryBudget.for_limit(config.memory_limit)
         self._identity = identity
         self._environment = environment
@@ -93,6 +94,7 @@ class MemberStorage:
             buffer_limit_bytes=self._memory.backend_buffer_bytes,
             start_thread=start_thread,
             listed=self._prefix_metrics,
+            estimates_history=self._estimates_history,
         )
         store.backend.reservation.volume = self._data_volume
         return store

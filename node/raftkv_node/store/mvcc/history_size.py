@@ -25,6 +25,8 @@ class HistorySize:
     """The size of the history that is not compacted yet. Only the thread that owns the index uses it."""
 
     def __init__(self, quota_bytes: int) -> None:
+        self.is_enabled = False
+        """Whether the index reports its records. That adds work to every overwrite, so it is off unless needed."""
         self._mark_bytes = max(quota_bytes // MARKS_PER_QUOTA, MIN_MARK_BYTES)
         self._marks: deque[tuple[int, int]] = deque()
         """Pairs of a revision above the compact revision and `_total_bytes` at that revision, oldest first."""

@@ -75,10 +75,11 @@ class Index:
         self._advance(entry, main, sub, 0, 0)
 
     def _advance(self, entry: Entry, main: int, sub: int, create: int, version: int) -> None:
-        if entry.version:
-            self.history_size.add(main, self.live_bytes(entry))
-        if not version:  # A tombstone is history from the start.
-            self.history_size.add(main, len(entry.key))
+        if self.history_size.is_enabled:
+            if entry.version:
+                self.history_size.add(main, self.live_bytes(entry))
+            if not version:  # A tombstone is history from the start.
+                self.history_size.add(main, len(entry.key))
         entry.history = appended(entry.history, entry.rid)
         entry.main, entry.sub, entry.create, entry.version = main, sub, create, version
         self.queue_for_compaction(entry)

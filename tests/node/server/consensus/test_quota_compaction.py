@@ -28,7 +28,7 @@ class Rig:
     """A real store and quota, on which every proposed compaction is applied at once."""
 
     def __init__(self, folder):
-        self.driver = Driver(folder, quota_backend_bytes=QUOTA_BYTES)
+        self.driver = Driver(folder, quota_backend_bytes=QUOTA_BYTES, estimates_history=True)
         self.now = 0.0
         self.written = 0
         self.start()
