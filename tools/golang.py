@@ -12,6 +12,7 @@ from pathlib import Path
 from tools import ROOT, conda, debian
 
 _PACKAGES = ("golang-etcd-server-dev", "golang-github-stretchr-testify-dev")
+_GO = "go-nocgo=1.26"
 _BUILD_TIMEOUT_SECONDS = 1800
 
 
@@ -31,7 +32,7 @@ def run_go(directory: Path, *arguments: str | Path) -> None:
     # GOROOT, GOFLAGS and the file of `go env -w` belong to the machine's own Go, and can break this one.
     settings["GOENV"] = "off"
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("GO", "CGO_"))}
-    command = [conda.installed("go-nocgo") / "go", *arguments]
+    command = [conda.installed(_GO) / "go", *arguments]
     subprocess.run(command, cwd=directory, env=inherited | settings, timeout=_BUILD_TIMEOUT_SECONDS, check=True)
 
 
