@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -11,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.server.processes import START_SECONDS, Cluster, cluster
+from tools import ROOT
 
-GUIDE = (Path(__file__).parents[4] / "docs" / "locks.md").read_text()
+GUIDE = (ROOT / "docs" / "locks.md").read_text()
 
 
 @pytest.fixture(scope="module")
@@ -27,7 +29,8 @@ def run(name: str, under_test: Cluster, folder: Path) -> str:
     assert found is not None
     (folder / name).write_text(found[1])
     command = [sys.executable, str(folder / name), under_test.members[0].endpoint]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=START_SECONDS, check=False)
+    environment = os.environ | {"PYTHONPATH": str(ROOT / "client")}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=START_SECONDS, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
