@@ -43,7 +43,7 @@ def test_require_leader_calls_to_a_restarted_member_wait_until_a_leader_is_elect
     with cluster(tmp_path, 3, "disk") as three:
         with channel(three.leader().endpoint) as connection:
             revision = rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=b"k"), timeout=20).header.revision
-        # The wait is two election timeouts plus five seconds. Only the second member campaigns early.
+        # The wait is two election timeouts plus five seconds.
         three.members[0].arguments += ["--election-timeout", "20000"]
         with channel(restart_alone(three).endpoint) as connection:
             kv, responses = rpc_pb2_grpc.KVStub(connection), watch(connection)

@@ -41,6 +41,9 @@ from raftkv_node.cli import main
 sys.exit(main())
 """
 
+NEVER_CAMPAIGNS = ("--election-timeout=20000", "--pre-vote=false")
+"""With pre-votes, a member that starts would campaign without waiting for its election timeout."""
+
 
 class Member(NodeProcess):
     """A member that can imitate release 0.1.0, which reports no release and has no feature levels."""
@@ -68,12 +71,12 @@ class Member(NodeProcess):
 
 @pytest.fixture
 def members(tmp_path: Path) -> Iterator[Cluster]:
-    """Two current members, and an old member with a long election timeout."""
+    """Two current members, and an old member that does not lead."""
     made = Cluster(tmp_path, 3, None, ("--finalize-upgrade-after", "2s"))
     made.members = [Member(one.name, one.folder, one.client_port, one.peer_port, one.arguments) for one in made.members]
     *_, third = made.members
     third.old = True
-    third.arguments += ["--election-timeout", "20000"]
+    third.arguments += NEVER_CAMPAIGNS
     try:
         made.start()
         yield made
@@ -149,7 +152,7 @@ def test_l3_a_new_cluster_reaches_the_highest_feature_level_even_if_members_rest
     third = made.members[2]
     assert isinstance(third, Member)
     third.old, third.pretends = True, HIDE_RELEASE
-    third.arguments += ["--election-timeout", "20000"]
+    third.arguments += NEVER_CAMPAIGNS
     try:
         made.start()
         assert levels(made) == {0}
