@@ -24,7 +24,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 // Values of `Shared::sleeper`: the thread that is blocked waiting for socket events.
-const NOBODY: u8 = 0;
+const NO_THREAD: u8 = 0;
 const IO_THREAD: u8 = 1;
 const POLLER: u8 = 2;
 
@@ -98,7 +98,7 @@ pub struct Shared {
     arrived: Condvar,
     outbox: Mutex<Outbox>,
     waker: mio::Waker,
-    /// The thread that is blocked waiting for socket events: `NOBODY`, `IO_THREAD` or `POLLER`.
+    /// The thread that is blocked waiting for socket events: `NO_THREAD`, `IO_THREAD` or `POLLER`.
     sleeper: AtomicU8,
     inbox_full: AtomicBool,
     /// Whether the polling thread runs the reactor's rounds.
@@ -129,7 +129,7 @@ impl Shared {
             arrived: Condvar::new(),
             outbox: Mutex::default(),
             waker,
-            sleeper: AtomicU8::new(NOBODY),
+            sleeper: AtomicU8::new(NO_THREAD),
             inbox_full: AtomicBool::new(false),
             inline: AtomicBool::new(false),
             left_us: AtomicU64::new(0),
@@ -204,7 +204,7 @@ impl Shared {
 
     /// Wakes the thread that is blocked waiting for socket events, if there is one.
     fn wake_sleeper(&self) {
-        if self.sleeper.swap(NOBODY, Ordering::SeqCst) != NOBODY {
+        if self.sleeper.swap(NO_THREAD, Ordering::SeqCst) != NO_THREAD {
             let _ = self.waker.wake();
         }
     }
@@ -320,7 +320,7 @@ impl Shared {
     }
 
     pub fn awake(&self) {
-        self.sleeper.store(NOBODY, Ordering::SeqCst);
+        self.sleeper.store(NO_THREAD, Ordering::SeqCst);
     }
 
     /// Records the reactor's final state, discards pending commands and wakes Python. Only the first recorded state is

@@ -107,10 +107,7 @@ impl Reactor {
         if self.context.now >= earliest {
             return self.connect(id);
         }
-        let attempt = link.attempt;
-        self.context
-            .timers
-            .set(earliest, Timer::Link { link: id, attempt });
+        self.set_link_timer(id, earliest);
     }
 
     /// Records the error of an attempt that created no connection, and schedules the next attempt.
@@ -142,10 +139,16 @@ impl Reactor {
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;
         let delay = full.mul_f64(0.5 + (self.random >> 11) as f64 / (1u64 << 54) as f64);
-        let attempt = link.attempt;
-        self.context
-            .timers
-            .set(self.context.now + delay, Timer::Link { link: id, attempt });
+        self.set_link_timer(id, self.context.now + delay);
+    }
+
+    /// Schedules [`Self::link_timer`] for the link's current attempt.
+    fn set_link_timer(&mut self, id: u64, at: Instant) {
+        if let Some(&Link { attempt, .. }) = self.links.get(&id) {
+            self.context
+                .timers
+                .set(at, Timer::Link { link: id, attempt });
+        }
     }
 
     /// Handles a link's timer, which starts the next attempt or checks on the current one.
@@ -178,13 +181,7 @@ impl Reactor {
             return self.close(token);
         }
         link.probe = TcpStream::connect(link.address()).ok();
-        let timer = Timer::Link {
-            link: id,
-            attempt: link.attempt,
-        };
-        self.context
-            .timers
-            .set(self.context.now + MAX_REDIAL_DELAY, timer);
+        self.set_link_timer(id, self.context.now + MAX_REDIAL_DELAY);
     }
 
     /// Starts a connection attempt. A host name is first resolved on a separate thread, if a lookup is due.
@@ -266,13 +263,6 @@ impl Reactor {
         let token = entry.key();
         let status = link.status.clone();
         link.connection = Some(token);
-        let timer = Timer::Link {
-            link: id,
-            attempt: link.attempt,
-        };
-        self.context
-            .timers
-            .set(self.context.now + MAX_REDIAL_DELAY, timer);
         let peer = Peer::outbound(
             token,
             self.serial,
@@ -285,6 +275,7 @@ impl Reactor {
         );
         entry.insert(Slot::new(Connection::Peer(Box::new(peer))));
         add(&self.context.shared.counters.peer_connects, 1);
+        self.set_link_timer(id, self.context.now + MAX_REDIAL_DELAY);
         self.register(token);
     }
 

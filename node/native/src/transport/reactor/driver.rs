@@ -78,7 +78,7 @@ impl Pace {
 /// The thread that currently holds the reactor.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Holder {
-    Nobody,
+    NoThread,
     IoThread,
     Poller,
 }
@@ -116,7 +116,7 @@ impl Driver {
             takeover_timeout,
             reactor: Mutex::new(Some(reactor)),
             state: Mutex::new(State {
-                holder: Holder::Nobody,
+                holder: Holder::NoThread,
                 ending: false,
             }),
             changed: Condvar::new(),
@@ -154,7 +154,7 @@ impl Driver {
         let mut state = lock(&self.state);
         loop {
             let inline = self.shared.inline();
-            if state.holder == Holder::Nobody
+            if state.holder == Holder::NoThread
                 && (!inline || self.shared.time_since_poll() >= self.takeover_timeout)
             {
                 self.shared.set_inline(false);
@@ -189,7 +189,7 @@ impl Driver {
     /// thread has to take over.
     fn release(&self) {
         let mut state = lock(&self.state);
-        let by = std::mem::replace(&mut state.holder, Holder::Nobody);
+        let by = std::mem::replace(&mut state.holder, Holder::NoThread);
         drop(state);
         if by == Holder::IoThread || !self.shared.inline() {
             self.changed.notify_all();
@@ -257,7 +257,7 @@ impl Driver {
     fn take_inline(&self) -> bool {
         let mut state = lock(&self.state);
         while self.shared.inline() {
-            if state.holder == Holder::Nobody {
+            if state.holder == Holder::NoThread {
                 state.holder = Holder::Poller;
                 return true;
             }
