@@ -134,8 +134,8 @@ def main() -> None:
     wanted = parser.parse_args()
     flags = (f"--quota-backend-bytes={wanted.quota_mib * MIB}",)
     with (
-        tempfile.TemporaryDirectory() as folder,
-        cluster(Path(folder), wanted.members, "disk", flags) as made,
+        tempfile.TemporaryDirectory() as directory,
+        cluster(Path(directory), wanted.members, "disk", flags) as made,
         channel(made.members[0].endpoint) as connection,
     ):
         kv = rpc_pb2_grpc.KVStub(connection)

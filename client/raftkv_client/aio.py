@@ -468,7 +468,7 @@ class Lease:
         self.lost.clear()
         granting = self._tasks.start(self._tasks.run(keeper.grant(total)))
         try:
-            await asyncio.wait([granting])  # A cancelled request could still grant a lease, whose ID nobody would know.
+            await asyncio.wait([granting])  # A cancelled request could still grant a lease, whose ID would be unknown.
             granting.result()
             keeper.check()
         except BaseException:
