@@ -74,6 +74,7 @@ COMPILED = (
     "server/node/unary_calls",
     "server/peers/vote_gate",
     "server/peers/admission",
+    "server/peers/frames",
     "server/peers/links",
     "server/runtime/responses",
     "server/metrics/counters",

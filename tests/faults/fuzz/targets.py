@@ -33,8 +33,8 @@ from raftkv_node.raft import Message, MessageError, MessageType, decode_message,
 from raftkv_node.raft.configuration import Configuration, ConfigurationError, initial_configuration
 from raftkv_node.server.datadir.identity import Identity as NodeIdentity
 from raftkv_node.server.datadir.identity import IdentityError
+from raftkv_node.server.peers.frames import parse_members_frame, take_messages
 from raftkv_node.server.peers.hello import Hello, HelloError, HelloKind
-from raftkv_node.server.peers.links import _take_messages, parse_members_frame
 from raftkv_node.store import commands, validate
 from raftkv_node.store.backend import snapshot
 from raftkv_node.store.backend.snapshot import SnapshotInvalid, SnapshotSink, SnapshotSource
@@ -86,7 +86,7 @@ def raft_frame(data: bytes) -> None:
     messages: list[Message] = []
     # These errors only close the connection (`server/peers/links.py`).
     with contextlib.suppress(MessageError, struct.error, IndexError):
-        _take_messages(data, 1, messages)
+        take_messages(data, 1, messages)
     assert all(message.sender == 1 for message in messages)
 
 

@@ -19,7 +19,7 @@ from raftkv_node.raft import Entry
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.leases import lessor as lessor_module
 from raftkv_node.server.peers.forwarded import PeerCall
-from raftkv_node.server.peers.links import ForwardedResponse
+from raftkv_node.server.peers.frames import ForwardedResponse
 from raftkv_node.store import EtcdError, commands
 from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP, SIGNED_LEASE_ID
 

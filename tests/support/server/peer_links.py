@@ -7,9 +7,10 @@ from collections.abc import Sequence
 
 from raftkv_node import _engine
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.peers.frames import FrameKind, members_frame
 from raftkv_node.server.peers.generations import GenerationReport
 from raftkv_node.server.peers.hello import Hello, HelloKind
-from raftkv_node.server.peers.links import FrameKind, Peers, PeerTls, members_frame
+from raftkv_node.server.peers.links import Peers, PeerTls
 from raftkv_node.server.peers.resolver import Resolver
 from raftkv_node.server.runtime.log import Logger
 

@@ -47,7 +47,7 @@ from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.node.node import Node
-from raftkv_node.server.peers.links import DEFERRABLE_FRAMES
+from raftkv_node.server.peers.frames import DEFERRABLE_FRAMES
 from raftkv_node.server.recovery.force_new_cluster import force, is_due
 from raftkv_node.server.recovery.recreate import found_anew
 from raftkv_node.server.repair_mode.loop import RepairMode

@@ -26,6 +26,7 @@ from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import bindings, settings
+from raftkv_node.server.peers.frames import members_frame
 from raftkv_node.server.peers.generations import GenerationReport, Jobs, PeerGenerations
 from raftkv_node.server.peers.hello import (
     BOOTSTRAPPED,
@@ -39,7 +40,6 @@ from raftkv_node.server.peers.hello import (
     is_outdated_disk,
     with_fragment,
 )
-from raftkv_node.server.peers.links import members_frame
 from raftkv_node.server.peers.vote_gate import Gate, Reason, VoterSets
 from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.log import Logger

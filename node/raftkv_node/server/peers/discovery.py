@@ -18,8 +18,9 @@ from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
 from raftkv_node.server.datadir.identity import Identity, Peer
 from raftkv_node.server.membership.members import attributes
 from raftkv_node.server.peers import dial_errors
+from raftkv_node.server.peers.frames import parse_members_frame
 from raftkv_node.server.peers.hello import NO_DISK, Hello, HelloError, HelloKind, with_fragment
-from raftkv_node.server.peers.links import PeerTls, Transport, parse_members_frame
+from raftkv_node.server.peers.links import PeerTls, Transport
 from raftkv_node.server.peers.resolver import make_resolver
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.versions import RAFTKV_VERSION

@@ -1,21 +1,8 @@
-"""Manages the connections to the other members, and encodes and decodes the frames on them.
+"""Manages the connections to the other members, and sends and receives frames (`frames.py`) on them.
 
 Each member keeps one outbound connection (a "link") to every other member, so each pair has two connections. A member
 receives on both. It sends Raft messages on the one that was ready first (the "route"), for as long as that stays open.
-
-A frame consists of a kind (one byte) and a body:
-
-    RAFT      Raft messages, each preceded by its length (u32)
-    ACKS      like RAFT, but only acknowledgements, which the receiver may defer in order to batch them
-    REQUEST   id u64 | method u16 | message        a client's request, forwarded to the leader
-    USERS     name length u16 | name | body of REQUEST    a forwarded request of an authenticated user
-    RESPONSE  id u64 | gRPC status u8 | message, or the error's text
-    PING      8 bytes that are echoed in a PONG
-    MEMBERS   cluster id u64 | the configuration    the response to an ASKING hello
-    OPENINGS  the voters, and the members' stored log generations (generations.py)
-    REFUSAL   generation u64 | nonce u64 | text    why the dialing member rejects the disk of that process (M5)
-
-All integers are little-endian. A malformed frame closes the connection on which it arrived.
+A malformed frame closes the connection on which it arrived.
 """
 
 from __future__ import annotations
@@ -23,16 +10,27 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from enum import IntEnum
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
 from raftkv_node import _engine
 from raftkv_node.config import Address, parse_url
 from raftkv_node.raft import Message, MessageError
-from raftkv_node.raft.messages import APPEND_RESPONSE, REJECT, frame_message, messages_of_frame
+from raftkv_node.raft.messages import APPEND_RESPONSE, REJECT, frame_message
 from raftkv_node.server.metrics.counters import ROUND_TRIP_BUCKETS, Metrics
 from raftkv_node.server.peers.challenge import MAX_CHALLENGES, Challenge
+from raftkv_node.server.peers.frames import (
+    ForwardedRequest,
+    ForwardedResponse,
+    FrameKind,
+    parse_refusal_frame,
+    parse_request_frame,
+    parse_response_frame,
+    refusal_frame,
+    request_frame,
+    response_frame,
+    take_messages,
+)
 from raftkv_node.server.peers.hello import BOOTSTRAPPED, Hello, HelloDeferred, HelloError, HelloKind, is_outdated_disk
 from raftkv_node.server.peers.resolver import Resolver
 from raftkv_node.server.runtime.log import Logger, member
@@ -40,11 +38,6 @@ from raftkv_node.server.transport.certificates import PortCertificates
 from raftkv_node.server.transport.listeners import tls_for
 from raftkv_node.util.histogram import Histogram
 
-_REQUEST: Final = struct.Struct("<QH")
-_NAME: Final = struct.Struct("<H")
-_RESPONSE: Final = struct.Struct("<QB")
-_PROCESS: Final = struct.Struct("<QQ")
-_CLUSTER: Final = struct.Struct("<Q")
 PING_INTERVAL_SECONDS: Final = 5.0
 REFUSED_PAUSE_SECONDS: Final = 1.0
 """Delay before reconnecting to a member whose hello was rejected, for example because of its release."""
@@ -58,47 +51,11 @@ MAX_HELD_BYTES: Final = 4 << 20
 """Once a connection with an undecided hello has received this many bytes, its further frames are dropped."""
 
 
-class FrameKind(IntEnum):
-    """The type of a frame, which is its first byte."""
-
-    RAFT = 1
-    REQUEST = 2
-    RESPONSE = 3
-    PING = 4
-    PONG = 5
-    MEMBERS = 6
-    OPENINGS = 7
-    ACKS = 8
-    USERS = 9
-    REFUSAL = 10
-
-
 _RAFT_KIND: Final = int(FrameKind.RAFT)
 _ACKS_KIND: Final = int(FrameKind.ACKS)
 _RAFT: Final = bytes((FrameKind.RAFT,))
 _ACKS: Final = bytes((FrameKind.ACKS,))
 _OPENINGS: Final = bytes((FrameKind.OPENINGS,))
-DEFERRABLE_FRAMES: Final = (int(FrameKind.ACKS),)
-"""The frame kinds that the engine may hold back for batching (its ``deferrable_frames`` option)."""
-
-
-class ForwardedRequest(NamedTuple):
-    """A client's request that another member has forwarded to this one."""
-
-    connection: int
-    request_id: int
-    method: int
-    message: bytes
-    user: str = ""
-    sender: int = 0
-
-
-class ForwardedResponse(NamedTuple):
-    """The response to a request that this member has forwarded."""
-
-    request_id: int
-    status: int
-    message: bytes
 
 
 class Transport(Protocol):
@@ -557,7 +514,7 @@ class Peers:
         if refusal is None and hello.from_id != link.member_id:
             refusal = f"member {hello.from_id:x} responded instead of member {link.member_id:x}"
         if refusal is not None:
-            self._refuse_link(link_id, link, refusal, _PROCESS.pack(hello.generation, hello.nonce))
+            self._refuse_link(link_id, link, refusal, hello.generation, hello.nonce)
             return
         link.up = True
         link.last_refusal = ""
@@ -566,7 +523,7 @@ class Peers:
         self._log.info("peer link is up", peer=member(link.member_id), url=link.url)
         self._send_frame(link_id, _OPENINGS + self._handshake.encode_generations())
 
-    def _refuse_link(self, link_id: int, link: Link, reason: str, process: bytes = b"") -> None:
+    def _refuse_link(self, link_id: int, link: Link, reason: str, generation: int = 0, nonce: int = 0) -> None:
         """Stops using a link whose peer this member has rejected, and dials again after a pause.
 
         A peer with a wrong disk must learn the reason, because its configuration may list no member to dial. It would
@@ -583,7 +540,7 @@ class Peers:
         elif BOOTSTRAPPED not in reason:
             self._drop_link(link.member_id)
             return
-        self._send_frame(link_id, bytes((FrameKind.REFUSAL,)) + process + reason.encode())
+        self._send_frame(link_id, refusal_frame(generation, nonce, reason))
         link.is_refused = True  # Closing the connection now could discard these frames.
 
     def tick(self, now: float) -> None:
@@ -627,7 +584,7 @@ class Peers:
                     total_bytes += len(frame)
                     kind = frame[0]
                     if kind in (_RAFT_KIND, _ACKS_KIND):
-                        _take_messages(frame, sender, messages)
+                        take_messages(frame, sender, messages)
                     else:
                         self._handle_frame(connection, sender, frame, now)
             except (MessageError, HelloError, struct.error, IndexError) as error:
@@ -650,21 +607,10 @@ class Peers:
 
     def _handle_frame(self, connection: int, sender: int, frame: bytes, now: float) -> None:
         kind = frame[0]
-        if kind == FrameKind.REQUEST:
-            request_id, method = _REQUEST.unpack_from(frame, 1)
-            self.requests.append(
-                ForwardedRequest(connection, request_id, method, frame[1 + _REQUEST.size :], "", sender)
-            )
-        elif kind == FrameKind.USERS:
-            at = 1 + _NAME.size + _NAME.unpack_from(frame, 1)[0]
-            user = frame[1 + _NAME.size : at].decode(errors="replace")
-            request_id, method = _REQUEST.unpack_from(frame, at)
-            self.requests.append(
-                ForwardedRequest(connection, request_id, method, frame[at + _REQUEST.size :], user, sender)
-            )
+        if kind in (FrameKind.REQUEST, FrameKind.USERS):
+            self.requests.append(parse_request_frame(frame, connection, sender))
         elif kind == FrameKind.RESPONSE:
-            request_id, status = _RESPONSE.unpack_from(frame, 1)
-            self.responses.append(ForwardedResponse(request_id, status, frame[1 + _RESPONSE.size :]))
+            self.responses.append(parse_response_frame(frame))
         elif kind == FrameKind.PING:
             self._transport.peer_send([(connection, bytes((FrameKind.PONG,)) + frame[1:])])
         elif kind == FrameKind.PONG:
@@ -676,9 +622,10 @@ class Peers:
             self._handshake.handle_generations(sender, frame[1:])
         elif kind == FrameKind.REFUSAL:
             own = self._handshake.hello(sender)
+            generation, nonce, reason = parse_refusal_frame(frame)
             # The sender's engine may have reconnected since it received the hello of an earlier process.
-            if _PROCESS.unpack_from(frame, 1) == (own.generation, own.nonce):
-                self._handle_rejection(sender, frame[1 + _PROCESS.size :].decode(errors="replace"))
+            if (generation, nonce) == (own.generation, own.nonce):
+                self._handle_rejection(sender, reason)
         else:
             raise MessageError(f"unknown frame kind {kind}")
 
@@ -745,39 +692,8 @@ class Peers:
         connection = self._working_link(to) or self._route.get(to)
         if connection is None:
             return False
-        frame = _REQUEST.pack(request_id, method) + message
-        if user:
-            name = user.encode()
-            frame = bytes((FrameKind.USERS,)) + _NAME.pack(len(name)) + name + frame
-        else:
-            frame = bytes((FrameKind.REQUEST,)) + frame
-        return self._send_frame(connection, frame)
+        return self._send_frame(connection, request_frame(request_id, method, message, user))
 
     def respond(self, connection: int, request_id: int, status: int, message: bytes) -> None:
         """Responds to a forwarded request on the connection on which it arrived."""
-        frame = bytes((FrameKind.RESPONSE,)) + _RESPONSE.pack(request_id, status) + message
-        self._send_frame(connection, frame)
-
-
-def _take_messages(frame: bytes, sender: int, messages: list[Message]) -> None:
-    """Appends a frame's Raft messages to `messages`.
-
-    Raises `MessageError` for a message from any member other than `sender`, because the hello proved only the sender's
-    own identity (M4).
-    """
-    for message in messages_of_frame(frame, 1):
-        if message.sender != sender:
-            raise MessageError(f"the frame contains a message from a different member, {message.sender:x}")
-        messages.append(message)
-
-
-def members_frame(cluster_id: int, configuration: bytes) -> bytes:
-    """Encodes the body of a MEMBERS frame."""
-    return _CLUSTER.pack(cluster_id) + configuration
-
-
-def parse_members_frame(frame: bytes) -> tuple[int, bytes]:
-    """Returns the cluster ID and the encoded configuration of a MEMBERS frame. Raises :class:`HelloError`."""
-    if frame[:1] != bytes((FrameKind.MEMBERS,)) or len(frame) < 1 + _CLUSTER.size:
-        raise HelloError("the response is not a member list")
-    return _CLUSTER.unpack_from(frame, 1)[0], frame[1 + _CLUSTER.size :]
+        self._send_frame(connection, response_frame(request_id, status, message))

@@ -24,7 +24,7 @@ from raftkv_node.server.integrity.divergence.disputes import DataRejected
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.node import node as node_module
-from raftkv_node.server.peers.links import ForwardedRequest
+from raftkv_node.server.peers.frames import ForwardedRequest
 from raftkv_node.server.runtime.faults import RequestFault
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store.backend.damage import Damage

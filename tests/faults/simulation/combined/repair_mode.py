@@ -26,7 +26,7 @@ from raftkv_node.server.integrity.divergence.dispute_exchange import DisputeExch
 from raftkv_node.server.integrity.steps import DISPUTE, RECORDS, Runner, Steps
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.peers.forwarded import PeerCall
-from raftkv_node.server.peers.links import ForwardedResponse
+from raftkv_node.server.peers.frames import ForwardedResponse
 from raftkv_node.server.peers.pending_requests import PendingRequests
 from raftkv_node.server.repair_mode import offline_repair
 from raftkv_node.server.runtime.log import Logger

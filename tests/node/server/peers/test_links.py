@@ -14,9 +14,10 @@ from raftkv_node.raft import Entry, EntryBlock, Message, MessageType, encode_mes
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.peers.discovery import Discovery
+from raftkv_node.server.peers.frames import FrameKind, members_frame
 from raftkv_node.server.peers.generations import GenerationReport
 from raftkv_node.server.peers.hello import BOOTSTRAPPED, OLDER_DISK, RUNS_TWICE, Hello, HelloDeferred, HelloKind
-from raftkv_node.server.peers.links import MAX_HELD_BYTES, REFUSED_PAUSE_SECONDS, FrameKind, members_frame
+from raftkv_node.server.peers.links import MAX_HELD_BYTES, REFUSED_PAUSE_SECONDS
 from raftkv_node.server.runtime.log import Logger
 
 from tests.support.server.peer_links import INBOUND, OTHER, OWN, THIRD, Fixture, Transport, hello
