@@ -12,7 +12,7 @@ use super::calls::{Kind, KEPT_BUFFER_BYTES};
 use super::context::CallHandler;
 use super::progress::{Progress, CALL_BYTES};
 use crate::transport::protocol::grpc;
-use crate::transport::protocol::h2::{Ops, FIRST_WINDOW_BYTES};
+use crate::transport::protocol::h2::{SessionOps, FIRST_WINDOW_BYTES};
 use std::collections::VecDeque;
 
 /// The admitted and the waiting requests of one connection.
@@ -77,14 +77,14 @@ impl CallHandler<'_> {
 
     /// Admits waiting requests as far as space allows. Returns whether any window update was submitted and needs
     /// sending.
-    pub(super) fn admit_waiting(&mut self, ops: &mut Ops) -> bool {
+    pub(super) fn admit_waiting(&mut self, ops: &mut SessionOps) -> bool {
         let mut admitted = false;
         while let Some(id) = self.connection.admission.large.front() {
             if let Some(slot) = self.waiting(*id) {
                 let call = self.context.calls.get(slot);
                 let bytes = grpc::framed_bytes(&call.received);
                 let reserved_bytes = self.connection.admission.reserved_bytes;
-                let max = self.context.shared.config.max_queued_bytes_per_connection;
+                let max = self.context.exchange.config.max_queued_bytes_per_connection;
                 if reserved_bytes > 0 && reserved_bytes + bytes > max {
                     break;
                 }
@@ -117,7 +117,8 @@ impl CallHandler<'_> {
 
     /// Returns whether the client's unread responses take at most 1/`part` of `max_queued_bytes_per_connection`.
     fn may_receive_more(&self, part: usize) -> bool {
-        self.connection.queued <= self.context.shared.config.max_queued_bytes_per_connection / part
+        self.connection.queued
+            <= self.context.exchange.config.max_queued_bytes_per_connection / part
     }
 
     /// Returns the slot of the waiting call `id`, or `None` if the call has ended in the meantime.

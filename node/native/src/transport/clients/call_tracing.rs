@@ -9,7 +9,7 @@ use crate::transport::protocol::grpc;
 use crate::transport::protocol::http::Metadata;
 use crate::transport::queues::config::CLIENT;
 use crate::transport::queues::counters::add;
-use crate::transport::queues::inbox::{Event, Report, SlowCall};
+use crate::transport::queues::inbox::{CallReport, Event, SlowCall};
 use crate::transport::queues::message::Message;
 use rustix::time::{clock_gettime, ClockId};
 use std::sync::atomic::Ordering;
@@ -26,7 +26,7 @@ const SLOW_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reports that Python has requested for the calls to one method.
 #[derive(Clone, Copy, Default)]
-pub struct Reporting {
+pub struct RequestedReports {
     /// Duration from which a call is slow. Zero disables the reports of slow calls.
     pub slow_micros: u32,
     /// Whether the end of every call is reported.
@@ -115,7 +115,7 @@ impl CallHandler<'_> {
         };
         let reporting = method.reporting;
         if reporting.with_client {
-            let capture = &self.context.shared.config.capture;
+            let capture = &self.context.exchange.config.capture;
             if let Some(at) = capture.iter().position(|name| name == CLIENT) {
                 let all = metadata.get_or_insert_with(|| vec![None; capture.len()].into());
                 all[at] = Some(client_of(self.connection));
@@ -150,7 +150,7 @@ impl CallHandler<'_> {
         };
         let duration = self.context.now.duration_since(began);
         self.context
-            .shared
+            .exchange
             .call_stats
             .count(method.id, status, duration);
         let limit = Duration::from_micros(method.reporting.slow_micros.into());
@@ -162,7 +162,7 @@ impl CallHandler<'_> {
         let slow = slow.flatten();
         if slow.is_some() || method.reporting.every_end {
             let call = self.context.calls.get(slot);
-            let report = Report {
+            let report = CallReport {
                 call: call.id,
                 method: method.id,
                 status,
@@ -178,7 +178,7 @@ impl CallHandler<'_> {
     /// Counts a slow call. Returns its details unless the rate limit suppresses them.
     #[cold]
     fn slow_call(&mut self, slot: usize, method: u32, began: Instant) -> Option<SlowCall> {
-        let slow_calls = &self.context.shared.counters.slow_calls;
+        let slow_calls = &self.context.exchange.counters.slow_calls;
         add(slow_calls, 1);
         if !self.connection.trace.may_report(method, self.context.now) {
             return None;

@@ -3,7 +3,7 @@
 //! A call id combines the slot number with the slot's use count. A reply therefore finds its call without a map, and a
 //! stale id matches nothing. Slots keep their buffers, so a call needs no allocation once the slab has warmed up.
 
-use super::call_tracing::{Reporting, Trace};
+use super::call_tracing::{RequestedReports, Trace};
 use super::gateway::JsonAnswer;
 use super::progress::Progress;
 use crate::transport::protocol::h2::request::RequestCheck;
@@ -40,11 +40,11 @@ pub struct Method {
     pub streaming: bool,
     /// The position in `Config::capture` at which calls to this method report their remaining time, if they do.
     pub timeout_capture: Option<u8>,
-    pub reporting: Reporting,
+    pub reporting: RequestedReports,
 }
 
 /// How the response ends once `out` is drained.
-pub enum Ending {
+pub enum ResponseEnd {
     /// gRPC trailers. The text is already percent-encoded.
     Status(u32, Vec<u8>),
     /// Plain HTTP: just the end of the body.
@@ -81,10 +81,10 @@ pub struct Call {
     pub(super) half_closed: bool,
     /// The send buffer. The bytes from offset `sent` on are still unsent.
     pub(super) out: Vec<u8>,
-    pub sent: usize,
+    pub(super) sent: usize,
     /// For a message that is sent in parts, the number of its bytes that are not queued yet.
     pub(super) remaining_bytes: usize,
-    pub ending: Option<Ending>,
+    pub ending: Option<ResponseEnd>,
     pub(super) headers_sent: bool,
     /// The response body is deferred: nghttp2 found nothing to send and waits to be resumed.
     pub(super) parked: bool,

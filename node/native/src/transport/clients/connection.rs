@@ -12,7 +12,7 @@ use crate::transport::net::timers::Timer;
 use crate::transport::protocol::grpc::status;
 use crate::transport::protocol::h2::{code, Body, Session, Template};
 use crate::transport::protocol::http::{HttpReply, HttpRequest};
-use crate::transport::protocol::http1::{self, Limits, Parsed, Reading};
+use crate::transport::protocol::http1::{self, Limits, Parsed, RequestParser};
 use crate::transport::protocol::responder::{self, Responder};
 use crate::transport::queues::counters::add;
 use crate::transport::queues::listener_scope::Scope;
@@ -65,7 +65,7 @@ struct Http1 {
     buf: Vec<u8>,
     /// Number of bytes at the start of `buf` that belong to requests already parsed.
     done: usize,
-    reading: Reading,
+    reading: RequestParser,
     progress: Progress,
     /// Slot of the request that is being answered.
     call: Option<usize>,
@@ -134,7 +134,7 @@ impl Client {
             last_read_at: context.now,
             pinged_at: None,
         };
-        client.set_deadline(context, Some(context.shared.config.handshake_timeout));
+        client.set_deadline(context, Some(context.exchange.config.handshake_timeout));
         client
     }
 
@@ -171,14 +171,14 @@ impl Client {
         let Protocol::Http2(session) = &mut self.protocol else {
             return Disposition::Keep;
         };
-        let config = &context.shared.config;
+        let config = &context.exchange.config;
         // While the inbox is full, the response may be waiting unread in the socket.
         let is_unread = self.socket.readable && !self.read_paused;
         let is_notice_pending = self.state.draining && !self.state.drained;
         match self.pinged_at {
             _ if is_unread || is_notice_pending || self.lingering => Disposition::Keep,
             Some(at) if context.now.duration_since(at) >= config.keepalive_timeout => {
-                add(&context.shared.counters.keepalive_timeouts, 1);
+                add(&context.exchange.counters.keepalive_timeouts, 1);
                 Disposition::Close
             }
             None if context.now.duration_since(self.last_read_at) >= config.keepalive_interval => {
@@ -214,7 +214,7 @@ impl Client {
     pub fn read(&mut self, context: &mut LoopContext, scratch: &mut [u8]) -> Disposition {
         if self.socket.is_handshaking() {
             if context.handshake_steps == MAX_HANDSHAKE_STEPS_PER_ROUND {
-                add(&context.shared.counters.handshakes_deferred, 1);
+                add(&context.exchange.counters.handshakes_deferred, 1);
                 return Disposition::Again;
             }
             context.handshake_steps += 1;
@@ -232,7 +232,7 @@ impl Client {
                 Ok(ReadOutcome::Bytes(n)) if self.lingering => budget = budget.saturating_sub(n),
                 Ok(ReadOutcome::Bytes(n)) => {
                     (self.last_read_at, self.pinged_at) = (context.now, None);
-                    add(&context.shared.counters.client_bytes_in, n as u64);
+                    add(&context.exchange.counters.client_bytes_in, n as u64);
                     budget = budget.saturating_sub(n);
                     if !self.feed(context, &scratch[..n]) {
                         self.state.closing = true;
@@ -241,7 +241,7 @@ impl Client {
                         budget = 0;
                     }
                     if matches!(self.protocol, Protocol::Http2(_)) {
-                        add(&context.shared.counters.http2_bytes_in, n as u64);
+                        add(&context.exchange.counters.http2_bytes_in, n as u64);
                     }
                 }
                 Ok(ReadOutcome::Nothing) => break,
@@ -273,7 +273,7 @@ impl Client {
                 self.socket.pending() > 0 && session.waiting_frames() > MAX_WAITING_FRAMES
             }
             Protocol::Http1(http1) => {
-                let config = &context.shared.config;
+                let config = &context.exchange.config;
                 let whole_request = config.max_header_bytes + config.max_http_body_bytes;
                 http1.call.is_some() && http1.buf.len() - http1.done > whole_request
             }
@@ -296,7 +296,7 @@ impl Client {
                 };
                 let received = session.receive(bytes, &mut server);
                 if let Err(error) = &received {
-                    add(&context.shared.counters.connection_errors, 1);
+                    add(&context.exchange.counters.connection_errors, 1);
                     self.socket.report(format!("http2: {error}"));
                 }
                 received.is_ok()
@@ -325,7 +325,7 @@ impl Client {
             self.state.common_name = self.socket.common_name();
             self.protocol = Protocol::Http2(Box::new(Session::server(&self.template)));
         } else {
-            self.set_deadline(context, Some(context.shared.config.handshake_timeout));
+            self.set_deadline(context, Some(context.exchange.config.handshake_timeout));
             self.protocol = Protocol::Http1(Http1::default());
         }
         self.feed(context, &seen)
@@ -334,8 +334,8 @@ impl Client {
     /// Parses the next HTTP/1.1 request from the buffer, unless one is in progress. Returns false if the connection
     /// must be closed.
     fn next_request(&mut self, context: &mut LoopContext) -> bool {
-        let shared = context.shared.clone();
-        let config = &shared.config;
+        let exchange = context.exchange.clone();
+        let config = &exchange.config;
         let Protocol::Http1(http1) = &mut self.protocol else {
             return true;
         };
@@ -361,7 +361,7 @@ impl Client {
             }
             Parsed::WantsContinue => {}
             Parsed::Bad(status) => {
-                add(&shared.counters.calls_rejected, 1);
+                add(&exchange.counters.calls_rejected, 1);
                 let server = CallHandler {
                     context,
                     connection: &mut self.state,
@@ -390,7 +390,7 @@ impl Client {
                     return false;
                 };
                 http1.call = Some(slot);
-                add(&shared.counters.http_calls, 1);
+                add(&exchange.counters.http_calls, 1);
                 server.requested(&mut http1.answer, slot, request);
                 self.deadline = None;
                 return true;
@@ -518,9 +518,9 @@ impl Client {
             match self.socket.flush() {
                 Ok(n) => {
                     budget = budget.saturating_sub(n);
-                    add(&context.shared.counters.client_bytes_out, n as u64);
+                    add(&context.exchange.counters.client_bytes_out, n as u64);
                     if matches!(self.protocol, Protocol::Http2(_)) {
-                        add(&context.shared.counters.http2_bytes_out, n as u64);
+                        add(&context.exchange.counters.http2_bytes_out, n as u64);
                     }
                 }
                 Err(_) => return Disposition::Close,

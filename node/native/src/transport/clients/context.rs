@@ -5,7 +5,7 @@ use super::call_tracing::ConnectionTrace;
 use super::calls::{Calls, Method};
 use super::gateway::Gateway;
 use crate::transport::net::timers::TimerWheel;
-use crate::transport::queues::exchange::Shared;
+use crate::transport::queues::exchange::Exchange;
 use crate::transport::queues::inbox::Inbox;
 use crate::transport::queues::listener_scope::Scope;
 use std::collections::HashMap;
@@ -16,7 +16,7 @@ use std::time::Instant;
 
 /// The reactor state that all connections share.
 pub struct LoopContext {
-    pub shared: Arc<Shared>,
+    pub exchange: Arc<Exchange>,
     pub methods: HashMap<Vec<u8>, Method>,
     pub gateway: Option<Arc<Gateway>>,
     pub calls: Calls,

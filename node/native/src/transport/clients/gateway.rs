@@ -10,7 +10,7 @@
 //! * In HTTP/1.1 each line is one chunk, because clients such as etcd3gw parse each chunk separately. A chunk starts with
 //!   its size, so the whole line is converted before any of it is sent.
 
-use super::calls::{Ending, Kind, Method};
+use super::calls::{Kind, Method, ResponseEnd};
 use super::context::CallHandler;
 use super::requests::unknown_method;
 use crate::transport::net::failures::Side;
@@ -248,7 +248,7 @@ impl CallHandler<'_> {
 
     /// Dispatches a complete non-gRPC request. A gateway path becomes an RPC call. Any other path is passed to Python
     /// as a plain HTTP request.
-    pub fn requested(
+    pub(super) fn requested(
         &mut self,
         responder: &mut dyn Responder,
         slot: usize,
@@ -282,7 +282,7 @@ impl CallHandler<'_> {
         request: HttpRequest,
     ) -> Result<(), Refusal> {
         let transcoded = gateway.transcode(&self.context.methods, &request)?;
-        let max = self.context.shared.config.max_message_bytes;
+        let max = self.context.exchange.config.max_message_bytes;
         if let Some(large) = transcoded.messages.iter().find(|m| m.len() > max) {
             return Err((
                 status::RESOURCE_EXHAUSTED,
@@ -380,7 +380,7 @@ impl CallHandler<'_> {
         }
         self.close_request(slot);
         let call = self.context.calls.get(slot);
-        call.ending = Some(Ending::Plain);
+        call.ending = Some(ResponseEnd::Plain);
         if let Some(json) = &mut call.json {
             json.last = error;
         }
@@ -397,8 +397,8 @@ impl CallHandler<'_> {
         slot: usize,
         sink: &mut impl BodyBuffer,
     ) -> Body {
-        let shared = &self.context.shared;
-        let max_bytes = shared.config.max_queued_bytes_of_streams;
+        let exchange = &self.context.exchange;
+        let max_bytes = exchange.config.max_queued_bytes_of_streams;
         let call = self.context.calls.get(slot);
         let Some(json) = &mut call.json else {
             return Body::End;
@@ -414,7 +414,7 @@ impl CallHandler<'_> {
             taken = bytes;
             if whole_line && json.printer.is_open() {
                 is_too_large = json.text.len() > max_bytes / LINE_SHARE
-                    || shared.streams_queued.load(Ordering::SeqCst) > max_bytes as i64;
+                    || exchange.streams_queued.load(Ordering::SeqCst) > max_bytes as i64;
                 awaits_parts = !is_too_large;
             }
             if !awaits_parts {

@@ -16,7 +16,7 @@ const SMALL_REQUEST_BYTES: usize = 16 << 10;
 pub struct Progress(Option<Instant>);
 
 impl Progress {
-    pub fn start(now: Instant) -> Self {
+    pub(super) fn start(now: Instant) -> Self {
         Progress(Some(now))
     }
 

@@ -7,10 +7,10 @@
 //!   announced call ends early for a reason that did not come from Python, it is reported as cancelled, once.
 //! * Rejected requests (unknown method, too large, malformed) are answered here and never reach Python.
 //! * `admission` bounds the memory of each connection, based on its received request bytes and unsent response bytes.
-//!   `stream_backlog` counts the bytes queued on streams, and `Shared::answers_queued` counts all other unsent
+//!   `stream_backlog` counts the bytes queued on streams, and `Exchange::answers_queued` counts all other unsent
 //!   responses. Python uses both counts for backpressure.
 
-use super::calls::{Call, Ending, Kind, Method, KEPT_BUFFER_BYTES};
+use super::calls::{Call, Kind, Method, ResponseEnd, KEPT_BUFFER_BYTES};
 use super::context::CallHandler;
 use crate::locks::lock;
 use crate::transport::net::failures::{Reporter, Side};
@@ -19,7 +19,7 @@ use crate::transport::protocol::body_buffer::BodyBuffer;
 use crate::transport::protocol::grpc::{self, status, FirstMessage};
 use crate::transport::protocol::gzip;
 use crate::transport::protocol::h2::request::{Malformed, RequestCheck};
-use crate::transport::protocol::h2::{code, Body, Handler, Header, Ops, Sink};
+use crate::transport::protocol::h2::{code, Body, Handler, Header, SessionOps, Sink};
 use crate::transport::protocol::http::{HttpReply, HttpRequest, Metadata};
 use crate::transport::protocol::http1;
 use crate::transport::protocol::responder::Responder;
@@ -48,12 +48,12 @@ const CLOSED_BY_GO_CLIENT: &str = "GOAWAY: invalid last_stream_id";
 const GRPC_STATUS_OK: Header = Header::fixed(b"grpc-status", b"0");
 
 impl Handler for CallHandler<'_> {
-    fn begin_stream(&mut self, _ops: &mut Ops, stream_id: i32) -> Option<usize> {
+    fn begin_stream(&mut self, _ops: &mut SessionOps, stream_id: i32) -> Option<usize> {
         self.open(stream_id)
     }
 
     fn header(&mut self, key: usize, name: &[u8], value: &[u8]) {
-        let config = &self.context.shared.config;
+        let config = &self.context.exchange.config;
         let call = self.context.calls.get(key);
         // 32 bytes of overhead per field (RFC 9113)
         call.header_bytes += name.len() + value.len() + 32;
@@ -88,7 +88,7 @@ impl Handler for CallHandler<'_> {
                 .unwrap_or(name),
         };
         for (i, captured) in config.capture.iter().enumerate() {
-            if captured == name && name != COMMON_NAME && !self.context.shared.is_paused(i) {
+            if captured == name && name != COMMON_NAME && !self.context.exchange.is_paused(i) {
                 let all = call
                     .metadata
                     .get_or_insert_with(|| vec![None; config.capture.len()].into());
@@ -97,12 +97,12 @@ impl Handler for CallHandler<'_> {
         }
     }
 
-    fn headers_complete(&mut self, ops: &mut Ops, key: usize, end_stream: bool) {
+    fn headers_complete(&mut self, ops: &mut SessionOps, key: usize, end_stream: bool) {
         let is_trailers = !matches!(self.context.calls.get(key).kind, Kind::New);
         if !self.passes(ops, key, |check| check.block_complete(end_stream)) || is_trailers {
             return;
         }
-        let config = &self.context.shared.config;
+        let config = &self.context.exchange.config;
         let call = self.context.calls.get(key);
         if call.header_bytes > config.max_header_bytes {
             let text = format!(
@@ -111,7 +111,7 @@ impl Handler for CallHandler<'_> {
             );
             return self.refuse(ops, key, status::RESOURCE_EXHAUSTED, 431, &text);
         }
-        let counters = &self.context.shared.counters;
+        let counters = &self.context.exchange.counters;
         if !call.is_grpc {
             call.kind = Kind::Http;
             if call.method.is_some() {
@@ -147,11 +147,11 @@ impl Handler for CallHandler<'_> {
         }
     }
 
-    fn data(&mut self, ops: &mut Ops, key: usize, chunk: &[u8]) {
+    fn data(&mut self, ops: &mut SessionOps, key: usize, chunk: &[u8]) {
         if !self.passes(ops, key, |check| check.data(chunk.len())) {
             return;
         }
-        let config = &self.context.shared.config;
+        let config = &self.context.exchange.config;
         let call = self.context.calls.get(key);
         let most = config
             .max_queued_bytes_per_connection
@@ -204,7 +204,7 @@ impl Handler for CallHandler<'_> {
         }
     }
 
-    fn end_stream(&mut self, ops: &mut Ops, key: usize) {
+    fn end_stream(&mut self, ops: &mut SessionOps, key: usize) {
         self.context.calls.get(key).half_closed = true;
         if !self.passes(ops, key, RequestCheck::end) {
             return;
@@ -250,12 +250,12 @@ impl Handler for CallHandler<'_> {
         }
     }
 
-    fn ping(&mut self, ops: &mut Ops) {
+    fn ping(&mut self, ops: &mut SessionOps) {
         let now = self.context.now;
         // Allow 10% tolerance for the client's timers and for network jitter.
         let interval = self
             .context
-            .shared
+            .exchange
             .config
             .keepalive_min_interval
             .mul_f32(0.9);
@@ -272,20 +272,20 @@ impl Handler for CallHandler<'_> {
         }
         self.connection.last_ping = Some(now);
         if self.connection.ping_strikes > MAX_PING_STRIKES && !self.connection.closing {
-            add(&self.context.shared.counters.too_many_pings, 1);
+            add(&self.context.exchange.counters.too_many_pings, 1);
             ops.goaway(code::ENHANCE_YOUR_CALM, b"too_many_pings");
             self.connection.closing = true;
         }
     }
 
-    fn ping_ack(&mut self, ops: &mut Ops) {
+    fn ping_ack(&mut self, ops: &mut SessionOps) {
         if self.connection.draining && !self.connection.drained {
             self.connection.drained = true;
             ops.goaway(code::NO_ERROR, b"");
         }
     }
 
-    fn body(&mut self, ops: &mut Ops, key: usize, sink: &mut Sink) -> Body {
+    fn body(&mut self, ops: &mut SessionOps, key: usize, sink: &mut Sink) -> Body {
         self.connection.sent_since_ping = true;
         let given = self.write_body(ops, key, sink);
         let call = self.context.calls.get(key);
@@ -293,12 +293,12 @@ impl Handler for CallHandler<'_> {
             return given;
         }
         match &call.ending {
-            None | Some(Ending::Plain) => Body::End,
-            Some(Ending::Status(0, text)) if text.is_empty() => {
+            None | Some(ResponseEnd::Plain) => Body::End,
+            Some(ResponseEnd::Status(0, text)) if text.is_empty() => {
                 ops.trailers(call.stream_id, &[GRPC_STATUS_OK]);
                 Body::Trailers
             }
-            Some(Ending::Status(status, text)) => {
+            Some(ResponseEnd::Status(status, text)) => {
                 let status = status.to_string();
                 let headers = [
                     Header::copied(b"grpc-status", status.as_bytes()),
@@ -352,7 +352,7 @@ impl CallHandler<'_> {
     /// Records a failure on this connection for the log.
     pub(super) fn report(&self, side: Side, reason: String) {
         let reporter = Reporter {
-            failures: self.context.shared.failures.clone(),
+            failures: self.context.exchange.failures.clone(),
             side,
             remote: self.connection.remote,
         };
@@ -362,7 +362,7 @@ impl CallHandler<'_> {
     /// Runs a check on a request, and resets its stream if it is malformed. Returns whether to process the request further.
     fn passes(
         &mut self,
-        ops: &mut Ops,
+        ops: &mut SessionOps,
         slot: usize,
         check: impl FnOnce(&mut RequestCheck) -> Result<(), Malformed>,
     ) -> bool {
@@ -381,10 +381,10 @@ impl CallHandler<'_> {
 
     /// Allocates a slot for a new request. Returns `None` if the maximum number of calls is reached.
     pub fn open(&mut self, stream_id: i32) -> Option<usize> {
-        let counters = &self.context.shared.counters;
+        let counters = &self.context.exchange.counters;
         let slot = self.context.calls.open(self.connection.token, stream_id)?;
         self.context
-            .shared
+            .exchange
             .call_connections
             .set(slot, self.connection.token);
         self.context.calls.get(slot).place = self.connection.calls.len();
@@ -396,7 +396,7 @@ impl CallHandler<'_> {
 
     pub(super) fn begin_unary(&mut self, slot: usize) {
         self.context.calls.get(slot).kind = Kind::Unary;
-        add(&self.context.shared.counters.unary_calls, 1);
+        add(&self.context.exchange.counters.unary_calls, 1);
     }
 
     /// Opens a streaming call and announces it to Python.
@@ -404,12 +404,12 @@ impl CallHandler<'_> {
         let call = self.context.calls.get(slot);
         call.kind = Kind::Stream;
         call.announced = true;
-        add(&self.context.shared.counters.stream_calls, 1);
-        let all = &self.context.shared.streams_queued;
+        add(&self.context.exchange.counters.stream_calls, 1);
+        let all = &self.context.exchange.streams_queued;
         let backlog = Arc::new(StreamBacklog::new(&self.connection.streams_queued, all));
         call.backlog = Some(backlog.clone());
         let id = call.id;
-        lock(&self.context.shared.streams).insert(id, backlog);
+        lock(&self.context.exchange.streams).insert(id, backlog);
         let metadata = self.metadata(slot);
         self.context.inbox.push(Event::StreamOpen {
             call: id,
@@ -427,7 +427,7 @@ impl CallHandler<'_> {
         let call = self.context.calls.get(slot);
         let mut metadata = call.metadata.take();
         if let Some(position) = call.method.and_then(|method| method.timeout_capture) {
-            let count = self.context.shared.config.capture.len();
+            let count = self.context.exchange.config.capture.len();
             let left = call
                 .deadline
                 .map(|at| at.saturating_duration_since(self.context.now));
@@ -435,9 +435,9 @@ impl CallHandler<'_> {
                 left.map(|left| left.as_millis().to_string().into_bytes());
         }
         if let Some(name) = &self.connection.common_name {
-            let shared = &self.context.shared;
-            if call.json.is_none() && shared.report_common_names.load(Ordering::Relaxed) {
-                let capture = &shared.config.capture;
+            let exchange = &self.context.exchange;
+            if call.json.is_none() && exchange.report_common_names.load(Ordering::Relaxed) {
+                let capture = &exchange.config.capture;
                 let all = metadata.get_or_insert_with(|| vec![None; capture.len()].into());
                 for (value, _) in all
                     .iter_mut()
@@ -490,7 +490,7 @@ impl CallHandler<'_> {
     }
 
     fn set_unsent(&mut self, bytes: usize) {
-        let call_connections = &self.context.shared.call_connections;
+        let call_connections = &self.context.exchange.call_connections;
         call_connections.set_unsent(self.connection.token, self.connection.queued, bytes);
         self.connection.queued = bytes;
     }
@@ -498,13 +498,13 @@ impl CallHandler<'_> {
     /// Adds `bytes` to the counts of unsent response bytes.
     pub(super) fn add_unsent(&mut self, bytes: u64) {
         self.set_unsent(self.connection.queued + bytes as usize);
-        add(&self.context.shared.answers_queued, bytes);
+        add(&self.context.exchange.answers_queued, bytes);
     }
 
     /// Subtracts `bytes` from the counts of unsent response bytes, because they were sent or discarded.
     pub(super) fn answered(&mut self, bytes: u64) {
         self.set_unsent(self.connection.queued - bytes as usize);
-        sub(&self.context.shared.answers_queued, bytes);
+        sub(&self.context.exchange.answers_queued, bytes);
     }
 
     /// Frees the slot of a closed request. Reports a cancellation to Python if the call was announced and not finished.
@@ -516,13 +516,13 @@ impl CallHandler<'_> {
         let unsent = call.unsent_answer();
         self.answered(unsent);
         let call = self.context.calls.get(slot);
-        sub(&self.context.shared.counters.calls, 1);
+        sub(&self.context.exchange.counters.calls, 1);
         if let Some(backlog) = &call.backlog {
-            lock(&self.context.shared.streams).remove(&call.id);
+            lock(&self.context.exchange.streams).remove(&call.id);
             backlog.forget();
         }
         if call.announced && !call.finished {
-            add(&self.context.shared.counters.calls_cancelled, 1);
+            add(&self.context.exchange.counters.calls_cancelled, 1);
             self.context.inbox.push(Event::Cancelled { call: call.id });
         }
         self.context.calls.close(slot);
@@ -533,8 +533,8 @@ impl CallHandler<'_> {
     }
 
     /// Passes the complete messages of a streaming call to Python.
-    fn stream_messages(&mut self, ops: &mut Ops, slot: usize) {
-        let max = self.context.shared.config.max_message_bytes;
+    fn stream_messages(&mut self, ops: &mut SessionOps, slot: usize) {
+        let max = self.context.exchange.config.max_message_bytes;
         let mut at = 0;
         let bad = loop {
             let call = self.context.calls.get(slot);
@@ -599,8 +599,8 @@ impl CallHandler<'_> {
         }
     }
 
-    fn fail_message(&mut self, ops: &mut Ops, slot: usize, bad: FirstMessage) {
-        let max = self.context.shared.config.max_message_bytes;
+    fn fail_message(&mut self, ops: &mut SessionOps, slot: usize, bad: FirstMessage) {
+        let max = self.context.exchange.config.max_message_bytes;
         match bad {
             FirstMessage::TooLarge(len) => {
                 let text = grpc::too_large(len, max);
@@ -616,7 +616,7 @@ impl CallHandler<'_> {
 
     /// Replaces the compressed request message of a unary call with its decompressed form. Fails the call if the
     /// connection's buffered requests would exceed `most` bytes.
-    fn decompress(&mut self, ops: &mut Ops, slot: usize, most: usize) {
+    fn decompress(&mut self, ops: &mut SessionOps, slot: usize, most: usize) {
         let len = self.context.calls.get(slot).received.len();
         match self.plain(slot, grpc::PREFIX_BYTES..len) {
             Ok(message) if self.connection.admission.received + message.len() > most => {
@@ -645,7 +645,7 @@ impl CallHandler<'_> {
     /// A small input can expand enormously, and the inbox limit is otherwise checked only between rounds. This method
     /// therefore also applies that limit within a round.
     fn plain(&mut self, slot: usize, part: Range<usize>) -> Result<Vec<u8>, (u32, String)> {
-        let config = &self.context.shared.config;
+        let config = &self.context.exchange.config;
         if self.context.inbox.bytes > config.max_inbox_bytes {
             let text = "too many compressed messages at once";
             return Err((status::RESOURCE_EXHAUSTED, text.to_owned()));

@@ -4,7 +4,7 @@
 //! These methods only submit frames and fill the call's send queue. The connection is flushed at the end of the reactor
 //! round.
 
-use super::calls::{Call, Ending, Kind};
+use super::calls::{Call, Kind, ResponseEnd};
 use super::context::CallHandler;
 use super::gateway::CONTENT_TYPE_JSON;
 use crate::transport::protocol::grpc::{self, status};
@@ -34,10 +34,10 @@ impl CallHandler<'_> {
     pub(super) fn note_failed(&mut self, slot: usize) {
         let call = self.context.calls.get(slot);
         if call.announced {
-            add(&self.context.shared.counters.calls_cancelled, 1);
+            add(&self.context.exchange.counters.calls_cancelled, 1);
             self.context.inbox.push(Event::Cancelled { call: call.id });
         } else {
-            add(&self.context.shared.counters.calls_rejected, 1);
+            add(&self.context.exchange.counters.calls_rejected, 1);
         }
     }
 
@@ -57,7 +57,7 @@ impl CallHandler<'_> {
         if is_grpc || self.gateway(&path).is_some() {
             return self.fail(ops, slot, status, text);
         }
-        add(&self.context.shared.counters.calls_rejected, 1);
+        add(&self.context.exchange.counters.calls_rejected, 1);
         let reply = HttpReply {
             status: http_status,
             content_type: "text/plain".into(),
@@ -95,7 +95,7 @@ impl CallHandler<'_> {
         let call = self.context.calls.get(slot);
         let text = grpc::percent_encode(text);
         if call.headers_sent {
-            call.ending = Some(Ending::Status(status, text));
+            call.ending = Some(ResponseEnd::Status(status, text));
             if std::mem::take(&mut call.parked) {
                 ops.resume(call.stream_id);
             }
@@ -132,7 +132,7 @@ impl CallHandler<'_> {
         self.connection.sent_since_ping = true;
         let call = self.context.calls.get(slot);
         push_message(call, message, arena);
-        call.ending = Some(Ending::Status(0, Vec::new()));
+        call.ending = Some(ResponseEnd::Status(0, Vec::new()));
         call.headers_sent = true;
         let bytes = call.queued() as u64;
         self.add_unsent(bytes);
@@ -196,7 +196,7 @@ impl CallHandler<'_> {
         let has_body = !call.is_head && !reply.body.is_empty();
         if has_body {
             call.out = reply.body;
-            call.ending = Some(Ending::Plain);
+            call.ending = Some(ResponseEnd::Plain);
         }
         call.headers_sent = true;
         let bytes = call.queued() as u64;
@@ -211,7 +211,7 @@ impl CallHandler<'_> {
         if call.finished {
             return;
         }
-        add(&self.context.shared.counters.deadline_exceeded, 1);
+        add(&self.context.exchange.counters.deadline_exceeded, 1);
         if call.headers_sent && call.queued() > 0 {
             // Messages are still queued, so reset the stream. The client tracks the deadline and reports the status
             // itself.

@@ -18,7 +18,7 @@ use crate::transport::net::timers::{Timer, TimerWheel};
 use crate::transport::net::tls::source::{self, Verdict};
 use crate::transport::protocol::peer_frame::{read_frame, write_frame, Frame, HEAD_BYTES, PREFACE};
 use crate::transport::queues::counters::add;
-use crate::transport::queues::exchange::Shared;
+use crate::transport::queues::exchange::Exchange;
 use crate::transport::queues::inbox::{Event, Inbox};
 use crate::transport::queues::link_status::LinkStatus;
 use crate::transport::queues::message::{Arena, Message};
@@ -52,7 +52,7 @@ enum Stage {
 
 /// How an outbound connection has ended, which decides when the link is dialed again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum LinkEnd {
     WasUp,
     /// No process has answered: the port is closed, the host is silent, or a proxy has no backend.
     Unanswered,
@@ -64,7 +64,7 @@ pub enum Ending {
 
 /// The part of the event loop's state that a peer connection uses.
 pub struct PeerContext<'a> {
-    pub shared: &'a Arc<Shared>,
+    pub exchange: &'a Arc<Exchange>,
     pub inbox: &'a mut Inbox,
     pub timers: &'a mut TimerWheel,
     pub now: Instant,
@@ -81,7 +81,7 @@ pub struct Peer {
     buf: Vec<u8>,
     hello_received: bool,
     /// The other side has rejected the hello or failed the TLS handshake, if that is known.
-    refusal: Option<Ending>,
+    refusal: Option<LinkEnd>,
     status: Arc<LinkStatus>,
     /// Bytes that are queued on the socket and still counted in `status`.
     counted: usize,
@@ -144,7 +144,7 @@ impl Peer {
             write_frame(&mut out, &[hello]);
             socket.send(&out);
         }
-        let deadline = context.now + context.shared.config.handshake_timeout;
+        let deadline = context.now + context.exchange.config.handshake_timeout;
         context
             .timers
             .set(deadline, Timer::Connection { token, serial });
@@ -178,13 +178,13 @@ impl Peer {
     }
 
     /// Classifies an outbound connection that is being closed.
-    pub fn ending(&self) -> Ending {
+    pub fn ending(&self) -> LinkEnd {
         let has_tls_peer = self.socket.is_tls_established();
         match self.refusal {
-            _ if self.announced => Ending::WasUp,
+            _ if self.announced => LinkEnd::WasUp,
             Some(ending) => ending,
-            None if has_tls_peer => Ending::Failed,
-            None => Ending::Unanswered,
+            None if has_tls_peer => LinkEnd::Failed,
+            None => LinkEnd::Unanswered,
         }
     }
 
@@ -199,7 +199,7 @@ impl Peer {
     }
 
     fn protocol_violated(&mut self, reason: &str) {
-        self.refusal = Some(Ending::Failed);
+        self.refusal = Some(LinkEnd::Failed);
         self.dial_failed(reason);
         self.socket.report(reason.into());
     }
@@ -251,7 +251,7 @@ impl Peer {
         while budget > 0 {
             match self.socket.read(scratch) {
                 Ok(ReadOutcome::Bytes(n)) => {
-                    add(&context.shared.counters.peer_bytes_in, n as u64);
+                    add(&context.exchange.counters.peer_bytes_in, n as u64);
                     add(&self.status.bytes_in, n as u64);
                     budget = budget.saturating_sub(n);
                     if !self.feed(context, &scratch[..n]) {
@@ -265,7 +265,7 @@ impl Peer {
                         Ok(_) => self.dial_failed("the other side closed the connection"),
                         Err(error) => {
                             if error.kind() == ErrorKind::InvalidData {
-                                self.refusal = Some(Ending::Failed);
+                                self.refusal = Some(LinkEnd::Failed);
                             }
                             self.dial_failed(error)
                         }
@@ -322,7 +322,7 @@ impl Peer {
                 at += common;
             }
             let max = match self.stage {
-                Stage::Open => context.shared.config.max_peer_frame_bytes,
+                Stage::Open => context.exchange.config.max_peer_frame_bytes,
                 _ => MAX_HELLO_BYTES + 1,
             };
             match read_frame(&buf[at..], max) {
@@ -334,10 +334,10 @@ impl Peer {
                 Frame::Complete(payload) => {
                     at += HEAD_BYTES + payload.len();
                     if self.stage == Stage::Open {
-                        add(&context.shared.counters.peer_frames_in, 1);
+                        add(&context.exchange.counters.peer_frames_in, 1);
                         let first = payload.first();
                         let deferrable = first
-                            .is_some_and(|b| context.shared.config.deferrable_frames.contains(b));
+                            .is_some_and(|b| context.exchange.config.deferrable_frames.contains(b));
                         let frame = context.inbox.arena.put(payload);
                         context.inbox.push_peer(self.link, frame, deferrable);
                     } else if !self.handle_hello(context, payload) {
@@ -358,14 +358,14 @@ impl Peer {
             let Some(certificate) = self.socket.certificate_for_source_check() else {
                 return self.source_checked(context, hello, Ok(()));
             };
-            let shared = context.shared.clone();
+            let exchange = context.exchange.clone();
             source::check(&certificate, self.remote.ip(), move |verdict| {
                 let checked = Command::PeerSourceChecked {
                     link,
                     hello,
                     verdict,
                 };
-                shared.submit(|outbox| outbox.commands.push(checked));
+                exchange.submit(|outbox| outbox.commands.push(checked));
             });
             return true;
         }
@@ -381,7 +381,7 @@ impl Peer {
                 true
             }
             Some((0, reason)) => {
-                self.refusal = Some(Ending::Rejected);
+                self.refusal = Some(LinkEnd::Rejected);
                 context.inbox.push(Event::PeerRejected {
                     link: self.link,
                     reason: reason.to_vec(),
@@ -408,7 +408,7 @@ impl Peer {
             return false;
         }
         self.announced = true;
-        lock(&context.shared.links).insert(self.link, self.status.clone());
+        lock(&context.exchange.links).insert(self.link, self.status.clone());
         context.inbox.push(Event::PeerInbound {
             link: self.link,
             hello,
@@ -449,7 +449,7 @@ impl Peer {
         let payload = frame.bytes(arena);
         write_frame(self.socket.queue(), &[payload]);
         self.counted += payload.len() + HEAD_BYTES;
-        add(&context.shared.counters.peer_frames_out, 1);
+        add(&context.exchange.counters.peer_frames_out, 1);
     }
 
     /// Writes as much pending output as the socket accepts. Returns false if the connection must be closed.
@@ -464,7 +464,7 @@ impl Peer {
                 return false;
             }
         };
-        add(&context.shared.counters.peer_bytes_out, n as u64);
+        add(&context.exchange.counters.peer_bytes_out, n as u64);
         add(&self.status.bytes_out, n as u64);
         let left = self.counted.min(self.socket.pending());
         if self.counted > left {

@@ -4,7 +4,7 @@
 //! targets (see tests/faults/fuzz). The crate's tests replay their seeds.
 
 use super::body_buffer::BodyBuffer;
-use super::h2::{Body, Handler, Header, Ops, Session, Sink, Template};
+use super::h2::{Body, Handler, Header, Session, SessionOps, Sink, Template};
 use super::http::HttpRequest;
 use super::json::print::{Printer, Shapes};
 use super::json::read;
@@ -31,7 +31,7 @@ pub fn http1(data: &[u8]) {
     };
     let parse = |pieces: &[&[u8]]| {
         let mut request = HttpRequest::default();
-        let mut reading = http1::Reading::default();
+        let mut reading = http1::RequestParser::default();
         let mut parsed = http1::Parsed::Incomplete;
         for piece in pieces {
             parsed = reading.advance(piece, &limits, &mut request);
@@ -123,7 +123,7 @@ struct Answering {
 }
 
 impl Handler for Answering {
-    fn begin_stream(&mut self, _: &mut Ops, stream_id: i32) -> Option<usize> {
+    fn begin_stream(&mut self, _: &mut SessionOps, stream_id: i32) -> Option<usize> {
         self.open += 1;
         assert!(
             self.open <= MAX_STREAMS as usize,
@@ -140,12 +140,12 @@ impl Handler for Answering {
     fn header(&mut self, _: usize, name: &[u8], value: &[u8]) {
         self.header_bytes += name.len() + value.len();
     }
-    fn headers_complete(&mut self, _: &mut Ops, _: usize, _: bool) {}
-    fn data(&mut self, _: &mut Ops, _: usize, _: &[u8]) {}
-    fn end_stream(&mut self, _: &mut Ops, _: usize) {}
-    fn ping(&mut self, _: &mut Ops) {}
-    fn ping_ack(&mut self, _: &mut Ops) {}
-    fn body(&mut self, _: &mut Ops, key: usize, sink: &mut Sink) -> Body {
+    fn headers_complete(&mut self, _: &mut SessionOps, _: usize, _: bool) {}
+    fn data(&mut self, _: &mut SessionOps, _: usize, _: &[u8]) {}
+    fn end_stream(&mut self, _: &mut SessionOps, _: usize) {}
+    fn ping(&mut self, _: &mut SessionOps) {}
+    fn ping_ack(&mut self, _: &mut SessionOps) {}
+    fn body(&mut self, _: &mut SessionOps, key: usize, sink: &mut Sink) -> Body {
         let left = self.left[key];
         self.left[key] -= sink.put(&BODY[BODY.len() - left..]);
         if self.left[key] == 0 {

@@ -6,8 +6,8 @@
 //!
 //! * A [`Handler`] is reachable from C only while `receive` or `pull` runs. `with_handler` puts it into the session's
 //!   user data and clears that afterwards, so no callback can see a dangling handler.
-//! * Callbacks get an [`Ops`], which can submit frames but cannot feed, drain or free the session. nghttp2 forbids
-//!   those operations inside a callback.
+//! * Callbacks get a [`SessionOps`], which can submit frames but cannot feed, drain or free the session. nghttp2
+//!   forbids those operations inside a callback.
 //! * Each stream carries a `usize` key that the handler chooses. It is stored as the stream's user data, so no map is
 //!   needed to find a call.
 //! * A panic in a handler aborts the process. Unwinding through C is not allowed, and `extern "C"` turns it into an
@@ -145,7 +145,7 @@ pub enum Body {
     More,
     /// The source has written all its data, but the body is not complete.
     Emptied,
-    /// Nothing was written. The source calls [`Ops::resume`] when it has more data.
+    /// Nothing was written. The source calls [`SessionOps::resume`] when it has more data.
     Later,
     /// The body is complete, and the stream ends.
     End,
@@ -156,16 +156,16 @@ pub enum Body {
 /// Receives the events of a session. `key` is the value that `begin_stream` returned for the stream.
 pub trait Handler {
     /// Handles a new stream. Returns its key, or `None` to refuse the stream.
-    fn begin_stream(&mut self, ops: &mut Ops, stream_id: i32) -> Option<usize>;
+    fn begin_stream(&mut self, ops: &mut SessionOps, stream_id: i32) -> Option<usize>;
     /// Handles a header or a trailer. The session does not validate it (see [`request`]).
     fn header(&mut self, key: usize, name: &[u8], value: &[u8]);
-    fn headers_complete(&mut self, ops: &mut Ops, key: usize, end_stream: bool);
-    fn data(&mut self, ops: &mut Ops, key: usize, chunk: &[u8]);
-    fn end_stream(&mut self, ops: &mut Ops, key: usize);
-    fn ping(&mut self, ops: &mut Ops);
-    fn ping_ack(&mut self, ops: &mut Ops);
+    fn headers_complete(&mut self, ops: &mut SessionOps, key: usize, end_stream: bool);
+    fn data(&mut self, ops: &mut SessionOps, key: usize, chunk: &[u8]);
+    fn end_stream(&mut self, ops: &mut SessionOps, key: usize);
+    fn ping(&mut self, ops: &mut SessionOps);
+    fn ping_ack(&mut self, ops: &mut SessionOps);
     /// Writes the next bytes of the response body of stream `key` to `sink`.
-    fn body(&mut self, ops: &mut Ops, key: usize, sink: &mut Sink) -> Body;
+    fn body(&mut self, ops: &mut SessionOps, key: usize, sink: &mut Sink) -> Body;
     /// Handles the closing of a stream by either side. The session does not use `key` again.
     fn closed(&mut self, key: usize, error_code: u32);
     /// Handles the sending of a GOAWAY frame that reports an error.
@@ -249,11 +249,11 @@ impl Drop for Template {
 }
 
 /// Submits frames on a session. Usable inside callbacks. Nothing is sent before [`Session::pull`].
-pub struct Ops {
+pub struct SessionOps {
     raw: *mut ng::nghttp2_session,
 }
 
-impl Ops {
+impl SessionOps {
     /// Submits response headers. If `has_body` is true, [`Handler::body`] supplies the body. Otherwise the headers end
     /// the stream.
     pub fn respond(&mut self, stream_id: i32, key: usize, headers: &[Header<'_>], has_body: bool) {
@@ -285,8 +285,8 @@ impl Ops {
         unsafe { ng::nghttp2_session_resume_data(self.raw, stream_id) };
     }
 
-    /// Sets a stream's receive window so that the client may send `bytes` in total. Assumes that [`Ops::taken`] has not
-    /// been called for the stream.
+    /// Sets a stream's receive window so that the client may send `bytes` in total. Assumes that [`SessionOps::taken`]
+    /// has not been called for the stream.
     pub fn grow_window(&mut self, stream_id: i32, bytes: usize) {
         let bytes = i32::try_from(bytes).unwrap_or(i32::MAX);
         // SAFETY: queues a frame; unknown streams are ignored.
@@ -340,7 +340,7 @@ struct Context<'a> {
 
 /// The server side of one HTTP/2 connection.
 pub struct Session {
-    ops: Ops,
+    ops: SessionOps,
     round: Round,
     _template: Arc<Template>,
 }
@@ -371,13 +371,13 @@ impl Session {
             ng::nghttp2_session_set_local_window_size(raw, 0, 0, CONNECTION_WINDOW_BYTES);
         }
         Session {
-            ops: Ops { raw },
+            ops: SessionOps { raw },
             round: Round::default(),
             _template: template.clone(),
         }
     }
 
-    pub fn ops(&mut self) -> &mut Ops {
+    pub fn ops(&mut self) -> &mut SessionOps {
         &mut self.ops
     }
 
@@ -464,9 +464,9 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // SAFETY: server_new2 created the session. It is freed once, and never inside a callback, because `Ops` cannot
-        // drop a `Session`. nghttp2_session_del does not invoke on_stream_close, so no callback needs the (null) user
-        // data.
+        // SAFETY: server_new2 created the session. It is freed once, and never inside a callback, because `SessionOps`
+        // cannot drop a `Session`. nghttp2_session_del does not invoke on_stream_close, so no callback needs the (null)
+        // user data.
         unsafe { ng::nghttp2_session_del(self.ops.raw) };
     }
 }
@@ -520,7 +520,7 @@ unsafe extern "C" fn on_begin_headers(
     let Some(handler) = handler(user) else {
         return ng::NGHTTP2_ERR_CALLBACK_FAILURE;
     };
-    match handler.begin_stream(&mut Ops { raw }, head.stream_id) {
+    match handler.begin_stream(&mut SessionOps { raw }, head.stream_id) {
         Some(key) => {
             ng::nghttp2_session_set_stream_user_data(raw, head.stream_id, tag(key));
             0
@@ -543,7 +543,7 @@ unsafe extern "C" fn on_header(
     user: *mut c_void,
 ) -> c_int {
     let head = (*frame).hd;
-    if let (Some(handler), Some(key)) = (handler(user), Ops { raw }.key(head.stream_id)) {
+    if let (Some(handler), Some(key)) = (handler(user), SessionOps { raw }.key(head.stream_id)) {
         let name = std::slice::from_raw_parts(name, name_len);
         let value = std::slice::from_raw_parts(value, value_len);
         handler.header(key, name, value);
@@ -561,7 +561,7 @@ unsafe extern "C" fn on_frame_recv(
     };
     let head = (*frame).hd;
     let end_stream = head.flags & FLAG_END_STREAM != 0;
-    let mut ops = Ops { raw };
+    let mut ops = SessionOps { raw };
     match head.type_ {
         FRAME_HEADERS => {
             if let Some(key) = ops.key(head.stream_id) {
@@ -591,7 +591,7 @@ unsafe extern "C" fn on_data_chunk(
     len: usize,
     user: *mut c_void,
 ) -> c_int {
-    let mut ops = Ops { raw };
+    let mut ops = SessionOps { raw };
     ng::nghttp2_session_consume_connection(raw, len);
     if let (Some(handler), Some(key)) = (handler(user), ops.key(stream_id)) {
         handler.data(&mut ops, key, std::slice::from_raw_parts(data, len));
@@ -605,7 +605,7 @@ unsafe extern "C" fn on_stream_close(
     error_code: u32,
     user: *mut c_void,
 ) -> c_int {
-    if let (Some(handler), Some(key)) = (handler(user), Ops { raw }.key(stream_id)) {
+    if let (Some(handler), Some(key)) = (handler(user), SessionOps { raw }.key(stream_id)) {
         handler.closed(key, error_code);
     }
     0
@@ -661,7 +661,7 @@ unsafe extern "C" fn on_body(
         left: len,
         written: 0,
     };
-    let verdict = handler.body(&mut Ops { raw }, key, &mut sink);
+    let verdict = handler.body(&mut SessionOps { raw }, key, &mut sink);
     match verdict {
         // An emptied stream parks when it is next selected, so it delays no other stream and begins no round.
         Body::Emptied if !round.is_in_progress() => {}

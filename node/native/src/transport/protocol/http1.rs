@@ -54,11 +54,11 @@ struct Head {
 
 /// The parser state for the requests of one connection.
 #[derive(Default)]
-pub struct Reading {
+pub struct RequestParser {
     head: Option<Box<Head>>,
 }
 
-impl Reading {
+impl RequestParser {
     /// Returns the size of the decoded part of a chunked body, which is a copy of the caller's buffer.
     pub fn copied_bytes(&self) -> usize {
         match self.head.as_ref().map(|head| &head.length) {
@@ -388,7 +388,7 @@ mod tests {
     fn run(buf: &[u8]) -> (Parsed, HttpRequest) {
         let mut request = HttpRequest::default();
         let capture = [b"authorization".to_vec()];
-        let parsed = Reading::default().advance(buf, &limits(100, &capture), &mut request);
+        let parsed = RequestParser::default().advance(buf, &limits(100, &capture), &mut request);
         (parsed, request)
     }
 
@@ -402,7 +402,7 @@ mod tests {
 
     /// Parses a request that arrives one byte at a time. Returns the number of chunk bytes examined, and the body.
     fn run_slowly(raw: &[u8], max_body_bytes: usize) -> (usize, Vec<u8>) {
-        let mut reading = Reading::default();
+        let mut reading = RequestParser::default();
         let mut request = HttpRequest::default();
         let mut looked_at = 0;
         for n in 1..=raw.len() {

@@ -1,15 +1,15 @@
-//! The destinations of a response: an HTTP/2 session ([`Ops`]), or the single current response of an HTTP/1.1
+//! The destinations of a response: an HTTP/2 session ([`SessionOps`]), or the single current response of an HTTP/1.1
 //! connection.
 
 use super::body_buffer::BodyBuffer;
-use super::h2::{Header, Ops};
+use super::h2::{Header, SessionOps};
 use super::http1;
 use std::io::Write;
 
 /// Maximum size of one piece of an HTTP/1.1 response body.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// The response operations that HTTP/2 and HTTP/1.1 share. [`Ops`] documents them.
+/// The response operations that HTTP/2 and HTTP/1.1 share. [`SessionOps`] documents them.
 pub trait Responder {
     fn respond(&mut self, stream_id: i32, key: usize, headers: &[Header<'_>], has_body: bool);
     fn resume(&mut self, stream_id: i32);
@@ -22,15 +22,15 @@ pub trait Responder {
     fn begin_chunk(&mut self, _bytes: usize) {}
 }
 
-impl Responder for Ops {
+impl Responder for SessionOps {
     fn respond(&mut self, stream_id: i32, key: usize, headers: &[Header<'_>], has_body: bool) {
-        Ops::respond(self, stream_id, key, headers, has_body);
+        SessionOps::respond(self, stream_id, key, headers, has_body);
     }
     fn resume(&mut self, stream_id: i32) {
-        Ops::resume(self, stream_id);
+        SessionOps::resume(self, stream_id);
     }
     fn reset(&mut self, stream_id: i32, error_code: u32) {
-        Ops::reset(self, stream_id, error_code);
+        SessionOps::reset(self, stream_id, error_code);
     }
 }
 

@@ -4,7 +4,7 @@
 //! to iterate over (docs/decisions/0002-batch-crossing.md). All other events form one ordered list of tuples.
 
 use crate::transport::protocol::http::Metadata;
-use crate::transport::queues::inbox::{Event, Inbox, Report, SlowCall, UnaryGroup};
+use crate::transport::queues::inbox::{CallReport, Event, Inbox, SlowCall, UnaryGroup};
 use crate::transport::queues::message::{Arena, Message};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
@@ -121,7 +121,7 @@ fn metadata_to_python<'py>(
     metadata.as_deref().map(values).transpose()
 }
 
-fn report_to_python<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyAny>> {
+fn report_to_python<'py>(py: Python<'py>, report: &CallReport) -> PyResult<Bound<'py, PyAny>> {
     let details = |slow: &SlowCall| {
         (
             PyBytes::new(py, &slow.client),

@@ -5,7 +5,7 @@
 
 use super::batch::{kind, Batch};
 use crate::locks::lock;
-use crate::transport::clients::call_tracing::Reporting;
+use crate::transport::clients::call_tracing::RequestedReports;
 use crate::transport::clients::calls::{Calls, Method};
 use crate::transport::clients::context::LoopContext;
 use crate::transport::clients::gateway::Gateway;
@@ -21,7 +21,7 @@ use crate::transport::protocol::peer_frame::framed_bytes;
 use crate::transport::queues::call_stats::MAX_METHOD_ID;
 use crate::transport::queues::config::{Config, TIMEOUT_PREFIX};
 use crate::transport::queues::counters::add;
-use crate::transport::queues::exchange::{Deferral, Health, Shared};
+use crate::transport::queues::exchange::{Deferral, Exchange, Health};
 use crate::transport::queues::inbox::Inbox;
 use crate::transport::queues::link_status::LinkStatus;
 use crate::transport::queues::listener_scope::Scope;
@@ -29,7 +29,7 @@ use crate::transport::queues::message::Message;
 use crate::transport::queues::outbox::{Command, ListenKind, Outbox, PeerTarget};
 use crate::transport::queues::stream_backlog::StreamBacklog;
 use crate::transport::reactor::descriptors;
-use crate::transport::reactor::driver::{Choice, Driver};
+use crate::transport::reactor::driver::{Driver, ModePolicy};
 use crate::transport::reactor::event_loop::{Reactor, FIRST_INBOUND, WAKER};
 use prost_reflect::DescriptorPool;
 use pyo3::exceptions::{PyOSError, PyRuntimeError, PyValueError};
@@ -52,14 +52,14 @@ const DETACHED_REPLY_BYTES: usize = 2 << 20;
 /// its methods.
 #[pyclass(frozen, module = "raftkv_node._engine")]
 struct Engine {
-    shared: Arc<Shared>,
+    exchange: Arc<Exchange>,
     methods: Mutex<HashMap<Vec<u8>, Method>>,
     gateway: Mutex<Option<Arc<Gateway>>>,
     /// Holds the poller until `start` passes it to the reactor.
     poll: Mutex<Option<mio::Poll>>,
     thread: Mutex<Option<JoinHandle<()>>>,
     driver: OnceLock<Arc<Driver>>,
-    choice: Choice,
+    choice: ModePolicy,
     takeover_timeout: Duration,
     started: AtomicBool,
     listeners: Mutex<usize>,
@@ -115,7 +115,7 @@ impl Engine {
         keepalive_timeout_seconds: f64,
         max_partial_request_bytes: usize,
     ) -> PyResult<Self> {
-        let choice = Choice::parse(rounds).ok_or_else(|| {
+        let choice = ModePolicy::parse(rounds).ok_or_else(|| {
             PyValueError::new_err(format!(
                 "rounds must be 'auto', 'thread' or 'inline', not '{rounds}'"
             ))
@@ -155,7 +155,7 @@ impl Engine {
         let poll = mio::Poll::new()?;
         let waker = mio::Waker::new(poll.registry(), WAKER)?;
         Ok(Engine {
-            shared: Arc::new(Shared::new(config, waker)),
+            exchange: Arc::new(Exchange::new(config, waker)),
             methods: Mutex::default(),
             gateway: Mutex::default(),
             poll: Mutex::new(Some(poll)),
@@ -180,7 +180,7 @@ impl Engine {
                 "method id {id} of {path} is not below {MAX_METHOD_ID}"
             )));
         }
-        let capture = &self.shared.config.capture;
+        let capture = &self.exchange.config.capture;
         let entries = methods.into_iter().map(|(path, id, streaming)| {
             let name = [TIMEOUT_PREFIX, path.to_ascii_lowercase().as_bytes()].concat();
             let position = capture.iter().position(|captured| *captured == name);
@@ -188,7 +188,7 @@ impl Engine {
                 id,
                 streaming,
                 timeout_capture: position.and_then(|at| u8::try_from(at).ok()),
-                reporting: Reporting::default(),
+                reporting: RequestedReports::default(),
             };
             (path.into_bytes(), method)
         });
@@ -212,7 +212,7 @@ impl Engine {
         let slow_micros = seconds("slow_seconds", slow_seconds)?
             .as_nanos()
             .div_ceil(1000);
-        let reporting = Reporting {
+        let reporting = RequestedReports {
             slow_micros: slow_micros.try_into().unwrap_or(u32::MAX),
             every_end,
             with_client,
@@ -299,21 +299,21 @@ impl Engine {
             ));
         };
         self.started.store(true, Ordering::SeqCst);
-        let shared = self.shared.clone();
+        let exchange = self.exchange.clone();
         let methods = lock(&self.methods).clone();
         let now = Instant::now();
         let context = LoopContext {
-            shared: shared.clone(),
+            exchange: exchange.clone(),
             methods,
             gateway: lock(&self.gateway).clone(),
-            calls: Calls::new(shared.config.max_calls),
+            calls: Calls::new(exchange.config.max_calls),
             inbox: Inbox::default(),
             timers: TimerWheel::new(now),
             now,
             handshake_steps: 0,
         };
         let driver = Arc::new(Driver::new(
-            shared,
+            exchange,
             Reactor::new(poll, context),
             self.choice,
             self.takeover_timeout,
@@ -345,12 +345,12 @@ impl Engine {
         py.detach(|| match self.driver.get() {
             Some(driver) => driver.poll(&mut inbox, timeout, deferral),
             // Before `start`, only a wake-up or the timeout can end the wait.
-            None => self.shared.take_inbox(&mut inbox, timeout),
+            None => self.exchange.take_inbox(&mut inbox, timeout),
         });
-        if inbox.is_empty() && self.shared.health() == Health::Failed {
+        if inbox.is_empty() && self.exchange.health() == Health::Failed {
             return Err(PyRuntimeError::new_err("the engine's I/O thread has died"));
         }
-        add(&self.shared.counters.poll_batches, 1);
+        add(&self.exchange.counters.poll_batches, 1);
         let batch = Batch::new(py, &mut inbox);
         inbox.clear();
         *lock(&self.spare) = inbox;
@@ -358,18 +358,20 @@ impl Engine {
     }
 
     fn tell_common_names(&self, told: bool) {
-        self.shared
+        self.exchange
             .report_common_names
             .store(told, Ordering::Relaxed);
     }
 
     fn pause_metadata(&self, names: Vec<String>) {
-        let capture = self.shared.config.capture.iter();
+        let capture = self.exchange.config.capture.iter();
         let paused = (0..u64::BITS)
             .zip(capture)
             .filter(|(_, captured)| names.iter().any(|name| name.as_bytes() == *captured))
             .fold(0, |all, (index, _)| all | 1 << index);
-        self.shared.paused_metadata.store(paused, Ordering::Relaxed);
+        self.exchange
+            .paused_metadata
+            .store(paused, Ordering::Relaxed);
     }
 
     fn flush(&self, py: Python<'_>) {
@@ -379,7 +381,7 @@ impl Engine {
     }
 
     fn wake(&self) {
-        self.shared.wake_python();
+        self.exchange.wake_python();
     }
 
     fn reply(&self, call_ids: &Bound<'_, PyAny>, messages: &Bound<'_, PyAny>) -> PyResult<()> {
@@ -398,7 +400,7 @@ impl Engine {
                 return Ok(());
             }
         }
-        self.shared.submit(|outbox| {
+        self.exchange.submit(|outbox| {
             for (call, bytes) in &replies {
                 let message = outbox.arena.put_framed(bytes.as_bytes());
                 outbox.commands.push(Command::Reply {
@@ -416,25 +418,25 @@ impl Engine {
             call: call_id,
             message: py.detach(|| Message::framed(&parts)),
         };
-        self.shared.submit(|outbox| outbox.commands.push(command));
+        self.exchange.submit(|outbox| outbox.commands.push(command));
     }
 
     fn reply_errors(&self, errors: Vec<(u64, u32, String)>) {
-        self.shared.submit(|outbox| {
+        self.exchange.submit(|outbox| {
             let finish = |(call, code, text)| Command::Finish { call, code, text };
             outbox.commands.extend(errors.into_iter().map(finish));
         });
     }
 
     fn drain_callers(&self, call_ids: Vec<u64>) {
-        self.shared.submit(|outbox| {
+        self.exchange.submit(|outbox| {
             let drain = |call| Command::DrainCaller { call };
             outbox.commands.extend(call_ids.into_iter().map(drain));
         });
     }
 
     fn drain_clients(&self) {
-        self.shared
+        self.exchange
             .submit(|outbox| outbox.commands.push(Command::DrainClients));
     }
 
@@ -444,11 +446,11 @@ impl Engine {
         let mut queued = Vec::with_capacity(messages.len());
         for of_one in messages.chunk_by(|one, next| one.0 == next.0) {
             let total = self
-                .shared
+                .exchange
                 .count_queued(of_one[0].0, of_one.iter().map(framed).sum());
             queued.resize(queued.len() + of_one.len(), total);
         }
-        self.shared.submit(|outbox| {
+        self.exchange.submit(|outbox| {
             for ((call, bytes), queued) in messages.iter().zip(&queued) {
                 if *queued >= 0 {
                     let message = outbox.arena.put_framed(bytes.as_bytes());
@@ -473,28 +475,31 @@ impl Engine {
             bytes.extend_from_slice(&grpc::prefix(message_bytes));
         }
         bytes.extend_from_slice(part);
-        let queued = self.shared.count_queued(call_id, bytes.len());
+        let queued = self.exchange.count_queued(call_id, bytes.len());
         if queued >= 0 {
             let message = Message::Part(bytes);
             let command = Command::StreamSend {
                 call: call_id,
                 message,
             };
-            self.shared.submit(|outbox| outbox.commands.push(command));
+            self.exchange.submit(|outbox| outbox.commands.push(command));
         }
         Ok(queued)
     }
 
     fn streams_queued_bytes(&self) -> i64 {
-        self.shared.streams_queued.load(Ordering::SeqCst)
+        self.exchange.streams_queued.load(Ordering::SeqCst)
     }
 
     fn reply_in_parts(&self, call_id: u64) {
         // The connection is unknown here, so the response counts only towards the overall limit.
         let connection = Arc::default();
-        let backlog = Arc::new(StreamBacklog::new(&connection, &self.shared.streams_queued));
-        lock(&self.shared.streams).insert(call_id, backlog.clone());
-        self.shared.submit(|outbox| {
+        let backlog = Arc::new(StreamBacklog::new(
+            &connection,
+            &self.exchange.streams_queued,
+        ));
+        lock(&self.exchange.streams).insert(call_id, backlog.clone());
+        self.exchange.submit(|outbox| {
             outbox.commands.push(Command::ReplyInParts {
                 call: call_id,
                 backlog,
@@ -503,23 +508,23 @@ impl Engine {
     }
 
     fn connection_runs(&self, call_ids: Vec<i64>) -> Vec<(u32, usize)> {
-        self.shared.call_connections.runs(&call_ids)
+        self.exchange.call_connections.runs(&call_ids)
     }
 
     fn handled_calls(&self) -> Vec<(u32, u32, u64)> {
-        self.shared.call_stats.each()
+        self.exchange.call_stats.each()
     }
 
     fn handling_seconds(&self) -> Vec<(u32, Vec<u64>, f64)> {
-        self.shared.call_stats.durations()
+        self.exchange.call_stats.durations()
     }
 
     fn answers_queued_by_connection(&self) -> HashMap<u32, usize> {
-        lock(&self.shared.call_connections.unsent_bytes).clone()
+        lock(&self.exchange.call_connections.unsent_bytes).clone()
     }
 
     fn answers_queued_bytes(&self) -> u64 {
-        self.shared.answers_queued.load(Ordering::Relaxed)
+        self.exchange.answers_queued.load(Ordering::Relaxed)
     }
 
     fn stream_close(&self, call_id: u64, code: u32, message: String) {
@@ -555,7 +560,7 @@ impl Engine {
             call: call_id,
             reply: Box::new(reply),
         };
-        self.shared.submit(|outbox| outbox.commands.push(command));
+        self.exchange.submit(|outbox| outbox.commands.push(command));
         Ok(())
     }
 
@@ -582,7 +587,7 @@ impl Engine {
             tls,
         };
         let status = Arc::new(LinkStatus::default());
-        let mut links = lock(&self.shared.links);
+        let mut links = lock(&self.exchange.links);
         if links.contains_key(&link_id) {
             return Err(PyValueError::new_err(format!("link {link_id} exists")));
         }
@@ -593,13 +598,13 @@ impl Engine {
             target: Arc::new(target),
             status,
         };
-        self.shared.submit(|outbox| outbox.commands.push(command));
+        self.exchange.submit(|outbox| outbox.commands.push(command));
         Ok(())
     }
 
     fn peer_disconnect(&self, link_id: u64) {
-        lock(&self.shared.links).remove(&link_id);
-        self.shared.submit(|outbox| {
+        lock(&self.exchange.links).remove(&link_id);
+        self.exchange.submit(|outbox| {
             outbox
                 .commands
                 .push(Command::PeerDisconnect { link: link_id })
@@ -611,7 +616,7 @@ impl Engine {
         if inbound_id < FIRST_INBOUND {
             return Ok(());
         }
-        if let Some(status) = lock(&self.shared.links).get(&inbound_id) {
+        if let Some(status) = lock(&self.exchange.links).get(&inbound_id) {
             // Mark the link as up now, so that frames can be sent immediately. The acceptance is queued before them.
             lock(&status.state).up = true;
         }
@@ -626,7 +631,7 @@ impl Engine {
     }
 
     fn peer_send(&self, frames: Vec<(u64, Bound<'_, PyBytes>)>) -> PyResult<Vec<i64>> {
-        let config = &self.shared.config;
+        let config = &self.exchange.config;
         if let Some((link, frame)) = frames
             .iter()
             .find(|(_, f)| f.as_bytes().len() > config.max_peer_frame_bytes)
@@ -638,7 +643,7 @@ impl Engine {
             );
             return Err(PyValueError::new_err(text));
         }
-        let links = lock(&self.shared.links);
+        let links = lock(&self.exchange.links);
         let mut dropped = 0;
         let outcome: Vec<(i64, u64)> = frames
             .iter()
@@ -657,8 +662,8 @@ impl Engine {
             })
             .collect();
         drop(links);
-        add(&self.shared.counters.peer_frames_dropped, dropped);
-        self.shared.submit(|outbox| {
+        add(&self.exchange.counters.peer_frames_dropped, dropped);
+        self.exchange.submit(|outbox| {
             for ((link, bytes), (queued, epoch)) in frames.iter().zip(&outcome) {
                 if *queued >= 0 {
                     let frame = outbox.arena.put(bytes.as_bytes());
@@ -677,7 +682,7 @@ impl Engine {
         let poll = lock(&self.poll).take();
         // If the engine never started, there is no thread, and clearing the outbox closes the listeners.
         drop(poll);
-        self.shared.submit(|outbox| {
+        self.exchange.submit(|outbox| {
             if !self.started.load(Ordering::SeqCst) {
                 outbox.clear();
             }
@@ -694,13 +699,13 @@ impl Engine {
     }
 
     fn peer_dial_error(&self, link_id: u64) -> Option<String> {
-        let status = lock(&self.shared.links).get(&link_id)?.clone();
+        let status = lock(&self.exchange.links).get(&link_id)?.clone();
         let error = lock(&status.dial_error);
         error.clone()
     }
 
     fn connection_failures(&self) -> (Vec<(&'static str, String, String, u64)>, u64) {
-        let failures = std::mem::take(&mut *lock(&self.shared.failures));
+        let failures = std::mem::take(&mut *lock(&self.exchange.failures));
         let to_tuple = |one: Failure| {
             (
                 one.side.name(),
@@ -718,14 +723,14 @@ impl Engine {
 
     fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         let stats = PyDict::new(py);
-        for (name, value) in self.shared.counters.each() {
+        for (name, value) in self.exchange.counters.each() {
             stats.set_item(name, value)?;
         }
-        let clients = self.shared.counters.connections.load(Ordering::Relaxed);
-        let can_accept = descriptors::can_accept_client(&self.shared.config, clients);
+        let clients = self.exchange.counters.connections.load(Ordering::Relaxed);
+        let can_accept = descriptors::can_accept_client(&self.exchange.config, clients);
         stats.set_item("room_for_clients", u8::from(can_accept))?;
         stats.set_item("streams_queued_bytes", self.streams_queued_bytes())?;
-        let links: Vec<_> = lock(&self.shared.links)
+        let links: Vec<_> = lock(&self.exchange.links)
             .iter()
             .map(|(id, status)| (*id, status.clone()))
             .collect();
@@ -749,7 +754,7 @@ impl Engine {
 impl Engine {
     fn decide(&self, link: u64, accept: bool, text: &[u8]) {
         let text = text.to_vec();
-        self.shared.submit(|outbox| {
+        self.exchange.submit(|outbox| {
             outbox
                 .commands
                 .push(Command::PeerDecide { link, accept, text })
@@ -790,7 +795,7 @@ impl Engine {
             Listener::Unix(_) => 0,
         };
         *listeners += 1;
-        self.shared
+        self.exchange
             .submit(|outbox: &mut Outbox| outbox.commands.push(Command::Listen { socket, kind }));
         Ok(port)
     }
@@ -801,7 +806,7 @@ impl Drop for Engine {
         let command = Command::Shutdown {
             grace: Duration::ZERO,
         };
-        self.shared.submit(|outbox| outbox.commands.push(command));
+        self.exchange.submit(|outbox| outbox.commands.push(command));
         // The I/O thread exits by itself. Joining it here could block the interpreter.
     }
 }

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicU8, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-// Values of `Shared::sleeper`: the thread that is blocked waiting for socket events.
+// Values of `Exchange::sleeper`: the thread that is blocked waiting for socket events.
 const NO_THREAD: u8 = 0;
 const IO_THREAD: u8 = 1;
 const POLLER: u8 = 2;
@@ -78,7 +78,8 @@ pub enum Health {
     Failed,
 }
 
-pub struct Shared {
+/// The queues, counters and configuration that Python's threads and the reactor both hold.
+pub struct Exchange {
     pub config: Config,
     pub counters: Counters,
     pub call_connections: CallConnections,
@@ -111,9 +112,9 @@ pub struct Shared {
     closed: AtomicBool,
 }
 
-impl Shared {
+impl Exchange {
     pub fn new(config: Config, waker: mio::Waker) -> Self {
-        Shared {
+        Exchange {
             config,
             counters: Counters::default(),
             call_connections: CallConnections::default(),

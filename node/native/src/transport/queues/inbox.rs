@@ -32,7 +32,7 @@ pub enum Event {
     Cancelled {
         call: u64,
     },
-    CallEnded(Box<Report>),
+    CallEnded(Box<CallReport>),
     Http {
         call: u64,
         request: Box<HttpRequest>,
@@ -62,7 +62,7 @@ pub enum Event {
 }
 
 /// The end of a call. `_engine.pyi` describes the fields under `EV_CALL_ENDED`.
-pub struct Report {
+pub struct CallReport {
     pub call: u64,
     pub method: u32,
     pub status: u32,

@@ -55,13 +55,13 @@ impl Reactor {
     }
 
     fn accepted(&mut self, stream: Stream, remote: Option<SocketAddr>, kind: ListenKind) {
-        let shared = self.context.shared.clone();
-        let clients = shared.counters.connections.load(Ordering::Relaxed);
+        let exchange = self.context.exchange.clone();
+        let clients = exchange.counters.connections.load(Ordering::Relaxed);
         let is_client = !matches!(kind, ListenKind::Peer(_));
-        if !descriptors::fits(&shared.config, &kind, stream.as_fd().as_raw_fd())
-            || (is_client && clients >= shared.config.max_connections as u64)
+        if !descriptors::fits(&exchange.config, &kind, stream.as_fd().as_raw_fd())
+            || (is_client && clients >= exchange.config.max_connections as u64)
         {
-            return add(&shared.counters.connections_rejected, 1); // dropping `stream` closes it
+            return add(&exchange.counters.connections_rejected, 1); // dropping `stream` closes it
         }
         let (tls, scope) = match kind {
             ListenKind::Client(scope, tls) => (tls, Some(scope)),
@@ -72,7 +72,7 @@ impl Reactor {
         }
         let or_plain = tls.as_ref().is_some_and(|tls| tls.or_plain);
         let Ok(session) = tls.map(|tls| tls.accept()).transpose() else {
-            return add(&shared.counters.connection_errors, 1);
+            return add(&exchange.counters.connection_errors, 1);
         };
         let mut socket = Socket::new(stream, session);
         if or_plain {
@@ -80,7 +80,7 @@ impl Reactor {
         }
         let side = if is_client { Side::Client } else { Side::Peer };
         socket.reporter = Some(Box::new(Reporter {
-            failures: shared.failures.clone(),
+            failures: exchange.failures.clone(),
             side,
             remote,
         }));
@@ -89,7 +89,7 @@ impl Reactor {
         let token = entry.key();
         let connection = match (scope, remote) {
             (Some(scope), _) => {
-                add(&shared.counters.connections_accepted, 1);
+                add(&exchange.counters.connections_accepted, 1);
                 let template = self.template.clone();
                 let mut client = Client::new(
                     token,

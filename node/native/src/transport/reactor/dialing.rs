@@ -21,7 +21,7 @@ use crate::transport::net::failures::{Reporter, Side};
 use crate::transport::net::socket::{self, Socket};
 use crate::transport::net::stream::Stream;
 use crate::transport::net::timers::Timer;
-use crate::transport::peers::connection::{Ending, Peer, PeerContext, USER_TIMEOUT};
+use crate::transport::peers::connection::{LinkEnd, Peer, PeerContext, USER_TIMEOUT};
 use crate::transport::queues::config::Config;
 use crate::transport::queues::counters::add;
 use crate::transport::queues::inbox::Event;
@@ -89,13 +89,13 @@ impl Link {
 }
 
 impl Reactor {
-    pub(super) fn outbound_lost(&mut self, id: u64, ending: Ending) {
+    pub(super) fn outbound_lost(&mut self, id: u64, ending: LinkEnd) {
         let Some(link) = self.links.get_mut(&id) else {
             return;
         };
         link.connection = None;
         link.probe = None;
-        if ending != Ending::WasUp {
+        if ending != LinkEnd::WasUp {
             return self.retry_after_failure(id, ending);
         }
         link.failures = 0;
@@ -103,7 +103,7 @@ impl Reactor {
         link.attempt += 1;
         self.context.inbox.push(Event::PeerDown { link: id });
         // A peer that closes each connection immediately must not cause a busy loop.
-        let earliest = link.dialed_at + self.context.shared.config.peer_backoff_min;
+        let earliest = link.dialed_at + self.context.exchange.config.peer_backoff_min;
         if self.context.now >= earliest {
             return self.connect(id);
         }
@@ -111,24 +111,24 @@ impl Reactor {
     }
 
     /// Records the error of an attempt that created no connection, and schedules the next attempt.
-    fn attempt_failed(&mut self, id: u64, ending: Ending, error: String) {
+    fn attempt_failed(&mut self, id: u64, ending: LinkEnd, error: String) {
         if let Some(link) = self.links.get(&id) {
             *lock(&link.status.dial_error) = Some(error);
         }
         self.retry_after_failure(id, ending);
     }
 
-    fn retry_after_failure(&mut self, id: u64, ending: Ending) {
+    fn retry_after_failure(&mut self, id: u64, ending: LinkEnd) {
         let Some(link) = self.links.get_mut(&id) else {
             return;
         };
-        let is_dial_failure = ending != Ending::Rejected;
+        let is_dial_failure = ending != LinkEnd::Rejected;
         if is_dial_failure && !link.is_failure_reported {
             self.context.inbox.push(Event::PeerDialFailed { link: id });
         }
         link.is_failure_reported = is_dial_failure;
-        let mut full = link.backoff(&self.context.shared.config);
-        if ending == Ending::Unanswered {
+        let mut full = link.backoff(&self.context.exchange.config);
+        if ending == LinkEnd::Unanswered {
             full = full.min(MAX_REDIAL_DELAY);
         }
         link.attempt += 1;
@@ -199,7 +199,7 @@ impl Reactor {
         if !link.addresses.is_empty() && self.context.now < link.lookup_due {
             return self.connect(id);
         }
-        let (shared, attempt) = (self.context.shared.clone(), link.attempt);
+        let (exchange, attempt) = (self.context.exchange.clone(), link.attempt);
         let resolve = move || {
             let found = (target.host.as_str(), target.port).to_socket_addrs();
             let addresses = found.map(Iterator::collect);
@@ -208,7 +208,7 @@ impl Reactor {
                 attempt,
                 addresses,
             };
-            shared.submit(|outbox| outbox.commands.push(answer));
+            exchange.submit(|outbox| outbox.commands.push(answer));
         };
         let spawned = std::thread::Builder::new()
             .name("engine-resolve".into())
@@ -231,7 +231,7 @@ impl Reactor {
             Err(error) => {
                 return self.attempt_failed(
                     id,
-                    Ending::Unanswered,
+                    LinkEnd::Unanswered,
                     format!("dial tcp {address}: {error}"),
                 )
             }
@@ -246,7 +246,7 @@ impl Reactor {
                 Err(error) => {
                     return self.attempt_failed(
                         id,
-                        Ending::Failed,
+                        LinkEnd::Failed,
                         format!("handshake with {address}: tls: {error}"),
                     )
                 }
@@ -254,7 +254,7 @@ impl Reactor {
         };
         let mut socket = Socket::new(Stream::Tcp(tcp), tls);
         socket.reporter = Some(Box::new(Reporter {
-            failures: self.context.shared.failures.clone(),
+            failures: self.context.exchange.failures.clone(),
             side: Side::Link,
             remote: Some(address),
         }));
@@ -274,7 +274,7 @@ impl Reactor {
             &mut peer_context(&mut self.context),
         );
         entry.insert(Slot::new(Connection::Peer(Box::new(peer))));
-        add(&self.context.shared.counters.peer_connects, 1);
+        add(&self.context.exchange.counters.peer_connects, 1);
         self.set_link_timer(id, self.context.now + MAX_REDIAL_DELAY);
         self.register(token);
     }
@@ -321,12 +321,12 @@ impl Reactor {
             Ok(addresses) => {
                 link.addresses = addresses;
                 link.lookup_due =
-                    self.context.now + link.backoff(&self.context.shared.config).mul_f64(0.75);
+                    self.context.now + link.backoff(&self.context.exchange.config).mul_f64(0.75);
                 return self.connect(id);
             }
             Err(error) => error.to_string(),
         };
         let error = format!("lookup {}: {cause}", link.target.host);
-        self.attempt_failed(id, Ending::Failed, error);
+        self.attempt_failed(id, LinkEnd::Failed, error);
     }
 }

@@ -15,7 +15,7 @@
 
 use super::event_loop::Reactor;
 use crate::locks::lock;
-use crate::transport::queues::exchange::{Deferral, Health, Shared};
+use crate::transport::queues::exchange::{Deferral, Exchange, Health};
 use crate::transport::queues::inbox::Inbox;
 use std::io;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -24,18 +24,18 @@ use std::time::{Duration, Instant};
 
 /// The policy for choosing between inline and threaded mode.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Choice {
+pub enum ModePolicy {
     Auto,
     Thread,
     Inline,
 }
 
-impl Choice {
+impl ModePolicy {
     pub fn parse(name: &str) -> Option<Self> {
         match name {
-            "auto" => Some(Choice::Auto),
-            "thread" => Some(Choice::Thread),
-            "inline" => Some(Choice::Inline),
+            "auto" => Some(ModePolicy::Auto),
+            "thread" => Some(ModePolicy::Thread),
+            "inline" => Some(ModePolicy::Inline),
             _ => None,
         }
     }
@@ -91,13 +91,13 @@ struct State {
 }
 
 pub struct Driver {
-    shared: Arc<Shared>,
-    choice: Choice,
+    exchange: Arc<Exchange>,
+    choice: ModePolicy,
     /// The I/O thread takes over the reactor if the caller has not returned to `poll` within this timeout.
     takeover_timeout: Duration,
     /// Only the current holder locks this. `None` once the reactor has stopped.
     reactor: Mutex<Option<Reactor>>,
-    /// `Shared::inline` is written under this lock, too.
+    /// `Exchange::inline` is written under this lock, too.
     state: Mutex<State>,
     changed: Condvar,
     pace: Mutex<Pace>,
@@ -105,13 +105,13 @@ pub struct Driver {
 
 impl Driver {
     pub fn new(
-        shared: Arc<Shared>,
+        exchange: Arc<Exchange>,
         reactor: Reactor,
-        choice: Choice,
+        choice: ModePolicy,
         takeover_timeout: Duration,
     ) -> Self {
         Driver {
-            shared,
+            exchange,
             choice,
             takeover_timeout,
             reactor: Mutex::new(Some(reactor)),
@@ -135,7 +135,7 @@ impl Driver {
         lock(&self.reactor).take();
         self.set_inline(false);
         self.release();
-        self.shared.set_health(health);
+        self.exchange.set_health(health);
     }
 
     fn rounds(&self) -> io::Result<()> {
@@ -153,11 +153,11 @@ impl Driver {
     fn take_over(&self) {
         let mut state = lock(&self.state);
         loop {
-            let inline = self.shared.inline();
+            let inline = self.exchange.inline();
             if state.holder == Holder::NoThread
-                && (!inline || self.shared.time_since_poll() >= self.takeover_timeout)
+                && (!inline || self.exchange.time_since_poll() >= self.takeover_timeout)
             {
-                self.shared.set_inline(false);
+                self.exchange.set_inline(false);
                 state.holder = Holder::IoThread;
                 return;
             }
@@ -175,7 +175,7 @@ impl Driver {
                 "the engine's I/O loop failed on the polling thread",
             ));
         };
-        while !self.shared.inline() {
+        while !self.exchange.inline() {
             if reactor.done() {
                 reactor.close_all();
                 return Ok(true);
@@ -191,7 +191,7 @@ impl Driver {
         let mut state = lock(&self.state);
         let by = std::mem::replace(&mut state.holder, Holder::NoThread);
         drop(state);
-        if by == Holder::IoThread || !self.shared.inline() {
+        if by == Holder::IoThread || !self.exchange.inline() {
             self.changed.notify_all();
         }
     }
@@ -200,24 +200,24 @@ impl Driver {
 
     /// Waits for an arrival, a wake-up or the timeout. Then swaps the shared inbox with `inbox`, which must be empty.
     pub fn poll(&self, inbox: &mut Inbox, timeout: Duration, deferral: Deferral) {
-        self.shared.defer(deferral);
+        self.exchange.defer(deferral);
         let deadline = Instant::now().checked_add(timeout);
-        let turn = self.shared.time_since_poll();
-        self.shared.enter_poll();
+        let turn = self.exchange.time_since_poll();
+        self.exchange.enter_poll();
         lock(&self.pace).record_turn(turn);
-        if self.shared.inline() {
+        if self.exchange.inline() {
             self.run_inline(deadline);
         }
         // After inline rounds, this does not wait. It does wait if the I/O thread has taken over in the meantime.
         let left = deadline.map_or(timeout, |at| at.saturating_duration_since(Instant::now()));
-        self.shared.take_inbox(inbox, left);
+        self.exchange.take_inbox(inbox, left);
         self.choose(inbox.count);
-        self.shared.leaves();
+        self.exchange.leaves();
     }
 
     /// Executes the submitted commands and writes their output now, if they would otherwise wait for the next poll.
     pub fn flush(&self) {
-        if self.shared.inline() && self.shared.has_commands() {
+        if self.exchange.inline() && self.exchange.has_commands() {
             self.with_reactor(|reactor| {
                 reactor.run_commands();
                 Ok(())
@@ -246,7 +246,7 @@ impl Driver {
         }
         drop(held);
         if failed {
-            self.shared.set_health(Health::Failed);
+            self.exchange.set_health(Health::Failed);
             self.set_inline(false);
         }
         self.release();
@@ -256,7 +256,7 @@ impl Driver {
     /// Returns false if rounds no longer run inline.
     fn take_inline(&self) -> bool {
         let mut state = lock(&self.state);
-        while self.shared.inline() {
+        while self.exchange.inline() {
             if state.holder == Holder::NoThread {
                 state.holder = Holder::Poller;
                 return true;
@@ -271,41 +271,42 @@ impl Driver {
         reactor.run_commands();
         loop {
             let left = deadline.map(|at| at.saturating_duration_since(Instant::now()));
-            let arrived = self.shared.has_arrived();
+            let arrived = self.exchange.has_arrived();
             let limit = match arrived {
                 true => Duration::ZERO,
                 false => left
                     .unwrap_or(Duration::MAX)
-                    .min(self.shared.deferred_for()),
+                    .min(self.exchange.deferred_for()),
             };
             reactor.round(Some(limit))?;
-            if arrived || limit.is_zero() || self.shared.has_arrived() || !self.shared.inline() {
+            if arrived || limit.is_zero() || self.exchange.has_arrived() || !self.exchange.inline()
+            {
                 return Ok(());
             }
         }
     }
 
     fn choose(&self, arrivals: usize) {
-        let inline = self.shared.inline();
+        let inline = self.exchange.inline();
         let mut pace = lock(&self.pace);
         pace.leaves(arrivals);
         let wanted = match self.choice {
-            Choice::Auto => pace.wants_inline(inline),
-            Choice::Thread => false,
-            Choice::Inline => true,
+            ModePolicy::Auto => pace.wants_inline(inline),
+            ModePolicy::Thread => false,
+            ModePolicy::Inline => true,
         };
         drop(pace);
-        if wanted != inline && self.shared.health() == Health::Running {
+        if wanted != inline && self.exchange.health() == Health::Running {
             self.set_inline(wanted);
             if wanted {
-                self.shared.wake_io(); // makes the I/O thread release the reactor
+                self.exchange.wake_io(); // makes the I/O thread release the reactor
             }
         }
     }
 
     fn set_inline(&self, inline: bool) {
         let state = lock(&self.state);
-        self.shared.set_inline(inline && !state.ending);
+        self.exchange.set_inline(inline && !state.ending);
         drop(state);
         self.changed.notify_all();
     }
@@ -315,7 +316,7 @@ impl Driver {
     pub fn end(&self) {
         lock(&self.state).ending = true;
         self.set_inline(false);
-        self.shared.wake_io(); // makes a poll that waits inline release the reactor
+        self.exchange.wake_io(); // makes a poll that waits inline release the reactor
     }
 }
 

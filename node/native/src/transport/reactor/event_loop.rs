@@ -85,7 +85,7 @@ pub struct Reactor {
 impl Reactor {
     pub fn new(poll: Poll, mut context: LoopContext) -> Self {
         schedule_keep_alive(&mut context);
-        let config = &context.shared.config;
+        let config = &context.exchange.config;
         let template = Template::new(
             config.max_concurrent_streams,
             config.max_header_bytes as u32,
@@ -117,12 +117,12 @@ impl Reactor {
     /// Runs one round. Waits for a socket event, a wake-up, a timer or `limit`, then processes input, commands, timers
     /// and output.
     pub(super) fn round(&mut self, limit: Option<Duration>) -> std::io::Result<()> {
-        let counters = &self.context.shared.counters;
+        let counters = &self.context.exchange.counters;
         match limit {
             None => add(&counters.rounds_threaded, 1),
             Some(_) => add(&counters.rounds_inline, 1),
         }
-        let full = self.context.shared.inbox_is_full();
+        let full = self.context.exchange.inbox_is_full();
         let mut timeout = self.context.timers.next(Instant::now());
         if let Some(limit) = limit {
             timeout = Some(timeout.map_or(limit, |t| t.min(limit)));
@@ -130,7 +130,7 @@ impl Reactor {
         if (!self.again.is_empty() && !full)
             || !self.dirty.is_empty()
             || limit == Some(Duration::ZERO)
-            || !self.context.shared.about_to_sleep(limit.is_some())
+            || !self.context.exchange.about_to_sleep(limit.is_some())
         {
             timeout = Some(Duration::ZERO);
         }
@@ -143,7 +143,7 @@ impl Reactor {
                 return Err(e);
             }
         }
-        self.context.shared.awake();
+        self.context.exchange.awake();
         self.context.now = Instant::now();
         self.context.handshake_steps = 0;
         self.read_round(&events, full);
@@ -157,7 +157,7 @@ impl Reactor {
     pub(super) fn run_commands(&mut self) {
         self.context.now = Instant::now();
         let mut outbox = std::mem::take(&mut self.outbox);
-        self.context.shared.take_outbox(&mut outbox);
+        self.context.exchange.take_outbox(&mut outbox);
         let mut commands = std::mem::take(&mut outbox.commands);
         for command in commands.drain(..) {
             self.command(command, &outbox.arena);
@@ -193,7 +193,7 @@ impl Reactor {
 
     fn publish(&mut self) {
         if !self.context.inbox.is_empty() {
-            self.context.shared.publish(&mut self.context.inbox);
+            self.context.exchange.publish(&mut self.context.inbox);
         }
     }
 
@@ -322,7 +322,7 @@ impl Reactor {
     /// before the backlog is empty.
     /// Registers a new connection with the poller, once, for edge-triggered events in both directions.
     pub(super) fn register(&mut self, token: usize) {
-        let counters = &self.context.shared.counters;
+        let counters = &self.context.exchange.counters;
         let (source, gauge) = match &mut self.connections[token].connection {
             Connection::Client(client) => (client.source(), &counters.connections),
             Connection::Peer(peer) => (peer.source(), &counters.peer_connections),
@@ -343,27 +343,27 @@ impl Reactor {
         let Some(mut slot) = self.connections.try_remove(token) else {
             return;
         };
-        let shared = self.context.shared.clone();
+        let exchange = self.context.exchange.clone();
         match &mut slot.connection {
             Connection::Client(client) => {
                 let _ = self.poll.registry().deregister(client.source());
                 client.teardown(&mut self.context);
-                sub(&shared.counters.connections, 1);
+                sub(&exchange.counters.connections, 1);
                 sub(
-                    &shared.counters.partial_request_bytes,
+                    &exchange.counters.partial_request_bytes,
                     client.counted_bytes as u64,
                 );
             }
             Connection::Peer(peer) => {
                 let _ = self.poll.registry().deregister(peer.source());
                 peer.teardown();
-                sub(&shared.counters.peer_connections, 1);
+                sub(&exchange.counters.peer_connections, 1);
                 let link = peer.link;
                 if peer.outbound {
                     self.outbound_lost(link, peer.ending());
                 } else {
                     self.inbound.remove(&link);
-                    lock(&shared.links).remove(&link);
+                    lock(&exchange.links).remove(&link);
                     if peer.announced {
                         self.context.inbox.push(Event::PeerInboundClosed { link });
                     }
@@ -423,7 +423,7 @@ impl Reactor {
             Command::ReplyInParts { call, backlog } => {
                 let slot = self.context.calls.find(call);
                 if !slot.is_some_and(|slot| self.context.calls.get(slot).answer_in_parts(backlog)) {
-                    let counted = lock(&self.context.shared.streams).remove(&call);
+                    let counted = lock(&self.context.exchange.streams).remove(&call);
                     if let Some(backlog) = counted {
                         backlog.forget(); // a part may have been counted already
                     }
@@ -573,7 +573,7 @@ impl Reactor {
 }
 
 fn schedule_keep_alive(context: &mut LoopContext) {
-    let config = &context.shared.config;
+    let config = &context.exchange.config;
     let shorter = config.keepalive_interval.min(config.keepalive_timeout);
     if !shorter.is_zero() {
         let period = (shorter / 2).clamp(MIN_KEEPALIVE_PERIOD, MAX_KEEPALIVE_PERIOD);
@@ -592,7 +592,7 @@ fn peer_disposition(read: Option<bool>) -> Disposition {
 /// Borrows the part of the event loop's state that a peer connection uses.
 pub(super) fn peer_context(context: &mut LoopContext) -> PeerContext<'_> {
     PeerContext {
-        shared: &context.shared,
+        exchange: &context.exchange,
         inbox: &mut context.inbox,
         timers: &mut context.timers,
         now: context.now,

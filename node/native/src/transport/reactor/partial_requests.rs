@@ -26,20 +26,20 @@ impl Reactor {
             let counted = std::mem::replace(&mut client.counted_bytes, held);
             if held != counted {
                 let total = (self.partial_bytes() + held - counted) as u64;
-                let gauge = &self.context.shared.counters.partial_request_bytes;
+                let gauge = &self.context.exchange.counters.partial_request_bytes;
                 gauge.store(total, Ordering::Relaxed);
             }
         }
     }
 
     fn partial_bytes(&self) -> usize {
-        let gauge = &self.context.shared.counters.partial_request_bytes;
+        let gauge = &self.context.exchange.counters.partial_request_bytes;
         gauge.load(Ordering::Relaxed) as usize
     }
 
     /// Cancels requests if the budget is exceeded. It frees an eighth of the budget, so that the scan is rare.
     pub(super) fn limit_partial_bytes(&mut self) {
-        let max_bytes = self.context.shared.config.max_partial_request_bytes;
+        let max_bytes = self.context.exchange.config.max_partial_request_bytes;
         if self.partial_bytes() <= max_bytes {
             return;
         }
@@ -47,7 +47,10 @@ impl Reactor {
             if self.partial_bytes() <= max_bytes - max_bytes / 8 {
                 break;
             }
-            add(&self.context.shared.counters.partial_requests_cancelled, 1);
+            add(
+                &self.context.exchange.counters.partial_requests_cancelled,
+                1,
+            );
             match call {
                 Some(id) => self.with_call(id, |server, ops, slot| {
                     server.refuse(ops, slot, status::RESOURCE_EXHAUSTED, 429, CANCELLED_TEXT)

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 /// A receive buffer that grew beyond this is freed when it has drained.
 const KEPT_BUFFER_BYTES: usize = 4 << 10;
 /// The first byte of a handshake record. Neither HTTP nor a link's preface begins with it.
-pub const HANDSHAKE_RECORD: u8 = 0x16;
+pub(in crate::transport::net) const HANDSHAKE_RECORD: u8 = 0x16;
 const ALERT_RECORD: u8 = 0x15;
 /// OpenSSL reports a received alert as this reason code plus the number of the alert.
 const ALERT_REASON_OFFSET: i32 = 1000;
@@ -153,19 +153,19 @@ impl Session {
             verify: Box::new(verify),
             first_verdict: OnceLock::new(),
         });
-        let shared = verifier.clone();
-        ssl.set_verify_callback(mode, move |_, context| shared.during_handshake(context));
+        let exchange = verifier.clone();
+        ssl.set_verify_callback(mode, move |_, context| exchange.during_handshake(context));
         let mut session = Session::unverified(ssl)?;
         session.verifier = Some(verifier);
         Ok(session)
     }
 
-    pub fn is_established(&self) -> bool {
+    pub(in crate::transport::net) fn is_established(&self) -> bool {
         self.stage == Stage::Established
     }
 
     /// Returns whether the other side has started a handshake that is not complete.
-    pub fn is_mid_handshake(&self) -> bool {
+    pub(in crate::transport::net) fn is_mid_handshake(&self) -> bool {
         self.stage == Stage::Handshaking && self.first_byte.is_some()
     }
 

@@ -64,7 +64,7 @@ struct Recorder {
 }
 
 impl Handler for Recorder {
-    fn begin_stream(&mut self, _: &mut Ops, stream_id: i32) -> Option<usize> {
+    fn begin_stream(&mut self, _: &mut SessionOps, stream_id: i32) -> Option<usize> {
         self.log.push(format!("begin {stream_id}"));
         (!self.refuse).then_some(stream_id as usize * 10)
     }
@@ -75,17 +75,17 @@ impl Handler for Recorder {
         );
         self.log.push(format!("{key} {name}={value}"));
     }
-    fn headers_complete(&mut self, ops: &mut Ops, key: usize, end_stream: bool) {
+    fn headers_complete(&mut self, ops: &mut SessionOps, key: usize, end_stream: bool) {
         self.log.push(format!("{key} headers end={end_stream}"));
         if self.respond_early {
             ops.respond(1, key, &[Header::fixed(b":status", b"200")], false);
         }
     }
-    fn data(&mut self, _: &mut Ops, key: usize, chunk: &[u8]) {
+    fn data(&mut self, _: &mut SessionOps, key: usize, chunk: &[u8]) {
         self.log
             .push(format!("{key} data {}", String::from_utf8_lossy(chunk)));
     }
-    fn end_stream(&mut self, ops: &mut Ops, key: usize) {
+    fn end_stream(&mut self, ops: &mut SessionOps, key: usize) {
         self.log.push(format!("{key} end"));
         ops.respond(
             (key / 10) as i32,
@@ -94,13 +94,13 @@ impl Handler for Recorder {
             true,
         );
     }
-    fn ping(&mut self, _: &mut Ops) {
+    fn ping(&mut self, _: &mut SessionOps) {
         self.log.push("ping".into());
     }
-    fn ping_ack(&mut self, _: &mut Ops) {
+    fn ping_ack(&mut self, _: &mut SessionOps) {
         self.log.push("ping ack".into());
     }
-    fn body(&mut self, ops: &mut Ops, key: usize, sink: &mut Sink) -> Body {
+    fn body(&mut self, ops: &mut SessionOps, key: usize, sink: &mut Sink) -> Body {
         if self.later {
             return Body::Later;
         }
