@@ -42,6 +42,7 @@ def _layer_violations(path: Path, code: str) -> list[str]:
     allowed = {directory}.union(*_TRANSPORT_LAYERS[level + 1 :])
     found = [match[0] for match in re.finditer(r"\btransport(?:::(\w*)| as )", code) if match[1] not in allowed]
     depth = len(path.parts) - (2 if path.name == "mod.rs" else 1)
+    found += re.findall(r"\buse [^;]*[{,]\s*super::", code)
     for nesting, part in enumerate(code.split("mod tests {", 1)):
         found += [chain for chain in re.findall(r"\b(?:super::)+", part) if chain.count("super") > depth + nesting]
     return found
@@ -62,6 +63,7 @@ def test_a_directory_of_the_transport_uses_only_the_layers_below_it() -> None:
         ("net/socket.rs", "let prefix = crate::transport::protocol::grpc::prefix(0);", False),
         ("net/socket.rs", "use crate::transport::{net::tls, reactor};", False),
         ("net/socket.rs", "use super::super::reactor;", False),
+        ("net/socket.rs", "use super::{stream, super::reactor::driver};", False),
         ("net/mod.rs", "use super::reactor;", False),
         ("net/tls/trust.rs", "use super::super::stream;", True),
         ("net/socket.rs", "mod tests { use super::super::stream; }", True),
