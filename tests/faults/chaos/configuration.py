@@ -86,13 +86,17 @@ class Epoch:
     def election_seconds(self) -> int:
         return 5 if self.round_trip_ms else 1
 
+    @property
+    def newest_disk_wait_seconds(self) -> int:
+        return 10 if self.default_waits else 3
+
     def flags(self) -> list[str]:
         """Returns the flags that all members share."""
         timeouts = [
             f"--election-timeout={1000 * self.election_seconds}",
             f"--heartbeat-interval={100 * self.election_seconds}",
         ]
-        waits = [] if self.default_waits else ["--newest-disk-patience=3s"]
+        waits = [] if self.default_waits else [f"--newest-disk-patience={self.newest_disk_wait_seconds}s"]
         return ["--bcrypt-cost=4", f"--quota-backend-bytes={self.database_quota_mib << 20}", *timeouts, *waits]
 
     def features(self) -> dict[str, bool]:

@@ -3,6 +3,9 @@
 Most long pauses only mean that the faults have left no majority. A member is *healthy* if its process listens, is not
 suspended, and has no fault of its storage. A majority is healthy if its members are, and no link between them has a
 fault. Nothing that a member reports about itself counts, so a member that hangs is healthy.
+
+A restarted member deliberately waits for a quorum of the other members (M5). It is healthy only once those are healthy
+and connected to it, or once `--newest-disk-patience` has elapsed.
 """
 
 from __future__ import annotations
@@ -38,6 +41,8 @@ class HealthyMajorities:
         self._cluster, self._injector = cluster, injector
         self._listening: dict[int, object] = {}
         """The latest process of each member that has accepted a connection."""
+        self._waits_until: dict[int, float] = {}
+        """The end of the wait of each restarted member that has not reached enough others yet."""
         self._since: dict[Majority, float] = {}
         self._intervals: list[Interval] = []
         """Each interval in which one majority was healthy without interruption."""
@@ -49,7 +54,8 @@ class HealthyMajorities:
 
         def sample() -> None:
             while not done.is_set():
-                self.record(self._find(), time.monotonic())
+                now = time.monotonic()
+                self.record(self._find(now), now)
                 done.wait(SAMPLE_SECONDS)
             self.record(set(), time.monotonic())
 
@@ -70,13 +76,22 @@ class HealthyMajorities:
         overlaps = [(max(start, since), min(end, until)) for start, end in gaps for since, until in self._intervals]
         return max([(0.0, 0.0), *overlaps], key=lambda overlap: overlap[1] - overlap[0])
 
-    def _find(self) -> set[Majority]:
+    def _find(self, now: float) -> set[Majority]:
         members = list(self._cluster.members)
         faulty = {name for fault in list(self._injector.injected_faults) if not fault.ended for name in fault.members}
-        healthy = [member.number for member in members if self._listens(member) and member.name not in faulty]
+        working = [member.number for member in members if self._listens(member, now) and member.name not in faulty]
+        healthy = [number for number in working if not self._waits_for_others(number, working, now)]
         return connected_majorities(len(members), healthy, self._injector.has_link_fault)
 
-    def _listens(self, member: ChaosMember) -> bool:
+    def _waits_for_others(self, number: int, working: Collection[int], now: float) -> bool:
+        has_fault = self._injector.has_link_fault
+        reached = [one for one in working if one != number and not any(map(has_fault, permutations((number, one))))]
+        size = len(self._cluster.members)
+        if len(reached) >= min(size // 2 + 1, size - 1):
+            self._waits_until.pop(number, None)
+        return now < self._waits_until.get(number, now)
+
+    def _listens(self, member: ChaosMember, now: float) -> bool:
         """Excludes the time in which a new process imports its modules, which depends on the machine's load."""
         process = member.process
         if not member.running or member.stopped:
@@ -87,4 +102,5 @@ class HealthyMajorities:
             except OSError:
                 return False
             self._listening[member.number] = process
+            self._waits_until[member.number] = now + self._cluster.epoch.newest_disk_wait_seconds
         return True

@@ -37,6 +37,22 @@ def test_a_pause_counts_only_while_the_same_majority_is_healthy() -> None:
     assert majorities.longest_pause([(6, 19)]) == (0, 0)
 
 
+def test_a_restarted_member_is_not_healthy_while_it_waits_for_a_missing_member(monkeypatch) -> None:
+    monkeypatch.setattr("socket.create_connection", Mock())
+    first, _, third = members = [Mock(number=number, running=True, stopped=False) for number in (1, 2, 3)]
+    injector = Mock(injected_faults=[], has_link_fault=lambda _: False)
+    majorities = HealthyMajorities(Mock(members=members, epoch=Epoch(default_waits=True)), injector)
+    assert len(majorities._find(0)) == 3
+    third.running = False
+    assert majorities._find(1) == {(1, 2)}
+    first.process = Mock()
+    assert [majorities._find(now) for now in (2, 11.9, 12)] == [set(), set(), {(1, 2)}]
+    first.process = Mock()
+    assert majorities._find(13) == set()
+    third.running = True
+    assert len(majorities._find(14)) == 3
+
+
 @pytest.mark.long
 def test_a_hang_is_reported_instead_of_a_longer_pause_without_a_majority() -> None:
     hang_seconds = 2.0
