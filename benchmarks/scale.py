@@ -80,6 +80,7 @@ COSTS = {
     "compaction-p99": Cost("p99 of writes during the compaction", "ms"),
     "restore": Cost("restore", "s", 4.0),
     "restored-start": Cost("first start after the restore", "s", None),
+    "restored-total": Cost("restore and first start", "s", None),
 }
 
 

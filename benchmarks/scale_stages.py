@@ -299,7 +299,7 @@ class ScaleRun:
         with cluster:
             figures["restored-start"] = time.monotonic() - began
             self._verify(cluster.members[0])
-        self._record(figures)
+        self._record(figures | {"restored-total": figures["restore"] + figures["restored-start"]})
 
 
 def _followers(cluster: Cluster) -> list[NodeProcess]:
