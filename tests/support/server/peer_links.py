@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from raftkv_node import _engine
 from raftkv_node.server.metrics.counters import Metrics
-from raftkv_node.server.peers.frames import FrameKind, members_frame
+from raftkv_node.server.peers.frames import FrameKind, members_body
 from raftkv_node.server.peers.generations import GenerationReport
 from raftkv_node.server.peers.hello import Hello, HelloKind
 from raftkv_node.server.peers.links import Peers, PeerTls
@@ -88,8 +88,8 @@ class Host:
         GenerationReport.decode(data)
         self.told_by = by
 
-    def members_frame(self) -> bytes | None:
-        return members_frame(0xC1, b"configuration")
+    def members_body(self) -> bytes | None:
+        return members_body(0xC1, b"configuration")
 
 
 class Fixture:

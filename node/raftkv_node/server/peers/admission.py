@@ -26,7 +26,7 @@ from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import bindings, settings
-from raftkv_node.server.peers.frames import members_frame
+from raftkv_node.server.peers.frames import members_body
 from raftkv_node.server.peers.generations import GenerationReport, Jobs, PeerGenerations
 from raftkv_node.server.peers.hello import (
     BOOTSTRAPPED,
@@ -331,11 +331,11 @@ class Admission:
         if REMOVED in reason:
             self._host.was_removed()
 
-    def members_frame(self) -> bytes | None:
+    def members_body(self) -> bytes | None:
         """Returns the cluster ID and configuration for a node that asks for its own ID, or None if there is none
         yet."""
         configuration = self._raft.committed_configuration[1]
-        return members_frame(self._identity.cluster_id, configuration.encode()) if configuration.members else None
+        return members_body(self._identity.cluster_id, configuration.encode()) if configuration.members else None
 
     # -- log generations (generations.py, vote_gate.py) ----------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""Encodes and decodes the frames that members exchange.
+"""Defines the frames that members exchange, and encodes and decodes those that have several fields.
 
 A frame consists of a kind (one byte) and a body:
 
@@ -123,7 +123,7 @@ def take_messages(frame: bytes, sender: int, messages: list[Message]) -> None:
         messages.append(message)
 
 
-def members_frame(cluster_id: int, configuration: bytes) -> bytes:
+def members_body(cluster_id: int, configuration: bytes) -> bytes:
     """Encodes the body of a MEMBERS frame."""
     return _CLUSTER.pack(cluster_id) + configuration
 

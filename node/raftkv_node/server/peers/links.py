@@ -149,7 +149,7 @@ class Handshake(Protocol):
     def handle_generations(self, by: int, data: bytes) -> None:
         """Processes the log generations that the member `by` has stored. Raises :class:`HelloError` if malformed."""
 
-    def members_frame(self) -> bytes | None:
+    def members_body(self) -> bytes | None:
         """Returns the cluster ID and configuration for a node that asks for its own ID, or None if not known yet."""
 
 
@@ -467,7 +467,7 @@ class Peers:
             if hello.from_id:  # A challenge requires no configuration, so repair mode answers it too.
                 self._transport.peer_accept(connection, self._handshake.hello(0).encode())
                 return
-            frame = self._handshake.members_frame()
+            frame = self._handshake.members_body()
             if frame is None:
                 self._refuse(connection, "this member has no configuration yet", address)
                 return

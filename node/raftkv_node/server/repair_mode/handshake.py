@@ -90,5 +90,5 @@ class RepairHandshake:
     def handle_generations(self, by: int, data: bytes) -> None:
         """Ignores the report. The member checks its own generation when it starts after the repair."""
 
-    def members_frame(self) -> None:
+    def members_body(self) -> None:
         return None

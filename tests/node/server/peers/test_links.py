@@ -14,7 +14,7 @@ from raftkv_node.raft import Entry, EntryBlock, Message, MessageType, encode_mes
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.peers.discovery import Discovery
-from raftkv_node.server.peers.frames import FrameKind, members_frame
+from raftkv_node.server.peers.frames import FrameKind, members_body
 from raftkv_node.server.peers.generations import GenerationReport
 from raftkv_node.server.peers.hello import BOOTSTRAPPED, OLDER_DISK, RUNS_TWICE, Hello, HelloDeferred, HelloKind
 from raftkv_node.server.peers.links import MAX_HELD_BYTES, REFUSED_PAUSE_SECONDS
@@ -215,7 +215,7 @@ def test_a_link_that_reaches_another_cluster_is_closed(fixture: Fixture, sender:
 
 
 def test_m5_only_a_challenge_is_answered_without_a_configuration(fixture: Fixture) -> None:
-    fixture.host.members_frame = lambda: None
+    fixture.host.members_body = lambda: None
     for sender in (0, OTHER):
         asking = replace(hello(sender), kind=HelloKind.ASKING)
         fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND + sender, asking.encode(), "address"))
@@ -338,7 +338,7 @@ def test_a_joining_member_receives_the_member_list(fixture: Fixture) -> None:
     asking = replace(hello(0), kind=HelloKind.ASKING, cluster_id=0, to_id=0)
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, asking.encode(), "address"))
     assert fixture.transport.accepted == [INBOUND]
-    assert fixture.transport.sent == [(INBOUND, bytes((FrameKind.MEMBERS,)) + members_frame(0xC1, b"configuration"))]
+    assert fixture.transport.sent == [(INBOUND, bytes((FrameKind.MEMBERS,)) + members_body(0xC1, b"configuration"))]
 
 
 def test_a_joining_member_finds_its_id_by_its_peer_url() -> None:
@@ -357,12 +357,12 @@ def test_a_joining_member_finds_its_id_by_its_peer_url() -> None:
     (link,) = transport.links
     only = initial_cluster_of([("n1", ("http://a:1",))], "t")
     kind = bytes((FrameKind.MEMBERS,))
-    assert discovery.receive([(link, [kind + members_frame(0xC1, only.configuration.encode())])]) is None
+    assert discovery.receive([(link, [kind + members_body(0xC1, only.configuration.encode())])]) is None
     assert "member add first" in log.getvalue()
     discovery.tick(5.0)
     (link,) = transport.links
     both = initial_cluster_of([("n1", ("http://a:1",)), ("n2", ("http://b:2",))], "t")
-    found = discovery.receive([(link, [kind + members_frame(0xC1, both.configuration.encode())])])
+    found = discovery.receive([(link, [kind + members_body(0xC1, both.configuration.encode())])])
     assert found is not None
     assert (found.cluster_id, found.member_id) == (0xC1, both.ids["n2"])
     assert [one.member_id for one in found.peers] == [both.ids["n1"]]
