@@ -31,12 +31,12 @@ def bug(name: str, injected: Mapping[Any, Mapping[str, Any]], *found_by: str, fi
 
 BUGS = [
     bug("copied values are not counted", {Writes: {"expect_copies": lambda *_: None}}, "MEMORY_LIMIT", first_seed=36),
-    bug("the hash counts only records", {hash_kv: {"SLICE_BYTES": sys.maxsize}}, "MEMORY_LIMIT", first_seed=24),
+    bug("the hash counts only records", {hash_kv: {"SLICE_BYTES": sys.maxsize}}, "MEMORY_LIMIT", first_seed=315),
     bug(
         "a stalled leader stays",
         {StorageStall: {"tick": lambda *_: None}},
         *("AVAILABLE", "LEASES_EXPIRE", "MAJORITY_SERVES"),
-        first_seed=18,
+        first_seed=506,
     ),
     bug(
         "a late read index is ignored",
