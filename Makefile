@@ -435,12 +435,17 @@ bench-scale: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.scale $(if $(GIGABYTES),--gigabytes $(GIGABYTES)) $(if $(MEMBERS),--members $(MEMBERS)) \
 	  $(if $(MEMORY_LIMIT),--memory-limit $(MEMORY_LIMIT)) $(if $(NO_BACKUP),--no-backup) $(if $(ONLY),--only $(ONLY))
 
+## Run Kubernetes on etcd and on RaftKV while the data volumes stall. Run it as root.
+## ETCD=BINARY
+bench-stall: compiled
+	TEST_COMPILED=all $(WITH_COMPILED) $(BIN)/python -m pytest -q --capture=no tests/interop/control_plane/disk_stall_scenarios.py
+
 ## Find the number of Kubernetes nodes that a cluster sustains through two compactions.
 ## STORE=adr|disk|etcd MEMBERS=3 P999=10ms ETCD=BINARY
 bench-nodes: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.max_nodes $(or $(STORE),adr) $(if $(MEMBERS),--members $(MEMBERS)) $(if $(P999),--p999 $(P999))
 
-## Measure RaftKV with and without a log buffer, and draw docs/images/log-buffer.svg. This takes about six minutes.
+## Measure RaftKV with and without a log buffer, and draw docs/images/log-buffer.svg. This takes about four minutes.
 ## ROUNDS=N. ETCD=BINARY adds etcd.
 bench-plots: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.plots $(if $(ROUNDS),--rounds $(ROUNDS))

@@ -1,6 +1,6 @@
 """Draws the README's figure: RaftKV with and without a log buffer, by flush time and through a stall.
 
-    make bench-plots                          measures (about six minutes) and draws docs/images/log-buffer.svg
+    make bench-plots                          measures (about four minutes) and draws docs/images/log-buffer.svg
     python -m benchmarks.plots --draw FILE    redraws from saved measurements
 
 The measuring code is that of `raftkv bench log-buffer`. The first point is the plain disk. For the others, a FUSE file

@@ -180,7 +180,9 @@ def _device_written_bytes(directory: Path) -> int:
     return int(counters.read_text().split()[6]) * 512
 
 
-def steady_puts(per_second: int) -> Callable[[Cluster, Wanted], Figures]:
+def steady_puts(
+    per_second: int, *, value_bytes: int = VALUE_BYTES, in_flight: int = 12
+) -> Callable[[Cluster, Wanted], Figures]:
     """Returns a stage that measures the device's writes per put at a constant rate. It requires an idle device."""
 
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
@@ -189,7 +191,8 @@ def steady_puts(per_second: int) -> Callable[[Cluster, Wanted], Figures]:
         time.sleep(_DEFERRED_COMMIT_SECONDS * wanted.scale)
         _wait_for_commits(cluster, wanted)
         before = _device_written_bytes(directory)
-        puts = session.load(workloads.put(), 12, per_second * _STEADY_SECONDS, seed=82, rate=float(per_second)).ok
+        calls, rate = per_second * _STEADY_SECONDS, float(per_second)
+        puts = session.load(workloads.put(), in_flight, calls, seed=82, rate=rate, value_bytes=value_bytes).ok
         _wait_for_commits(cluster, wanted)
         return {"written": (_device_written_bytes(directory) - before) / puts}
 

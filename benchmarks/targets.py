@@ -19,6 +19,7 @@ from benchmarks.large_database_targets import LARGE_COLUMNS, LARGE_ROWS, LARGE_S
 from benchmarks.media_targets import MEDIA_COLUMNS, MEDIA_ROWS, MEDIA_STAGES
 from benchmarks.request_targets import GO_ROWS, GO_STAGES, ORDINARY_ROWS, REQUEST_COLUMNS, REQUEST_ROWS, REQUEST_STAGES
 from benchmarks.restarts.targets import RESTART_GROUPS, RESTART_STAGES
+from benchmarks.sizing_targets import SIZING_GROUPS, SIZING_STAGES
 from benchmarks.store_targets import STORE_GROUPS, STORE_STAGES
 from benchmarks.target_types import WITHOUT_LOG_BUFFERS, Column, Row, Stage
 from benchmarks.target_types import plain as _plain
@@ -110,9 +111,10 @@ STAGES: dict[str, Stage] = {
     **FAIRNESS_STAGES,
     **STORE_STAGES,
     **RESTART_STAGES,
+    **SIZING_STAGES,
 }
 
-FEATURE_GROUPS = BACKUP_GROUPS | FAIRNESS_GROUPS | STORE_GROUPS | RESTART_GROUPS
+FEATURE_GROUPS = BACKUP_GROUPS | FAIRNESS_GROUPS | STORE_GROUPS | RESTART_GROUPS | SIZING_GROUPS
 """The groups of rows that each measure one feature."""
 
 

@@ -1,0 +1,85 @@
+"""The figures behind the rules for memory and disk throughput in docs/planning.md: `make bench ROWS=sizing`."""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+from raftkv_node.bench import workloads
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from benchmarks.clusters import Cluster
+from benchmarks.load_generator import PREFIX, run_plan
+from benchmarks.request_stages import steady_puts
+from benchmarks.stages import Figures, Session, Wanted, record_idle_cpus
+from benchmarks.target_types import Row, Stage, StageRows, plain
+from tests.support.machine import memory_bytes
+
+_MILLION = 1_000_000
+_KEY_BYTES = 32
+_VALUE_BYTES = 100
+_OLDER_MILLIONS = 3
+_SAMPLE_SECONDS = 0.01
+_TIMEOUT_SECONDS = 120.0
+
+
+def _anonymous_bytes(cluster: Cluster) -> int:
+    return memory_bytes(cluster.members[0].pid, "RssAnon")
+
+
+def _deletion_bytes_per_key(cluster: Cluster) -> float:
+    """Deletes a quarter of the keys in one request, and returns the peak growth of the memory per deleted key."""
+    request = rpc_pb2.DeleteRangeRequest(key=PREFIX, range_end=PREFIX + b"4")
+    before = peak = _anonymous_bytes(cluster)
+    with cluster.target().channel() as channel, ThreadPoolExecutor(1) as pool:
+        deletion = pool.submit(rpc_pb2_grpc.KVStub(channel).DeleteRange, request, _TIMEOUT_SECONDS)
+        while not deletion.done():
+            peak = max(peak, _anonymous_bytes(cluster))
+            time.sleep(_SAMPLE_SECONDS)
+        deleted: int = deletion.result().deleted
+    return (peak - before) / deleted
+
+
+def _index_memory(cluster: Cluster, wanted: Wanted) -> Figures:
+    """Measures a member's memory at the end of each load. The first million keys also fill the caches."""
+    record_idle_cpus(cluster)
+    session, million = Session(cluster, wanted), wanted.calls(_MILLION)
+    put = partial(
+        run_plan, session.target, workloads.put(), in_flight=1000, key_bytes=_KEY_BYTES, value_bytes=_VALUE_BYTES
+    )
+    put(requests=million, existing_keys=0, new_per_mille=1000)
+    first = _anonymous_bytes(cluster)
+    put(requests=million, existing_keys=million, new_per_mille=1000)
+    second = _anonymous_bytes(cluster)
+    put(requests=_OLDER_MILLIONS * million, existing_keys=2 * million)
+    total = _anonymous_bytes(cluster)
+    session.settle()
+    return {
+        "base": first - (second - first),
+        "keys": second - first,
+        "versions": (total - second) / _OLDER_MILLIONS,
+        "total": total,
+        "deletion": _deletion_bytes_per_key(cluster),
+    }
+
+
+SIZING_STAGES: dict[str, Stage] = {
+    "index": plain(_index_memory),
+    "throughput": plain(steady_puts(3000, value_bytes=1000, in_flight=100)),
+}
+
+_index = StageRows("index", "disk-1")
+
+SIZING_GROUPS: dict[str, list[Row]] = {
+    "sizing": [
+        _index("total", "anonymous memory with two million keys of 32 bytes and three million older versions", "MB"),
+        _index("keys", "the same: per million keys", "MB"),
+        _index("versions", "the same: per million older versions", "MB"),
+        _index("base", "the same: the rest, including the caches", "MB"),
+        _index("deletion", "the same: growth per key during a range deletion", "B"),
+        StageRows("throughput", "adr-1", "disk-1")(
+            "written", "3,000 puts/s of 1 KB: bytes written to the device per put, disk mode beside a log buffer", "B"
+        ),
+    ]
+}
