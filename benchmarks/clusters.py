@@ -154,6 +154,11 @@ class Cluster(processes.Cluster):
         """Returns the target for the load generator."""
         return self.target_of(*([self.leader()] if leader_only else self.members))
 
+    def followers(self) -> list[NodeProcess]:
+        """Returns the followers, or the leader if it is the only member."""
+        leader = self.leader()
+        return [member for member in self.members if member is not leader] or [leader]
+
     def target_of(self, *members: NodeProcess) -> Target:
         """Returns a target that has only these members."""
         endpoints = tuple(Endpoint("127.0.0.1", member.client_port) for member in members)

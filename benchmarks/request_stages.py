@@ -86,6 +86,8 @@ class NativeLoad:
     """The number of puts of existing keys after the revision that `plan` receives."""
     auth: bool = False
     """Whether a user with a token and a permission for the prefix sends the requests."""
+    followers_only: bool = False
+    """Whether the leader receives no requests. A lone member still receives them."""
 
     def __call__(self, cluster: Cluster, wanted: Wanted) -> Figures:
         session = Session(cluster, wanted)
@@ -96,7 +98,8 @@ class NativeLoad:
         if self.auth:
             enable_auth(session.target, {"client": Shape(PREFIX, KEY_BYTES, 0)})
             _wait_for_commits(cluster, wanted)
-        session.target = cluster.target().logged_in("client", PASSWORD) if self.auth else cluster.target()
+        target = cluster.target_of(*cluster.followers()) if self.followers_only else cluster.target()
+        session.target = target.logged_in("client", PASSWORD) if self.auth else target
         paced = {"rate": self.rate} if self.rate else {}
         with _cost(cluster, wanted, wanted.calls(self.requests)) as found:
             result = session.load(plan, self.in_flight, self.requests, seed=79, connections=self.connections, **paced)
@@ -218,13 +221,14 @@ def replay_with_previous(cluster: Cluster, wanted: Wanted) -> Figures:
     return found
 
 
-def time_to_live(cluster: Cluster, wanted: Wanted) -> Figures:
-    """Measures sequential LeaseTimeToLive calls to each member."""
+def time_to_live(cluster: Cluster, wanted: Wanted, *, followers_only: bool = False) -> Figures:
+    """Measures sequential LeaseTimeToLive calls to each member, or to each follower."""
     with cluster.target().channel() as channel:
         lease = rpc_pb2_grpc.LeaseStub(channel).LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=3600), _TIMEOUT_SECONDS)
     request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease.ID)
     plan = LoadPlan([Operation("time-to-live", "/etcdserverpb.Lease/LeaseTimeToLive", lambda _: request)])
-    return NativeLoad(lambda _: plan, 5_000, 3, 3, keys=100)(cluster, wanted)
+    clients = len(cluster.followers() if followers_only else cluster.members)
+    return NativeLoad(lambda _: plan, 5_000, clients, clients, keys=100, followers_only=followers_only)(cluster, wanted)
 
 
 def page_behind_deleted(cluster: Cluster, wanted: Wanted) -> Figures:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 from raftkv_node.bench import workloads
 
@@ -42,6 +43,7 @@ REQUEST_STAGES: dict[str, Stage] = {
     "ordinary-mix": plain(request_stages.ordinary_mix),
     "replay-prev-kv": plain(request_stages.replay_with_previous),
     "time-to-live": plain(request_stages.time_to_live),
+    "follower-ttl": plain(partial(request_stages.time_to_live, followers_only=True)),
     "new-watch": plain(request_stages.new_watch),
 }
 
@@ -102,6 +104,7 @@ ORDINARY_ROWS: list[Row] = [
     *_rows("ordinary-mix", "100 requests/s, 40% compare-and-puts of 1 KB, three watches", 0.7, "cpu", "-tls"),
     *_rows("replay-prev-kv", "replays of 2,000 events with prev_kv", 0.8, "cpu", "-tls"),
     *_rows("time-to-live", "LeaseTimeToLive, one in flight on each member", 1.2, "cpu", "-tls"),
+    *_rows("follower-ttl", "LeaseTimeToLive, one in flight on each follower", 1.2, "cpu", "-tls"),
 ]
 
 REQUEST_ROWS: list[Row] = [

@@ -245,7 +245,7 @@ class ScaleRun:
 
     def _restart(self, nodes: Nodes) -> None:
         """Kills a follower, or the only member, and measures the time from its start to a linearizable read."""
-        cluster, member, figures = nodes.cluster, _followers(nodes.cluster)[0], Figures()
+        cluster, member, figures = nodes.cluster, nodes.cluster.followers()[0], Figures()
 
         def restart() -> None:
             member.kill()
@@ -264,7 +264,7 @@ class ScaleRun:
     def _catch_up(self, nodes: Nodes) -> None:
         """Replaces a follower with an empty member, and measures the time from its start to a linearizable read."""
         # The other follower is restarted. A member that has just received a snapshot would have no log to replay.
-        cluster, member = nodes.cluster, _followers(nodes.cluster)[-1]
+        cluster, member = nodes.cluster, nodes.cluster.followers()[-1]
         member.kill()
         cluster.replace(member)
         seconds, p99 = self._during_writes(nodes, "catch-up", lambda: _start_and_wait(cluster, member))
@@ -300,12 +300,6 @@ class ScaleRun:
             figures["restored-start"] = time.monotonic() - began
             self._verify(cluster.members[0])
         self._record(figures | {"restored-total": figures["restore"] + figures["restored-start"]})
-
-
-def _followers(cluster: Cluster) -> list[NodeProcess]:
-    """Returns the followers, or the leader if it is the only member."""
-    leader = cluster.leader()
-    return [member for member in cluster.members if member is not leader] or [leader]
 
 
 def _start_and_wait(cluster: Cluster, member: NodeProcess) -> None:
