@@ -15,6 +15,7 @@ import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.raft import Configuration
 from raftkv_node.server.datadir.identity import Identity
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.member.removal import RETRY_SECONDS, Removal
 from raftkv_node.server.peers.hello import REMOVED
 from raftkv_node.server.repair_mode.handshake import RepairHandshake
@@ -172,3 +173,20 @@ def test_m4_a_member_in_repair_mode_records_its_removal(tmp_path: Path) -> None:
     handshake = RepairHandshake(tmp_path, Identity(bytes(16), cluster_id=1, member_id=2), Mock(), Configuration(), {})
     handshake.rejected(3, f"member 2 {REMOVED}")
     assert Identity.decode((tmp_path / "identity").read_bytes()).is_removed
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    ("last_index", "known_peers", "vote", "is_recorded"),
+    [
+        pytest.param(0, {2: 1}, 0, False, id="empty"),
+        pytest.param(5, {}, 0, False, id="restored"),
+        pytest.param(5, {2: 1}, 0, True, id="has met a peer"),
+        pytest.param(5, {}, 1, True, id="has voted"),
+    ],
+)
+def test_m4_only_a_member_that_has_taken_part_records_its_removal(last_index, known_peers, vote, is_recorded) -> None:
+    """A forgotten member of an earlier cluster with the same IDs can reject a new or restored member."""
+    member = Mock(raft=Mock(last_index=last_index, vote=vote), peer_generations=Mock(known=known_peers))
+    Member._record_removal(member, 0.0)
+    assert member._removal.save.called == is_recorded
