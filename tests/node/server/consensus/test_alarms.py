@@ -57,6 +57,10 @@ def alarm(at: NodeProcess, **fields: Any) -> list[tuple[int, int]]:
     return [(one.memberID, one.alarm) for one in call(at, "Maintenance", "Alarm", Alarm(**fields)).alarms]
 
 
+def in_use_bytes(at: NodeProcess) -> int:
+    return call(at, "Maintenance", "Status", rpc_pb2.StatusRequest()).dbSizeInUse
+
+
 def put(at: NodeProcess, key: bytes = b"k", value: bytes = b"v") -> Any:
     return call(at, "KV", "Put", rpc_pb2.PutRequest(key=key, value=value))
 
@@ -125,6 +129,8 @@ def test_an_automatic_nospace_alarm_survives_a_restart_and_clears_after_compacti
     wait_until("alarm after a restart", lambda: put(other) == NO_SPACE)
     deleted = call(other, "KV", "DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"0", range_end=b"\0"))
     call(other, "KV", "Compact", rpc_pb2.CompactionRequest(revision=deleted.header.revision, physical=True))
+    # The call waits only for the member that receives it, and each member checks a put against its own quota.
+    wait_until("the space on every member", lambda: all(in_use_bytes(one) < 2 * len(VALUE) for one in three.members))
     wait_until("room", lambda: alarm(other) == [])
     three.wait_healthy()
     assert all(succeeded(put(one, value=VALUE)) for one in three.members)
