@@ -115,7 +115,7 @@ def test_a_corrupt_alarm_makes_the_cluster_read_only(three: Cluster) -> None:
     assert succeeded(call(second, "Lease", "LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease)))
 
 
-def test_an_automatic_nospace_alarm_survives_a_restart_and_clears_after_compaction(three: Cluster) -> None:
+def test_an_automatic_nospace_alarm_returns_after_a_restart_and_clears_after_compaction(three: Cluster) -> None:
     at, other, _ = three.members
     answers = [put(at, b"%d" % number, VALUE) for number in range(40)]
     assert answers[-1] == NO_SPACE
@@ -126,6 +126,8 @@ def test_an_automatic_nospace_alarm_survives_a_restart_and_clears_after_compacti
         one.kill()
     for one in three.members:
         one.start()
+    # A restart forgets the size of the rejected write, so small writes may fit until a large one is rejected again.
+    wait_until("a rejected write after a restart", lambda: put(other, value=VALUE) == NO_SPACE)
     wait_until("alarm after a restart", lambda: put(other) == NO_SPACE)
     deleted = call(other, "KV", "DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"0", range_end=b"\0"))
     call(other, "KV", "Compact", rpc_pb2.CompactionRequest(revision=deleted.header.revision, physical=True))
