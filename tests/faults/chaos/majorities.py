@@ -18,6 +18,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import combinations, permutations
 
+from raftkv_node.server.peers.vote_gate import others_needed
+
 from tests.faults.chaos.faults import Injector
 from tests.faults.chaos.members import ChaosCluster, ChaosMember
 
@@ -86,8 +88,7 @@ class HealthyMajorities:
     def _waits_for_others(self, number: int, working: Collection[int], now: float) -> bool:
         has_fault = self._injector.has_link_fault
         reached = [one for one in working if one != number and not any(map(has_fault, permutations((number, one))))]
-        size = len(self._cluster.members)
-        if len(reached) >= min(size // 2 + 1, size - 1):
+        if len(reached) >= others_needed(number, [member.number for member in self._cluster.members]):
             self._waits_until.pop(number, None)
         return now < self._waits_until.get(number, now)
 
