@@ -12,7 +12,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from benchmarks.clusters import Cluster
 from benchmarks.load_generator import PREFIX, run_plan
 from benchmarks.request_stages import steady_puts
-from benchmarks.stages import Figures, Session, Wanted, record_idle_cpus
+from benchmarks.stages import Figures, Wanted, record_idle_cpus, wait_until_idle
 from benchmarks.target_types import Row, Stage, StageRows, plain
 from tests.support.machine import memory_bytes
 
@@ -44,9 +44,9 @@ def _deletion_bytes_per_key(cluster: Cluster) -> float:
 def _index_memory(cluster: Cluster, wanted: Wanted) -> Figures:
     """Measures a member's memory at the end of each load. The first million keys also fill the caches."""
     record_idle_cpus(cluster)
-    session, million = Session(cluster, wanted), wanted.calls(_MILLION)
+    million = wanted.calls(_MILLION)
     put = partial(
-        run_plan, session.target, workloads.put(), in_flight=1000, key_bytes=_KEY_BYTES, value_bytes=_VALUE_BYTES
+        run_plan, cluster.target(), workloads.put(), in_flight=1000, key_bytes=_KEY_BYTES, value_bytes=_VALUE_BYTES
     )
     put(requests=million, existing_keys=0, new_per_mille=1000)
     first = _anonymous_bytes(cluster)
@@ -54,7 +54,8 @@ def _index_memory(cluster: Cluster, wanted: Wanted) -> Figures:
     second = _anonymous_bytes(cluster)
     put(requests=_OLDER_MILLIONS * million, existing_keys=2 * million)
     total = _anonymous_bytes(cluster)
-    session.settle()
+    if not wait_until_idle(cluster):
+        wanted.notes.append("still busy when the deletion started")
     return {
         "base": first - (second - first),
         "keys": second - first,
