@@ -29,6 +29,7 @@ RELEASES = {
     "0.5.0": "34f302d",
     "0.6.0": "3a3d7ff",
     "0.7.0": "e3389ef",
+    "0.8.0": "e08b405",
 }
 """Maps versions to commits, oldest first. Add a release here once it is published."""
 PREVIOUS = list(RELEASES)[-1]
