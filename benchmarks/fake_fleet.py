@@ -31,7 +31,7 @@ from raftkv_playground.kubelet.node import PODS_PER_NODE, NodeAgent
 from raftkv_playground.kubelet.status import ContainerState, PodState, build_status, running
 from raftkv_playground.objects import Object, deleting, now, uid_of
 
-VERSION: Final = "0.8.0"
+VERSION: Final = "0.9.0"
 MAX_NODES: Final = AddressPool.RESERVED - 1
 # The generated registration carries no types.
 _REGISTER: Final[Any] = admin_pb2_grpc.add_AdminServicer_to_server

@@ -76,7 +76,7 @@ spec:
                   type: string
                   maxLength: 64
                   pattern: ^[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.-]+)?$
-                  default: 0.8.0
+                  default: 0.9.0
                 image:
                   description: Container image of the members.
                   type: object

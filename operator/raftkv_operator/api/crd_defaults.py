@@ -8,7 +8,7 @@ Generated from ``deploy/crd*.yaml`` by ``make generate``. Do not edit.
 from typing import Final
 
 # RaftKVCluster
-VERSION: Final = "0.8.0"
+VERSION: Final = "0.9.0"
 IMAGE_PULL_POLICY: Final = "IfNotPresent"
 PAUSED: Final = False
 CONSENSUS_MAX_VOTERS: Final = 5

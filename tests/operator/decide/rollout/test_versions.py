@@ -105,7 +105,7 @@ def test_an_upgrade_from_0_2_0_can_be_rolled_back_until_the_feature_level_is_rai
     assert (world.status["featureLevel"], world.status["oldestVersion"]) == (4, "0.5.0")
     world.apply(previous)
     run_passes(world, loop)
-    assert set(pods(world).values()) == {"0.8.0"}
+    assert set(pods(world).values()) == {"0.9.0"}
     assert_refused(world)
 
 
@@ -199,8 +199,8 @@ def test_a_too_old_version_is_rejected_without_changing_pods_or_blocking_scaling
     world.objects.pop((PODS.plural, f"{NAME}-2-0"))
     run_passes(world, loop, 80)
     assert world.status["readyReplicas"] == 5, "the rest of the spec is still applied"
-    assert set(pods(world).values()) == {"0.8.0"}
-    world.apply({**sample(5), "version": "0.8.0"})
+    assert set(pods(world).values()) == {"0.9.0"}
+    world.apply({**sample(5), "version": "0.9.0"})
     world.settle(loop)
     world.check_settled()
 
@@ -214,7 +214,7 @@ def test_a_too_old_version_set_during_hibernation_is_rejected() -> None:
     run_passes(world, loop)
     world.scale(3)
     run_passes(world, world.operator(), 60)
-    assert set(pods(world).values()) == {"0.8.0"}
+    assert set(pods(world).values()) == {"0.9.0"}
     assert_refused(world)
 
 
@@ -235,12 +235,12 @@ def test_a_version_too_old_for_the_retained_disks_is_rejected() -> None:
 def test_a_rejected_version_halts_the_rollout_in_progress() -> None:
     world = settled(3)
     loop = world.operator()
-    world.apply({**sample(3), "version": "0.9.0"})
-    while set(pods(world).values()) != {"0.8.0", "0.9.0"}:
+    world.apply({**sample(3), "version": "0.10.0"})
+    while set(pods(world).values()) != {"0.9.0", "0.10.0"}:
         world.step(loop)
     world.apply({**sample(3), "version": "0.1.0"})
     run_passes(world, loop)
-    assert sorted(pods(world).values()) == ["0.8.0", "0.8.0", "0.9.0"]
+    assert sorted(pods(world).values()) == ["0.9.0", "0.9.0", "0.10.0"]
     assert_refused(world)
 
 
@@ -265,24 +265,24 @@ def test_a_pre_release_version_is_rejected_only_if_older_than_the_running_versio
 def test_data_files_written_by_a_newer_release_stall_the_rollout_and_cause_no_member_replacement() -> None:
     world = settled(3)
     loop = world.operator()
-    world.apply({**sample(3), "version": "0.8.1"})
-    while version_of(world.pod_of(3)) != "0.8.1":
+    world.apply({**sample(3), "version": "0.9.1"})
+    while version_of(world.pod_of(3)) != "0.9.1":
         world.step(loop)
     claim = world.get(CLAIMS, f"data-{NAME}-3")
     assert claim is not None
-    words = "raftkv: manifest was written by release 0.9.0: start that one or newer"
+    words = "raftkv: manifest was written by release 0.10.0: start that one or newer"
     world.refusals[claim["metadata"]["uid"]] = (constants.EXIT_NEWER, words)
     for _ in range(60):
         world.step(loop)
         world.now += timedelta(minutes=5)
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 2, 3]
     assert not any("condemned" in m or "missingSince" in m for m in world.status["members"])
-    assert sorted(pods(world).values()) == ["0.8.0", "0.8.0"], "the other members keep running"
+    assert sorted(pods(world).values()) == ["0.9.0", "0.9.0"], "the other members keep running"
     assert world.condition("Stalled")["reason"] == "WrittenByNewerRelease"
     assert words in world.condition("Stalled")["message"]
     assert any(words in told for told in events(world, "WrittenByNewerRelease"))
     world.refusals.clear()
-    world.apply({**sample(3), "version": "0.9.0"})
+    world.apply({**sample(3), "version": "0.10.0"})
     world.settle(loop)
     world.check_settled()
 
@@ -296,7 +296,7 @@ def test_an_unsupported_rollback_started_by_operator_0_1_0_is_reverted() -> None
         world.step(first)
     run_passes(world, world.operator(), 60)
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 2, 3]
-    assert sorted(pods(world).values()) == ["0.5.0", "0.8.0", "0.8.0"], "the oldest startable version replaces it"
+    assert sorted(pods(world).values()) == ["0.5.0", "0.9.0", "0.9.0"], "the oldest startable version replaces it"
     assert world.status["readyReplicas"] == 3
     assert_refused(world)
 
