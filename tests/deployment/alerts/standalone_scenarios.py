@@ -21,7 +21,7 @@ from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel
 from tests.support.server.volumes import on_volumes
 from tests.support.store.divergence import diverge
 from tests.support.values import incompressible
-from tests.support.writer import Writer
+from tests.support.writer import Connect, Writer
 
 _STALLING = Path(__file__).parents[3] / "playground" / "raftkv_playground" / "page" / "stalling"
 _VALUE = incompressible(100_000)
@@ -51,11 +51,11 @@ def members(
         yield made
 
 
-def writing(endpoint: str, value: bytes = b"x") -> Writer:
+def writing(endpoint: str, value: bytes = b"x", connect: Connect = channel) -> Writer:
     """Returns a client that continuously overwrites one key and ignores errors."""
     entry = "k", value.decode("latin-1")
     return Writer(
-        endpoint, prefix="", threads=1, deadline_seconds=5, pause_seconds=0.01, connect=channel, entry=lambda _: entry
+        endpoint, prefix="", threads=1, deadline_seconds=5, pause_seconds=0.01, connect=connect, entry=lambda _: entry
     )
 
 

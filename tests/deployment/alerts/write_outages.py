@@ -15,7 +15,8 @@ from tests.deployment.alerts.dashboard_scenarios import monitored
 from tests.deployment.alerts.harness import Stage
 from tests.deployment.alerts.panels import Panels
 from tests.deployment.alerts.standalone_scenarios import Stallable, writing
-from tests.deployment.e2e.kube import CLIENT_PORT, Kubectl
+from tests.deployment.e2e.kube import Kubectl, service_address
+from tests.deployment.e2e.secure_clients import client_of
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.faults.chaos.links import NO_FAULT, Rule
 from tests.support.polling import wait_until
@@ -101,7 +102,7 @@ def sidecar_crashes(stage: Stage, kubectl: Kubectl) -> None:
         kubectl.run("patch", "statefulset", f"{trial.name}-1", "--type=json", "-p", patch)
         kubectl.run("delete", "pod", pod)
 
-    with writing(f"{kubectl.get('service', trial.name)['spec']['clusterIP']}:{CLIENT_PORT}") as writer:
+    with writing(service_address(kubectl, trial.name), connect=client_of(kubectl, trial.name)) as writer:
         _wait_for_health(panels, writer)
         with stage.expect_firing("a sidecar crashes in every pod", "RaftKVNoReadyMembers", cluster=trial.name):
             probe = {"tcpSocket": {"port": 15021}}

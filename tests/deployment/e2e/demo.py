@@ -1,10 +1,10 @@
 """An unattended demonstration of RaftKV in one scenario: ``make demo``.
 
-A playground starts, and a three-member cluster is applied with kubectl. A client continuously writes numbered keys
-through the Service. Meanwhile the cluster is scaled to five while its operator is killed, loses its leader's pod, is
-patched back to three, and has a member process killed. Afterwards, every member must have every acknowledged key, the
-members' hashes must agree, the commit-latency histogram must have grown, and deleting the cluster must leave nothing
-behind. The exit code reports the result.
+A playground starts, and a three-member cluster is applied with kubectl. A client logs in with the cluster's Secret, and
+continuously writes numbered keys through the Service. Meanwhile the cluster is scaled to five while its operator is
+killed, loses its leader's pod, is patched back to three, and has a member process killed. Afterwards, every member must
+have every acknowledged key, the members' hashes must agree, the commit-latency histogram must have grown, and deleting
+the cluster must leave nothing behind. The exit code reports the result.
 """
 
 from __future__ import annotations
@@ -22,7 +22,6 @@ from pathlib import Path
 
 from tests.deployment.e2e.host_control import own_namespace
 from tests.deployment.e2e.kube import (
-    CLIENT_PORT,
     METRICS_PORT,
     NAME,
     SAMPLE,
@@ -33,9 +32,11 @@ from tests.deployment.e2e.kube import (
     member_pods,
     playground,
     processes,
+    service_address,
     settled,
     wait_until,
 )
+from tests.deployment.e2e.secure_clients import client_of
 from tests.deployment.e2e.write_checks import check_writes
 from tests.support.writer import Writer
 from tools import EXIT_UNAVAILABLE, PackageUnavailable
@@ -152,14 +153,13 @@ def scenario(kubectl: Kubectl, state: Path) -> None:
     kubectl.run("wait", "--for=condition=Available", f"rkv/{NAME}", f"--timeout={int(START_SECONDS)}s")
     took = wait_until("three ready members", lambda: settled(kubectl, 3), _STEP_SECONDS)
     print_progress(f"three members (ready {took:.1f} s after Available)")
-    service = kubectl.get("service", NAME)["spec"]
-    address = f"{service['clusterIP']}:{CLIENT_PORT}"
+    address = service_address(kubectl)
     before = commits(kubectl)
-    writer = Writer(address)
+    writer = Writer(address, connect=client_of(kubectl, NAME))
     writer.start()
     try:
         wait_until("first acknowledged writes", lambda: writer.count() > 100, 60)
-        print_progress(f"writing through the Service at {address}")
+        print_progress(f"writing through the Service at {address}, over TLS and as the user app")
         scale_out_while_the_operator_dies(kubectl)
         lose_the_leaders_pod(kubectl)
         scale_in(kubectl)
@@ -173,7 +173,7 @@ def scenario(kubectl: Kubectl, state: Path) -> None:
     print_progress(f"longest gap between acknowledgements: {gap:.2f} s")
     for text, count in sorted(history.errors.items()):
         print_progress(f"    {count} x {text}")
-    members = check_writes(member_pods(kubectl), history)
+    members = check_writes(kubectl, NAME, history)
     print_progress(
         f"all {len(history.acknowledged)} acknowledged keys are on each of {', '.join(members)}; HashKV agrees"
     )

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
-import grpc
-
-from tests.deployment.e2e.kube import CLIENT_PORT, Kubectl, member_pods, wait_until
+from tests.deployment.e2e.kube import Kubectl, service_address, wait_until
+from tests.deployment.e2e.secure_clients import client_of
 from tests.deployment.e2e.write_checks import LostWritesError, check_writes
-from tests.support.writer import Writer, insecure_channel
+from tests.support.writer import Connect, Writer
 
 SERVING_TIMEOUT_SECONDS = 480.0
 """A timeout that only detects hangs, even with many members on two CPUs."""
@@ -43,17 +42,17 @@ def under_load(
     threads: int = 2,
     pause_seconds: float = 0.05,
     prefix: str = "/numbered/",
-    connect: Callable[[str], grpc.Channel] = insecure_channel,
+    connect: Connect | None = None,
 ) -> Iterator[Load]:
     """Writes through the cluster's Service while the block runs.
 
     Afterwards, the cluster must be serving, and every member must have every acknowledged write.
 
-    Consecutive loads on one cluster each need their own ``prefix``. ``connect`` creates a channel to an address. The
-    default does not work for clusters with TLS or authentication.
+    Consecutive loads on one cluster each need their own ``prefix``. If ``connect`` is unset, the client writes as
+    the default user ``app``. Otherwise ``connect`` also runs the final check, which requires root's permissions.
     """
-    service = kubectl.get("service", name)["spec"]["clusterIP"]
-    writer = Writer(f"{service}:{CLIENT_PORT}", prefix, threads, pause_seconds=pause_seconds, connect=connect)
+    client = connect or client_of(kubectl, name)
+    writer = Writer(service_address(kubectl, name), prefix, threads, pause_seconds=pause_seconds, connect=client)
     load = Load(name, writer)
     lost: int | None = None
     writer.start()
@@ -63,7 +62,7 @@ def under_load(
         load.wait_for_writes()
         history = writer.stop()
         try:
-            check_writes(member_pods(kubectl, name), history, connect)
+            check_writes(kubectl, name, history, connect)
             lost = 0
         except LostWritesError as error:
             lost = error.lost

@@ -6,7 +6,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from tests.deployment.e2e.kube import CLIENT_PORT, START_SECONDS, Kubectl, member_pods, settled, wait_until
+from tests.deployment.e2e.kube import (
+    START_SECONDS,
+    Kubectl,
+    service_address,
+    settled,
+    wait_until,
+)
+from tests.deployment.e2e.secure_clients import client_of
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.deployment.e2e.write_checks import check_writes
 from tests.support.writer import History, Writer
@@ -45,8 +52,8 @@ def save(kubectl: Kubectl, cluster: str) -> tuple[str, int]:
 @contextmanager
 def writing(trial: Trial, prefix: str = "/numbered/") -> Iterator[Writer]:
     """Runs a client that writes through the Service from before the block until after it."""
-    service = trial.kubectl.get("service", trial.name)["spec"]["clusterIP"]
-    writer = Writer(f"{service}:{CLIENT_PORT}", prefix, threads=2, pause_seconds=0.05)
+    address, connect = service_address(trial.kubectl, trial.name), client_of(trial.kubectl, trial.name)
+    writer = Writer(address, prefix, threads=2, pause_seconds=0.05, connect=connect)
     writer.start()
     try:
         wait_for_more_writes(writer)
@@ -80,7 +87,7 @@ def check_kept(trial: Trial, history: History, old: str, revision: int) -> None:
     kept = {**history.of_cluster(old, revision), **history.of_cluster(new)}
     assert history.of_cluster(old, revision) and history.of_cluster(new)
     assert len(history.of_cluster(old)) > len(history.of_cluster(old, revision)), "no write followed the backup"
-    check_writes(member_pods(trial.kubectl, trial.name), History(kept, history.maybe, prefix=history.prefix))
+    check_writes(trial.kubectl, trial.name, History(kept, history.maybe, prefix=history.prefix))
 
 
 def check_saved(trial: Trial, old: str, *histories: History) -> None:
@@ -93,6 +100,6 @@ def check_saved(trial: Trial, old: str, *histories: History) -> None:
     try:
         for one in histories:
             history = History(one.of_cluster(old), one.maybe, prefix=one.prefix)
-            check_writes(member_pods(trial.kubectl, saved.name), history)
+            check_writes(trial.kubectl, saved.name, history)
     finally:
         saved.remove()

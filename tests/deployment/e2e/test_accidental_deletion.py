@@ -11,7 +11,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.deployment.cluster.shell import shell
 from tests.deployment.e2e.host_control import own_namespace, require_disposable_cluster
 from tests.deployment.e2e.kube import CLIENT_PORT, member_pods
-from tests.deployment.e2e.secure_clients import client_of, tls_client
+from tests.deployment.e2e.secure_clients import tls_client
 from tests.deployment.e2e.trials import Trial
 from tests.deployment.e2e.write_checks import check_writes
 from tests.support import procedures
@@ -21,9 +21,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
 def test_orphaned_members_keep_serving_and_are_adopted_without_a_restart(kubectl, new_cluster):
-    trial = new_cluster("orphaned", tls={}, auth={})
+    trial = new_cluster("orphaned")
     trial.create()
-    with trial.under_more_writes(connect=client_of(kubectl, trial.name)):
+    with trial.under_more_writes():
         pods = trial.pods()
         kubectl.run("delete", "rkv", trial.name, "--cascade=orphan", "--timeout=120s")
         trial.wait_for_writes()
@@ -44,9 +44,9 @@ def test_the_procedure_recovers_a_deleted_namespace_with_undrained_log_buffers(k
             place = f"kubectl --kubeconfig={inside.kubeconfig} --namespace={inside.namespace} "
             return shell(command, {"kubectl ": place, **(placeholders or {})})
 
-        trial = Trial(inside, "demo", storage={}, tls={}, auth={})
+        trial = Trial(inside, "demo", storage={})
         trial.create()
-        with trial.under_more_writes(connect=client_of(inside, "demo")) as load:
+        with trial.under_more_writes() as load:
             run(retain)
         cluster_id, claims = trial.status()["clusterID"], inside.get("pvc")["items"]
         _delete_namespace_without_draining(trial)
@@ -66,7 +66,7 @@ def test_the_procedure_recovers_a_deleted_namespace_with_undrained_log_buffers(k
 
         members = member_pods(inside, "demo")
         assert sorted(members) == ["demo-1-0", "demo-2-0", "demo-3-0"]
-        check_writes(members, load.writer.stop(), client_of(inside, "demo"))
+        check_writes(inside, "demo", load.writer.stop())
         for connect in (insecure_channel, tls_client(inside, "demo", anonymous=True)):
             with connect(f"{members['demo-1-0']}:{CLIENT_PORT}") as channel, pytest.raises(grpc.RpcError):
                 rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"/"), timeout=10)

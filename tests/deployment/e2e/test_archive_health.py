@@ -20,7 +20,7 @@ def _resource(kind, name, **spec):
 def test_a_backup_schedule_reports_restore_drills_and_archiving_progress(kubectl, new_cluster):
     claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
     kubectl.apply({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": _CLAIM}, "spec": claim})
-    trial = new_cluster("drilled", replicas=1, logBuffer=DISK, auth={})
+    trial = new_cluster("drilled", replicas=1, logBuffer=DISK)
     trial.create()
 
     def condition(name, kind):

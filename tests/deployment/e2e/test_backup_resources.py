@@ -19,8 +19,9 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.deployment.e2e.host_control import FOREIGN
 from tests.deployment.e2e.kube import CLIENT_PORT, NAME, Kubectl, member_pods, settled, wait_until
 from tests.deployment.e2e.load import under_load
+from tests.deployment.e2e.secure_clients import client_of, logged_in, secret_data
 from tests.deployment.e2e.write_checks import missing_writes
-from tests.support.writer import History
+from tests.support.writer import Connect, History, insecure_channel
 
 _SECONDS = 180.0
 _RAFTKV = str(Path(sys.executable).with_name("raftkv"))
@@ -70,7 +71,7 @@ def _raftkv(*words: str | Path) -> str:
 
 
 @contextmanager
-def _restored(file: Path, folder: Path) -> Iterator[str]:
+def _restored(file: Path, folder: Path, connect: Connect) -> Iterator[str]:
     """Restores a backup to a single-member cluster and yields its address."""
     with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
         client, peer = (f"http://127.0.0.1:{given.getsockname()[1]}" for given in (one, other))
@@ -88,16 +89,16 @@ def _restored(file: Path, folder: Path) -> Iterator[str]:
         )
     try:
         address = client.removeprefix("http://")
-        wait_until("the restored cluster", lambda: _answers(address), 60)
+        wait_until("the restored cluster", lambda: _answers(address, connect), 60)
         yield address
     finally:
         node.terminate()
         node.wait(30)
 
 
-def _answers(address: str) -> bool:
+def _answers(address: str, connect: Connect) -> bool:
     try:
-        with grpc.insecure_channel(address) as channel:
+        with connect(address) as channel:
             rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"x"), timeout=2)
     except grpc.RpcError:
         return False
@@ -122,12 +123,14 @@ def test_a_backup_during_scale_out_contains_all_earlier_acknowledged_writes(
     # The file's contents match a member's data at that revision.
     told = json.loads(_raftkv("snapshot", "verify", file, "--json"))
     host = next(iter(member_pods(kubectl).values()))
-    with grpc.insecure_channel(f"{host}:{CLIENT_PORT}") as channel:
+    with client_of(kubectl, NAME, "root")(f"{host}:{CLIENT_PORT}") as channel:
         request = rpc_pb2.HashKVRequest(revision=status["revision"])
         assert rpc_pb2_grpc.MaintenanceStub(channel).HashKV(request, timeout=30).hash == told["hash"]
     before.maybe = {**history.acknowledged, **history.maybe}
-    with _restored(file, tmp_path / "member") as address:
-        assert missing_writes(address, before, serializable=False) == []
+    # The backup contains the cluster's users and their passwords.
+    app = logged_in(insecure_channel, "app", secret_data(kubectl, f"{NAME}-user-app")["password"].decode())
+    with _restored(file, tmp_path / "member", app) as address:
+        assert missing_writes(address, before, serializable=False, connect=app) == []
     assert not kubectl.pods("raftkv.dev/backup=growing"), "the backup pod is deleted"
     kubectl.run("delete", "rkvb", "growing", "--timeout=120s")
     assert not _files(kubectl), "the file is deleted with the backup"

@@ -12,7 +12,7 @@ import yaml
 from tests.deployment.e2e.cert_manager import RunningCertManager, cert_manager, is_installed
 from tests.deployment.e2e.host_control import require_disposable_cluster
 from tests.deployment.e2e.kube import Kubectl, member_pods
-from tests.deployment.e2e.secure_clients import SECRET_RELOAD_SECONDS, presented_certificate, tls_client
+from tests.deployment.e2e.secure_clients import SECRET_RELOAD_SECONDS, presented_certificate
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.support import procedures
 from tests.support.cert_manager import issue
@@ -52,7 +52,7 @@ def test_cert_manager_certificates_are_issued_and_renewed_and_failures_are_repor
     kubectl.apply(*yaml.safe_load_all(procedures.CERT_MANAGER_CA.steps()[0]))
     trial.create()
     pods = trial.pods()
-    with trial.under_more_writes(connect=tls_client(kubectl, trial.name)) as load:
+    with trial.under_more_writes() as load:
         before = _certificates(trial)
         for one in ("certified-tls", "certified-tls-client"):
             issuing.renew(one)
@@ -101,6 +101,6 @@ def test_the_runbook_restores_a_quorum_that_was_lost_after_the_ca_expired(
     for name in renew[2:]:
         issuing.renew(name.replace("demo", trial.name))
     trial.wait("the quorum", is_repaired, SECRET_RELOAD_SECONDS)
-    with trial.under_more_writes(connect=tls_client(kubectl, trial.name)) as load:
+    with trial.under_more_writes() as load:
         load.wait_for_writes()
     assert (trial.status()["clusterID"], trial.claims()) == (cluster_id, claims)

@@ -6,7 +6,7 @@ import pytest
 import yaml
 
 from tests.chart.helm import CLUSTER_CHART, helm
-from tests.deployment.e2e.kube import START_SECONDS, member_pods, wait_until
+from tests.deployment.e2e.kube import START_SECONDS, wait_until
 from tests.deployment.e2e.secure_clients import client_of
 from tests.deployment.e2e.trials import DISK
 from tests.deployment.e2e.write_checks import check_writes
@@ -34,7 +34,7 @@ def test_a_reinstalled_chart_serves_the_retained_data_with_the_same_credentials(
     run(install)
     run(wait)
     assert kubectl.get("rkvbs", trial.name)["spec"]["cluster"] == trial.name
-    connect = client_of(kubectl, trial.name)
+    connect = client_of(kubectl, trial.name, "root")
     with trial.under_more_writes(connect=connect) as load:
         run(scale)
         trial.replicas = 5
@@ -49,7 +49,7 @@ def test_a_reinstalled_chart_serves_the_retained_data_with_the_same_credentials(
     run(wait)
     trial.wait("five members", trial.matches_spec)
     assert (trial.claims(), trial.status()["clusterID"]) == (claims, cluster_id)
-    check_writes(member_pods(kubectl, trial.name), load.writer.history, connect)
+    check_writes(kubectl, trial.name, load.writer.history, connect)
     with trial.under_more_writes(connect=connect, prefix="/reinstalled/"):
         trial.wait_for_writes()
 

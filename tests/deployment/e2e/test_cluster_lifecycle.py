@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.deployment.e2e.host_control import require_disposable_cluster
-from tests.deployment.e2e.kube import Kubectl, default_class, member_pods
+from tests.deployment.e2e.kube import Kubectl, default_class
 from tests.deployment.e2e.load import under_load
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.deployment.e2e.write_checks import check_writes
@@ -32,7 +32,7 @@ def test_a_recreated_cluster_adopts_its_retained_disks(new_cluster: NewCluster) 
     trial.create()
     assert trial.claims() == disks
     assert trial.status_contains("has no effect", "adopted the disks of an earlier cluster with the same name")
-    check_writes(member_pods(trial.kubectl, trial.name), history)
+    check_writes(trial.kubectl, trial.name, history)
     with trial.under_more_writes(prefix="/again/"):
         trial.patch({"storage": {"retentionPolicy": {"whenDeleted": "Delete"}}})
 

@@ -17,6 +17,7 @@ import pytest
 from tests.deployment.e2e.known_workload import PUTS, RANGES, REFUSED, VALUE_BYTES, Workload
 from tests.deployment.e2e.kube import NAME, Kubectl, member_pods, wait_until
 from tests.deployment.e2e.scraping import DASHBOARDS, Prometheus, scraping, series_name, substitute_variables
+from tests.deployment.e2e.secure_clients import client_of
 
 _DATA_SECONDS = 120.0
 _HOUR = 3600.0
@@ -167,7 +168,11 @@ def scraped(live_cluster: Kubectl, tmp_path_factory: pytest.TempPathFactory) -> 
     """Runs the known workload on the live cluster while Prometheus scrapes it with the shipped job."""
     with ExitStack() as stack:
         prometheus = stack.enter_context(scraping(live_cluster, tmp_path_factory.mktemp("prometheus"), 1))
-        result = Scraped(Workload(member_pods(live_cluster)), prometheus, live_cluster.namespace)
+        result = Scraped(
+            Workload(member_pods(live_cluster), client_of(live_cluster, NAME, "root")),
+            prometheus,
+            live_cluster.namespace,
+        )
         result.work.begin()
         twice = "count_over_time(etcd_server_has_leader{job='raftkv'}[1h]) > 1"  # a rate needs two samples
         wait_until("all members are scraped", lambda: len(prometheus.series(twice)) == MEMBERS, _DATA_SECONDS)

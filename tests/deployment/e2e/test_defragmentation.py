@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 
-import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.deployment.e2e.kube import CLIENT_PORT
+from tests.deployment.e2e.kube import CLIENT_PORT, service_address
+from tests.deployment.e2e.secure_clients import client_of
 from tests.deployment.e2e.trials import DISK
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -22,7 +22,7 @@ def file_sizes(trial):
     sizes = []
     for pod in trial.pods():
         address = trial.kubectl.get("pod", pod)["status"]["podIP"]
-        with grpc.insecure_channel(f"{address}:{CLIENT_PORT}") as channel:
+        with client_of(trial.kubectl, NAME)(f"{address}:{CLIENT_PORT}") as channel:
             sizes.append(rpc_pb2_grpc.MaintenanceStub(channel).Status(rpc_pb2.StatusRequest(), timeout=60).dbSize)
     return sizes
 
@@ -30,8 +30,7 @@ def file_sizes(trial):
 def test_the_operator_shrinks_every_member_under_writes_without_a_restart(kubectl, new_cluster):
     trial = new_cluster(NAME, logBuffer=DISK)
     trial.create()
-    service = kubectl.get("service", NAME)["spec"]["clusterIP"]
-    with grpc.insecure_channel(f"{service}:{CLIENT_PORT}") as channel:
+    with client_of(kubectl, NAME, "root")(service_address(kubectl, NAME)) as channel:
         kv = rpc_pb2_grpc.KVStub(channel)
         for number in range(DELETED_MIB):
             kv.Put(rpc_pb2.PutRequest(key=b"/large/%d" % number, value=os.urandom(MIB)), timeout=60)

@@ -8,7 +8,7 @@ import pytest
 from pyrage import x25519
 
 from tests.deployment.e2e.host_control import FOREIGN
-from tests.deployment.e2e.kube import START_SECONDS, Kubectl, member_pods
+from tests.deployment.e2e.kube import START_SECONDS, Kubectl
 from tests.deployment.e2e.restore_checks import (
     CLAIM,
     check_saved,
@@ -52,7 +52,7 @@ def test_a_restore_in_place_stops_no_member_until_the_decryption_key_is_availabl
     assert kubectl.get("pod", "sealed-1-0")["metadata"]["uid"] == pod
     request("right-keys")
     wait_for_new_cluster(trial, old)
-    check_writes(member_pods(kubectl, trial.name), history)
+    check_writes(kubectl, trial.name, history)
     kubectl.run("delete", "rkvbs", "sealed")
     check_saved(trial, old, history)
     (directory,) = (kubectl.folder / "state" / "volumes").glob("*/prod/sealed")
@@ -89,4 +89,4 @@ def test_a_backup_to_a_public_key_is_restored_in_place_once_the_private_key_is_a
     assert kubectl.get("pod", "offline-1-0")["metadata"]["uid"] == pod
     kubectl.apply({**secret, "stringData": {**public, "keys.txt": str(key)}})
     wait_for_new_cluster(trial, old)
-    check_writes(member_pods(kubectl, trial.name), history)
+    check_writes(kubectl, trial.name, history)

@@ -11,7 +11,7 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.deployment.e2e.kube import CLIENT_PORT, START_SECONDS, Kubectl, ScenarioError, member_pods, wait_until
-from tests.deployment.e2e.secure_clients import client_of
+from tests.deployment.e2e.secure_clients import client_of, tls_client
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.deployment.e2e.write_checks import check_writes
 from tests.support.machine import free_ports
@@ -34,12 +34,11 @@ def etcd(tmp_path: Path) -> Iterator[EtcdProcess]:
         source.kill()
 
 
-@pytest.mark.parametrize("more", [{}, {"tls": {}}], ids=["plain", "to-members-with-tls"])
 def test_migration_from_etcd_under_load_loses_no_write(
-    own_processes: Kubectl, etcd: EtcdProcess, new_cluster: Callable[..., Trial], more: dict[str, Any]
+    own_processes: Kubectl, etcd: EtcdProcess, new_cluster: Callable[..., Trial]
 ) -> None:
     follow: dict[str, Any] = {"endpoints": [f"http://{etcd.endpoint}"]}
-    trial = new_cluster("movesin", replicas=1, logBuffer=DISK, bootstrap={"follow": follow}, **more)
+    trial = new_cluster("movesin", replicas=1, logBuffer=DISK, bootstrap={"follow": follow})
 
     def phase() -> str:
         return str((trial.status().get("follow") or {}).get("phase"))
@@ -56,13 +55,12 @@ def test_migration_from_etcd_under_load_loses_no_write(
     finally:
         history = before.stop()
     assert any("corrupt cluster" in error for error in history.errors), "etcd kept accepting writes"
-    connect = client_of(own_processes, trial.name)
-    with trial.under_more_writes(prefix="/behind/", connect=connect):
+    with trial.under_more_writes(prefix="/behind/"):
         etcd.kill()
         trial.patch({"bootstrap": {"follow": {"sourceIsClosed": True}}})
         trial.wait("the end of the move", lambda: phase() == "Done", START_SECONDS)
     assert len(history.acknowledged) > 100
-    check_writes(member_pods(own_processes, trial.name), history, connect)
+    check_writes(own_processes, trial.name, history)
     trial.wait("the follower to go", lambda: not _is_there(own_processes, "movesin-follow"), START_SECONDS)
 
 
@@ -83,17 +81,17 @@ def test_a_replica_is_promoted_after_its_source_is_lost(own_processes, etcd, new
         trial.wait_for_writes()
 
 
-def test_a_replica_with_auth_never_serves_an_anonymous_client(own_processes, etcd, new_cluster):
+def test_a_replica_never_serves_an_anonymous_client(own_processes, etcd, new_cluster):
     with insecure_channel(etcd.endpoint) as source:
         rpc_pb2_grpc.KVStub(source).Put(rpc_pb2.PutRequest(key=b"k", value=b"secret"), timeout=30)
     follow = {"endpoints": [f"http://{etcd.endpoint}"]}
-    trial = new_cluster("closed", replicas=1, logBuffer=DISK, bootstrap={"follow": follow}, auth={})
+    trial = new_cluster("closed", replicas=1, logBuffer=DISK, bootstrap={"follow": follow})
     read, errors = rpc_pb2.RangeRequest(key=b"k"), []
 
     def rejects_clients_and_is(phase):
         reached = (trial.status().get("follow") or {}).get("phase") == phase and trial.matches_spec()
         for address in member_pods(own_processes, trial.name).values():
-            with insecure_channel(f"{address}:{CLIENT_PORT}") as channel:
+            with tls_client(own_processes, trial.name)(f"{address}:{CLIENT_PORT}") as channel:
                 with pytest.raises(grpc.RpcError):
                     rpc_pb2_grpc.AuthStub(channel).RoleAdd(rpc_pb2.AuthRoleAddRequest(name="anonymous"), timeout=10)
                 with pytest.raises(grpc.RpcError) as rejected:

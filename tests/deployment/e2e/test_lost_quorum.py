@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
@@ -23,11 +22,12 @@ from tests.deployment.e2e.restore_checks import (
     wait_for_new_cluster,
     writing,
 )
+from tests.deployment.e2e.secure_clients import client_of
 from tests.deployment.e2e.timeouts import NODE_GRACE_SECONDS
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.deployment.e2e.watch_checks import first_response_after_resume
 from tests.deployment.e2e.write_checks import check_writes
-from tests.support.writer import History, Writer
+from tests.support.writer import History
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -44,30 +44,28 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
         yield kubectl
 
 
-def revision_of(address: str) -> int:
+def revision_of(trial: Trial, address: str) -> int:
     """Returns a member's local revision."""
-    with grpc.insecure_channel(f"{address}:{CLIENT_PORT}") as channel:
+    with client_of(trial.kubectl, trial.name)(f"{address}:{CLIENT_PORT}") as channel:
         request = rpc_pb2.RangeRequest(key=b"x", serializable=True)
         return int(rpc_pb2_grpc.KVStub(channel).Range(request, timeout=10).header.revision)
 
 
-def written(kubectl: Kubectl, name: str) -> History:
+def written(trial: Trial) -> History:
     """Writes some keys, and returns the history once no write is in flight."""
-    service = kubectl.get("service", name)["spec"]["clusterIP"]
-    writer = Writer(f"{service}:{CLIENT_PORT}", threads=2, pause_seconds=0.05)
-    writer.start()
-    wait_until("writes", lambda: writer.count() > 100, 120)
-    return writer.stop()
+    with writing(trial) as writer:
+        wait_for_more_writes(writer)
+    return writer.history
 
 
 def test_a_cluster_is_recovered_from_one_surviving_member(hosts: Kubectl) -> None:
     trial = Trial(hosts, "lost", "for-lost")
     hosts.apply(trial.resource)
     trial.wait("members", trial.matches_spec)
-    history = written(hosts, "lost")
+    history = written(trial)
     pods = member_pods(hosts, "lost")
-    newest = max(map(revision_of, pods.values()))
-    wait_until("all members to have all", lambda: all(revision_of(one) == newest for one in pods.values()), 60)
+    newest = max(revision_of(trial, one) for one in pods.values())
+    wait_until("equal revisions", lambda: all(revision_of(trial, one) == newest for one in pods.values()), 60)
     old = trial.status()["clusterID"]
     off = [trial.host_of(f"lost-{number}-0") for number in (1, 2)]
     for host in off:
@@ -85,9 +83,9 @@ def test_a_cluster_is_recovered_from_one_surviving_member(hosts: Kubectl) -> Non
     trial.wait("a new cluster of three", lambda: trial.status()["clusterID"] != old and settled(hosts, 3, "lost"))
     pods = member_pods(hosts, "lost")
     assert set(pods) == {"lost-3-0", "lost-4-0", "lost-5-0"}
-    check_writes(pods, history)
-    assert revision_of(pods["lost-3-0"]) > newest + 1_000_000
-    told = first_response_after_resume(pods["lost-4-0"], newest + 1)
+    check_writes(hosts, "lost", history)
+    assert revision_of(trial, pods["lost-3-0"]) > newest + 1_000_000
+    told = first_response_after_resume(hosts, "lost", newest + 1)
     assert told.canceled and told.compact_revision > newest, "the resumed watch must be cancelled"
     with under_load(hosts, "lost"):
         for host in off:
@@ -122,7 +120,7 @@ def test_a_cluster_is_recovered_from_a_backup_while_clients_write(hosts: Kubectl
     check_kept(trial, history, old, revision)
     assert disks.items() <= trial.claims().items(), "all disks are kept"
     served = max(at for cluster, at in history.served.values() if f"{cluster:016x}" == old)
-    told = first_response_after_resume(next(iter(member_pods(hosts, trial.name).values())), served + 1)
+    told = first_response_after_resume(hosts, trial.name, served + 1)
     assert told.canceled and told.compact_revision > served, "the resumed watch must be cancelled"
     for host in off:
         switch_on(hosts, host)
@@ -140,7 +138,7 @@ def test_disks_copied_to_another_namespace_become_a_separate_cluster(hosts: Kube
     original = Trial(hosts, "twin", "for-lost", replicas=3, logBuffer=DISK)
     hosts.apply(original.resource)
     original.wait("members", original.matches_spec)
-    history = written(hosts, "twin")
+    history = written(original)
     original.scale(0)
     original.wait("sleep", lambda: not member_pods(hosts, "twin") and not hosts.pods("raftkv.dev/cluster=twin"))
     hosts.run("create", "namespace", "copies")
@@ -155,9 +153,9 @@ def test_disks_copied_to_another_namespace_become_a_separate_cluster(hosts: Kube
     copy.wait("the way on", lambda: "command" in copy.status()["recovery"])
     hosts.everywhere(*shlex.split(copy.status()["recovery"]["command"])[1:])
     copy.wait("a cluster of its own", lambda: settled(inside, 3, "twin") and bool(copy.status()["identity"]["givenUp"]))
-    check_writes(member_pods(inside, "twin"), history)
+    check_writes(inside, "twin", history)
     original.wait("the original as it was", original.matches_spec)
-    check_writes(member_pods(hosts, "twin"), history)
+    check_writes(hosts, "twin", history)
     assert copy.status()["identity"]["givenUp"] == original.status()["clusterID"] != copy.status()["clusterID"]
     hosts.run("delete", "namespace", inside.namespace, "--wait=false")
 
@@ -166,8 +164,8 @@ def test_a_disk_copied_under_another_name_bootstraps_a_separate_cluster(hosts: K
     """Follows docs/backup.md: one claim is copied with a new name and labels, and the copy's spec requests recovery."""
     original = Trial(hosts, "first", "for-lost", logBuffer=DISK)
     original.create()
-    history, old = written(hosts, "first"), original.status()["clusterID"]
-    check_writes(member_pods(hosts, "first"), history)
+    history, old = written(original), original.status()["clusterID"]
+    check_writes(hosts, "first", history)
     original.scale(0)  # cp is not atomic, so the files must not change
     original.wait("sleep", lambda: not hosts.pods("raftkv.dev/cluster=first"))
     claim = hosts.get("pvc", "data-first-3")
@@ -180,7 +178,7 @@ def test_a_disk_copied_under_another_name_bootstraps_a_separate_cluster(hosts: K
     with original.under_more_writes(prefix="/meanwhile/"):
         copy.create()
         original.check_no_member_replaced()
-    check_writes(member_pods(hosts, "second"), history)
+    check_writes(hosts, "second", history)
     assert copy.status()["identity"]["givenUp"] == original.status()["clusterID"] == old != copy.status()["clusterID"]
     copy.remove()
     original.remove()

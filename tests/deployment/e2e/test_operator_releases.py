@@ -12,6 +12,7 @@ from tests.deployment.e2e.host_control import EXISTING
 from tests.deployment.e2e.kube import playground
 from tests.deployment.e2e.released_operator import released_operator
 from tests.deployment.e2e.trials import DISK, Trial
+from tests.support.writer import insecure_channel
 from tools.releases import RELEASES, is_known, program
 
 OLDEST = next(iter(RELEASES))
@@ -28,7 +29,7 @@ def test_changing_the_operator_version_during_scaling_restarts_no_member(tmp_pat
     image = f"raftkv:{OLDEST}={shlex.join(program(OLDEST))}"
     with playground(tmp_path, "--no-operator", "--image", image, ready=("get", "nodes")) as kubectl:
         trial = Trial(kubectl, "handed", logBuffer=DISK, version=OLDEST)
-        with released_operator(kubectl, OLDEST) as operator, trial.under_writes():
+        with released_operator(kubectl, OLDEST) as operator, trial.under_writes(connect=insecure_channel):
             for version, size in _STEPS:
                 before = trial.pods()
                 trial.scale(size)

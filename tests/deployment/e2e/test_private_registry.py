@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.deployment.e2e.kube import Kubectl, member_pods
+from tests.deployment.e2e.kube import Kubectl
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.deployment.e2e.write_checks import check_writes
 from tests.support.writer import History
@@ -51,4 +51,4 @@ def test_members_backups_and_restores_pull_with_the_secret(
         again.create()
     later = {**load.writer.history.acknowledged, **load.writer.history.maybe}
     may = {key: value for key, value in later.items() if key not in saved}
-    check_writes(member_pods(kubectl, "pulled"), History(saved, may))
+    check_writes(kubectl, "pulled", History(saved, may))

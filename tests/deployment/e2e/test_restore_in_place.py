@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.deployment.e2e.host_control import FOREIGN
-from tests.deployment.e2e.kube import START_SECONDS, Kubectl, member_pods, wait_until
+from tests.deployment.e2e.kube import START_SECONDS, Kubectl, wait_until
 from tests.deployment.e2e.restore_checks import (
     CLAIM,
     check_kept,
@@ -61,7 +61,7 @@ def test_a_healthy_cluster_is_restored_in_place_from_a_backup(new_cluster: Calla
     check_kept(trial, history, old, revision)
     served = trial.status()["identity"]["lastRevision"]
     assert max(at for cluster, at in history.served.values() if f"{cluster:016x}" == old) <= served
-    told = first_response_after_resume(next(iter(member_pods(trial.kubectl, trial.name).values())), served + 1)
+    told = first_response_after_resume(trial.kubectl, trial.name, served + 1)
     assert told.canceled and told.compact_revision > served, "the resumed watch must be cancelled"
     assert disks.items() <= trial.claims().items(), "all disks are kept"
     check_saved(trial, old, history)
@@ -91,10 +91,9 @@ def test_a_healthy_cluster_is_restored_in_place_to_a_point_in_time(
         wait_for_more_writes(writer)
         later = writer.stop()
     kubectl.run("delete", "rkvbs", "earlier")
-    pods = member_pods(kubectl, trial.name)
-    check_writes(pods, before)
+    check_writes(kubectl, trial.name, before)
     new = trial.status()["clusterID"]
-    check_writes(pods, History(later.of_cluster(new), later.maybe, prefix=later.prefix))
+    check_writes(kubectl, trial.name, History(later.of_cluster(new), later.maybe, prefix=later.prefix))
     check_saved(trial, old, before, later)
 
 

@@ -6,10 +6,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import grpc
 import pytest
 from raftkv_node import __version__
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.deployment.e2e.kube import START_SECONDS, Kubectl, cluster, member_pods, settled, wait_until
+from tests.deployment.e2e.kube import START_SECONDS, Kubectl, cluster, service_address, settled, wait_until
+from tests.deployment.e2e.load import under_load
+from tests.deployment.e2e.secure_clients import tls_client
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.deployment.e2e.write_checks import check_writes
 from tests.support.machine import free_ports
@@ -40,17 +44,22 @@ def elsewhere(kubectl: Kubectl) -> Iterator[Kubectl]:
     kubectl.run("delete", "namespace", _SPACE, f"--timeout={START_SECONDS:.0f}s")
 
 
-def save(inside: Kubectl, file: str, endpoint: str) -> None:
-    """Saves a snapshot of the endpoint to the volume, as a user's pod would."""
+def save(inside: Kubectl, file: str, endpoint: str, root: dict[str, str] | None = None) -> None:
+    """Saves a snapshot of the endpoint to the volume, as a user's pod would. ``root`` is the data of root's Secret."""
     name = f"save-{file.partition('.')[0]}"
+    inside.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": root or {}})
+    flags = ["--cacert=/login/ca.crt", "--user=root", "--password-file=/login/password"] if root else []
     container = {
         "name": "save",
         "image": f"raftkv:{__version__}",
-        "args": ["snapshot", "save", f"/backups/{file}", f"--endpoints={endpoint}"],
-        "volumeMounts": [{"name": "backups", "mountPath": "/backups"}],
+        "args": ["snapshot", "save", f"/backups/{file}", f"--endpoints={endpoint}", *flags],
+        "volumeMounts": [{"name": "backups", "mountPath": "/backups"}, {"name": "login", "mountPath": "/login"}],
     }
-    volume = {"name": "backups", "persistentVolumeClaim": {"claimName": _CLAIM}}
-    spec = {"restartPolicy": "OnFailure", "securityContext": _USER, "containers": [container], "volumes": [volume]}
+    volumes = [
+        {"name": "backups", "persistentVolumeClaim": {"claimName": _CLAIM}},
+        {"name": "login", "secret": {"secretName": name}},
+    ]
+    spec = {"restartPolicy": "OnFailure", "securityContext": _USER, "containers": [container], "volumes": volumes}
     inside.apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec})
     wait_until(f"{name} to end", lambda: inside.get("pod", name)["status"]["phase"] == "Succeeded", START_SECONDS)
     inside.run("delete", "pod", name)  # releases a volume that attaches to only one host
@@ -78,7 +87,8 @@ def test_a_cluster_under_writes_is_restored_under_another_name_and_namespace(
     source: Trial = new_cluster("saved", replicas=1, logBuffer=DISK)
     with source.under_writes() as load:
         acknowledged = dict(load.writer.history.acknowledged)
-        save(elsewhere, "saved.db", f"saved.{kubectl.namespace}.svc:2379")
+        root = kubectl.get("secret", "saved-user-root")["data"]
+        save(elsewhere, "saved.db", f"https://saved.{kubectl.namespace}.svc:2379", root)
         apply(elsewhere, "again", restore_spec("svaed.db", 3, bumpRevision=1_000_000_000_000))
         wait_until(
             "the word on a wrong path",
@@ -89,7 +99,9 @@ def test_a_cluster_under_writes_is_restored_under_another_name_and_namespace(
         wait_until("three members with the backup", lambda: settled(elsewhere, 3, "again"), 2 * START_SECONDS)
         written = {**load.writer.history.acknowledged, **load.writer.history.maybe}
     later = {key: value for key, value in written.items() if key not in acknowledged}
-    check_writes(member_pods(elsewhere, "again"), History(acknowledged, later))
+    check_writes(elsewhere, "again", History(acknowledged, later))
+    with under_load(elsewhere, "again", prefix="/restored/"):
+        pass  # app logs in with the password in the new cluster's Secret
     status = cluster(elsewhere, "again")["status"]
     assert status["clusterID"] != source.status()["clusterID"]
     assert "saved.db" in status["identity"]["origin"]
@@ -109,4 +121,9 @@ def test_a_cluster_bootstraps_from_an_etcd_snapshot(own_processes: Kubectl, else
         source.kill()
     apply(elsewhere, "moved", restore_spec("etcd.db", 1))
     wait_until("a member with etcd's keys", lambda: settled(elsewhere, 1, "moved"), START_SECONDS)
-    check_writes(member_pods(elsewhere, "moved"), History(keys))
+    check_writes(elsewhere, "moved", History(keys))
+    with (
+        tls_client(elsewhere, "moved")(service_address(elsewhere, "moved")) as anonymous,
+        pytest.raises(grpc.RpcError, match="user name is empty"),
+    ):
+        rpc_pb2_grpc.KVStub(anonymous).Range(rpc_pb2.RangeRequest(key=b"x"), timeout=30)

@@ -10,7 +10,7 @@ from tests.deployment.e2e.trials import DISK
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
-SECRETS = ("kept-tls-ca", "kept-tls", "kept-tls-client", "kept-user-root")
+SECRETS = ("kept-tls-ca", "kept-tls", "kept-tls-client", "kept-tls-peer", "kept-user-app", "kept-user-root")
 
 
 def test_clients_keep_their_credentials_until_the_disks_are_deleted(kubectl, new_cluster):
@@ -18,9 +18,9 @@ def test_clients_keep_their_credentials_until_the_disks_are_deleted(kubectl, new
         return [name for name in SECRETS if kubectl.run("get", "secret", name, "--ignore-not-found", "-o", "name")]
 
     storage = {"retentionPolicy": {"whenDeleted": "Retain"}}
-    trial = new_cluster("kept", replicas=1, logBuffer=DISK, storage=storage, tls={}, auth={})
+    trial = new_cluster("kept", replicas=1, logBuffer=DISK, storage=storage)
     trial.create()
-    connect = client_of(kubectl, "kept")
+    connect = client_of(kubectl, "kept", "root")
     trial.remove()
     trial.create()
     with trial.under_more_writes(connect=connect):

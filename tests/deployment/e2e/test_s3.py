@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.deployment.e2e.kube import START_SECONDS, Kubectl, member_pods
+from tests.deployment.e2e.kube import START_SECONDS, Kubectl
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.deployment.e2e.write_checks import check_writes
 from tests.support.backup.s3_server import KEY, SECRET, s3_server
@@ -45,6 +45,6 @@ def test_a_cluster_under_writes_is_saved_to_s3_and_restored_from_there(
     again = new_cluster("downloaded", logBuffer=DISK, bootstrap={"restore": restore})
     again.create()
     later = {key: value for key, value in {**history.acknowledged, **history.maybe}.items() if key not in before}
-    check_writes(member_pods(kubectl, again.name), History(before, later))
+    check_writes(kubectl, again.name, History(before, later))
     assert place in again.status()["identity"]["origin"]
     assert again.status()["clusterID"] != source.status()["clusterID"]

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from pathlib import Path
 
 import pytest
 
-from tests.deployment.e2e.kube import CLIENT_PORT
+from tests.deployment.e2e.kube import service_address
+from tests.deployment.e2e.secure_clients import secret_data
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.support.steady_client import steady_load
 
@@ -26,11 +28,19 @@ def test_scaling_under_load_loses_no_write(new_cluster: Callable[..., Trial], si
             trial.wait(f"{size} members", trial.matches_spec)
 
 
-def test_a_scale_in_fails_no_request_of_the_clients_behind_the_service(new_cluster: Callable[..., Trial]) -> None:
+def test_a_scale_in_fails_no_request_of_the_clients_behind_the_service(
+    new_cluster: Callable[..., Trial], tmp_path: Path
+) -> None:
     trial = new_cluster("shrinking")
     trial.create()
-    address = trial.kubectl.get("service", trial.name)["spec"]["clusterIP"]
-    with steady_load(f"{address}:{CLIENT_PORT}", "-clients=12", "-puts=50", "-reads=20", "-watch", "-lock") as report:
+    address, app = service_address(trial.kubectl, trial.name), secret_data(trial.kubectl, "shrinking-user-app")
+    (tmp_path / "ca.crt").write_bytes(app["ca.crt"])
+    login = (
+        f"-cacert={tmp_path}/ca.crt",
+        f"-server-name={app['host'].decode()}",
+        f"-user=app:{app['password'].decode()}",
+    )
+    with steady_load(f"https://{address}", *login, "-clients=12", "-puts=50", "-reads=20", "-watch", "-lock") as report:
         trial.scale(1)
         trial.wait("one member", trial.matches_spec)
     assert report.errors == {}

@@ -1,4 +1,4 @@
-"""Backups, schedules with an archive, and restores of clusters that require certificates, passwords, or both."""
+"""Backups, schedules with an archive, and restores of clusters that require passwords or client certificates."""
 
 from __future__ import annotations
 
@@ -10,25 +10,19 @@ from typing import Any
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.deployment.e2e.kube import CLIENT_PORT, START_SECONDS, Kubectl, member_pods, wait_until
-from tests.deployment.e2e.secure_clients import client_of
+from tests.deployment.e2e.kube import START_SECONDS, Kubectl, service_address, wait_until
+from tests.deployment.e2e.secure_clients import client_of, tls_client
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.deployment.e2e.write_checks import check_writes
-from tests.support.writer import History
+from tests.support.writer import Connect, History
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 _CLAIM = "guarded-backups"
 _METRICS_PORT = 9180
-TLS = {"clientCertAuth": True}
-USERS = {
-    "roles": [{"name": "shop", "permissions": [{"prefix": "shop/"}]}],
-    "users": [{"name": "shop", "roles": ["shop"]}],
-}
 GUARDS: dict[str, dict[str, Any]] = {
-    "certificates": {"tls": TLS},
-    "passwords": {"auth": USERS},
-    "both": {"tls": TLS, "auth": USERS},
+    "passwords": {},
+    "certificates": {"tls": {"clientCertAuth": True}, "auth": {"enabled": False}},
 }
 
 
@@ -55,9 +49,8 @@ def _archived(kubectl: Kubectl, schedule: str) -> int:
     return int(float(found[1])) if found else 0
 
 
-def _revision(kubectl: Kubectl, name: str) -> int:
-    address = next(iter(member_pods(kubectl, name).values()))
-    with client_of(kubectl, name)(f"{address}:{CLIENT_PORT}") as channel:
+def _revision(kubectl: Kubectl, name: str, connect: Connect) -> int:
+    with connect(service_address(kubectl, name)) as channel:
         answer = rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"x"), timeout=30)
     return int(answer.header.revision)
 
@@ -70,7 +63,11 @@ def test_a_secured_cluster_is_backed_up_archived_and_restored(
     spec = {"logBuffer": DISK, **GUARDS[guard]}
     trial = new_cluster(f"asks-{guard}", **spec)
     trial.create()
-    with trial.under_more_writes(connect=client_of(kubectl, trial.name)) as load:
+
+    def client(name: str) -> Connect:
+        return tls_client(kubectl, name) if guard == "certificates" else client_of(kubectl, name, "root")
+
+    with trial.under_more_writes(connect=client(trial.name)) as load:
         acknowledged = load.writer.history.acknowledged
         saved = dict(acknowledged)
         _apply(kubectl, "RaftKVBackup", trial.name)
@@ -83,7 +80,7 @@ def test_a_secured_cluster_is_backed_up_archived_and_restored(
             "the schedule's backup", lambda: kubectl.get("rkvbs", trial.name)["status"]["backups"] == 1, START_SECONDS
         )
         archived = dict(acknowledged)
-        revision = _revision(kubectl, trial.name)
+        revision = _revision(kubectl, trial.name, client(trial.name))
         wait_until("all of it in the archive", lambda: _archived(kubectl, trial.name) >= revision, START_SECONDS)
         kubectl.run("delete", "rkvbs", trial.name)
     history, place = load.writer.history, f"guarded/{trial.name}/archive-{trial.status()['clusterID']}"
@@ -94,5 +91,5 @@ def test_a_secured_cluster_is_backed_up_archived_and_restored(
         again = new_cluster(name, replicas=1, bootstrap={"restore": source}, **spec)
         again.create()
         may = {key: value for key, value in {**history.acknowledged, **history.maybe}.items() if key not in must}
-        check_writes(member_pods(kubectl, name), History(must, may), client_of(kubectl, name))
+        check_writes(kubectl, name, History(must, may), client(name))
         again.remove()

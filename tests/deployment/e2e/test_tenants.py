@@ -13,8 +13,8 @@ import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.deployment.e2e.kube import CLIENT_PORT, Kubectl
-from tests.deployment.e2e.secure_clients import as_user
+from tests.deployment.e2e.kube import Kubectl, service_address
+from tests.deployment.e2e.secure_clients import client_of
 from tests.deployment.e2e.trials import Trial
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -41,8 +41,7 @@ def test_a_declared_quota_rejects_a_write_and_the_audit_log_names_its_user(
         kubectl.run("wait", f"rkv/{NAME}", "--for=condition=QuotasApplied", "--timeout=240s")
         assert trial.pods() == pods
 
-    service = kubectl.get("service", NAME)["spec"]["clusterIP"]
-    with as_user(kubectl, NAME, "shop")(f"{service}:{CLIENT_PORT}") as channel:
+    with client_of(kubectl, NAME, "shop")(service_address(kubectl, NAME)) as channel:
         kv = rpc_pb2_grpc.KVStub(channel)
 
         def put(key: str) -> None:

@@ -1,19 +1,24 @@
-"""TLS is enabled, moved to another CA and disabled on a running cluster, without restarting its clients."""
+"""Changes of a running cluster's TLS settings: its CA is rotated, and plaintext is accepted and rejected again."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.deployment.e2e.kube import CLIENT_PORT, Kubectl, member_pods, wait_until
-from tests.deployment.e2e.load import SERVING_TIMEOUT_SECONDS
-from tests.deployment.e2e.secure_clients import SECRET_RELOAD_SECONDS, presented_certificate, tls_client
+from tests.deployment.e2e.kube import CLIENT_PORT, Kubectl, member_pods
+from tests.deployment.e2e.secure_clients import (
+    SECRET_RELOAD_SECONDS,
+    client_of,
+    logged_in,
+    presented_certificate,
+    secret_data,
+    tls_client,
+)
 from tests.deployment.e2e.trials import Trial
-from tests.support.writer import Connect, Writer
+from tests.support.writer import Connect, insecure_channel
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -23,61 +28,60 @@ def _serves(address: str, connect: Connect) -> None:
         rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"x"), timeout=30)
 
 
-def _has(trial: Trial, side: str, mode: str) -> Callable[[], bool]:
-    return lambda: (trial.status().get("tls") or {}).get(side) == mode and trial.matches_spec()
+def _wait_for_mode(trial: Trial, mode: str) -> None:
+    trial.wait(f"clients: {mode}", lambda: trial.status()["tls"]["clients"] == mode and trial.matches_spec())
 
 
-def test_enabling_tls_rotating_the_ca_and_disabling_tls_lose_no_write(
+def test_rotating_the_ca_restarts_no_member_and_loses_no_write(
     kubectl: Kubectl, new_cluster: Callable[..., Trial]
 ) -> None:
-    trial = new_cluster("moves")
-    with trial.under_writes() as load:
-        trial.patch({"tls": {}})
-        trial.wait("TLS between members", _has(trial, "peers", "Required"))
-        load.wait_for_writes()
-        old = tls_client(kubectl, trial.name)
-        service = kubectl.get("service", trial.name)["spec"]["clusterIP"]
-        second = Writer(f"{service}:{CLIENT_PORT}", prefix="/by-tls/", threads=2, pause_seconds=0.05, connect=old)
-        second.start()
-        try:
-            wait_until("writes by TLS", lambda: second.count() > 50, SERVING_TIMEOUT_SECONDS)
-            before = {pod: presented_certificate(address) for pod, address in member_pods(kubectl, trial.name).items()}
-            kubectl.run("annotate", "rkv", trial.name, "raftkv.dev/rotate-authority=now")
-            for pod, address in member_pods(kubectl, trial.name).items():
+    trial = new_cluster("rotated")
+    with trial.under_writes():
+        old, pods = client_of(kubectl, trial.name), trial.pods()
+        before = {address: presented_certificate(address) for address in member_pods(kubectl, trial.name).values()}
+        kubectl.run("annotate", "rkv", trial.name, "raftkv.dev/rotate-authority=now")
+        for address, certificate in before.items():
 
-                def renewed(pod: str = pod, address: str = address) -> bool:
-                    return presented_certificate(address) != before[pod]
+            def renewed(address: str = address, certificate: str = certificate) -> bool:
+                return presented_certificate(address) != certificate
 
-                trial.wait(f"another certificate on {pod}", renewed, SECRET_RELOAD_SECONDS)
-                for client in (old, tls_client(kubectl, trial.name)):
-                    _serves(address, client)
-            assert member_pods(kubectl, trial.name).keys() == before.keys()
-            load.wait_for_writes()
-        finally:
-            history = second.stop()
+            trial.wait(f"another certificate on {address}", renewed, SECRET_RELOAD_SECONDS)
+            for client in (old, client_of(kubectl, trial.name)):
+                _serves(address, client)
+        assert trial.pods() == pods
+        # Only a new connection shows that the members still trust each other.
+        kubectl.delete("pod", trial.leader())
+
+
+def test_plaintext_is_accepted_only_while_the_spec_allows_it(
+    kubectl: Kubectl, new_cluster: Callable[..., Trial]
+) -> None:
+    trial = new_cluster("plaintext")
+    with trial.under_writes():
+        plaintext = logged_in(insecure_channel, "app", secret_data(kubectl, "plaintext-user-app")["password"].decode())
+        trial.patch({"tls": {"clients": "Both"}})
+        _wait_for_mode(trial, "Both")
+        for address in member_pods(kubectl, trial.name).values():
+            _serves(address, plaintext)
         trial.patch({"tls": None})
-        trial.wait("no TLS", lambda: trial.status().get("tls") is None and trial.matches_spec())
-    _check(service, history.acknowledged)
+        _wait_for_mode(trial, "Required")
+        for address in member_pods(kubectl, trial.name).values():
+            with pytest.raises(grpc.RpcError, match="failed to connect"):
+                _serves(address, plaintext)
 
 
-def _check(service: str, acknowledged: dict[str, str]) -> None:
-    with grpc.insecure_channel(f"{service}:{CLIENT_PORT}") as channel:
-        request = rpc_pb2.RangeRequest(key=b"/by-tls/", range_end=b"/by-tls0")
-        answer: Any = rpc_pb2_grpc.KVStub(channel).Range(request, timeout=30)
-    found = {one.key.decode(): one.value.decode() for one in answer.kvs}
-    assert {key: found.get(key) for key in acknowledged} == acknowledged
-
-
-def test_a_new_tls_cluster_rejects_plaintext_clients(kubectl: Kubectl, new_cluster: Callable[..., Trial]) -> None:
-    trial = new_cluster("secure", tls={"clientCertAuth": True})
-    trial.apply()
-    trial.wait("members", _has(trial, "clients", "Required"))
+def test_a_cluster_with_client_certificates_rejects_other_clients(
+    kubectl: Kubectl, new_cluster: Callable[..., Trial]
+) -> None:
+    """These are the settings for a Kubernetes API server, which cannot send a password."""
+    trial = new_cluster("secure", tls={"clientCertAuth": True}, auth={"enabled": False})
+    trial.create()
     client = tls_client(kubectl, trial.name)
     with trial.under_more_writes(connect=client):
         for address in member_pods(kubectl, trial.name).values():
-            _serves(address, client)
-            with pytest.raises(grpc.RpcError):
-                _serves(address, grpc.insecure_channel)
+            for stranger in (insecure_channel, tls_client(kubectl, trial.name, anonymous=True)):
+                with pytest.raises(grpc.RpcError):
+                    _serves(address, stranger)
             with client(f"{address}:{CLIENT_PORT}") as channel:
                 members = rpc_pb2_grpc.ClusterStub(channel).MemberList(rpc_pb2.MemberListRequest(), timeout=30).members
             urls = [url for member in members for url in (*member.peerURLs, *member.clientURLs)]

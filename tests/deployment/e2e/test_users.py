@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Callable
 from typing import Any
 
@@ -10,9 +9,10 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
-from tests.deployment.e2e.kube import CLIENT_PORT, Kubectl
-from tests.deployment.e2e.secure_clients import client_of, tls_client
+from tests.deployment.e2e.kube import CLIENT_PORT, NAME, Kubectl, member_pods, service_address
+from tests.deployment.e2e.secure_clients import client_of, logged_in, secret_data, tls_client
 from tests.deployment.e2e.trials import Trial
+from tests.support.writer import Connect, insecure_channel
 
 pytestmark = pytest.mark.slow
 
@@ -25,28 +25,28 @@ AUTH = {
 def test_an_application_connects_with_its_secret(kubectl: Kubectl, new_cluster: Callable[..., Trial]) -> None:
     trial = new_cluster("users", auth=AUTH)
     trial.create()
-    with trial.under_more_writes(connect=client_of(kubectl, "users")):
-        password = _connect_with_nothing_but_the_secret(kubectl)
+    with trial.under_more_writes(connect=client_of(kubectl, "users", "root")):
+        with client_of(kubectl, "users", "shop")(service_address(kubectl, "users")) as channel:
+            put = rpc_pb2_grpc.KVStub(channel).Put
+            assert _error(put, rpc_pb2.PutRequest(key=b"shop/1")) == ""
+            assert "permission denied" in _error(put, rpc_pb2.PutRequest(key=b"stock/1"))
         # The operator can still transfer leadership and restart members when authentication is enabled.
         trial.patch({"options": {"maxTxnOperations": 200}})
         trial.wait("restarts", trial.matches_spec)
-    assert password not in str(kubectl.get("rkv", "users"))
+    assert secret_data(kubectl, "users-user-shop")["password"].decode() not in str(kubectl.get("rkv", "users"))
+    assert not kubectl.run("get", "secret", "users-user-app", "--ignore-not-found"), "spec.auth replaces the default"
 
 
-def _connect_with_nothing_but_the_secret(kubectl: Kubectl) -> str:
-    """Connects with only the contents of the Secret, and returns its password."""
-    data = {k: base64.b64decode(v).decode() for k, v in kubectl.get("secret", "users-user-shop")["data"].items()}
-    assert data["host"] == f"users.{kubectl.namespace}.svc"
-    service = kubectl.get("service", "users")["spec"]["clusterIP"]  # the address behind that name
-    with grpc.insecure_channel(f"{service}:{data['port']}") as channel:
-        login = rpc_pb2.AuthenticateRequest(name=data["username"], password=data["password"])
-        token = [("token", rpc_pb2_grpc.AuthStub(channel).Authenticate(login).token)]
-        store = rpc_pb2_grpc.KVStub(channel)
-        store.Put(rpc_pb2.PutRequest(key=b"shop/1", value=b"x"), metadata=token)
-        for key, metadata in ((b"stock/1", token), (b"shop/2", None)):
-            with pytest.raises(grpc.RpcError):
-                store.Put(rpc_pb2.PutRequest(key=key, value=b"x"), metadata=metadata)
-    return data["password"]
+def test_the_sample_serves_only_clients_that_use_tls_and_log_in(live_cluster: Kubectl) -> None:
+    def error_of(connect: Connect, host: str) -> str:
+        with connect(f"{host}:{CLIENT_PORT}") as channel:
+            return _error(rpc_pb2_grpc.KVStub(channel).Range, rpc_pb2.RangeRequest(key=b"a"))
+
+    password = secret_data(live_cluster, f"{NAME}-user-app")["password"].decode()
+    for host in member_pods(live_cluster).values():
+        assert error_of(client_of(live_cluster, NAME), host) == ""
+        assert error_of(tls_client(live_cluster, NAME), host) == "etcdserver: user name is empty"
+        assert "failed to connect" in error_of(logged_in(insecure_channel, "app", password), host)
 
 
 def test_a_cluster_with_mistakes_in_its_spec_never_serves_an_anonymous_client(

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.deployment.e2e.kube import CLIENT_PORT, ScenarioError
-from tests.support.writer import Connect, History, insecure_channel
+from tests.deployment.e2e.kube import CLIENT_PORT, Kubectl, ScenarioError, member_pods
+from tests.deployment.e2e.secure_clients import client_of
+from tests.support.writer import Connect, History
 
 LOST = "acknowledged"
 """The prefix of the message for a lost write."""
@@ -19,9 +20,7 @@ class LostWritesError(ScenarioError):
         self.lost = lost
 
 
-def missing_writes(
-    address: str, history: History, *, serializable: bool, connect: Connect = insecure_channel
-) -> list[str]:
+def missing_writes(address: str, history: History, *, serializable: bool, connect: Connect) -> list[str]:
     """Returns one member's problems: acknowledged keys that are missing or differ, and keys that were never written."""
     problems: list[str] = []
     found: dict[str, str] = {}
@@ -45,12 +44,13 @@ def missing_writes(
     return problems
 
 
-def check_writes(members: dict[str, str], history: History, connect: Connect = insecure_channel) -> list[str]:
+def check_writes(kubectl: Kubectl, cluster: str, history: History, connect: Connect | None = None) -> list[str]:
     """Checks that each member has every acknowledged write, and that the members' hashes agree.
 
-    Uses both serializable and linearizable reads. ``members`` maps names to addresses. Raises LostWritesError, or
-    ScenarioError if the hashes differ.
+    Uses both serializable and linearizable reads. ``connect`` defaults to a login as root, because hashes require
+    that role. Returns the members' pods. Raises LostWritesError, or ScenarioError if the hashes differ.
     """
+    members, connect = member_pods(kubectl, cluster), connect or client_of(kubectl, cluster, "root")
     hashes: dict[str, tuple[int, int]] = {}
     revision = 0
     for name, host in members.items():

@@ -43,6 +43,7 @@ var (
 	user      = flag.String("user", "", "NAME:PASSWORD")
 	logins    = flag.Int("logins", 0, "further clients that log in at once; the run ends when all have succeeded")
 	caFile    = flag.String("cacert", "", "CA certificate; enables TLS")
+	hostName  = flag.String("server-name", "", "name in the members' certificate; if unset, the endpoint's host")
 	certFile  = flag.String("cert", "", "client certificate")
 	keyFile   = flag.String("key", "", "key of the client certificate")
 )
@@ -60,7 +61,8 @@ func connect(ctx context.Context, dialTimeout time.Duration) (*clientv3.Client, 
 	}
 	config.Username, config.Password, _ = strings.Cut(*user, ":")
 	if *caFile != "" {
-		config.TLS = must(transport.TLSInfo{TrustedCAFile: *caFile, CertFile: *certFile, KeyFile: *keyFile}.ClientConfig())
+		files := transport.TLSInfo{TrustedCAFile: *caFile, CertFile: *certFile, KeyFile: *keyFile, ServerName: *hostName}
+		config.TLS = must(files.ClientConfig())
 	}
 	if *reconnect > 0 {
 		fixed := backoff.Config{BaseDelay: *reconnect, MaxDelay: *reconnect, Multiplier: 1}
