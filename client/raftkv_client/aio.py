@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from types import TracebackType
 from typing import Literal, Self
 
 from raftkv_client import keys, leases, requests
+from raftkv_client.bindings import Binding
 from raftkv_client.caching import CacheKeeper
 from raftkv_client.connections import Tls, targets
 from raftkv_client.deadlines import UNLIMITED, TotalTimeout
@@ -62,6 +64,22 @@ class Client:
             len(self._endpoints), timeout, user, password, observer, names=self._endpoints, random_start=random_start
         )
         self._tasks = Tasks(self._endpoints, tls)
+
+    @classmethod
+    def from_binding(
+        cls, directory: str | Path, *, timeout: float = TIMEOUT_SECONDS, observer: Observer | None = None
+    ) -> Self:
+        """Returns a client for the user's Secret that is mounted at `directory`.
+
+        Each login reads the user and the password again, and each new connection reads the TLS files again.
+
+        Raises:
+            ValueError: if a file of the Secret is missing or unusable.
+        """
+        binding = Binding(directory)
+        client = cls(binding.uri, tls=binding.tls, timeout=timeout, observer=observer)
+        client._members.read_credentials = binding.credentials
+        return client
 
     async def __aenter__(self) -> Self:
         return self

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from types import TracebackType
 from typing import Self
 
 from raftkv_client import keys, leases, requests
+from raftkv_client.bindings import Binding
 from raftkv_client.caching import CacheKeeper
 from raftkv_client.connections import Tls, targets
 from raftkv_client.deadlines import UNLIMITED, TotalTimeout
@@ -60,6 +62,22 @@ class Client:
             len(self._endpoints), timeout, user, password, observer, names=self._endpoints, random_start=random_start
         )
         self._threads = Threads(self._endpoints, tls)
+
+    @classmethod
+    def from_binding(
+        cls, directory: str | Path, *, timeout: float = TIMEOUT_SECONDS, observer: Observer | None = None
+    ) -> Self:
+        """Returns a client for the user's Secret that is mounted at `directory`.
+
+        Each login reads the user and the password again, and each new connection reads the TLS files again.
+
+        Raises:
+            ValueError: if a file of the Secret is missing or unusable.
+        """
+        binding = Binding(directory)
+        client = cls(binding.uri, tls=binding.tls, timeout=timeout, observer=observer)
+        client._members.read_credentials = binding.credentials
+        return client
 
     def __enter__(self) -> Self:
         return self

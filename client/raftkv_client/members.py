@@ -88,6 +88,8 @@ class Members:
         self._names = names or [f"endpoint {index}" for index in range(count)]
         self.closed = False
         self._user = None if user is None or password is None else (user, password)
+        self.read_credentials: Callable[[], tuple[str, str]] | None = None
+        """If set, each login calls it for the user and the password. A rejected login may then succeed later."""
         self._token: str | None = None
         self._observer = observer
 
@@ -110,12 +112,10 @@ class Members:
         Unless `local` is set, the metadata requires the member to have a leader.
         """
         leader = () if local else (("hasleader", "true"),)
-        if self._user is None:
-            return leader
         token = self._token
-        if token is None:
+        if token is None and (user := self.read_credentials() if self.read_credentials else self._user):
             try:
-                token = yield from self._send_with_retries(authenticate(*self._user), deadline, leader, outage)
+                token = yield from self._send_with_retries(authenticate(*user), deadline, leader, outage)
             except Failure as failure:
                 if _AUTH_DISABLED not in failure.text:
                     raise error_of(failure) from None
@@ -125,7 +125,7 @@ class Members:
 
     def should_reauthenticate(self, text: str, metadata: Metadata) -> bool:
         """Returns True if the error `text` calls for authenticating again, and discards the rejected token if so."""
-        if self._user is None:
+        if self._user is None and self.read_credentials is None:
             return _OLD_AUTH_REVISION in text  # A client certificate authenticates each attempt.
         if not any(fragment in text for fragment in _AUTH_ERRORS):
             return False

@@ -11,7 +11,7 @@ from collections import deque
 from enum import Enum, auto
 from typing import Any, Self
 
-from raftkv_client.errors import COMPACTED, Compacted, DeadlineExceeded, Error, Unavailable, error_of
+from raftkv_client.errors import COMPACTED, Compacted, DeadlineExceeded, Error, PermissionDenied, Unavailable, error_of
 from raftkv_client.members import Members, backoff_seconds
 from raftkv_client.outages import OutageLog
 from raftkv_client.protocol import message, response_type
@@ -185,6 +185,11 @@ class ResumableWatch:
             deadline = time.monotonic() + self._request_seconds()
             self._metadata = yield from self._members.metadata(False, deadline, self._outage)
         except (Unavailable, DeadlineExceeded) as error:
+            raise Failure("UNAVAILABLE", str(error)) from None
+        except PermissionDenied as error:
+            if self._members.read_credentials is None or not self._highest_revision:
+                raise
+            # The watch, or the read that it continues, has worked before. The kubelet updates a Secret with a delay.
             raise Failure("UNAVAILABLE", str(error)) from None
         now = time.monotonic()
         left = None if self._deadline is None else max(0.0, self._deadline - now)

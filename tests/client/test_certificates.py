@@ -1,6 +1,8 @@
 """The client uses renewed TLS files for new connections."""
 
+import base64
 import time
+from codecs import BOM_UTF8
 from pathlib import Path
 
 import grpc
@@ -97,8 +99,39 @@ def test_a_replaced_channel_is_closed_only_after_its_calls_have_finished(connect
         assert len(closed) == 1
 
 
-@pytest.mark.parametrize("client_type", [Client, aio.Client], ids=["threads", "asyncio"])
-def test_an_empty_ca_file_is_rejected(fake, tls, client_type):
-    Path(tls.ca_file).write_bytes(b"")
-    with pytest.raises(ValueError, match=r"the CA file .* is empty"):
-        client_type(fake.endpoint, tls=tls)
+def test_files_with_byte_order_marks_and_crlf_work(connect, fake, tls, tmp_path):
+    other = Path(CertificateAuthority(tmp_path, "other").file)
+    for path in (other, *map(Path, (tls.ca_file, tls.cert_file, tls.key_file))):
+        path.write_bytes(BOM_UTF8 + path.read_bytes().replace(b"\n", b"\r\n"))
+    Path(tls.ca_file).write_bytes(other.read_bytes() + "# Zürich\n".encode() + Path(tls.ca_file).read_bytes())
+    with connect(fake.endpoint, tls=tls) as client:
+        client.get("k")
+    assert fake.client_name == b"first"
+
+
+DAMAGES = {
+    "empty": lambda pem: b"",
+    "only a byte order mark": lambda pem: BOM_UTF8,
+    "truncated": lambda pem: pem[:100],
+    "UTF-16": lambda pem: pem.decode().encode("utf-16"),
+    "DER": lambda pem: base64.b64decode(b"".join(pem.splitlines()[1:-1])),
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+@pytest.mark.parametrize("file", ["ca_file", "cert_file", "key_file"])
+def test_the_constructor_names_an_unusable_file(tmp_path, file, damage):
+    ca = CertificateAuthority(tmp_path)
+    pair = ca.pair("client")
+    tls = Tls(ca.file, pair.cert, pair.key)
+    path = Path(getattr(tls, file))
+    path.write_bytes(DAMAGES[damage](path.read_bytes()))
+    for kind in (Client, aio.Client):
+        with pytest.raises(ValueError, match=f"file {path} is "):
+            kind(tls=tls)
+
+
+def test_the_constructor_names_the_key_of_another_certificate(tmp_path):
+    ca = CertificateAuthority(tmp_path)
+    with pytest.raises(ValueError, match=r"other\.key .* does not match .*client\.crt"):
+        Client(tls=Tls(ca.file, ca.pair("client").cert, ca.pair("other").key))

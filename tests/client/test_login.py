@@ -111,6 +111,30 @@ def test_invalid_endpoints_or_tls_settings_are_rejected_by_the_constructor(
         Client(addresses, tls=tls)
 
 
+@pytest.mark.parametrize(
+    ("given", "used"),
+    [
+        ("demo", "demo:2379"),
+        ("https://demo/", "demo:2379"),
+        ("demo:443", "demo:443"),
+        ("[::1]", "[::1]:2379"),
+        ("::1", "[::1]:2379"),
+        ("http://[::1]:80", "[::1]:80"),
+    ],
+)
+def test_an_endpoint_without_a_port_uses_2379(given: str, used: str) -> None:
+    assert Client(given).endpoint == aio.Client(given).endpoint == used
+
+
+@pytest.mark.parametrize(
+    "endpoint", ["https://app:hunter2@a:1", "app:hunter2@a", "etcd://app:hunter2,x@a", "a:1?password=hunter2"]
+)
+def test_an_endpoint_with_a_password_is_refused_without_printing_it(endpoint: str) -> None:
+    with pytest.raises(ValueError, match="pass user= and password=") as refused:
+        Client(endpoint)
+    assert "hunter2" not in str(refused.value)
+
+
 def test_the_async_client_verifies_the_tls_server_name_and_presents_its_certificate(tmp_path: Path) -> None:
     ca = CertificateAuthority(tmp_path)
     served, own = ca.pair("server"), ca.pair("client")

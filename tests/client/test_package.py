@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from raftkv_client import protocol
 
-from tests.support.client.clusters import endpoints
+from tests.support.client.clusters import for_cluster
 from tests.support.engine.certificates import CertificateAuthority
 from tests.support.server.processes import START_SECONDS, Cluster
 from tools import client_protocol
@@ -27,7 +27,7 @@ def run_examples(under_test: Cluster, folder: Path, python: str, first: str = ""
     """Runs the README examples in order, as one script. The certificates are loaded but not used to connect."""
     assert len(EXAMPLES) > 8
     CertificateAuthority(folder).pair("client")
-    text = "\n".join([first, *EXAMPLES]).replace("demo:2379", ",".join(endpoints(under_test)))
+    text = for_cluster("\n".join([first, *EXAMPLES]), under_test, folder)
     command = [python, "-c", text]
     done = subprocess.run(
         command, cwd=folder, env=environment, capture_output=True, text=True, timeout=START_SECONDS, check=False

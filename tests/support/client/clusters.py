@@ -32,6 +32,21 @@ def endpoints(under_test: Cluster) -> list[str]:
     return [one.endpoint for one in under_test.members]
 
 
+def write_binding(directory: Path, **files: str) -> Path:
+    """Writes files of a mounted user Secret, and returns the directory."""
+    directory.mkdir(exist_ok=True)
+    for name, text in files.items():
+        (directory / name).write_text(text)
+    return directory
+
+
+def for_cluster(example: str, under_test: Cluster, directory: Path) -> str:
+    """Returns an example of the manual with the cluster's endpoints, and with a Secret below `directory`."""
+    uri = ",".join(f"http://{endpoint}" for endpoint in endpoints(under_test))
+    binding = write_binding(directory / "binding", uri=uri, username="app", password="unused")
+    return example.replace("demo:2379", uri).replace("/bindings/demo", str(binding))
+
+
 def watchers(under_test: Cluster) -> int:
     """Returns the number of watches on all members."""
     return int(sum(one.metric("etcd_debugging_mvcc_watcher_total") for one in under_test.members))
