@@ -15,7 +15,6 @@ from time import time
 from raftkv_node.backup.archive.cluster_client import ClusterClient
 from raftkv_node.backup.command import EXIT_FAILED, run_command
 from raftkv_node.backup.storage import Deleted, NotStored, open_storage
-from raftkv_node.remote import flags
 from raftkv_node.remote.connection import access_from
 from raftkv_node.util import signals
 from raftkv_node.util.threads import side_job
@@ -54,7 +53,7 @@ def _archive(args: argparse.Namespace) -> None:
         )
     if args.password_file is not None and not (args.user and os.access(args.password_file, os.R_OK)):
         raise ValueError(f"--password-file requires --user, and {args.password_file} must be readable")
-    access = access_from(args, one_scheme=True, tls_port=flags.DEFAULT_PORT)
+    access = access_from(args, one_scheme=True)
     plan = Plan(args.every, args.snapshot_every, args.keep, args.keep_snapshots)
     log = partial(print, "raftkv archive:", file=sys.stderr, flush=True)
     if args.keys is not None:
