@@ -46,6 +46,16 @@ spec:
           x-kubernetes-validations:
             - rule: self.metadata.name.size() <= 40 && self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
               message: metadata.name must be at most 40 characters (a-z, 0-9, '-'), begin with a letter, end with a letter or digit
+            - rule: >-
+                has(oldSelf.spec.auth) || !has(self.spec.auth) || !has(oldSelf.status) || !has(oldSelf.status.appSecret) ||
+                has(self.spec.auth.managed) && !self.spec.auth.managed ||
+                has(self.spec.auth.users) && self.spec.auth.users.exists(user, user.name == 'app' && (
+                !self.spec.auth.enabled || has(user.roles) && user.roles.size() > 0 && (!('app' in user.roles) ||
+                has(self.spec.auth.roles) && self.spec.auth.roles.exists(role, role.name == 'app'))))
+              message: >-
+                spec.auth would cut off the applications that use the default user app. Add
+                users: [{name: app, roles: [app]}] and roles: [{name: app, permissions: [{prefix: ""}]}] to it. A later
+                edit can remove them
           properties:
             apiVersion: {type: string}
             kind: {type: string}
@@ -59,6 +69,12 @@ spec:
                     self.version == oldSelf.version || !has(self.image.digest) || !has(oldSelf.image.digest) ||
                     self.image.digest != oldSelf.image.digest
                   message: "image.digest still pins the previous version: change it together with spec.version, or remove it"
+                - rule: >-
+                    self.version.matches('^0[.][0-8][.]') == oldSelf.version.matches('^0[.][0-8][.]') ||
+                    has(self.auth) && has(self.tls) && has(self.tls.clients)
+                  message: >-
+                    version 0.9.0 changed the defaults for TLS and logins, so this edit must state spec.auth and
+                    spec.tls.clients. To keep the present access, add the fields in status.keepAccess to the spec
               properties:
                 replicas:
                   description: >-
@@ -1061,9 +1077,9 @@ spec:
                       default: 24h
                 tls:
                   description: >-
-                    Enables TLS for members, clients and the operator. With an empty object, the operator issues and
-                    renews the certificates. Adding or removing this field restarts each member twice, one at a time,
-                    while the cluster keeps serving clients.
+                    TLS on the client port. If unset, clients must use TLS, and the operator issues and renews the
+                    certificates. Members always connect to each other with mutual TLS, and trust only the CA that the
+                    operator created for the cluster. Versions before 0.9.0 use no TLS if this field is unset.
                   type: object
                   x-kubernetes-validations:
                     - rule: "!has(self.issuerRef) || !has(self.secretName)"
@@ -1076,9 +1092,8 @@ spec:
                     clients:
                       description: >-
                         Whether clients must use TLS. Required accepts only TLS connections. Both accepts TLS and
-                        plaintext connections on the same port. If unset, a cluster that was created with TLS uses
-                        Required, and a cluster that enabled TLS later uses Both. Changing it restarts the members one
-                        at a time.
+                        plaintext connections on the same port. If unset, Required applies. Changing it restarts the
+                        members one at a time.
                       type: string
                       enum: [Both, Required]
                     clientCertAuth:
@@ -1120,7 +1135,7 @@ spec:
                           enum: [256, 384, 2048, 3072, 4096]
                     issuerRef:
                       description: >-
-                        Reference to a cert-manager issuer that issues the certificates instead of the operator.
+                        Reference to a cert-manager issuer that issues the client port's certificates instead of the operator.
                         Mutually exclusive with secretName.
                       type: object
                       required: [name]
@@ -1130,7 +1145,7 @@ spec:
                         group: {description: API group of the issuer. Defaults to cert-manager.io., type: string, maxLength: 253}
                     secretName:
                       description: >-
-                        Name of a Secret with the members' certificate (tls.crt, tls.key and ca.crt), which you provide
+                        Name of a Secret with the client port's certificate (tls.crt, tls.key and ca.crt), which you provide
                         and renew. Requires clientSecretName. Mutually exclusive with issuerRef.
                       type: string
                       minLength: 1
@@ -1180,9 +1195,13 @@ spec:
                         x-kubernetes-int-or-string: true
                 auth:
                   description: >-
-                    Authentication, users and roles that the operator manages. If unset, the operator does not modify
-                    users or roles.
+                    Authentication, users and roles that the operator manages. If unset, clients must log in, and the
+                    user app may read and write all keys. Data that has other users keeps them, and gets no user app.
+                    Versions before 0.9.0 require no login if this field is unset.
                   type: object
+                  x-kubernetes-validations:
+                    - rule: "!has(self.managed) || self.managed || !has(self.users) && !has(self.roles) && !has(self.rootPasswordSecretName)"
+                      message: auth.users, auth.roles and auth.rootPasswordSecretName have no effect while auth.managed is false. Remove auth.managed
                   properties:
                     enabled:
                       description: >-
@@ -1190,6 +1209,12 @@ spec:
                         has enabled authentication. Defaults to true.
                       type: boolean
                       default: true
+                    managed:
+                      description: >-
+                        If false, you manage the users with etcdctl. The operator then changes no existing user, role or
+                        password, and never disables authentication. If enabled is true, it still enables
+                        authentication, and first creates root if that user is missing. Defaults to true.
+                      type: boolean
                     rootPasswordSecretName:
                       description: >-
                         Name of a Secret whose password key holds the root password. If unset, a random password is
@@ -1934,6 +1959,13 @@ spec:
                     message: {description: The last report of a member., type: string}
                     members: {description: Names of the members that were compared., type: array, items: {type: string}}
                     kept: {description: Names of the members whose data was chosen., type: array, items: {type: string}}
+                appSecret: {description: Name of the Secret with which applications connect as the default user app. Absent if spec.auth is set or the data has other users., type: string, nullable: true}
+                keepAccess:
+                  description: >-
+                    The fields to add to the spec, as JSON, so that the cluster keeps its present access when you change its
+                    version to or from 0.9.0. Absent if the spec states auth and tls.clients.
+                  type: string
+                  nullable: true
                 blockedSince: {description: Time since which an error has blocked the current spec. The cluster stalls ten minutes later., type: string, format: date-time, nullable: true}
                 remedy:
                   description: The next step that a person should take, which also ends the message. Absent if the operator knows of none.

@@ -194,6 +194,7 @@ class Executor:
     def _claim_annotations(
         self, action: StampClaim | NoteRecovery | NoteConfiguration | RecordBootstrapRequests
     ) -> Object:
+        values: Object
         match action:
             case StampClaim():
                 defaults = self.observed.cluster_identity.defaults if self.observed.cluster_identity else {}
@@ -211,6 +212,7 @@ class Executor:
                 values = {
                     constants.ANNOTATION_CONFIGURATION: action.configuration.encode(),
                     constants.ANNOTATION_USED_BUFFERS: action.used_buffers.encode(action.claim_uid),
+                    constants.ANNOTATION_CLOSED_BY_DEFAULT: "true" if action.closed_by_default else None,
                 }
                 optional = {constants.ANNOTATION_OLDEST: oldest, constants.ANNOTATION_CLIENTS: action.clients}
             case NoteRecovery():

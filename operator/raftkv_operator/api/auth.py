@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Self
 
 from raftkv_operator.api import crd_defaults
+from raftkv_operator.api.access import DEFAULT_AUTH, is_closed_by_default
 
 ROOT: Final = "root"
 CLOSED_SETUP_LEVEL: Final = 3
@@ -89,6 +90,9 @@ class AuthProgress:
     """Whether authentication was enabled at the last successful check. None before the first check."""
     undeclared_roots: tuple[str, ...] = ()
     """Manually created users that held the role root at the last successful check."""
+    has_default_user: bool | None = None
+    """Whether an unset ``spec.auth`` gives the data the user ``app``. None if ``spec.auth`` is set, or before the
+    first check."""
 
     @property
     def enforced(self) -> bool:
@@ -150,15 +154,24 @@ class Auth:
     users: tuple[User, ...]
     """The declared users, preceded by root."""
     roles: Mapping[str, frozenset[Permission]]
+    managed: bool = True
+    """If False, the operator only enables authentication. It deletes no user or role."""
+    is_default: bool = False
+    """Whether ``spec.auth`` is unset. The users then apply only to data that has no others."""
 
     @classmethod
-    def parse(cls, spec: Mapping[str, Any]) -> Self | None:
-        """Parses ``auth`` from a validated ``spec``. Returns None if it is unset."""
-        group: Mapping[str, Any] | None = spec.get("auth")
+    def parse(cls, spec: Mapping[str, Any], version: str) -> Self | None:
+        """Parses ``auth`` from a validated ``spec``. Returns None if the operator leaves authentication alone."""
+        group: Mapping[str, Any] | None = spec.get("auth", DEFAULT_AUTH if is_closed_by_default(version) else None)
         if group is None:
             return None
+        enabled, managed = bool(group.get("enabled", crd_defaults.AUTH_ENABLED)), bool(group.get("managed", True))
+        if not enabled and not managed:
+            return None
         return cls(
-            enabled=bool(group.get("enabled", crd_defaults.AUTH_ENABLED)),
+            enabled=enabled,
+            managed=managed,
+            is_default="auth" not in spec,
             users=(
                 User(ROOT, frozenset({ROOT}), group.get("rootPasswordSecretName", "")),
                 *map(User.parse, group.get("users", ())),

@@ -45,6 +45,8 @@ ANNOTATION_CONFIGURATION: Final = f"{GROUP}/configuration"
 ANNOTATION_OLDEST: Final = f"{GROUP}/oldest-version"
 # Claim annotation: the TLS mode of the members' client ports, which is "Off", "Both" or "Required".
 ANNOTATION_CLIENTS: Final = f"{GROUP}/clients"
+# Claim annotation: present if the members' version requires TLS and logins by default.
+ANNOTATION_CLOSED_BY_DEFAULT: Final = f"{GROUP}/closed-by-default"
 # Claim annotation: a requested size that the storage class or the API server rejected for this claim. The next
 # accepted request removes it.
 ANNOTATION_CANNOT_GROW: Final = f"{GROUP}/cannot-grow-to"
@@ -123,6 +125,7 @@ TOKEN_DIR: Final = "/etc/raftkv/admin"
 TOKEN_KEY: Final = "token"
 ROOT_DIR: Final = "/etc/raftkv/root"
 TLS_DIR: Final = "/etc/raftkv/tls"
+PEER_TLS_DIR: Final = "/etc/raftkv/peer-tls"
 CLIENT_TLS_DIR: Final = "/etc/raftkv/client-tls"
 NODE_USER_ID: Final = 65532
 TERMINATION_GRACE_SECONDS: Final = 60

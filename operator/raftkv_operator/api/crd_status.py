@@ -207,6 +207,8 @@ class ClusterStatus(TypedDict, total=False):
     durability: str
     identity: IdentityStatus | None
     dispute: DisputeStatus | None
+    appSecret: str | None
+    keepAccess: str | None
     blockedSince: str | None
     remedy: RemedyStatus | None
     recovery: RecoveryStatus | None

@@ -167,7 +167,7 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
             "SharedCertificateUser": (
                 "A declared user has the common name of a shared certificate, whose holders all get its roles."
             ),
-            "AuthRemovedFromSpec AuthNotInSpec": "Clients must authenticate, but `auth` is unset.",
+            "AuthRemovedFromSpec AuthNotInSpec": "Clients log in as users that the spec does not declare.",
         }
     ),
     "SecretsIntact": ConditionType(
@@ -214,6 +214,10 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
 """The conditions of a ``RaftKVCluster``."""
 
 STALLS: Final[Mapping[str, tuple[str, str]]] = {
+    "AccessNotStated": (
+        "The retained claims come from the other side of version 0.9.0, which changed the defaults for TLS and logins.",
+        "State `auth` and `tls.clients`. The command in `status.remedy` keeps the former access.",
+    ),
     "AuthRequiresUpgrade": (
         "Members older than 0.4.0 cannot [enforce `spec.auth`](../auth.md#on-kubernetes) before a new or "
         "restored cluster admits clients.",

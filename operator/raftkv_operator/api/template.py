@@ -23,6 +23,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.log_buffer import LOCAL_DISK, MEMORY
 from raftkv_operator.api.pods import PULL_SECRETS
 from raftkv_operator.api.quantities import normalized
+from raftkv_operator.api.tls import PEER_TRUST_SETTING
 from raftkv_operator.api.types import ClusterSpec
 
 DEFAULT_SECURITY_CONTEXT: Final[Mapping[str, int]] = dict.fromkeys(
@@ -64,6 +65,7 @@ SETTINGS: Final[Mapping[str, Callable[[ClusterSpec], Any]]] = {
         None if spec.security_context == DEFAULT_SECURITY_CONTEXT else spec.security_context
     ),
     "tls": lambda spec: spec.stage.setting(),
+    PEER_TRUST_SETTING: lambda spec: int(spec.stage.peer_trust) or None,
 }
 """Spec fields that take effect only when a member restarts.
 
@@ -73,7 +75,7 @@ would restart every member.
 
 UNKNOWN_TO_FIRST_RELEASE: Final = frozenset(
     {"options", "pod", "options.autoCompaction", "options.quotaBackendBytes", "securityContext", "tls"}
-    | {"pod.serviceAccountName", "pod.env", "scheduling.nodeAffinity"}
+    | {"pod.serviceAccountName", "pod.env", "scheduling.nodeAffinity", PEER_TRUST_SETTING}
     | {"logBuffer.medium", "logBuffer.source.volumeClaimTemplate", "logBuffer.survivesPowerLoss"}
 )
 """Settings that release 0.1.0 does not know. Its hash does not cover them, and its pods do not have them."""

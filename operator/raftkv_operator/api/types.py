@@ -18,6 +18,7 @@ from datetime import timedelta
 from typing import Any, Final, Literal, Self, cast
 
 from raftkv_operator.api import crd_defaults, objects
+from raftkv_operator.api.access import unstated_access
 from raftkv_operator.api.auth import Auth
 from raftkv_operator.api.claims import ClaimMetadata
 from raftkv_operator.api.cluster_defaults import UNREGISTERED_IMAGE, Defaults, complete, defaulted_settings
@@ -194,6 +195,8 @@ class ClusterSpec:
     tls: Tls | None = None
     stage: Stage = field(default_factory=Stage)
     """The TLS modes that the members must have now. A running cluster reaches ``tls`` in several stages."""
+    unstated_access: frozenset[str] = frozenset()
+    """Those of the fields ``auth`` and ``tls.clients`` that are unset."""
     defaulted_settings: frozenset[str] = frozenset()
     """Names of the ``api.template`` settings that come from per-cluster defaults, which release 0.1.0 does not have."""
 
@@ -213,9 +216,10 @@ class ClusterSpec:
         image: Mapping[str, Any] = spec.get("image", {})
         options: Mapping[str, Any] = spec.get("options", {})
         compaction: Mapping[str, Any] = options.get("autoCompaction", {})
+        version: str = spec.get("version", cls.version)
         return cls(
             replicas=int(spec["replicas"]),
-            version=spec.get("version", cls.version),
+            version=version,
             image_repository=image.get("repository", cls.image_repository),
             image_pull_policy=image.get("pullPolicy", cls.image_pull_policy),
             paused=bool(spec.get("paused", cls.paused)),
@@ -253,8 +257,8 @@ class ClusterSpec:
             compaction_retention=_retention(compaction.get("retention", cls.compaction_retention)),
             quota_bytes=whole_bytes(options.get("quotaBackendBytes", cls.quota_bytes)),
             defragmentation=_defragmentation(spec["defragmentation"]) if "defragmentation" in spec else None,
-            options=NodeOptions.parse(spec, spec.get("version", cls.version)),
-            auth=Auth.parse(spec),
+            options=NodeOptions.parse(spec, version),
+            auth=Auth.parse(spec, version),
             quotas=parse_quotas(spec),
             common_metadata=parse_common_metadata(spec),
             pod=PodSettings.parse(spec),
@@ -271,8 +275,9 @@ class ClusterSpec:
             tolerations=tuple(scheduling.get("tolerations", ())),
             leave_hosts=frozenset(scheduling.get("leaveHosts", ())),
             single_voter_eviction=spec.get("disruptionBudget", {}).get("singleVoter", "Auto"),
-            tls=(tls := Tls.parse(spec)),
-            stage=Stage.of_new(tls),
+            tls=(tls := Tls.parse(spec, version)),
+            stage=Stage.of_new(tls, version),
+            unstated_access=unstated_access(spec),
         )
 
     @property
@@ -513,8 +518,13 @@ class Names:
 
     @property
     def tls_secret(self) -> str:
-        """Name of the Secret with the members' certificate."""
+        """Name of the Secret with the certificate of the members' client port."""
         return f"{self.cluster}-tls"
+
+    @property
+    def peer_tls_secret(self) -> str:
+        """Name of the Secret with the certificate with which members identify themselves to each other."""
+        return f"{self.cluster}-tls-peer"
 
     @property
     def client_tls_secret(self) -> str:

@@ -2,9 +2,13 @@
 
 Theory of operation
 -------------------
-Members mount one Secret, and clients use another. The operator always writes both, whether the certificates come from
-the cluster's own CA, from cert-manager or from user-supplied Secrets. Every certificate is therefore validated before
-it reaches a member, and members keep their current certificate if a renewed one is unusable.
+Members mount one Secret for their client port, and clients use another. The operator always writes both, whether the
+certificates come from the cluster's own CA, from cert-manager or from user-supplied Secrets. Every certificate is
+therefore validated before it reaches a member, and members keep their current certificate if a renewed one is unusable.
+
+A third Secret identifies the members to each other. Its certificate always comes from the cluster's own CA, because
+an external CA also signs for other workloads. It lasts as long as that CA, so that the quorum outlives an absent
+operator. The own CA issues applications only certificates for client authentication, which the peer port rejects.
 
 Each pod receives a changed Secret when its kubelet syncs it, up to two minutes later. A CA is rotated in the following
 order, so that no connection is rejected in the meantime:

@@ -179,7 +179,7 @@ def validation_error(
     if not fits(chain[0], key):
         return "tls.key cannot be parsed or does not match the certificate in tls.crt"
     if not authorities:
-        return "ca.crt contains no certificate, but members need it to verify each other"
+        return "ca.crt contains no certificate, but the other side needs it to verify this certificate"
     if now > chain[0].not_valid_after_utc or now < chain[0].not_valid_before_utc:
         since, until = (f"{at:%Y-%m-%d}" for at in (chain[0].not_valid_before_utc, chain[0].not_valid_after_utc))
         return f"the certificate in tls.crt is valid only from {since} until {until}"
@@ -233,11 +233,12 @@ def issue(
     hosts: Sequence[str],
     now: datetime,
     key_type: KeyType | None = None,
+    life: timedelta = LIFE,
 ) -> tuple[Certificate, bytes]:
     """Issues a certificate and returns it with its key. Without ``hosts``, it allows only client authentication."""
     key = _generate(key_type or KeyType())
     signer = _signer(authority_key)
-    builder = _builder(_name(common_name), authority.subject, key, signer, now, LIFE)
+    builder = _builder(_name(common_name), authority.subject, key, signer, now, life)
     usage = _BOTH_SIDES if hosts else _BOTH_SIDES[1:]
     builder = builder.add_extension(x509.ExtendedKeyUsage(usage), critical=False)
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)

@@ -16,8 +16,10 @@ from raftkv_operator.certificates.expiry import CertificateExpiry
 from raftkv_operator.certificates.rotation import OLD_CA_TRUSTED_FOR, Rotation, State, is_propagating
 from raftkv_operator.certificates.secret_format import CertificateSecret
 
-Role = Literal["authority", "members", "clients"]
+Role = Literal["authority", "members", "clients", "peers"]
 LEAVES: Final[tuple[Role, ...]] = ("members", "clients")
+"""The roles of the client port, whose certificates may come from an external CA."""
+ISSUED: Final[tuple[Role, ...]] = (*LEAVES, "peers")
 RENEW_BEFORE: Final = pem.LIFE / 3
 CA_RENEW_BEFORE: Final = pem.CA_LIFETIME / 5
 _CA_CHANGED: Final = "the CA has changed"
@@ -49,6 +51,7 @@ class Change:
     """Whether the write installs a new certificate. If False, only the list of trusted CAs changes."""
     authorities: tuple[pem.Certificate, ...] = ()
     notes: tuple[tuple[str, str], ...] = ()
+    both_cas: tuple[pem.Certificate, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +59,9 @@ class Certificates:
     """The state of a cluster's certificates, as input for the rules and the status."""
 
     ready: bool = False
-    """Whether members and clients have certificates, and trust each other's certificates."""
+    """Whether all certificates exist, and members and clients trust each other's certificates."""
+    peers_share_ca: bool = False
+    """Whether a member with the peer certificate can connect to one that uses the client port's certificate."""
     changes: tuple[Change, ...] = ()
     requests: tuple[Role, ...] = ()
     """The roles whose cert-manager Certificate must be created or updated."""
@@ -85,24 +90,23 @@ class DesiredTls:
     renew: str = ""
 
     @property
-    def hosts(self) -> tuple[str, ...]:
-        """All names and addresses by which a member may be reached.
+    def pod_hosts(self) -> tuple[str, ...]:
+        """The names of the members' pods. A wildcard covers all of them, so scaling does not change a certificate."""
+        pods = f"*.{self.names.peer_service}.{self.names.namespace}.svc"
+        return pods, f"{pods}.cluster.local"
 
-        One wildcard covers all pod names, so scaling does not change the certificate.
-        """
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        """All names and addresses by which a client may reach a member."""
         names = self.names
-        service, pods = names.client_service, f"*.{names.peer_service}.{names.namespace}.svc"
+        service = names.client_service
         managed = (service, f"{service}.{names.namespace}", names.service_host, f"{names.service_host}.cluster.local")
-        found = (
-            *managed,
-            pods,
-            f"{pods}.cluster.local",
-            "localhost",
-            "127.0.0.1",
-            "::1",
-            *map(pem.plain, self.tls.names),
-        )
+        found = (*managed, *self.pod_hosts, "localhost", "127.0.0.1", "::1", *map(pem.plain, self.tls.names))
         return tuple(dict.fromkeys(found))
+
+    def hosts_of(self, role: Role) -> tuple[str, ...]:
+        """Returns the names and addresses in the certificate for a role."""
+        return self.hosts if role == "members" else self.pod_hosts if role == "peers" else ()
 
     def secret(self, role: Role) -> str:
         """Returns the name of the Secret that the operator writes for a role."""
@@ -111,10 +115,13 @@ class DesiredTls:
             "authority": names.ca_secret,
             "members": names.tls_secret,
             "clients": names.client_tls_secret,
+            "peers": names.peer_tls_secret,
         }[role]
 
     def external(self, role: Role) -> str:
-        """Returns the name of the Secret that cert-manager or a user writes. Empty if the cluster uses its own CA."""
+        """Returns the name of the Secret that cert-manager or a user writes. Empty if the role uses the own CA."""
+        if role not in LEAVES:
+            return ""
         if self.tls.issuer is not None:
             return f"{self.secret(role)}-issued"
         return self.tls.secret if role == "members" else self.tls.client_secret
@@ -125,7 +132,7 @@ class DesiredTls:
 
     def common_name(self, role: Role) -> str:
         """Returns the common name of the certificate for a role."""
-        return f"{self.names.cluster}-{'members' if role == 'members' else 'client'}"
+        return f"{self.names.cluster}-{'client' if role == 'clients' else 'members'}"
 
 
 def look(desired: DesiredTls, secrets: ObservedSecrets, now: datetime) -> Certificates:
@@ -135,33 +142,39 @@ def look(desired: DesiredTls, secrets: ObservedSecrets, now: datetime) -> Certif
         return Certificates(
             problem=f"Secret {foreign[0]} already exists and is not owned by this cluster. Rename or delete it"
         )
-    own_ca = not desired.external("members")
-    changes = list(_authority(desired, secrets.managed.get("authority"), now)) if own_ca else []
-    errors = {} if own_ca else _copy_errors(desired, secrets, now)
+    changes = list(_authority(desired, secrets.managed.get("authority"), now))
+    errors = _copy_errors(desired, secrets, now) if desired.external("members") else {}
     problems: list[str] = []
-    for role in () if changes else LEAVES:  # a CA that is about to be replaced signs nothing
+    for role in () if changes else ISSUED:  # a CA that is about to be replaced signs nothing
         problems += _renewal_problems(desired, role, secrets, errors.get(role, ""), now)
         if not errors.get(role):
-            changes += _leaf(desired, role, secrets, own_ca, now)
-    in_use, members = _trust_error(desired, secrets.managed), secrets.managed.get("members")
+            changes += _leaf(desired, role, secrets, now)
+    in_use = _trust_error(desired, secrets.managed)
+    members, peers = secrets.managed.get("members"), secrets.managed.get("peers")
     return Certificates(
-        ready=all(role in secrets.managed for role in LEAVES) and not in_use,
+        ready=all(role in secrets.managed for role in ISSUED) and not in_use,
+        peers_share_ca=members is not None and peers is not None and _share_ca(members, peers, now),
         changes=tuple(changes),
         requests=tuple(_requests(desired, secrets)),
         # The two Secrets are written one after the other, so they may not match while a write is due.
         problem="; ".join(dict.fromkeys(problems)) or ("" if changes else in_use),
         listed=tuple(sorted(_expiries(desired, secrets.managed), key=lambda item: (item.until, item.secret))),
-        is_propagating=members is not None and is_propagating(members, now),
+        is_propagating=any(is_propagating(secret, now) for secret in (members, peers) if secret is not None),
         missing_names=_missing_names(desired, secrets, now),
     )
 
 
+def _share_ca(members: CertificateSecret, peers: CertificateSecret, now: datetime) -> bool:
+    pairs = ((members, peers), (peers, members))
+    return all(pem.trusted(one.chain, other.authorities) and not is_propagating(other, now) for one, other in pairs)
+
+
 def _expiries(desired: DesiredTls, managed: Mapping[Role, CertificateSecret]) -> Iterator[CertificateExpiry]:
     for role, secret in managed.items():
-        is_verified = role == "members" or (role == "clients" and desired.tls.client_cert_auth)
-        verifiers = [managed[other] for other in LEAVES if is_verified and other != role and other in managed]
-        is_unused = role == "authority" and desired.external("members")
-        if secret.chain and not is_unused:
+        is_verified = role in ("members", "peers") or (role == "clients" and desired.tls.client_cert_auth)
+        others = LEAVES if is_verified and role in LEAVES else ()
+        verifiers = [managed[other] for other in others if other != role and other in managed]
+        if secret.chain:
             yield CertificateExpiry.of(secret, verifiers, is_verified=is_verified)
 
 
@@ -235,19 +248,21 @@ def _authority(desired: DesiredTls, stored: CertificateSecret | None, now: datet
         yield Change("authority", secret, f"the CA expires on {stored.expires:%Y-%m-%d}", observed, notes=notes)
 
 
-def _leaf(desired: DesiredTls, role: Role, secrets: ObservedSecrets, own_ca: bool, now: datetime) -> Iterator[Change]:
-    """Yields the change that is due for the members' or the clients' Secret, if any."""
+def _leaf(desired: DesiredTls, role: Role, secrets: ObservedSecrets, now: datetime) -> Iterator[Change]:
+    """Yields the change that is due for the members', the clients' or the peers' Secret, if any."""
+    own_ca = not desired.external(role)
     source = secrets.managed["authority"] if own_ca else secrets.external[role]
     current = source.chain[:1] if own_ca else source.authorities
     stored = secrets.managed.get(role)
-    sibling = _sibling(role, secrets, current, now) if own_ca else Rotation()
+    sibling = _sibling(role, secrets, current, now) if own_ca and role in LEAVES else Rotation()
     has_expired = stored is not None and _has_expired(stored, now)
 
     def change(why: str, rotation: Rotation, *, installs: bool) -> Change:
         request = {constants.ANNOTATION_LAST_REQUEST: desired.renew} if installs and desired.renew else {}
         notes = tuple(sorted((request | rotation.annotations(now, replaces_expired=has_expired)).items()))
         versions = stored.resource_version if stored else "", source.resource_version
-        return Change(role, desired.secret(role), why, *versions, installs, (*current, *rotation.old), notes)
+        cas = (*current, *rotation.old)
+        return Change(role, desired.secret(role), why, *versions, installs, cas, notes, _both_cas(role, cas, secrets))
 
     if stored is None or not stored.chain:
         # A Secret that was deleted during a change of CA must go on trusting the old CA, as the other Secret does.
@@ -267,6 +282,13 @@ def _leaf(desired: DesiredTls, role: Role, secrets: ObservedSecrets, own_ca: boo
             rotation = replace(rotation, old=())
         if {*current, *rotation.old} != set(stored.authorities):
             yield change("an old CA is no longer trusted", rotation, installs=False)
+        elif set(stored.both_cas) != set(_both_cas(role, stored.authorities, secrets)):
+            yield change("the CAs of the client port have changed", rotation, installs=False)
+
+
+def _both_cas(role: Role, own: tuple[pem.Certificate, ...], secrets: ObservedSecrets) -> tuple[pem.Certificate, ...]:
+    members = secrets.managed.get("members")
+    return tuple(dict.fromkeys((*own, *(members.authorities if members else ())))) if role == "peers" else ()
 
 
 def _sibling(role: Role, secrets: ObservedSecrets, current: tuple[pem.Certificate, ...], now: datetime) -> Rotation:
@@ -288,7 +310,7 @@ def _outdated(
     changed = not pem.signed_by(leaf, authority.chain[:1])
     if leaf.not_valid_after_utc - now < (OLD_CA_TRUSTED_FOR if changed else RENEW_BEFORE):
         return f"the certificate expires on {leaf.not_valid_after_utc:%Y-%m-%d}"
-    if role == "members" and pem.names(leaf) != frozenset(desired.hosts):
+    if role != "clients" and pem.names(leaf) != frozenset(desired.hosts_of(role)):
         return "the certificate's host names have changed"
     if desired.tls.key_type not in (None, pem.key_type_of(leaf)):
         return "spec.tls.privateKey has changed"
@@ -353,7 +375,7 @@ def request(desired: DesiredTls, role: Role) -> Object:
     """Returns the ``spec`` of the cert-manager Certificate for a role."""
     issuer = desired.tls.issuer
     assert issuer is not None
-    hosts = desired.hosts if role == "members" else ()
+    hosts = desired.hosts_of(role)
     addresses = [item for item in hosts if pem.is_address(item)]
     found: Object = {
         "secretName": desired.external(role),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import codecs
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -16,6 +17,8 @@ KEY: Final = "tls.key"
 AUTHORITIES: Final = "ca.crt"
 CROSS_SIGNED: Final = "crossed.crt"
 """Data key for the cross-signed certificates that link the current CA to its predecessors."""
+BOTH_CAS: Final = "both-cas.crt"
+"""Data key in the peers' Secret for its own CAs and those of the client port (``PeerTrust``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +32,7 @@ class CertificateSecret:
     key: bytes = field(repr=False)
     authorities: tuple[pem.Certificate, ...] = ()
     cross_signed: tuple[pem.Certificate, ...] = ()
+    both_cas: tuple[pem.Certificate, ...] = ()
     notes: Mapping[str, str] = field(default_factory=dict)
     foreign: bool = False
     """Whether the Secret's controller differs from the expected owner."""
@@ -46,6 +50,7 @@ class CertificateSecret:
             key=_bytes(data, KEY),
             authorities=pem.read(_bytes(data, AUTHORITIES)),
             cross_signed=pem.read(_bytes(data, CROSS_SIGNED)),
+            both_cas=pem.read(_bytes(data, BOTH_CAS)),
             notes=meta.get("annotations") or {},
             foreign=next(owners, "") != owner_uid,
         )
@@ -61,6 +66,7 @@ def data(
     key: bytes,
     authorities: tuple[pem.Certificate, ...] = (),
     cross_signed: tuple[pem.Certificate, ...] = (),
+    both_cas: tuple[pem.Certificate, ...] = (),
 ) -> dict[str, str]:
     """Returns the base64-encoded ``data`` of a Secret. Empty parts are omitted."""
     parts = {
@@ -68,10 +74,11 @@ def data(
         KEY: key,
         AUTHORITIES: pem.write(authorities),
         CROSS_SIGNED: pem.write(cross_signed),
+        BOTH_CAS: pem.write(both_cas),
     }
     return {name: base64.b64encode(part).decode() for name, part in parts.items() if part}
 
 
 def _bytes(data: Mapping[str, Any], key: str) -> bytes:
-    """Decodes one value of a Secret. Invalid base64 is not handled, because an API server never returns it."""
-    return base64.b64decode(data.get(key) or "")
+    """Decodes one value of a Secret. gRPC cannot parse a file that starts with a byte order mark."""
+    return base64.b64decode(data.get(key) or "").removeprefix(codecs.BOM_UTF8)

@@ -1,7 +1,8 @@
 """Compares a cluster's users and roles, and the Secrets that hold their passwords, with ``spec.auth``.
 
 The operator authenticates as root with the password in root's Secret. If someone else changes that password, the
-operator resets it with the token of the members' admin API.
+operator resets it with the token of the members' admin API. That token also lists the users of data whose root
+password the operator does not know.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from raftkv_operator.api.types import Object
 from raftkv_operator.certificates.secret_format import CertificateSecret
 from raftkv_operator.certificates.users import certificate_problem, user_certificate, without_shared_roles
 from raftkv_operator.decide.cluster_view import ClusterView
-from raftkv_operator.decide.security.users import AuthState, steps
+from raftkv_operator.decide.security.users import AuthState, for_data, steps
 from raftkv_operator.observe.interfaces import SECRETS, Kube, KubeError, MemberError, Members
 from raftkv_operator.observe.object_views import controller_uid
 from raftkv_operator.observe.replication import Following, FollowPhase
@@ -64,8 +65,11 @@ class AuthPlan:
     async def login(self, members: Members, leader: str, name: str) -> str | _Rejection:
         """Authenticates as ``name`` and returns the auth token.
 
-        Returns an empty string if authentication is disabled, and the reason if the login is rejected.
+        Returns an empty string if authentication is disabled or no Secret has the password, and the reason if the login
+        is rejected.
         """
+        if name not in self.passwords:
+            return ""
         request = rpc_pb2.AuthenticateRequest(name=name, password=self.passwords[name])
         try:
             token: str = (await members.auth(leader, "Authenticate", request, "")).token
@@ -112,14 +116,15 @@ class UserReader:
         # need their Secrets before the cutover, and their users as soon as the source is fenced.
         needs_secrets = has_source_users = False
         if following is not None:
-            needs_secrets = conf.settings.awaits_auth and following.is_in(FollowPhase.FOLLOWING)
+            awaits_users = conf.settings.awaits_auth or (auth is not None and auth.is_default)
+            needs_secrets = awaits_users and following.is_in(FollowPhase.FOLLOWING)
             needs_users = conf.settings.awaits_auth and following.is_in(FollowPhase.TAKING_OVER)
             has_source_users = following.in_progress and not needs_users
         if auth is None or has_source_users:
             if is_open:
                 await self.probe(members, leader)
-            if auth is not None and needs_secrets and not self.found.enabled:
-                await self.observe(auth, owner, None, leader, by_tls=by_tls, tls=tls)
+            if auth is not None and needs_secrets and (auth.is_default or not self.found.enabled):
+                await self.observe(auth, owner, members, leader, by_tls=by_tls, tls=tls, only_secrets=True)
         elif is_open or view.sets_up_auth_while_closed:
             await self.observe(auth, owner, members, leader, by_tls=by_tls, tls=tls, closed=not is_open)
 
@@ -127,35 +132,51 @@ class UserReader:
         self,
         auth: Auth,
         owner: Owner,
-        members: Members | None,
+        members: Members,
         leader: str,
         *,
         by_tls: bool,
         tls: Tls | None = None,
         closed: bool = False,
+        only_secrets: bool = False,
     ) -> None:
         """Compares the Secrets, users and roles with ``auth``, and stores the result in ``found``.
 
         Steps that set a user's password wait until that user's Secret holds it. All changes wait for root's Secret.
-        ``members`` is None while the members reject Auth calls. ``closed`` is set while they reject clients.
+        ``closed`` is set while the members reject clients, and ``only_secrets`` while they reject changes of users.
         """
         self.begin_pass()
         self._issued = {user.name: self._issued[user.name] for user in auth.users if user.name in self._issued}
         self._verified = {user.name: self._verified[user.name] for user in auth.users if user.name in self._verified}
         try:
+            auth = await self._applicable(auth, members, leader, closed)
             problems = [await self._secret(user, owner, by_tls, tls) for user in auth.users]
             writes = tuple(Step("WriteSecret", name) for name in self.plan.writes)
             self.found = replace(self.found, due=writes, problem=next(filter(None, problems), ""))
-            if members is not None:
+            if not only_secrets:
                 await self._compare(without_shared_roles(auth, tls, owner.names), owner, members, leader, closed)
         except (KubeError, MemberError) as error:
             # This failure must not block the reconciliation of members.
             self.found = replace(self.found, problem=f"cannot read the cluster's users and roles, retrying: {error}")
 
+    async def _applicable(self, auth: Auth, members: Members, leader: str, closed: bool) -> Auth:
+        """Returns the users and roles to enforce. They depend on the data, unless the spec declares them."""
+        if not auth.managed:
+            await self.probe(members, leader)
+        if auth.managed and not auth.is_default:
+            applicable = auth
+        elif not auth.managed and self.found.enabled:
+            applicable = replace(auth, users=())  # members of 0.8.0 list no user for the admin token
+        else:
+            applicable = for_data(auth, await _list(members, leader, ""), closed=closed)
+        self.found = replace(self.found, has_default_user=applicable.managed if auth.is_default else None)
+        return applicable
+
     async def _compare(self, auth: Auth, owner: Owner, members: Members, leader: str, closed: bool) -> None:
         ready = set(self.plan.passwords)
+        awaits_root = ROOT not in ready and any(user.name == ROOT for user in auth.users)
         if ROOT not in ready:
-            await self.probe(members, leader)
+            self.found = replace(self.found, complete=await self.probe(members, leader) and not auth.users)
             if self.found.enabled is not False:
                 return
         state = await self._accounts(ready, owner.cluster_id, members, leader)
@@ -170,7 +191,7 @@ class UserReader:
         self.found = replace(self.found, enabled=state.enabled, undeclared_roots=state.undeclared_roots(auth))
         if state.passwordless:
             self.found = replace(self.found, problem=self.found.problem or _passwordless_problem(state.passwordless[0]))
-        if ROOT not in ready or ROOT in state.passwordless:
+        if awaits_root or ROOT in state.passwordless:
             return
         for name in state.removed_users(auth):
             secret = await self.kube.get(SECRETS, owner.names.namespace, owner.names.user_secret(name))
@@ -180,18 +201,19 @@ class UserReader:
         due = (*self.found.due, *(step for step in wanted if step.kind not in WITH_PASSWORD or step.name in ready))
         self.found = replace(self.found, due=due, complete=ROOT not in state.wrong_passwords)
 
-    async def probe(self, members: Members, leader: str) -> None:
+    async def probe(self, members: Members, leader: str) -> bool:
         """Detects without a password whether authentication is enabled, and stores the result in ``found``.
 
-        An error that is unrelated to authentication leaves the previous result unchanged.
+        Returns False after an error that is unrelated to authentication, which leaves the previous result unchanged.
         """
         try:
             enabled = (await members.auth(leader, "AuthStatus", rpc_pb2.AuthStatusRequest(), "")).enabled
         except MemberError as error:
             if not any(text in error.message for text in _LOGIN_REQUIRED):
-                return
+                return False
             enabled = True
         self.found = replace(self.found, enabled=enabled)
+        return True
 
     async def _secret(self, user: User, owner: Owner, by_tls: bool, tls: Tls | None) -> str:
         """Plans the write of a user's Secret, and notes the password if it is stored. Returns any problem."""
@@ -241,24 +263,13 @@ class UserReader:
         return self._certificates[name]
 
     async def _accounts(self, ready: set[str], cluster_id: int, members: Members, leader: str) -> AuthState:
-        token = await self.plan.login(members, leader, ROOT) if ROOT in ready else ""
+        token = await self.plan.login(members, leader, ROOT)
         if token is _Rejection.PASSWORDLESS:
             return AuthState(enabled=True, passwordless=(ROOT,))
         if token is _Rejection.MISMATCH:
             return AuthState(enabled=True, wrong_passwords=(ROOT,))
-
-        async def ask(rpc: str, request: Any) -> Any:
-            return await members.auth(leader, rpc, request, token)
-
-        users, roles = {}, {}
-        for name in (await ask("UserList", rpc_pb2.AuthUserListRequest())).users:
-            users[name] = frozenset((await ask("UserGet", rpc_pb2.AuthUserGetRequest(name=name))).roles)
-        for name in (await ask("RoleList", rpc_pb2.AuthRoleListRequest())).roles:
-            granted = (await ask("RoleGet", rpc_pb2.AuthRoleGetRequest(role=name))).perm
-            roles[name] = frozenset(
-                Permission(permission.key, permission.range_end, ACCESSES[permission.permType])
-                for permission in granted
-            )
+        listed = await _list(members, leader, token)
+        users, roles = listed.users, listed.roles
         wrong: list[str] = []
         passwordless: list[str] = []
         others = sorted(users.keys() & ready - {ROOT})
@@ -288,10 +299,27 @@ class UserReader:
         ]
 
 
+async def _list(members: Members, leader: str, token: str) -> AuthState:
+    """Reads the users and roles. Without a ``token``, the admin token authorizes the calls."""
+
+    async def ask(rpc: str, request: Any) -> Any:
+        return await members.auth(leader, rpc, request, token)
+
+    users, roles = {}, {}
+    for name in (await ask("UserList", rpc_pb2.AuthUserListRequest())).users:
+        users[name] = frozenset((await ask("UserGet", rpc_pb2.AuthUserGetRequest(name=name))).roles)
+    for name in (await ask("RoleList", rpc_pb2.AuthRoleListRequest())).roles:
+        granted = (await ask("RoleGet", rpc_pb2.AuthRoleGetRequest(role=name))).perm
+        roles[name] = frozenset(
+            Permission(permission.key, permission.range_end, ACCESSES[permission.permType]) for permission in granted
+        )
+    return AuthState(users=users, roles=roles)
+
+
 def _passwordless_problem(name: str) -> str:
     problem = f"user {name} was created with --no-password, so the password in its Secret cannot log in"
     if name == ROOT:
-        return f"{problem}, and spec.auth is not applied. Remove spec.auth, and create root again with a password"
+        return f"{problem}, and spec.auth is not applied. To keep that user, set spec.auth.managed to false"
     return f"{problem}. Run 'etcdctl user delete {name}', and the operator creates the user again"
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.access import is_closed_by_default
 from raftkv_operator.decide.actions.objects import ApplyShared, DeleteClaim, DeleteStatefulSet, NoteConfiguration
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Wait
@@ -84,10 +85,13 @@ def record_configuration(view: ClusterView) -> Action | None:
     """Records on each member's claim the state that is needed if only the claims remain (M3).
 
     That state is the next member number, the members and voters, the oldest version that can be started, the TLS mode
-    of the client port, and the member's log buffers. The next number is recorded before any object of a newly reserved
-    number is created. A configuration change that affects only the settings causes no write.
+    of the client port, the member's log buffers, and whether the version is closed by default. The next number is
+    recorded before any object of a newly reserved number is created.
+
+    A configuration change that affects only the settings causes no write.
     """
     conf, cluster_identity, clients = view.configuration, view.cluster_identity, view.spec.stage.clients
+    closed = is_closed_by_default(view.spec.version)
     for member in view.present:
         claim = member.claim
         if claim is None or claim.deleting or not member.annotated:
@@ -102,9 +106,9 @@ def record_configuration(view: ClusterView) -> Action | None:
         if desired is not None and desired.next_number != cluster_identity.next_number:
             desired = replace(desired, next_number=cluster_identity.next_number)
         buffers = used_buffers(member, claim.used_buffers)
-        before = (recorded, claim.oldest_version, claim.clients, claim.used_buffers)
-        if desired is not None and (desired, oldest, clients, buffers) != before:
-            return NoteConfiguration(member.number, member.name, claim.uid, desired, oldest, clients, buffers)
+        before = (recorded, claim.oldest_version, claim.clients, claim.used_buffers, claim.closed_by_default)
+        if desired is not None and (desired, oldest, clients, buffers, closed) != before:
+            return NoteConfiguration(member.number, member.name, claim.uid, desired, oldest, clients, buffers, closed)
     return None
 
 

@@ -49,7 +49,7 @@ from raftkv_operator.decide.decisions import Decision, Rest, RuleResult, Stall, 
 from raftkv_operator.decide.membership import node_requests, reconfiguration, relocation, replacement, scale_up
 from raftkv_operator.decide.recovery import quorum_loss, restore_in_place
 from raftkv_operator.decide.rollout import disruption_budget, restarts
-from raftkv_operator.decide.security import network_policy, secret_owners, tls_modes, users
+from raftkv_operator.decide.security import network_policy, secret_owners, stated_access, tls_modes, users
 from raftkv_operator.decide.selection import select_decision
 from raftkv_operator.decide.storage import buffer_claims, claims, defragmentation, resize
 from raftkv_operator.decide.workloads import misplaced, workloads
@@ -195,7 +195,8 @@ def decide(spec: ClusterSpec, seen: Observed) -> Decision:
     if seen.rejected.log_buffer and not seen.sets:  # there is no earlier buffer to keep
         return Stall(constants.REASON_LOG_BUFFER, seen.rejected.log_buffer, restarts.CORRECT_LOG_BUFFER)
     if seen.cluster_identity is None:
-        return Rest() if spec.hibernates else select_decision(seen, surviving_disks.establish(spec, seen))
+        results = () if spec.hibernates else surviving_disks.establish(spec, seen)
+        return select_decision(seen, (stated_access.check_adoption(spec, seen, result) for result in results))
     if seen.objects.orphans:
         return select_decision(seen, map(AdoptObject, seen.objects.orphans))
     view = ClusterView(spec, seen, seen.cluster_identity)

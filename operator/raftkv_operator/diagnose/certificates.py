@@ -44,7 +44,7 @@ def rejected_connections(case: Case) -> Finding | None:
     if (entry := observed.expired_certificate) is not None:
         finding = _describe(case.spec, observed, found, entry)
         if finding.remedy is not None:
-            evidence = f"{finding.evidence}. New connections fail, and a restarted member cannot rejoin"
+            evidence = f"{finding.evidence}. New connections fail"
             return replace(finding, reason="CertificateExpired", evidence=evidence, stalls=True)
     is_disconnected = case.outage is not None or observed.is_cut_off
     # A stall must keep its own remedy (J18).
@@ -73,7 +73,8 @@ def _remedy(spec: ClusterSpec, observed: Observed, found: Certificates, entry: C
     if found.changes and observed.actions.errors:
         return Remedy("FixError", "Fix the error that keeps the operator from writing certificates")
     awaits_trust = found.is_propagating and not found.problem and not entry.has_passed(observed.now)
-    if found.changes or awaits_trust or not desired.external("members"):
+    is_external = desired.external("members") and entry.secret in map(desired.secret, LEAVES)
+    if found.changes or awaits_trust or not is_external:
         return None
     if spec.tls.issuer is None:
         names = " and ".join(dict.fromkeys(map(desired.external, LEAVES)))

@@ -6,11 +6,13 @@ from collections.abc import Iterator
 from datetime import timedelta
 from typing import Final
 
+from raftkv_operator.api.access import APP
 from raftkv_operator.api.auth import ROOT, Auth
 from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import ClusterStatus, SecretStatus
 from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.types import ClusterSpec, Names
+from raftkv_operator.certificates.plan import DesiredTls
 from raftkv_operator.certificates.rotation import OLD_CA_TRUSTED_FOR
 from raftkv_operator.certificates.users import shared_names
 from raftkv_operator.diagnose.case import Case
@@ -57,7 +59,8 @@ def deleted_secrets(case: Case) -> Iterator[Finding]:
         if name not in observed.security.secrets:
             yield Finding("SecretDeleted", _missing_text(name))
         elif name == names.ca_secret:
-            if observed.now < deleted_at + OLD_CA_TRUSTED_FOR:
+            signs_for_clients = spec.tls is not None and not DesiredTls(spec.tls, names).external("members")
+            if signs_for_clients and observed.now < deleted_at + OLD_CA_TRUSTED_FOR:
                 deadline = format_time(deleted_at + OLD_CA_TRUSTED_FOR)
                 instruction = (
                     f"Give clients the ca.crt from Secret {names.client_tls_secret} before {deadline}, "
@@ -114,10 +117,17 @@ def _undeclared_access(spec: ClusterSpec, auth: Auth, observed: Observed) -> Ite
 def unmanaged_auth(case: Case) -> list[Finding]:
     """Finds access or enabled authentication that the spec does not declare."""
     spec, observed = case.spec, case.observed
+    if observed.security.auth.has_default_user is False:
+        problem = f"the data has its own users, so they keep their access and the cluster has no user {APP}"
+        remedy = "Declare the users in spec.auth, or set spec.auth.managed to false to manage them with etcdctl"
+        return [_unmanaged("AuthNotInSpec", problem, remedy)]
     if spec.auth is not None:
         return list(_undeclared_access(spec, spec.auth, observed))
     if not observed.security.auth.enabled or observed.cluster_identity is None:
         return []
+    if "auth" not in spec.unstated_access:
+        problem = "authentication is enabled, and the operator does not disable it while spec.auth.managed is false"
+        return [_unmanaged("AuthNotInSpec", problem, "Set spec.auth.enabled to true, or run 'etcdctl auth disable'")]
     root = observed.security.secrets.get(Names(observed.namespace, observed.name).user_secret(ROOT))
     if root is not None and root.controlled:
         # Server-side apply of `auth: {users: []}` stores the same object as a deliberate removal of `auth`, after which

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from datetime import datetime
 from typing import Any, Final
 
-from raftkv_operator.api import constants
+from raftkv_operator.api import constants, crd_defaults
 from raftkv_operator.api.crd_status import ConditionStatus
 from raftkv_operator.api.objects import cluster_status
-from raftkv_operator.api.tls import EXPIRY_WARNING
+from raftkv_operator.api.tls import EXPIRY_WARNING, Tls
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.kubectl.edits import Edit, EditRejectedError, address
 from raftkv_operator.kubectl.table import Cell, Colour, Column, Screen, plain, table
@@ -70,6 +70,7 @@ def _purposes(names: Names) -> dict[str, str]:
     return {
         names.tls_secret: "members",
         names.client_tls_secret: "clients",
+        names.peer_tls_secret: "peers",
         names.ca_secret: "the cluster's CA",
     }
 
@@ -81,11 +82,12 @@ def _colour(expires: str, now: datetime) -> Colour:
 
 def renew(cluster: Object, now: datetime, *, authority: bool) -> Edit:
     """Returns the edit that makes the operator renew the certificates and, with ``authority``, also rotate the CA."""
-    tls = cluster["spec"].get("tls")
+    tls = Tls.parse(cluster["spec"], cluster["spec"].get("version", crd_defaults.VERSION))
     if tls is None:
         raise EditRejectedError("the cluster does not use TLS: spec.tls is not set")
-    if "secretName" in tls or "issuerRef" in tls:
-        manager = "cert-manager" if "issuerRef" in tls else f"the owner of Secret {tls['secretName']}"
+    is_external = bool(tls.secret or tls.issuer)
+    if is_external and not authority:
+        manager = "cert-manager" if tls.issuer else f"the owner of Secret {tls.secret}"
         raise EditRejectedError(
             f"the cluster's certificates are managed by {manager}. Renew them there, and the members reload them "
             "automatically"
@@ -95,7 +97,9 @@ def renew(cluster: Object, now: datetime, *, authority: bool) -> Edit:
         "Members and clients get new certificates within two minutes. No member restarts, and existing connections "
         "stay open."
     )
-    if authority:
+    if is_external:
+        text = "The members get a new CA and a new certificate for their peer port. Clients are not affected."
+    elif authority:
         text += " The old CA stays trusted for one week. Give clients the new ca.crt before then."
     return Edit(
         {"metadata": {"annotations": {name: format_time(now)}}},

@@ -11,7 +11,7 @@ from raftkv_operator.api.template import Template
 from raftkv_operator.api.tls import Stage, Tls
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.certificates import pem
-from raftkv_operator.certificates.plan import LEAVES, Certificates, DesiredTls, ObservedSecrets, Role, look
+from raftkv_operator.certificates.plan import ISSUED, LEAVES, Certificates, DesiredTls, ObservedSecrets, Role, look
 from raftkv_operator.certificates.secret_format import CertificateSecret
 from raftkv_operator.observe.interfaces import CERTIFICATES, SECRETS, Credentials, Kube
 
@@ -40,7 +40,7 @@ class CertificateReader:
             found = await self.kube.get(CERTIFICATES, self.names.namespace, desired.secret(role))
             if found is not None:
                 requests[role] = found
-        everything: tuple[Role, ...] = ("authority", *LEAVES)
+        everything: tuple[Role, ...] = ("authority", *ISSUED)
         managed = {role: await self._secret(desired.secret(role), uid) for role in everything}
         external = {role: await self._secret(desired.external(role), "") for role in LEAVES if desired.external(role)}
         own = {
@@ -59,7 +59,7 @@ class CertificateReader:
         return DesiredTls(spec.tls or Tls(), self.names, *requested)
 
     def observe(self, spec: ClusterSpec, cluster: Object, now: datetime) -> Certificates | None:
-        """Returns the certificates' state and the changes that are due, or None if ``spec.tls`` is unset."""
+        """Returns the certificates' state and the changes that are due, or None if the spec has no TLS."""
         return look(self._desired(spec, cluster), self._secrets, now) if spec.tls is not None else None
 
     @property

@@ -97,7 +97,7 @@ class SecretReader:
 
 
 def _written(spec: ClusterSpec, names: Names) -> tuple[str, ...]:
-    certificates = (names.tls_secret, names.client_tls_secret) if spec.tls is not None else ()
+    certificates = (names.tls_secret, names.client_tls_secret, names.peer_tls_secret) if spec.tls is not None else ()
     return (*generated(spec, names), *certificates)
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from raftkv_operator.api.types import ClusterSpec, Names, Object
-from raftkv_operator.certificates.plan import DesiredTls
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +26,6 @@ class SecretView:
 
 
 def generated(spec: ClusterSpec, names: Names) -> tuple[str, ...]:
-    """Returns the names of the Secrets whose loss affects clients: the cluster's own CA, and one Secret per user."""
-    own_ca = spec.tls is not None and not DesiredTls(spec.tls, names).external("members")
+    """Returns the names of the Secrets whose loss is reported: the cluster's own CA, and one Secret per user."""
     users = spec.auth.users if spec.auth is not None else ()
-    return (*([names.ca_secret] if own_ca else []), *(names.user_secret(user.name) for user in users))
+    return (*([names.ca_secret] if spec.tls is not None else []), *(names.user_secret(user.name) for user in users))

@@ -19,15 +19,23 @@ from raftkv_operator.api.pod_fields import present_fields
 from raftkv_operator.api.pods import REQUIRED_AFFINITY
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.template import DEFAULT_SECURITY_CONTEXT, Template, settings
-from raftkv_operator.api.tls import Stage
+from raftkv_operator.api.tls import PeerTrust, Stage
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.api.versions import older
+from raftkv_operator.certificates.secret_format import BOTH_CAS
 from raftkv_operator.resources import common, first_release
 from raftkv_operator.resources.preparation import prepared
 
 _PROBE_PERIOD_SECONDS = 1
 _FIRST_VERSION_WITH_PRE_STOP = "0.8.0-0"
 """Includes the pre-releases of 0.8.0."""
+_PEER_FILES = {
+    PeerTrust.SHARED: (constants.TLS_DIR, f"{constants.TLS_DIR}/ca.crt"),
+    PeerTrust.BOTH_CAS: (constants.TLS_DIR, f"{constants.PEER_TLS_DIR}/{BOTH_CAS}"),
+    PeerTrust.PEER_CERTIFICATE: (constants.PEER_TLS_DIR, f"{constants.PEER_TLS_DIR}/{BOTH_CAS}"),
+    PeerTrust.SEPARATE: (constants.PEER_TLS_DIR, f"{constants.PEER_TLS_DIR}/ca.crt"),
+}
+"""The directory of the certificate that a member presents to its peers, and the file of the CAs that it trusts."""
 _PATTERN = common.Owner(Names("namespace", "cluster"), "", 0)
 
 
@@ -227,6 +235,9 @@ def _pod(spec: ClusterSpec, names: Names, number: int, host: str) -> Object:
     if spec.stage:
         volumes.append({"name": "tls", "secret": {"secretName": names.tls_secret, "defaultMode": 0o440}})
         mounts.append({"name": "tls", "mountPath": constants.TLS_DIR, "readOnly": True})
+    if spec.stage.peer_trust is not PeerTrust.SHARED:
+        volumes.append({"name": "peer-tls", "secret": {"secretName": names.peer_tls_secret, "defaultMode": 0o440}})
+        mounts.append({"name": "peer-tls", "mountPath": constants.PEER_TLS_DIR, "readOnly": True})
     if spec.has_log_buffer:
         volumes.append(spec.log_buffer.volume(names.buffer_claim(number, spec.buffer_claim_suffix)))
         mounts.append({"name": VOLUME, "mountPath": constants.LOG_BUFFER_DIR})
@@ -327,13 +338,14 @@ def _tls_flags(stage: Stage) -> dict[str, str]:
     The metrics port accepts both TLS and plaintext at every stage. Kubelets and Prometheus connect to it, and it
     exposes no stored data.
     """
+    peer_directory, peer_cas = _PEER_FILES[stage.peer_trust]
     files = {"CERT": "tls.crt", "KEY": "tls.key"}
     found = {
-        f"RAFTKV_{side}{name}_FILE": f"{constants.TLS_DIR}/{file}"
-        for side in ("", "PEER_")
+        f"RAFTKV_{side}{name}_FILE": f"{directory}/{file}"
+        for side, directory in (("", constants.TLS_DIR), ("PEER_", peer_directory))
         for name, file in files.items()
     }
-    found["RAFTKV_PEER_TRUSTED_CA_FILE"] = f"{constants.TLS_DIR}/ca.crt"
+    found["RAFTKV_PEER_TRUSTED_CA_FILE"] = peer_cas
     found["RAFTKV_PEER_CLIENT_CERT_AUTH"] = "true"
     if stage.client_cert_auth:
         found["RAFTKV_TRUSTED_CA_FILE"] = f"{constants.TLS_DIR}/ca.crt"

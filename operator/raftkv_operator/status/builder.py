@@ -34,7 +34,7 @@ from raftkv_operator.diagnose.stalled_disks import REASON_DISK_STALLED, blocking
 from raftkv_operator.diagnose.summary import DecisionSummary
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
-from raftkv_operator.status import replication, tls, upgrade
+from raftkv_operator.status import access, replication, tls, upgrade
 from raftkv_operator.status.condition import Condition, Truth
 from raftkv_operator.status.confirmations import confirmations
 from raftkv_operator.status.events import RECONCILE_ERROR
@@ -91,6 +91,7 @@ def build_report(spec: ClusterSpec | None, observed: Observed, diagnosis: Diagno
     status |= _known_facts(observed, members)
     status["follow"] = replication.report(spec, observed, old)
     status["tls"] = tls.report(spec, observed)
+    status |= access.report(spec, observed, old)
     status["recovery"] = diagnosis.recovery
     status["currentOperation"] = _operation(observed, summary, old)
     has_remarks = summary.rest and not (summary.errors or hibernated) and observed.resource.deleting_since is None

@@ -7,6 +7,7 @@ from typing import Any
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.errors import NO_PASSWORD_USER
+from raftkv_operator.api.access import is_closed_by_default
 from raftkv_operator.observe.interfaces import MemberError
 
 READS = ("AuthStatus", "UserList", "UserGet", "RoleList", "RoleGet")
@@ -22,8 +23,8 @@ class FakeAuth:
     users: dict[str, list[str]] = field(default_factory=dict)
     roles: dict[str, dict[tuple[bytes, bytes], int]] = field(default_factory=dict)
 
-    def call(self, rpc: str, request: Any, token: str) -> Any:
-        """Handles one RPC. A password change needs no login, because the operator can use ``SetPassword``."""
+    def call(self, rpc: str, request: Any, token: str, version: str = "0.9.0") -> Any:
+        """Handles one RPC. The admin token authorizes a password change, and since 0.9.0 the listing of users."""
         if rpc == "Authenticate":
             if not self.enabled:
                 raise MemberError("FAILED_PRECONDITION", "etcdserver: authentication is not enabled")
@@ -32,7 +33,8 @@ class FakeAuth:
             if self.passwords.get(request.name) != request.password:
                 raise MemberError("INVALID_ARGUMENT", "etcdserver: authentication failed, invalid user ID or password")
             return rpc_pb2.AuthenticateResponse(token=request.name)
-        if self.enabled and token != "root" and rpc != "UserChangePassword":
+        is_admin_call = rpc == "UserChangePassword" or (rpc in READS[1:] and is_closed_by_default(version))
+        if self.enabled and token != "root" and not is_admin_call:
             raise MemberError("INVALID_ARGUMENT", "etcdserver: user name is empty")
         return getattr(self, f"_{rpc}")(request)
 

@@ -293,7 +293,7 @@ class FakeMembers:
         if node.phase is not NodePhase.OPENED and node.highest_feature_level < 3:
             raise MemberError("UNAVAILABLE", "raftkv: the cluster is not open to clients yet")
         if rpc in (*READS, "Authenticate"):
-            return self.world.accounts.call(rpc, request, token)
+            return self.world.accounts.call(rpc, request, token, version_of(self._disk(address)[0]))
         return self.world.side_effect(f"auth {rpc}", lambda: self.world.accounts.call(rpc, request, token))
 
     async def follow_state(self, address: str) -> FollowState:

@@ -71,6 +71,7 @@ ADMIN_TOKEN_METHODS: Final = ADMIN_METHODS | {
     for method in (
         *(Method.MOVE_LEADER, Method.ALARM, Method.USER_CHANGE_PASSWORD, Method.DEFRAGMENT),
         *(Method.STATUS, Method.SNAPSHOT, Method.HASH_KV, Method.MEMBER_LIST),
+        *(Method.USER_LIST, Method.USER_GET, Method.ROLE_LIST, Method.ROLE_GET),
     )
 }
 """Methods that also accept the token from `--admin-token-file`. They serve the operator, its backups, and recovery from

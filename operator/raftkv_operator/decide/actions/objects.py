@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import ClassVar, Literal
+from typing import ClassVar
 
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.log_buffer import BufferState, UsedBuffers
 from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.types import hex_id
+from raftkv_operator.certificates.plan import Role
 from raftkv_operator.decide.decisions import Action, MemberAction
 from raftkv_operator.observe.object_views import RecordedConfiguration
 from raftkv_operator.observe.secrets import SecretView
@@ -89,7 +90,7 @@ class SetSecretOwners(Action):
 class AskForCertificate(Action):
     """Requests a certificate from cert-manager."""
 
-    role: Literal["authority", "members", "clients"]
+    role: Role
 
     @property
     def task(self) -> str:
@@ -183,7 +184,7 @@ class NoteConfiguration(MemberAction):
     """Records cluster state on a claim, so that it survives the loss of the status (M3).
 
     The state consists of the members and voters, the oldest version that can be started, the TLS mode of the client
-    port, and the member's log buffers.
+    port, the member's log buffers, and whether the version is closed by default.
     """
 
     founding: ClassVar[bool] = True
@@ -192,6 +193,7 @@ class NoteConfiguration(MemberAction):
     oldest_version: str
     clients: str
     used_buffers: UsedBuffers
+    closed_by_default: bool
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""

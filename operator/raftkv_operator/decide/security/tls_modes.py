@@ -2,7 +2,8 @@
 
 Certificates are issued before any member is configured to present them, and the TLS mode changes one step at a time. A
 member in mode ``Off`` and a member in mode ``Required`` cannot communicate, so all members pass through mode ``Both``,
-which accepts connections with and without TLS.
+which accepts connections with and without TLS. Members change their peer certificate in the same way, through the
+values of ``PeerTrust``.
 
 Progress is read from the template settings recorded on the pods. The next step starts only when no pod is two steps
 away from it. This holds for any operator instance, however often the operator restarts during the change. Members
@@ -16,7 +17,7 @@ from dataclasses import replace
 from typing import Final
 
 from raftkv_operator.api.remedy import Remedy
-from raftkv_operator.api.tls import Mode, Stage, Tls
+from raftkv_operator.api.tls import Mode, PeerTrust, Stage, Tls
 from raftkv_operator.api.versions import older
 from raftkv_operator.decide.actions.objects import AskForCertificate, WriteCertificate
 from raftkv_operator.decide.cluster_view import ClusterView
@@ -38,11 +39,26 @@ def current_stage(tls: Tls | None, version: str, observed: Observed) -> Stage:
     if tls is not None and not any(known) and ((known and not ready) or older(version, FIRST_VERSION)):
         return Stage()  # stay without TLS until certificates and version allow it
     desired = _final_stage(tls, known, observed) if tls is not None else Stage()
-    return replace(
+    stage = replace(
         desired,
         peers=_next(desired.peers, {stage.peers for stage in running}),
         clients=_next(desired.clients, {stage.clients for stage in running}),
     )
+    if not stage:
+        return stage
+    trust = PeerTrust.of(version)
+    if found is None or not ready:
+        trust = max((stage.peer_trust for stage in known if stage), default=trust)
+    elif not found.peers_share_ca:
+        trust = _next_trust(trust, {stage.peer_trust for stage in running if stage})
+    return replace(stage, peer_trust=trust)
+
+
+def _next_trust(desired: PeerTrust, running: Collection[PeerTrust]) -> PeerTrust:
+    """Returns the value nearest to the desired one that can connect to all running members."""
+    if not running:
+        return desired
+    return PeerTrust(min(max(desired, max(running) - 1), min(running) + 1))
 
 
 def _final_stage(tls: Tls, known: Collection[Stage], observed: Observed) -> Stage:

@@ -6,9 +6,10 @@ Authentication is enabled last, but a rejected step does not prevent it. One bad
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
+from raftkv_operator.api.access import APP
 from raftkv_operator.api.auth import CLOSED_SETUP_RELEASE, ROOT, Auth, Permission, Step, StepKind, User
 from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.decide.cluster_view import ClusterView
@@ -51,7 +52,34 @@ class AuthState:
         return tuple(name for name in self._undeclared(auth) if self.users[name] & {ROOT, MARKER_ROLE} == {ROOT})
 
     def _undeclared(self, auth: Auth) -> list[str]:
-        return sorted(self.users.keys() - {user.name for user in auth.users})
+        return sorted(self.users.keys() - {user.name for user in auth.users}) if auth.managed else []
+
+
+def for_data(auth: Auth, found: AuthState, *, closed: bool) -> Auth:
+    """Returns what the operator enforces on the data, if ``spec.auth`` is unset or not ``managed``.
+
+    The default user joins only data that has no other users. Other data keeps its users, roles and passwords, with two
+    exceptions. Authentication requires root, so a missing root is created. Before a cluster opens, the users that an
+    operator declared get their Secrets' passwords, because a backup may hold passwords that were revoked since.
+    """
+    declared = {name for name, granted in found.users.items() if MARKER_ROLE in granted}
+    if auth.is_default and _fits_default(auth, found, declared):
+        return auth
+    renewed = declared if closed else declared & {ROOT}
+    names = {*(renewed if auth.is_default else ()), *({ROOT} - found.users.keys())}
+    users = (User(name, found.users[name] - {MARKER_ROLE}) for name in sorted(names - {ROOT}))
+    return replace(auth, users=(*(auth.users[:1] if ROOT in names else ()), *users), roles={}, managed=False)
+
+
+def _fits_default(auth: Auth, found: AuthState, declared: Collection[str]) -> bool:
+    """Returns whether the default users would neither remove a user from the data, nor change a user's access."""
+    if not found.users:
+        return True
+    others = found.users.keys() - {ROOT, APP}
+    # The marker role exists before the operator adds a user, and is granted only afterwards.
+    is_ours = MARKER_ROLE in found.roles and (not others or (APP in declared and others.isdisjoint(declared)))
+    has_other_roles = bool(found.users.get(APP, frozenset()) - {APP, MARKER_ROLE})
+    return is_ours and not has_other_roles and found.roles.get(APP, frozenset()) <= auth.roles[APP]
 
 
 def steps(auth: Auth, found: AuthState, with_secret: Collection[str] = (), *, closed: bool = False) -> Iterator[Step]:
@@ -72,7 +100,8 @@ def steps(auth: Auth, found: AuthState, with_secret: Collection[str] = (), *, cl
         yield from (Step("RevokeRole", name, role) for role in sorted(found.users[name] - {MARKER_ROLE}))
         yield Step("DeleteSecret", name)
     yield from _record_roles(auth, found)
-    for role, desired in {MARKER_ROLE: frozenset[Permission](), **auth.roles}.items():
+    marker = {MARKER_ROLE: frozenset[Permission]()} if auth.users else {}
+    for role, desired in {**marker, **auth.roles}.items():
         if role == ROLE_INDEX:
             continue
         if role not in found.roles:
@@ -86,9 +115,12 @@ def steps(auth: Auth, found: AuthState, with_secret: Collection[str] = (), *, cl
         # A permission is identified by its key range. Granting another access type on the same range replaces it.
         kept = {(permission.key, permission.end) for permission in desired}
         yield from (Step("Revoke", role, permission=p) for p in sorted(present) if (p.key, p.end) not in kept)
+    if auth.is_default and marker and MARKER_ROLE not in found.roles:
+        return  # without that role, `for_data` would take the operator's first user for someone else's
     for user in auth.users:
         yield from _user_steps(user, found, {*auth.roles, *found.roles, *_RESERVED_ROLES}, closed)
-    yield from _delete_roles(auth, found)
+    if auth.managed:
+        yield from _delete_roles(auth, found)
     yield from (Step("SetPassword", name) for name in found.wrong_passwords)
     if auth.enabled != found.enabled:
         yield Step("Enable" if auth.enabled else "Disable")
