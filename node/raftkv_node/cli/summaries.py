@@ -10,6 +10,7 @@ ON_KUBERNETES: Final[Mapping[str, str]] = {
     "top": "show each member's request rates, latency and resource usage",
     "logs": "print the logs of a cluster's members",
     "report": "write a diagnostic bundle for a bug report",
+    "etcdctl-env": "print shell commands that give etcdctl the CA and a user's login",
     "backup": "back up a cluster to a volume or to S3-compatible storage",
     "hibernate": "stop all members, so that clients cannot connect until wake",
     "wake": "start a hibernated cluster",

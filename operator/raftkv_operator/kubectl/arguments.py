@@ -8,6 +8,7 @@ from pathlib import Path
 _EXAMPLES = {
     "backup": "demo --to=s3://backups/prod --secret=s3 --wait",
     "certificates": "demo --renew",
+    "etcdctl-env": "demo --user=root",
     "leave-hosts": "demo node-3",
     "logs": "demo 2 --previous",
     "move-leader": "demo demo-2",
@@ -221,6 +222,23 @@ def report() -> argparse.ArgumentParser:
     return parser
 
 
+def etcdctl_env() -> argparse.ArgumentParser:
+    """Builds the argument parser of ``kubectl raftkv etcdctl-env``."""
+    text = (
+        "Print shell commands that give etcdctl the CA and a user's login. The output contains the password. Apply it "
+        'with eval "$(kubectl raftkv etcdctl-env NAME)", and forward the port with kubectl port-forward svc/NAME 2379.'
+    )
+    parser = _parser("etcdctl-env", text)
+    _add_name(parser)
+    login = parser.add_mutually_exclusive_group()
+    login.add_argument("--user", metavar="NAME", help="user whose Secret is read (default: app)")
+    login.add_argument("--no-login", action="store_true", help="set only the TLS files")
+    parser.add_argument(
+        "--directory", type=Path, metavar="DIR", help="directory for the TLS files (default: in ~/.kube/cache/raftkv)"
+    )
+    return parser
+
+
 def salvage_manifest() -> argparse.ArgumentParser:
     """Builds the argument parser of ``kubectl raftkv salvage-manifest``."""
     text = "Print a claim and a pod that salvage a stopped member's data. Pass the output to kubectl apply."
@@ -246,7 +264,7 @@ def toolbox_manifest() -> argparse.ArgumentParser:
     )
     parser = _parser("toolbox-manifest", text)
     _add_name(parser)
-    parser.add_argument("--user", default="root", metavar="NAME", help="user from spec.auth in $LOGIN (default: root)")
+    parser.add_argument("--user", default="root", metavar="NAME", help="user in $LOGIN (default: root)")
     parser.add_argument("--schedule", metavar="NAME", help="RaftKVBackupSchedule whose storage the pod can access")
     parser.add_argument("--size", help="size of a temporary volume for /scratch (default: use the node's disk)")
     parser.add_argument("--storage-class", metavar="NAME", help="class of that volume (default: the default class)")

@@ -74,6 +74,11 @@ def report(argv: Sequence[str]) -> int:
     return _run(arguments.report(), argv)
 
 
+def etcdctl_env(argv: Sequence[str]) -> int:
+    """Runs ``kubectl raftkv etcdctl-env`` and returns the exit code."""
+    return _run(arguments.etcdctl_env(), argv)
+
+
 def salvage_manifest(argv: Sequence[str]) -> int:
     """Runs ``kubectl raftkv salvage-manifest`` and returns the exit code."""
     return _run(arguments.salvage_manifest(), argv)

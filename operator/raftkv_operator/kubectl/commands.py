@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Final, TypeVar
 
 from raftkv_operator.api import constants
@@ -25,6 +26,7 @@ from raftkv_operator.kubectl import (
     bug_report,
     certificates,
     edits,
+    etcdctl_env,
     member_metrics,
     rates,
     salvage,
@@ -42,6 +44,7 @@ from raftkv_operator.observe.interfaces import (
     NODES,
     PODS,
     SCHEDULES,
+    SECRETS,
     STATEFUL_SETS,
     KubeError,
     Resource,
@@ -67,6 +70,7 @@ class BackupFailedError(Exception):
 FAILURES: Final = (
     *(KubeconfigError, KubeError, NotFoundError, edits.EditRejectedError, bug_report.FileError),
     *(backups.DestinationError, BackupFailedError, MemberRunningError, toolbox.UnknownUserError),
+    etcdctl_env.CredentialsError,
 )
 _BACKUP_POLL_SECONDS: Final = 1.0
 
@@ -367,6 +371,19 @@ async def _report(client: ApiClient, options: argparse.Namespace) -> None:
         print(f"Not included: {item}", file=sys.stderr)
 
 
+async def _etcdctl_env(client: ApiClient, options: argparse.Namespace) -> None:
+    raw = await _cluster(client, options)
+    cluster, variables = Cluster.read(raw), {}
+    user = "" if options.no_login else options.user or etcdctl_env.default_user(cluster)
+    if name := etcdctl_env.secret_name(cluster, user):
+        secret = await client.get(SECRETS, options.namespace, name)
+        if secret is None:
+            raise etcdctl_env.missing_secret(cluster, user)
+        directory = options.directory or Path(etcdctl_env.CACHE, raw["metadata"]["uid"], name)
+        variables = etcdctl_env.export(cluster, user, secret, directory.expanduser())
+    print(json.dumps(variables, indent=2) if options.output == "json" else etcdctl_env.script(variables))
+
+
 async def _salvage_manifest(client: ApiClient, options: argparse.Namespace) -> None:
     await _cluster(client, options)
     try:
@@ -481,6 +498,7 @@ async def _wait_for_backup(client: ApiClient, options: argparse.Namespace, name:
 _COMMANDS: Final[dict[str, Callable[[ApiClient, argparse.Namespace], Awaitable[None]]]] = {
     "backup": _backup,
     "certificates": _certificates,
+    "etcdctl-env": _etcdctl_env,
     "status": _status,
     "top": _top,
     "logs": _logs,

@@ -20,6 +20,7 @@ COMMANDS: Final = {
     "top": (arguments.top, cli.top),
     "logs": (arguments.logs, cli.logs),
     "report": (arguments.report, cli.report),
+    "etcdctl-env": (arguments.etcdctl_env, cli.etcdctl_env),
     "backup": (arguments.backup, cli.backup),
     "hibernate": (arguments.hibernate, cli.hibernate),
     "wake": (arguments.wake, cli.wake),

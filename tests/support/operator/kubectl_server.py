@@ -21,7 +21,7 @@ CORE = "/api/v1/namespaces/shop"
 
 
 class Server(ThreadingHTTPServer):
-    """An API server that serves one cluster, records patches, and serves no Secrets."""
+    """An API server that serves one cluster, records patches, and serves only the Secrets that a test declares."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
@@ -29,6 +29,8 @@ class Server(ThreadingHTTPServer):
         self.edits: list[tuple[dict[str, list[str]], Object]] = []
         self.requested: list[str] = []
         self.forbidden = ""
+        self.secrets: dict[str, Object | None] = {}
+        """The Secrets that a command may request, by name. None stands for one that does not exist."""
 
     def answer(self, path: str) -> Object | str | None:
         """Returns the response body for a path, or None if the path is unknown."""
@@ -41,9 +43,10 @@ class Server(ThreadingHTTPServer):
                 return str(said)
             if path == f"{CORE}/pods/{name}-0/log":
                 return f"{name} has begun\nand serves\n"
-        found: dict[str, Object] = {
+        found: dict[str, Object | None] = {
             CLUSTERS: {"items": [record["cluster"]]},
             f"{CLUSTERS}/demo": record["cluster"],
+            **{f"{CORE}/secrets/{name}": secret for name, secret in self.secrets.items()},
             "/version": {"gitVersion": "v1.36.2"},
             "/api/v1/pods": {"items": []},
             "/apis/apps/v1/namespaces/shop/statefulsets": {"items": []},
@@ -97,4 +100,5 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
     found.shutdown()
     thread.join()
     found.server_close()
-    assert not [path for path in found.requested if "secret" in path], "no command reads a Secret"
+    read = {path.rpartition("/")[2] for path in found.requested if "secret" in path}
+    assert read <= found.secrets.keys(), "a command reads no Secret that it does not need"
