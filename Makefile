@@ -54,7 +54,7 @@ venv: $(VENV)/.built $(VENV)/.deps
 
 ## Run the playground with a sample cluster until Ctrl-C.
 up: $(VENV)/.built
-	@printf 'export KUBECONFIG=%q PATH=%q:"$$PATH"\n' "$(CURDIR)/build/kubeconfig" "$(CURDIR)/$(BIN):$(CURDIR)/build/bin" >build/env
+	@printf 'export PATH=%q:"$$PATH"\nsource %q\n' "$(CURDIR)/$(BIN):$(CURDIR)/build/bin" "$(CURDIR)/build/kubeconfig.env" >build/env
 	@echo "To use kubectl and etcdctl in another terminal, first run: source build/env"
 	@$(BIN)/raftkv playground up --sample deploy/samples/three-nodes.yaml --kubeconfig build/kubeconfig --timeout 180
 

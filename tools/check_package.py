@@ -27,14 +27,8 @@ from tools.isolation import isolate
 INSTALL_SECONDS = 1800
 START_SECONDS = 180
 PACKAGED = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "deploy", "node", "operator", "playground")
-_STORE_A_KEY = """
-import sys, grpc
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-with grpc.insecure_channel(sys.argv[1]) as channel:
-    kv = rpc_pb2_grpc.KVStub(channel)
-    kv.Put(rpc_pb2.PutRequest(key=b"from", value=b"a package"), timeout=30)
-    assert kv.Range(rpc_pb2.RangeRequest(key=b"from"), timeout=30).kvs[0].value == b"a package"
-"""
+_STORE_A_KEY = 'source "$0.env"; etcdctl --command-timeout=30s --dial-timeout=30s put hello world'
+"""The commands that the playground prints. The argument is its kubeconfig."""
 
 
 def run(*command: str | Path, directory: Path, **environment: str) -> str:
@@ -94,9 +88,7 @@ def main_job(environment: Path, directory: Path) -> float:
             if playground.poll() is not None or time.monotonic() - begin > START_SECONDS:
                 raise SystemExit("the playground did not start")
             time.sleep(0.2)
-        kubectl = ["kubectl", "--kubeconfig", ready.read_text().strip(), "get", "service", "demo", "-o"]
-        address = run(*kubectl, "jsonpath={.spec.clusterIP}", directory=directory)
-        run(environment / "bin" / "python", "-c", _STORE_A_KEY, f"{address}:2379", directory=directory)
+        run("bash", "-ec", _STORE_A_KEY, ready.read_text().strip(), directory=directory)
         return time.monotonic() - begin
     finally:
         playground.terminate()

@@ -37,7 +37,7 @@ from typing import Any, TextIO
 import yaml
 
 from raftkv_playground import client as api
-from raftkv_playground import host_storage
+from raftkv_playground import host_storage, port_forward
 from raftkv_playground.address_blocks import Block, reserve_block
 from raftkv_playground.addresses import host_port
 from raftkv_playground.apply import apply, documents, find_resource
@@ -134,6 +134,7 @@ class Supervisor:
         self.state = self._state_dir()
         self.memory = self._memory_dir()
         self.kubeconfig = (options.kubeconfig or self.state / "kubeconfig").absolute()
+        self._environment = Path(f"{self.kubeconfig}.env")
         self._marker = uuid.uuid4().hex
         self._lock: TextIO | None = None
         self._block: Block | None = None
@@ -145,6 +146,7 @@ class Supervisor:
         self._started = False
         self._disks = Disks(self.state)
         self._page: Page | None = None
+        self._forward: asyncio.Server | None = None
 
     # -- directories
 
@@ -255,6 +257,8 @@ class Supervisor:
         self._stopping = True
         if self._page is not None:
             await self._page.stop()
+        if self._forward is not None:
+            self._forward.close()
         for child in reversed(self._children):
             if child.process is not None and child.process.running:
                 with contextlib.suppress(TimeoutError):
@@ -320,6 +324,7 @@ class Supervisor:
             self._block = reserve_block()
         except RuntimeError as error:
             raise StartError(str(error)) from error
+        await self._write_environment()
         await self._start_apiserver()
         async with ApiClient.from_kubeconfig(self.kubeconfig, field_manager="raftkv-playground") as client:
             self._start_controllers()
@@ -330,10 +335,9 @@ class Supervisor:
             if self.options.operator:
                 await self._start_operator(client)
             await self._apply_all(client, self.options.samples)
-            for item in documents(self.options.samples):
-                if item["kind"] == CLUSTER_KIND and self.options.operator:
-                    await self._wait_for_cluster(client, item)
-            await self._print_instructions(client)
+            for item in self._sample_clusters():
+                await self._wait_for_cluster(client, item)
+        await self._print_instructions()
         self._started = True
         if self.options.ready_file is not None:
             self.options.ready_file.write_text(f"{self.kubeconfig}\n")
@@ -470,15 +474,22 @@ class Supervisor:
         self.start("operator", argv, env={"KUBECONFIG": str(path), "RAFTKV_RESOLVER": names})
         self.progress.print_line(f"the operator runs as ServiceAccount {namespace}/{name}")
 
-    async def _client_addresses(self, client: ApiClient) -> list[str]:
-        """Returns the client URLs of the clusters that the samples define."""
-        services, _ = await client.list(api.SERVICES)
-        names = {item["metadata"]["name"] for item in documents(self.options.samples) if item["kind"] == CLUSTER_KIND}
-        return [
-            f"http://{host_port(service['spec']['clusterIP'], CLIENT_PORT)}"
-            for service in services
-            if service["metadata"]["name"] in names and service["spec"].get("clusterIP", "None") != "None"
-        ]
+    async def _write_environment(self) -> None:
+        """Writes the shell script that points kubectl at the playground, and etcdctl at the first sample cluster."""
+        lines = [f"export KUBECONFIG={shlex.quote(str(self.kubeconfig))}"]
+        for cluster in self._sample_clusters()[:1]:
+            name, namespace = cluster["metadata"]["name"], cluster["metadata"].get("namespace", "default")
+            self._forward = await port_forward.forward(self.kubeconfig, namespace, name, CLIENT_PORT)
+            login = [str(RAFTKV), "etcdctl-env", name, f"--namespace={namespace}", f"--directory={self.state}/etcdctl"]
+            lines.append(f"export ETCDCTL_ENDPOINTS={host_port(*self._forward.sockets[0].getsockname())}")
+            lines.append(f'eval "$({shlex.join(login)})"')
+        self._environment.parent.mkdir(parents=True, exist_ok=True)
+        self._environment.write_text("\n".join([*lines, ""]))
+
+    def _sample_clusters(self) -> list[dict[str, Any]]:
+        """Returns the samples' RaftKVClusters, or none if no operator runs them."""
+        samples = documents(self.options.samples) if self.options.operator else []
+        return [item for item in samples if item["kind"] == CLUSTER_KIND]
 
     async def _serve_page(self) -> str:
         """Starts the dashboard. Returns a line with its URL or the error, or "" if the dashboard is disabled."""
@@ -492,14 +503,13 @@ class Supervisor:
         (self.state / "page").write_text(f"{address}\n")
         return f"    {address}    (web page with a live view of the cluster)\n"
 
-    async def _print_instructions(self, client: ApiClient) -> None:
+    async def _print_instructions(self) -> None:
         stamp = datetime.datetime.now().strftime("%H:%M:%S")
         self.progress.print_line(f"ready at {stamp}. Press Ctrl-C to stop. In another terminal:")
-        addresses = await self._client_addresses(client)
-        etcdctl = "".join(f"    etcdctl --endpoints={address} put hello world\n" for address in addresses)
+        etcdctl = "    etcdctl put hello world\n" if self._forward is not None else ""
         text = f"""
 {await self._serve_page()}
-    export KUBECONFIG={shlex.quote(str(self.kubeconfig))}
+    source {shlex.quote(str(self._environment))}
     kubectl get nodes
     kubectl get rkv,pods
     kubectl get events --watch

@@ -149,12 +149,21 @@ class ServiceProxy:
         else:
             _reset(writer)
             return
-        back_reader, back_writer = back
-        await asyncio.gather(_copy(reader, back_writer), _copy(back_reader, writer))
-        for side in (writer, back_writer):
-            side.close()
-            with contextlib.suppress(OSError):
-                await side.wait_closed()
+        await relay(reader, writer, *back)
+
+
+async def relay(
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+    back_reader: asyncio.StreamReader,
+    back_writer: asyncio.StreamWriter,
+) -> None:
+    """Copies data between two connections until both have ended, and then closes them."""
+    await asyncio.gather(_copy(reader, back_writer), _copy(back_reader, writer))
+    for side in (writer, back_writer):
+        side.close()
+        with contextlib.suppress(OSError):
+            await side.wait_closed()
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

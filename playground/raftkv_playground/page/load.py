@@ -17,6 +17,8 @@ from typing import Any
 
 import aiohttp
 
+from raftkv_playground.page.credentials import USER, Credentials
+
 PREFIX = b"/playground/"
 WRITERS = 8
 KEYS_PER_WRITER = 50
@@ -25,6 +27,12 @@ CHECK_SECONDS = 1.0
 REQUEST_TIMEOUT_SECONDS = 3.0
 LATENCY_SAMPLES = 2000
 """Number of most recent writes whose latency is retained."""
+_LOGIN_REQUIRED = (
+    "etcdserver: user name is empty",
+    "etcdserver: invalid auth token",
+    "etcdserver: revision of auth store is old",
+)
+"""A call that fails with one of these errors had no effect."""
 
 
 def _text(raw: bytes) -> str:
@@ -33,7 +41,7 @@ def _text(raw: bytes) -> str:
 
 @dataclass
 class Load:
-    """Writes to one cluster between ``start`` and ``stop``. The cluster's address may change meanwhile."""
+    """Writes to one cluster between ``start`` and ``stop``. Its address and credentials may change."""
 
     cluster: str
     """The uid of the RaftKVCluster."""
@@ -43,6 +51,8 @@ class Load:
     """Number of completed verifications of all keys."""
     _session: aiohttp.ClientSession = field(init=False)
     _address: str = ""
+    _credentials: Credentials | None = None
+    _token: str = ""
     _latest: dict[bytes, int] = field(default_factory=dict)
     _missing: set[tuple[bytes, int]] = field(default_factory=set)
     _latencies: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=LATENCY_SAMPLES))
@@ -50,9 +60,11 @@ class Load:
     _names: itertools.count[int] = field(default_factory=itertools.count)
     _run: str = field(default_factory=lambda: f"{time.time():.0f}")
 
-    def start(self, session: aiohttp.ClientSession, address: str) -> None:
-        """Sets the cluster's address, and starts the writers and the checker unless they are already running."""
+    def start(self, session: aiohttp.ClientSession, address: str, credentials: Credentials) -> None:
+        """Sets how to connect, and starts the writers and the checker unless they are already running."""
         self._session, self._address = session, address
+        if credentials != self._credentials:  # Connections are reused only with the same TLS context.
+            self._credentials = credentials
         if not self._tasks:
             self._tasks = [asyncio.create_task(self._write()) for _ in range(WRITERS)]
             self._tasks.append(asyncio.create_task(self._check()))
@@ -77,14 +89,28 @@ class Load:
             "p99": latest[len(latest) * 99 // 100] * 1000 if latest else None,
         }
 
-    async def _call(self, call: str, body: dict[str, Any]) -> dict[str, Any] | None:
-        """Calls a KV method over the JSON gateway. Returns the response, or None after an error or a timeout."""
+    async def _post(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
+        """Returns the JSON gateway's response. After an error or a timeout, it lacks the key ``header``."""
+        assert self._credentials is not None
+        tls = self._credentials.tls
+        secure: dict[str, Any] = {"ssl": tls, "server_hostname": self._credentials.host} if tls else {}
+        url = f"{'https' if tls else 'http'}://{self._address}/v3/{path}"
+        headers = {"Authorization": self._token} if self._token else {}
         try:
-            async with self._session.post(f"http://{self._address}/v3/kv/{call}", json=body) as response:
-                found: dict[str, Any] = await response.json()
-                return found if response.status == 200 else None
+            async with self._session.post(url, json=body, headers=headers, **secure) as response:
+                return dict(await response.json())
         except (aiohttp.ClientError, TimeoutError, ValueError):
-            return None
+            return {}
+
+    async def _call(self, call: str, body: dict[str, Any]) -> dict[str, Any] | None:
+        """Calls a KV method, and logs in if the member requires it. Returns None after an error or a timeout."""
+        assert self._credentials is not None
+        found = await self._post(f"kv/{call}", body)
+        if found.get("message") in _LOGIN_REQUIRED:
+            login = await self._post("auth/authenticate", {"name": USER, "password": self._credentials.password})
+            self._token = login.get("token", "")
+            found = await self._post(f"kv/{call}", body)
+        return found if "header" in found else None
 
     def _new_key(self) -> bytes:
         return PREFIX + f"{self._run}/{next(self._names)}".encode()

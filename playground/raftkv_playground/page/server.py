@@ -19,6 +19,7 @@ from aiohttp import web
 from raftkv_playground.client import ApiClient, ApiError
 from raftkv_playground.page.cluster_state import REQUEST_TIMEOUT_SECONDS as METRICS_SECONDS
 from raftkv_playground.page.cluster_state import Cluster, observe
+from raftkv_playground.page.credentials import read_credentials
 from raftkv_playground.page.faults import Disks, kill
 from raftkv_playground.page.load import REQUEST_TIMEOUT_SECONDS, Load
 
@@ -125,18 +126,19 @@ class Page:
         self, client: ApiClient, metrics_session: aiohttp.ClientSession, load_session: aiohttp.ClientSession
     ) -> None:
         try:
-            self._cluster = await observe(client, metrics_session)
-            self._problem = "" if self._cluster else "No RaftKVCluster exists. Create one with kubectl apply."
+            cluster = self._cluster = await observe(client, metrics_session)
+            self._problem = "" if cluster else "No RaftKVCluster exists. Create one with kubectl apply."
+            if cluster is None or not cluster.address:
+                return
+            credentials = await read_credentials(client, cluster)
         except ApiError as error:
             self._problem = str(error)
-        cluster = self._cluster
-        if cluster is None or not cluster.address:
             return
         if self._load is None or self._load.cluster != cluster.uid:
             if self._load is not None:
                 await self._load.stop()
             self._load = Load(cluster.uid)
-        self._load.start(load_session, cluster.address)
+        self._load.start(load_session, cluster.address, credentials)
 
     async def _go_idle(self) -> None:
         """Stops polling and load generation and clears any disk stall. Called when no viewer remains."""

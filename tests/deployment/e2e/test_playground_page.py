@@ -81,16 +81,15 @@ def test_members_killed_from_the_page_recover_without_losing_writes(live_cluster
 
 
 async def _follow_tutorial(kubectl: Kubectl, folder: Path) -> None:
-    (connect,) = procedures.CONNECT_TO_PLAYGROUND.steps()
+    write, read = procedures.CONNECT_TO_PLAYGROUND.steps()
     put, remove_buffer, wait, put_again = procedures.STALL_DISKS.steps()
     section = procedures.STALL_DISKS.text()
     buttons = iter(re.findall(r"[Cc]lick \*\*(.+?)\*\*", section))
 
     def run(command: str, exit_code: int = 0) -> str:
         """Returns the command and the last line of its output, as the tutorial prints them."""
-        environment = {**os.environ, "KUBECONFIG": str(kubectl.kubeconfig)}
-        script = ["bash", "-ec", f"{connect}; {command} 2>&1"]
-        done = subprocess.run(script, env=environment, capture_output=True, text=True, timeout=360, check=False)
+        script = ["bash", "-ec", f"source {kubectl.kubeconfig}.env; {command} 2>&1"]
+        done = subprocess.run(script, capture_output=True, text=True, timeout=360, check=False)
         assert done.returncode == exit_code, done.stdout
         return f"$ {command}\n{done.stdout.splitlines()[-1]}\n"
 
@@ -99,6 +98,7 @@ async def _follow_tutorial(kubectl: Kubectl, folder: Path) -> None:
         await tab.ask(f"{button}.click()")
         await tab.until(f"!{button}", SECONDS)
 
+    assert run(f"{write}; {read}").endswith("\nhello\n")
     async with browser(folder) as tab:
         await tab.open((kubectl.folder / "state" / "page").read_text().strip())
         await _wait_until_serving(tab)
