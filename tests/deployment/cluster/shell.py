@@ -62,7 +62,7 @@ class Workstation:
 
     def __init__(self, kubectl: Kubectl, directory: Path) -> None:
         self._kubeconfig = shutil.copy(kubectl.kubeconfig, directory / "kubeconfig")
-        self._prelude = [f"cd {directory}", f"export KUBECONFIG={self._kubeconfig}"]
+        self._prelude = [f"cd {directory}", f"export KUBECONFIG={self._kubeconfig} HOME={directory}"]
         self.run(f"kubectl config set-context --current --namespace={kubectl.namespace}")
 
     def run(self, command: str, placeholders: dict[str, str] | None = None) -> str:
@@ -96,7 +96,7 @@ class Workstation:
     @contextmanager
     def connected_to(self, pod: str) -> Iterator[None]:
         forward, log_in = procedures.CONNECT_FROM_WORKSTATION.steps()
-        self._prelude.append(log_in.partition("#")[0])
+        self._prelude.append(log_in)
         try:
             with self.forwarding(forward.replace("demo-1-0", pod)):
                 yield

@@ -16,6 +16,7 @@ OVERLAP = "tests/deployment/cluster/test_overlapping_events.py"
 """Runs for a given time, so it has a command of its own."""
 DISRUPTIVE = (
     SHORT,
+    "tests/deployment/cluster/test_application.py",
     "tests/deployment/cluster/test_bench_job.py",
     "tests/deployment/cluster/test_blocked_operator.py",
     "tests/deployment/cluster/test_hidden_outages.py",
@@ -33,7 +34,7 @@ DISRUPTIVE = (
     "tests/deployment/cluster/test_tasks.py",
     "tests/deployment/cluster/test_one_node.py",
 )
-"""These files crash or saturate hosts, or reinstall the operator, so they run one at a time. Others run in parallel."""
+"""These files crash or saturate hosts, reinstall the operator or use a fixed local port, so they run one at a time."""
 _SAME_IN_CONTAINERS = "tests calls between the operator and the members, which are the same in containers"
 PLAYGROUND_ONLY = {
     "test_defragmentation.py": _SAME_IN_CONTAINERS,

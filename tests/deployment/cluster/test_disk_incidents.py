@@ -8,14 +8,14 @@ from collections.abc import Callable, Iterator
 import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_operator.api.constants import CLIENT_PORT
 
 from tests.deployment.cluster import hosts
 from tests.deployment.cluster.helpers import ONE_PER_HOST
 from tests.deployment.cluster.setup import KUBECTL
 from tests.deployment.cluster.shell import shell
 from tests.deployment.e2e.host_control import real_hosts
-from tests.deployment.e2e.kube import member_pods, settled
+from tests.deployment.e2e.kube import service_address, settled
+from tests.deployment.e2e.secure_clients import client_of
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.deployment.e2e.write_checks import check_writes
 from tests.support import procedures
@@ -52,8 +52,7 @@ def _small_volumes() -> Iterator[None]:
 
 
 def _put(trial: Trial, *pairs: tuple[bytes, bytes]) -> None:
-    service = trial.kubectl.get("service", trial.name)["spec"]["clusterIP"]
-    with grpc.insecure_channel(f"{service}:{CLIENT_PORT}") as channel:
+    with client_of(trial.kubectl, trial.name)(service_address(trial.kubectl, trial.name)) as channel:
         for key, value in pairs:
             rpc_pb2_grpc.KVStub(channel).Put(rpc_pb2.PutRequest(key=key, value=value), timeout=60)
 
@@ -81,7 +80,7 @@ def test_the_procedure_moves_members_off_full_volumes_that_cannot_expand(new_clu
     _run(trial, wait)
     trial.wait("larger volumes", lambda: trial.matches_spec() and claims.isdisjoint(trial.claims()))
     assert trial.status()["clusterID"] == cluster_id
-    check_writes(member_pods(trial.kubectl), load.writer.history)
+    check_writes(trial.kubectl, trial.name, load.writer.history)
     _put(trial, (b"/filler/last", value))
 
 
@@ -111,5 +110,5 @@ def test_the_procedure_salvages_a_disk_and_its_undrained_buffer(new_cluster: Cal
     _run(trial, restore, {"0372fc26fdc53975": cluster_id})
     _run(trial, wait)
     trial.wait("the new cluster", lambda: trial.status()["clusterID"] != cluster_id and settled(trial.kubectl, 1))
-    check_writes(member_pods(trial.kubectl), load.writer.history)
+    check_writes(trial.kubectl, trial.name, load.writer.history)
     assert "data-demo-1" in trial.claims(), "the damaged disk is kept"

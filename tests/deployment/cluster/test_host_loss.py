@@ -93,7 +93,7 @@ def _summary(clients: Clients, connections: int) -> str:
 
 
 def test_clients_keep_their_leases_and_locks_when_a_member_goes_silent(new_cluster: Callable[..., Trial]) -> None:
-    trial = new_cluster("silent", tls={}, consensus={}, scheduling=ONE_PER_HOST)
+    trial = new_cluster("silent", consensus={}, scheduling=ONE_PER_HOST)
     trial.create()
     failures = []
     for fault, role in ((_power_loss, "leader"), (_power_loss, "follower"), (_freeze, "leader")):

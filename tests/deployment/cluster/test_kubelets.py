@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import base64
 import re
-import subprocess
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from pathlib import Path
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from tests.deployment.cluster import hosts
 from tests.deployment.cluster.helpers import ONE_PER_HOST
-from tests.deployment.e2e.kube import START_SECONDS, Kubectl, member_pods
+from tests.deployment.e2e.kube import START_SECONDS, Kubectl
 from tests.deployment.e2e.restore_checks import CLAIM, claim_volume, resource, save
 from tests.deployment.e2e.trials import DISK, PMEM_BUFFER, Trial
 from tests.deployment.e2e.write_checks import check_writes
@@ -25,33 +21,6 @@ _HOSTNAME = "kubernetes.io/hostname"
 
 def _on_host(operator: str, host: str) -> dict[str, Any]:
     return {"matchExpressions": [{"key": _HOSTNAME, "operator": operator, "values": [host]}]}
-
-
-@contextmanager
-def _forwarded(kubectl: Kubectl, service: str) -> Iterator[str]:
-    """Runs `kubectl port-forward` and yields its local port."""
-    place = (f"--kubeconfig={kubectl.kubeconfig}", f"--namespace={kubectl.namespace}")
-    command = ["kubectl", *place, "port-forward", f"svc/{service}", ":2379"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            yield re.findall(r":(\d+) ->", process.stdout.readline())[0]
-        finally:
-            process.terminate()
-
-
-@pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
-def test_port_forward_reaches_a_member(tls: bool, kubectl: Kubectl, new_cluster: NewCluster, tmp_path: Path) -> None:
-    trial = new_cluster("forwarded", replicas=1, **({"tls": {}} if tls else {}))
-    trial.create()
-    options = ["--command-timeout=60s", "--dial-timeout=60s"]
-    if tls:
-        ca = tmp_path / "ca.crt"
-        ca.write_bytes(base64.b64decode(kubectl.get("secret", "forwarded-tls-client")["data"]["ca.crt"]))
-        options.append(f"--cacert={ca}")
-    with _forwarded(kubectl, trial.name) as port:
-        etcdctl = ["etcdctl", f"--endpoints={'https' if tls else 'http'}://localhost:{port}", *options]
-        subprocess.run([*etcdctl, "put", "colour", "blue"], check=True)
-        assert subprocess.check_output([*etcdctl, "get", "colour"], text=True).split() == ["colour", "blue"]
 
 
 @pytest.mark.parametrize("mode", ["ReadWriteOnce", "ReadWriteOncePod"])
@@ -95,7 +64,7 @@ def test_a_backup_on_a_node_local_claim_is_restored(kubectl: Kubectl, new_cluste
     elsewhere = {"weight": 100, "preference": _on_host("NotIn", host)}
     scheduling = {**ONE_PER_HOST, "nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [elsewhere]}}
     new_cluster("restored", scheduling=scheduling, bootstrap={"restore": {"backup": backup}}).create()
-    check_writes(member_pods(kubectl, "restored"), load.writer.history)
+    check_writes(kubectl, "restored", load.writer.history)
 
 
 def test_the_status_reports_an_oom_kill_with_the_limit(new_cluster: NewCluster) -> None:
@@ -152,5 +121,5 @@ def test_all_pods_run_under_a_resource_quota(kubectl: Kubectl, new_cluster: NewC
     kubectl.apply(resource("RaftKVBackup", "last", "limited", deletionPolicy="Delete"))
     kubectl.run("wait", "rkvb/last", "--for=condition=Complete", f"--timeout={START_SECONDS:.0f}s")
     new_cluster("restored", bootstrap={"restore": {"backup": "last"}}, **spec).create()
-    check_writes(member_pods(kubectl, "restored"), load.writer.history)
+    check_writes(kubectl, "restored", load.writer.history)
     kubectl.run("delete", "rkvb/last", f"--timeout={START_SECONDS:.0f}s")  # a pod deletes the file

@@ -1,4 +1,4 @@
-"""Drains, graceful reboots, evictions, edits and operator restarts that overlap, on clusters with TLS and auth.
+"""Drains, graceful reboots, evictions, edits and operator restarts that overlap.
 
 `python -m tests.deployment.cluster.real_cluster overlap` runs this file. Each seed gets a cluster of its own, and five
 consecutive seeds cover every kind of log buffer.
@@ -63,14 +63,12 @@ def _run_seed(kubectl: Kubectl, seed: int) -> None:
         storage=storage,
         scheduling=ONE_PER_HOST,
         nodeLossPolicy={},
-        tls={},
-        auth={},
     )
     trial.apply()
     with _rejecting_anonymous_calls(trial):
         trial.create()
         client, pods = client_of(kubectl, trial.name), sorted(trial.pods())
-        with trial.under_more_writes(connect=client):
+        with trial.under_more_writes():
             for _ in range(ROUNDS_PER_SEED):
                 overlap(trial, schedule(chance, WORKERS, pods))
                 ensure_workers(len(WORKERS))

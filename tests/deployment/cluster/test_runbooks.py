@@ -23,9 +23,8 @@ _RESTRICTED = "pod-security.kubernetes.io/enforce=restricted"
 
 @pytest.fixture
 def demo(new_cluster: Callable[..., Trial]) -> Trial:
-    trial = new_cluster("demo", logBuffer=DISK, auth={}, options={"quotaBackendBytes": f"{_QUOTA_MIB}Mi"})
+    trial = new_cluster("demo", logBuffer=DISK, options={"quotaBackendBytes": f"{_QUOTA_MIB}Mi"})
     trial.create()
-    trial.wait("authentication", lambda: condition(trial, "AuthEnforced")["status"] == "True")
     return trial
 
 
@@ -33,7 +32,7 @@ def test_the_toolbox_saves_a_snapshot_of_a_secured_cluster_and_copies_it_out(
     new_cluster: Callable[..., Trial], workstation: Workstation, tmp_path: Path
 ) -> None:
     create, _wait, _open_shell, list_quotas, save, verify, copy, _delete = procedures.USE_TOOLBOX.steps()
-    secured = {"tls": {"clientCertAuth": True}, "auth": {}, "networkPolicy": {"clients": []}}
+    secured = {"tls": {"clientCertAuth": True}, "networkPolicy": {"clients": []}}
     trial = new_cluster("demo", replicas=1, logBuffer=DISK, quotas=[{"prefix": "/shop/", "maxKeys": 9}], **secured)
     trial.kubectl.run("label", "--overwrite", "namespace", trial.kubectl.namespace, _RESTRICTED)
     trial.create()
@@ -122,7 +121,7 @@ def test_the_runbook_restarts_a_damaged_member(new_cluster: Callable[..., Trial]
     trial = new_cluster("demo", replicas=1, logBuffer=DISK)
     trial.create()
     pods, (database,) = trial.pods(), trial.volume_of("demo-1-0").rglob("data.mdb")
-    with workstation.forwarding(procedures.CONNECT_FROM_WORKSTATION.steps()[0]):
+    with workstation.connected_to("demo-1-0"):
         workstation.run("etcdctl put /config/limit lost-value$(printf %02000d 0)")
         # The member would repair a cached value from its memory. These values evict it.
         workstation.run("for number in $(seq 9); do printf %01048576d 0 | etcdctl put /large/$number; done")

@@ -8,10 +8,11 @@ import pytest
 
 from tests.deployment.cluster.helpers import ONE_PER_HOST, crashed, run_pod
 from tests.deployment.cluster.setup import NAMESPACE, RELEASE, VERSION
-from tests.deployment.e2e.kube import Kubectl, ScenarioError, member_pods, wait_until
+from tests.deployment.e2e.kube import Kubectl, ScenarioError, wait_until
 from tests.deployment.e2e.restore_checks import claim_volume, save
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.deployment.e2e.write_checks import check_writes
+from tests.support.connection_guide import BINDING, grpcio_example
 from tests.support.writer import History
 
 
@@ -53,11 +54,13 @@ def test_no_write_is_lost_by_scaling_a_host_crash_and_a_restore(
     restored.create()
     saved = history.of_cluster(trial.status()["clusterID"], revision)
     assert saved
-    check_writes(member_pods(kubectl, restored.name), History(saved, history.maybe))
+    check_writes(kubectl, restored.name, History(saved, history.maybe))
 
-    # Each of the three images has run: this pod finds the cluster by its DNS name.
-    command = ["snapshot", "save", "/tmp/copy.db", f"--endpoints=restored.{kubectl.namespace}.svc:2379"]
-    run_pod(kubectl, "client", {"image": f"raftkv:{VERSION}", "args": command})
+    # Each of the three images has run: this pod finds the cluster by its DNS name, and logs in with the Secret.
+    application = {"image": f"raftkv:{VERSION}", "command": ["python", "-c", grpcio_example()]}
+    mounts = [{"name": "user", "mountPath": BINDING}]
+    volumes = [{"name": "user", "secret": {"secretName": "restored-user-app"}}]
+    run_pod(kubectl, "client", {**application, "volumeMounts": mounts}, volumes=volumes)
     assert _images(kubectl, "raftkv.dev/cluster=smoke") == {f"raftkv-node:{VERSION}"}
     system = Kubectl(kubectl.kubeconfig, NAMESPACE)
     assert _images(system, "app.kubernetes.io/instance=raftkv") == {f"raftkv-operator:{VERSION}"}

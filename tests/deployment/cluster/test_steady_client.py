@@ -14,6 +14,7 @@ from tests.deployment.cluster.shell import shell
 from tests.deployment.e2e.kube import CLIENT_PORT, START_SECONDS
 from tests.deployment.e2e.trials import Trial
 from tests.support import steady_client
+from tests.support.connection_guide import BINDING
 from tests.support.steady_client import Report
 
 _BINARY = "steady-client"
@@ -24,24 +25,25 @@ def _go_client_pod(trial: Trial, name: str, *flags: str) -> Iterator[Report]:
     """Runs etcd's Go client in a pod, with the Service as its only endpoint. The report is filled in afterwards."""
     (hosts.VOLUMES / _BINARY).unlink(missing_ok=True)  # A binary that is running cannot be overwritten.
     shutil.copy(steady_client.binary(), hosts.VOLUMES / _BINARY)
-    kubectl, result = trial.kubectl, Report()
+    kubectl, result, secret = trial.kubectl, Report(), f"{trial.name}-user-app"
     container = {
         "name": name,
         "image": f"raftkv-node:{VERSION}",
         "command": [
             *(f"/usr/local/bin/{_BINARY}", f"-endpoints=https://{trial.name}.{kubectl.namespace}.svc:{CLIENT_PORT}"),
-            *("-cacert=/tls/ca.crt", "-cert=/tls/tls.crt", "-key=/tls/tls.key"),
+            *(f"-cacert={BINDING}/ca.crt", "-user=app:$(PASSWORD)"),
             *("-puts=100", "-reads=50", *flags),
         ],
+        "env": [{"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": secret, "key": "password"}}}],
         "volumeMounts": [
             {"name": "binary", "mountPath": f"/usr/local/bin/{_BINARY}"},
-            {"name": "tls", "mountPath": "/tls"},
+            {"name": "user", "mountPath": BINDING},
         ],
         "resources": {"requests": {"cpu": "100m"}},
     }
     volumes = [
         {"name": "binary", "hostPath": {"path": f"/mnt/volumes/{_BINARY}", "type": "File"}},
-        {"name": "tls", "secret": {"secretName": f"{trial.name}-tls-client"}},
+        {"name": "user", "secret": {"secretName": secret}},
     ]
     spec = {"restartPolicy": "Never", "containers": [container], "volumes": volumes}
     kubectl.create({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec})
@@ -78,7 +80,7 @@ def _drain(trial: Trial, node: str) -> None:
 
 
 def test_no_request_fails_during_a_rolling_restart_a_drain_and_scaling(new_cluster: Callable[..., Trial]) -> None:
-    trial = new_cluster("steady", tls={}, consensus={})
+    trial = new_cluster("steady", consensus={})
     trial.create()
     nodes = sorted(set(member_hosts(trial).values()))
     assert len(nodes) == 3, "a drain cannot evict two members whose volumes are on one host"
@@ -107,7 +109,7 @@ def test_no_request_fails_during_a_rolling_restart_a_drain_and_scaling(new_clust
 
 
 def test_no_request_fails_while_the_only_member_is_replaced(new_cluster: Callable[..., Trial]) -> None:
-    trial = new_cluster("lone", replicas=1, tls={}, consensus={})
+    trial = new_cluster("lone", replicas=1, consensus={})
     trial.create()
     (member,) = trial.pods()
     with _go_client_pod(trial, "client", "-watch", "-lock") as result:

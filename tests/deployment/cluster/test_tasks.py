@@ -15,9 +15,10 @@ from pathlib import Path
 import pytest
 import yaml
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_operator.api.access import DEFAULT_AUTH
 
 from tests.deployment.cluster import hosts, setup
-from tests.deployment.cluster.helpers import crashed, member_hosts, run_pod
+from tests.deployment.cluster.helpers import crashed, member_hosts
 from tests.deployment.cluster.setup import KUBECTL, NAMESPACE, REGISTRY, VERSION
 from tests.deployment.cluster.shell import Workstation, shell
 from tests.deployment.cluster.workloads import (
@@ -28,10 +29,10 @@ from tests.deployment.cluster.workloads import (
     start_minio,
 )
 from tests.deployment.e2e.host_control import own_namespace, real_hosts
-from tests.deployment.e2e.kube import START_SECONDS, Kubectl, member_pods, settled, wait_until
+from tests.deployment.e2e.kube import START_SECONDS, Kubectl, service_address, settled, wait_until
 from tests.deployment.e2e.load import Load, under_load
 from tests.deployment.e2e.media import media
-from tests.deployment.e2e.secure_clients import as_user, client_of, tls_client
+from tests.deployment.e2e.secure_clients import client_of
 from tests.deployment.e2e.trials import Trial
 from tests.deployment.e2e.write_checks import check_writes
 from tests.support import procedures
@@ -126,28 +127,11 @@ def test_the_procedure_for_sizing_has_a_valid_manifest_and_a_working_benchmark(d
     # No host has two CPUs to spare, so the API server only validates the sizes.
     KUBECTL.run("patch", "rkv/demo", "--type=merge", "--dry-run=server", "-p", json.dumps({"spec": sizes}))
     benchmark, clean_up = procedures.BENCHMARK.steps()
-    workstation, forward = Workstation(KUBECTL, tmp_path), procedures.CONNECT_FROM_WORKSTATION.steps()[0]
+    workstation = Workstation(KUBECTL, tmp_path)
     with _writes(demo), workstation.toolbox():
         assert "Requests/sec" in workstation.run(benchmark, {"--rate 5000": "--rate 100", "60s": "3s"})
-        with workstation.forwarding(forward.replace("demo-1-0", demo.leader())):
+        with workstation.connected_to(demo.leader()):
             assert int(workstation.run(clean_up)) > 0
-
-
-def test_the_procedure_lets_an_application_connect_with_tls(demo: Trial) -> None:
-    enable, wait, manifest, url = procedures.TLS.steps()
-    with _writes(demo):
-        shell(enable)
-        shell(wait)
-        assert demo.status()["tls"]["peers"] == "Required", "the wait ends after the last rolling restart"
-        _wait_for(demo, 3)
-        pod = yaml.safe_load(manifest)
-        endpoint = url.replace("NAMESPACE", KUBECTL.namespace)
-        application = {
-            "image": f"raftkv:{VERSION}",
-            "args": ["snapshot", "save", "/tmp/copy.db", f"--endpoints={endpoint}", "--cacert=/tls/ca.crt"],
-            "volumeMounts": pod["containers"][0]["volumeMounts"],
-        }
-        run_pod(KUBECTL, "application", application, volumes=pod["volumes"])
 
 
 def test_the_procedure_scales_from_three_to_five(demo: Trial) -> None:
@@ -168,7 +152,8 @@ def test_the_procedure_changes_the_version_in_both_directions() -> None:
     name = {"demo": "upgraded"}
     load_previous_release()
     retention = {"retentionPolicy": {"whenDeleted": "Delete"}}
-    trial = _create(KUBECTL, "upgraded", {"replicas": 3, "version": PREVIOUS, "storage": retention})
+    access = {"tls": {"clients": "Required"}, "auth": dict(DEFAULT_AUTH)}
+    trial = _create(KUBECTL, "upgraded", {"replicas": 3, "version": PREVIOUS, "storage": retention, **access})
     try:
         _wait_for(trial, 3)
         with _writes(trial):
@@ -206,7 +191,7 @@ def test_the_procedure_backs_up_to_s3_and_restores(demo: Trial, tmp_path: Path) 
         history = load.writer.history
         saved = history.of_cluster(demo.status()["clusterID"], backup["status"]["revision"])
         assert saved
-        check_writes(member_pods(KUBECTL, "restored"), History(saved, history.maybe, prefix=history.prefix))
+        check_writes(KUBECTL, "restored", History(saved, history.maybe, prefix=history.prefix))
         restored.remove()
     finally:
         KUBECTL.run("delete", "statefulset,service", "minio")
@@ -219,13 +204,12 @@ def test_the_procedure_restores_a_compacted_prefix_while_another_tenant_writes(
     create_toolbox, history, plan, apply, compare = procedures.REVERT.steps()
     role = {"name": "shop", "permissions": [{"prefix": "/tenants/shop/"}]}
     auth = {"roles": [role], "users": [{"name": "shop", "roles": ["shop"]}]}
-    trial = _create(kubectl, "demo", {"replicas": 3, "tls": {}, "auth": auth})
+    trial = _create(kubectl, "demo", {"replicas": 3, "auth": auth})
     _wait_for(trial, 3)
-    kubectl.run("wait", "rkv/demo", "--for=condition=AuthEnforced", "--timeout=120s")
     start_archive(trial)
-    service, run = kubectl.get("service", "demo")["spec"]["clusterIP"], workstation.run
-    as_root, as_shop = client_of(kubectl, "demo"), as_user(kubectl, "demo", "shop", tls_client(kubectl, "demo"))
-    root, shop = (rpc_pb2_grpc.KVStub(connect(f"{service}:2379")) for connect in (as_root, as_shop))
+    service, run = service_address(kubectl, "demo"), workstation.run
+    as_root, as_shop = client_of(kubectl, "demo", "root"), client_of(kubectl, "demo", "shop")
+    root, shop = (rpc_pb2_grpc.KVStub(connect(service)) for connect in (as_root, as_shop))
     keys = {"key": b"/tenants/shop/", "range_end": b"/tenants/shop0"}
     values = {b"/tenants/shop/%d" % number: b"value %d" % number for number in range(200)}
     with (
@@ -309,7 +293,7 @@ def test_the_procedure_moves_from_a_running_etcd(installed: Trial, kubectl: Kube
         shell(confirm)
         shell(done)
         _wait_for(moved, 3)
-    check_writes(member_pods(kubectl), history)
+    check_writes(kubectl, "demo", history)
 
 
 def test_the_procedure_evacuates_a_host_and_replaces_a_broken_one(demo: Trial) -> None:
@@ -354,7 +338,7 @@ def test_the_procedure_recovers_from_the_last_member(demo: Trial) -> None:
     shell(delete_nodes, {"node-2 node-4": " ".join(host for host in lost if host != "node-1")})
     shell(remove_request)
     _wait_for(demo, 3)
-    check_writes(member_pods(KUBECTL), load.writer.history)
+    check_writes(KUBECTL, "demo", load.writer.history)
     with _writes(demo):
         setup.ensure_workers(_HOSTS)
 

@@ -1,4 +1,4 @@
-"""The programs that the documented tasks require beside RaftKV: MinIO, etcd, and RaftKV's previous release."""
+"""The programs that the documented tasks require beside RaftKV: MinIO, etcd, Python and the previous release."""
 
 from __future__ import annotations
 
@@ -28,6 +28,18 @@ COPY packages /opt/previous
 COPY raftkv /opt/raftkv/bin/raftkv
 ENTRYPOINT ["/opt/raftkv/bin/raftkv"]
 """
+_PYTHON_DOCKERFILE = """
+FROM raftkv-test-python
+RUN apt-get update && apt-get install --yes --no-install-recommends python3-pip
+ENV PIP_BREAK_SYSTEM_PACKAGES=1
+"""
+
+
+def build_python_image(directory: Path) -> str:
+    """Builds a substitute for the official image of Python, which cannot be pulled here. Returns its name."""
+    directory.mkdir()
+    (directory / "Dockerfile").write_text(_PYTHON_DOCKERFILE)
+    return build(directory, "raftkv-test-pip", "")
 
 
 def prepare_workloads() -> None:

@@ -1,12 +1,12 @@
-"""Runs many clients of one kind in a pod, with the Service as their only endpoint and with TLS.
+"""Runs many clients of one kind in a pod, with the Secret of the user app. The Service is their only endpoint.
 
 ==============  ==============================================================================
 `go`            etcd's Go client, configured by the example in docs/connect.md
 `go-keepalive`  the same with only the example's keepalive pings
 `go-autosync`   the same with those pings and `AutoSyncInterval`
 `go-defaults`   the same without any of those settings
-`grpcio`        grpcio with the options of the example in docs/connect.md
-`plain`         grpcio without options, and without a lease
+`grpcio`        grpcio with the login and the options of the example in docs/connect.md
+`plain`         that example without its options, and without a lease
 `raftkv`        RaftKV's Python client with its defaults
 ==============  ==============================================================================
 """
@@ -25,9 +25,9 @@ from pathlib import Path
 
 from tests.deployment.cluster import hosts
 from tests.deployment.cluster.setup import VERSION
-from tests.deployment.e2e.kube import CLIENT_PORT, START_SECONDS
+from tests.deployment.e2e.kube import START_SECONDS
 from tests.deployment.e2e.trials import Trial
-from tests.support.connection_guide import go_example, grpcio_example
+from tests.support.connection_guide import BINDING, go_example, grpcio_example
 from tools import golang
 
 _SOURCES = Path(__file__).parent
@@ -86,23 +86,22 @@ def client_pod(
 ) -> Iterator[Clients]:
     """Runs the clients during the block. Idle clients only renew their leases. The outcomes are added afterwards."""
     kubectl, name = trial.kubectl, f"{kind}-{uuid.uuid4().hex[:6]}"
-    endpoint = f"{trial.name}.{kubectl.namespace}.svc:{CLIENT_PORT}"
 
     def lines(beginning: str) -> list[str]:
         return [line for line in kubectl.run("logs", name).splitlines() if line.startswith(beginning)]
 
     with tempfile.TemporaryDirectory(dir=hosts.VOLUMES) as directory:
-        flags = {"endpoint": endpoint, "kind": kind, "writers": writers, "idle": idle, "ttl": ttl_seconds}
+        flags = {"kind": kind, "writers": writers, "idle": idle, "ttl": ttl_seconds}
         container = {
             "name": "clients",
             "image": f"raftkv-node:{VERSION}",
             "command": [*_install(kind, Path(directory)), *(f"--{flag}={value}" for flag, value in flags.items())],
-            "volumeMounts": [{"name": "clients", "mountPath": "/clients"}, {"name": "tls", "mountPath": "/tls"}],
+            "volumeMounts": [{"name": "clients", "mountPath": "/clients"}, {"name": "user", "mountPath": BINDING}],
             "resources": {"requests": {"cpu": "100m"}},
         }
         volumes = [
             {"name": "clients", "hostPath": {"path": f"/mnt/volumes/{Path(directory).name}", "type": "Directory"}},
-            {"name": "tls", "secret": {"secretName": f"{trial.name}-tls-client"}},
+            {"name": "user", "secret": {"secretName": f"{trial.name}-user-app"}},
         ]
         spec = {"restartPolicy": "Never", "nodeName": host, "containers": [container], "volumes": volumes}
         kubectl.create({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec})

@@ -16,7 +16,6 @@ import (
 	"syscall"
 	"time"
 
-	"go.etcd.io/etcd/client/pkg/transport" // Debian installs it without the "v3" of its module path.
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	"go.uber.org/zap"
@@ -29,11 +28,10 @@ const (
 )
 
 var (
-	endpoint = flag.String("endpoint", "", "HOST:PORT of the Service")
-	writers  = flag.Int("writers", 0, "clients that send puts")
-	idle     = flag.Int("idle", 0, "clients that only hold their locks")
-	ttl      = flag.Int("ttl", 0, "TTL of the locks in seconds")
-	kind     = flag.String("kind", "go", "one of the kinds in __init__.py")
+	writers = flag.Int("writers", 0, "clients that send puts")
+	idle    = flag.Int("idle", 0, "clients that only hold their locks")
+	ttl     = flag.Int("ttl", 0, "TTL of the locks in seconds")
+	kind    = flag.String("kind", "go", "one of the kinds in __init__.py")
 )
 
 type outcome struct {
@@ -52,8 +50,7 @@ func must[T any](value T, err error) T {
 }
 
 func connect() *clientv3.Client {
-	tlsConfig := must(transport.TLSInfo{TrustedCAFile: "/tls/ca.crt"}.ClientConfig())
-	config := clientConfig("https://"+*endpoint, tlsConfig)
+	config := clientConfig()
 	config.Logger = zap.NewNop()
 	switch *kind {
 	case "go":

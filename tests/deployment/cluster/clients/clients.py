@@ -15,18 +15,15 @@ import uuid
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
 import grpc
 import raftkv_client
-from grpcio_example import OPTIONS
+from grpcio_example import OPTIONS, Session
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-CA_FILE = Path("/tls/ca.crt")
-PUT_TIMEOUT_SECONDS = 5
+BINDING = "/bindings/demo"
 PUT_INTERVAL_SECONDS = {"plain": 0.1, "grpcio": 0.5, "raftkv": 0.5}
-SETUP_SECONDS = 60
 REOPEN_SECONDS = 0.5
 OWN_CONNECTION = ("grpc.use_local_subchannel_pool", 1)
 """Channels with equal options would otherwise share one connection, unlike clients in separate processes."""
@@ -35,15 +32,15 @@ OWN_CONNECTION = ("grpc.use_local_subchannel_pool", 1)
 class Grpcio:
     """A channel. With a TTL, it has the guide's options and renews a lease as docs/locks.md advises."""
 
-    def __init__(self, endpoint: str, ttl_seconds: int) -> None:
-        options = [OWN_CONNECTION, *(OPTIONS if ttl_seconds else ())]
-        channel = grpc.secure_channel(endpoint, grpc.ssl_channel_credentials(CA_FILE.read_bytes()), options)
+    def __init__(self, ttl_seconds: int) -> None:
+        self._session = Session([OWN_CONNECTION, *(OPTIONS if ttl_seconds else ())])
+        channel = self._session.channel
         self._kv, self._leases = rpc_pb2_grpc.KVStub(channel), rpc_pb2_grpc.LeaseStub(channel)
         self._ttl_seconds, self._lease = ttl_seconds, 0
         self._put = rpc_pb2.PutRequest(key=uuid.uuid4().hex.encode())
-        self._kv.Put(self._put, timeout=SETUP_SECONDS)
+        self.put()
         if ttl_seconds:
-            self._lease = self._leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=ttl_seconds), timeout=SETUP_SECONDS).ID
+            self._lease = self._session.call(self._leases.LeaseGrant, rpc_pb2.LeaseGrantRequest(TTL=ttl_seconds)).ID
             threading.Thread(target=self._keep_alive, daemon=True).start()
 
     def _renewals(self) -> Iterator[rpc_pb2.LeaseKeepAliveRequest]:
@@ -54,24 +51,29 @@ class Grpcio:
     def _keep_alive(self) -> None:
         while True:
             try:
-                for _ in self._leases.LeaseKeepAlive(self._renewals()):
+                self._session.log_in()
+                for _ in self._leases.LeaseKeepAlive(self._renewals(), metadata=self._session.metadata):
                     pass
             except grpc.RpcError:
                 time.sleep(REOPEN_SECONDS)
 
     def put(self) -> None:
-        self._kv.Put(self._put, timeout=PUT_TIMEOUT_SECONDS, wait_for_ready=bool(self._ttl_seconds))
+        self._session.call(self._kv.Put if self._ttl_seconds else self._put_without_waiting, self._put)
+
+    def _put_without_waiting(self, request: rpc_pb2.PutRequest, **options: Any) -> None:
+        """As with gRPC's defaults, the call fails while the channel has no connection."""
+        self._kv.Put(request, **{**options, "wait_for_ready": False})
 
     def holds_lease(self) -> bool:
         request = rpc_pb2.LeaseTimeToLiveRequest(ID=self._lease)
-        return bool(self._leases.LeaseTimeToLive(request, timeout=PUT_TIMEOUT_SECONDS).TTL > 0)
+        return bool(self._session.call(self._leases.LeaseTimeToLive, request).TTL > 0)
 
 
 class RaftKV:
     """RaftKV's client with a lease and a lock."""
 
-    def __init__(self, endpoint: str, ttl_seconds: int) -> None:
-        self._client = raftkv_client.Client(endpoint, tls=raftkv_client.Tls(ca_file=CA_FILE))
+    def __init__(self, ttl_seconds: int) -> None:
+        self._client = raftkv_client.Client.from_binding(BINDING)
         self._key = uuid.uuid4().hex
         self._lease = self._client.lease(ttl_seconds)
         self._lease.open()
@@ -109,7 +111,6 @@ def run(client: Grpcio | RaftKV, interval_seconds: float | None, stop: threading
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--endpoint", required=True)
     parser.add_argument("--kind", required=True, choices=PUT_INTERVAL_SECONDS)
     for name in ("--writers", "--idle", "--ttl"):
         parser.add_argument(name, type=int, required=True)
@@ -117,7 +118,7 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: stop.set())
     connect = RaftKV if options.kind == "raftkv" else Grpcio
     intervals = [PUT_INTERVAL_SECONDS[options.kind]] * options.writers + [None] * options.idle
-    clients = [connect(options.endpoint, options.ttl) for _ in intervals]
+    clients = [connect(options.ttl) for _ in intervals]
     with ThreadPoolExecutor(len(clients)) as pool:
         outcomes = pool.map(run, clients, intervals, [stop] * len(clients))
         print("ready")
