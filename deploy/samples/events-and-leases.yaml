@@ -14,6 +14,8 @@ spec:
     # The API server uses one CA file and one client certificate for all of its stores, so this is etcd's CA.
     issuerRef: {name: etcd-ca, kind: Issuer}
     clientCertAuth: true
+  # An API server cannot send a password. Its client certificate admits it.
+  auth: {enabled: false}
   options:
     # The API server compacts each of its stores, but cannot do so once a store is full.
     autoCompaction: {retention: 15m, whenFull: true}

@@ -1,6 +1,6 @@
 # Five members, one per host, each with a log buffer in persistent memory. Prepare and label the hosts as
 # docs/log-buffer-media.md describes. The hostPath requires a namespace with the Pod Security level privileged.
-# production.yaml adds TLS, passwords and backups.
+# production.yaml adds backups and a user with narrow permissions.
 apiVersion: raftkv.dev/v1alpha1
 kind: RaftKVCluster
 metadata:

@@ -2,6 +2,7 @@
 
 import pytest
 import yaml
+from raftkv_operator.api.options import RELEASE
 
 from tests.chart.helm import CHART, CLUSTER_CHART, RenderError, helm, missing_prerequisite, render
 from tests.support.procedures import Procedure
@@ -23,6 +24,11 @@ def test_the_default_is_one_cluster_that_keeps_its_data():
     assert cluster["spec"] == {"replicas": 3, **PINNED}
     assert "keeps the data" in release.notes and "http://demo.shop.svc:2379" in release.notes
     assert not release.hooks and not (CLUSTER_CHART / "crds").exists()
+
+
+def test_the_notes_name_the_secret_of_the_default_user():
+    notes = rendered(spec={"version": RELEASE}).notes
+    assert "https://demo.shop.svc:2379\nApplications mount the Secret demo-user-app" in notes
 
 
 def test_the_production_sample_passes_through_unchanged():
@@ -74,7 +80,7 @@ def test_an_application_depends_on_the_chart_as_documented(tmp_path, monkeypatch
     release = render("shop", "prod", {"global": {"team": "a"}, "store": {"enabled": True}}, chart=application)
     (cluster,), (schedule,) = release.of("RaftKVCluster"), release.of("RaftKVBackupSchedule")
     assert release.notes == cluster["metadata"]["name"] == schedule["spec"]["cluster"] == "shop-store"
-    assert cluster["spec"]["tls"] == {}
+    assert cluster["spec"] == {"replicas": 3, "version": RELEASE}
 
 
 def test_the_chart_passes_lint_and_has_the_version_of_the_operators_chart():

@@ -17,7 +17,7 @@ _PROCEDURES = {name: value for name, value in vars(procedures).items() if isinst
 def test_every_operational_procedure_is_documented_and_run_by_a_cluster_or_e2e_test(name: str) -> None:
     assert _PROCEDURES[name].steps()
     tests = [*ROOT.glob("tests/deployment/*/test_*.py"), *ROOT.glob("tests/interop/control_plane/*.py")]
-    tests.append(ROOT / "tests/docs/test_runbooks.py")
+    tests += [ROOT / "tests/docs/test_runbooks.py", ROOT / "tests/deployment/cluster/shell.py"]
     assert any(f"procedures.{name}.steps()" in path.read_text() for path in tests)
 
 

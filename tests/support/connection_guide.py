@@ -7,8 +7,8 @@ import re
 from tests.support.manual import ROOT, code_example
 
 _PAGE = "docs/connect.md"
-ENDPOINT = "demo:2379"
-"""The endpoint in the examples."""
+BINDING = "/bindings/demo"
+"""The directory at which the examples expect the user's Secret."""
 
 
 def go_example() -> str:
@@ -17,8 +17,21 @@ def go_example() -> str:
 
 
 def grpcio_example() -> str:
-    """Returns a script that defines `OPTIONS`."""
+    """Returns a script that defines `OPTIONS` and `Session`."""
     return code_example(_PAGE, "python", "OPTIONS = [")
+
+
+def python_example() -> str:
+    """Returns the short script that uses RaftKV's client."""
+    return code_example(_PAGE, "python", "client.cache(")
+
+
+def application_files() -> dict[str, str]:
+    """Returns the sources of the example application's image, by file name."""
+    return {
+        "app.py": code_example(_PAGE, "python", "shop/heartbeat"),
+        "Dockerfile": code_example(_PAGE, "dockerfile", "FROM"),
+    }
 
 
 def advised_ttl_seconds() -> int:

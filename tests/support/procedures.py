@@ -59,7 +59,14 @@ def _shape(text: str) -> str:
 _MANIFEST, _APPLY, _PATCH, _WAIT = "apiVersion:", "kubectl apply", "kubectl patch", "kubectl wait"
 _TOOLBOX, _IN_TOOLBOX = "kubectl raftkv toolbox-manifest", f"{TOOLBOX_PROMPT}raftkv"
 
-CONNECT_TO_PLAYGROUND = Procedure("start.md", "## Write and read a key", "export")
+CONNECT_TO_PLAYGROUND = Procedure("start.md", "## Write and read a key", "etcdctl put", "etcdctl get")
+DEPLOY_APPLICATION = Procedure(
+    "connect.md",
+    "## Deploy an application",
+    *("apiVersion:", "cp", "docker build", "docker push", "kubectl apply", "kubectl rollout", "kubectl logs"),
+)
+COPY_SECRET = Procedure("connect.md", "### In another namespace", "kubectl get secret")
+USE_ETCDCTL = Procedure("connect.md", "## Use etcdctl", "kubectl port-forward", "eval", "etcdctl put", "etcdctl get")
 STALL_DISKS = Procedure("start.md", "## See what the log buffer does", "etcdctl put", _PATCH, _WAIT, "etcdctl put")
 CERT_MANAGER_CA = Procedure("tls.md", "### Create a CA with cert-manager", _MANIFEST, "spec:")
 REISSUE_CERTIFICATES = Procedure(
@@ -89,7 +96,6 @@ PROBE = Procedure("log-buffer-media.md", "### Persistent memory", "docker run")
 BENCH_JOB = Procedure("log-buffer-media.md", "## Measure the gain", _APPLY, "kubectl logs", "kubectl delete")
 SIZES = Procedure("planning.md", "# Plan hardware and sizes", "spec:")
 BENCHMARK = Procedure("planning.md", "## Test your cluster", _IN_TOOLBOX, "etcdctl")
-TLS = Procedure("tls.md", "## With the operator", _PATCH, _WAIT, "containers:", "https://")
 DELETED_NAMESPACE = Procedure(
     "troubleshoot.md", "### A namespace of a limited operator was deleted", "kubectl get", _WAIT, "helm upgrade"
 )
@@ -126,7 +132,7 @@ RESUME_HALTED = Procedure("troubleshoot.md", "### `DurabilityTooWeak`", _ANNOTAT
 FIND_MESSAGE = Procedure(
     "troubleshoot.md", "## Find the message", "kubectl raftkv status", "kubectl raftkv logs", "kubectl raftkv report"
 )
-CONNECT_FROM_WORKSTATION = Procedure("troubleshoot.md", "### Connect from a workstation", _FORWARD, "export")
+CONNECT_FROM_WORKSTATION = Procedure("troubleshoot.md", "### Connect from a workstation", _FORWARD, "eval")
 USE_TOOLBOX = Procedure(
     "toolbox.md",
     "## Use the toolbox",
