@@ -26,8 +26,17 @@ from matplotlib.figure import Figure
 from benchmarks.clusters import interrupt_on_sigterm
 from benchmarks.dashboard_figure import Recording
 from benchmarks.figures import save
-from tests.deployment.e2e.kube import CLIENT_PORT, NAME, ROOT, Kubectl, playground, wait_until
+from tests.deployment.e2e.kube import (
+    NAME,
+    ROOT,
+    Kubectl,
+    member_pods,
+    playground,
+    service_address,
+    wait_until,
+)
 from tests.deployment.e2e.scraping import DASHBOARDS, Prometheus, scraping, series_name, substitute_variables
+from tests.deployment.e2e.secure_clients import presented_certificate, secret_data
 from tests.deployment.e2e.trials import DISK, PMEM_BUFFER, Trial
 from tools import PackageUnavailable
 
@@ -42,14 +51,30 @@ _PAUSE_SECONDS = 30.0
 """The pause before and after each event."""
 _STALL_SECONDS = 35.0
 _QUICK = {"heartbeatInterval": "100ms", "electionTimeout": "1s"}
+_ACCESS: dict[str, Any] = {"tls": {"clientCertAuth": True}, "auth": {"enabled": False}}
+"""The settings for a Kubernetes API server. `raftkv bench` logs in once, and a restarted member rejects that token."""
+
+
+def _connection_flags(trial: Trial) -> list[str]:
+    """Adds the Service's IP address to the members' certificate, and returns the flags for a connection to it."""
+    kubectl, address = trial.kubectl, service_address(trial.kubectl, trial.name)
+    members = member_pods(kubectl, trial.name).values()
+    before = set(map(presented_certificate, members))
+    trial.patch({"tls": {"names": [address.partition(":")[0]]}})
+    trial.wait("new certificates", lambda: before.isdisjoint(map(presented_certificate, members)))
+    flags, secret = [f"--endpoints=https://{address}"], secret_data(kubectl, f"{trial.name}-tls-client")
+    for flag, key in (("cacert", "ca.crt"), ("cert", "tls.crt"), ("key", "tls.key")):
+        file = kubectl.folder / f"{trial.name}-{key}"
+        file.write_bytes(secret[key])
+        flags.append(f"--{flag}={file}")
+    return flags
 
 
 @contextmanager
 def _load(kubectl: Kubectl, name: str, rate: int, ratio: str) -> Iterator[None]:
     """Sends puts and reads of one kilobyte at a fixed rate, regardless of their response times."""
-    address = kubectl.get("service", name)["spec"]["clusterIP"]
     command = [str(Path(sys.executable).with_name("raftkv")), "bench", "mixed", "--no-progress"]
-    command += [f"--endpoints={address}:{CLIENT_PORT}", f"--rate={rate}", f"--ratio={ratio}", "--duration=1h"]
+    command += [*_connection_flags(Trial(kubectl, name)), f"--rate={rate}", f"--ratio={ratio}", "--duration=1h"]
     command += ["--clients=200", "--val-size=1024", "--key-space-size=5000", "--timeout=10s"]
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
@@ -93,9 +118,9 @@ def find() -> dict[str, Any]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-dashboards-")))
         kubectl = stack.enter_context(playground(directory))
-        Trial(kubectl, NAME, logBuffer={**PMEM_BUFFER, "size": "64Mi"}, consensus=_QUICK).apply()
-        Trial(kubectl, "sessions", logBuffer={**PMEM_BUFFER, "size": "16Mi"}, consensus=_QUICK).apply()
-        Trial(kubectl, "settings", replicas=1, logBuffer=DISK).apply()
+        Trial(kubectl, NAME, logBuffer={**PMEM_BUFFER, "size": "64Mi"}, consensus=_QUICK, **_ACCESS).apply()
+        Trial(kubectl, "sessions", logBuffer={**PMEM_BUFFER, "size": "16Mi"}, consensus=_QUICK, **_ACCESS).apply()
+        Trial(kubectl, "settings", replicas=1, logBuffer=DISK, **_ACCESS).apply()
         for name, replicas in ((NAME, 3), ("sessions", 3), ("settings", 1)):
             trial = Trial(kubectl, name, replicas=replicas)
             trial.wait("members", trial.matches_spec)

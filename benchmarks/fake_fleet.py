@@ -1,10 +1,10 @@
-"""Fakes for the expensive parts of a large fleet: nodes without processes, and members with only an admin API.
+"""Fakes for the expensive parts of a large fleet: nodes without processes, and members that only answer the operator.
 
 Theory of operation
 -------------------
 ``Fleet`` replaces the playground's kubelet. It registers Nodes and reports each pod that is bound to one of them as
-running and ready. Each pod has its own loopback address, where a gRPC server answers the operator. The members of a
-cluster share a ``Group``, which holds the replicated state: configuration, roles and settings. Changes commit
+running and ready. Each pod has its own loopback address, where a gRPC server answers the operator over TLS. The members
+of a cluster share a ``Group``, which holds the replicated state: configuration, settings and users. Changes commit
 immediately, learners become voters immediately, and the first member is the leader. The operator therefore sees every
 step of a cluster's lifecycle in the right order, without the time and work of Raft, disks and processes.
 """
@@ -12,6 +12,7 @@ step of a cluster's lifecycle in the right order, without the time and work of R
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 import uuid
 from collections.abc import Awaitable, Callable
@@ -21,8 +22,10 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 from raftkv_node.pb import admin_pb2 as pb
-from raftkv_node.pb import admin_pb2_grpc
+from raftkv_node.pb import admin_pb2_grpc, rpc_pb2
 from raftkv_operator.api import constants
+from raftkv_operator.api.types import Names
+from raftkv_operator.observe.interfaces import MemberError
 from raftkv_playground import client as api
 from raftkv_playground.address_blocks import reserve_block
 from raftkv_playground.client import ApiClient, ApiError, Informer
@@ -31,10 +34,13 @@ from raftkv_playground.kubelet.node import PODS_PER_NODE, NodeAgent
 from raftkv_playground.kubelet.status import ContainerState, PodState, build_status, running
 from raftkv_playground.objects import Object, deleting, now, uid_of
 
+from tests.support.operator.auth import FakeAuth
+
 VERSION: Final = "0.9.0"
 MAX_NODES: Final = AddressPool.RESERVED - 1
 # The generated registration carries no types.
 _REGISTER: Final[Any] = admin_pb2_grpc.add_AdminServicer_to_server
+_AUTH: Final = rpc_pb2.DESCRIPTOR.services_by_name["Auth"]
 
 
 @dataclass
@@ -46,6 +52,7 @@ class Group:
     settings: pb.Settings
     members: dict[int, pb.Identity] = field(default_factory=dict)
     removed: set[int] = field(default_factory=set)
+    auth: FakeAuth = field(default_factory=FakeAuth)
 
     def role(self, member_id: int) -> pb.Role:
         """Returns a member's role. Voters are chosen by ID, the leader first, up to the limit in the settings."""
@@ -72,7 +79,7 @@ class Group:
 
 
 class FakeMember(admin_pb2_grpc.AdminServicer):
-    """The administration API of one member (``raftkv.admin.v1.Admin``), without a member behind it."""
+    """The admin API and the Auth service of one member, without a member behind them."""
 
     def __init__(self, groups: dict[int, Group], number: int, host: str) -> None:
         self._groups = groups
@@ -132,6 +139,22 @@ class FakeMember(admin_pb2_grpc.AdminServicer):
     async def Retire(self, request: pb.RetireRequest, context: Any) -> pb.RetireResponse:
         self._identity, self._disk = None, uuid.uuid4().bytes
         return pb.RetireResponse()
+
+    def auth_service(self) -> grpc.GenericRpcHandler:
+        """Returns etcd's Auth service, which the operator calls only on the leader."""
+
+        def handler(method: Any) -> grpc.RpcMethodHandler:
+            async def call(request: Any, context: Any) -> bytes:
+                token = dict(context.invocation_metadata()).get("token", "")
+                try:
+                    response = (await self._leading(context)).auth.call(method.name, request, token)
+                except MemberError as error:
+                    await context.abort(grpc.StatusCode[error.code], error.message)
+                return b"" if response is None else bytes(response.SerializeToString())
+
+            return grpc.unary_unary_rpc_method_handler(call, getattr(rpc_pb2, method.input_type.name).FromString)
+
+        return grpc.method_handlers_generic_handler(_AUTH.full_name, {one.name: handler(one) for one in _AUTH.methods})
 
     async def _leading(self, context: Any) -> Group:
         identity = self._identity
@@ -215,7 +238,8 @@ class Fleet:
         member = self._members.setdefault(meta["name"], FakeMember(self._groups, number, node))
         address, server = self._addresses.take(meta["uid"]), self._servers[meta["uid"]]
         _REGISTER(member, server)
-        server.add_insecure_port(f"{address}:{constants.CLIENT_PORT}")
+        server.add_generic_rpc_handlers([member.auth_service()])
+        server.add_secure_port(f"{address}:{constants.CLIENT_PORT}", await self._credentials(pod))
         await server.start()
         containers = [
             ContainerState(one["name"], one["image"], running(now()), ready=True, started=True, container_id="none://1")
@@ -226,6 +250,13 @@ class Fleet:
         await self._client.patch(
             api.PODS, meta["name"], meta["namespace"], {"status": status}, "merge", subresource="status"
         )
+
+    async def _credentials(self, pod: Object) -> grpc.ServerCredentials:
+        """Returns the certificate of a member's client port."""
+        names = Names(pod["metadata"]["namespace"], pod["metadata"]["labels"][constants.LABEL_CLUSTER])
+        secret = await self._client.get(api.SECRETS, names.tls_secret, names.namespace)
+        key, chain = (base64.b64decode(secret["data"][name]) for name in ("tls.key", "tls.crt"))
+        return grpc.ssl_server_credentials([(key, chain)])
 
     async def _stop(self, pod: Object) -> None:
         meta = pod["metadata"]

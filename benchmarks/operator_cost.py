@@ -1,7 +1,7 @@
 """Measures the operator's cost with 1, 50 and 200 clusters: when idle, per edit, and with broken clusters present.
 
 The playground's API server and controllers and the operator's process are real. Nodes and members are fakes
-(``fake_fleet.py``): pods are reported ready without a process, and the administration API is served without a member.
+(``fake_fleet.py``): pods are reported ready without a process, and the operator's calls are answered without a member.
 The API server counts requests by sender, so kopf's own requests are included. Full reads happen every ten minutes,
 which is longer than a measurement, so their requests are calculated. Finally, real members are used to measure the time
 from ``kubectl apply`` to Available for a cluster of five (``time_to_available.py``).

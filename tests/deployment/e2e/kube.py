@@ -188,11 +188,6 @@ def service_address(kubectl: Kubectl, name: str = NAME) -> str:
     return f"{kubectl.get('service', name)['spec']['clusterIP']}:{CLIENT_PORT}"
 
 
-def pod_resolver(kubectl: Kubectl) -> dict[str, str]:
-    """Returns the environment with which a `raftkv` process resolves the names of a playground's Services."""
-    return {"RAFTKV_RESOLVER": f"hosts-file:{kubectl.folder / 'state' / 'names' / 'default.hosts'}"}
-
-
 def switch_off(kubectl: Kubectl, node: str) -> None:
     """Powers off a host of a playground."""
     (kubectl.folder / "state" / "nodes" / node / "off").touch()

@@ -43,6 +43,7 @@ def under_load(
     pause_seconds: float = 0.05,
     prefix: str = "/numbered/",
     connect: Connect | None = None,
+    **options: Any,
 ) -> Iterator[Load]:
     """Writes through the cluster's Service while the block runs.
 
@@ -50,9 +51,12 @@ def under_load(
 
     Consecutive loads on one cluster each need their own ``prefix``. If ``connect`` is unset, the client writes as
     the default user ``app``. Otherwise ``connect`` also runs the final check, which requires root's permissions.
+    Further options are those of ``Writer``.
     """
     client = connect or client_of(kubectl, name)
-    writer = Writer(service_address(kubectl, name), prefix, threads, pause_seconds=pause_seconds, connect=client)
+    writer = Writer(
+        service_address(kubectl, name), prefix, threads, pause_seconds=pause_seconds, connect=client, **options
+    )
     load = Load(name, writer)
     lost: int | None = None
     writer.start()

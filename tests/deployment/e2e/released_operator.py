@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.deployment.e2e.kube import ROOT, Kubectl, ScenarioError, pod_resolver
+from tests.deployment.e2e.kube import ROOT, Kubectl, ScenarioError
 from tools.releases import RELEASES, program, release
 
 EXIT_SECONDS = 60
@@ -28,10 +28,11 @@ class ReleasedOperator:
         self._version = version
         deploy = (release(version).sources if version in RELEASES else ROOT) / "deploy"
         self._kubectl.run("apply", "-f", str(deploy / "crd.yaml"))
+        names = self._kubectl.folder / "state" / "names" / "default.hosts"
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
                 [*program(version), "operator", f"--kubeconfig={self._kubectl.kubeconfig}"],
-                env={**os.environ, **pod_resolver(self._kubectl)},
+                env={**os.environ, "RAFTKV_RESOLVER": f"hosts-file:{names}"},
                 stdout=log,
                 stderr=log,
             )

@@ -27,17 +27,17 @@ def secret_data(kubectl: Kubectl, secret: str) -> dict[str, bytes]:
 def client_of(kubectl: Kubectl, name: str, user: str = "app") -> Connect:
     """Returns a client that uses TLS and logs in with a copy of the current contents of the user's Secret."""
     data = secret_data(kubectl, f"{name}-user-{user}")
-    return logged_in(_tls(data, data["host"].decode()), data["username"].decode(), data["password"].decode())
+    return logged_in(over_tls(data, data["host"].decode()), data["username"].decode(), data["password"].decode())
 
 
 def tls_client(kubectl: Kubectl, name: str, *, anonymous: bool = False, secret: str = "") -> Connect:
     """Returns a client that does not log in. It uses a copy of the cluster's client Secret, or only of its CA."""
     data = secret_data(kubectl, secret or f"{name}-tls-client")
-    return _tls({"ca.crt": data["ca.crt"]} if anonymous else data, f"{name}.{kubectl.namespace}.svc")
+    return over_tls({"ca.crt": data["ca.crt"]} if anonymous else data, f"{name}.{kubectl.namespace}.svc")
 
 
-def _tls(data: Mapping[str, bytes], host: str) -> Connect:
-    """The tests dial IP addresses, so ``host`` is the name that the member's certificate must have."""
+def over_tls(data: Mapping[str, bytes], host: str) -> Connect:
+    """Returns a client with the certificates of a Secret. It dials IP addresses, and verifies the name ``host``."""
     credentials = grpc.ssl_channel_credentials(data["ca.crt"], data.get("tls.key"), data.get("tls.crt"))
     options = [*CHANNEL_OPTIONS, ("grpc.ssl_target_name_override", host), ("grpc.use_local_subchannel_pool", 1)]
     return lambda address: grpc.secure_channel(address, credentials, options=options)
