@@ -23,6 +23,7 @@ import grpc
 import grpc.aio
 from raftkv_node.pb import admin_pb2 as pb
 from raftkv_node.pb import admin_pb2_grpc, rpc_pb2
+from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Names
 from raftkv_operator.observe.interfaces import MemberError
@@ -91,6 +92,7 @@ class FakeMember(admin_pb2_grpc.AdminServicer):
     async def Describe(self, _: pb.DescribeRequest, context: Any) -> pb.DescribeResponse:
         identity = self._identity
         answer = pb.DescribeResponse(version=VERSION, durability="process", medium="file", host=self._host)
+        answer.highest_feature_level = FEATURE_LEVEL
         if identity is None:
             answer.phase = pb.PHASE_WAITING
             answer.identity.CopyFrom(pb.Identity(number=self._number, disk_uuid=self._disk))

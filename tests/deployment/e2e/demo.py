@@ -17,12 +17,10 @@ import signal
 import sys
 import tempfile
 import time
-import urllib.request
 from pathlib import Path
 
 from tests.deployment.e2e.host_control import own_namespace
 from tests.deployment.e2e.kube import (
-    METRICS_PORT,
     NAME,
     SAMPLE,
     START_SECONDS,
@@ -30,6 +28,7 @@ from tests.deployment.e2e.kube import (
     ScenarioError,
     cluster,
     member_pods,
+    metrics_of,
     playground,
     processes,
     service_address,
@@ -57,11 +56,8 @@ _BEGIN = time.monotonic()
 
 def commits(kubectl: Kubectl) -> float:
     """Observations in the commit-latency histograms of all members."""
-    total = 0.0
-    for address in member_pods(kubectl).values():
-        with urllib.request.urlopen(f"http://{address}:{METRICS_PORT}/metrics", timeout=5) as answer:
-            total += sum(float(n) for n in _COMMIT_COUNT.findall(answer.read().decode()))
-    return total
+    pages = map(metrics_of, member_pods(kubectl).values())
+    return sum(float(count) for page in pages for count in _COMMIT_COUNT.findall(page))
 
 
 def scale_out_while_the_operator_dies(kubectl: Kubectl) -> None:

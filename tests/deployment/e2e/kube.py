@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -186,6 +187,12 @@ def member_pods(kubectl: Kubectl, name: str = NAME) -> dict[str, str]:
 def service_address(kubectl: Kubectl, name: str = NAME) -> str:
     """Returns the HOST:PORT of the cluster's Service."""
     return f"{kubectl.get('service', name)['spec']['clusterIP']}:{CLIENT_PORT}"
+
+
+def metrics_of(address: str) -> str:
+    """Returns a member's metrics, which require no credentials."""
+    with urllib.request.urlopen(f"http://{address}:{METRICS_PORT}/metrics", timeout=5) as answer:
+        return str(answer.read().decode())
 
 
 def switch_off(kubectl: Kubectl, node: str) -> None:

@@ -11,7 +11,7 @@ import yaml
 
 from tests.deployment.e2e.cert_manager import RunningCertManager, cert_manager, is_installed
 from tests.deployment.e2e.host_control import require_disposable_cluster
-from tests.deployment.e2e.kube import Kubectl, member_pods
+from tests.deployment.e2e.kube import Kubectl, member_pods, metrics_of
 from tests.deployment.e2e.secure_clients import SECRET_RELOAD_SECONDS, presented_certificate
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.support import procedures
@@ -33,6 +33,15 @@ def issuing(kubectl: Kubectl) -> Iterator[RunningCertManager]:
 
 def _certificates(trial: Trial) -> set[str]:
     return {presented_certificate(address) for address in member_pods(trial.kubectl, trial.name).values()}
+
+
+def _members_with_a_leader(trial: Trial) -> int:
+    """Reads the metrics, because the operator cannot call a member whose certificate has expired."""
+    try:
+        pages = [metrics_of(address) for address in member_pods(trial.kubectl, trial.name).values()]
+    except OSError:
+        return 0  # a member is starting
+    return sum("\netcd_server_has_leader 1" in page for page in pages)
 
 
 def _look_now(trial: Trial, time: str) -> None:
@@ -74,7 +83,7 @@ def test_cert_manager_certificates_are_issued_and_renewed_and_failures_are_repor
     assert len(member_pods(kubectl, trial.name)) == 3
 
 
-def test_the_runbook_restores_a_quorum_that_was_lost_after_the_ca_expired(
+def test_an_expired_ca_costs_no_quorum_and_the_runbook_readmits_the_clients(
     issuing: RunningCertManager, kubectl: Kubectl, new_cluster: Callable[..., Trial]
 ) -> None:
     self_signed, root, issuer = yaml.safe_load_all(procedures.CERT_MANAGER_CA.steps()[0])
@@ -87,7 +96,7 @@ def test_the_runbook_restores_a_quorum_that_was_lost_after_the_ca_expired(
     kubectl.apply(root)  # cert-manager renews the CA, and reissues neither certificate
     trial.wait("the expiry", lambda: trial.status_contains("CertificateExpired"), 2 * CA_REMAINING.total_seconds())
     kubectl.delete("pod/expiring-1-0", "pod/expiring-2-0")
-    trial.wait("the report of the lost quorum", lambda: bool(trial.status().get("recovery")), SECRET_RELOAD_SECONDS)
+    trial.wait("a leader on all members", lambda: _members_with_a_leader(trial) == 3)
     assert "cmctl renew" in trial.status()["remedy"]["command"]
 
     def is_repaired() -> bool:
@@ -100,7 +109,7 @@ def test_the_runbook_restores_a_quorum_that_was_lost_after_the_ca_expired(
     kubectl.run(*patch[1:])
     for name in renew[2:]:
         issuing.renew(name.replace("demo", trial.name))
-    trial.wait("the quorum", is_repaired, SECRET_RELOAD_SECONDS)
+    trial.wait("the new certificates", is_repaired, SECRET_RELOAD_SECONDS)
     with trial.under_more_writes() as load:
         load.wait_for_writes()
     assert (trial.status()["clusterID"], trial.claims()) == (cluster_id, claims)

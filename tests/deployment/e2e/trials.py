@@ -29,10 +29,6 @@ PMEM_BUFFER = {
     "source": {"hostPath": {"path": "/mnt/pmem0/raftkv"}},
 }
 DISK = {"medium": "Disk", "minimumDurability": "process"}
-DEFAULTS = {  # Only until the operator has these defaults.
-    "tls": {"clients": "Required"},
-    "auth": {"roles": [{"name": "app", "permissions": [{"prefix": ""}]}], "users": [{"name": "app", "roles": ["app"]}]},
-}
 
 
 class Trial:
@@ -60,7 +56,6 @@ class Trial:
                 "storage": {"retentionPolicy": {"whenDeleted": "Delete", "whenScaled": "Delete"}},
                 "nodeLossPolicy": {"replaceAfter": f"{REPLACE_AFTER_SECONDS:.0f}s"},
                 "scheduling": place,
-                **({} if "version" in spec else DEFAULTS),
                 **spec,
             },
         }
