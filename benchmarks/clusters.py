@@ -319,6 +319,7 @@ def restore(cluster: Cluster, file: Path, binary: Path) -> None:
         command = [
             *(binary, "snapshot", "restore", file, "--data-dir", member.data_dir, "--name", member.name),
             *("--initial-cluster", cluster.initial_cluster(), "--initial-advertise-peer-urls", member.peer_url),
+            "--bump-revision=0",  # The restored data is verified at a revision of the source.
         ]
         member.folder.mkdir(parents=True)
         subprocess.run(list(map(str, command)), check=True, capture_output=True, timeout=_SNAPSHOT_SECONDS)

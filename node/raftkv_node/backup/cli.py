@@ -14,7 +14,7 @@ COMMANDS: Mapping[str, tuple[str, str]] = {
     "status": ("status:status_main", "check a snapshot's digest and summarize its contents"),
     "restore": ("restore_cli:restore_main", "create a new cluster member's data directory from a snapshot"),
     "verify": ("restore_cli:verify_main", "verify that a snapshot or archive can be restored"),
-    "list": ("listing:list_main", "list stored snapshots"),
+    "list": ("listing:list_main", "list stored snapshots and archives"),
     "delete": ("delete:delete_main", "delete stored snapshots"),
 }
 """The function and the summary of each subcommand. Only the function that runs is imported."""

@@ -9,6 +9,7 @@ from raftkv_node.backup.parsers import delete_parser
 from raftkv_node.util.scratch import delete_abandoned
 
 from .command import run_command
+from .owners import RECORD_SUFFIX
 from .storage import StorageError, is_remote, local_path, open_storage, split_file
 from .stored import INCOMPLETE, SUFFIXES
 
@@ -34,6 +35,7 @@ def _delete(args: argparse.Namespace) -> None:
         except StorageError:
             outcome = "deleted, if it existed"
         storage.delete(name)
+        storage.delete(name + RECORD_SUFFIX)
         storage.delete(name + PART)
         if not is_remote(place):
             delete_abandoned(local_path(directory))

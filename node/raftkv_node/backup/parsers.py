@@ -35,6 +35,22 @@ def add_reader_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--skip-hash-check", action="store_true", help=_SKIP_HASH_CHECK)
 
 
+def add_owner(parser: argparse.ArgumentParser, purpose: str) -> None:
+    """Adds the flags that `owners.owner_from` reads."""
+    parser.add_argument("--namespace", default="", help=f"with --cluster-name: {purpose}")
+    parser.add_argument("--cluster-name", default="", help="name of the RaftKVCluster")
+
+
+def add_recorded_owner(parser: argparse.ArgumentParser) -> None:
+    """Adds the flags of a command that writes an owner record."""
+    add_owner(parser, "record this cluster as the owner, so that a restore can find its newest state")
+    parser.add_argument(
+        "--afresh",
+        action="store_true",
+        help="record that the cluster started empty on purpose, and replaces earlier clusters of that name",
+    )
+
+
 def time_argument(text: str) -> int:
     """Parses a flag's time into Unix milliseconds. 0 is never returned, because it means the newest state."""
     try:
@@ -69,6 +85,7 @@ def save_parser() -> argparse.ArgumentParser:
         help="save nothing and exit 1 if a file in PLACE's directory matches this pattern",
     )
     parser.add_argument("--result-file", type=Path, metavar="FILE", help="also write the result here, as JSON")
+    add_recorded_owner(parser)
     add_key_file(parser, writes=True)
     flags.add_credentials(parser)
     flags.add_admin_token(parser, "--token-file")
@@ -106,14 +123,19 @@ def restore_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--bump-revision",
         type=int,
-        default=0,
         metavar="N",
-        help="amount added to the snapshot's revision; requires --mark-compacted",
+        help="amount added to the revision, so that no revision is used twice (default 10^12). Older revisions "
+        "are marked compacted. 0 keeps the revision and the history, for inspection",
     )
     parser.add_argument(
         "--mark-compacted",
         action="store_true",
-        help="with --bump-revision: mark all older revisions as compacted, which forces watchers to resync",
+        help="accepted for etcdutl's sake; every bump marks older revisions as compacted",
+    )
+    parser.add_argument(
+        "--allow-empty",
+        action="store_true",
+        help="create a member without data if PLACE is a directory that holds no backup of the cluster",
     )
     add_json(parser)
     issued = parser.add_argument_group("flags that the operator uses instead of the standalone flags")
@@ -139,8 +161,6 @@ def restore_parser() -> argparse.ArgumentParser:
         help="last revision of the previous cluster; if the snapshot is older, --bump-revision is added to "
         "this instead",
     )
-    issued.add_argument("--namespace", default="", help="namespace of the RaftKVCluster")
-    issued.add_argument("--cluster-name", default="", help="name of the RaftKVCluster")
     return parser
 
 
@@ -165,8 +185,11 @@ def verify_parser() -> argparse.ArgumentParser:
 def _add_source_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the arguments that select the snapshot or archive, and the point in an archive to restore."""
     parser.add_argument(
-        "file", metavar="PLACE", help="a snapshot file or an archive, as a local path or s3://BUCKET/PATH"
+        "file",
+        metavar="PLACE",
+        help="a snapshot file, an archive or a cluster's directory, as a local path or s3://BUCKET/PATH",
     )
+    add_owner(parser, "if PLACE is a directory of backups, use the newest state of this cluster")
     add_reader_flags(parser)
     point = parser.add_argument_group("point in an archive").add_mutually_exclusive_group()
     point.add_argument(
@@ -184,15 +207,17 @@ def _add_source_arguments(parser: argparse.ArgumentParser) -> None:
 def list_parser() -> argparse.ArgumentParser:
     """Returns the command's parser."""
     parser = argparse.ArgumentParser(
-        prog="raftkv snapshot list", description="Lists the snapshots in a directory. A missing directory is empty."
+        prog="raftkv snapshot list",
+        description="Lists the snapshots and archives in a directory, newest first. A missing directory is empty.",
     )
     parser.add_argument("folder", metavar="PLACE", help="a directory, or s3://BUCKET/PREFIX")
     parser.add_argument(
         "--match",
         default=flags.Default("*.db"),
         metavar="GLOB",
-        help="pattern for the names (default *.db, also with .zst and .age)",
+        help="print only the names of the files that match this pattern",
     )
+    add_owner(parser, "list only the backups of this cluster")
     add_json(parser)
     parser.add_argument(
         "--result-file", type=Path, metavar="FILE", help=f"also write the first {MAX_RESULT_FILES} names here, as JSON"

@@ -83,6 +83,24 @@ class Source(Protocol):
     def quotas(self) -> bytes: ...
 
 
+class EmptySource:
+    """The state of a new cluster."""
+
+    revision, compact_revision = 1, -1
+
+    def records(self) -> Iterable[tuple[bytes, bytes]]:
+        return ()
+
+    def leases(self) -> Iterable[tuple[int, int, int]]:
+        return ()
+
+    def accounts(self) -> Mapping[bytes, bytes]:
+        return {}
+
+    def quotas(self) -> bytes:
+        return b""
+
+
 class NotEmpty(LogError):
     """The data directory is not empty. It was not modified."""
 

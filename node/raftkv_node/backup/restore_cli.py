@@ -5,25 +5,42 @@ from __future__ import annotations
 import argparse
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, replace
 from pathlib import Path
+from typing import Final
 
 from google.protobuf import json_format
 
 from raftkv_node.backup.archive.replay import PastState, Point
 from raftkv_node.backup.command import run_command
+from raftkv_node.backup.directories import highest_revision_beside, is_directory, open_newest
 from raftkv_node.backup.errors import writing_to
 from raftkv_node.backup.etcd_file import SnapshotFile
+from raftkv_node.backup.newest import NothingToRestore
+from raftkv_node.backup.owners import owner_from
 from raftkv_node.backup.parsers import NODE_FLAGS, SHARED_FLAG_NAMES, restore_parser, verify_parser
-from raftkv_node.backup.restore import IssuedMember, NewMember, is_restored, restore, restore_issued
+from raftkv_node.backup.restore import (
+    EmptySource,
+    IssuedMember,
+    NewMember,
+    Source,
+    is_restored,
+    restore,
+    restore_issued,
+)
 from raftkv_node.backup.sources import Digest, holds_archive, open_source
 from raftkv_node.backup.storage import NotStored
 from raftkv_node.backup.stored import describe, write_result
 from raftkv_node.backup.verify import verify
 from raftkv_node.config import ConfigError
 from raftkv_node.pb import admin_pb2
+from raftkv_node.server.recovery.recreate import REVISION_STEP
 from raftkv_node.util.progress import Progress, shown_progress
+from raftkv_node.util.usage import print_error
+
+_MAX_BUMP: Final = 1 << 62
+"""Revisions are signed 64-bit integers, and the new cluster needs room for its own."""
 
 
 def restore_main(arguments: Sequence[str]) -> int:
@@ -39,8 +56,10 @@ def verify_main(arguments: Sequence[str]) -> int:
 class _CountedSource:
     """A `restore.Source` that reports the reading of its records as progress."""
 
-    def __init__(self, source: SnapshotFile | PastState, progress: Progress) -> None:
+    def __init__(self, source: SnapshotFile | PastState, progress: Progress, highest_revision: int) -> None:
         self.revision, self.compact_revision = source.revision, source.compact_revision
+        self.highest_revision = highest_revision
+        """The highest revision in the archive or the directory that was named."""
         self.is_disputed = source.is_disputed
         self._source, self._progress = source, progress
 
@@ -63,28 +82,38 @@ def _opened(args: argparse.Namespace) -> Iterator[_CountedSource]:
     digest = Digest.SKIPPED if args.skip_hash_check else Digest.REQUIRED
     with shown_progress(in_place=True) as progress:
         progress.begin("reading the backup")
-        with open_source(args.file, Point(args.to_revision, args.to_time), args.keys, digest) as source:
-            yield _CountedSource(source, progress)
+        point, owner = Point(args.to_revision, args.to_time), owner_from(args)
+        if owner is None or not is_directory(args.file):
+            with open_source(args.file, point, args.keys, digest) as source:
+                yield _CountedSource(source, progress, source.highest_revision if isinstance(source, PastState) else 0)
+        elif point != Point():
+            raise ConfigError(f"{args.file} is not an archive, which --to-revision and --to-time require")
+        else:
+            with open_newest(args.file, owner, args.keys, digest) as (source, highest_revision):
+                yield _CountedSource(source, progress, highest_revision)
 
 
 def _restore(args: argparse.Namespace) -> None:
-    if args.bump_revision < 0 or bool(args.bump_revision) != args.mark_compacted:
-        raise ConfigError(
-            "--bump-revision and --mark-compacted must be set together, and --bump-revision must be positive"
-        )
-    if args.served_revision and not args.bump_revision:
-        raise ConfigError("--served-revision requires --bump-revision")
-    if args.wal_dir and args.bootstrap:
-        raise ConfigError("--wal-dir and --bootstrap must not be set together")
+    if args.bump_revision is None:
+        args.bump_revision = REVISION_STEP
+    _check_flags(args)
     member = _issued_member(args) if args.bootstrap else _new_member(args)
     if isinstance(member, IssuedMember) and is_restored(member):
         issued = member.request.identity
         text = f"{member.data_dir}: member {issued.member_id:x} is already restored"
         print(_as_json(member.data_dir, issued.cluster_id, issued.member_id, None) if args.json else text)
         return
-    with _opened(args) as source, writing_to(member.data_dir):
-        missed = max(0, args.served_revision - source.revision)
-        member = replace(member, bump_revision=member.bump_revision + missed)
+    with ExitStack() as cleanup:
+        source: Source
+        try:
+            source = opened = cleanup.enter_context(_opened(args))
+            member = replace(member, bump_revision=_bump(args, opened))
+        except NothingToRestore as error:
+            if not args.allow_empty:
+                raise
+            print_error(f"creating an empty cluster, because {error}")
+            source = EmptySource()
+        cleanup.enter_context(writing_to(member.data_dir))
         identity = restore(source, member) if isinstance(member, NewMember) else restore_issued(source, member)
         revision = source.revision + member.bump_revision
     if args.json:
@@ -94,6 +123,30 @@ def _restore(args: argparse.Namespace) -> None:
         f"{member.data_dir}: member {identity.member_id:x} of the new cluster {identity.cluster_id:x}, at revision "
         f"{revision}"
     )
+
+
+def _check_flags(args: argparse.Namespace) -> None:
+    if not 0 <= args.bump_revision <= _MAX_BUMP:
+        raise ConfigError(f"--bump-revision must be between 0 and {_MAX_BUMP}")
+    if not args.bump_revision and (args.mark_compacted or args.served_revision):
+        raise ConfigError("--bump-revision=0 keeps the history; remove --mark-compacted and --served-revision")
+    if args.wal_dir and args.bootstrap:
+        raise ConfigError("--wal-dir and --bootstrap must not be set together")
+    if args.allow_empty and owner_from(args) is None:
+        raise ConfigError("--allow-empty requires --namespace and --cluster-name")
+
+
+def _bump(args: argparse.Namespace, source: _CountedSource) -> int:
+    """Returns the amount to add to the source's revision, counted from the highest revision that is known."""
+    if not args.bump_revision:
+        return 0
+    if args.bootstrap:
+        highest = max(source.highest_revision, highest_revision_beside(args.file))
+    else:
+        # Every host must compute the same value, although the archive may grow in between. Other files do not count,
+        # because a host may have only a copy of the source, or be restored after the new cluster's first backup.
+        highest = source.highest_revision // REVISION_STEP * REVISION_STEP
+    return int(args.bump_revision + max(source.revision, highest, args.served_revision) - source.revision)
 
 
 def _as_json(data_dir: Path, cluster_id: int, member_id: int, revision: int | None) -> str:
@@ -119,7 +172,6 @@ def _new_member(args: argparse.Namespace) -> NewMember:
         initial_cluster=given["initial_cluster"] or ((name, tuple(url.url for url in urls)),),
         token=given["initial_cluster_token"],
         wal_dir=Path(args.wal_dir) if args.wal_dir else None,
-        bump_revision=args.bump_revision,
     )
 
 
@@ -138,15 +190,14 @@ def _issued_member(args: argparse.Namespace) -> IssuedMember:
         request,
         args.namespace,
         args.cluster_name,
-        bump_revision=args.bump_revision,
         formatted=args.formatted,
         origin=args.origin,
     )
 
 
 def _verify(args: argparse.Namespace) -> None:
-    stored = {}
-    if args.result_file is not None and not holds_archive(args.file):
+    stored, names_directory = {}, owner_from(args) is not None and is_directory(args.file)
+    if args.result_file is not None and not (names_directory or holds_archive(args.file)):
         try:
             stored = describe(args.file)
         except NotStored:

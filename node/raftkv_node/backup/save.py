@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import asdict, replace
 from pathlib import Path
+from time import time
 from typing import Any, NamedTuple
 
 import grpc
@@ -30,6 +31,7 @@ from raftkv_node.util.scratch import scratch_directory
 from raftkv_node.util.usage import print_error
 
 from .etcd_file import SnapshotFile
+from .owners import RECORD_SUFFIX, Record, owner_from, write_record
 from .packing import packing_meanwhile
 from .storage import (
     Storage,
@@ -68,7 +70,7 @@ def save_main(arguments: Sequence[str]) -> int:
 def _save(args: argparse.Namespace) -> None:
     directory, name = split_file(args.file)
     storage = open_storage(directory)
-    access = access_from(args)
+    access, owner = access_from(args), owner_from(args)
     if args.keys is not None:
         args.keys.recipients()  # An unusable key must fail before writes are stopped.
         key_files = {Path(path).resolve() for path in (args.key_file, args.recipients_file) if path}
@@ -80,7 +82,11 @@ def _save(args: argparse.Namespace) -> None:
         signals.handled(cleanup_seconds=signals.FENCE_CLEANUP_SECONDS) if args.stop_writes else nullcontext(),
         _writes_fenced(access) if args.stop_writes else nullcontext(0) as last,
     ):
+        began = int(time() * 1000)
         origin, found = _save_to(storage, name, access, args, last)
+        if owner is not None:  # The record comes last, so that a retry overwrites nothing in a locked bucket.
+            record = Record(owner, origin.cluster_id, found["revision"], began, args.afresh, "disputed" in found)
+            write_record(storage, name + RECORD_SUFFIX, record)
     write_result(args.result_file, found)
     cluster_id = f"{origin.cluster_id:x}"
     if args.verify:

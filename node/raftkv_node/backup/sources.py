@@ -43,7 +43,9 @@ def open_snapshot(place: str, stored: Path, keys: KeyFile | None, digest: Digest
     if stored.is_dir():
         if any((stored / db).exists() for db in ("member/snap/db", "snap/db", "db")):
             raise ConfigError(_ETCD_DATA_DIR.format(stored))
-        raise ConfigError(f"{stored} is a directory, not a snapshot file or an archive")
+        raise ConfigError(
+            f"{stored} is a directory, not a snapshot file or an archive. `raftkv snapshot list` shows its backups"
+        )
     if stored.exists() and not stored.is_file():
         raise ConfigError(f"{stored} is a pipe or a device; copy the snapshot to a file")
     if digest is Digest.REQUIRED and stored.name == "db" and stored.absolute().parent.with_name("wal").is_dir():

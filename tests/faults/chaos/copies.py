@@ -235,6 +235,7 @@ class Copies(ExitStack):
         flags += [
             f"--initial-cluster={member.name}={member.peer_url}",
             f"--initial-advertise-peer-urls={member.peer_url}",
+            "--bump-revision=0",  # The comparison reads the restored revision.
         ]
         _run([*program(""), "snapshot", "restore", str(self._archive), *flags, *self._key_flags])
         member.start()

@@ -76,6 +76,7 @@ class SingleCampaign:
         flags = [f"--name={member.name}", f"--data-dir={member.data_dir}"]
         flags.append(f"--initial-cluster={member.name}={member.peer_url}")
         flags.append(f"--initial-advertise-peer-urls={member.peer_url}")
+        flags.append("--bump-revision=0")  # The checks expect the snapshot's revision.
         with redirect_stdout(io.StringIO()):
             assert cli.main(["snapshot", "restore", str(self._snapshot), *flags]) == 0
         self._start()

@@ -7,7 +7,7 @@ import random
 import subprocess
 import sys
 import threading
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -75,6 +75,15 @@ def restore_with_0_2_0(released, world, revision=0):
 
 def keys(prefix, count):
     return [f"{prefix}{number}" for number in range(count)]
+
+
+def finish_listing(archiver):
+    """Runs a step that starts a periodic listing, and waits for the listing. The next step collects it."""
+    archiver.wait_for_threads()
+    archiver._listing, archiver._list_at = None, 0
+    with suppress(ClusterError):
+        archiver.step()
+    archiver.wait_for_threads()
 
 
 def archived(world, count=5):
@@ -235,7 +244,7 @@ def test_a_snapshot_is_stored_only_if_it_cannot_join_two_histories(world, log, l
     archiver = world.archiver(AlteredEndpoints(cluster, **head), base_every_seconds=0)
     with pytest.raises(error) if error else nullcontext():
         archiver.step()
-    archiver.wait_for_snapshot()
+    archiver.wait_for_threads()
     assert len(world.storage.names(".snapshot")) == 1 + is_stored
 
 
@@ -248,7 +257,7 @@ def test_a_periodic_snapshot_does_not_leave_a_gap_in_the_archived_log(world):
     cluster, _ = archived(world)
     archiver = world.archiver(BusyEndpoints(cluster), base_every_seconds=0)
     archiver.step()
-    archiver.wait_for_snapshot()
+    archiver.wait_for_threads()
     assert world.restore(7) == (7, cluster.states[7])
 
 
@@ -361,20 +370,19 @@ def test_running_archiver_detects_deleted_files_and_makes_the_archive_restorable
         assert archiver.progress.restorable is None
         assert archiver.progress.document()["age_seconds"] is None
         assert next(archiver.progress.collect()).samples[0].value == float("inf")
-    archiver.wait_for_snapshot()
+    archiver.wait_for_threads()
     assert settle(archiver).progress.restorable.revision == 6
     assert archiver.progress.repairs == (suffix != "archive.json")
     assert world.restore() == (6, cluster.state)
 
 
-def test_missing_log_segment_is_detected_when_the_archiver_next_lists_its_files(world, monkeypatch):
+def test_missing_log_segment_is_detected_when_the_archiver_next_lists_its_files(world):
     cluster, archiver = archived(world)
     world.storage.delete(world.storage.names(".entries")[2])
-    now = archiver_module.monotonic
-    monkeypatch.setattr(archiver_module, "monotonic", lambda: now() + 3600)
+    finish_listing(archiver)
     archiver.step()
     assert archiver.progress.restorable.revision == world.restore(3)[0] == 3
-    archiver.wait_for_snapshot()
+    archiver.wait_for_threads()
     assert settle(archiver).progress.restorable.revision == 6
     assert world.restore() == (6, cluster.state)
 
@@ -468,8 +476,6 @@ def test_revisions_reported_as_restorable_restore_correctly_after_random_rollbac
     tmp_path, monkeypatch, runs
 ):
     """Clusters are restored again, rolled back and archived to one location, while files are lost."""
-    monkeypatch.setattr(archiver_module, "LIST_SECONDS", 0)
-    monkeypatch.setattr(archiver_module, "_LIST_SHARE", float("inf"))
     monkeypatch.setattr(archiver_module, "PRUNE_SECONDS", 0)
     monkeypatch.setattr(segment_writer, "MERGE_SEGMENTS", 3)
     monkeypatch.setattr(segment_writer, "REPLACED_GRACE_SECONDS", 0)
@@ -492,6 +498,7 @@ def test_revisions_reported_as_restorable_restore_correctly_after_random_rollbac
                 if rng.random() < 0.3:
                     archiver = world.archiver(endpoints, **rng.choice([{}, {"base_every_seconds": 0, "keep_bases": 2}]))
                 try:
+                    finish_listing(archiver)
                     settle(archiver)
                 except OtherHistory:
                     outcomes.add("refused")
@@ -538,9 +545,9 @@ def test_a_listing_detects_the_files_of_another_history(world, is_replaced):
     second = world.cluster(None if is_replaced else first)
     second.put("a", "b")
     settle(world.archiver(second))
-    archiver._list_at = 0
     with pytest.raises(OtherHistory):
-        archiver.step()
+        finish_listing(archiver)
+        settle(archiver)
 
 
 @pytest.mark.parametrize("lost_segment", [None, 1, 2])
@@ -551,7 +558,8 @@ def test_a_listing_keeps_the_restorable_time_only_if_no_segment_is_lost(world, l
     archiver.step()
     if lost_segment:
         world.storage.delete(world.storage.names(".entries")[lost_segment])
-    endpoints.cluster, archiver._list_at = None, 0
+    endpoints.cluster = None
+    finish_listing(archiver)
     with pytest.raises(ClusterError):
         archiver.step()
     assert (archiver.progress.restorable.time == later) == (lost_segment is None)
@@ -576,6 +584,6 @@ def test_a_bug_in_the_upload_of_a_snapshot_is_counted_and_the_upload_is_repeated
     with monkeypatch.context() as patch:
         patch.setattr(archiver_module, "store_base_anchor", lambda *_: 1 / 0)
         cluster, archiver = archived(world, 2)
-        archiver.wait_for_snapshot()
+        archiver.wait_for_threads()
     assert archiver.progress.internal_errors > 0
     assert settle(archiver).progress.error is None and world.restore()[1] == cluster.state

@@ -56,7 +56,7 @@ def test_archiver_logs_a_retention_lock_once_and_keeps_taking_snapshots(world, m
     drill.load()
     assert not archiver.progress.drill.failure_time, "the provisional failure must not be the version that stays"
     with pytest.raises(StorageError, match="retention lock"):
-        world.archiver(cluster, keep_bases=1).step()
+        settle(world.archiver(cluster, keep_bases=1))
 
 
 def test_revoked_credentials_are_not_mistaken_for_a_retention_lock(world):

@@ -82,7 +82,7 @@ def test_damaged_file_fails_the_drill_and_triggers_a_new_snapshot(world, suffix)
     assert name in run(*new_drill(world))["last_failure"]["message"]
     world.running.step()
     assert world.running.progress.restorable is None
-    world.running.wait_for_snapshot()
+    world.running.wait_for_threads()
     assert settle(world.running).progress.repairs == 1
     assert run(*new_drill(world))["last_failure"] is None
 

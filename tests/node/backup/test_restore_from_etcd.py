@@ -72,6 +72,7 @@ def restored(file: Path) -> type[NodeProcess]:
             if not self.data_dir.exists():
                 listed = self.arguments[self.arguments.index("--initial-cluster") + 1]
                 flags = ("--name", self.name, "--data-dir", self.data_dir, "--initial-cluster", listed)
+                flags += ("--bump-revision=0",)  # The tests compare revisions and the history with etcd's.
                 done = snapshot("restore", file, *flags, "--initial-advertise-peer-urls", self.peer_url)
                 assert done.returncode == 0, done.stderr
             super().start()

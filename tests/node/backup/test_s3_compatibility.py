@@ -11,7 +11,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from raftkv_node.backup.storage import StorageError, open_storage, s3, upload
+from raftkv_node.backup.archive import catalogue
+from raftkv_node.backup.delete import delete_main
+from raftkv_node.backup.storage import Denied, StorageError, open_storage, s3, upload
 
 from tests.support.engine.certificates import CertificateAuthority
 
@@ -33,6 +35,19 @@ class StrictStore(BaseHTTPRequestHandler):
         if not self._uses_additional_checksums():
             self.rfile.read(int(self.headers["Content-Length"]))
             self._answer(200, "<Result><UploadId>1</UploadId></Result>")
+
+    def do_HEAD(self):
+        self._answer(self.server.missing_status, "")
+
+    def do_DELETE(self):
+        code = "NoSuchKey" if self.server.missing_status == 404 else "AccessDenied"
+        self._answer(self.server.missing_status, f"<Error><Code>{code}</Code></Error>")
+
+    def do_GET(self):
+        if "list-type=2" in self.path and self.server.listed is not None:
+            self._answer(200, f"<ListBucketResult>{self.server.listed}</ListBucketResult>")
+        else:
+            self._answer(403, "<Error><Code>AccessDenied</Code></Error>")
 
     def _uses_additional_checksums(self):
         used = any("checksum" in name.lower() or name.lower() == "x-amz-trailer" for name in self.headers)
@@ -66,7 +81,7 @@ def store(tmp_path, monkeypatch):
     monkeypatch.setattr(s3, "_ATTEMPTS", 1)
     with ThreadingHTTPServer(("127.0.0.1", 0), StrictStore) as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)
-        server.uploads = []
+        server.uploads, server.missing_status, server.listed = [], 404, ""
         server.place = f"s3://bucket/file?endpoint=https://127.0.0.1:{server.server_port}"
         threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
         yield server
@@ -78,6 +93,31 @@ def test_uploads_default_to_content_md5_as_the_only_checksum_and_to_the_system_c
     storage.put_bytes("small", b"data")
     storage.put_bytes("large", bytes(9 << 20))
     assert sorted(size for _, size in store.uploads) == [4, 1 << 20, 8 << 20]
+
+
+@pytest.mark.parametrize("status", [404, 403], ids=["Google Cloud Storage", "older Ceph"])
+def test_a_missing_object_fails_neither_a_deletion_nor_the_first_start_of_an_archive(store, status):
+    store.missing_status = status
+    assert delete_main([store.place.replace("/file?", "/file.db?")]) == 0
+    catalogue.claim(open_storage(store.place), 7)
+    assert len(store.uploads) == 1
+
+
+_LISTED = "<Contents><Key>file/archive.json</Key><Size>1</Size><LastModified>2027-01-01</LastModified></Contents>"
+
+
+@pytest.mark.parametrize("listed", [None, _LISTED], ids=["listing denied", "listed"])
+def test_a_denied_object_counts_as_missing_only_if_a_listing_lacks_it(store, listed):
+    store.missing_status, store.listed = 403, listed
+    with pytest.raises(Denied):
+        catalogue.claim(open_storage(store.place), 7)
+    with pytest.raises(Denied):
+        open_storage(store.place).delete("archive.json")
+    assert not store.uploads
+
+
+def test_a_denied_listing_of_unfinished_uploads_is_no_error(store):
+    assert open_storage(store.place).clear(0) is None
 
 
 def test_error_names_the_checksum_setting_if_the_s3_server_rejects_the_configured_checksums(store, monkeypatch):

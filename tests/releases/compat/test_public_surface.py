@@ -27,6 +27,8 @@ DEFAULT_STATUS = frozenset(
 """This default corrects a wrong result: Helm and Flux reported a resource without a status as ready."""
 NEVER_REPORTED = frozenset({"condition or Event reason AlreadyExists has gone"})
 """A frozen string literal that releases only compared with the API server's errors."""
+BUMPS_BY_DEFAULT = frozenset({"raftkv snapshot restore --bump-revision default was '0' and is 'None'"})
+"""This default corrects wrong results: a restored cluster reused revisions."""
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +41,8 @@ def test_the_public_interface_has_no_breaking_changes_since_any_release(release:
     frozen = json.loads(release.read_text())
     assert len(frozen) == (8 if release.stem == "0.1.0" else len(today)) and all(frozen.values())
     found = [sentence for part, names in frozen.items() for sentence in breaking_changes(part, names, today[part])]
-    found = [sentence for sentence in found if sentence not in CHOSEN_WHEN_MADE | DEFAULT_STATUS | NEVER_REPORTED]
+    accepted = CHOSEN_WHEN_MADE | DEFAULT_STATUS | NEVER_REPORTED | BUMPS_BY_DEFAULT
+    found = [sentence for sentence in found if sentence not in accepted]
     assert not found, "since " + release.stem + ":\n" + "\n".join(found)
 
 

@@ -51,6 +51,9 @@ class MemoryStorage(Storage):
         files = self.files.copy()
         return (Stored(name, len(files[name]), 0.0) for name in sorted(files) if name.startswith(prefix))
 
+    def children(self):
+        raise NotImplementedError("an archive is never listed by level")
+
     def delete(self, name):
         self.files.pop(name, None)
 
@@ -190,7 +193,7 @@ class World(ExitStack):
     def archiver(self, endpoints, **plan):
         endpoints = endpoints if isinstance(endpoints, Endpoints) else Endpoints(endpoints)
         archiver = Archiver(endpoints, self.storage, Plan(**plan), lambda _line: None)
-        self.callback(archiver.wait_for_snapshot)
+        self.callback(archiver.wait_for_threads)
         return archiver
 
     def restore(self, revision=0, restore=restored, point=Point):
@@ -204,5 +207,5 @@ def settle(archiver):
     """Steps the archiver until it has stored and noticed any snapshot that it needs."""
     for _ in range(2):
         archiver.step()
-        archiver.wait_for_snapshot()
+        archiver.wait_for_threads()
     return archiver

@@ -1,6 +1,7 @@
 """The archive: snapshots of a cluster and all log entries since, in a directory or bucket.
 
     archive.json        the cluster that the archive belongs to
+    owner.json          that cluster's namespace and name
     base/               snapshots of the store, each with its anchor
     log/                committed entries in segments, named by their indexes
     complete.json       the latest time at which an idle cluster had no newer entry

@@ -3,13 +3,16 @@
 The storage holds all of the archiver's state, so the process can be killed at any time and started anywhere. Each step
 does the following:
 
-1. It checks that the archive's files still exist, and lists them all now and then. The listing decides where the
-   archive ends and what is reported as restorable.
+1. It checks that the archive's essential files still exist. At the start, and after files were lost, it lists them all.
+   That listing decides where the archive ends and what is reported as restorable.
 2. It proves that the cluster's log continues the end of the archive, and stores the new entries. If the two differ, it
    stores nothing and reports `OtherHistory`.
 3. It starts a snapshot if one is due, if files are missing, or if the members' log no longer reaches back far enough
    for the proof. Without a proof the new chain starts beyond every archived entry, so that no reader can join it to an
    older chain.
+
+The members keep their log only briefly, so a step must not take longer as the archive grows. Snapshots, the periodic
+listing and the deletion of expired files therefore run on other threads, and a later step collects their results.
 
 Several archivers of one cluster can share an archive.
 """
@@ -25,9 +28,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from io import BufferedReader
 from time import monotonic, time
-from typing import Final
+from typing import Any, Final, TypeVar
 
 from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError, Snapshot
+from raftkv_node.backup.owners import ARCHIVE_RECORD, Owner, Record, read_record, write_record
 from raftkv_node.backup.storage import Deleted, Denied, NotStored, Storage, StorageError
 from raftkv_node.backup.stored import DISPUTED_WARNING
 from raftkv_node.pb import admin_pb2
@@ -36,7 +40,7 @@ from raftkv_node.util.threads import daemon, run_or_report
 from . import catalogue
 from .anchors import Position, base_position, store_base_anchor
 from .bucket_lock import BucketLock
-from .catalogue import Base, Segment
+from .catalogue import Base, Catalogue, Segment
 from .continuity import LiveLog, OtherHistory, archived_position
 from .drill import Mismatch, compare
 from .progress import Failure, Progress, Restorable, now_milliseconds
@@ -57,11 +61,12 @@ ABANDONED_SECONDS: Final = 86400.0
 """An unfinished upload of this age is aborted."""
 RETRY_SECONDS: Final = 5.0
 _POLL_SECONDS: Final = 0.2
+_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The archiver's intervals and retention settings."""
+    """The archiver's intervals, its retention settings, and the contents of its owner record."""
 
     every_seconds: float = 5.0
     base_every_seconds: float = 86400.0
@@ -69,6 +74,19 @@ class Plan:
     """Every moment within this period stays restorable."""
     keep_bases: int = 0
     """Maximum number of snapshots. 0 means no maximum."""
+    owner: Owner | None = None
+    is_afresh: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class _Listing:
+    """The result of a periodic listing. Steps continue meanwhile, so it may lack the newest segments."""
+
+    base: Base | None
+    """The newest snapshot, if its chain had everything that was stored before the listing began."""
+    is_final: bool
+    last_index: int
+    seconds: float
 
 
 class Archiver:
@@ -76,6 +94,7 @@ class Archiver:
 
     def __init__(self, members: ClusterClient, storage: Storage, plan: Plan, log: Callable[[str], None]) -> None:
         self._members, self._storage, self._plan, self._log = members, storage, plan, log
+        self._is_owner_recorded = False
         self.progress = Progress()
         self._bucket_lock = BucketLock(storage, log)
         self._live = LiveLog(members, 0, storage.place)
@@ -94,7 +113,13 @@ class Archiver:
         self._refused = False
         """Whether the archive was found to hold another history."""
         self._damaged: Base | None = None
-        self._upload: Future[None] | None = None
+        self._upload: Future[bool] | None = None
+        self._uploaded_base: Base | None = None
+        """The snapshot of `_upload`, as long as every entry after it is known to be stored."""
+        self._listing: Future[_Listing] | None = None
+        self._listed_index = 0
+        """The end of the archive in the last periodic listing. Another archiver may have stored it."""
+        self._pruning: Future[None] | None = None
         self._snapshot_error: Failure | None = None
         self._snapshot_due = 0.0
         """Unix seconds. The other deadlines are on the monotonic clock."""
@@ -137,6 +162,8 @@ class Archiver:
             self._finish_snapshot()
             self._check_files()
             proven = self._store_log()
+            if proven or self._end is None:
+                self._record_owner()
             if self._snapshot_is_needed() and self._start_snapshot(proven):
                 self._store_log()
         except OtherHistory:
@@ -149,21 +176,13 @@ class Archiver:
             self._publish()
         with self._bucket_lock.tolerated():  # Retention deletes these segments later.
             self._writer.delete_replaced()
-        if self._base is not None and monotonic() >= self._prune_at:
-            self._prune_at = monotonic() + PRUNE_SECONDS
-            try:
-                prune(self._storage, self._plan)
-            except Denied as error:
-                raise StorageError(
-                    f"expired files cannot be deleted. If the bucket has a retention lock, set --keep above it: {error}"
-                ) from error
-            self._storage.clear(ABANDONED_SECONDS)
+        self._continue_pruning()
         self.progress.error = self._snapshot_error
 
-    def wait_for_snapshot(self) -> None:
-        """Blocks until the running upload of a snapshot, if any, has ended."""
-        if self._upload is not None:
-            wait([self._upload])
+    def wait_for_threads(self) -> None:
+        """Blocks until the running upload of a snapshot, listing and deletion of expired files have ended."""
+        jobs: list[Future[Any] | None] = [self._upload, self._listing, self._pruning]
+        wait([job for job in jobs if job is not None])
 
     def report_damage(self, base: Base) -> None:
         """Requests a new chain, because the chain of `base` cannot be restored."""
@@ -181,17 +200,51 @@ class Archiver:
     # -- the stored files ---------------------------------------------------------------------------------------------
 
     def _check_files(self) -> None:
-        """Lists the archive if that is due, or if one of its essential files is missing."""
+        """Lists the archive within this step, unless its files are as this process expects."""
         if self._base is None and self._upload is not None:
             return  # A new chain is not in the listing until its snapshot is stored.
         base, last = self._base, self._last
-        if base is not None and last is not None and base != self._damaged and monotonic() < self._list_at:
-            if all(self._storage.find(name) is not None for name in {catalogue.ARCHIVE, base.name, last.name}):
+        # The step since the last listing has caught up with any other archiver of the same history.
+        if base is not None and last is not None and base != self._damaged and self._listed_index <= last.index:
+            essential = {catalogue.ARCHIVE, base.name, last.name}
+            if all(self._storage.find(name) is not None for name in essential) and self._continue_listing(base, last):
                 return
             self._restorable = None  # Until a listing shows what is left.
         began = monotonic()
         self._list_files()
-        self._list_at = monotonic() + max(LIST_SECONDS, (monotonic() - began) / _LIST_SHARE)
+        self._listing, self._listed_index, self._uploaded_base = None, 0, None
+        self._schedule_listing(monotonic() - began)
+
+    def _continue_listing(self, base: Base, last: Base | Segment) -> bool:
+        """Starts or collects the periodic listing. Returns False if it has found that files are missing."""
+        if self._listing is None:
+            if monotonic() >= self._list_at:
+                self._listing = _start("listing", partial(_list, self._storage, last.index))
+            return True
+        if not self._listing.done():
+            return True
+        # These checks precede the collection, so that they fail every step until their cause is removed.
+        catalogue.claim(self._storage, self.progress.cluster_id)
+        base_position(self._storage, base)
+        finished, self._listing = self._listing, None
+        self._schedule_listing(0.0)
+        listing = finished.result()
+        if listing.base is None:
+            self._last = None  # Every step lists the files until that has succeeded.
+            return False
+        self._schedule_listing(listing.seconds)
+        self._listed_index = listing.last_index
+        if listing.base > base and listing.base.index <= last.index:
+            self._use_base(listing.base, listing.is_final)
+        return True
+
+    def _schedule_listing(self, last_seconds: float) -> None:
+        self._list_at = monotonic() + max(LIST_SECONDS, last_seconds / _LIST_SHARE)
+        self._is_owner_recorded = False
+
+    def _use_base(self, base: Base, is_final: bool) -> None:
+        self._base = base
+        self._snapshot_due = base.time / 1000 + self._plan.base_every_seconds if is_final else 0.0
 
     def _list_files(self) -> None:
         cluster_id = self.progress.cluster_id
@@ -216,9 +269,39 @@ class Archiver:
         if before and self._restorable and self._base and self._trusted:
             self._restorable = replace(self._restorable, time=max(before.time, self._restorable.time))
         if self._base is not None:
-            # Without an anchor file the chain may be the work of 0.2.0, which did not keep histories apart.
-            is_final = self._base in found.anchored - found.disputed
-            self._snapshot_due = self._base.time / 1000 + self._plan.base_every_seconds if is_final else 0.0
+            self._use_base(self._base, _is_final(found, self._base))
+
+    def _record_owner(self) -> None:
+        """Writes the owner record. If a copy of the cluster has another owner, the archive belongs to neither."""
+        plan = self._plan
+        if plan.owner is None or self._is_owner_recorded:
+            return
+        found, now = read_record(self._storage, ARCHIVE_RECORD), self._members.describe()
+        first = found or Record(plan.owner, self.progress.cluster_id, now.revision, now.unix_milliseconds)
+        owner = plan.owner if first.owner == plan.owner else None
+        desired = replace(first, owner=owner, is_afresh=plan.is_afresh, every_seconds=plan.every_seconds)
+        if desired != found:
+            with self._bucket_lock.tolerated():
+                write_record(self._storage, ARCHIVE_RECORD, desired)
+        self._is_owner_recorded = True
+
+    def _continue_pruning(self) -> None:
+        """Starts the deletion of expired files if it is due, or raises the error of the one that has ended."""
+        if self._pruning is not None and self._pruning.done():
+            finished, self._pruning = self._pruning, None
+            finished.result()
+        if self._pruning is None and self._base is not None and monotonic() >= self._prune_at:
+            self._prune_at = monotonic() + PRUNE_SECONDS
+            self._pruning = _start("prune", self._prune)
+
+    def _prune(self) -> None:
+        try:
+            prune(self._storage, self._plan)
+        except Denied as error:
+            raise StorageError(
+                f"expired files cannot be deleted. If the bucket has a retention lock, set --keep above it: {error}"
+            ) from error
+        self._storage.clear(ABANDONED_SECONDS)
 
     # -- the log ------------------------------------------------------------------------------------------------------
 
@@ -286,7 +369,7 @@ class Archiver:
             self._compared = self._end
         if self._base is not None:
             self._log(f"the log cannot be continued from entry {self._last.index}; taking a new snapshot")
-        self._base = None
+        self._base = self._uploaded_base = None
 
     def _compare_states(self, revision: int) -> None:
         """Compares an idle cluster with the end of the archive, because its next entries will extend the old chain."""
@@ -327,9 +410,8 @@ class Archiver:
         if self._base is None:
             self._last, self._end, self._trusted, self._refused = base, position, True, False
             self._writer.begin_run(position)
-        self._upload = upload = Future[None]()
-        store = partial(self._upload_snapshot, snapshot, base, position, upload)
-        daemon("snapshot", partial(run_or_report, store, upload.set_exception)).start()
+        self._upload = _start("snapshot", partial(self._upload_snapshot, snapshot, base, position))
+        self._uploaded_base = base
         return True
 
     def _may_start_chain(self, head: admin_pb2.ReadSnapshotResponse) -> bool:
@@ -344,7 +426,8 @@ class Archiver:
             raise OtherHistory(self._storage.place, evidence)
         return True
 
-    def _upload_snapshot(self, snapshot: Snapshot, base: Base, position: Position, upload: Future[None]) -> None:
+    def _upload_snapshot(self, snapshot: Snapshot, base: Base, position: Position) -> bool:
+        """Stores a snapshot, and returns whether it is undisputed."""
         try:
             with snapshot:
                 if snapshot.head.disputed:
@@ -352,22 +435,20 @@ class Archiver:
                     self._log(f"warning: {DISPUTED_WARNING}")
                 store_base_anchor(self._storage, base, position.anchor)
                 self._storage.put(base.name, BufferedReader(snapshot, SNAPSHOT_BUFFER_BYTES), snapshot.expected_bytes)
-        except Exception as error:
+        except Exception:
             with suppress(StorageError):
                 self._storage.delete(base.anchor_name)
-            upload.set_exception(error)
-        else:
-            self._log(f"stored a snapshot of revision {base.revision}")
-            upload.set_result(None)
+            raise
+        self._log(f"stored a snapshot of revision {base.revision}")
+        return not snapshot.head.disputed
 
     def _finish_snapshot(self) -> None:
         upload = self._upload
         if upload is None or not upload.done():
             return
         self._upload, self._snapshot_error = None, None
-        self._list_at = monotonic()
         try:
-            upload.result()
+            is_final = upload.result()
         except (ClusterError, StorageError) as error:
             self._snapshot_error = self._failed(error)
             self._snapshot_retry_at = monotonic() + RETRY_SECONDS
@@ -376,6 +457,38 @@ class Archiver:
             self.progress.internal_errors += 1
             self._snapshot_error = self._failed(StorageError(f"internal error while storing a snapshot: {error!r}"))
             self._snapshot_retry_at = monotonic() + RETRY_SECONDS
+        else:
+            base, end = self._uploaded_base, self._end
+            self._listing, self._list_at = None, monotonic()  # A running listing may lack this snapshot.
+            if base is not None and end is not None and base.index <= end.index:
+                self._use_base(base, is_final)
+            else:
+                self._last = None  # Only a listing shows where the archive ends now.
+
+
+def _start(name: str, work: Callable[[], _Result]) -> Future[_Result]:
+    """Runs `work` on a thread that does not delay the process's exit."""
+    outcome = Future[_Result]()
+    daemon(name, partial(run_or_report, lambda: outcome.set_result(work()), outcome.set_exception)).start()
+    return outcome
+
+
+def _list(storage: Storage, stored_index: int) -> _Listing:
+    """Lists an archive that had the entries up to `stored_index` before the listing."""
+    began = monotonic()
+    found = catalogue.read(storage)
+    last, chain = found.last(), found.newest()
+    if last is None or chain is None or chain.index < stored_index:
+        return _Listing(None, False, 0, 0.0)
+    return _Listing(chain.base, _is_final(found, chain.base), last.index, monotonic() - began)
+
+
+def _is_final(found: Catalogue, base: Base) -> bool:
+    """Returns whether a snapshot needs no early replacement.
+
+    Without an anchor file the chain may be the work of 0.2.0, which did not keep histories apart.
+    """
+    return base in found.anchored - found.disputed
 
 
 def prune(storage: Storage, plan: Plan) -> None:

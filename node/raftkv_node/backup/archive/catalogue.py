@@ -143,6 +143,11 @@ class Catalogue:
         files: list[Base | Segment] = [*reversed(self.segments), *reversed(self.bases)]
         return max(files, key=lambda file: file.index, default=None)
 
+    @property
+    def highest_revision(self) -> int:
+        """The highest revision that any file names, whether or not it can be restored."""
+        return max((file.revision for files in (self.bases, self.segments) for file in files), default=0)
+
     def chain(self, base: Base) -> Chain:
         """Returns the chain that starts at the snapshot `base`.
 

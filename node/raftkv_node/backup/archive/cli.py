@@ -14,6 +14,7 @@ from time import time
 
 from raftkv_node.backup.archive.cluster_client import ClusterClient
 from raftkv_node.backup.command import EXIT_FAILED, run_command
+from raftkv_node.backup.owners import owner_from
 from raftkv_node.backup.storage import Deleted, NotStored, open_storage
 from raftkv_node.remote.connection import access_from
 from raftkv_node.util import signals
@@ -54,7 +55,7 @@ def _archive(args: argparse.Namespace) -> None:
     if args.password_file is not None and not (args.user and os.access(args.password_file, os.R_OK)):
         raise ValueError(f"--password-file requires --user, and {args.password_file} must be readable")
     access = access_from(args, one_scheme=True)
-    plan = Plan(args.every, args.snapshot_every, args.keep, args.keep_snapshots)
+    plan = Plan(args.every, args.snapshot_every, args.keep, args.keep_snapshots, owner_from(args), args.afresh)
     log = partial(print, "raftkv archive:", file=sys.stderr, flush=True)
     if args.keys is not None:
         args.keys.identities()  # Merges, drills and restarts read the archive.

@@ -53,6 +53,9 @@ class PackedStorage(Storage):
     def list(self, prefix: str = "") -> Iterator[Stored]:
         return self._inner.list(prefix)
 
+    def children(self) -> Iterator[Stored]:
+        return self._inner.children()
+
     def delete(self, name: str) -> None:
         self._inner.delete(name)
 

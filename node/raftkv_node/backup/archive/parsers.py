@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from raftkv_node.backup.parsers import add_key_file
+from raftkv_node.backup.parsers import add_key_file, add_recorded_owner
 from raftkv_node.remote import flags
 from raftkv_node.util.listen import listen_address
 from raftkv_node.util.units import parse_duration
@@ -39,6 +39,7 @@ def make_parser() -> argparse.ArgumentParser:
     flags.add_endpoints(parser)
     flags.add_credentials(parser)
     flags.add_admin_token(parser, "--token-file")
+    add_recorded_owner(parser)
     add_key_file(parser, writes=True)
     parser.add_argument("--every", type=_seconds, default=5.0, help="how often new entries are stored (default 5s)")
     parser.add_argument(

@@ -86,6 +86,8 @@ class PastState:
     """A past state of a cluster, as yielded by `restored`. It implements `backup.restore.Source`."""
 
     cluster_id = 0
+    highest_revision = 0
+    """The highest revision in the archive, which may be after this state."""
     is_disputed = False
     """Whether the state builds on a disputed snapshot (D22)."""
 
@@ -173,7 +175,7 @@ def _restore(storage: Storage, found: Catalogue, point: Point, directory: Path) 
         try:
             _check_unlinked(storage, found, chain, point, directory)
             state = _replay(storage, found, chain, point, directory)
-            state.cluster_id = found.cluster_id
+            state.cluster_id, state.highest_revision = found.cluster_id, found.highest_revision
             state.is_disputed = base in found.disputed
             return state
         except _ChainEnded as error:

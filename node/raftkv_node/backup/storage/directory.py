@@ -15,7 +15,7 @@ from typing import BinaryIO
 from raftkv_node.adr.files import Files
 from raftkv_node.adr.os_errors import describe_error
 from raftkv_node.backup.errors import writing_to
-from raftkv_node.backup.storage.storage import NotStored, Storage, StorageError, Stored
+from raftkv_node.backup.storage.storage import Denied, NotStored, Storage, StorageError, Stored
 from raftkv_node.util.scratch import scratch_directory
 
 _UNFINISHED = ".unfinished-"
@@ -79,6 +79,11 @@ class DirectoryStorage(Storage):
             found = sorted(_walk(self.directory, "", prefix), key=lambda file: file.name.encode())
         yield from found
 
+    def children(self) -> Iterator[Stored]:
+        with _converted_errors(self.directory):
+            found = list(_children(self.directory))
+        yield from found
+
     def delete(self, name: str) -> None:
         path = self._path(name)
         with _converted_errors(path):
@@ -102,14 +107,24 @@ class DirectoryStorage(Storage):
 def _walk(directory: Path, before: str, prefix: str) -> Iterator[Stored]:
     """Recursively yields the files under `directory` whose names start with `prefix`.
 
-    `before` is prepended to each name. Files that are deleted during the listing are omitted.
+    `before` is prepended to each name.
     """
+    for child in _children(directory):
+        name = before + child.name
+        if not name.endswith("/"):
+            if name.startswith(prefix):
+                yield child._replace(name=name)
+        elif name.startswith(prefix) or prefix.startswith(name):
+            yield from _walk(directory / child.name, name, prefix)
+
+
+def _children(directory: Path) -> Iterator[Stored]:
+    """Yields a directory's complete files and its subdirectories, except those deleted during the listing."""
     try:
         entries = list(os.scandir(directory))
     except FileNotFoundError:
         return
     for entry in entries:
-        name = before + entry.name
         if entry.name.startswith(_UNFINISHED) or (entry.name.startswith("raftkv-save-") and entry.is_dir()):
             continue
         try:
@@ -117,10 +132,9 @@ def _walk(directory: Path, before: str, prefix: str) -> Iterator[Stored]:
         except FileNotFoundError:
             continue
         if stat.S_ISDIR(found.st_mode):
-            if f"{name}/".startswith(prefix) or prefix.startswith(f"{name}/"):
-                yield from _walk(directory / entry.name, f"{name}/", prefix)
-        elif stat.S_ISREG(found.st_mode) and name.startswith(prefix):
-            yield Stored(name, found.st_size, found.st_mtime)
+            yield Stored(f"{entry.name}/", 0, 0.0)
+        elif stat.S_ISREG(found.st_mode):
+            yield Stored(entry.name, found.st_size, found.st_mtime)
 
 
 def make_folder(folder: Path) -> None:
@@ -139,4 +153,5 @@ def _converted_errors(path: Path) -> Iterator[None]:
     except FileNotFoundError as error:
         raise NotStored(f"{path} does not exist") from error
     except OSError as error:
-        raise StorageError(f"{path} cannot be used: {describe_error(error)}") from error
+        kind = Denied if isinstance(error, PermissionError) else StorageError
+        raise kind(f"{path} cannot be used: {describe_error(error)}") from error

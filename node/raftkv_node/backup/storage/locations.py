@@ -85,6 +85,14 @@ def split_file(place: str) -> tuple[str, str]:
     return f"./{local.parent}" if place.startswith("./") else str(local.parent), local.name
 
 
+def join_place(directory: str, name: str) -> str:
+    """Returns the location of a file or subdirectory in `directory`."""
+    if not is_remote(directory):
+        return str(local_path(directory) / name)
+    path, mark, query = directory.partition("?")
+    return f"{path.rstrip('/')}/{name}{mark}{query}"
+
+
 def check_file(place: str) -> None:
     """Raises `StorageError` if `place` is not a valid file location. The storage itself is not contacted."""
     open_storage(split_file(place)[0])

@@ -110,7 +110,7 @@ class S3Storage(Storage):
             )
 
     def get(self, name: str, target: BinaryIO) -> None:
-        with self._converted_errors(name):
+        with self._missing_unless_listed(name), self._converted_errors(name):
             self._client.download_fileobj(
                 self._bucket, self._key_prefix + name, target, Config=_transfer_config(_MIN_PART_BYTES)
             )
@@ -125,20 +125,26 @@ class S3Storage(Storage):
         return next((file for file in self.list(name) if file.name == name), None)
 
     def list(self, prefix: str = "") -> Iterator[Stored]:
+        return self._list(Prefix=self._key_prefix + prefix)
+
+    def children(self) -> Iterator[Stored]:
+        return self._list(Prefix=self._key_prefix, Delimiter="/")
+
+    def _list(self, **selection: str) -> Iterator[Stored]:
         with self._converted_errors():
-            pages = self._client.get_paginator("list_objects_v2").paginate(
-                Bucket=self._bucket, Prefix=self._key_prefix + prefix
-            )
-            for page in pages:
+            for page in self._client.get_paginator("list_objects_v2").paginate(Bucket=self._bucket, **selection):
+                for item in page.get("CommonPrefixes", ()):
+                    yield Stored(item["Prefix"][len(self._key_prefix) :], 0, 0.0)
                 for item in page.get("Contents", ()):
                     yield Stored(item["Key"][len(self._key_prefix) :], item["Size"], item["LastModified"].timestamp())
 
     def delete(self, name: str) -> None:
-        with self._converted_errors(name):
+        # Google Cloud Storage answers 404 for a missing object.
+        with suppress(NotStored), self._missing_unless_listed(name), self._converted_errors(name):
             self._client.delete_object(Bucket=self._bucket, Key=self._key_prefix + name)
 
     def clear(self, older_than_seconds: float) -> None:
-        with self._converted_errors():
+        with suppress(Denied), self._converted_errors():  # Few policies allow listing or aborting uploads.
             pages = self._client.get_paginator("list_multipart_uploads").paginate(
                 Bucket=self._bucket, Prefix=self._key_prefix
             )
@@ -147,6 +153,20 @@ class S3Storage(Storage):
                     self._client.abort_multipart_upload(
                         Bucket=self._bucket, Key=upload["Key"], UploadId=upload["UploadId"]
                     )
+
+    @contextmanager
+    def _missing_unless_listed(self, name: str) -> Iterator[None]:
+        """Converts a denial into `NotStored` if a listing proves that the file is missing.
+
+        Older releases of Ceph answer 403 for a missing key if the policy limits listings to a prefix.
+        """
+        try:
+            yield
+        except Denied as denial:
+            with suppress(Denied):
+                if not any(file.name == name for file in self.list(name)):
+                    raise NotStored(f"{self.place}/{name} does not exist") from denial
+            raise
 
     @contextmanager
     def _converted_errors(self, name: str = "") -> Iterator[None]:

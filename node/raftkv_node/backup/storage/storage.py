@@ -71,6 +71,10 @@ class Storage(ABC):
         """Yields the complete files whose names start with `prefix`, sorted bytewise by name."""
 
     @abstractmethod
+    def children(self) -> Iterator[Stored]:
+        """Yields the files and subdirectories at the top level. A subdirectory's name ends in `/`."""
+
+    @abstractmethod
     def delete(self, name: str) -> None:
         """Deletes a file if it exists."""
 

@@ -1,0 +1,126 @@
+"""Chooses a cluster's newest state among the backups in its directory, or refuses with the choices.
+
+The files of one cluster ID are a *history*, and its newest state is the file with the highest revision. A cluster has
+several histories if it was restored or re-created. A history *succeeds* another if it began after the other's last
+state, and a restore has bumped its revision past the other's or the user has started it afresh. The chosen history must
+succeed all others. That excludes a cluster that started empty by accident, and two clusters that ran at the same time.
+
+A file without an owner may be this cluster's. It is ignored only if the choice would be the same in that case.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from raftkv_node.server.recovery.recreate import REVISION_STEP
+
+from .archive.archiver import COMPLETE_SECONDS
+from .archive.catalogue import format_time
+from .archive.segments import Damaged
+from .inventory import Backup
+from .owners import Owner
+from .storage import StorageError
+
+MAX_CHOICES: Final = 6
+"""Maximum number of backups in a message, which must fit in a Kubernetes status."""
+_QUIET_SECONDS: Final = COMPLETE_SECONDS + 20
+"""An archive that is unchanged for this long plus two of its intervals has no archiver that reaches a cluster."""
+
+
+class NothingToRestore(StorageError):
+    """The directory holds no backup that can be the cluster's."""
+
+    exit_code = 78
+
+
+class Ambiguous(StorageError):
+    """Only the user can know which backup is the right one."""
+
+    exit_code = 79
+
+
+class StillWritten(StorageError):
+    """The cluster that writes the archive may still be running."""
+
+    exit_code = 80
+
+
+def histories(backups: Sequence[Backup]) -> list[Backup]:
+    """Returns the newest state of each cluster ID, the most recent first. Files without an ID count as one history."""
+    ascending = sorted(backups, key=lambda backup: (backup.revision, backup.time))
+    newest = {backup.cluster_id: backup for backup in ascending if backup.has_data}
+    return sorted(newest.values(), key=lambda backup: -backup.time)
+
+
+def choose(place: str, backups: Sequence[Backup], owner: Owner, now: float) -> Backup:
+    """Returns the owner's newest state in the directory `place`. `now` is in Unix seconds.
+
+    Raises `NothingToRestore`, `Ambiguous`, `StillWritten`, or the problem of an archive that may hold the newest state.
+    """
+    for backup in backups:
+        if backup.owner == owner and now - backup.changed < _QUIET_SECONDS + 2 * backup.every_seconds:
+            raise StillWritten(
+                f"{place}/{backup.name} is still being written, so the cluster {backup.cluster_id:x} may be running. "
+                "The restore can start about a minute after its archiver has stopped"
+            )
+    candidates = [backup for backup in backups if backup.has_data and backup.owner in (owner, None)]
+    if not candidates:
+        others = [backup for backup in backups if backup.has_data]
+        hint = f" To restore another cluster's backup, name it: {_listed(histories(others))}" if others else ""
+        raise NothingToRestore(f"{place} holds no backup of the cluster {owner}. Check the path.{hint}")
+    own = [backup for backup in candidates if backup.owner == owner]
+    chosen = histories(own)[0] if own else None
+    rivals = [backup for backup in candidates if chosen is None or not _is_superseded(backup, chosen, own)]
+    for backup in own:
+        if backup.problem is not None and (backup is chosen or backup in rivals):
+            raise unreadable(place, backup, backups, owner, backup.problem)
+    if chosen is None or any(backup.owner is None for backup in rivals):
+        doubt = f"backups that record no namespace, and may or may not belong to the cluster {owner}"
+    elif rivals:
+        doubt = f"histories of the cluster {owner} that do not continue each other"
+    elif chosen.is_disputed:
+        doubt = f"a newest state of the cluster {owner} that was saved while its members held different data"
+    else:
+        return chosen
+    raise Ambiguous(f"{place} holds {doubt}. Name the backup to restore: {_choices(candidates)}")
+
+
+def _is_superseded(backup: Backup, chosen: Backup, own: Sequence[Backup]) -> bool:
+    """Returns whether `backup` has no write that `chosen` lacks, other than writes that a restore has discarded."""
+    if not backup.cluster_id:
+        return backup.time <= chosen.time
+    if backup.cluster_id == chosen.cluster_id:
+        is_later = backup.time > chosen.time and not backup.is_incomplete
+        is_equal = backup.revision == chosen.revision and backup.problem is None
+        return backup.revision <= chosen.revision and (is_equal or not is_later)
+    history = [other for other in own if other.cluster_id == chosen.cluster_id]
+    is_bumped = backup.revision // REVISION_STEP < chosen.revision // REVISION_STEP
+    has_ended = backup.time <= min(other.first_time for other in history)
+    return has_ended and (is_bumped or any(other.is_afresh for other in history))
+
+
+def unreadable(place: str, newest: Backup, backups: Sequence[Backup], owner: Owner, cause: Exception) -> StorageError:
+    """Returns the error for a newest state that cannot be restored, with the exit code of its cause."""
+    others = [backup for backup in backups if backup != newest and backup.has_data and backup.owner in (owner, None)]
+    remedy = f". To restore older data instead, name a backup: {_choices(others)}" if others else ""
+    error = StorageError(f"the newest state, in {place}/{newest.name}, cannot be restored: {cause}{remedy}")
+    error.exit_code = getattr(cause, "exit_code", Damaged.exit_code)
+    return error
+
+
+def _choices(backups: Sequence[Backup]) -> str:
+    """Lists the newest state of every history first, so that no history is crowded out by another's backups."""
+    heads = histories(backups)
+    return _listed([*heads, *(backup for backup in backups if backup not in heads)])
+
+
+def _listed(backups: Sequence[Backup]) -> str:
+    shown = [
+        f"{backup.name} ({backup.owner or 'no namespace'}, "
+        + (f"revision {backup.revision}, " if backup.revision else "")
+        + f"{format_time(backup.time)})"
+        for backup in backups[:MAX_CHOICES]
+    ]
+    more = len(backups) - len(shown)
+    return ", ".join(shown) + (f", and {more} more (see raftkv snapshot list)" if more else "")
