@@ -6,6 +6,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +17,9 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import Access, Remote, RemoteError, describe, log_in, stub, system_ca_file
 from raftkv_node.remote.failures import is_transient
 from raftkv_node.remote.flags import Endpoint
+from raftkv_node.remote.pages import pages
 from raftkv_node.util.addresses import host_port
 
-_PAGE_KEYS = 5_000
 _IS_COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 
 
@@ -135,15 +136,9 @@ class Target:
 
     def revisions(self, key: bytes, range_end: bytes) -> Iterator[tuple[bytes, int]]:
         """Yields each key in a range with its `mod_revision`, reading the range in pages."""
-        more = True
-        while more:
-            page = self._call(
-                "Range", rpc_pb2.RangeRequest(key=key, range_end=range_end, keys_only=True, limit=_PAGE_KEYS)
-            )
-            for kv in page.kvs:
-                yield kv.key, kv.mod_revision
-                key = kv.key + b"\0"
-            more = page.more
+        request = rpc_pb2.RangeRequest(key=key, range_end=range_end, keys_only=True)
+        for page in pages(request, partial(self._call, "Range")):
+            yield from ((kv.key, kv.mod_revision) for kv in page.kvs)
 
     def count(self, key: bytes, range_end: bytes) -> int:
         """Returns the number of keys in a range."""

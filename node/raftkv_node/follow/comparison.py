@@ -8,12 +8,10 @@ from itertools import zip_longest
 from typing import Final
 
 from raftkv_node.follow.source import Source
-from raftkv_node.pb import kv_pb2, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import kv_pb2, rpc_pb2
 from raftkv_node.remote.client import Remote, RemoteError
+from raftkv_node.remote.pages import read_pages
 
-PAGE_KEYS: Final = 1000
-PAGE_BYTES: Final = 4 << 20
-"""Intended size of a page. The API limits a page only by its keys, so each limit is derived from the previous page."""
 READ_SECONDS: Final = 60.0
 
 
@@ -23,15 +21,8 @@ class ClustersDiffer(RemoteError):
 
 def keys_at(remote: Remote, revision: int) -> Iterator[kv_pb2.KeyValue]:
     """Yields every key-value pair at `revision`, in key order."""
-    start, limit = b"\0", 1
-    while True:
-        request = rpc_pb2.RangeRequest(key=start, range_end=b"\0", revision=revision, limit=limit)
-        page = remote.call(rpc_pb2_grpc.KVStub, "Range", request, READ_SECONDS)
+    for page in read_pages(remote, rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", revision=revision), READ_SECONDS):
         yield from page.kvs
-        if not page.more:
-            return
-        start = page.kvs[-1].key + b"\0"
-        limit = max(1, min(PAGE_KEYS, 4 * limit, limit * PAGE_BYTES // page.ByteSize()))
 
 
 def compare_keys(source: Remote, replica: Remote, revision: int) -> int:

@@ -5,25 +5,20 @@ from __future__ import annotations
 import re
 import threading
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Any, Final
 
 import grpc
 
-from raftkv_node.history.selection import Keys, Selection
+from raftkv_node.history.selection import Selection
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.remote.client import Remote, RemoteError, stream_error, stub
-from raftkv_node.remote.failures import RESPONSE_TOO_LARGE
+from raftkv_node.remote.pages import read_pages
 from raftkv_node.remote.streams import responses
 from raftkv_node.store.errors import COMPACTED
 
 RETRY_SECONDS: Final = 30.0
-PAGE_BYTES: Final = 4 << 20
-MAX_PAGE_BYTES: Final = 16 << 20
-"""A larger page is rejected, and reading continues with a single key, which may have any size."""
-MAX_PAGE_KEYS: Final = 1000
-_FIRST_PAGE_KEYS: Final = 8
 _WATCH_STALL_SECONDS: Final = 600.0
 """A member sends nothing while it searches the history for the watched keys."""
 _PROGRESS_REQUEST_SECONDS: Final = 0.1
@@ -40,12 +35,16 @@ class Cluster:
     def __str__(self) -> str:
         return f"cluster {self.cluster_id:x} ({self.remote.endpoint})"
 
-    def call(self, rpc: str, request: Any, remote: Remote | None = None) -> Any:
+    def call(self, rpc: str, request: Any) -> Any:
         """Calls the KV service with failover. Raises `RemoteError`, or `ValueError` if another cluster responds."""
-        remote = remote or self.remote
-        response = remote.call(rpc_pb2_grpc.KVStub, rpc, request, RETRY_SECONDS)
+        return self._checked(self.remote.call(rpc_pb2_grpc.KVStub, rpc, request, RETRY_SECONDS))
+
+    def _checked(self, response: Any) -> Any:
         if self.cluster_id not in (0, response.header.cluster_id):
-            raise ValueError(f"{remote.endpoint} is not a member of cluster {self.cluster_id:x}; remove it")
+            raise ValueError(
+                f"an endpoint of cluster {response.header.cluster_id:x} is not a member of cluster "
+                f"{self.cluster_id:x}; remove it"
+            )
         self.cluster_id = response.header.cluster_id
         return response
 
@@ -61,36 +60,18 @@ class Cluster:
         return {member.ID for member in listed.members}
 
     def read(self, revision: int) -> Iterator[KeyValue]:
-        """Yields the keys at a revision in order. The API limits only their number, so pages adapt to `PAGE_BYTES`."""
-        for keys in self.keys.ranges:
-            yield from (found for found in self._read(keys, revision) if self.keys.include(found.key))
-
-    def _read(self, keys: Keys, revision: int) -> Iterator[KeyValue]:
-        request = rpc_pb2.RangeRequest(**keys._asdict(), revision=revision, limit=_FIRST_PAGE_KEYS)
-        with closing(self.remote.limited(MAX_PAGE_BYTES)) as limited:
-            while True:
-                page = self._page(request, limited)
-                yield from page.kvs
-                if not page.more:
-                    return
-                request.key = page.kvs[-1].key + b"\0"
-                fitting = request.limit * PAGE_BYTES // page.ByteSize()
-                request.limit = max(1, min(fitting, 2 * request.limit, MAX_PAGE_KEYS))
-
-    def _page(self, request: rpc_pb2.RangeRequest, limited: Remote) -> Any:
-        """Reads a page. Lowers the request's limit if the page is too large."""
+        """Yields the keys at a revision in order."""
         try:
-            return self.call("Range", request, limited if request.limit > 1 else None)
+            for keys in self.keys.ranges:
+                request = rpc_pb2.RangeRequest(**keys._asdict(), revision=revision)
+                for page in read_pages(self.remote, request, RETRY_SECONDS):
+                    yield from (found for found in self._checked(page).kvs if self.keys.include(found.key))
         except RemoteError as error:
-            if COMPACTED.message in str(error):
-                raise RemoteError(
-                    f"{self} has compacted revision {request.revision}; read it from an archive or a snapshot with "
-                    "--from"
-                ) from error
-            if request.limit == 1 or not any(part in str(error) for part in RESPONSE_TOO_LARGE):
+            if COMPACTED.message not in str(error):
                 raise
-        request.limit = 1
-        return self._page(request, limited)
+            raise RemoteError(
+                f"{self} has compacted revision {revision}; read it from an archive or a snapshot with --from"
+            ) from error
 
     def watch(self, start_revision: int) -> Iterator[rpc_pb2.WatchResponse]:
         """Yields the responses of a watch. Once it has caught up, these include progress notifications."""

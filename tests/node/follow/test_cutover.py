@@ -27,6 +27,7 @@ class Clusters:
         self.remote = Mock(access=Access("source", ("member",)), call=self._call)
         self.target = Mock(state=self.state, source=SOURCE_ID, fetch_state=lambda *_: self.state, step=self._step)
         self.target.remote.call = self._call
+        self.remote.limited.return_value = self.target.remote.limited.return_value = self.remote
         self.progress = Mock(log=self.lines.append)
         self.replicator = Mock(target=self.target, progress=self.progress, catch_up=lambda *_: REVISION)
         self.replicator.source = Mock(remote=self.remote, members=lambda: 1)
@@ -41,7 +42,7 @@ class Clusters:
         if rpc == "Alarm" and request.action != request.GET:
             (self.fences.add if request.action == request.ACTIVATE else self.fences.remove)(request.memberID)
         alarms = [rpc_pb2.AlarmMember(memberID=fence, alarm="CORRUPT") for fence in self.fences]
-        return Mock(header=self.header, alarms=alarms, kvs=[], more=False, leases=[])
+        return rpc_pb2.RangeResponse(header=self.header) if rpc == "Range" else Mock(alarms=alarms, leases=[])
 
     def cut_over(self, fence_seconds=600, is_closed=False):
         cutover.Cutover(self.replicator, fence_seconds).run(is_closed)
@@ -187,6 +188,7 @@ def cluster_with(keys):
     """Returns a cluster with one key for each letter, all written at `REVISION`. Each response contains one key."""
     kvs = [{"key": key.encode(), "mod_revision": REVISION} for key in keys]
     cluster = Mock()
+    cluster.remote.limited.return_value = cluster.remote
     cluster.remote.call.side_effect = [rpc_pb2.RangeResponse(kvs=[kv], more=kv != kvs[-1]) for kv in kvs]
     cluster.replay.return_value = (rpc_pb2.WatchResponse(events=[{"kv": kv}], fragment=kv != kvs[-1]) for kv in kvs)
     return cluster

@@ -293,7 +293,7 @@ def test_the_diff_command_bounds_the_size_of_range_responses_when_large_values_f
     for number in range(10):
         shop.put(b"large%d" % number, bytes(20_000))
     shop.put(b"larger than a page", bytes(2 * max_bytes))
-    monkeypatch.setattr("raftkv_node.history.cluster.MAX_PAGE_BYTES", max_bytes, raising=False)
+    monkeypatch.setattr("raftkv_node.remote.pages.MAX_PAGE_BYTES", max_bytes)
     monkeypatch.setattr(Remote, "call", measured)
     assert shop.run("diff", f"--from-revision={before}", "--json")["counts"] == {"unchanged": 100, "added": 11}
     assert max(sizes) <= max_bytes
