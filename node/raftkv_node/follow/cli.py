@@ -12,9 +12,10 @@ from typing import Final
 
 from raftkv_node.backup.command import EXIT_FAILED, run_command
 from raftkv_node.backup.errors import SnapshotFileError
-from raftkv_node.follow.cutover import Cutover, promote
+from raftkv_node.follow.cutover import Cutover
 from raftkv_node.follow.parsers import parser
 from raftkv_node.follow.progress import Progress
+from raftkv_node.follow.promotion import promote
 from raftkv_node.follow.replicator import Replicator
 from raftkv_node.follow.source import Rate, Source
 from raftkv_node.follow.target import Target

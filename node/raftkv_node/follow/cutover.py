@@ -15,18 +15,14 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from raftkv_node.follow.comparison import READ_SECONDS, compare_changes, compare_keys
 from raftkv_node.follow.fence_monitor import FenceMonitor, MissedWrites
-from raftkv_node.follow.leases import report_unknown_ttls
 from raftkv_node.follow.parsers import CLOSED_SECONDS
-from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.replicator import Replicator
-from raftkv_node.follow.snapshot_loader import SNAPSHOT, finish_loading
 from raftkv_node.follow.source_shutdown import ShutdownMonitor
-from raftkv_node.follow.target import FOLLOWING, LOADING, OPENED, TAKING_OVER, Target
+from raftkv_node.follow.target import FOLLOWING, OPENED, TAKING_OVER
 from raftkv_node.remote.client import Interrupted, RemoteError, Unfinished, Unreachable
 from raftkv_node.remote.fence import fences, lift_fence, raise_fence
 
@@ -90,6 +86,7 @@ class Cutover:
 
     def _take_over(self) -> int:
         """Opens the replica cluster for writes, and returns the source's final revision."""
+        self._target.check_not_promoting()
         self._check_endpoints()
         self._replicator.run(self._is_caught_up)
         revision = self._replicator.catch_up()
@@ -159,7 +156,7 @@ class Cutover:
         """Lifts this command's fence and the fences of older claims.
 
         No fence is lifted if the replica cluster already accepts writes, even if it was opened without a claim
-        (`promote`).
+        (`promotion`).
         """
         with suppress(Unreachable):
             self._target.fetch_state(STATE_TIMEOUT_SECONDS)
@@ -200,31 +197,3 @@ class Cutover:
         if ttls < leases:
             self._log(f"the TTLs of {leases - ttls} leases were not read again from the source for this comparison")
         return last
-
-
-def promote(target: Target, progress: Progress, buffer: Path | None) -> None:
-    """Opens the replica cluster for writes without contacting its source, which may be unavailable.
-
-    Changes that the source had not sent are lost. If a completely downloaded snapshot is only partly loaded, it is
-    loaded first.
-    """
-    state = target.fetch_state()
-    target.source = state.source_cluster_id
-    if state.phase == OPENED:
-        progress.log("the cluster is already open for writes")
-        return
-    if not state.source_cluster_id:
-        raise RemoteError("the cluster is not a replica cluster, so it cannot be promoted")
-    if state.phase == LOADING:
-        if buffer is None or not (buffer / SNAPSHOT).exists():
-            raise RemoteError(
-                f"the cluster has loaded only part of a snapshot: set --buffer to the directory that holds {SNAPSHOT}. "
-                "If a release before 0.5.0 left the file as snapshot.db, rename it"
-            )
-        finish_loading(target, progress, buffer)
-    missing = max(0, target.state.source_revision - target.state.revision)
-    if state.phase != TAKING_OVER:
-        report_unknown_ttls(target, progress.log)
-    target.step(OPENED)
-    progress.log(f"the cluster accepts writes after revision {target.state.revision}")
-    progress.log(f"{missing} revisions are known to be missing, plus any that the source wrote after the last contact")

@@ -70,7 +70,10 @@ def parser() -> argparse.ArgumentParser:
         "(default 360)",
     )
     command.add_argument(
-        "--promote", action="store_true", help="open the replica cluster for writes without contacting the source"
+        "--promote",
+        action="store_true",
+        help="open the replica cluster for writes without contacting the source; adds 10^12 to the revision, and "
+        "marks the earlier revisions as compacted",
     )
     command.add_argument("--listen", type=listen_address, metavar="HOST:PORT", help="address for /metrics")
     return command

@@ -134,6 +134,7 @@ class Replicator:
             self.target.source = state.source_cluster_id
             self.progress.log("the cluster is open for writes and no longer follows a source")
             return
+        self.target.check_not_promoting()
         self.target.source, newest = self.source.cluster_id_and_revision()
         self.source.auth_revision()  # rejects a source without AuthStatus (etcd 3.4) before any change
         self._check_dispute()

@@ -10,7 +10,7 @@ from typing import Any, Final
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
 from raftkv_node.remote.client import Remote, RemoteError, Unreachable, Unsupported
 from raftkv_node.remote.failures import NO_SPACE
-from raftkv_node.store.apply.replica_cluster import RecordDigests
+from raftkv_node.store.apply.replica_cluster import PROMOTION_MARK, RecordDigests
 from raftkv_node.store.encoding import main_of, record, record_id, tombstone_record
 
 STEP_BYTES: Final = 512 << 10
@@ -44,6 +44,26 @@ class Target:
         """If set, a step reports a NOSPACE alarm to this function and waits. Otherwise it raises `RemoteError`."""
         self.free_space: Callable[[], None] = lambda: None
         """Called before a step is retried during a NOSPACE alarm, unless a snapshot is loading."""
+        self.promotes = False
+        """Whether this process runs the promotion."""
+
+    @property
+    def is_promoting(self) -> bool:
+        """Whether a promotion has begun, and no more data is due.
+
+        A revision that was in transit at that moment must still be completed.
+        """
+        state = self.state
+        is_marked = state.phase in (LOADING, FOLLOWING) and state.source_revision >= PROMOTION_MARK
+        return is_marked and has_whole_revisions(state)
+
+    def check_not_promoting(self) -> None:
+        """Raises `Overtaken` if another process has begun a promotion."""
+        if self.is_promoting and not self.promotes:
+            raise Overtaken(
+                f"{self.remote.access.name} is being promoted, and can no longer follow a source. If the promotion was "
+                "interrupted, run raftkv follow --promote again"
+            )
 
     def fetch_state(self, seconds: float = STEP_SECONDS) -> admin_pb2.FollowState:
         """Fetches and returns the replica cluster's replication state."""
@@ -90,6 +110,7 @@ class Target:
             **more,
         )
         while True:
+            self.check_not_promoting()
             step.after = self.state.position or bytes(12)
             position = records[-1][0] if records else step.after
             if self._send_when_space(step).taken or (self.state.position == position and self.state.phase == phase):
@@ -131,6 +152,11 @@ class Target:
             admin_pb2_grpc.AdminStub, "FollowedLeases", admin_pb2.FollowedLeasesRequest(), STEP_SECONDS
         )
         return response
+
+
+def has_whole_revisions(state: admin_pb2.FollowState) -> bool:
+    """Returns whether the replica cluster holds no record beyond its revision."""
+    return not state.position or main_of(state.position) <= state.revision
 
 
 def in_steps(records: Iterable[Record]) -> Iterator[list[Record]]:

@@ -1,8 +1,9 @@
 """A cutover and a promotion keep the TTL of every lease, or name the lease."""
 
 import pytest
-from raftkv_node.follow.cutover import Cutover, promote
+from raftkv_node.follow.cutover import Cutover
 from raftkv_node.follow.progress import Progress
+from raftkv_node.follow.promotion import promote
 from raftkv_node.follow.target import FOLLOWING
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import RemoteError, in_pages

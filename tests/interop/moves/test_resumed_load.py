@@ -5,8 +5,8 @@ from contextlib import closing, suppress
 
 import pytest
 from raftkv_node.follow.continuity import Diverged
-from raftkv_node.follow.cutover import promote
 from raftkv_node.follow.progress import Progress
+from raftkv_node.follow.promotion import promote
 from raftkv_node.follow.snapshot_loader import SNAPSHOT
 from raftkv_node.follow.target import FOLLOWING, LOADING, Target
 from raftkv_node.pb import rpc_pb2

@@ -8,13 +8,13 @@ import pytest
 from raftkv_node.follow import cutover, fence_monitor, source_shutdown
 from raftkv_node.follow.comparison import ClustersDiffer, compare_changes, compare_keys
 from raftkv_node.follow.fence_monitor import MissedWrites
-from raftkv_node.follow.snapshot_loader import SNAPSHOT
-from raftkv_node.follow.target import FOLLOWING, LOADING, OPENED, TAKING_OVER
+from raftkv_node.follow.target import FOLLOWING, OPENED, TAKING_OVER
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.admin_pb2 import FollowState
 from raftkv_node.remote.client import Access, RemoteError
 
 SOURCE_ID, REVISION, CLAIM = 7, 5, 2
+ONE_KEY = rpc_pb2.RangeResponse(kvs=[{"key": b"a"}])
 
 
 class Clusters:
@@ -77,7 +77,7 @@ def test_a_cutover_runs_only_its_remaining_steps(clusters, phase, is_closed, fen
         ({"source.members": lambda: 3}, 600, "must list the endpoints of all"),
         ({"source.cluster_id_and_revision": lambda: (SOURCE_ID, REVISION + 1)}, 600, "accepted a write"),
         ({"check_watch.side_effect": RemoteError("the watch failed")}, 600, "the watch failed"),
-        ({"target.remote.call": lambda *_: rpc_pb2.RangeResponse(kvs=[{"key": b"a"}])}, 600, "differs"),
+        ({"target.remote.limited.return_value": Mock(call=lambda *_: ONE_KEY)}, 600, "differs"),
         ({}, 0, "exceeded --fence-seconds"),
     ],
 )
@@ -159,29 +159,6 @@ def test_a_fence_that_cannot_be_checked_is_reported_once(clusters):
     for _ in range(2):
         monitor.check("member")
     assert clusters.lines == ["cannot check that member still rejects writes: denied"]
-
-
-@pytest.mark.parametrize(
-    ("phase", "source_id", "buffer", "steps", "problem"),
-    [
-        (FOLLOWING, SOURCE_ID, None, ["report_unknown_ttls", "open"], ""),
-        (LOADING, SOURCE_ID, ".", ["finish_loading", "report_unknown_ttls", "open"], ""),
-        (TAKING_OVER, SOURCE_ID, None, ["open"], ""),
-        (OPENED, SOURCE_ID, None, [], ""),
-        (FOLLOWING, 0, None, [], "not a replica cluster"),
-        (LOADING, SOURCE_ID, None, [], "only part of a snapshot"),
-        (LOADING, SOURCE_ID, "missing", [], "only part of a snapshot"),
-    ],
-)
-def test_only_a_completely_loaded_replica_is_promoted(monkeypatch, tmp_path, phase, source_id, buffer, steps, problem):
-    state, recorder = FollowState(phase=phase, source_cluster_id=source_id), Mock()
-    for name in ("finish_loading", "report_unknown_ttls"):
-        monkeypatch.setattr(cutover, name, getattr(recorder, name))
-    (tmp_path / SNAPSHOT).touch()
-    target = Mock(state=state, fetch_state=lambda: state, step=recorder.open)
-    with pytest.raises(RemoteError, match=problem) if problem else nullcontext():
-        cutover.promote(target, Mock(), buffer and tmp_path / buffer)
-    assert [name for name, *_ in recorder.mock_calls] == steps
 
 
 def cluster_with(keys):

@@ -11,10 +11,11 @@ from tests.support.server.processes import NodeProcess, channel
 FLAG, ACCEPT = "--force-new-cluster", "--force-new-cluster-accept-loss"
 
 
-def put(node: NodeProcess, key: bytes, value: bytes) -> None:
+def put(node: NodeProcess, key: bytes, value: bytes) -> int:
+    """Puts a key and returns the revision."""
     with channel(node.endpoint) as connection:
         request = rpc_pb2.PutRequest(key=key, value=value)
-        rpc_pb2_grpc.KVStub(connection).Put(request, timeout=20, wait_for_ready=True)
+        return int(rpc_pb2_grpc.KVStub(connection).Put(request, timeout=20, wait_for_ready=True).header.revision)
 
 
 def get(node: NodeProcess, key: bytes) -> bytes:

@@ -12,8 +12,8 @@ Each step is durable before the next begins:
 
 1. The identity file records the new IDs, which are generated once (``forcing``). From then on, every start finishes the
    procedure before it does anything else with the disk, with or without the flags.
-2. The log, still under the old IDs, gets a hard state and a configuration entry of a later term, and all entries count
-   as committed. It is closed cleanly, so the log buffer is no longer needed.
+2. The backend applies the whole log, and gets a higher revision and a configuration with only the new member, as in
+   `recreate.py`. The log restarts after that index and is closed cleanly, so the log buffer is no longer needed.
 3. The segments and then the manifest get the new IDs (`adr/adopt.py`).
 4. The identity file switches to the new member, and ``forcing`` is cleared.
 5. The old member's log buffers, its record of other members' log generations and any recorded loss are deleted. A log
@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from types import MappingProxyType
 
@@ -32,27 +32,22 @@ from raftkv_node.adr import (
     Files,
     Log,
     LogError,
-    Recovered,
     Refused,
     adopt_log,
     adoption_begun,
     leave_rings,
     noted_loss,
-    records,
 )
 from raftkv_node.adr.loss import LOSS_FILE
-from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.ring_file import DAMAGED_SUFFIX
 from raftkv_node.config import EXIT_USAGE, NodeConfig
-from raftkv_node.pb import admin_pb2
-from raftkv_node.raft import Configuration, EntryType
-from raftkv_node.server.consensus.replica import initial_state
+from raftkv_node.raft import Configuration
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.damage import read_marker
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
-from raftkv_node.server.membership.members import encode_attributes, encode_settings, peer_url, settings
 from raftkv_node.server.peers import generations
+from raftkv_node.server.recovery.recreate import configurations, rewrite_state
 from raftkv_node.store.backend import install
 from raftkv_node.store.store import Store
 
@@ -126,7 +121,8 @@ def force(config: NodeConfig, identity: Identity, report: Callable[[str], None])
         if identity.forced_from and accepted in ("", f"{identity.forced_from:x}"):
             report(
                 f"--force-new-cluster has already run: cluster {identity.forced_from:x} is now "
-                f"{identity.cluster_id:x}; remove the flags"
+                f"{identity.cluster_id:x}; remove the flags. To recover from another loss, stop this member and set "
+                f"--force-new-cluster-accept-loss={identity.cluster_id:x}"
             )
             return identity
         identity = _accept(config, identity, accepted, report)
@@ -140,8 +136,11 @@ def _accept(config: NodeConfig, identity: Identity, accepted: str, report: Calla
     estimate = replace(estimate_loss(config, identity), noted_loss=lost)
     own = f"{identity.cluster_id:x}"
     can_start = not (estimate.lost_log_buffer or lost or identity.is_removed)
-    if estimate.configuration.voters == {identity.member_id} and can_start:
-        raise ForceError("--force-new-cluster: this member is already the only voter; start it without the flag")
+    if estimate.configuration.voters == {identity.member_id} and can_start and accepted != own:
+        raise ForceError(
+            "--force-new-cluster: this member is already the only voter; start it without the flag. If its disk was "
+            f"restored from a copy, add --force-new-cluster-accept-loss={own} instead, so that no revision is reused"
+        )
     report(estimate.report(identity))
     if not accepted:
         raise ForceError(f"nothing was changed; to accept this loss, add --force-new-cluster-accept-loss={own}")
@@ -205,15 +204,6 @@ def _opened_store(config: NodeConfig, identity: Identity) -> Iterator[Store]:
         store.close(commit=False)
 
 
-def configurations(recovered: Recovered, log: Log, store: Store, bootstrap: Configuration) -> list[Configuration]:
-    """Returns the backend's configuration and those in the log after it. The last one is in effect."""
-    if store.applied_index > recovered.last_index:
-        return [Configuration.decode(store.configuration) if store.configuration else bootstrap]
-    initial = initial_state(recovered, log, store, bootstrap)
-    found = [initial.base_configuration]
-    return found + [Configuration.decode(entry.data) for entry in initial.entries if entry.type == EntryType.CONFIG]
-
-
 def finish(config: NodeConfig, identity: Identity) -> Identity:
     """Runs steps 2 to 5 of the module's procedure, resuming an interrupted run. Returns the new identity."""
     assert identity.forcing is not None
@@ -230,7 +220,7 @@ def finish(config: NodeConfig, identity: Identity) -> Identity:
     )
     old_options, new_options = log_options(config, identity), log_options(config, new)
     if not adoption_begun(old_options, new_options.identity):
-        _commit_single_member(config, identity, new, replace(old_options, accept_loss=True))
+        rewrite_state(config, identity, new, replace(old_options, accept_loss=True))
     adopt_log(old_options, new_options.identity)
     identities.save(config.data_dir, new)
     for name in (generations.FILE_NAME, LOSS_FILE):
@@ -239,60 +229,3 @@ def finish(config: NodeConfig, identity: Identity) -> Identity:
         with contextlib.suppress(OSError):
             leave_rings(Files(), config.adr_path, (identity.cluster_id, identity.number))
     return new
-
-
-def _commit_single_member(config: NodeConfig, old: Identity, new: Identity, options: LogOptions) -> None:
-    """Appends a committed configuration entry in which the new member is the only member (step 2)."""
-    bootstrap = Configuration.decode(old.founding) if old.founding else Configuration()
-    with contextlib.ExitStack() as stack:
-        log, recovered = Log.open(options)
-        stack.callback(log.close)
-        resolve_snapshot_install(Files(), config.data_dir, recovered)
-        store = stack.enter_context(_opened_store(config, old))
-        known = configurations(recovered, log, store, bootstrap)
-        if known[-1].voters == {new.member_id}:
-            return
-        last_index, last_term = recovered.last_index, recovered.last_term
-        batch = []
-        if store.applied_index > last_index:
-            # The backend is ahead of the surviving log. The log continues after it, as after a snapshot.
-            last_index, last_term = store.applied_index, store.applied_term
-            batch.append(records.snapshot(last_term, last_index))
-        term = max(recovered.hard_state.term, last_term) + 1
-        index = last_index + 1
-        # Use the latest recorded peer URL, because the member may have moved since its identity was issued.
-        moved = replace(new, peer_url=peer_url(known[-1], old.member_id) or new.peer_url)
-        single = single_member_configuration(known, moved).encode()
-        batch += [
-            records.hard_state(term, new.member_id, index),
-            records.entry(term, index, EntryType.CONFIG, single),
-            records.configuration(term, index, single),
-        ]
-        log.append(batch)
-
-
-def single_member_configuration(known: Iterable[Configuration], new: Identity) -> Configuration:
-    """Returns a configuration with `new` as its only member, in which every ID from `known` is removed.
-
-    For a standalone member, automatic role changes are turned off.
-    """
-    known = list(known)
-    removed: frozenset[int] = frozenset().union(*(old.ids | old.removed | old.members.keys() for old in known))
-    desired = admin_pb2.Settings()
-    desired.CopyFrom(settings(known[-1].settings))
-    desired.ClearField("leaving")
-    desired.ClearField("restart")
-    if new.operated:
-        desired.opened = True  # the cluster has served clients before, and must do so again
-        desired.ClearField("zones")
-    else:
-        desired.replicas = 0
-    attributes = admin_pb2.Identity(
-        member_id=new.member_id, name=new.name, peer_url=new.peer_url, disk_uuid=new.disk_uuid, zone=new.zone
-    )
-    return Configuration(
-        voters=frozenset({new.member_id}),
-        members={new.member_id: encode_attributes(attributes)},
-        removed=removed,
-        settings=encode_settings(desired),
-    )

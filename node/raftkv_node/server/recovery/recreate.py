@@ -1,7 +1,7 @@
 """Re-creates an operator-managed cluster from the disk of one member (`--found-anew`).
 
 This is needed when the old cluster has lost its quorum, or when the disk is a copy that is used under another name (M2,
-M5, M6).
+M5, M6). `--force-new-cluster` shares steps 2 and 3.
 
 The operator issues all new IDs, including the disk UUID. It passes them with ``--found-anew`` to a separate process
 that runs before the node starts. A repeated run does nothing. With the old IDs, members that were believed lost could
@@ -10,7 +10,8 @@ return as members of two clusters at once, and a copy could lock out the origina
 Every entry in the log counts as committed, because no other member is left to contradict it. **The revision is raised**
 by `REVISION_STEP`, and all earlier revisions are marked compacted. The lost members may have served newer revisions. A
 client that resumes a watch from such a revision must get a compaction error. Otherwise it would silently miss the
-writes that reuse those revision numbers.
+writes that reuse those revision numbers. A replica cluster keeps its revision, because its source assigns the numbers
+and still has the lost writes.
 
 Each step is durable before the next begins:
 
@@ -30,24 +31,38 @@ in use on this same host (`forget_ring` in `adr/adopt.py`).
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Final
 
-from raftkv_node.adr import EXIT_MISMATCH, Files, Level, Log, LogError, LogOptions, adopt_log, adoption_begun, records
+from raftkv_node.adr import (
+    EXIT_MISMATCH,
+    Files,
+    Level,
+    Log,
+    LogError,
+    LogOptions,
+    Recovered,
+    adopt_log,
+    adoption_begun,
+    records,
+)
 from raftkv_node.adr.adopt import forget_ring, recorded_owner
 from raftkv_node.adr.loss import LOSS_FILE
 from raftkv_node.adr.ring_directories import leave_rings
 from raftkv_node.config import NodeConfig
-from raftkv_node.raft import Configuration
+from raftkv_node.pb import admin_pb2
+from raftkv_node.raft import Configuration, EntryType
 from raftkv_node.server.consensus.log_replay import open_for_replay, replay_log
+from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.damage import read_marker
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
+from raftkv_node.server.membership.members import encode_attributes, encode_settings, peer_url, settings
 from raftkv_node.server.peers import generations
-from raftkv_node.server.recovery.force_new_cluster import configurations, single_member_configuration
 from raftkv_node.store.backend import install
+from raftkv_node.store.store import Store
 
 REVISION_STEP: Final = 1_000_000_000_000
 """Amount added to the revision. It far exceeds any lead that the lost members can have had: at 60,000 revisions per
@@ -129,7 +144,7 @@ def _finish(config: NodeConfig, identity: Identity) -> Identity:
     is_copy = True
     if not adoption_begun(old_options, new_options.identity):
         old_options, is_copy = _original_options(old_options)
-        _rewrite_state(config, identity, new, old_options)
+        rewrite_state(config, identity, new, old_options)
     adopt_log(old_options, new_options.identity)
     identities.save(config.data_dir, new)
     for name in (generations.FILE_NAME, LOSS_FILE):
@@ -151,7 +166,7 @@ def _original_options(options: LogOptions) -> tuple[LogOptions, bool]:
     return replace(options, identity=place, adr_path=None, minimum_durability=Level.PROCESS), True
 
 
-def _rewrite_state(config: NodeConfig, old: Identity, new: Identity, options: LogOptions) -> None:
+def rewrite_state(config: NodeConfig, old: Identity, new: Identity, options: LogOptions) -> None:
     """Applies the log, stores the new configuration and revision, and restarts the log after them (steps 2 and 3)."""
     with contextlib.ExitStack() as stack:
         log, recovered = Log.open(options)
@@ -163,14 +178,10 @@ def _rewrite_state(config: NodeConfig, old: Identity, new: Identity, options: Lo
             known = configurations(recovered, log, store, bootstrap)
             if not store.configuration or Configuration.decode(store.configuration).voters != {new.member_id}:
                 replay_log(store, log, recovered.last_index)
-                single = single_member_configuration(known, new)
-                store.begin_anew(
-                    store.applied_index + 1,
-                    max(recovered.hard_state.term, store.applied_term) + 1,
-                    single.encode(),
-                    sorted(single.removed),
-                    store.revision + REVISION_STEP,
-                )
+                if not new.operated:  # The member may have moved since its identity was issued.
+                    new = replace(new, peer_url=peer_url(known[-1], old.member_id) or new.peer_url)
+                term = max(recovered.hard_state.term, store.applied_term) + 1
+                _apply_new_cluster(store, term, single_member_configuration(known, new))
             store.set_durable_index(store.applied_index)
             index, term, configuration = store.applied_index, store.applied_term, store.configuration
         finally:
@@ -185,3 +196,47 @@ def _rewrite_state(config: NodeConfig, old: Identity, new: Identity, options: Lo
                     records.configuration(term, index, configuration),
                 ]
             )
+
+
+def _apply_new_cluster(store: Store, term: int, single: Configuration) -> None:
+    entry = (store.applied_index + 1, term, single.encode(), sorted(single.removed))
+    if store.follows:
+        store.apply_configuration(*entry)
+    else:
+        store.begin_anew(*entry, store.revision + REVISION_STEP)
+
+
+def configurations(recovered: Recovered, log: Log, store: Store, bootstrap: Configuration) -> list[Configuration]:
+    """Returns the backend's configuration and those in the log after it. The last one is in effect."""
+    if store.applied_index > recovered.last_index:
+        return [Configuration.decode(store.configuration) if store.configuration else bootstrap]
+    initial = initial_state(recovered, log, store, bootstrap)
+    found = [initial.base_configuration]
+    return found + [Configuration.decode(entry.data) for entry in initial.entries if entry.type == EntryType.CONFIG]
+
+
+def single_member_configuration(known: Iterable[Configuration], new: Identity) -> Configuration:
+    """Returns a configuration with `new` as its only member, in which every ID from `known` is removed.
+
+    For a standalone member, automatic role changes are turned off.
+    """
+    known = list(known)
+    removed: frozenset[int] = frozenset().union(*(old.ids | old.removed | old.members.keys() for old in known))
+    desired = admin_pb2.Settings()
+    desired.CopyFrom(settings(known[-1].settings))
+    desired.ClearField("leaving")
+    desired.ClearField("restart")
+    if new.operated:
+        desired.opened = True  # the cluster has served clients before, and must do so again
+        desired.ClearField("zones")
+    else:
+        desired.replicas = 0
+    attributes = admin_pb2.Identity(
+        member_id=new.member_id, name=new.name, peer_url=new.peer_url, disk_uuid=new.disk_uuid, zone=new.zone
+    )
+    return Configuration(
+        voters=frozenset({new.member_id}),
+        members={new.member_id: encode_attributes(attributes)},
+        removed=removed - {new.member_id},
+        settings=encode_settings(desired),
+    )

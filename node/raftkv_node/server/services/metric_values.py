@@ -332,7 +332,7 @@ def _store(values: Values, member: Member, hub: WatchHub) -> None:
         }
     )
     values["raftkv_follows"] = float(store.follows)
-    behind = max(0, store.following.source_revision - store.revision) if store.follows else 0
+    behind = max(0, store.following.known_source_revision - store.revision) if store.follows else 0
     values["raftkv_follows_revisions_behind"] = float(behind)
     values["raftkv_follows_silent_seconds"] = monotonic() - store.following.last_step_at if store.follows else 0.0
     values["raftkv_alarm"] = {(alarm_name(alarm), f"{member_id:x}"): 1.0 for alarm, member_id in member.alarms.active}

@@ -44,6 +44,8 @@ _MISSED: Final = Struct(">qq")
 """Follows the stored state if the source accepted writes after the takeover: their first and last revision."""
 MISSED_REVISIONS_LEVEL: Final = 4
 """The feature level from which those revisions are recorded."""
+PROMOTION_MARK: Final = 1 << 62
+"""Added to the source's revision when a promotion begins (`follow/promotion.py`). Applying a step ignores it."""
 UNKNOWN_LEASE_SECONDS: Final = 60
 """The TTL assumed for a lease that a key refers to before the lease's real TTL has been received.
 
@@ -121,6 +123,11 @@ class ReplicaState:
         Leases can still be granted and renewed.
         """
         return self.phase == TAKING_OVER
+
+    @property
+    def known_source_revision(self) -> int:
+        """The newest revision that the source is known to have reached."""
+        return self.source_revision % PROMOTION_MARK
 
     @property
     def loading(self) -> bool:

@@ -31,8 +31,10 @@ from raftkv_node.server.member.storage import log_options
 from raftkv_node.server.membership.members import encode_attributes, initial_cluster_of, peer_url
 from raftkv_node.server.peers.hello import Hello, HelloKind, HelloValidator
 from raftkv_node.server.recovery import force_new_cluster as forcing
-from raftkv_node.server.recovery.force_new_cluster import ForceError, finish, force, single_member_configuration
+from raftkv_node.server.recovery.force_new_cluster import ForceError, finish, force
+from raftkv_node.server.recovery.recreate import REVISION_STEP, single_member_configuration
 from raftkv_node.store import Batch, commands
+from raftkv_node.store.apply.replica_cluster import FOLLOWING, LOADING
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.store import Store
@@ -52,7 +54,7 @@ STEPS = 12
 def test_m6_a_surviving_member_forms_a_new_cluster_that_rejects_the_old_members(mode: str, tmp_path: Path) -> None:
     minimum = () if mode == "adr" else ("--minimum-durability", "process")
     with cluster(tmp_path, 3, mode, minimum) as old:
-        put(old.members[0], b"kept", b"1")
+        before = put(old.members[0], b"kept", b"1")
         for one in old.members:
             assert get(one, b"kept") == b"1"
         old_cluster, old_ids = members(old.members[0])
@@ -76,7 +78,7 @@ def test_m6_a_surviving_member_forms_a_new_cluster_that_rejects_the_old_members(
         assert len(new_ids) == 1
         assert not set(new_ids) & set(old_ids)
         assert get(survivor, b"kept") == b"1"
-        put(survivor, b"kept", b"2")
+        assert put(survivor, b"kept", b"2") == before + REVISION_STEP + 1
         check_old_members_are_rejected(survivor, lost)
         assert members(survivor) == (new_cluster, new_ids)
         # A restart with the flags changes nothing, and a restart without them works too.
@@ -235,6 +237,13 @@ def check_new_cluster(old: Identity, new: Identity, core: Raft) -> None:
         )
 
 
+def revisions(config: NodeConfig) -> tuple[int, int]:
+    """Returns the revision and the compact revision of the backend."""
+    store = Store.open(config.data_dir / install.BACKEND, start_thread=False)
+    store.close(commit=False)
+    return store.revision, store.compact_revision
+
+
 def accepting(config: NodeConfig, identity: Identity) -> NodeConfig:
     return replace(config, force_new_cluster_accept_loss=f"{identity.cluster_id:x}")
 
@@ -270,7 +279,47 @@ def test_m6_the_new_cluster_has_new_ids_and_marks_all_old_members_as_removed(
     assert force(accepting(config, identity), new, lines.append) == new
     assert "has already run" in lines[0]
     with pytest.raises(ForceError, match="already the only voter"):
-        force(accepting(config, new), new, print)
+        force(replace(config, force_new_cluster_accept_loss="abc"), new, print)
+
+
+def test_m6_the_only_voter_raises_its_revision_once_the_user_accepts_the_loss(
+    member: tuple[NodeConfig, Identity],
+) -> None:
+    """The disk of a single member can be restored from a copy too."""
+    config, identity = member
+    single = force(accepting(config, identity), identity, print)
+    with pytest.raises(ForceError, match=f"restored from a copy, add {ACCEPT}={single.cluster_id:x}"):
+        force(config, replace(single, forced_from=0), print)
+    force(accepting(config, single), single, print)
+    assert revisions(config) == (1 + 2 * REVISION_STEP, 1 + 2 * REVISION_STEP)
+
+
+def test_m6_a_forced_replica_cluster_keeps_the_revision_of_its_source(member: tuple[NodeConfig, Identity]) -> None:
+    config, identity = member
+    store = Store.open(config.data_dir / install.BACKEND, start_thread=False)
+    for index, (phase, revision) in enumerate(((LOADING, 0), (FOLLOWING, 7)), 1):
+        step = admin_pb2.FollowStep(source_cluster_id=1, phase=phase, after=bytes(12), revision=revision)
+        store.apply(index, 3, Batch(1, index, bytes([commands.FOLLOW]), [step.SerializeToString()]))
+    store.set_durable_index(2)
+    store.close()
+    before = revisions(config)
+    new = force(accepting(config, identity), identity, print)
+    check_new_cluster(identity, new, started(config, new))
+    assert revisions(config) == before and before[0] == 7
+
+
+def test_m6_a_run_that_logged_its_configuration_in_release_0_8_0_is_finished(
+    member: tuple[NodeConfig, Identity],
+) -> None:
+    config, identity = member
+    new = replace(identity, cluster_id=5, member_id=6)
+    single = single_member_configuration([Configuration.decode(identity.founding)], new).encode()
+    log, _ = Log.open(log_options(config, identity))
+    log.append([hard_state(4, 6, 6), entry(4, 6, EntryType.CONFIG, single), records.configuration(4, 6, single)])
+    log.close()
+    now = started(config, finish(config, replace(identity, forcing=(5, 6)))).configuration
+    assert now.voters == {6} and 6 not in now.removed
+    assert revisions(config)[0] == 1 + REVISION_STEP
 
 
 def test_force_new_cluster_uses_the_latest_peer_url_in_the_raft_log(member: tuple[NodeConfig, Identity]) -> None:
@@ -328,7 +377,7 @@ def test_m6_d15_force_new_cluster_first_completes_an_interrupted_snapshot_instal
     assert core.configuration.voters == {new.member_id}
     assert core.commit_index == core.last_index == SNAPSHOT_INDEX + 1
     store = Store.open(config.data_dir / install.BACKEND, start_thread=False)
-    assert (store.applied_index, store.revision) == (SNAPSHOT_INDEX, SNAPSHOT_INDEX)
+    assert (store.applied_index, store.revision) == (SNAPSHOT_INDEX + 1, SNAPSHOT_INDEX + REVISION_STEP)
     store.close(commit=False)
     assert not (config.data_dir / install.COMPLETE).exists()
 
@@ -387,6 +436,7 @@ def test_m6_force_new_cluster_is_atomic_across_a_crash_at_any_step(
         decided += found.forcing is not None
         new = finish(config, found) if found.forcing is not None else found
         check_new_cluster(identity, new, started(config, new))
+        assert revisions(config) == (1 + REVISION_STEP, 1 + REVISION_STEP), "raised once"
     assert min(undecided, decided, ended) > 0, (undecided, decided, ended)
 
 
