@@ -6,6 +6,8 @@ import json
 import os
 import re
 import shlex
+import shutil
+import signal
 import socket
 import subprocess
 from collections.abc import Iterator
@@ -193,6 +195,36 @@ def test_a_member_moves_to_another_peer_address(terminal: Terminal) -> None:
     socket.create_connection(("127.0.0.1", port)).close()
     assert url in terminal.etcdctl("member list")
     assert "first-value" in terminal.etcdctl("put /config/limit next --prev-kv", "n3")
+
+
+def test_the_newest_of_the_restored_disks_keeps_its_writes_and_reuses_no_revision(terminal: Terminal) -> None:
+    terminal.procedure = procedures.FORCE_NEW_CLUSTER
+    _, verify, preview, force, _ = procedures.FORCE_NEW_CLUSTER.steps()
+    members = terminal.cluster.members
+    for member in members:
+        terminal.etcdctl(f"put /config/limit before-{member.name}", member.name)
+        member.process.send_signal(signal.SIGSTOP)
+        shutil.copytree(member.data_dir, terminal.directory / f"disk-{member.name}")
+        member.process.send_signal(signal.SIGCONT)
+    lost = json.loads(terminal.etcdctl("put /config/limit lost -w json"))["header"]["revision"]
+    positions = {}
+    for member in members:
+        member.kill()
+        shutil.rmtree(member.data_dir)
+        (terminal.directory / f"disk-{member.name}").rename(member.data_dir)
+        terminal.values["/var/lib/raftkv"] = str(member.data_dir)
+        last_index, term = _find(r"to (\d+) \(term (\d+)\)", terminal.run(verify))
+        positions[member.name] = int(term), int(last_index)
+
+    newest = max(members, key=lambda member: positions[member.name])
+    terminal.start(newest, preview)
+    assert newest.wait() != 0
+    terminal.values[_CLUSTER_ID] = _find(r"accept-loss[= ](\w+)", newest.log_text())
+    terminal.start(newest, force)
+    wait_until("the new cluster", newest.healthy)
+    assert "before-n3" in terminal.etcdctl("put /config/limit next --prev-kv", newest.name)
+    resumed = terminal.attempt(f"etcdctl --endpoints {newest.endpoint} watch /config/limit --rev={lost + 1}")
+    assert "required revision has been compacted" in resumed.stdout
 
 
 def test_a_new_cluster_is_forced_from_the_only_survivor(terminal: Terminal) -> None:

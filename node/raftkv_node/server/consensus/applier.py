@@ -175,7 +175,8 @@ class Applier:
                 if call_id != NO_CALL:
                     self._answers.error(call_id, error)
             # Linearizable reads wait during a pause, so they must be served before the next entry can pause.
-            if resumes or now >= deadline:
+            # A replica cluster must close its watches while it loads a snapshot, however short that snapshot is.
+            if resumes or now >= deadline or (store.follows and store.following.loading):
                 break
         self._metrics.apply_duration.add(now - started)
         self._replica.applied(store.applied_index)
