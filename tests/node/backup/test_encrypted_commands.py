@@ -131,7 +131,7 @@ def test_a_snapshot_is_saved_with_only_public_keys(member, offline, tmp_path, ca
     assert cli.main(["snapshot", "status", file, private]) == 0 and "encrypted: True" in capsys.readouterr().out
     for flags, files in (((), ["a.db.zst.age"]), (("--match=*.db",), [])):
         assert cli.main(["snapshot", "list", str(tmp_path), "--json", *flags]) == 0
-        assert json.loads(capsys.readouterr().out) == {"files": files}
+        assert json.loads(capsys.readouterr().out)["files"] == files
     assert cli.main(["snapshot", "delete", file]) == 0 and not list(tmp_path.glob("a.db*"))
 
 

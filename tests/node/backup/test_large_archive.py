@@ -137,3 +137,18 @@ def test_a_failed_periodic_listing_is_reported_and_does_not_stop_the_log(world, 
             archiver.wait_for_threads()
     archiver.step()
     assert archiver.progress.restorable.revision == cluster.store.revision
+
+
+def test_a_second_archiver_that_is_ahead_causes_no_listing_within_a_step(world, monkeypatch):
+    cluster = world.cluster()
+    first, second = (settle(world.archiver(SimulatedEndpoints(cluster, world.storage))) for _ in range(2))
+    monkeypatch.setattr(first, "_list_files", lambda: pytest.fail("the step has listed the archive"))
+    world.storage.is_open.clear()
+    for _ in range(2):  # The second step has certainly started a listing.
+        run_hour(world, cluster, first)
+    run_hour(world, cluster, second)
+    world.storage.is_open.set()
+    for _ in range(2):
+        first.wait_for_threads()
+        run_hour(world, cluster, first)
+    assert world.restore() == (cluster.store.revision, cluster.state)

@@ -27,7 +27,7 @@ DEFAULT_STATUS = frozenset(
 """This default corrects a wrong result: Helm and Flux reported a resource without a status as ready."""
 NEVER_REPORTED = frozenset({"condition or Event reason AlreadyExists has gone"})
 """A frozen string literal that releases only compared with the API server's errors."""
-BUMPS_BY_DEFAULT = frozenset({"raftkv snapshot restore --bump-revision default was '0' and is 'None'"})
+BUMPS_BY_DEFAULT = frozenset({"command raftkv snapshot restore --bump-revision default was '0' and is 'None'"})
 """This default corrects wrong results: a restored cluster reused revisions."""
 
 

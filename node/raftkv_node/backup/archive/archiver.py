@@ -263,11 +263,8 @@ class Archiver:
         if self._base is not None and (not connected or (end and last and last.index < end.index)):
             self.progress.repairs += 1
             self._log("files of the archive are missing or damaged; repairing it")
-        before = self._restorable
         self._base = chain.base if chain and connected else None
         self._restorable = Restorable(chain.revision, chain.time, chain.base.time) if chain else None
-        if before and self._restorable and self._base and self._trusted:
-            self._restorable = replace(self._restorable, time=max(before.time, self._restorable.time))
         if self._base is not None:
             self._use_base(self._base, _is_final(found, self._base))
 
