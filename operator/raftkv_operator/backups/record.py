@@ -26,7 +26,7 @@ from raftkv_operator.observe.timestamps import parse_time
 ANNOTATION_FILE: Final = f"{constants.GROUP}/file"
 """Base name of the file. It is written before the first pod saves to that name."""
 ANNOTATION_RESULT: Final = f"{constants.GROUP}/result"
-"""JSON with the file, the namespace that took it, and the ``_RESULT_FIELDS`` of the completed status."""
+"""JSON with the file and the ``_RESULT_FIELDS`` of the completed status."""
 LABEL_VELERO_RESTORE: Final = "velero.io/restore-name"
 
 _RESULT_FIELDS: Final[Mapping[str, type]] = {
@@ -51,8 +51,6 @@ class Record:
     """Whether the file name has this object's uid."""
     result: Mapping[str, Any] | None = None
     """None until a file is known to have been saved. Empty for a file that was found by its name."""
-    namespace: str = ""
-    """The namespace of the object that took the backup, if known."""
 
     @classmethod
     def read(cls, raw: Object) -> Self:
@@ -71,7 +69,7 @@ class Record:
         if not isinstance(stored, dict) or stored.get("file") != file:
             return cls(file, file == own)
         result = {name: stored[name] for name, kind in _RESULT_FIELDS.items() if isinstance(stored.get(name), kind)}
-        return cls(file, file == own, result, str(stored.get("namespace", "")))
+        return cls(file, file == own, result)
 
     @property
     def taken(self) -> bool:
@@ -98,10 +96,7 @@ def missing_annotations(raw: Object) -> dict[str, str]:
     wanted = {ANNOTATION_FILE: record.file}
     if status.get("phase") == "Completed":
         result = {name: status.get(name) for name in _RESULT_FIELDS if status.get(name) is not None}
-        # A file that was found by its name may be from another namespace that shares the bucket.
-        namespace = record.namespace or (raw["metadata"]["namespace"] if record.own else "")
-        origin = {"file": record.file, "namespace": namespace}
-        wanted[ANNOTATION_RESULT] = json.dumps({**origin, **result}, sort_keys=True)
+        wanted[ANNOTATION_RESULT] = json.dumps({"file": record.file, **result}, sort_keys=True)
     elif restored_without_record(raw):
         return {}  # the file has to be found first
     return {key: value for key, value in wanted.items() if _annotations(raw).get(key) != value}

@@ -64,10 +64,10 @@ def _ownership_doubt(observed: ObservedBackup, spec: BackupSpec) -> str:
     record = observed.record
     if not record.own and ("place" not in observed.status or is_unverified(observed.status)):
         return "it was not verified to be this backup's file"
-    if spec.to.bucket and record.namespace not in ("", observed.raw["metadata"]["namespace"]):
-        return f"it belongs to the backup in namespace {record.namespace}"
-    if spec.to.bucket and not record.own and not record.namespace:
-        return "it was found by its name, and may belong to a backup in another namespace"
+    # Retention deletes scheduled backups without a person's decision, and a claim can be a shared file system.
+    scheduled = objects.LABEL_SCHEDULE in (observed.raw["metadata"].get("labels") or {})
+    if not record.own and (spec.to.bucket or scheduled):
+        return "this object was applied again, and the original may exist in another namespace or Kubernetes cluster"
     return ""
 
 

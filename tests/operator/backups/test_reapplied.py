@@ -165,14 +165,15 @@ def test_deleting_a_reapplied_backup_resource_deletes_the_original_backup_file()
     assert not world.files and not world.of(BACKUPS) and not world.of(EVENTS)
 
 
-def test_deleting_a_backup_resource_copied_to_another_namespace_keeps_the_shared_file():
+@pytest.mark.parametrize("namespace", ["staging", "default"], ids=["another namespace", "another Kubernetes cluster"])
+def test_deleting_a_copied_backup_resource_keeps_the_shared_file(namespace):
     world, _ = _with_old_backup(deletionPolicy="Delete", to={"s3": {"bucket": "prod"}})
-    world.reapply(BACKUPS, "one")["metadata"]["namespace"] = "staging"
+    world.reapply(BACKUPS, "one")["metadata"]["namespace"] = namespace
     world.run(60)
     world.remove(BACKUPS, "one")
     world.run(60)
     (event,) = world.of(EVENTS).values()
-    assert len(world.files) == 1 and not world.of(BACKUPS) and "namespace default" in event["message"]
+    assert len(world.files) == 1 and not world.of(BACKUPS) and "was applied again" in event["message"]
 
 
 def test_deleting_a_backup_resource_keeps_an_s3_file_that_was_matched_to_it_only_by_name():
@@ -185,7 +186,7 @@ def test_deleting_a_backup_resource_keeps_an_s3_file_that_was_matched_to_it_only
     world.run(60)
     assert list(world.files) == [original["place"]] and not world.of(BACKUPS)
     (event,) = world.of(EVENTS).values()
-    assert "may belong to a backup in another namespace" in event["message"]
+    assert "was applied again" in event["message"]
 
 
 def test_an_overdue_backup_started_by_release_0_2_0_still_completes():
@@ -206,9 +207,9 @@ def test_an_ownerless_leftover_pod_does_not_block_a_reapplied_backup():
     assert _status(world)["phase"] == "Completed"
 
 
-def _restored_namespace():
+def _restored_namespace(to=TO):
     world = BackupWorld()
-    world.schedule(schedule="@hourly", retention={"maxCount": 6})
+    world.schedule(schedule="@hourly", retention={"maxCount": 6}, to=to)
     world.run(6 * HOUR)
     world.run(HOUR / 2)
     for name in world.of(BACKUPS):
@@ -224,8 +225,18 @@ def test_reapplied_backups_are_verified_a_few_at_a_time_and_do_not_delay_the_sch
     assert len(world.of(PODS)) == MAX_VERIFY_PODS and len(world.files) == 7
     world.pod_outcome = lambda _pod: ""
     world.run(120)
-    assert world.of(SCHEDULES)["nightly"]["status"]["backups"] == 6 == len(world.files)
+    assert world.of(SCHEDULES)["nightly"]["status"]["backups"] == 6
     assert "nightly-20261201-1300" not in world.of(BACKUPS), "the oldest expires, by its original completion time"
+
+
+@pytest.mark.parametrize("to", [TO, {"s3": {"bucket": "prod"}}], ids=["claim", "bucket"])
+def test_retention_expires_reapplied_backups_but_deletes_only_the_files_of_new_ones(to):
+    world = _restored_namespace(to)
+    originals = set(world.files)
+    world.run(8 * HOUR)
+    assert len(world.of(BACKUPS)) == 6
+    assert originals < set(world.files) and len(world.files) == 12
+    assert sum("was applied again" in event["message"] for event in world.of(EVENTS).values()) == 6
 
 
 def test_retention_keeps_backups_that_could_not_be_verified():

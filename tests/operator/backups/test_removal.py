@@ -39,9 +39,9 @@ def pod(task="save", phase="Succeeded", owner="aaaaaaaa"):
     return {"pod": {"metadata": metadata, "status": {"phase": phase}}}
 
 
-def reapplied(namespace="default", file="nightly.bbbbbbbb.db"):
-    """Returns the changes for a verified file that an earlier object in ``namespace`` saved."""
-    annotations = {ANNOTATION_FILE: file, ANNOTATION_RESULT: json.dumps({"file": file, "namespace": namespace})}
+def reapplied(file="nightly.bbbbbbbb.db"):
+    """Returns the changes for a verified file that an earlier object saved."""
+    annotations = {ANNOTATION_FILE: file, ANNOTATION_RESULT: json.dumps({"file": file})}
     return {"raw.metadata.annotations": annotations, "raw.status.place": f"s3://backups/demo/{file}"}
 
 
@@ -57,9 +57,7 @@ def decide(changes):
 @cases(
     {
         "own file": ({}, "Create"),
-        "reapplied": (reapplied() | NOT_STARTED, "Create"),
-        "volume, other namespace": (reapplied("other") | ON_VOLUME, "Create"),
-        "volume, found by name": (reapplied("") | ON_VOLUME, "Create"),
+        "reapplied, on a volume": (reapplied() | ON_VOLUME | NOT_STARTED, "Create"),
         "policy Retain": ({"raw.spec.deletionPolicy": "Retain"}, "Patch"),
         "no finalizer": ({"raw.metadata.finalizers": []}, ""),
         "never started": (NOT_STARTED, "Patch"),
@@ -83,8 +81,7 @@ def test_a_file_is_deleted_only_on_request(changes, expected):
             reapplied() | {"raw.status.conditions": [{"type": "Complete", "reason": attempt.UNVERIFIED}]},
             "not verified",
         ),
-        "other namespace": (reapplied("other"), "belongs to the backup in namespace other"),
-        "found by name": (reapplied(""), "found by its name"),
+        "reapplied, in a bucket": (reapplied(), "was applied again"),
         "overdue": (OVERDUE, "did not finish in time"),
         "overdue after an error": (OVERDUE | {"last_error": "quota exceeded"}, "quota exceeded"),
     }
