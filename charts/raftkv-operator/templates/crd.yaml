@@ -296,12 +296,12 @@ spec:
                           minimum: 1
                         bumpRevision:
                           description: >-
-                            Amount added to the backup's revision. Older revisions are marked compacted, which forces
-                            watchers to resync. Choose more than the number of changes since the backup, for example
-                            1000000000000.
+                            Amount added to the revision. Older revisions are marked compacted, which forces watchers to
+                            resync. If unset, 1000000000000 is added. 0 keeps the backup's revision and history, for
+                            inspection. A recovery ignores this field.
                           type: integer
                           format: int64
-                          minimum: 1
+                          minimum: 0
                           maximum: 1000000000000
                     follow:
                       description: >-

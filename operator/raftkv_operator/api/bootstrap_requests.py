@@ -10,6 +10,8 @@ from raftkv_operator.api.types import ClusterSpec, hex_id
 
 NEW: Final = "New"
 """Key of ``identity: New`` without a restore."""
+ADOPT: Final = "Adopt "
+"""Prefix of the keys of ``identity: Adopt CLUSTER-ID``."""
 MAX_REQUESTS: Final = 32
 """Maximum number of keys on a claim. The oldest are dropped first."""
 
@@ -26,7 +28,7 @@ def restore_key(title: str) -> str:
 
 def adopt_key(cluster_id: int) -> str:
     """Returns the key of ``identity: Adopt CLUSTER-ID``."""
-    return f"Adopt {hex_id(cluster_id)}"
+    return ADOPT + hex_id(cluster_id)
 
 
 def superseded_id(spec: ClusterSpec) -> int | None:

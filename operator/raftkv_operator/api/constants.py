@@ -66,6 +66,8 @@ ANNOTATION_DISPUTE: Final = f"{GROUP}/dispute"
 ANNOTATION_ABANDONED: Final = f"{GROUP}/given-up"
 # Claim annotation: the requests in ``spec.bootstrap`` that produced the claim's data, as a JSON list.
 ANNOTATION_BOOTSTRAP_REQUESTS: Final = f"{GROUP}/bootstrap-requests"
+# Claim annotation: a copy of ``status.identity.revisionSteps``, from which a later restore counts its revision bump.
+ANNOTATION_REVISION_STEPS: Final = f"{GROUP}/revision-steps"
 # Pod annotations: the template that the pod was created from (``api.template``). Release 0.1.0 knows only the first
 # annotation, and also reads it from StatefulSets.
 ANNOTATION_TEMPLATE: Final = f"{GROUP}/template-hash"

@@ -4,13 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from raftkv_operator.api.crd_status import (
     BackupStatus,
 )
 from raftkv_operator.api.location import TO_KEY, BackupLocation
 from raftkv_operator.api.objects import Object
+
+REVISION_STEP: Final = 1_000_000_000_000
+"""Amount by which a restore or a recovery raises the revision.
+
+A member that re-creates a cluster from its own disk uses the same value. It exceeds half a year of writes at 60,000
+puts per second.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,8 +32,8 @@ class Restore:
     """Point in time to restore to. Later writes are excluded. If empty, there is no time limit."""
     revision: int = 0
     """Last revision to restore. If 0, there is no revision limit."""
-    bump_revision: int = 0
-    """Amount added to the restored revision. All older revisions are marked compacted."""
+    bump_revision: int = REVISION_STEP
+    """Amount added to the restored revision. Unless it is 0, all older revisions are marked compacted."""
     problem: str = ""
     """Why the RaftKVBackup cannot be restored; empty if it can, or if it may still complete."""
     is_missing: bool = False
@@ -46,7 +53,7 @@ class Restore:
             backup=group.get("backup", ""),
             at=group.get("at", ""),
             revision=int(group.get("revision", 0)),
-            bump_revision=int(group.get("bumpRevision", 0)),
+            bump_revision=int(group.get("bumpRevision", REVISION_STEP)),
         )
 
     @property
@@ -77,14 +84,12 @@ class Restore:
         return replace(self, location=replace(to, path=status["place"].removeprefix(replace(to, path="").shown())))
 
     def arguments(self, place: str) -> tuple[str, ...]:
-        """Returns the arguments of ``raftkv snapshot restore``: ``place``, the restore point and the revision bump."""
+        """Returns the arguments that select the data for ``raftkv snapshot restore`` and ``verify``."""
         found = [place, *(self.location.flags() if self.location is not None else ())]
         if self.at:
             found.append(f"--to-time={self.at}")
         if self.revision:
             found.append(f"--to-revision={self.revision}")
-        if self.bump_revision:
-            found += [f"--bump-revision={self.bump_revision}", "--mark-compacted"]
         return tuple(found)
 
 

@@ -85,8 +85,8 @@ def record_configuration(view: ClusterView) -> Action | None:
     """Records on each member's claim the state that is needed if only the claims remain (M3).
 
     That state is the next member number, the members and voters, the oldest version that can be started, the TLS mode
-    of the client port, the member's log buffers, and whether the version is closed by default. The next number is
-    recorded before any object of a newly reserved number is created.
+    of the client port, the member's log buffers, whether the version is closed by default, and the revision steps. The
+    next number is recorded before any object of a newly reserved number is created.
 
     A configuration change that affects only the settings causes no write.
     """
@@ -106,9 +106,16 @@ def record_configuration(view: ClusterView) -> Action | None:
         if desired is not None and desired.next_number != cluster_identity.next_number:
             desired = replace(desired, next_number=cluster_identity.next_number)
         buffers = used_buffers(member, claim.used_buffers)
-        before = (recorded, claim.oldest_version, claim.clients, claim.used_buffers, claim.closed_by_default)
-        if desired is not None and (desired, oldest, clients, buffers, closed) != before:
-            return NoteConfiguration(member.number, member.name, claim.uid, desired, oldest, clients, buffers, closed)
+        state = (oldest, clients, buffers, closed, cluster_identity.revision_steps)
+        before = (
+            claim.oldest_version,
+            claim.clients,
+            claim.used_buffers,
+            claim.closed_by_default,
+            claim.revision_steps,
+        )
+        if desired is not None and (desired, state) != (recorded, before):
+            return NoteConfiguration(member.number, member.name, claim.uid, desired, *state)
     return None
 
 

@@ -96,6 +96,8 @@ class ClaimView:
     """Whether a user has abandoned the claim's cluster."""
     bootstrap_requests: tuple[str, ...] | None = None
     """The requests in ``spec.bootstrap`` that produced the claim's data. None if they were not recorded."""
+    revision_steps: int | None = None
+    """A copy of ``ClusterIdentity.revision_steps``. None if it was not recorded."""
     configuration: RecordedConfiguration | None = None
     oldest_version: str = ""
     """The oldest version that could start on this disk, as last recorded."""
@@ -194,6 +196,7 @@ class ClaimView:
         annotations: Mapping[str, str] = meta.get("annotations") or {}
         spec: Mapping[str, Any] = raw.get("spec") or {}
         status: Mapping[str, Any] = raw.get("status") or {}
+        steps = annotations.get(constants.ANNOTATION_REVISION_STEPS, "")
         return cls(
             name=meta["name"],
             uid=meta["uid"],
@@ -210,6 +213,7 @@ class ClaimView:
             abandoned=annotations.get(constants.ANNOTATION_ABANDONED, "")
             == annotations.get(constants.ANNOTATION_CLUSTER_ID),
             bootstrap_requests=decode_requests(annotations.get(constants.ANNOTATION_BOOTSTRAP_REQUESTS)),
+            revision_steps=int(steps) if steps.isdecimal() else None,
             configuration=RecordedConfiguration.parse(annotations.get(constants.ANNOTATION_CONFIGURATION, "")),
             oldest_version=annotations.get(constants.ANNOTATION_OLDEST, ""),
             clients=annotations.get(constants.ANNOTATION_CLIENTS, ""),

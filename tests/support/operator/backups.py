@@ -120,7 +120,9 @@ class Backups:
         served = max([raft.revision for raft in world.clusters.values()])
         begun = world.clusters[issued.cluster_id]
         begun.revision = max(self.revisions.get(chosen.file, 1), chosen.served_revision) + chosen.bump_revision
-        if world.status["identity"].get("givenUp") and begun.revision <= served:
+        # A user may lower the bump of a first cluster.
+        protected = "bumpRevision" not in world.cluster["spec"].get("bootstrap", {}).get("restore", {})
+        if (protected or world.status["identity"].get("givenUp")) and begun.revision <= served:
             raise ViolationError("a revision is served a second time, for other data")
         self._end(pod, 0, "")
 

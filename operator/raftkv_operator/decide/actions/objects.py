@@ -184,7 +184,7 @@ class NoteConfiguration(MemberAction):
     """Records cluster state on a claim, so that it survives the loss of the status (M3).
 
     The state consists of the members and voters, the oldest version that can be started, the TLS mode of the client
-    port, the member's log buffers, and whether the version is closed by default.
+    port, the member's log buffers, whether the version is closed by default, and the revision steps.
     """
 
     founding: ClassVar[bool] = True
@@ -194,6 +194,7 @@ class NoteConfiguration(MemberAction):
     clients: str
     used_buffers: UsedBuffers
     closed_by_default: bool
+    revision_steps: int
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""

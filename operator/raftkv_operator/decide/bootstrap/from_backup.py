@@ -11,12 +11,11 @@ from __future__ import annotations
 import base64
 import json
 from dataclasses import replace
-from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.preparation import Preparation, changes_disk
 from raftkv_operator.api.remedy import Remedy
-from raftkv_operator.api.restore import Restore
+from raftkv_operator.api.restore import REVISION_STEP, Restore
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.cluster_view import ClusterView
@@ -24,13 +23,6 @@ from raftkv_operator.decide.decisions import Action, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.recovery.restore_in_place import source
 from raftkv_operator.observe.admin_types import NodeIdentity, Settings
-
-REVISION_STEP: Final = 1_000_000_000_000
-"""Amount by which the revision is raised when a cluster replaces another one.
-
-A member that re-creates a cluster from its own disk uses the same value. It exceeds half a year of writes at 60,000
-puts per second.
-"""
 
 
 def restore_preparation(view: ClusterView, member: MemberView) -> Preparation | None:
@@ -49,7 +41,6 @@ def restore_preparation(view: ClusterView, member: MemberView) -> Preparation | 
     begun = member.set is not None and changes_disk(member.set.preparation)
     if any(m.runs_with_identity for m in view.present) or not (member.empty or begun) or restore.location is None:
         return None
-    served = _served_revision(cluster_identity)
     request = bootstrap_request(view.identity(member), first_settings(view.spec))
     return Preparation(
         title=restore.title,
@@ -57,8 +48,8 @@ def restore_preparation(view: ClusterView, member: MemberView) -> Preparation | 
         arguments=(
             "snapshot",
             "restore",
-            *_with_revision_bump(restore, cluster_identity).arguments(restore.location.place()),
-            *((f"--served-revision={served}",) if served else ()),
+            *restore.arguments(restore.location.place()),
+            *_bump_flags(restore, cluster_identity),
             f"--bootstrap={request}",
             "--formatted",
             f"--origin={restore.title}",
@@ -83,21 +74,18 @@ def _remedy(cluster_identity: ClusterIdentity) -> str:
     return "Correct spec.bootstrap.restore, or remove it to start without data"
 
 
-def _with_revision_bump(restore: Restore, cluster_identity: ClusterIdentity) -> Restore:
-    """Returns ``restore`` with a revision bump of at least ``REVISION_STEP`` if the cluster replaces an abandoned one.
+def _bump_flags(restore: Restore, cluster_identity: ClusterIdentity) -> tuple[str, ...]:
+    """Returns the flags that keep a revision from being served a second time with different data.
 
-    No revision may be served a second time with different data.
+    They are always explicit, because members before 0.9.0 add nothing by default.
     """
-    if not cluster_identity.abandoned:
-        return restore
-    return replace(restore, bump_revision=max(restore.bump_revision, REVISION_STEP))
-
-
-def _served_revision(cluster_identity: ClusterIdentity) -> int:
-    """Returns the revision from which the bump is counted if the backup's own revision is lower."""
-    if not cluster_identity.abandoned:
-        return cluster_identity.last_revision
-    return max(cluster_identity.last_revision, (cluster_identity.revision_steps - 1) * REVISION_STEP)
+    bump, served = restore.bump_revision, cluster_identity.last_revision
+    if cluster_identity.abandoned:
+        # The abandoned cluster's clients reconnect to this one, so the spec cannot lower the bump.
+        bump, served = REVISION_STEP, max(served, (cluster_identity.revision_steps - 1) * REVISION_STEP)
+    if not bump:
+        return ("--bump-revision=0",)
+    return (f"--bump-revision={bump}", "--mark-compacted", *((f"--served-revision={served}",) if served else ()))
 
 
 def next_steps(cluster_identity: ClusterIdentity) -> int:

@@ -5,8 +5,8 @@ no new ID is issued automatically while any of them does. A custom resource that
 over retained claims, must not start a second cluster under the same name.
 
 The claims are sufficient to resume the cluster if they all agree on one cluster ID and include the disks of a quorum.
-The voters were recorded on each claim while the cluster was running. In every other case, the user must choose the data
-in ``spec.bootstrap.identity``:
+The voters were recorded on each claim while the cluster was running. ``spec.bootstrap.restore`` must not ask for other
+data. In every other case, the user must choose the data in ``spec.bootstrap.identity``:
 
 ``Adopt CLUSTER-ID``
     Resumes that cluster with the claims that carry its ID, whether or not they form a quorum. It never creates a
@@ -33,6 +33,7 @@ from dataclasses import dataclass, replace
 
 from raftkv_operator.api.bootstrap_requests import superseded_id
 from raftkv_operator.api.remedy import Remedy
+from raftkv_operator.api.restore import REVISION_STEP
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, hex_id
 from raftkv_operator.api.wording import count
 from raftkv_operator.decide.actions.identity import WriteIdentity
@@ -98,7 +99,7 @@ def establish(spec: ClusterSpec, observed: Observed) -> Action | Stall:
     for request in (_requested_recovery, _requested_adoption, _requested_new):
         if decision := request(spec, observed, found):
             return decision
-    return _resume(observed, found)
+    return _resume(spec, observed, found)
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +146,7 @@ def _requested_new(spec: ClusterSpec, observed: Observed, found: _Candidates) ->
     return _ambiguous(observed, found, why) if why else _issue(observed, tuple(sorted({*found.holders.values()})))
 
 
-def _resume(observed: Observed, found: _Candidates) -> Action | Stall:
+def _resume(spec: ClusterSpec, observed: Observed, found: _Candidates) -> Action | Stall:
     """Adopts a cluster without a request, if it is the only candidate and the disks of a quorum exist."""
     chosen = found.current if len(found.current) == 1 else found.own
     if not found.current:
@@ -154,9 +155,18 @@ def _resume(observed: Observed, found: _Candidates) -> Action | Stall:
         problem = "but these objects do not all have the same cluster ID"
     elif why := _no_quorum(observed, chosen[0]):
         problem = f"but {why}"
+    elif not _is_running_as_own(observed, found) and (
+        why := repeated_requests.unmet_restore(spec, observed, chosen[0])
+    ):
+        return _ambiguous(observed, found, why)
     else:
         return _adopt(observed, chosen[0])
     return _ambiguous(observed, found, f"{_describe(found.holders)}, {problem}. {_NEW}")
+
+
+def _is_running_as_own(observed: Observed, found: _Candidates) -> bool:
+    """Returns whether this custom resource has already created or adopted the cluster, and only lost its status."""
+    return bool(found.own) or any(workload.owner_uid == observed.uid for workload in observed.sets.values())
 
 
 def _ambiguous(observed: Observed, found: _Candidates, problem: str) -> Stall:
@@ -241,6 +251,7 @@ def _issue(observed: Observed, superseded: tuple[int, ...]) -> Action:
         cluster_id=cluster_id,
         phase="Latched",
         next_number=_highest_number(observed) + 1,
+        last_revision=_revision_steps(annotated_claims(observed)) * REVISION_STEP,
         superseded=superseded,
         defaults=observed.defaults,
     )
@@ -269,6 +280,7 @@ def _adopt(observed: Observed, cluster_id: int) -> Action:
         superseded=tuple(sorted({claim.cluster_id for claim in annotated_claims(observed)} - {cluster_id})),
         declined=next((claim.declined for claim in claims if claim.declined), ""),
         awaiting_first_start=True,
+        revision_steps=max((claim.revision_steps or 0 for claim in claims), default=0),
         defaults=adopted_defaults(observed, claims),
         # Release 0.1.0 has no TLS, and does not record the mode.
         clients="Off" if predates_defaults(claims) and not any(claim.clients for claim in claims) else "",
@@ -276,6 +288,20 @@ def _adopt(observed: Observed, cluster_id: int) -> Action:
     return WriteIdentity(
         "AdoptIdentity", cluster_identity, f"adopting cluster {hex_id(cluster_id)} with {count(len(members), 'member')}"
     )
+
+
+def _revision_steps(claims: list[ClaimView]) -> int:
+    """Returns the highest revision of the claims' clusters, in whole multiples of ``REVISION_STEP``.
+
+    Without a record, every restore and recovery that a claim lists counts as one step.
+    """
+    steps = (
+        len(claim.supersedes) + len(claim.bootstrap_requests or ())
+        if claim.revision_steps is None
+        else claim.revision_steps
+        for claim in claims
+    )
+    return max(steps, default=0)
 
 
 def _highest_number(observed: Observed) -> int:

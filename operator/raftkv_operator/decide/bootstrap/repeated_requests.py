@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.bootstrap_requests import MAX_REQUESTS, NEW, adopt_key, restore_key
+from raftkv_operator.api.bootstrap_requests import ADOPT, MAX_REQUESTS, NEW, adopt_key, restore_key
 from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import ClusterSpec, hex_id
 from raftkv_operator.decide.actions.objects import RecordBootstrapRequests
@@ -25,17 +25,18 @@ from raftkv_operator.observe.state import Observed
 
 def record(view: ClusterView) -> Action | None:
     """Writes the requests on each member's claim. The rule runs before the cluster opens to clients."""
-    known = [key for claim in _claims(view.observed) for key in claim.bootstrap_requests or ()]
-    new = [key for key in (*_before_recovery(view), *_carried_out(view)) if key not in known]
-    # The newest claim has the most recent order, so each key counts at its last position.
-    keys = tuple(reversed(dict.fromkeys(reversed([*known, *new]))))[-MAX_REQUESTS:]
+    claims = sorted(_claims(view.observed), key=lambda claim: claim.cluster_id == view.cluster_identity.cluster_id)
+    known = [key for claim in claims for key in claim.bootstrap_requests or ()]
+    # Each key counts at its last position, so the list ends with the requests that produced this cluster's data.
+    keys = tuple(reversed(dict.fromkeys(reversed([*known, *_before_recovery(view), *_carried_out(view)]))))
+    keys = keys[-MAX_REQUESTS:]
     if not keys and not view.cluster_identity.abandoned:
         return None  # a recovered cluster records even an empty list, to differ from claims of release 0.2.0
     for member in view.present:
         claim = member.claim
         if claim is None or claim.deleting or not member.annotated:
             continue
-        if claim.bootstrap_requests is None or set(claim.bootstrap_requests) != set(keys):
+        if claim.bootstrap_requests != keys:
             return RecordBootstrapRequests(member.number, member.name, claim.uid, keys)
     return None
 
@@ -93,6 +94,21 @@ def repeated_new(spec: ClusterSpec, observed: Observed, current: Collection[int]
     request = "spec.bootstrap.identity: New" + (f" with {key}" if spec.restore is not None else "")
     problem = f"the kept claims {certainty} from this same request ({request}) and may hold newer data"
     return f"{problem}. {choices(spec, observed, current)}"
+
+
+def unmet_restore(spec: ClusterSpec, observed: Observed, cluster_id: int) -> str:
+    """Returns the reason why adopting a cluster would ignore ``spec.bootstrap.restore``. Empty if it would not."""
+    if spec.restore is None:
+        return ""
+    claims = (claim for claim in _claims(observed) if claim.cluster_id == cluster_id)
+    sources = [key for claim in claims for key in claim.bootstrap_requests or () if not key.startswith(ADOPT)]
+    if sources[-1:] == [_new_key(spec)]:
+        return ""
+    return (
+        f"spec.bootstrap.restore requests {spec.restore.title}, but the kept claims hold other data, of cluster "
+        f"{hex_id(cluster_id)}. To restore the backup and leave that data unused, set spec.bootstrap.identity to "
+        f"'Supersede {hex_id(cluster_id)}'"
+    )
 
 
 def repeated_adopt(observed: Observed, cluster_id: int, current: Collection[int]) -> str:

@@ -146,14 +146,16 @@ def test_a_cluster_adopted_after_status_loss_reports_no_source_backup_and_is_not
     assert world.backups.tries == 1
 
 
-def test_a_restore_is_reported_as_ignored_if_retained_disks_are_adopted() -> None:
+def test_a_restore_is_reported_as_ignored_if_the_user_adopts_retained_disks() -> None:
     """An earlier cluster with the same name was deleted with policy Retain."""
     world = World(sample(3, whenDeleted="Retain"))
     world.settle()
+    spec = restore_spec(replicas=3)
+    spec["bootstrap"]["identity"] = f"Adopt {world.status['clusterID']}"
     world.delete_cluster()
     world.settle()
     world.objects.pop(("raftkvclusters", NAME))
-    world.apply(restore_spec(replicas=3))
+    world.apply(spec)
     loop = world.settle()
     message = world.status["message"]
     assert "has no effect: this cluster adopted the disks of an earlier cluster with the same name" in message

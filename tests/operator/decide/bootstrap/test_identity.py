@@ -190,7 +190,7 @@ def test_adoption_keeps_the_known_history_retention(changes, expected):
         "recovered": (RECOVERED | {"claims.3.bootstrap_requests": None}, (1, ())),
         "up to date": (CAME_FROM_NEW, None),
         "incomplete": ({"claims.1.bootstrap_requests": ()}, (1, ("New",))),
-        "order is kept": (RESTORED | {"claims.2.bootstrap_requests": (RESTORE_KEY,)}, (1, (RESTORE_KEY, "New"))),
+        "origin is last": (RESTORED | {"claims.2.bootstrap_requests": (RESTORE_KEY,)}, (1, ("New", RESTORE_KEY))),
         "no claim": ({"claims.1": None}, (2, ("New",))),
         "deleted claim": ({"claims.1.deleting": True}, (2, ("New",))),
         "another member's claim": ({"claims.1.member_id": OTHER_ID}, (2, ("New",))),

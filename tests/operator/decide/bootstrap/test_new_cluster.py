@@ -87,11 +87,15 @@ def test_a_backup_is_restored_only_onto_the_empty_disk_of_the_first_member(chang
 
 @cases(
     {
-        "first cluster": ({}, []),
-        "successor": (SUCCESSOR, ["--bump-revision=1000000000000", "--served-revision=2000000000000"]),
+        "first cluster": ({}, ["--bump-revision=1000000000000"]),
+        "inspection": ({"spec.restore.bump_revision": 0, "cluster_identity.last_revision": 7}, ["--bump-revision=0"]),
+        "successor": (
+            SUCCESSOR | {"spec.restore.bump_revision": 0},
+            ["--bump-revision=1000000000000", "--served-revision=2000000000000"],
+        ),
     }
 )
-def test_a_restore_skips_the_revisions_of_an_abandoned_cluster(changes, expected):
+def test_a_restore_skips_the_revisions_that_may_have_been_served(changes, expected):
     view = view_of(BEFORE_BOOTSTRAP | RESTORE | {"cluster_identity.revision_steps": 3} | changes)
     preparation = from_backup.restore_preparation(view, view.members[0])
     assert [argument for argument in preparation.arguments if "-revision" in argument] == expected

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.bootstrap_requests import decode_requests
+from raftkv_operator.api.restore import REVISION_STEP
 from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, STATEFUL_SETS
 
 from tests.support.operator.world import NAME, World, sample
@@ -85,6 +86,63 @@ def test_a_previously_ignored_restore_request_runs_when_the_cluster_is_recreated
     world.settle()
     assert world.status["clusterID"] != old
     assert world.status["identity"]["origin"] == "s3://backups/monday.db"
+
+
+@pytest.mark.parametrize("earlier", [manifest("", ""), manifest(path=""), manifest("", "tuesday.db")])
+@pytest.mark.parametrize("choice", ["Adopt", "Supersede"])
+def test_a_restore_over_claims_with_other_data_stalls_and_both_choices_work(earlier, choice):
+    world = running(earlier)
+    old = reapply(world, manifest(""))
+    assert f"{choice} {old}" in stall_message(world)
+    world.apply(manifest(f"{choice} {old}"))
+    world.settle()
+    restored = world.status["identity"].get("origin") == "s3://backups/monday.db"
+    assert (restored, world.status["clusterID"] == old) == (choice == "Supersede", choice == "Adopt")
+
+
+def test_an_unchanged_restore_request_adopts_the_claims_that_came_from_it():
+    world = running(manifest(""))
+    restore_in_place(world)
+    for _ in range(2):
+        old = reapply(world, manifest(""))
+        world.settle()
+        assert world.status["clusterID"] == old
+
+
+def test_only_the_latest_restore_request_adopts_the_claims():
+    world = running(manifest(""))
+    for path, other in (("tuesday.db", "monday.db"), ("monday.db", "tuesday.db")):
+        reapply(world, manifest(f"Supersede {world.status['clusterID']}", path))
+        world.settle()
+        current = reapply(world, manifest("", other))
+        assert f"Adopt {current}" in stall_message(world)
+        world.apply(manifest("", path))
+        world.settle()
+        assert world.status["clusterID"] == current
+
+
+def test_a_lost_status_does_not_stall_an_adopted_cluster_whose_restore_request_was_ignored():
+    world = running(manifest("", ""))
+    old = reapply(world, manifest("", ""))
+    world.settle()
+    world.apply(manifest(""))
+    world.cluster.pop("status")
+    world.settle()
+    assert world.status["clusterID"] == old
+
+
+@pytest.mark.parametrize("recorded", [True, False], ids=["claims of 0.9.0", "claims of 0.8.0"])
+def test_each_restore_of_the_same_backup_starts_above_the_revisions_on_the_claims(recorded):
+    world = running(manifest(""))
+    for steps in (1, 2, 3):
+        raft = world.clusters[int(world.status["clusterID"], 16)]
+        assert raft.revision >= steps * REVISION_STEP
+        raft.revision += 1000
+        reapply(world, manifest(f"Supersede {world.status['clusterID']}"))
+        for claim in () if recorded else world.of(CLAIMS):
+            claim["metadata"]["annotations"].pop(constants.ANNOTATION_REVISION_STEPS, None)
+        world.settle()
+        assert world.clusters[int(world.status["clusterID"], 16)].revision > raft.revision
 
 
 def test_setting_bootstrap_identity_to_supersede_allows_exactly_one_more_restore_of_the_same_backup():
