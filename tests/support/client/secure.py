@@ -71,7 +71,7 @@ class SecureCluster(Cluster):
             command = [member.programs / "etcdutl" if isinstance(member, EtcdProcess) else RAFTKV]
             command += ["snapshot", "restore", backup, "--name", member.name, "--data-dir", member.data_dir]
             command += ["--initial-cluster", self.initial_cluster(), "--initial-advertise-peer-urls", member.peer_url]
-            subprocess.run(command, check=True, timeout=START_SECONDS)
+            subprocess.run([*command, "--bump-revision=0"], check=True, timeout=START_SECONDS)
         self.start()
 
 
