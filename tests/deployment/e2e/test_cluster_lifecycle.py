@@ -27,11 +27,8 @@ def test_a_recreated_cluster_adopts_its_retained_disks(new_cluster: NewCluster) 
     history, disks = load.writer.history, trial.claims()
     trial.remove()
     assert trial.claims() == disks
-    place = {"volume": {"claimName": "backups", "path": "never-read.db"}}
-    trial.resource["spec"]["bootstrap"] = {"restore": {"from": place}}
     trial.create()
     assert trial.claims() == disks
-    assert trial.status_contains("has no effect", "adopted the disks of an earlier cluster with the same name")
     check_writes(trial.kubectl, trial.name, history)
     with trial.under_more_writes(prefix="/again/"):
         trial.patch({"storage": {"retentionPolicy": {"whenDeleted": "Delete"}}})

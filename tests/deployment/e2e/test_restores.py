@@ -65,14 +65,14 @@ def save(inside: Kubectl, file: str, endpoint: str, root: dict[str, str] | None 
     inside.run("delete", "pod", name)  # releases a volume that attaches to only one host
 
 
-def restore_spec(file: str, replicas: int, **more: Any) -> dict[str, Any]:
+def restore_spec(file: str, replicas: int) -> dict[str, Any]:
     """The spec of a cluster that is bootstrapped from a file in the volume."""
     place = {"volume": {"claimName": _CLAIM, "path": file}}
     return {
         "replicas": replicas,
         "logBuffer": DISK,
         "scheduling": {"antiAffinity": "Preferred"},
-        "bootstrap": {"restore": {"from": place, **more}},
+        "bootstrap": {"restore": {"from": place}},
     }
 
 
@@ -89,13 +89,13 @@ def test_a_cluster_under_writes_is_restored_under_another_name_and_namespace(
         acknowledged = dict(load.writer.history.acknowledged)
         root = kubectl.get("secret", "saved-user-root")["data"]
         save(elsewhere, "saved.db", f"https://saved.{kubectl.namespace}.svc:2379", root)
-        apply(elsewhere, "again", restore_spec("svaed.db", 3, bumpRevision=1_000_000_000_000))
+        apply(elsewhere, "again", restore_spec("svaed.db", 3))
         wait_until(
             "the word on a wrong path",
             lambda: "svaed.db: No such file" in cluster(elsewhere, "again")["status"]["message"],
             START_SECONDS,
         )
-        apply(elsewhere, "again", restore_spec("saved.db", 3, bumpRevision=1_000_000_000_000))
+        apply(elsewhere, "again", restore_spec("saved.db", 3))
         wait_until("three members with the backup", lambda: settled(elsewhere, 3, "again"), 2 * START_SECONDS)
         written = {**load.writer.history.acknowledged, **load.writer.history.maybe}
     later = {key: value for key, value in written.items() if key not in acknowledged}
