@@ -38,7 +38,7 @@ from raftkv_operator.observe.admin_types import (
     Settings,
 )
 from raftkv_operator.observe.interfaces import Credentials, MemberError
-from raftkv_operator.observe.replication import FollowPhase, FollowState
+from raftkv_operator.observe.replication import PROMOTION_MARK, FollowPhase, FollowState
 
 READ_TIMEOUT_SECONDS: Final = 2.0
 CHANGE_TIMEOUT_SECONDS: Final = 10.0
@@ -309,7 +309,8 @@ class MemberClient:
         return FollowState(
             phase=FollowPhase(answer.phase),
             revision=answer.revision,
-            source_revision=answer.source_revision,
+            source_revision=answer.source_revision % PROMOTION_MARK,
+            is_marked=answer.source_revision >= PROMOTION_MARK,
             silent_seconds=answer.silent_seconds,
             claims=answer.claim,
             missed=range(max(1, answer.first_missed_revision), answer.last_missed_revision + 1),

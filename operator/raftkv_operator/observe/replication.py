@@ -19,6 +19,8 @@ PROGRESS_TIMEOUT_SECONDS: Final = 30
 
 `raftkv follow` reports every five seconds while it can reach both clusters.
 """
+PROMOTION_MARK: Final = 1 << 62
+"""Amount that `raftkv follow --promote` adds to the source's revision, to record that a promotion has begun."""
 MISSED_WRITES: Final = "accepted writes after the takeover"
 """The part of the status message that marks a cutover with lost writes."""
 _PROMOTE_HINT: Final = (
@@ -49,6 +51,13 @@ class FollowState:
     """Number of cutover attempts that have started."""
     missed: range = range(0)
     """Revisions that the source wrote after the takeover, because something removed its fence."""
+    is_marked: bool = False
+    """Whether a promotion has begun at any time."""
+
+    @property
+    def is_promoting(self) -> bool:
+        """Whether a promotion is unfinished. The cluster can then no longer follow its source."""
+        return self.is_marked and self.phase in (FollowPhase.LOADING, FollowPhase.FOLLOWING)
 
     @property
     def has_own_data(self) -> bool:
@@ -133,6 +142,8 @@ def _stage_of_phase(follow: Follow | None, found: Following, state: FollowState)
     source = follow.source if follow is not None else "its source"
     pod_error = found.follower.pod_error if found.follower is not None else ""
     silent = state.silent_seconds > PROGRESS_TIMEOUT_SECONDS
+    if follow is not None and state.is_promoting:
+        return _promoting(found.follower, source, pod_error)
     match state.phase:
         case FollowPhase.NONE if follow is not None and follow.promote:
             text = f"this cluster has no data to promote: remove spec.bootstrap.follow.promote to follow {source}"

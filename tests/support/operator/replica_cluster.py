@@ -35,9 +35,13 @@ class Move:
     """How often the current pod has exited with that error."""
     cutovers: int = 0
     missed: range = range(0)
+    is_marked: bool = False
+    """Whether a promotion has begun."""
 
     def state(self) -> FollowState:
-        return FollowState(self.phase, self.revision, 100, self.silent_seconds, self.claims, self.missed)
+        return FollowState(
+            self.phase, self.revision, 100, self.silent_seconds, self.claims, self.missed, self.is_marked
+        )
 
     def check(self, world: World, body: Object | None) -> None:
         """Checks that the follow Deployment may be created, updated or, if `body` is None, deleted."""
@@ -51,7 +55,10 @@ class Move:
             raise ViolationError("nobody has asked to follow anybody")
         if self.phase is FollowPhase.OPENED or (self.phase is FollowPhase.NONE and self.revision > 1):
             raise ViolationError("a follower for a cluster of its own")
-        if self._promotes(body) and not (follow.get("promote") and self.phase is FollowPhase.FOLLOWING):
+        if self.is_marked and not self._promotes(body):
+            raise ViolationError("a promotion that has begun can only be finished")
+        may_promote = self.is_marked or (follow.get("promote") and self.phase is FollowPhase.FOLLOWING)
+        if self._promotes(body) and not may_promote:
             raise ViolationError("a promotion that nobody requested, or of a cluster without complete data")
         if self._cuts_over(body) and not follow.get("cutover") and self.phase is not FollowPhase.TAKING_OVER:
             raise ViolationError("nobody has asked for a cutover")
@@ -77,8 +84,10 @@ class Move:
         elif self.phase is FollowPhase.FOLLOWING and self._promotes(body):
             if self.fails:
                 self.refusals += 1
-            else:
+            elif self.is_marked:
                 self.phase = FollowPhase.OPENED
+            else:
+                self.phase, self.is_marked = FollowPhase.LOADING, True
         elif self.phase is FollowPhase.FOLLOWING and cuts_over:
             self.claims += 1
             if self.fails:

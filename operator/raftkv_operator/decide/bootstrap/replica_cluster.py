@@ -96,7 +96,9 @@ def _plan(view: ClusterView, following: Following) -> FollowerPlan | None:
         return None
     takes_over = state.phase is FollowPhase.TAKING_OVER
     if follow is None:
-        return present if takes_over else None
+        return present if takes_over or state.is_promoting else None
+    if state.is_promoting:
+        return FollowerPlan(members=_members(view, present), promote=True)  # even if the spec no longer asks for it
     if follow.promote and state.phase is FollowPhase.NONE:
         # A manifest that still has promote must not copy a live source and then accept writes beside it.
         return None

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 from copy import deepcopy
 from functools import cache
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from raftkv_node.follow.parsers import parser
+from raftkv_node.pb.admin_pb2 import FollowState as FollowStateMessage
+from raftkv_node.store.apply.replica_cluster import PROMOTION_MARK
 from raftkv_operator.api.constants import ANNOTATION_POD
 from raftkv_operator.api.follow import Follow, FollowerPlan
+from raftkv_operator.clients.members import MemberClient
 from raftkv_operator.decide.bootstrap import replica_cluster
 from raftkv_operator.observe.interfaces import DEPLOYMENTS, SECRETS
 from raftkv_operator.observe.replication import MAX_CUTOVER_ATTEMPTS, FollowerView, Following, FollowPhase, FollowState
@@ -72,6 +77,21 @@ def test_promoting_a_replica_cluster_stops_replication_without_a_cutover(world):
     assert (world.status["follow"]["phase"], world.move.cutovers) == ("Done", 0)
     assert world.get(DEPLOYMENTS, "demo-follow") is None
     assert [event["reason"] for event in world.events].count("PromotionBegun") == 1
+
+
+@pytest.mark.parametrize("phase", [FollowPhase.LOADING, FollowPhase.FOLLOWING])
+@pytest.mark.parametrize("follow", [{"promote": True}, {}, {"cutover": True}])
+def test_an_interrupted_promotion_is_finished_whatever_the_spec_requests(world, phase, follow):
+    world.move.phase, world.move.is_marked = phase, True
+    world.apply(replica(**follow))
+    assert run(world, passes=1) == "Promoting"
+    assert (run(world), world.move.cutovers) == ("Done", 0)
+
+
+def test_the_operator_reads_the_mark_that_the_command_writes():
+    state = FollowStateMessage(phase=FollowPhase.LOADING.value, source_revision=PROMOTION_MARK + 100)
+    found = asyncio.run(MemberClient.follow_state(Mock(_admin=AsyncMock(return_value=state)), "address"))
+    assert found.is_promoting and found.source_revision == 100
 
 
 def test_a_refused_promotion_stalls_with_the_cause(world):
