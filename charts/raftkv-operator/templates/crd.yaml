@@ -337,7 +337,8 @@ spec:
                           description: >-
                             Makes this replica cluster accept writes without contacting the source, for example after the
                             source's site is lost. Writes that were not replicated are lost, and the source is not fenced.
-                            Cannot be undone. Takes precedence over cutover.
+                            Adds 10^12 to the revision and marks the earlier revisions as compacted. Cannot be undone.
+                            Takes precedence over cutover.
                           type: boolean
                         caSecretName:
                           description: >-
