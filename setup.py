@@ -26,6 +26,7 @@ COMPILED = (
     "raft/early_elections",
     "raft/elections",
     "raft/errors",
+    "raft/forks",
     "raft/invariants",
     "raft/log",
     "raft/membership",

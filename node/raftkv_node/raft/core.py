@@ -9,6 +9,7 @@
     Membership      configuration changes                                   membership.py
     Elections       pre-votes, votes, ticks, leadership transfer            elections.py
     EarlyElections  pre-votes after the leader's connections close          early_elections.py
+    Forks           checks of a log that lacks a committed configuration    forks.py
     Raft            the public API: step, propose, ready, persisted         raft.py
 
 A lower layer calls a higher one only through the methods that `Core` declares abstract.

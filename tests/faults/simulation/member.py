@@ -322,6 +322,7 @@ class MemberNode:
     def receive(self, message: Message) -> None:
         """Handles an incoming message."""
         if message.sender in self._peers.accepted_peers:
+            self.world.starting = self  # a message can prove that this disk is outdated
             self.member.step((message,))
         self.turn()
 

@@ -78,11 +78,16 @@ def name_of(configuration: Configuration) -> str:
 class History(ScriptedWorld):
     """Changes the membership under load, and starts the first member on its copy at the end."""
 
-    def __init__(self, copied_in: str, restored_in: str, state: str, silent_after_start: int | None = None) -> None:
+    proposer = FIRST
+    """The member that proposes the changes."""
+
+    def __init__(
+        self, copied_in: str, restored_in: str, state: str, silent_after_start: int | None = None, seed: int = 0
+    ) -> None:
         """Unless `silent_after_start` is None, the host drops all packets until that long after the member's start."""
         faults = replace(NO_FAULTS, power=0.0)  # A simulated power cut would delete the copy.
         setup = Setup(1, slow_disks=True, faults=faults, clients=2, flush=1, retention_entries=5000, default_waits=True)
-        super().__init__(0, setup, node_class=RestorableNode)
+        super().__init__(seed, setup, node_class=RestorableNode)
         self._copied_in, self._restored_in, self._state = copied_in, restored_in, state
         self._silent_after_start = silent_after_start
         self._is_copied = False
@@ -127,8 +132,8 @@ class History(ScriptedWorld):
                     self._run_for(SECOND)
                     self._stop_removed(change)
                     return
-                if leader is not self.first:  # Some changes would otherwise remove the leader.
-                    self.act(leader, self.transfer_now, leader, FIRST)
+                if leader.id != self.proposer:  # Some changes would otherwise remove the leader.
+                    self.act(leader, self.transfer_now, leader, self.proposer)
                 elif leader.raft.configuration_index == index and not committed.joint:
                     self.act(leader, self.change_now, leader, change, index)
             self._run_for(SECOND // 2)
@@ -184,13 +189,18 @@ class SplitHistory(History):
     own_writes = 0
 
     def restore(self) -> None:
+        self.exempt_restored_members()
+        super().restore()
+
+    def exempt_restored_members(self) -> None:
         def check_others(check: Callable[..., None], node: Any, *arguments: Any) -> None:
             if not node.restored:
                 check(node, *arguments)
 
         for name in ("turn", "applied", "was_applied", "store_committed", "promised"):
             setattr(self.checks, name, partial(check_others, getattr(self.checks, name)))
-        super().restore()
+        sent = self.checks.sent
+        self.checks.sent = lambda message: None if self.nodes[message.sender].restored else sent(message)
 
     def call(self, node: Any, requests: list[tuple[int, Any]], client: str = "test") -> None:
         if node.restored:

@@ -121,6 +121,8 @@ class Admission:
         self._has_logged_wait = False
         self._generations = peer_generations
         self._latest_report = GenerationReport()
+        self._missing_configuration: tuple[int, GenerationReport] | None = None
+        """The sender and the report of committed voters that this member's log lacks."""
         self._hellos: dict[int, Hello] = {}
         """The last accepted hello of each member, by member ID."""
         new = not raft.durable_index or identity.began_level >= FEATURE_LEVEL
@@ -365,7 +367,11 @@ class Admission:
             problem = OLDER_DISK if reported[0] > current[0] else RUNS_TWICE
             self.rejected(by, f"member {own:x} {problem} {reported[0]}")
         if self._lacks_configuration_of(report):
-            self.rejected(by, f"member {own:x} {OLDER_DISK} (it lacks the configuration {report.configuration_index})")
+            self._reject_own_disk(by, report)
+        if self._missing_configuration is None and self._lacks_voters_of(by, report):
+            self._missing_configuration = by, report
+            self._raft.configuration_missing(report.configuration_index, by)
+            self.check_for_fork()
         if reported == current and not self._gate.is_open:  # The set would otherwise grow with each new member.
             self._gate.stored_by.add(by)
         if report.configuration_index >= self._latest_report.configuration_index and report.voters:
@@ -393,6 +399,33 @@ class Admission:
             return False
         has_unknown_voter = not report.voters <= own.ids | own.removed
         return has_unknown_voter or report.configuration_index > self._raft.configuration_index
+
+    def _lacks_voters_of(self, by: int, report: GenerationReport) -> bool:
+        """Returns whether the member `by` has committed a voter that this member's log has not promoted yet.
+
+        A higher index alone is no evidence, because outdated disks can commit configurations too. They can rarely add a
+        voter, and they then count only if this member is one of their voters or the new voter itself reports it.
+        """
+        own = self._raft.configuration
+        is_later = report.configuration_index > self._raft.configuration_index
+        new_voters = report.voters - own.removed - (own.all_voters if is_later else own.ids)
+        concerns_this_member = by in new_voters or self._identity.member_id in report.voters
+        return bool(own.voters and new_voters and report.configuration_index) and concerns_this_member
+
+    def check_for_fork(self) -> None:
+        """Raises :class:`Refused` if this member does not merely lag, but has continued an outdated configuration."""
+        if self._missing_configuration is None:
+            return
+        by, report = self._missing_configuration
+        if not self._raft.has_forked and not self._lacks_voters_of(by, report):
+            self._missing_configuration = None
+            self._raft.configuration_received()
+        elif self._raft.has_forked or self._raft.commit_index >= report.configuration_index:
+            self._reject_own_disk(by, report)
+
+    def _reject_own_disk(self, by: int, report: GenerationReport) -> None:
+        own = self._identity.member_id
+        self.rejected(by, f"member {own:x} {OLDER_DISK} (it lacks the configuration {report.configuration_index})")
 
     @property
     def _voter_sets(self) -> VoterSets:

@@ -35,8 +35,8 @@ def copy_disk(members: Cluster, copy: Path, state: str) -> None:
         first.signal(signal.SIGCONT)
 
 
-def grow(members: Cluster, is_learner: bool) -> None:
-    """Adds one learner, which is the default maximum, or two voters."""
+def grow(members: Cluster, is_learner: bool, count: int = 2) -> None:
+    """Adds one learner, which is the default maximum, or `count` voters."""
 
     def add() -> bool:
         with suppress(grpc.RpcError):  # As in etcd, a member is added only while the cluster is healthy.
@@ -57,7 +57,7 @@ def grow(members: Cluster, is_learner: bool) -> None:
             )
         return False
 
-    for _ in range(1 if is_learner else 2):
+    for _ in range(1 if is_learner else count):
         wait_until("a new member", add)
         wait_until("the new configuration", has_settled)
 
