@@ -131,6 +131,8 @@ class Core(ABC):
         for entry in initial.entries:
             if entry.type == CONFIG and entry.index > initial.base_configuration_index:
                 self._configurations.append((entry.index, Configuration.decode(entry.data)))
+        self.voters_index = self.configuration_index
+        """An index after which no entry of this log changes the voters."""
         self._trim_configurations()
         self._set_members()
         self._reset_election_timer()
@@ -307,6 +309,8 @@ class Core(ABC):
         lost = self.configuration.removed - configuration.removed
         if lost:
             raise InvariantViolation(Invariant.REMOVED_NEVER_RETURNS, f"{sorted(lost)} at {index}")
+        if configuration.all_voters != self.configuration.all_voters:
+            self.voters_index = index
         self._configurations.append((index, configuration))
 
     def _truncate_log(self, first: int) -> None:

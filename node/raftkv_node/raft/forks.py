@@ -68,7 +68,9 @@ class Forks(EarlyElections):
             return False
         is_append = kind == MessageType.APPEND
         has_entry = (message.commit if is_append else message.index) >= self._missing_index
-        is_second_leader = message.term == self.term and self.leader_id not in (NO_MEMBER, message.sender)
+        has_led_this_term = self._forwards_term == self.term
+        had_other_leader = has_led_this_term or self.leader_id not in (NO_MEMBER, message.sender)
+        is_second_leader = message.term == self.term and had_other_leader
         if has_entry and (message.term < committed_term or is_second_leader):
             return True
         return is_append and message.term >= self.term and not is_second_leader and self._differs_from(message)
@@ -76,15 +78,21 @@ class Forks(EarlyElections):
     def _differs_from(self, append: Message) -> bool:
         """Returns whether the leader's entries contradict this log."""
         log = self._log
-        if append.index <= log.committed and log.term_at(append.index) not in (append.log_term, UNKNOWN_TERM):
-            return True
         for entry in append.entries.items:
-            if log.base_index < entry.index <= log.last_index:
-                own = log.entry(entry.index)
-                must_be_equal = entry.index <= log.committed or entry.term == own.term
-                if must_be_equal and (entry.term != own.term or entry.data != own.data):
-                    return True
-        return False
+            has_same_term = entry.index > log.base_index and log.term_at(entry.index) == entry.term
+            if has_same_term and log.entry(entry.index).data != entry.data:
+                return True
+        return self._contradicts_commit(append)
+
+    def _contradicts_commit(self, append: Message) -> bool:
+        """Returns whether the leader's log has another term at a committed index. The last common index decides."""
+        log = self._log
+        if append.index > log.committed:
+            return False
+        overlap = min(log.committed - append.index, len(append.entries.items))
+        term = append.entries.items[overlap - 1].term if overlap else append.log_term
+        own_term = log.term_at(append.index + overlap)
+        return term > log.term_at(log.committed) if own_term == UNKNOWN_TERM else term != own_term
 
     def _handle_append(self, message: Message) -> None:
         """Makes the leader send one committed entry again, because equal terms do not prove equal logs here."""

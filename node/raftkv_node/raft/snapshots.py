@@ -132,6 +132,7 @@ class Snapshots(Replication):
             self._become_follower(self.term, NO_MEMBER)
         log.restore(snapshot.index, snapshot.term)
         self._configurations = [(snapshot.configuration_index, snapshot.configuration)]
+        self.voters_index = snapshot.configuration_index
         self._released_index = snapshot.index
         self._snapshot = snapshot
         if self.leader_id != NO_MEMBER:

@@ -16,7 +16,7 @@ from raftkv_node.raft.forks import Forks
 from raftkv_node.server.peers.admission import Admission
 
 from tests.faults.simulation.checks import Violation
-from tests.faults.simulation.test_disks_before_membership_changes import SECOND, SplitHistory
+from tests.faults.simulation.disk_histories import SECOND, SplitHistory
 
 pytestmark = pytest.mark.slow
 
@@ -56,15 +56,21 @@ class Fork:
     """Whether the cluster holds an election right after the copy, as the pair will."""
     elections: int = 0
     """Additional elections of the pair."""
+    changes_settings: bool = False
+    """Whether the pair commits a configuration of its own at the end."""
 
 
 FORKS = {
     "longer": Fork(apart_seconds=20),
+    "later configuration": Fork(apart_seconds=40, changes_settings=True),
     "shorter": Fork(lead_seconds=15),
     "higher term": Fork(lead_seconds=15, elections=4),
     "equal terms": Fork(lead_seconds=15, has_equal_terms=True),
 }
-SAMPLE = (("three to five", "equal terms"), ("three to five", "higher term"), ("two to three", "shorter"))
+SAMPLE = (
+    *(("three to five", fork) for fork in ("equal terms", "higher term", "later configuration")),
+    ("two to three", "shorter"),
+)
 
 
 class PairHistory(SplitHistory):
@@ -96,12 +102,25 @@ class PairHistory(SplitHistory):
         self._run_for(self._fork.apart_seconds * SECOND)
         for _ in range(self._fork.elections):
             self._hold_election()
+        if self._fork.changes_settings:
+            self._change_settings()
         self.groups = []
         self._run_for(5 * SECOND)
 
+    def _leader_of_pair(self) -> Any:
+        (leader,) = (node for node in self.leaders() if node.id in PAIR)
+        return leader
+
+    def _change_settings(self) -> None:
+        leader = self._leader_of_pair()
+        change = ConfigurationChange(settings=self.desired_settings(promote_after_milliseconds=1234))
+        self.act(leader, self.change_now, leader, change, leader.raft.configuration_index)
+        self._run_for(SECOND)
+        assert leader.raft.committed_configuration[0] > self.nodes[3].raft.configuration_index
+
     def _hold_election(self) -> None:
         """Transfers leadership within the pair."""
-        (leader,) = (node for node in self.leaders() if node.id in PAIR)
+        leader = self._leader_of_pair()
         self.act(leader, self.transfer_now, leader, sum(PAIR) - leader.id)
         self._run_for(SECOND // 2)
 
@@ -182,5 +201,5 @@ def test_m5_a_member_that_has_only_missed_a_change_of_voters_catches_up(lagging:
     ids=["no report counts", "entries are not compared"],
 )
 def test_m5_an_injected_bug_that_overlooks_a_forked_pair_is_detected(owner: type, check: str, fork: str) -> None:
-    with patch.object(owner, check, lambda *_: False), pytest.raises(Violation, match="LIVENESS|STATE_MACHINE_SAFETY"):
+    with patch.object(owner, check, lambda *_: False), pytest.raises(Violation, match=r"LIVENESS|STATE_MACHINE_SAFETY"):
         PairHistory("three to five", FORKS[fork]).run()

@@ -35,6 +35,21 @@ def test_m5_a_peer_that_acknowledges_entries_beyond_the_log_commits_nothing_in_t
     assert (raft.last_index, raft.commit_index) == (2, 1)
 
 
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_m5_a_leader_that_lacks_a_committed_entry_is_ignored(is_compacted: bool) -> None:
+    world = led_by_first("1 2 3")
+    for command in ("propose 1 x", "propose 1 y", "run silent"):
+        world.execute(command)
+    raft = world.nodes[1].raft
+    if is_compacted:
+        assert raft.compact(3) == 3
+    heartbeat = Message(MessageType.HEARTBEAT, 3, 1, 5)
+    for message in (heartbeat, Message(MessageType.APPEND, 3, 1, 5, index=2, log_term=5), heartbeat):
+        raft.step(message)
+    assert raft.leader_id == 0
+    assert raft.contradictions == [(3, "the leader 3 of term 5 lacks committed entries")]
+
+
 @pytest.mark.parametrize("kind", [MessageType.HEARTBEAT, MessageType.APPEND_RESPONSE])
 def test_m5_a_contradicted_only_voter_stops_because_it_may_be_the_outdated_member(kind: MessageType) -> None:
     raft = led_by_first("1").nodes[1].raft

@@ -407,7 +407,7 @@ class Admission:
         voter, and they then count only if this member is one of their voters or the new voter itself reports it.
         """
         own = self._raft.configuration
-        is_later = report.configuration_index > self._raft.configuration_index
+        is_later = report.configuration_index > self._raft.voters_index
         new_voters = report.voters - own.removed - (own.all_voters if is_later else own.ids)
         concerns_this_member = by in new_voters or self._identity.member_id in report.voters
         return bool(own.voters and new_voters and report.configuration_index) and concerns_this_member

@@ -12,15 +12,10 @@ from raftkv_node.adr.errors import EXIT_MISMATCH
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.polling import wait_until
-from tests.support.server.added_member import add_member
+from tests.support.server.cluster_steps import grow, put
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 
 pytestmark = pytest.mark.slow
-
-
-def put(member: NodeProcess, key: bytes) -> None:
-    with channel(member.endpoint) as connection:
-        rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=key), timeout=30)
 
 
 def copy_disk(members: Cluster, copy: Path, state: str) -> None:
@@ -33,33 +28,6 @@ def copy_disk(members: Cluster, copy: Path, state: str) -> None:
         first.signal(signal.SIGSTOP)
         shutil.copytree(first.data_dir, copy)
         first.signal(signal.SIGCONT)
-
-
-def grow(members: Cluster, is_learner: bool, count: int = 2) -> None:
-    """Adds one learner, which is the default maximum, or `count` voters."""
-
-    def add() -> bool:
-        with suppress(grpc.RpcError):  # As in etcd, a member is added only while the cluster is healthy.
-            add_member(members, is_learner=is_learner)
-            return True
-        return False
-
-    def has_settled() -> bool:
-        with suppress(grpc.RpcError):
-            states = [member.describe() for member in members.members]
-            voters = 1 if is_learner else len(states)
-            return all(
-                state.leader_id
-                and state.applied_index == states[0].last_index
-                and len(state.voter_ids) == voters
-                and not state.outgoing_voter_ids
-                for state in states
-            )
-        return False
-
-    for _ in range(1 if is_learner else count):
-        wait_until("a new member", add)
-        wait_until("the new configuration", has_settled)
 
 
 def count_served_calls(member: NodeProcess) -> int:
