@@ -3,8 +3,8 @@
 - `power` survives power loss. It applies to a MAP_SYNC mapping of memory whose region reports a persistence domain. It
   also applies to fdatasync on a disk, unless a layer beneath is weaker (see `disk_durability`).
 - `kernel` survives a kernel crash or a warm reboot. It applies to emulated persistent memory, where MAP_SYNC is granted
-  but the region reports no persistence domain. It also applies to a disk mounted without barriers, and to a log
-  buffer on a local disk that is not declared to survive a power loss.
+  but the region reports no persistence domain. It also applies to a disk mounted without barriers. A local
+  disk, and memory that would not report a failed flush, have this level unless they are declared to survive power loss.
 - `process` survives only the exit of the process. It applies to tmpfs, and to a log buffer in an ordinary file that
   is mapped and never synced.
 
@@ -20,7 +20,7 @@ import os
 import socket
 import struct
 import tempfile
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 
@@ -57,7 +57,8 @@ class Probe:
     """The durability properties of a directory's file system.
 
     `flush` is "auto", or "none" if CPU caches are in the persistence domain and need no flush. `bad_sectors` is the
-    number of known bad 512-byte sectors on the device. `because` is the reason for a disk's level.
+    number of known bad 512-byte sectors on the device. `because` is the reason for a disk's level, or for a missing
+    declaration. `needs_declaration` is set for memory that has the level `power` only if the user declares that.
     """
 
     level: Level
@@ -72,6 +73,11 @@ class Probe:
     bad_sectors: int = 0
     because: str = ""
     on_network: bool = False
+    needs_declaration: bool = False
+
+    def declared(self) -> Probe:
+        """Returns the properties that apply if the user declares that the memory survives a power loss."""
+        return replace(self, level=Level.POWER, because="", needs_declaration=False) if self.needs_declaration else self
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +138,7 @@ class Environment:
         # the persistence domain.
         flushable = probe_flush() != "none" or domain == "cpu_cache"
         level = Level.POWER if domain in POWER_DOMAINS else Level.KERNEL
-        return Probe(
+        probe = Probe(
             level if flushable else Level.PROCESS,
             Medium.PMEM,
             kind,
@@ -144,6 +150,10 @@ class Environment:
             media.unsafe_shutdowns(folder),
             bad,
         )
+        if probe.level != Level.POWER or media.reports_failed_flushes(folder):
+            return probe
+        because = "memory that would not report a failed flush, and is not declared with --adr-survives-power-loss"
+        return replace(probe, level=Level.KERNEL, because=because, needs_declaration=True)
 
     def whereabouts(self, folder: Path) -> FileSystemInfo:
         """Returns the file system's identity, type and unsafe shutdown count. Unlike `probe_ring`, it creates no

@@ -67,7 +67,7 @@ def _next_manifest(state: OpenState, scan: ScanResult, mode: Mode) -> Manifest:
         ring_size_bytes=ring_size_bytes(options) if mode == Mode.RING else 0,
         secret=secrets.token_bytes(SECRET_BYTES).hex(),
         drained_lsn=scan.end_lsn,
-        level=state.level,
+        level=state.accepted_level,
         host=environment.host(),
         boot_id=environment.boot_id(),
         file_system=scan.probe.identity,

@@ -26,6 +26,9 @@ class OpenState:
     #: Whether `locks` includes the lock on this member's log buffer directory.
     ring_directory_locked: bool = False
     level: Level = Level.PROCESS
+    #: The level that was compared with the minimum, which the manifest records. It exceeds `level` only if the log
+    #: buffer's memory had the level `power` at an earlier start, and now needs a declaration.
+    accepted_level: Level = Level.PROCESS
     medium: Medium = Medium.DISK
     #: Number of known bad sectors on the log buffer's device.
     bad_sectors: int = 0

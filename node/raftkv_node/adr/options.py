@@ -54,7 +54,7 @@ class LogOptions:
 
     - `adr_path`: an existing directory for the log buffer. It is never created. None selects disk mode.
     - `adr_medium`: `LOCAL_DISK` or `MEMORY`. If None, the buffer is mapped and its medium is detected.
-    - `adr_survives_power_loss`: whether the user declares that the local disk keeps its data without power (D12).
+    - `adr_survives_power_loss`: whether the user declares that the buffer's device keeps its data without power (D12).
     - `adr_restorable`: whether the buffer can be restored together with the disk, and so never proves that the disk is
       the newest (M5).
     - `adr_size_bytes`: the size of the log buffer. In disk mode it limits the data that is waiting to be flushed.

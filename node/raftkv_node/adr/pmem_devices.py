@@ -115,6 +115,14 @@ class Media:
             found += [f"{module.name} {flag}" for flag in flags if flag in relevant]
         return ", ".join(found)
 
+    def reports_failed_flushes(self, directory: Path) -> bool:
+        """Returns whether every module beneath `directory` has an unsafe shutdown count or failure flags."""
+        modules = self._all_modules(directory)
+        return bool(modules) and all(
+            _shutdown_count(module) is not None or any((module / driver / "flags").exists() for driver in _DRIVERS)
+            for module in modules
+        )
+
     def _all_modules(self, directory: Path) -> list[Path]:
         return sorted({module for region in self.regions(directory) for module in self._modules(region)})
 

@@ -137,6 +137,8 @@ def _yes(value: bool) -> str:
 
 def ring_reason(ring: Probe) -> str:
     """Returns the reason for a log buffer's durability level: the first check that rules out a higher level."""
+    if ring.needs_declaration:
+        return ring.because
     if ring.file_system in VOLATILE_FILE_SYSTEMS:
         return f"{ring.file_system} loses its contents at a reboot"
     if not ring.dax:

@@ -106,7 +106,7 @@ def scan_log(state: OpenState) -> ScanResult:
             Refusal.ABSENT,
             f"the log buffer directory {options.adr_path} does not exist on {observed.host}: is it mounted?",
         )
-    probe = _check_durability(state, ring_probe)
+    probe = _check_durability(state, ring_probe, had_level_power=_had_level_power(previous, rings))
     scan = ScanResult(previous, verdict, probe, later=[])
     _read_log(state, scan)
     known = state.index.configuration
@@ -121,8 +121,15 @@ def _probe_buffer(options: LogOptions, directory: Path) -> Probe:
         return options.environment.probe_local_disk(directory, options.adr_survives_power_loss)
     probe = options.environment.probe_ring(directory)
     if options.adr_medium == Medium.MEMORY:
-        return replace(probe, level=Level.PROCESS, medium=Medium.MEMORY)
-    return probe
+        return replace(probe, level=Level.PROCESS, medium=Medium.MEMORY, because="", needs_declaration=False)
+    return probe.declared() if options.adr_survives_power_loss else probe
+
+
+def _had_level_power(previous: Manifest | None, rings: list[RingFile]) -> bool:
+    """Returns whether the last start accepted the level `power` for one of the log buffers in `rings`."""
+    if previous is None or previous.level != Level.POWER:
+        return False
+    return any(ring.path.name == previous.ring_file for ring in rings)
 
 
 def lock_ring_directory(state: OpenState, directory: Path) -> None:
@@ -208,11 +215,12 @@ def _check_cluster_name(options: LogOptions, previous: Manifest | None) -> None:
         )
 
 
-def _check_durability(state: OpenState, ring_probe: Probe | None) -> Probe:
+def _check_durability(state: OpenState, ring_probe: Probe | None, *, had_level_power: bool) -> Probe:
     """Sets the log's durability level to the weaker of the log buffer's and the disk's level (D12).
 
     Returns the log buffer's probe, or the disk's in disk mode. Raises `DurabilityTooLow` if the level is below the
-    minimum, or if a new cluster would be bootstrapped on a network file system.
+    minimum, or if a new cluster would be bootstrapped on a network file system. A missing declaration does not stop a
+    member that `had_level_power` on the same device.
     """
     options = state.options
     disk = options.environment.probe_disk(options.data_dir)
@@ -222,16 +230,19 @@ def _check_durability(state: OpenState, ring_probe: Probe | None) -> Probe:
             "give the new cluster a local disk, or a volume that is a block device"
         )
     probe = ring_probe if ring_probe is not None else disk
-    places = [(probe, options.adr_path or options.data_dir), (disk, options.data_dir)]
+    accepted = probe.declared() if had_level_power else probe
+    places = [(accepted, options.adr_path or options.data_dir), (disk, options.data_dir)]
     if (segments := options.drain_dir) is not None:
         existing = next(path for path in (segments, *segments.absolute().parents) if is_directory(path))
         places.append((options.environment.probe_disk(existing), segments))
     weaker, where = min(places, key=lambda place: place[0].level.rank)
-    state.level, state.medium, state.bad_sectors = weaker.level, probe.medium, probe.bad_sectors
+    state.level = min(weaker.level, probe.level, key=lambda level: level.rank)
+    state.accepted_level, state.medium, state.bad_sectors = weaker.level, probe.medium, probe.bad_sectors
     if weaker.level.rank < options.minimum_durability.rank:
         reason = f", {weaker.because}" if weaker.because else ""
-        role = "log buffer" if weaker is ring_probe else "data" if weaker is disk else "segment"
-        advice = _durability_advice(options, weaker, is_log_buffer=weaker is ring_probe)
+        is_log_buffer = ring_probe is not None and weaker is accepted
+        role = "log buffer" if is_log_buffer else "data" if weaker is disk else "segment"
+        advice = _durability_advice(options, weaker, is_log_buffer=is_log_buffer)
         raise DurabilityTooLow(
             f"the {role} directory {where} ({weaker.file_system}{reason}) provides durability level {weaker.level}, "
             f"weaker than the minimum {options.minimum_durability}: {advice}"
@@ -322,7 +333,7 @@ def _read_ring(state: OpenState, scan: ScanResult, ring: RingFile, generation: G
         check_record_format(ring.path, reason)
         raise RingDamaged(ring.path, reason)
     _check_no_record(ring, generation, end)
-    if end == start and (scan.previous.local_disk or state.options.adr_restorable):
+    if end == start:
         _check_not_older(ring, start, generation)
     try:
         # Records that will start a new segment must begin with a preamble, or the next start could not read them.

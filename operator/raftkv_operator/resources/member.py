@@ -198,7 +198,7 @@ def arguments(spec: ClusterSpec, names: Names, number: int) -> list[str]:
             f"--adr-size={spec.ring_size}",
             f"--adr-drain-interval={spec.drain_milliseconds}ms",
             f"--adr-drain-size={spec.drain_size}",
-            *spec.log_buffer.medium_flags(),
+            *spec.log_buffer.medium_flags(spec.version),
         ]
     return found
 

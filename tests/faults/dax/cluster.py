@@ -152,11 +152,14 @@ class Cluster:
 
     def measured_level(self, member: Member) -> str:
         """Returns the durability level that the metric `adr_durability_level` reports."""
-        with urllib.request.urlopen(f"http://127.0.0.1:{member.client_port}/metrics", timeout=60) as answer:
-            for line in answer.read().decode().splitlines():
-                if line.startswith('adr_durability_level{level="') and line.endswith(" 1.0"):
-                    return str(line.split('"')[1])
+        for line in _metrics(member):
+            if line.startswith('adr_durability_level{level="') and line.endswith(" 1.0"):
+                return line.split('"')[1]
         return "none"
+
+    def metric(self, member: Member, name: str) -> float:
+        """Returns the value of a metric without labels."""
+        return next(float(line.split()[1]) for line in _metrics(member) if line.startswith(f"{name} "))
 
     def stop(self) -> dict[str, int]:
         """Stops all members with SIGTERM, and returns their exit codes."""
@@ -168,6 +171,11 @@ class Cluster:
         """Returns the end of every member's log and of the guest's console, for a failure report."""
         texts = [f"--- {member.name}\n{self.output(member.name)[-3000:]}" for member in self.members]
         return "\n".join([*texts, "--- console", self.machine.output_tail()])
+
+
+def _metrics(member: Member) -> list[str]:
+    with urllib.request.urlopen(f"http://127.0.0.1:{member.client_port}/metrics", timeout=60) as answer:
+        return str(answer.read().decode()).splitlines()
 
 
 def _healthy(port: int) -> bool:

@@ -9,6 +9,8 @@ Commands reach the guest through a shared directory. Guest ports are forwarded f
 
 from __future__ import annotations
 
+import shutil
+import signal
 import subprocess
 import time
 from collections.abc import Mapping
@@ -128,6 +130,15 @@ class Machine:
         """Returns the end of QEMU's output and of the guest's console."""
         found = [self.share / name for name in ("qemu", "console")]
         return "\n".join(path.read_text(errors="replace")[-2000:] for path in found if path.exists())
+
+    def copy_nvdimm(self, copy: Path) -> None:
+        """Copies the persistent memory while the machine is paused, as a hypervisor's snapshot does."""
+        assert self.process is not None
+        self.process.send_signal(signal.SIGSTOP)
+        try:
+            shutil.copyfile(self.nvdimm, copy)
+        finally:
+            self.process.send_signal(signal.SIGCONT)
 
     def cut(self) -> None:
         """Simulates a power failure by killing QEMU."""

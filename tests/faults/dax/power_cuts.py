@@ -7,7 +7,8 @@ A virtual machine has persistent memory (an emulated NVDIMM, ext4 `dax=always`, 
 a disk that loses unflushed writes (`disk.py`). Three members run in it under load from the host (`load.py`). At a
 random moment QEMU is killed, and the disk drops a random part of its unflushed sectors. After the next boot, all three
 members must recover and hold every acknowledged write, both in a local read and in a linearizable read. The run
-finishes with a clean shutdown and another boot, which must find nothing to recover (D9, row 8).
+continues with a clean shutdown and another boot, which must find nothing to recover (D9, row 8). After a last cut, the
+NVDIMM comes back with an image from before the last drain, and every member must exit as *corrupt*.
 
 With `--medium local-disk`, the log buffers are files on the disk that loses unflushed sectors.
 
@@ -20,7 +21,6 @@ To show that the test can fail, each `--plant` injects a bug into the machine (n
 detect:
 
     lying-disk         flushes are acknowledged but ignored once the load starts
-    forgetful-memory   the NVDIMM reverts to its contents from shortly before the cut, as without a persistence domain
     ordinary-file      the log buffers are ordinary files on the disk, at level `process`
 """
 
@@ -57,6 +57,7 @@ MIN_ACKNOWLEDGED_WRITES = 40
 MAX_LOAD_SECONDS = 6.0
 DRAIN_INTERVALS = ("50ms", "500ms", "2s")
 LONGEST_FLUSH_SECONDS = 0.05
+EXIT_CORRUPT = 67
 EXIT_DURABILITY = 69
 PACKAGES = "qemu-system-x86 busybox-static e2fsprogs ndctl"
 _MOUNTS = "mount -t ext4 -o dax=always /dev/pmem0 /run/pmem && mount -t ext4 /dev/vda /run/disk"
@@ -65,7 +66,6 @@ _MOUNTS = "mount -t ext4 -o dax=always /dev/pmem0 /run/pmem && mount -t ext4 /de
 class InjectedFault(StrEnum):
     NONE = "none"
     LYING_DISK = "lying-disk"
-    FORGETFUL_MEMORY = "forgetful-memory"
     ORDINARY_FILE = "ordinary-file"
 
 
@@ -222,11 +222,8 @@ class Trial:
         load.start()
         wait_for_answers(load, MIN_ACKNOWLEDGED_WRITES, START_SECONDS)
         time.sleep(self.rng.uniform(0.0, MAX_LOAD_SECONDS))
-        forgotten = self._remember() if self.plant == InjectedFault.FORGETFUL_MEMORY else None
         loss = self.server.cut(self.rng, self.machine.cut)
         load.stop()
-        if forgotten is not None:
-            shutil.copyfile(forgotten, self.machine.nvdimm)
         this = Round(load.answered(), loss)
         self.rounds.append(this)
         try:
@@ -242,17 +239,6 @@ class Trial:
             self._check(this)
         this.seconds = time.monotonic() - began
         return this
-
-    def _remember(self) -> Path:
-        """Copies the NVDIMM, then waits for more acknowledged writes, which are lost when the copy is restored."""
-        copy = self.folder / "nvdimm.forgotten"
-        shutil.copyfile(self.machine.nvdimm, copy)
-        before = self.history.answers
-        deadline = time.monotonic() + START_SECONDS
-        while self.history.answers < before + MIN_ACKNOWLEDGED_WRITES // 2:
-            assert time.monotonic() < deadline, "the load makes no progress"
-            time.sleep(0.01)
-        return copy
 
     def _check(self, this: Round) -> None:
         for member in self.cluster.members:
@@ -285,6 +271,35 @@ class Trial:
         self._expect(last.rows == Counter({8: 3}), "not row 8 after a clean stop", str(last.rows))
         self._expect(last.replayed == 0, "records replayed after a clean stop", str(last.replayed))
         self.facts["clean reboot"] = f"row 8 on {last.rows[8]} members, {last.replayed} records replayed"
+
+    def outdated_memory(self) -> None:
+        """Checks that no member starts on an image of the NVDIMM that lacks acknowledged writes."""
+        load = Load(self.history, self.cluster.ports, WRITERS, len(self.rounds) + 1)
+        load.start()
+        wait_for_answers(load, MIN_ACKNOWLEDGED_WRITES, START_SECONDS)
+        image = self.folder / "nvdimm.outdated"
+        self.machine.copy_nvdimm(image)
+        for member in self.cluster.members:
+            self._wait_for_later_drain(member)
+        self.server.cut(self.rng, self.machine.cut)
+        load.stop()
+        shutil.copyfile(image, self.machine.nvdimm)
+        self.machine.boot()
+        self.machine.check_output(_MOUNTS)
+        self.cluster.start()
+        names = [member.name for member in self.cluster.members]
+        codes = self.cluster.wait() and self.cluster.wait_for(names)
+        self.facts["outdated NVDIMM"] = f"exit codes {codes}"
+        self._expect(codes == dict.fromkeys(names, EXIT_CORRUPT), "an outdated NVDIMM", self.cluster.report())
+
+    def _wait_for_later_drain(self, member: Member) -> None:
+        """Waits until the member's disk has a record that was appended after this call began."""
+        deadline = time.monotonic() + START_SECONDS
+        for _ in range(3):  # The first drain may have begun earlier, and the last one may lack its manifest.
+            drained = self.cluster.metric(member, "adr_drain_bytes_total")
+            while self.cluster.metric(member, "adr_drain_bytes_total") == drained:
+                assert time.monotonic() < deadline, f"{member.name} does not drain its log buffer"
+                time.sleep(0.1)
 
     # -- results ------------------------------------------------------------------------------------------------------
 
@@ -365,6 +380,8 @@ def run(
         else:
             if plant == InjectedFault.NONE:
                 trial.clean_reboot()
+                if medium == "pmem" and not trial.findings:
+                    trial.outdated_memory()
         return trial
     finally:
         if trial is not None:

@@ -31,10 +31,10 @@ from raftkv_node.adr import (
 )
 from raftkv_node.adr.commands import drain
 from raftkv_node.adr.files import check_format
-from raftkv_node.adr.local_disk_log import LocalDiskLog
 from raftkv_node.adr.local_disk_ring import BLOCK_BYTES, LocalDiskRing
 from raftkv_node.adr.manifest import MANIFEST_FILE, State
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES
+from raftkv_node.adr.ring_log import DrainedLog
 
 from tests.support.adr.faults import FaultyDisk
 from tests.support.adr.harness import (
@@ -267,11 +267,13 @@ def test_startup_fails_if_an_undrained_log_buffer_is_missing(local: Member, file
     assert contents(local.folder) == before
 
 
-def test_an_older_copy_of_the_log_buffer_is_refused(local: Member) -> None:
-    log, _ = local.open()
-    assert isinstance(log, LocalDiskLog)
+@pytest.mark.parametrize("medium", [None, Medium.LOCAL_DISK, Medium.MEMORY])
+def test_an_older_copy_of_the_log_buffer_is_refused_on_every_medium(member: Member, medium: Medium | None) -> None:
+    member.changes.update(adr_medium=medium, minimum_durability=Level.PROCESS)
+    log, _ = member.open()
+    assert isinstance(log, DrainedLog)
     append_durably(log, entries(1, 1, 2))
-    path = local.rings()[0].path
+    path = member.rings()[0].path
     copy = path.read_bytes()
     append_durably(log, entries(1, 3, 2))
     log.drain()
@@ -279,7 +281,7 @@ def test_an_older_copy_of_the_log_buffer_is_refused(local: Member) -> None:
     log.close(clean=False)
     path.write_bytes(copy)
     with pytest.raises(Refused, match="a restored volume") as refused:
-        local.open()
+        member.open()
     assert refused.value.kind == Refusal.CORRUPT
 
 

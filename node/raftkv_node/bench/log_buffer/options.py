@@ -50,7 +50,7 @@ def add_flags(parser: argparse.ArgumentParser) -> None:
     add(
         "--adr-survives-power-loss",
         action="store_true",
-        help="declare that the local disk keeps its data without power",
+        help="declare that the buffer's device keeps its data without power",
     )
     add(
         "--election-timeout",

@@ -65,6 +65,12 @@ class MemberStorage:
         self._prefix_metrics = MonitoredPrefixes(config.metrics_prefixes) if config.metrics_prefixes else None
         log, recovered = environment.open_log(log_options(config, identity))
         self.log: Log = log
+        if log.level.rank < Level(config.minimum_durability).rank:
+            logger.warn(
+                "the log buffer's memory would not report a failed flush at a power loss",
+                durability=log.level,
+                remedy="upgrade Linux to 6.15 or later, or declare the device with --adr-survives-power-loss",
+            )
         self.volumes = environment.volumes(config)
         self._data_volume = self.volumes[0] if self.volumes else None
         self.volatile = log.medium == Medium.MEMORY
