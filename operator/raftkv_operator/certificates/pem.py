@@ -42,15 +42,16 @@ def write(certificates: Iterable[Certificate]) -> bytes:
 
 def signed_by(certificate: Certificate, authorities: Iterable[Certificate]) -> bool:
     """Returns whether the certificate is one of the CAs or is directly signed by one of them."""
-    for authority in authorities:
-        if certificate == authority:
-            return True
-        try:
-            certificate.verify_directly_issued_by(authority)
-        except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
-            continue
-        return True
-    return False
+    return any(certificate == authority or _is_issuer(authority, certificate) for authority in authorities)
+
+
+@lru_cache(maxsize=4096)  # every pass asks
+def _is_issuer(authority: Certificate, certificate: Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(authority)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False
+    return True
 
 
 def trusted(chain: Sequence[Certificate], authorities: Sequence[Certificate]) -> bool:

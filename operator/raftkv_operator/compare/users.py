@@ -94,6 +94,8 @@ class UserReader:
     plan: AuthPlan = field(default_factory=AuthPlan)
     _certificates: dict[str, Object | None] = field(default_factory=dict, repr=False)
     """The certificate Secrets that this pass has read, by name."""
+    _listed: AuthState | None = None
+    """The users and roles that this pass has read."""
     _issued: dict[str, tuple[object, Object]] = field(default_factory=dict, repr=False)
     """Each user's TLS keys, with the versions of their inputs. A pass writes one Secret, and RSA keys are slow."""
     _verified: dict[str, tuple[int, str, float]] = field(default_factory=dict, repr=False)
@@ -103,6 +105,7 @@ class UserReader:
         """Discards the last pass's steps. ``forget`` also discards its findings, which may be about earlier data."""
         self.found = AuthProgress() if forget else replace(self.found, due=(), problem="", complete=False)
         self.plan, self._certificates = AuthPlan(self.plan.assigned), {}
+        self._listed = None
 
     async def read(
         self, view: ClusterView, owner: Owner, members: Members, following: Following | None, *, by_tls: bool
@@ -168,7 +171,8 @@ class UserReader:
         elif not auth.managed and self.found.enabled:
             applicable = replace(auth, users=())  # members of 0.8.0 list no user for the admin token
         else:
-            applicable = for_data(auth, await _list(members, leader, ""), closed=closed)
+            self._listed = await _list(members, leader, "")
+            applicable = for_data(auth, self._listed, closed=closed)
         self.found = replace(self.found, has_default_user=applicable.managed if auth.is_default else None)
         return applicable
 
@@ -268,7 +272,7 @@ class UserReader:
             return AuthState(enabled=True, passwordless=(ROOT,))
         if token is _Rejection.MISMATCH:
             return AuthState(enabled=True, wrong_passwords=(ROOT,))
-        listed = await _list(members, leader, token)
+        listed = self._listed or await _list(members, leader, token)
         users, roles = listed.users, listed.roles
         wrong: list[str] = []
         passwordless: list[str] = []
