@@ -29,6 +29,7 @@ from raftkv_operator.observe.interfaces import (
     MemberError,
     Resource,
 )
+from raftkv_operator.observe.secret_reader import POLL_INTERVAL
 from raftkv_operator.observe.zones import Zones
 
 from tests.support.operator.fakes import FakeMembers
@@ -253,7 +254,7 @@ def test_a_member_whose_log_buffer_is_below_the_minimum_durability_is_stopped_un
     warnings = [e for e in world.events if e["reason"] == "DurabilityTooWeak"]
     assert len(warnings) == 1
     world.refusals.clear()
-    world.apply({**sample(1), "version": "0.5.1"})
+    world.apply({**sample(1), "version": "0.9.1"})
     world.settle(loop)
     world.check_settled()
 
@@ -267,7 +268,8 @@ def test_cluster_deletion_removes_all_objects_except_claims_kept_by_the_retain_p
     assert not world.of(STATEFUL_SETS)
     assert not world.of(PODS)
     assert not world.of(SERVICES)
-    assert not world.of(SECRETS)
+    world.collect_secrets(world.cluster["metadata"]["uid"])
+    assert bool(world.of(SECRETS)) == (policy == "Retain"), "the credentials stay with the claims"
     assert len(world.of(CLAIMS)) == (0 if policy == "Delete" else 3)
     identities = [d for d in world.disks.values() if d.identity is not None]
     assert len(identities) == (0 if policy == "Delete" else 3)
@@ -305,7 +307,7 @@ def test_a_version_change_restarts_members_one_by_one_and_the_leader_last() -> N
     assert first is not None
     leader = raft.members[raft.leader][0].number
     world.writes.clear()
-    world.apply({**sample(3), "version": "0.5.1"})
+    world.apply({**sample(3), "version": "0.9.1"})
     world.settle(loop)
     world.check_settled()
     restarts = [w.removeprefix(f"evict {NAME}-").removesuffix("-0") for w in world.writes if "evict" in w]
@@ -504,7 +506,9 @@ def test_an_idle_cluster_sends_few_api_requests_per_hour(monkeypatch: pytest.Mon
     for _ in range(passes):
         now[0] += loop_module.RESYNC_SECONDS
         world.step(loop)
-    assert 8 * 4 <= world.requests - asked <= 8 * 8
+    full_read_requests = 20
+    polls = world.requests - asked - 6 * full_read_requests
+    assert 0 <= polls <= 6 * passes / POLL_INTERVAL.seconds, "a pass takes one second of the world's time"
     assert world.side_effects == writes
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from datetime import UTC, datetime
 
 import pytest
 from raftkv_operator import loop, metrics
@@ -27,6 +28,8 @@ def test_a_cluster_whose_passes_fail_backs_off_while_another_is_reconciled(monke
     monkeypatch.setattr(
         loop.ClusterLoop, "_pass", lambda one, fresh: 1 / 0 if "bad" in one.key else run_pass(one, fresh=fresh)
     )
+    world.now = datetime.now(UTC)  # `Clusters` uses the real clock, by which the certificates must be valid
+    world.settle()
     clusters = Clusters(FakeKube(world), lambda *_: FakeMembers(world))
 
     async def passes() -> None:

@@ -29,6 +29,7 @@ from raftkv_operator.resources.shared import in_place, read_token, shared_object
 from raftkv_playground.apiserver.crd.functions import FUNCTIONS
 
 from tests.support.operator import crd_messages
+from tests.support.operator.member_config import member_config
 from tests.support.operator.schema import (
     CRD,
     OWNER,
@@ -178,7 +179,9 @@ def test_sample_manifests_pass_crd_validation(path: Path) -> None:
 
 def test_defaults_of_the_crd_and_of_the_code_agree() -> None:
     defaulted = _defaulted(SCHEMA["properties"]["spec"], {"replicas": 3})
-    assert ClusterSpec.parse(defaulted) == ClusterSpec(replicas=3)
+    assert ClusterSpec.parse(defaulted) == ClusterSpec.parse({"replicas": 3})
+    no_access = {"auth": None, "tls": None, "stage": Stage(), "unstated_access": frozenset()}
+    assert replace(ClusterSpec.parse(defaulted), **no_access) == ClusterSpec(replicas=3)
 
 
 def test_the_status_written_by_the_operator_conforms_to_the_crd_schema() -> None:
@@ -321,7 +324,7 @@ def test_the_size_for_draining_the_log_buffer_to_disk_is_passed_from_the_spec_to
 
     given = {"replicas": 3, "logBuffer": {**PMEM, "drain": drain}}
     for spec in (given, _defaulted(SCHEMA["properties"]["spec"], deepcopy(given))):
-        words = member_objects.arguments(ClusterSpec.parse(spec), OWNER.names, 3)
+        words = member_objects.arguments(replace(ClusterSpec.parse(spec), stage=Stage()), OWNER.names, 3)
         config = parse_arguments([word.replace("$(POD_IP)", "10.0.0.1") for word in words[1:]], {})
         assert config.adr_drain_size == wished
 
@@ -329,9 +332,7 @@ def test_the_size_for_draining_the_log_buffer_to_disk_is_passed_from_the_spec_to
 def test_the_backend_quota_reaches_the_member_config() -> None:
     for quota, wished in ({}, 0), ({"quotaBackendBytes": "8Gi"}, 8 << 30), ({"quotaBackendBytes": "1Ti"}, 1 << 40):
         spec = ClusterSpec.parse({"replicas": 3, "options": quota})
-        (container,) = member_objects.stateful_set(spec, OWNER, 1)["spec"]["template"]["spec"]["containers"]
-        environment = {one["name"]: one["value"] for one in container["env"] if "value" in one}
-        assert parse_arguments([], environment).quota_backend_bytes == wished
+        assert member_config(spec).quota_backend_bytes == wished
 
 
 def test_a_member_pod_has_no_log_buffer_volume_or_flags_by_default() -> None:
@@ -364,7 +365,7 @@ NEEDS_RESTART = [
     {"securityContext": {}},
     {"options": {"autoCompaction": {"retention": "1h"}}},
     {"options": {"quotaBackendBytes": "8Gi"}},
-    {"tls": {}},
+    {"tls": {"clients": "Both"}},
 ]
 
 
@@ -451,8 +452,8 @@ def test_unknown_settings_of_a_later_release_do_not_make_a_pod_outdated() -> Non
 
 
 @pytest.mark.parametrize("text", ["no JSON", "[]", '"text"'])
-def test_a_malformed_pod_settings_annotation_causes_no_member_restart(text: str) -> None:
-    made = _template()
+def test_a_malformed_pod_settings_annotation_restarts_no_member_without_tls(text: str) -> None:
+    made = _template(version="0.8.0")
     spoiled = Template.read({**made.annotations(), constants.ANNOTATION_SETTINGS: text})
     assert spoiled.settings == {}
     assert not made.outdates(spoiled)

@@ -153,7 +153,7 @@ class Discovered(FakeKube):
 def _serving(world: World) -> tuple[watches.WatchSupervisor, Discovered, Clusters, Health]:
     kube: Any = Discovered(world)
     health = Health()
-    members = lambda _token: FakeMembers(world)  # noqa: E731
+    members = lambda *_: FakeMembers(world)  # noqa: E731
     return watches.WatchSupervisor(kube, members, (), health), kube, Clusters(kube, members), health
 
 

@@ -173,6 +173,7 @@ def test_deletion_leaves_no_objects_after_random_edits_and_faults(
     world.refusals.clear()
     life.late = None
     world.settle(life.loop)
+    world.collect_secrets(world.cluster["metadata"]["uid"])
     assert not [o for (plural, name), o in world.objects.items() if plural != "raftkvclusters" and NAME in name]
     assert not [d for d in world.disks.values() if d.identity is not None and _on_a_claim(world, d)]
 

@@ -101,6 +101,11 @@ class Template:
         return any(_value(existing, name) != _value(self, name) for name in SETTINGS)
 
     @property
+    def is_spoiled(self) -> bool:
+        """Whether the settings annotation was edited or removed. The operator writes it together with ``pod_hash``."""
+        return bool(self.pod_hash) and not self.settings
+
+    @property
     def pull_secrets(self) -> Any:
         """The image pull secrets, for comparison. They do not outdate a pod, because a running pod has its image."""
         pod = self.settings.get("pod")

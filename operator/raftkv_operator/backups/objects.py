@@ -130,7 +130,7 @@ def save_pod(
     ``unless_exists``. With ``any_member`` it also contacts members that are not ready.
     """
     user = cluster.runs_as
-    connection = client_settings(cluster.spec, cluster.names, cluster.members, admin=True, any_member=any_member)
+    connection = client_settings(cluster.spec, cluster.names, cluster.members, any_member=any_member)
     arguments = [
         "snapshot",
         "save",
@@ -259,7 +259,7 @@ def archive(schedule: Object, to: BackupLocation, spec: ArchiveSpec, cluster: Cl
 def archive_pod_spec(to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) -> Object:
     """Returns the spec of the archive's pod, without ``spec.helperPods``."""
     user = cluster.runs_as
-    connection = client_settings(cluster.spec, cluster.names, cluster.members, admin=True, by_service=True)
+    connection = client_settings(cluster.spec, cluster.names, cluster.members, by_service=True)
     arguments = [
         "archive",
         archive_place(to, cluster),

@@ -180,8 +180,9 @@ class UserReader:
         ready = set(self.plan.passwords)
         awaits_root = ROOT not in ready and any(user.name == ROOT for user in auth.users)
         if ROOT not in ready:
-            self.found = replace(self.found, complete=await self.probe(members, leader) and not auth.users)
+            is_current = await self.probe(members, leader)
             if self.found.enabled is not False:
+                self.found = replace(self.found, complete=is_current and not auth.users)
                 return
         state = await self._accounts(ready, owner.cluster_id, members, leader)
         if auth.enabled and not state.enabled:

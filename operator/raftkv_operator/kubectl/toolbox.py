@@ -39,7 +39,7 @@ class _Access:
 
     def add_cluster(self, cluster: Cluster) -> None:
         names = cluster.names
-        settings = client_settings(cluster.spec, names, cluster.members, admin=True, any_member=True)
+        settings = client_settings(cluster.spec, names, cluster.members, any_member=True)
         flags = dict(argument.split("=", 1) for argument in settings.arguments)
         # Commands differ in the name of the token's flag, and some have none.
         self.export(TOKEN_FILE=flags.pop("--token-file"))

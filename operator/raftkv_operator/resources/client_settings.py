@@ -7,9 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.auth import ROOT
 from raftkv_operator.api.types import ClusterSpec, Names, Object
-from raftkv_operator.resources.connection_secret import PASSWORD
 
 _ORDER: Final = {"Standby": 0, "Voter": 1, "Learner": 2, "Leader": 3}
 """Order in which members are tried, by role, for requests that put load on a member. Lower values come first."""
@@ -33,7 +31,6 @@ def client_settings(
     names: Names,
     members: Sequence[Mapping[str, Any]],
     *,
-    admin: bool = False,
     by_service: bool = False,
     any_member: bool = False,
 ) -> ClientSettings:
@@ -42,21 +39,16 @@ def client_settings(
     By default, the endpoints are the ready members and the Service. ``by_service`` selects only the Service.
     ``any_member`` adds the members that are not ready.
 
-    With ``admin``, the pod authenticates with the admin token instead of as root. The token works where a user login
-    does not: a replica cluster has no root Secret, and a login requires a quorum.
+    The pod authenticates with the admin token, which works where a user login does not. A
+    replica cluster has no root Secret, and a login requires a quorum.
     """
     by_tls = accepts_tls(spec, members)
     endpoints = ",".join(
         f"https://{entry}" if by_tls else entry
         for entry in _endpoints(names, () if by_service else members, any_member)
     )
-    arguments, secrets = [f"--endpoints={endpoints}"], dict[str, tuple[str, str]]()
-    if admin:
-        arguments.append(f"--token-file={constants.TOKEN_DIR}/{constants.TOKEN_KEY}")
-        secrets["admin"] = (names.admin_secret, constants.TOKEN_DIR)
-    elif spec.auth is not None and spec.auth.enabled:
-        arguments += [f"--user={ROOT}", f"--password-file={constants.ROOT_DIR}/{PASSWORD}"]
-        secrets["root"] = (names.user_secret(ROOT), constants.ROOT_DIR)
+    arguments = [f"--endpoints={endpoints}", f"--token-file={constants.TOKEN_DIR}/{constants.TOKEN_KEY}"]
+    secrets = {"admin": (names.admin_secret, constants.TOKEN_DIR)}
     if by_tls:
         files = {"cacert": "ca.crt", "cert": "tls.crt", "key": "tls.key"}
         arguments += [f"--{name}={constants.CLIENT_TLS_DIR}/{file}" for name, file in files.items()]
@@ -79,15 +71,6 @@ def accepts_tls(spec: ClusterSpec, members: Sequence[Mapping[str, Any]]) -> bool
     """
     ready = [entry for entry in members if entry.get("ready")]
     return all(entry.get("tls") for entry in ready) if ready else spec.tls is not None
-
-
-def client_certificate(spec: ClusterSpec, names: Names) -> str:
-    """Returns the name of the Secret with the client credentials, or an empty string for a cluster without TLS.
-
-    The Secret holds ``ca.crt`` to verify members, and ``tls.crt`` and ``tls.key`` to authenticate to them. Its content
-    changes with each renewal.
-    """
-    return names.client_tls_secret if spec.tls is not None else ""
 
 
 def _endpoints(names: Names, members: Sequence[Mapping[str, Any]], any_member: bool) -> list[str]:

@@ -119,8 +119,7 @@ def test_a_write_that_a_webhook_undoes_is_reported_and_does_not_block_scaling(re
     world.webhooks.clear()
     run(world, loop, 20)
     assert world.condition("Ready")["reason"] != "ReconcileError"
-    # This world has no cert-manager, so the certificates are still missing.
-    assert world.condition("Stalled")["reason"] == ("Blocked" if resource is CERTIFICATES else "None")
+    assert world.condition("Stalled")["reason"] == "None"
 
 
 @pytest.mark.parametrize("resource", [SERVICES, NETWORK_POLICIES, DEPLOYMENTS], ids=lambda value: value.kind)

@@ -6,24 +6,16 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
 
-from raftkv_node.config import NodeConfig, parse_arguments
 from raftkv_operator.api.template import settings
-from raftkv_operator.api.types import ClusterSpec, Names
+from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.kubectl import bug_report
 from raftkv_operator.resources import member as member_objects
-from raftkv_operator.resources.common import Owner
+
+from tests.support.operator.member_config import member_config, member_variables
 
 
 def spec_with(**fields: Any) -> ClusterSpec:
     return ClusterSpec.parse({"replicas": 3, **fields})
-
-
-def member_config(spec: ClusterSpec) -> NodeConfig:
-    body = member_objects.stateful_set(spec, Owner(Names("default", "demo"), "uid", 1), 1)
-    (container,) = body["spec"]["template"]["spec"]["containers"]
-    variables = {variable["name"]: variable["value"] for variable in container["env"] if "value" in variable}
-    assert not any("$" in value for name, value in variables.items() if "AUDIT" in name)
-    return parse_arguments([], variables)
 
 
 def test_per_user_rate_limits_and_weights_from_spec_auth_and_extra_args_are_merged() -> None:
@@ -59,7 +51,9 @@ def test_an_empty_audit_field_enables_the_log_and_requires_a_restart() -> None:
 
 def test_audited_key_prefixes_with_special_characters_reach_the_member_config_unchanged() -> None:
     prefixes = ["/a,b", "$(POD_IP)", "\\x41", " /\u00e4\n"]
-    config = member_config(spec_with(audit={"writePrefixes": prefixes, "readPrefixes": ["/secrets/"]}))
+    spec = spec_with(audit={"writePrefixes": prefixes, "readPrefixes": ["/secrets/"]})
+    assert not any("$" in value for name, value in member_variables(spec).items() if "AUDIT" in name)
+    config = member_config(spec)
     assert config.audit_write_prefixes == tuple(prefix.encode() for prefix in prefixes)
     assert config.audit_read_prefixes == (b"/secrets/",)
 

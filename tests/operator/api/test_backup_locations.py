@@ -13,7 +13,7 @@ from raftkv_node.backup.storage import check_file
 from raftkv_operator.api.location import MESSAGE_ONE_PLACE, BackupLocation
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import ClusterSpec, Names
-from raftkv_operator.resources.client_settings import client_certificate, client_settings
+from raftkv_operator.resources.client_settings import client_settings
 
 _CRD = next(yaml.safe_load_all((Path(__file__).parents[3] / "deploy/crd-backups.yaml").read_text()))
 SCHEMA = _CRD["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["to"]
@@ -113,27 +113,17 @@ def test_backup_clients_use_tls_once_every_ready_member_accepts_it() -> None:
     ready = {"role": "Voter", "ready": True}
     moving = [{"number": 1, **ready, "tls": True}, {"number": 2, **ready}]
     assert not any("https" in word or "cert" in word for word in client_settings(spec, names, moving).arguments)
-    found = client_settings(spec, names, [{**one, "tls": True} for one in moving], admin=True)
+    found = client_settings(spec, names, [{**one, "tls": True} for one in moving])
     assert found.arguments[0].startswith("--endpoints=https://demo-1-0.demo-peers.prod.svc:2379,https://")
     assert found.arguments[2:] == tuple(
         f"--{name}=/etc/raftkv/client-tls/{file}"
         for name, file in (("cacert", "ca.crt"), ("cert", "tls.crt"), ("key", "tls.key"))
     )
     assert [one["secret"]["secretName"] for one in found.volumes] == ["demo-admin", "demo-tls-client"]
-    assert (client_certificate(spec, names), client_certificate(ClusterSpec(), names)) == ("demo-tls-client", "")
-
-
-def test_backup_clients_log_in_as_root_if_auth_is_enabled() -> None:
-    for enabled in (True, False):
-        spec = ClusterSpec.parse({"replicas": 3, "auth": {"enabled": enabled}})
-        found = client_settings(spec, Names("prod", "demo"), [])
-        logs_in = ("--user=root", "--password-file=/etc/raftkv/root/password")
-        assert found.arguments[1:] == (logs_in if enabled else ())
-        assert [one["secret"]["secretName"] for one in found.volumes] == ["demo-user-root"] * enabled
 
 
 def test_pods_that_call_the_admin_api_mount_the_admin_token_secret() -> None:
-    found = client_settings(ClusterSpec(), Names("prod", "demo"), [], admin=True)
+    found = client_settings(ClusterSpec(), Names("prod", "demo"), [])
     assert found.arguments == ("--endpoints=demo.prod.svc:2379", "--token-file=/etc/raftkv/admin/token")
     assert [one["secret"]["secretName"] for one in found.volumes] == ["demo-admin"]
     assert [one["mountPath"] for one in found.mounts] == ["/etc/raftkv/admin"]

@@ -12,11 +12,10 @@ from raftkv_node.config import FLAGS, MAX_REQUEST_BYTES, SETTINGS, ConfigError, 
 from raftkv_operator.api import options
 from raftkv_operator.api.cluster_defaults import complete, initial_defaults
 from raftkv_operator.api.options import NodeOptions
-from raftkv_operator.api.types import ClusterSpec, Names, Object
+from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.interfaces import CLAIMS, PODS
-from raftkv_operator.resources import member as member_objects
-from raftkv_operator.resources.common import Owner
 
+from tests.support.operator.member_config import member_config
 from tests.support.operator.world import World, settled
 
 
@@ -169,9 +168,7 @@ def test_spec_options_are_passed_to_the_member_config() -> None:
         "extraArgs": ["--pre-vote=false"],
     }
     spec = ClusterSpec.parse({"replicas": 3, "options": given})
-    body = member_objects.stateful_set(spec, Owner(Names("default", "demo"), "uid", 1), 1)
-    (container,) = body["spec"]["template"]["spec"]["containers"]
-    config = parse_arguments([], {one["name"]: one["value"] for one in container["env"] if "value" in one})
+    config = member_config(spec)
     assert (config.max_request_bytes, config.max_txn_ops, config.log_level) == (2 << 20, 500, "debug")
     assert (config.log_retention_entries, config.log_retention_bytes, config.pre_vote) == (1000, 10**9, False)
 

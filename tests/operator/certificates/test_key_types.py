@@ -20,6 +20,7 @@ from tests.support.operator.certificates import (
     CLIENTS,
     HOSTS,
     MEMBERS,
+    PEERS,
     annotate,
     created,
     handshake,
@@ -75,7 +76,7 @@ def test_a_key_type_change_reissues_each_user_certificate_exactly_once():
     with mock.patch.object(pem, "issue", wraps=pem.issue) as issue:
         world.settle()
     assert key_sizes(world, *(f"demo-user-{name}" for name in "abc")) == [384] * 3
-    assert issue.call_count == 3 + len((MEMBERS, CLIENTS))
+    assert issue.call_count == 3 + len((MEMBERS, CLIENTS, PEERS))
 
 
 def test_a_cert_manager_certificate_keeps_its_key_type_unless_the_spec_sets_one():

@@ -47,8 +47,8 @@ def operator(world: World, known: dict[str, str]) -> ClusterLoop:
 def guarded() -> tuple[World, ClusterLoop, dict[str, str]]:
     """Returns a reconciled three-member cluster, its operator, and each member's token."""
     world = settled(3)
-    token = read_token(world.of(SECRETS)[0])
-    known = {f"{pod['status']['podIP']}:2379": token for pod in world.of(PODS)}
+    token = read_token(world.get(SECRETS, "demo-admin"))
+    known = {f"https://{pod['status']['podIP']}:2379": token for pod in world.of(PODS)}
     loop = operator(world, known)
     world.settle(loop)
     return world, loop, known
@@ -58,15 +58,15 @@ def test_a_deleted_admin_token_secret_is_recreated_with_the_token_that_members_u
     guarded: tuple[World, ClusterLoop, dict[str, str]],
 ) -> None:
     world, loop, known = guarded
-    (secret,) = world.of(SECRETS)
+    secret = world.get(SECRETS, "demo-admin")
     world.objects.pop((SECRETS.plural, secret["metadata"]["name"]))
     world.settle(loop)
-    assert read_token(world.of(SECRETS)[0]) in known.values()
+    assert read_token(world.get(SECRETS, "demo-admin")) in known.values()
 
 
 def test_token_rotation_is_not_reported_as_quorum_loss(guarded: tuple[World, ClusterLoop, dict[str, str]]) -> None:
     world, loop, known = guarded
-    (secret,) = world.of(SECRETS)
+    secret = world.get(SECRETS, "demo-admin")
     secret["data"]["token"] = NEW
     for address in [None, *known]:
         if address is not None:
@@ -79,7 +79,7 @@ def test_token_rotation_is_not_reported_as_quorum_loss(guarded: tuple[World, Clu
     for _ in range(60):
         world.step(loop)
         for pod in world.of(PODS):
-            known.setdefault(f"{pod['status'].get('podIP')}:2379", "new")
+            known.setdefault(f"https://{pod['status'].get('podIP')}:2379", "new")
     assert world.status["readyReplicas"] == 5
 
 
@@ -89,7 +89,7 @@ def test_a_restarted_operator_reports_members_that_lack_the_new_token(
     guarded: tuple[World, ClusterLoop, dict[str, str]], deleted: bool, leader_first: bool
 ) -> None:
     world, _, known = guarded
-    (secret,) = world.of(SECRETS)
+    secret = world.get(SECRETS, "demo-admin")
     secret["data"]["token"] = NEW
     if deleted:
         world.objects.pop((SECRETS.plural, secret["metadata"]["name"]))
@@ -107,7 +107,7 @@ def test_a_restarted_operator_reports_members_that_lack_the_new_token(
         margin = metrics.REGISTRY.get_sample_value("raftkv_operator_cluster_quorum_margin", labels)
         assert margin is not None
         assert margin == 1 or math.isnan(margin)
-        known[address] = read_token(world.of(SECRETS)[0])
+        known[address] = read_token(world.get(SECRETS, "demo-admin"))
     world.settle(loop)
     world.check_settled()
     assert not [event for event in world.events[told:] if event["type"] == "Warning"]
@@ -116,7 +116,7 @@ def test_a_restarted_operator_reports_members_that_lack_the_new_token(
 
 def test_quorum_loss_during_token_rotation_is_reported(guarded: tuple[World, ClusterLoop, dict[str, str]]) -> None:
     world, _, known = guarded
-    world.of(SECRETS)[0]["data"]["token"] = NEW
+    world.get(SECRETS, "demo-admin")["data"]["token"] = NEW
     world.dead_hosts |= {world.host_of("demo-2"), world.host_of("demo-3")}
     for address in list(known)[1:]:
         known[address] = "new"  # a dead member cannot reject a token

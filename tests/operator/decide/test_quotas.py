@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from datetime import timedelta
 from pathlib import Path
 
@@ -75,8 +76,8 @@ def test_unsetting_spec_quotas_keeps_the_quotas_and_an_empty_list_deletes_them()
 def test_quotas_wait_until_the_upgrade_is_finalized_and_do_not_delay_it() -> None:
     world = World({**sample(1), "version": "0.2.0"})
     loop = world.settle()
-    world.apply({**sample(1), "quotas": [A]})
-    for _ in range(30):
+    world.apply({**sample(1), **json.loads(world.status["keepAccess"]), "quotas": [A]})
+    for _ in range(45):
         world.step(loop)
     assert world.condition("MembersUpdated")["status"] == "True"
     assert (quotas(world), condition(world)) == ({}, ("False", "UpgradeNotFinal"))

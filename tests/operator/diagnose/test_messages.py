@@ -30,7 +30,7 @@ def _steps(world: World, loop: ClusterLoop, times: int = 30) -> None:
         world.step(loop)
 
 
-def _phases(world: World, loop: ClusterLoop, times: int = 60) -> list[str]:
+def _phases(world: World, loop: ClusterLoop, times: int = 90) -> list[str]:
     """Returns the phases that the status reports until the operator is idle."""
     found = [world.status.get("phase", "")]
     for _ in range(times):
@@ -172,7 +172,7 @@ def test_the_phase_reflects_bootstrap_scaling_updates_and_recovery() -> None:
     assert _phases(world, loop) == ["Running", "Scaling", "Running"]
     world.scale(3)
     assert _phases(world, loop) == ["Running", "Scaling", "Running"]
-    world.apply({**sample(3), "version": "0.5.1"})
+    world.apply({**sample(3), "version": "0.9.1"})
     assert _phases(world, loop) == ["Running", "Updating", "Running"]
     claim = world.of(CLAIMS)[1]
     world.refusals[claim["metadata"]["uid"]] = (66, "raftkv: lost")

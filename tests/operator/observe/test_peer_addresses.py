@@ -23,4 +23,4 @@ def test_the_first_reconcile_after_all_pods_are_recreated_sends_every_member_the
     world.step(loop)
     new = {f"demo-{n}-0.demo-peers.default.svc": world.pod_of(n)["status"]["podIP"] for n in (1, 2, 3)}
     assert old.isdisjoint(new.values())
-    assert sent == {f"{ip}:2379": new for ip in new.values()}
+    assert sent == {f"https://{ip}:2379": new for ip in new.values()}

@@ -13,7 +13,7 @@ from tests.support.operator.world import NAME, NAMESPACE, settled
 
 def test_reconciliation_does_not_wait_for_a_member_that_has_timed_out():
     world = settled(3)
-    address = world.pod_of(3)["status"]["podIP"] + ":2379"
+    address = f"https://{world.pod_of(3)['status']['podIP']}:2379"
     world.dead_hosts.add(world.host_of("demo-3"))
     calls = []
 

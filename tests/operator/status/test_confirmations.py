@@ -31,7 +31,7 @@ def test_the_data_intact_condition_stays_true_for_a_stopped_member_unless_it_rep
     run(world, 6)
     world.refusals[claim_uid(world, 2)] = (137, "killed")
     run(world, 6)
-    assert confirmed(world) == AWAITED - {"AuthEnforced"}
+    assert confirmed(world) == AWAITED
     world.refusals[claim_uid(world, 2)] = (constants.EXIT_CORRUPT, "damaged")
     run(world, 2)
     assert "DataIntact" not in confirmed(world)

@@ -15,6 +15,7 @@ from raftkv_operator.observe.interfaces import SECRETS
 from tests.support.operator.world import NAME, World, sample
 
 MEMBERS, CLIENTS, CA_SECRET = f"{NAME}-tls", f"{NAME}-tls-client", f"{NAME}-tls-ca"
+PEERS = f"{NAME}-tls-peer"
 
 
 def created(spec: Object | None = None) -> World:

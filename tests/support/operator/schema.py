@@ -66,13 +66,17 @@ def _broken_rules(schema: dict[str, Any], value: Any, old: Any) -> Iterator[str]
             yield from _broken_rules(schema.get("items", {}), item, None)
 
 
-def _validate(spec: dict[str, Any], old: dict[str, Any] | None = None, name: str = "demo") -> list[str]:
+def _validate(
+    spec: dict[str, Any], old: dict[str, Any] | None = None, name: str = "demo", status: dict[str, Any] | None = None
+) -> list[str]:
     """Returns the errors that an API server would report: schema errors if there are any, otherwise CEL errors."""
 
     def whole(part: dict[str, Any]) -> dict[str, Any]:
         return {"metadata": {"name": name}, "spec": _defaulted(SCHEMA["properties"]["spec"], deepcopy(part))}
 
     new, before = whole(spec), whole(old) if old is not None else None
+    if before is not None and status is not None:
+        before["status"] = status
     checked = _json_schema(SCHEMA)
     checked["properties"]["metadata"] = {"type": "object"}
     errors = [str(e.message) for e in jsonschema_rs.validator_for(checked).iter_errors(new)]

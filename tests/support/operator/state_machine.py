@@ -21,7 +21,7 @@ from tests.support.operator.log_buffers import BUFFERS
 from tests.support.operator.spec_cases import on_claim
 from tests.support.operator.status_claims import StatusClaims
 from tests.support.operator.webhooks import OVERRIDES
-from tests.support.operator.world import OperatorCrash, World, quorum, raft_voters
+from tests.support.operator.world import STATED_DEFAULTS, OperatorCrash, World, quorum, raft_voters
 
 LOG_BUFFERS = (*BUFFERS.values(), on_claim(storageClassName="standard"))
 MEMBER = st.integers(0, 6)
@@ -395,6 +395,10 @@ class ClusterHistory:
         if stalled and stalled[0]["reason"] == "IdentityConflict":
             (cluster_id,) = world.clusters
             world.apply({**world.cluster["spec"], "bootstrap": {"identity": f"Adopt {cluster_id:016x}"}})
+            for _ in range(3):
+                self._pass(1)
+        if "keeps the former access" in (world.status.get("remedy") or {}).get("instruction", ""):
+            world.apply({**world.cluster["spec"], **STATED_DEFAULTS})
         return world.settle(self.loop)
 
 

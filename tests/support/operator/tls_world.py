@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 from datetime import timedelta
+from itertools import permutations
 
 import yaml
 from cryptography import x509
@@ -18,7 +19,7 @@ from raftkv_operator.observe.interfaces import CERTIFICATES, PODS, SECRETS, Memb
 
 from tests.support.cert_manager import CertManager
 from tests.support.manual import ROOT
-from tests.support.operator.certificates import CLIENTS, MEMBERS
+from tests.support.operator.certificates import CLIENTS, MEMBERS, PEERS
 from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.world import NAME, NAMESPACE, World, copy_of
 from tests.support.procedures import CERT_MANAGER_CA
@@ -50,7 +51,8 @@ class TlsWorld(World):
 
     def __init__(self, spec=None):
         self.cert_manager = CertManager(self)
-        self._mounted_files = {}
+        self._mounted = {}
+        """The files of each certificate Secret, as the members' pods have them."""
         self._changed_at = None
         self._connected_pods = set()
         """The UIDs of the pods that have connections to their peers."""
@@ -85,7 +87,7 @@ class TlsWorld(World):
 
     def accepts(self, client):
         """Returns whether a client with these files can open a connection."""
-        member = self._mounted_files
+        member = self._mounted.get(MEMBERS)
         if not member or not verifies(member["tls.crt"], client["ca.crt"], self.now):
             return False
         verifies_clients = self.cluster["spec"].get("tls", {}).get("clientCertAuth")
@@ -98,14 +100,31 @@ class TlsWorld(World):
 
     def tick(self, seconds=1.0):
         self.cert_manager.run(self.now)
-        current = self.files(MEMBERS)
-        self._changed_at = None if current == self._mounted_files else self._changed_at or self.now
-        if not self._mounted_files or (self._changed_at and self.now - self._changed_at >= KUBELET_SYNC):
-            self._mounted_files = current
-        pods, files = {pod["metadata"]["uid"] for pod in self.of(PODS)}, self._mounted_files
-        can_connect = not files or len(pods) == 1 or verifies(files["tls.crt"], files["ca.crt"], self.now)
-        self._connected_pods = pods if can_connect else pods & self._connected_pods
+        current = {name: files for name in (MEMBERS, PEERS) if (files := self.files(name))}
+        self._mounted = current | self._mounted
+        self._changed_at = None if current == self._mounted else self._changed_at or self.now
+        if self._changed_at and self.now - self._changed_at >= KUBELET_SYNC:
+            self._mounted = current
+        pods = {pod["metadata"]["uid"] for pod in self.of(PODS)}
+        self._connected_pods = pods if self.peers_connect() else pods & self._connected_pods
         super().tick(seconds)
+
+    def peer_files(self, pod):
+        """Returns the chain that a pod presents to its peers and the CAs that it trusts, or None without TLS."""
+        (container,) = pod["spec"]["containers"]
+        variables = {variable["name"]: variable.get("value") for variable in container["env"]}
+        volumes = {volume["name"]: volume.get("secret", {}).get("secretName") for volume in pod["spec"]["volumes"]}
+        secrets = {mount["mountPath"]: volumes[mount["name"]] for mount in container["volumeMounts"]}
+        if "RAFTKV_PEER_CERT_FILE" not in variables:
+            return None
+        paths = (variables[f"RAFTKV_PEER_{name}_FILE"].rpartition("/") for name in ("CERT", "TRUSTED_CA"))
+        found = tuple(self._mounted.get(secrets[directory], {}).get(name) for directory, _, name in paths)
+        return found if all(found) else None
+
+    def peers_connect(self):
+        """Returns whether every member with TLS could open a connection to every other one."""
+        files = [found for pod in self.of(PODS) if (found := self.peer_files(pod))]
+        return all(verifies(chain, cas, self.now) for (chain, _), (_, cas) in set(permutations(files, 2)))
 
     def live_ids(self, raft):
         return {member for member in super().live_ids(raft) if self._is_connected(raft, member)}

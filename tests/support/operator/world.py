@@ -24,6 +24,7 @@ from unittest import mock
 from raftkv_node.server.consensus.alarms import FENCES
 from raftkv_operator.act.executor import Executor
 from raftkv_operator.api import constants
+from raftkv_operator.api.access import DEFAULT_AUTH
 from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.quotas import Quota
 from raftkv_operator.api.types import ClusterSpec, Object
@@ -33,7 +34,15 @@ from raftkv_operator.derive import derive
 from raftkv_operator.loop import ClusterLoop, Pass
 from raftkv_operator.observe import reader
 from raftkv_operator.observe.admin_types import NodeIdentity, Role, Settings
-from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, DISRUPTION_BUDGETS, PODS, STATEFUL_SETS, Resource
+from raftkv_operator.observe.interfaces import (
+    CLAIMS,
+    CLUSTERS,
+    DISRUPTION_BUDGETS,
+    PODS,
+    SECRETS,
+    STATEFUL_SETS,
+    Resource,
+)
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.reader import read_cluster_identity
 from raftkv_operator.observe.replication import FollowPhase
@@ -403,6 +412,7 @@ class World(Machines):
             owner = self.get(STATEFUL_SETS, pod["metadata"]["name"].removesuffix("-0"))
             if owner is None or owner["metadata"]["uid"] != pod["metadata"]["ownerReferences"][0]["uid"]:
                 self.end_pod(pod)
+        self.collect_secrets()
         for raft in self.clusters.values():
             self._run_raft(raft)
         self.disputes.tick()
@@ -415,6 +425,17 @@ class World(Machines):
             if pod["status"] != before:
                 self.touch(pod)
         self.rules.tick()
+
+    def collect_secrets(self, dying_uid: str = "") -> None:
+        """Deletes each Secret whose owners are all gone, and removes dangling references, as Kubernetes does."""
+        alive = {one["metadata"].get("uid") for one in self.objects.values()} - {dying_uid}
+        for secret in self.of(SECRETS):
+            owners = secret["metadata"].get("ownerReferences") or []
+            remaining = [one for one in owners if one["uid"] in alive]
+            if owners and not remaining:
+                del self.objects[SECRETS.plural, secret["metadata"]["name"]]
+            elif remaining != owners:
+                secret["metadata"]["ownerReferences"] = remaining
 
     def _run_stateful_set(self, workload: Object) -> None:
         name = workload["metadata"]["name"]
@@ -650,6 +671,10 @@ def sample(replicas: int = 3, **storage: str) -> Object:
         },
         "storage": {"retentionPolicy": {"whenDeleted": "Delete", "whenScaled": "Delete", **storage}},
     }
+
+
+STATED_DEFAULTS = {"auth": DEFAULT_AUTH, "tls": {"clients": "Required"}}
+"""The fields that the CRD requires before a default cluster changes to a version before 0.9.0."""
 
 
 def version_of(pod: Object) -> str:

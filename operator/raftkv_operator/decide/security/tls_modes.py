@@ -30,8 +30,10 @@ FIRST_VERSION: Final = "0.2.0"
 
 def current_stage(tls: Tls | None, version: str, observed: Observed) -> Stage:
     """Returns the TLS modes that the members' ports should use now."""
-    pods = [Stage.read(pod.template.settings) for pod in observed.pods.values()]
-    without_pod = [workload for number, workload in observed.sets.items() if number not in observed.pods]
+    # A spoiled annotation must not pass for a member without TLS, which would make all others accept plaintext.
+    readable = {number: pod for number, pod in observed.pods.items() if not pod.template.is_spoiled}
+    pods = [Stage.read(pod.template.settings) for pod in readable.values()]
+    without_pod = [workload for number, workload in observed.sets.items() if number not in readable]
     running = pods + [Stage.read(workload.template.settings) for workload in without_pod if workload.replicas]
     known = running + [Stage.read(workload.template.settings) for workload in without_pod if not workload.replicas]
     found = observed.security.certificates

@@ -59,16 +59,18 @@ def for_data(auth: Auth, found: AuthState, *, closed: bool) -> Auth:
     """Returns what the operator enforces on the data, if ``spec.auth`` is unset or not ``managed``.
 
     The default user joins only data that has no other users. Other data keeps its users, roles and passwords, with two
-    exceptions. Authentication requires root, so a missing root is created. Before a cluster opens, the users that an
-    operator declared get their Secrets' passwords, because a backup may hold passwords that were revoked since.
+    exceptions. Authentication requires a user root with the role root, so the operator provides one if necessary. Before
+    a cluster opens, the users that an operator declared get their Secrets' passwords, because a backup may hold
+    passwords that were revoked since.
     """
     declared = {name for name, granted in found.users.items() if MARKER_ROLE in granted}
     if auth.is_default and _fits_default(auth, found, declared):
         return auth
-    renewed = declared if closed else declared & {ROOT}
-    names = {*(renewed if auth.is_default else ()), *({ROOT} - found.users.keys())}
-    users = (User(name, found.users[name] - {MARKER_ROLE}) for name in sorted(names - {ROOT}))
-    return replace(auth, users=(*(auth.users[:1] if ROOT in names else ()), *users), roles={}, managed=False)
+    lacks_root = ROOT not in found.users.get(ROOT, ())
+    root = auth.users[:1] if lacks_root or (auth.is_default and ROOT in declared) else ()
+    renewed = sorted(declared - {ROOT}) if auth.is_default and closed else ()
+    others = (User(name, found.users[name] - {MARKER_ROLE}) for name in renewed)
+    return replace(auth, users=(*root, *others), roles={}, managed=False)
 
 
 def _fits_default(auth: Auth, found: AuthState, declared: Collection[str]) -> bool:

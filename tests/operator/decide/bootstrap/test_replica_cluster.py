@@ -57,8 +57,8 @@ def test_a_replica_cluster_follows_its_source_and_completes_a_cutover() -> None:
     assert world.condition("Ready")["status"] == "True"
     assert "set spec.bootstrap.follow.cutover to true" in world.status["message"]
     world.apply(replica_spec(cutover=True))
-    until(world, loop, lambda: follow_phase(world) == "TakingOver")
-    assert world.status["phase"] == "TakingOver"
+    until(world, loop, lambda: follow_phase(world) == "TakingOver" and world.accounts.enabled)
+    until(world, loop, lambda: world.status["phase"] == "TakingOver")
     assert "close its client ports" in world.status["message"]
     assert world.condition("Ready")["status"] == "False", "the user must close the source"
     world.apply(replica_spec(cutover=False))
@@ -185,7 +185,7 @@ def test_a_cutover_survives_an_operator_crash_at_any_write(after: str) -> None:
     begun.settle()
     begun.apply(replica_spec(cutover=True))
     begun.move.closed = True
-    for number in range(1, 20):
+    for number in range(1, 60):
         world = begun.fork()
         world.crash_at = (world.side_effects + number, after)
         loop = world.settle()

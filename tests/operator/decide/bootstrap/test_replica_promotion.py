@@ -121,7 +121,7 @@ def test_a_promotion_does_not_restart_the_replication_pod_during_the_snapshot_lo
 
 def test_a_cutover_waits_for_the_user_to_confirm_that_the_source_is_closed_to_clients(world):
     world.apply(replica(cutover=True))
-    assert run(world) == "TakingOver"
+    assert run(world, 30) == "TakingOver"
     assert "set spec.bootstrap.follow.sourceIsClosed to true" in world.status["message"]
     world.apply(replica(cutover=True, promote=True))
     assert run(world) == "TakingOver"

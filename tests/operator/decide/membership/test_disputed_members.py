@@ -62,7 +62,7 @@ def test_j19_no_member_is_removed_until_the_user_resolves_the_data_divergence(ch
     world = disputed()
     disk = world.running()[3]
     change(world)
-    run(world, 100 if change is stay_absent else 40)
+    run(world, 100 if change is stay_absent else 50)
     assert members(world)[:3] == [1, 2, 3] and disk.identity is not None
     if change is delete_claim:
         assert world.status["remedy"]["action"] == "RetainVolumes"

@@ -127,7 +127,7 @@ def test_m19_no_step_of_scaling_allows_two_evictions() -> None:
     loop = world.operator()
     for replicas in (5, 3):
         world.scale(replicas)
-        assert max(run_checked(world, loop, 45)) == 1
+        assert max(run_checked(world, loop, 60)) == 1
         world.check_settled()
         assert world.of(DISRUPTION_BUDGETS)[0]["spec"]["minAvailable"] == replicas - 1
 

@@ -48,7 +48,7 @@ def test_a_pod_that_cannot_pull_its_image_is_recreated_once_with_new_secrets() -
 
 def test_changing_only_pull_secrets_does_not_restart_a_pod_created_by_operator_0_1_0() -> None:
     def wished(**groups: Object) -> Template:
-        return template(ClusterSpec.parse({"replicas": 3, **groups}))
+        return template(ClusterSpec.parse({"replicas": 3, "version": "0.1.0", **groups}))
 
     made = Template(wished().first)
     assert not wished(image={"pullSecrets": SECRETS}).outdates(made)

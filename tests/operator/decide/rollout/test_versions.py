@@ -14,7 +14,7 @@ from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 
 from tests.support.operator.first_release import first_operator
-from tests.support.operator.world import NAME, World, sample, settled, version_of
+from tests.support.operator.world import NAME, STATED_DEFAULTS, World, sample, settled, version_of
 
 FIRST = {**sample(3), "version": "0.1.0"}
 
@@ -191,7 +191,7 @@ def test_a_too_old_version_is_rejected_without_changing_pods_or_blocking_scaling
     world = settled(3)
     assert (level(world), world.status["oldestVersion"]) == (4, "0.5.0")
     loop, before, workloads = world.operator(), pods(world), str(world.of(STATEFUL_SETS))
-    world.apply({**sample(3), "version": "0.2.9"})
+    world.apply({**sample(3), **STATED_DEFAULTS, "version": "0.2.9"})
     run_passes(world, loop)
     assert (pods(world), str(world.of(STATEFUL_SETS))) == (before, workloads)
     assert_refused(world)
@@ -225,7 +225,7 @@ def test_a_version_too_old_for_the_retained_disks_is_rejected() -> None:
     world.delete_cluster()
     world.settle()
     world.objects.pop(("raftkvclusters", NAME))
-    world.apply({**sample(3), "version": "0.1.0"})
+    world.apply({**sample(3), **STATED_DEFAULTS, "version": "0.1.0"})
     run_passes(world, world.operator(), 60)
     assert set(pods(world).values()) == {"0.5.0"}
     assert world.status["readyReplicas"] == 3
@@ -238,9 +238,9 @@ def test_a_rejected_version_halts_the_rollout_in_progress() -> None:
     world.apply({**sample(3), "version": "0.10.0"})
     while set(pods(world).values()) != {"0.9.0", "0.10.0"}:
         world.step(loop)
-    world.apply({**sample(3), "version": "0.1.0"})
+    world.apply({**sample(3), **STATED_DEFAULTS, "version": "0.1.0"})
     run_passes(world, loop)
-    assert sorted(pods(world).values()) == ["0.9.0", "0.9.0", "0.10.0"]
+    assert sorted(pods(world).values()) == ["0.10.0", "0.9.0", "0.9.0"]
     assert_refused(world)
 
 

@@ -56,20 +56,10 @@ def credentials(world):
     return {name: copy_of(found["data"]) for name in CREDENTIALS if (found := world.get(SECRETS, name))}
 
 
-def collect_garbage(world, dying_uid=""):
-    """Deletes each object whose owners are all gone, and removes dangling references, as Kubernetes does."""
-    alive = {one["metadata"]["uid"] for one in world.objects.values()} - {dying_uid}
-    for secret in world.of(SECRETS):
-        owners = secret["metadata"].get("ownerReferences") or []
-        secret["metadata"]["ownerReferences"] = [one for one in owners if one["uid"] in alive]
-        if owners and not secret["metadata"]["ownerReferences"]:
-            del world.objects[SECRETS.plural, secret["metadata"]["name"]]
-
-
 def delete(world, foreground=False):
     world.delete_cluster()
     if foreground:
-        collect_garbage(world, world.cluster["metadata"]["uid"])
+        world.collect_secrets(world.cluster["metadata"]["uid"])
     world.settle()
     del world.objects[CLUSTERS.plural, NAME]
 
@@ -93,7 +83,7 @@ def events(world, reason):
 def test_a_cluster_recreated_over_its_disks_keeps_its_ca_and_passwords(world, how):
     before = credentials(world)
     delete(world, foreground=how == "foreground")
-    collect_garbage(world)
+    world.collect_secrets()
     if how == "owner references lost":
         for secret in world.of(SECRETS):
             del secret["metadata"]["ownerReferences"]
@@ -111,10 +101,10 @@ def test_retained_credentials_are_deleted_with_the_last_claim(world):
     world.settle()
     delete(world)
     for claim in world.of(CLAIMS):
-        collect_garbage(world)
+        world.collect_secrets()
         assert len(credentials(world)) == len(CREDENTIALS)
         world.end_claim(claim)
-    collect_garbage(world)
+    world.collect_secrets()
     assert not credentials(world)
 
 
@@ -125,7 +115,7 @@ def test_a_cluster_recreated_without_its_disks_does_not_adopt_old_secrets_that_a
     world.clusters.clear()
     world.apply(secured())
     run(world)
-    collect_garbage(world)
+    world.collect_secrets()
     assert not credentials(world)
     world.settle()
     assert all(data != before[name] for name, data in credentials(world).items())
@@ -247,29 +237,33 @@ def test_a_cluster_is_not_ready_if_its_server_and_client_certificates_have_diffe
 def test_auth_that_stays_on_after_its_removal_from_the_spec_is_reported(world):
     world.apply({key: value for key, value in secured().items() if key != "auth"})
     world.settle()
-    assert world.accounts.enabled
-    assert "spec.auth was removed, but authentication stays enabled" in world.status["message"]
-    assert len(events(world, "AuthRemovedFromSpec")) == 1
+    assert world.accounts.enabled and world.accounts.users.keys() == {"root", "shop"}
+    assert "the data has its own users, so they keep their access" in world.status["message"]
+    assert len(events(world, "AuthNotInSpec")) == 1
     world.apply({**secured(), "auth": {"enabled": False}})
     world.settle()
-    assert not world.accounts.enabled and "authentication" not in world.status["message"]
+    assert not world.accounts.enabled and "users" not in world.status["message"]
 
 
-def test_the_remedy_for_users_that_outlive_auth_deletes_them(world):
+def test_the_remedy_for_users_that_outlive_auth_on_0_8_0_deletes_them():
     """Server-side apply of `auth: {users: []}` removes all of `auth`."""
     declared = {user["name"] for user in secured()["auth"]["users"]}
-    world.apply({key: value for key, value in secured().items() if key != "auth"})
+    spec = {**secured(), "version": "0.8.0"}
+    world = created(spec)
+    world.settle()
+    world.apply({key: value for key, value in spec.items() if key != "auth"})
     world.settle()
     assert declared and declared <= world.accounts.users.keys()
     assert "all users can still log in" in world.status["message"]
     assert "Set spec.auth.enabled to true, which deletes" in world.condition("AuthManaged")["message"]
-    world.apply({**secured(), "auth": {"enabled": True}})
+    world.apply({**spec, "auth": {"enabled": True}})
     world.settle()
     assert world.accounts.enabled and world.accounts.users.keys() == {"root"}
 
 
 def test_auth_that_is_enabled_in_a_restored_backup_but_missing_from_the_spec_is_reported():
-    world = World({**sample(1), "bootstrap": {"restore": {"from": {"s3": {"bucket": "backups", "path": "a.db"}}}}})
+    restore = {"from": {"s3": {"bucket": "backups", "path": "a.db"}}}
+    world = World({**sample(1), "version": "0.8.0", "bootstrap": {"restore": restore}})
     world.backups.places.add("s3://backups/a.db")
     world.accounts.enabled = True
     world.settle()

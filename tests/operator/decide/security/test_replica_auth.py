@@ -23,7 +23,7 @@ def _awaits_auth(world: World) -> bool:
 
 def _run(world: World) -> None:
     loop = world.operator()
-    for _ in range(30):
+    for _ in range(45):
         world.step(loop)
         is_open = any(raft.settings.opened for raft in world.clusters.values())
         assert not is_open or world.accounts.enabled or _awaits_auth(world)

@@ -1,4 +1,4 @@
-"""Enabling and disabling TLS on a running cluster. Members stay at most one step apart, despite operator crashes."""
+"""Enabling and disabling TLS on a running cluster of 0.8.0. Members stay at most one step apart, despite crashes."""
 
 from __future__ import annotations
 
@@ -13,13 +13,24 @@ from raftkv_operator.loop import ClusterLoop, Rest
 from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, PODS, STATEFUL_SETS
 from raftkv_operator.observe.object_views import controller_uid
 
-from tests.support.operator.world import NAME, OperatorCrash, World, sample, settled
+from tests.support.operator.world import NAME, OperatorCrash, World, sample
 
 pytestmark = pytest.mark.slow
 
 
+def previous(replicas: int, **storage: str) -> Object:
+    """Returns a spec of version 0.8.0, whose members use TLS only if ``tls`` is set."""
+    return {**sample(replicas, **storage), "version": "0.8.0"}
+
+
+def settled_previous() -> World:
+    world = World(previous(3))
+    world.settle()
+    return world
+
+
 def secure(**tls: object) -> Object:
-    return {**sample(3), "tls": tls}
+    return {**previous(3), "tls": tls}
 
 
 def stages(world: World) -> list[Stage]:
@@ -51,7 +62,7 @@ def restarts(world: World) -> int:
 
 
 def test_enabling_or_disabling_tls_passes_through_a_mode_that_accepts_both_tls_and_plaintext() -> None:
-    world = settled(3)
+    world = settled_previous()
     before = restarts(world)
     world.apply(secure())
     converge(world)
@@ -65,7 +76,7 @@ def test_enabling_or_disabling_tls_passes_through_a_mode_that_accepts_both_tls_a
     assert converge(world) == {"Required"}, "unsetting the field keeps the mode"
     world.apply(secure(clients="Both"))
     converge(world)
-    world.apply(sample(3))
+    world.apply(previous(3))
     assert converge(world) == {"Both", "Off"}
     assert not any(stages(world))
     assert world.status.get("tls") is None
@@ -73,7 +84,7 @@ def test_enabling_or_disabling_tls_passes_through_a_mode_that_accepts_both_tls_a
 
 
 def test_a_new_member_gets_the_tls_mode_of_the_existing_members() -> None:
-    world = settled(3)
+    world = settled_previous()
     world.apply(secure())
     converge(world)
     world.apply({**secure(), "replicas": 5})
@@ -82,7 +93,7 @@ def test_a_new_member_gets_the_tls_mode_of_the_existing_members() -> None:
 
 
 def test_no_member_restarts_if_spec_tls_is_unset() -> None:
-    world = settled(3)
+    world = settled_previous()
     before = restarts(world)
     converge(world)
     assert restarts(world) == before
@@ -90,7 +101,7 @@ def test_no_member_restarts_if_spec_tls_is_unset() -> None:
 
 
 def test_the_cluster_is_reported_as_stalled_if_tls_is_requested_on_a_version_without_tls_support() -> None:
-    world = World({**sample(3), "version": "0.1.0"})
+    world = World({**previous(3), "version": "0.1.0"})
     world.settle()
     world.apply({**secure(), "version": "0.1.0"})
     loop = world.operator()
@@ -103,7 +114,7 @@ def test_the_cluster_is_reported_as_stalled_if_tls_is_requested_on_a_version_wit
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(n, marks=pytest.mark.long) for n in range(3, 5))])
 def test_members_converge_to_the_last_tls_spec_after_random_edits_and_faults(seed: int) -> None:
     """TLS changes overlap with each other, hibernation, deleted pods and operator crashes."""
-    chance, world = Random(seed), settled(3)
+    chance, world = Random(seed), settled_previous()
     loop = world.operator()
     for _ in range(12):
         match chance.randrange(5):
@@ -138,12 +149,12 @@ def test_members_converge_to_the_last_tls_spec_after_random_edits_and_faults(see
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.parametrize("switched", ["on", "off"])
 def test_a_tls_mode_change_survives_operator_crashes(switched: str, when: str) -> None:
-    first = settled(3)
+    first = settled_previous()
     wish = secure()
     if switched == "off":
         first.apply(wish)
         converge(first)
-        wish = sample(3)
+        wish = previous(3)
     first.apply(wish)
     smooth = first.fork()
     converge(smooth)
@@ -160,7 +171,7 @@ def test_a_tls_mode_change_survives_operator_crashes(switched: str, when: str) -
 @pytest.mark.parametrize("began", ["with", "without"])
 def test_the_client_tls_mode_survives_a_restore_in_place(began: str) -> None:
     """Otherwise a restore could lock out plaintext clients, or admit them to a cluster that required TLS."""
-    world = World(secure() if began == "with" else sample(3))
+    world = World(secure() if began == "with" else previous(3))
     loop = world.settle()
     world.apply(secure())
     world.settle(loop)
@@ -179,7 +190,7 @@ def retained(*wishes: Object | None) -> World:
     """Returns a cluster with policy Retain to which each ``tls`` value was applied in turn."""
     world = World()
     for tls in wishes:
-        world.apply({**sample(3, whenDeleted="Retain"), **({} if tls is None else {"tls": tls})})
+        world.apply({**previous(3, whenDeleted="Retain"), **({} if tls is None else {"tls": tls})})
         world.settle()
     return world
 

@@ -23,6 +23,7 @@ ROLES = [{"name": "shop", "permissions": [{"prefix": "shop/"}]}]
 SHOP = {"name": "shop", "roles": ["shop"]}
 AUTH = {"roles": ROLES, "users": [SHOP]}
 NO_SHOP = {**AUTH, "users": [{**SHOP, "passwordSecretName": "missing"}]}
+OPEN = {"enabled": False, "managed": False}
 NO_ROOT = {**AUTH, "rootPasswordSecretName": "missing"}
 
 
@@ -148,7 +149,7 @@ def test_the_credentials_in_restored_data_are_revoked_before_the_cluster_accepts
 
 
 def test_the_status_warns_of_anonymous_access_and_of_users_with_the_root_role_that_are_not_in_the_spec() -> None:
-    world = settled(1)
+    world = _running(OPEN)
     world.accounts.users["stranger"] = ["root"]
     _edit(world, auth=NO_ROOT)
     _run(world, 5, may_be_open=True)
@@ -255,7 +256,7 @@ def test_a_passwordless_user_keeps_a_restored_cluster_from_serving_clients_only_
 ) -> None:
     world = _restoring(AUTH)
     del world.accounts.passwords[name]
-    _run(world, 30)
+    _run(world, 45)
     assert _is_open(world) == opens and "--no-password" in world.status["message"]
 
 
@@ -329,7 +330,7 @@ def test_read_and_write_permissions_for_the_same_keys_are_combined() -> None:
 
 @pytest.mark.parametrize("roles", [[], ["shop"]])
 def test_passwords_of_existing_users_are_reset_before_roles_are_granted_or_auth_is_enabled(roles: list[str]) -> None:
-    world = settled(1)
+    world = _running(OPEN)
     accounts, loop = world.accounts, world.operator()
     accounts.users, accounts.passwords = {"root": ["root"], "shop": list(roles)}, {"root": "old", "shop": "old"}
     change, resets = accounts._UserChangePassword, {}

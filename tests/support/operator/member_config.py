@@ -1,0 +1,24 @@
+"""The configuration that a member derives from the pod that the operator builds."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from raftkv_node.config import NodeConfig, parse_arguments
+from raftkv_operator.api.tls import Stage
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.resources import member
+
+from tests.support.operator.schema import OWNER
+
+
+def member_variables(spec: ClusterSpec) -> dict[str, str]:
+    """Returns the pod's environment, without the TLS settings, whose files exist only in a pod."""
+    body = member.stateful_set(replace(spec, stage=Stage()), OWNER, 1)
+    (container,) = body["spec"]["template"]["spec"]["containers"]
+    return {variable["name"]: variable["value"] for variable in container["env"] if "value" in variable}
+
+
+def member_config(spec: ClusterSpec) -> NodeConfig:
+    """Returns the configuration that the pod's environment gives."""
+    return parse_arguments([], member_variables(spec))
