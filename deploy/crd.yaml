@@ -629,8 +629,8 @@ spec:
                       message: logBuffer.source is required for the media PersistentMemory and LocalDisk, and not allowed otherwise
                     - rule: "self.medium != 'Memory' || self.minimumDurability == 'process'"
                       message: "logBuffer.medium Memory loses entries when a host fails: set logBuffer.minimumDurability to process to accept that"
-                    - rule: "self.medium == 'LocalDisk' || !has(self.survivesPowerLoss) || !self.survivesPowerLoss"
-                      message: logBuffer.survivesPowerLoss is allowed only for medium LocalDisk
+                    - rule: "self.medium in ['PersistentMemory', 'LocalDisk'] || !has(self.survivesPowerLoss) || !self.survivesPowerLoss"
+                      message: logBuffer.survivesPowerLoss is allowed only for the media PersistentMemory and LocalDisk
                     - rule: >-
                         self.medium != 'LocalDisk' || self.minimumDurability != 'power' ||
                         (has(self.survivesPowerLoss) && self.survivesPowerLoss)
@@ -661,9 +661,10 @@ spec:
                       default: 64Mi
                     survivesPowerLoss:
                       description: >-
-                        Declares that the disk of medium LocalDisk keeps its data when its host loses power or is
-                        stopped. Members then report durability level power instead of kernel. Leave it unset for a
-                        cloud's instance disks. Changing it restarts the members one at a time.
+                        Declares that the buffer's device keeps its data when its host loses power or is stopped. A
+                        LocalDisk, or PersistentMemory that would not report a failed flush, then has durability level
+                        power instead of kernel. Leave it unset for a cloud's instance disks. Changing it restarts the
+                        members one at a time.
                       type: boolean
                     minimumDurability:
                       description: >-

@@ -73,8 +73,8 @@ def _check_log_buffer(config: NodeConfig) -> None:
         raise ConfigError(f"--adr-medium={config.adr_medium} requires --adr-path")
     if config.adr_path is None and config.adr_restorable:
         raise ConfigError("--adr-restorable requires --adr-path")
-    if config.adr_survives_power_loss and not on_local_disk:
-        raise ConfigError("--adr-survives-power-loss requires --adr-medium=local-disk")
+    if config.adr_survives_power_loss and (config.adr_path is None or config.adr_medium == "memory"):
+        raise ConfigError("--adr-survives-power-loss requires an --adr-path on a local disk or on persistent memory")
     if config.adr_medium == "memory" and config.minimum_durability != "process":
         raise ConfigError(
             "--adr-medium=memory loses acknowledged writes if a majority of the hosts fail at once; "

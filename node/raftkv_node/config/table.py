@@ -574,8 +574,9 @@ SETTINGS: tuple[Flag, ...] = (
         "adr-survives-power-loss",
         values.boolean,
         "false",
-        "Declare that the disk of --adr-medium=local-disk keeps its data when its host loses power or is stopped. "
-        "The durability level is then power instead of kernel. Do not set it for a cloud's instance disk.",
+        "Declare that the device of --adr-path keeps its data when its host loses power or is stopped. A local disk, "
+        "or persistent memory that would not report a failed flush, then has the durability level power instead of "
+        "kernel. Do not set it for a cloud's instance disk.",
         switch=True,
     ),
     Flag(

@@ -23,7 +23,7 @@ MESSAGE_LOCAL_DISK_LEVEL: Final = (
     "logBuffer.medium LocalDisk provides level kernel: set minimumDurability to kernel, or survivesPowerLoss to true "
     "if the disk keeps its data"
 )
-MESSAGE_SURVIVES: Final = "logBuffer.survivesPowerLoss is allowed only for medium LocalDisk"
+MESSAGE_SURVIVES: Final = "logBuffer.survivesPowerLoss is allowed only for the media PersistentMemory and LocalDisk"
 MESSAGE_ODD: Final = "consensus.maxVoters must be odd: 1, 3, 5, 7 or 9"
 MESSAGE_TIMEOUTS: Final = "consensus.electionTimeout must be at least five times consensus.heartbeatInterval"
 MESSAGE_HEARTBEAT: Final = "consensus.heartbeatInterval must be from 10ms to 10s"

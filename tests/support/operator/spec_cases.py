@@ -26,6 +26,7 @@ def on_claim(**claim_spec: Any) -> dict[str, Any]:
 
 
 VALID_SPECS = [
+    {"replicas": 3, "logBuffer": {**PMEM, "survivesPowerLoss": True}},
     {"replicas": 3, "logBuffer": MEMORY},
     {"replicas": 3, "logBuffer": {**LOCAL_DISK, "size": "1Gi"}},
     {"replicas": 3, "logBuffer": {**LOCAL_DISK, "minimumDurability": "power", "survivesPowerLoss": True}},
@@ -149,7 +150,7 @@ RULE_VIOLATIONS = [
     ({"replicas": 3, "logBuffer": {**MEMORY, "size": "101Mi"}}, crd_messages.MESSAGE_SIZE),
     ({"replicas": 3, "logBuffer": {**LOCAL_DISK, "size": "1025Mi"}}, crd_messages.MESSAGE_SIZE),
     ({"replicas": 3, "logBuffer": {**LOCAL_DISK, "minimumDurability": "power"}}, crd_messages.MESSAGE_LOCAL_DISK_LEVEL),
-    ({"replicas": 3, "logBuffer": {**PMEM, "survivesPowerLoss": True}}, crd_messages.MESSAGE_SURVIVES),
+    ({"replicas": 3, "logBuffer": {**MEMORY, "survivesPowerLoss": True}}, crd_messages.MESSAGE_SURVIVES),
     ({"replicas": 3, "logBuffer": {**PMEM, "source": {}}}, crd_messages.MESSAGE_ONE_BUFFER_SOURCE),
     (
         {"replicas": 3, "logBuffer": {**PMEM, "source": {**PMEM["source"], **on_claim()["source"]}}},
