@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -40,7 +41,8 @@ class Started:
         self.workers = Workers()
         self.generations = PeerGenerations(directory, Workers(), Mock(), pytest.fail)
         raft = Mock(configuration=configuration, configuration_index=CONFIGURATION_INDEX, durable_index=int(not fresh))
-        raft.vote, self.now = 0, 0.0
+        raft.vote, self.now, self.raft = 0, 0.0, raft
+        raft.configure_mock(voters_index=CONFIGURATION_INDEX, commit_index=CONFIGURATION_INDEX, has_forked=False)
         raft.committed_configuration = CONFIGURATION_INDEX, configuration
         self.admission = Admission(
             identity,
@@ -71,6 +73,26 @@ def test_m5_only_a_report_of_the_current_log_generation_counts_as_a_confirmation
         assert not member.admission.may_vote and not member.log.getvalue()
     member.report(THIRD)
     assert member.admission.may_vote and "INFO" in member.log.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("voters", "is_outdated"),
+    [
+        ({OWN, OTHER, THIRD, 0x44, 0x55}, True),
+        ({OWN, OTHER}, False),
+        ({OWN, OTHER, REMOVED_ID}, False),
+        ({OTHER, 0x44, 0x55}, False),
+    ],
+    ids=["more voters", "fewer voters", "a removed voter", "a peer's own cluster"],
+)
+def test_m5_a_configuration_that_this_member_has_passed_stops_it_only_with_a_new_voter(
+    tmp_path: Path, voters: set[int], is_outdated: bool
+) -> None:
+    member = Started(tmp_path)
+    member.raft.commit_index = CONFIGURATION_INDEX + 1
+    with pytest.raises(Refused, match="lacks the configuration") if is_outdated else nullcontext():
+        member.report(OTHER, configuration_index=CONFIGURATION_INDEX + 1, voters=frozenset(voters))
+    assert member.host.identity.disowned == is_outdated
 
 
 @pytest.mark.parametrize("fresh", [False, True])
