@@ -93,4 +93,4 @@ def test_a_cluster_with_part_of_a_revision_is_recovered_as_the_refusal_says(tmp_
         member.start()
         client = Client(member.endpoint)
         assert [kv.key for kv in client.range().kvs] == [b"2"]
-        assert client.put(b"k")
+        assert client.put(b"k") > REVISION_STEP
