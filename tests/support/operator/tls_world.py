@@ -51,7 +51,7 @@ class TlsWorld(World):
 
     def __init__(self, spec=None):
         self.cert_manager = CertManager(self)
-        self._mounted = {}
+        self._mounted_files = {}
         """The files of each certificate Secret, as the members' pods have them."""
         self._changed_at = None
         self._connected_pods = set()
@@ -87,7 +87,7 @@ class TlsWorld(World):
 
     def accepts(self, client):
         """Returns whether a client with these files can open a connection."""
-        member = self._mounted.get(MEMBERS)
+        member = self._mounted_files.get(MEMBERS)
         if not member or not verifies(member["tls.crt"], client["ca.crt"], self.now):
             return False
         verifies_clients = self.cluster["spec"].get("tls", {}).get("clientCertAuth")
@@ -101,10 +101,10 @@ class TlsWorld(World):
     def tick(self, seconds=1.0):
         self.cert_manager.run(self.now)
         current = {name: files for name in (MEMBERS, PEERS) if (files := self.files(name))}
-        self._mounted = current | self._mounted
-        self._changed_at = None if current == self._mounted else self._changed_at or self.now
+        self._mounted_files = current | self._mounted_files
+        self._changed_at = None if current == self._mounted_files else self._changed_at or self.now
         if self._changed_at and self.now - self._changed_at >= KUBELET_SYNC:
-            self._mounted = current
+            self._mounted_files = current
         pods = {pod["metadata"]["uid"] for pod in self.of(PODS)}
         self._connected_pods = pods if self.peers_connect() else pods & self._connected_pods
         super().tick(seconds)
@@ -118,7 +118,7 @@ class TlsWorld(World):
         if "RAFTKV_PEER_CERT_FILE" not in variables:
             return None
         paths = (variables[f"RAFTKV_PEER_{name}_FILE"].rpartition("/") for name in ("CERT", "TRUSTED_CA"))
-        found = tuple(self._mounted.get(secrets[directory], {}).get(name) for directory, _, name in paths)
+        found = tuple(self._mounted_files.get(secrets[directory], {}).get(name) for directory, _, name in paths)
         return found if all(found) else None
 
     def peers_connect(self):

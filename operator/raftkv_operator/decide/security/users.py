@@ -59,8 +59,8 @@ def for_data(auth: Auth, found: AuthState, *, closed: bool) -> Auth:
     """Returns what the operator enforces on the data, if ``spec.auth`` is unset or not ``managed``.
 
     The default user joins only data that has no other users. Other data keeps its users, roles and passwords, with two
-    exceptions. Authentication requires a user root with the role root, so the operator provides one if necessary. Before
-    a cluster opens, the users that an operator declared get their Secrets' passwords, because a backup may hold
+    exceptions. Authentication requires a user root with the role root, so the operator provides one if necessary.
+    Before a cluster opens, the users that an operator declared get their Secrets' passwords, because a backup may hold
     passwords that were revoked since.
     """
     declared = {name for name, granted in found.users.items() if MARKER_ROLE in granted}

@@ -31,7 +31,7 @@ def running(source, version):
     provide_certificate(world, "mine", company, HOSTS)
     provide_certificate(world, "apps", company, ())
     world.apply({**sample(3), "version": version, "tls": SOURCES[source]})
-    world.settle()
+    world.run_until_idle(world.settle())
     return world
 
 
