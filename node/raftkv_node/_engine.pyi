@@ -206,7 +206,8 @@ class Engine:
         capture_metadata: the lower-case names of the request headers to pass to Python. The first value of each is
             passed as raw bytes, so values of "-bin" headers stay in base64. ":common-name" is not a real header. See
             tell_common_names(). Neither is ":timeout" followed by a method's path. Its value is the number of
-            milliseconds, in decimal, that remain until the deadline of a call to that method.
+            milliseconds, in decimal, that remain until the deadline of a call to that method. ":cross-origin" is "true"
+            for a call through the JSON gateway that a browser has sent for a page of another origin.
         rounds: selects where socket I/O runs. "thread" uses the engine's I/O thread. "inline" runs it inside poll(),
             which avoids handoffs between threads under light load. "auto" switches between the two, based on how much
             recent polls returned.
@@ -308,6 +309,13 @@ class Engine:
         The name is passed as the value of ":common-name" in capture_metadata. Calls through the JSON gateway never
         carry it.
         """
+
+    def enforce_source_addresses(self, enforced: bool) -> None:
+        """Sets whether a peer that fails `check_source_address` of `TlsConfig` is rejected. Initially it is."""
+
+    def source_trials(self) -> list[tuple[bytes, str, bool]]:
+        """Returns (hello, source address, has passed) for the peers that were checked without enforcement since the
+        last call. At most 64 results are kept."""
 
     def pause_metadata(self, names: Sequence[str]) -> None:
         """Stops capturing these names of capture_metadata from HTTP/2 requests, and resumes all others. A header

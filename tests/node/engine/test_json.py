@@ -205,6 +205,21 @@ def test_response_sent_in_parts_is_one_json_document(gateway: Harness, connectio
     assert answer == {"blob": base64.b64encode(bytes(2_000_000)).decode(), "whole": "7"}
 
 
+@pytest.mark.parametrize(
+    ("part", "size", "cause"), [(blob(9) + b"\x18\x07" + blob(9), 24, "it cannot be converted"), (blob(9), 99, "stop")]
+)
+def test_an_aborted_response_is_reported(gateway: Harness, connection, part: bytes, size: int, cause: str) -> None:
+    connection.request("POST", "/v9/hang", "{}")
+    wait_for(lambda: gateway.unary, "the call")
+    call_id = gateway.unary[0][1]
+    gateway.engine.reply_in_parts(call_id)
+    gateway.engine.stream_send_part(call_id, size, part)
+    gateway.engine.stream_close(call_id, 14, "stop")
+    with pytest.raises((http.client.HTTPException, ConnectionError)):
+        connection.getresponse().read()
+    assert f"a response was aborted: {cause}" in str(gateway.engine.connection_failures())
+
+
 @pytest.mark.parametrize(("max_bytes", "is_split"), [(16 << 20, False), (1 << 20, True)])
 def test_a_message_sent_in_parts_becomes_one_http_chunk_if_memory_allows(
     launch, max_bytes: int, is_split: bool
@@ -314,6 +329,28 @@ def test_http_1_0_responses_are_not_chunked(gateway: Harness) -> None:
         said = b"".join(iter(lambda: sock.recv(1000), b""))
     assert said.startswith(b"HTTP/1.1 200 OK\r\n")
     assert said.endswith(b'Connection: close\r\n\r\n{"result":{"text":"a"}}\n')
+
+
+@pytest.mark.parametrize(
+    ("header", "marker"),
+    [
+        (("origin", "https://x"), None),
+        (("origin", "https://y"), (b"true",)),
+        (("sec-fetch-site", "same-origin"), None),
+        (("sec-fetch-site", "cross-site"), (b"true",)),
+    ],
+)
+def test_a_request_from_another_origin_is_marked_in_http2(launch, header, marker) -> None:
+    server, client = (
+        start(launch, capture_metadata=[":cross-origin"]),
+        pytest.importorskip("h2.connection").H2Connection(),
+    )
+    client.initiate_connection()
+    head = [(":method", "POST"), (":authority", "x"), (":scheme", "https"), (":path", "/v9/mute"), header]
+    client.send_headers(1, head, end_stream=True)
+    with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
+        sock.sendall(client.data_to_send())
+        assert server.event(native.EV_STREAM_OPEN)[3] == marker
 
 
 def test_gateway_works_over_http2(gateway: Harness) -> None:

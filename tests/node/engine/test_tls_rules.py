@@ -157,6 +157,15 @@ def test_the_source_address_of_a_peer_must_match_its_certificate(member, ca, mut
         assert not member.of(native.EV_PEER_INBOUND)
 
 
+def test_every_ca_of_a_bundle_with_byte_order_marks_is_trusted(member, ca, tmp_path):
+    files = (CertificateAuthority(tmp_path, "other").file, ca.file)
+    bundle, own = tmp_path / "bundle", ca.pair("own")
+    bundle.write_text("".join(f"\ufeff{Path(file).read_text()}" for file in files))
+    tls = native.TlsConfig(own.cert, own.key, str(bundle), True)
+    connect_to_self(member, tls, tls)
+    member.event(native.EV_PEER_UP)
+
+
 def test_an_outgoing_peer_connection_presents_the_separately_configured_client_certificate(member, ca, mutual):
     client = ca.pair("caller", serves=False)
     link = mutual(client_cert_file=client.cert, client_key_file=client.key)

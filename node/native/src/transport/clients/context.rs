@@ -51,6 +51,8 @@ pub struct ConnectionState {
     pub(super) last_ping: Option<Instant>,
     pub(super) ping_strikes: u32,
     pub(super) sent_since_ping: bool,
+    /// The latest `:authority`. It may precede the path, which shows whether the request needs it.
+    pub(super) last_authority: Vec<u8>,
     pub(super) last_path: Vec<u8>,
     pub(super) last_method: Option<Method>,
     /// Bytes queued on all streaming calls of the connection.
@@ -75,6 +77,7 @@ impl ConnectionState {
             last_ping: None,
             ping_strikes: 0,
             sent_since_ping: false,
+            last_authority: Vec::new(),
             last_path: Vec::new(),
             last_method: None,
             streams_queued: Arc::default(),

@@ -23,6 +23,7 @@ use crate::transport::protocol::http1::is_field_safe;
 use crate::transport::protocol::json::print::{quoted, Malformed, Printer, Shapes};
 use crate::transport::protocol::json::read;
 use crate::transport::protocol::responder::Responder;
+use crate::transport::queues::config::CROSS_ORIGIN;
 use crate::transport::queues::inbox::Event;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use std::collections::{HashMap, HashSet};
@@ -294,6 +295,12 @@ impl CallHandler<'_> {
         call.json = Some(Box::new(transcoded.answer));
         call.method = Some(method);
         call.metadata = request.metadata;
+        let capture = &self.context.exchange.config.capture;
+        let marker = capture.iter().position(|name| name == CROSS_ORIGIN);
+        if let Some(at) = marker.filter(|_| request.site.is_cross_origin()) {
+            let all = (call.metadata).get_or_insert_with(|| vec![None; capture.len()].into());
+            all[at] = Some(b"true".to_vec());
+        }
         if let Some(timeout) = request.timeout {
             call.deadline = self.context.now.checked_add(timeout);
         }
@@ -408,7 +415,8 @@ impl CallHandler<'_> {
             let whole_line = json.is_stream && responder.is_chunked() && !json.is_split;
             let text_bytes = if whole_line { usize::MAX } else { TEXT_BYTES };
             let Ok(bytes) = json.print(&call.out[call.sent..], text_bytes) else {
-                self.abort(responder, slot, code::INTERNAL_ERROR);
+                let cause = "it cannot be converted to JSON";
+                self.abort_response(responder, slot, code::INTERNAL_ERROR, cause);
                 return Body::Later;
             };
             taken = bytes;

@@ -71,6 +71,12 @@ impl Handler for CallHandler<'_> {
                     http_request(call).path = String::from_utf8_lossy(value).into_owned();
                 }
             }
+            b":authority" => value.clone_into(&mut self.connection.last_authority),
+            b"origin" | b"sec-fetch-site" if call.method.is_none() => {
+                let site = &mut http_request(call).site;
+                site.header(name, value);
+                site.header(b"host", &self.connection.last_authority);
+            }
             b":method" if value != b"POST" => {
                 http_request(call).method = String::from_utf8_lossy(value).into_owned()
             }

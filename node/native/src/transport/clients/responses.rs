@@ -7,6 +7,7 @@
 use super::calls::{Call, Kind, ResponseEnd};
 use super::context::CallHandler;
 use super::gateway::CONTENT_TYPE_JSON;
+use crate::transport::net::failures::Side;
 use crate::transport::protocol::grpc::{self, status};
 use crate::transport::protocol::h2::{code, Header};
 use crate::transport::protocol::http::HttpReply;
@@ -85,7 +86,7 @@ impl CallHandler<'_> {
         let call = self.context.calls.get(slot);
         if call.remaining_bytes > 0 {
             // A status cannot follow a partial message. Clients treat the reset as a transport failure and retry.
-            return self.abort(ops, slot, code::INTERNAL_ERROR);
+            return self.abort_response(ops, slot, code::INTERNAL_ERROR, text);
         }
         if !call.is_grpc {
             return self.finish_json(ops, slot, status, text);
@@ -219,9 +220,21 @@ impl CallHandler<'_> {
                 self.context.inbox.push(Event::Cancelled { call: call.id });
             }
             self.end_trace(slot, status::DEADLINE_EXCEEDED, DEADLINE_TEXT, &[]);
-            return self.abort(ops, slot, code::CANCEL);
+            return self.abort_response(ops, slot, code::CANCEL, DEADLINE_TEXT);
         }
         self.fail(ops, slot, status::DEADLINE_EXCEEDED, DEADLINE_TEXT);
+    }
+
+    /// Resets a stream whose response has begun, and reports the cause, which the client cannot receive any more.
+    pub(super) fn abort_response(
+        &mut self,
+        ops: &mut dyn Responder,
+        slot: usize,
+        error_code: u32,
+        cause: &str,
+    ) {
+        self.report(Side::Request, format!("a response was aborted: {cause}"));
+        self.abort(ops, slot, error_code);
     }
 
     /// Resets a stream and drops its queued data. nghttp2 reports the stream as closed later.

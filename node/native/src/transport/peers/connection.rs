@@ -359,6 +359,21 @@ impl Peer {
                 return self.source_checked(context, hello, Ok(()));
             };
             let exchange = context.exchange.clone();
+            if lock(&exchange.source_trials).is_some() {
+                // The handshake does not wait for the resolver. A result after its deadline would have failed it.
+                let (claim, address, deadline) = (hello.clone(), self.remote.ip(), self.deadline);
+                source::check(&certificate, address, move |verdict| {
+                    let has_passed = verdict.is_ok() && Some(Instant::now()) < deadline;
+                    let mut trials = lock(&exchange.source_trials);
+                    if let Some(trials) = trials
+                        .as_mut()
+                        .filter(|kept| kept.len() < source::MAX_TRIALS)
+                    {
+                        trials.push((claim, address, has_passed));
+                    }
+                });
+                return self.source_checked(context, hello, Ok(()));
+            }
             source::check(&certificate, self.remote.ip(), move |verdict| {
                 let checked = Command::PeerSourceChecked {
                     link,

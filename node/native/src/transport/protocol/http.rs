@@ -16,6 +16,40 @@ pub struct HttpRequest {
     pub timeout: Option<Duration>,
     /// The client uses HTTP/1.1 or later, so the response may be chunked.
     pub takes_chunks: bool,
+    pub site: Site,
+}
+
+/// The headers that show whether a browser has sent a request for a page of another origin. Pages cannot set them.
+#[derive(Default)]
+pub struct Site {
+    fetch_site: Option<Vec<u8>>,
+    origin: Option<Vec<u8>>,
+    host: Option<Vec<u8>>,
+}
+
+impl Site {
+    /// Records a header if it is one of these.
+    pub fn header(&mut self, name: &[u8], value: &[u8]) {
+        let field = match name {
+            _ if name.eq_ignore_ascii_case(b"sec-fetch-site") => &mut self.fetch_site,
+            _ if name.eq_ignore_ascii_case(b"origin") => &mut self.origin,
+            _ if name.eq_ignore_ascii_case(b"host") => &mut self.host,
+            _ => return,
+        };
+        *field = Some(value.to_vec());
+    }
+
+    /// Applies the rule of Go's `http.CrossOriginProtection`. Browsers send Sec-Fetch-Site only to https URLs and to
+    /// localhost, but Origin with every POST.
+    pub fn is_cross_origin(&self) -> bool {
+        if let Some(site) = &self.fetch_site {
+            return site != b"same-origin" && site != b"none";
+        }
+        self.origin.as_ref().is_some_and(|origin| {
+            let host = (origin.strip_prefix(b"http://")).or(origin.strip_prefix(b"https://"));
+            host.is_none() || host != self.host.as_deref()
+        })
+    }
 }
 
 pub struct HttpReply {

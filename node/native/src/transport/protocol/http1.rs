@@ -8,7 +8,7 @@
 //! processed. An incomplete head is parsed again for each piece, which is acceptable because a head is small.
 
 use super::grpc;
-use super::http::{HttpReply, HttpRequest};
+use super::http::{HttpReply, HttpRequest, Site};
 use std::io::Write;
 
 /// Maximum number of header fields per request.
@@ -130,6 +130,7 @@ fn read_head(buf: &[u8], limits: &Limits<'_>) -> Result<Head, Parsed> {
     let mut length = None;
     let mut expects = false;
     let mut timeout = None;
+    let mut site = Site::default();
     let mut metadata: Vec<Option<Vec<u8>>> = vec![None; capture.len()];
     for header in head.headers.iter() {
         let value = header.value;
@@ -159,6 +160,7 @@ fn read_head(buf: &[u8], limits: &Limits<'_>) -> Result<Head, Parsed> {
         } else if header.name.eq_ignore_ascii_case("grpc-timeout") {
             timeout = grpc::timeout(value);
         }
+        site.header(header.name.as_bytes(), value);
         let given = match header.name.split_at_checked(METADATA_PREFIX.len()) {
             Some((prefix, name)) if prefix.eq_ignore_ascii_case(METADATA_PREFIX) => name,
             _ => header.name,
@@ -188,6 +190,7 @@ fn read_head(buf: &[u8], limits: &Limits<'_>) -> Result<Head, Parsed> {
                 .then(|| metadata.into_boxed_slice()),
             timeout,
             takes_chunks: head.version == Some(1),
+            site,
         },
     })
 }

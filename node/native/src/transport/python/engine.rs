@@ -363,6 +363,21 @@ impl Engine {
             .store(told, Ordering::Relaxed);
     }
 
+    fn enforce_source_addresses(&self, enforced: bool) {
+        *lock(&self.exchange.source_trials) = (!enforced).then(Vec::new);
+    }
+
+    fn source_trials<'py>(&self, py: Python<'py>) -> Vec<(Bound<'py, PyBytes>, String, bool)> {
+        let trials = lock(&self.exchange.source_trials)
+            .as_mut()
+            .map(std::mem::take);
+        (trials.into_iter().flatten())
+            .map(|(hello, address, has_passed)| {
+                (PyBytes::new(py, &hello), address.to_string(), has_passed)
+            })
+            .collect()
+    }
+
     fn pause_metadata(&self, names: Vec<String>) {
         let capture = self.exchange.config.capture.iter();
         let paused = (0..u64::BITS)

@@ -37,6 +37,9 @@ pub struct Config {
 /// name.
 pub const COMMON_NAME: &[u8] = b":common-name";
 
+/// The pseudo-header name in `Config::capture` that marks a gateway call from a web page of another origin.
+pub const CROSS_ORIGIN: &[u8] = b":cross-origin";
+
 /// The prefix of the pseudo-header names in `Config::capture` for the milliseconds that remain until a call's deadline.
 /// The path of a method follows it, so that calls to other methods pay nothing.
 pub const TIMEOUT_PREFIX: &[u8] = b":timeout";

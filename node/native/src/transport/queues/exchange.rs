@@ -18,6 +18,7 @@ use super::outbox::Outbox;
 use super::stream_backlog::StreamBacklog;
 use crate::locks::lock;
 use crate::transport::net::failures::FailureLog;
+use crate::transport::net::tls::source::Trial;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicU8, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
@@ -91,6 +92,8 @@ pub struct Exchange {
     pub answers_queued: AtomicU64,
     pub links: Mutex<HashMap<u64, Arc<LinkStatus>>>,
     pub failures: FailureLog,
+    /// `None` while the source addresses of peers are enforced. Otherwise the results that Python has not fetched.
+    pub source_trials: Mutex<Option<Vec<Trial>>>,
     /// Whether the common names of client certificates are passed to Python.
     pub report_common_names: AtomicBool,
     /// One bit for each entry of `Config::capture` that is currently not captured from HTTP/2 requests.
@@ -124,6 +127,7 @@ impl Exchange {
             answers_queued: AtomicU64::new(0),
             links: Mutex::default(),
             failures: FailureLog::default(),
+            source_trials: Mutex::default(),
             report_common_names: AtomicBool::new(false),
             paused_metadata: AtomicU64::new(0),
             inbox: Mutex::default(),

@@ -40,7 +40,10 @@ impl Files {
 
     /// Reads the PEM certificates in `path`. Returns an error if there are none.
     pub fn certificates(&mut self, path: &str) -> Result<Vec<X509>, String> {
-        let certificates = X509::stack_from_pem(&self.read(path, "certificates from")?)
+        // OpenSSL would skip a certificate after a byte order mark in the middle of a bundle.
+        let bytes = self.read(path, "certificates from")?;
+        let pem = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
+        let certificates = X509::stack_from_pem(pem.as_bytes())
             .map_err(|_| format!("cannot read certificates from {path}: malformed PEM data"))?;
         if certificates.is_empty() {
             return Err(format!("{path} holds no PEM certificate"));

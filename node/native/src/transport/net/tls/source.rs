@@ -17,6 +17,11 @@ const BUSY: &str = "tls: too many DNS lookups of source addresses are pending";
 /// The result of a check. The error is the log text.
 pub type Verdict = Result<(), &'static str>;
 
+/// The result of a check that was not enforced: the peer's hello, its address, and whether it has passed.
+pub type Trial = (Vec<u8>, IpAddr, bool);
+/// Maximum number of trials that wait for Python. Further results are dropped.
+pub const MAX_TRIALS: usize = 64;
+
 /// Checks `source`, and calls `done` once with the result. A check that requires DNS runs on another thread.
 pub fn check(
     certificate: &X509Ref,
