@@ -31,6 +31,13 @@ _MAX_BYTES: Final = 1 << 20
 _EXPONENT: Final = re.compile(r"[-+]?[0-9]+(\.[0-9]*)?[eE][-+]?[0-9]{1,2}")
 
 
+class _Converted(NamedTuple):
+    """An unquoted value that YAML reads as a boolean or a number."""
+
+    value: bool | int | float
+    typed: str
+
+
 class Entry(NamedTuple):
     """One key of the file that has a value."""
 
@@ -64,6 +71,10 @@ def read(path: Path) -> tuple[list[Entry], list[str]]:
 
 def _flag_text(flag: Flag, key: str, value: Any) -> str:
     """Converts the YAML value of a setting to the text of its flag."""
+    if flag.is_text:
+        _check_spelling(key, value)
+    if isinstance(value, _Converted):
+        value = value.value
     if isinstance(value, str) and _EXPONENT.fullmatch(value):
         # Go reads 8e+09 as a number, and PyYAML as a string. A name or a token of that form must keep its text.
         try:
@@ -71,6 +82,19 @@ def _flag_text(flag: Flag, key: str, value: Any) -> str:
         except ValueError:
             value = float(value)
     return _text(key, value) + ("ns" if flag.parse in _DURATIONS and type(value) in (int, float) else "")
+
+
+def _check_spelling(key: str, value: Any) -> None:
+    """Raises ValueError if YAML has changed a text.
+
+    Using the text as typed would be unsafe, because an existing member may have its data under the converted one.
+    """
+    for item in value if isinstance(value, list) else [value]:
+        if isinstance(item, _Converted) and (converted := _text(key, item)) != item.typed:
+            raise ValueError(
+                f'{key}: YAML reads {item.typed} as {converted}; quote it as "{item.typed}", or write "{converted}" '
+                "if a member has already run with this file"
+            )
 
 
 def _check_common_names(key: str, names: list[Any]) -> None:
@@ -110,8 +134,14 @@ def _document(path: Path) -> tuple[Mapping[Any, Any], list[str]]:
                     first = seen.setdefault(key.value.lower(), value)
                     if first is not value and yaml.serialize(first) != yaml.serialize(value):
                         repeated.add(key.value)
+                    key.tag = "tag:yaml.org,2002:str"  # A key may be a user's name, such as `no`.
             return node
 
+    def converted(loader: Loader, node: yaml.ScalarNode) -> _Converted:
+        return _Converted(yaml.SafeLoader.yaml_constructors[node.tag](loader, node), node.value)
+
+    for kind in ("bool", "int", "float"):
+        Loader.add_constructor(f"tag:yaml.org,2002:{kind}", converted)
     Loader.add_constructor("tag:yaml.org,2002:timestamp", lambda _, node: node.value)  # etcd reads a date as text.
     try:
         with path.open("rb") as file:
@@ -142,6 +172,8 @@ def _leaves(section: Mapping[Any, Any], prefix: str = "") -> Iterator[tuple[str,
 
 def _text(key: str, value: Any) -> str:
     """Converts a YAML value to the text that the corresponding flag would take."""
+    if isinstance(value, _Converted):
+        value = value.value
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, list):

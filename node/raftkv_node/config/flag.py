@@ -6,9 +6,14 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any
+from pathlib import Path
+from typing import Any, Final
 
+from raftkv_node.config import values
 from raftkv_node.config.node_config import NodeConfig
+
+_VERBATIM: Final = (str, Path, values.optional_path, values.audit_destination, values.prefixes, values.resolver)
+_STRIPPED: Final = (values.names, values.log_outputs, values.cluster_id)
 
 
 class Treatment(StrEnum):
@@ -53,6 +58,16 @@ class Flag:
     @property
     def field(self) -> str:
         return self.name.replace("-", "_")
+
+    @property
+    def is_verbatim(self) -> bool:
+        """Whether the value is a name or a path in which every character counts."""
+        return self.treatment is Treatment.IMPLEMENTED and self.parse in _VERBATIM
+
+    @property
+    def is_text(self) -> bool:
+        """Whether different spellings of a number or a boolean are different values."""
+        return self.is_verbatim or (self.treatment is Treatment.IMPLEMENTED and self.parse in _STRIPPED)
 
     @property
     def names(self) -> tuple[str, ...]:

@@ -7,7 +7,7 @@ unset. As in etcd, a configuration file replaces all flags and variables.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -27,6 +27,8 @@ _SERVICE_LINK: Final = re.compile(
     r"\w+_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?)"
 )
 """Variables that Kubernetes gives every container for each Service of its namespace."""
+_CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+_CRLF: Final = "the file that sets it has Windows line ends (CRLF), so convert that file to LF"
 
 
 class Finding(NamedTuple):
@@ -72,7 +74,11 @@ def collect(arguments: Sequence[str], environment: Mapping[str, str]) -> Given:
         if environment.get(variable):
             given.add(Value(flag, environment[variable], variable))
     path = given.values.get("config-file")
-    return _from_file(path, given) if path is not None and path.text else given
+    if path is not None and path.text:
+        _check_characters([path])
+        given = _from_file(path, given)
+    _check_characters(given.values.values())
+    return given
 
 
 def requested_actions(arguments: Sequence[str]) -> set[str]:
@@ -113,7 +119,19 @@ def parsed(parse: Callable[[str], Any], text: str, source: str) -> Any:
     try:
         return parse(text)
     except ValueError as error:
-        raise ConfigError(f"{source}: {error}") from None
+        cause = f"; {_CRLF}" if text.endswith("\r") else ""
+        raise ConfigError(f"{source}: {error}{cause}") from None
+
+
+def _check_characters(given: Iterable[Value]) -> None:
+    """Raises `ConfigError` for a control character, with which a member would silently use another name or path."""
+    for flag, text, source in given:
+        if flag.is_verbatim and _CONTROL.search(text):
+            remedy = _CRLF if text.endswith("\r") else "remove it"
+            raise ConfigError(
+                f"{source}: {text!r} contains a control character; {remedy}. If a member has already run with this "
+                "value, also rename the directories that it has created"
+            )
 
 
 def _from_file(path: Value, replaced: Given) -> Given:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from raftkv_node.config import ConfigError, parse_arguments, unheeded
+from raftkv_node.config import ConfigError, NodeConfig, parse_arguments, unheeded
 
 # The settings of etcd's own sample, some of them filled in.
 _SAMPLE = """
@@ -127,3 +127,23 @@ def test_yaml_values_such_as_scientific_notation_and_dates_are_parsed_as_the_typ
     (tmp_path / "etcd.yaml").write_text(f"{key}: {text}\n")
     config = parse_arguments([f"--config-file={tmp_path}/etcd.yaml"], {})
     assert getattr(config, key.replace("-", "_")) == expected
+
+
+def parse_file(directory: Path, text: str) -> NodeConfig:
+    (directory / "etcd.yaml").write_text(text)
+    return parse_arguments([f"--config-file={directory}/etcd.yaml"], {})
+
+
+@pytest.mark.parametrize("line", ["name: {}", "data-dir: {}", "initial-cluster-token: {}", "log-outputs: [a, {}]"])
+@pytest.mark.parametrize("typed", ["no", "On", "010", "0x1f", "1_000", "1.10", "12:30"])
+def test_a_text_that_yaml_would_change_must_be_quoted(tmp_path: Path, line: str, typed: str) -> None:
+    with pytest.raises(ConfigError, match=f'quote it as "{typed}"'):
+        parse_file(tmp_path, line.format(typed))
+    assert typed in repr(parse_file(tmp_path, line.format(f'"{typed}"')))
+
+
+def test_other_unquoted_values_and_a_file_from_windows_are_accepted(tmp_path: Path) -> None:
+    lines = ("name: 10", "zone: true", "pre-vote: no", "max-txn-ops: 1_000", "user-weights: {no: 3}", "proxy: 'off'")
+    config = parse_file(tmp_path, "\ufeff" + "\r\n".join(lines))
+    assert (config.name, config.zone, config.pre_vote, config.max_txn_ops) == ("10", "true", False, 1000)
+    assert config.user_weights == {"no": 3}

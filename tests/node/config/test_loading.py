@@ -220,3 +220,20 @@ def test_kubernetes_service_link_variables_cause_a_single_warning() -> None:
 
 def test_flag_reference_in_the_docs_is_up_to_date() -> None:
     assert flags_markdown() in DOCS.read_text()
+
+
+@pytest.mark.parametrize(
+    "variable",
+    ["ETCD_NAME", "ETCD_DATA_DIR", "ETCD_WAL_DIR", "ETCD_CONFIG_FILE", "ETCD_INITIAL_CLUSTER_TOKEN", "RAFTKV_ADR_PATH"],
+)
+def test_a_name_or_path_with_a_control_character_is_refused(variable: str) -> None:
+    with pytest.raises(ConfigError, match=f"{variable}: .* Windows line ends"):
+        parse(**{variable: "data\r"})
+    with pytest.raises(ConfigError, match=f"{variable}: .* control character; remove it"):
+        parse(**{variable: "da\tta"})
+
+
+def test_a_carriage_return_is_harmless_in_a_list_and_is_named_where_it_fails_a_parser() -> None:
+    assert parse(ETCD_LISTEN_CLIENT_URLS="http://127.0.0.1:1\r").listen_client_urls[0].port == 1
+    with pytest.raises(ConfigError, match="Windows line ends"):
+        parse(ETCD_INITIAL_CLUSTER_STATE="new\r")
