@@ -16,7 +16,7 @@ from raftkv_node.bench.target import Target
 from raftkv_node.bench.workloads import LoadPlan, Watchers
 from raftkv_node.remote.client import Access, RemoteError
 from raftkv_node.remote.connection import access_from
-from raftkv_node.remote.flags import DEFAULT_PORT, parse_endpoints
+from raftkv_node.remote.flags import parse_endpoints
 
 from ..config import EXIT_USAGE
 from .templates import Shape
@@ -97,7 +97,7 @@ def _access(parser: argparse.ArgumentParser, args: argparse.Namespace) -> Access
     if (args.cacert or args.cert) and "http://" in args.endpoints:  # The result would pass for a measurement of TLS.
         parser.error("--cacert and --cert require https endpoints")
     try:
-        return access_from(args, one_scheme=True, tls_port=DEFAULT_PORT)
+        return access_from(args, one_scheme=True)
     except ValueError as error:
         parser.error(str(error))
 

@@ -12,6 +12,7 @@ from typing import Any
 
 from raftkv_node.remote import flags
 from raftkv_node.remote.client import Access, bearer
+from raftkv_node.remote.tls_files import TlsFiles
 from raftkv_node.util.secret_files import read_password
 from raftkv_node.util.usage import print_error
 
@@ -26,11 +27,10 @@ def access_from(
     *,
     endpoints_flag: str = "endpoints",
     one_scheme: bool = False,
-    tls_port: int = flags.HTTPS_PORT,
 ) -> Access:
     """Validates the flags that `flags.add_credentials` added with `prefix`, and prompts for a missing password.
 
-    `one_scheme` and `tls_port` are passed to `flags.endpoint_urls`. Released commands differ in both.
+    `one_scheme` is passed to `flags.endpoint_urls`. Released commands differ in it.
 
     Raises:
         ValueError: the flags are invalid. The message never contains a password.
@@ -47,7 +47,7 @@ def access_from(
     if not text.strip(", "):
         raise ValueError(f"--{endpoints_flag} is empty")
     try:
-        urls = flags.endpoint_urls(text, bool(files), one_scheme=one_scheme, tls_port=tls_port)
+        urls = flags.endpoint_urls(text, bool(files), one_scheme=one_scheme)
     except ValueError as error:
         raise ValueError(f"--{endpoints_flag}: {error}") from None
     if isinstance(text, flags.Default) and os.environ.get("ETCDCTL_ENDPOINTS"):
@@ -59,9 +59,8 @@ def access_from(
     uses_tls = len(plaintext) < len(urls)
     if plaintext and (files or uses_tls):
         print_error(f"warning: the connection to {plaintext[0]} is not encrypted; use https:// for TLS")
-    for flag, path in files.items():
-        if uses_tls and not path.is_fifo() and b"-----BEGIN " not in path.read_bytes():
-            raise ValueError(f"--{prefix}{flag}: {path} is not a PEM file")
+    if uses_tls:
+        TlsFiles(files.get("cacert"), files.get("cert"), files.get("key")).check()
     token_file = value("admin-token-file")
     if token_file is not None and not token_file.is_fifo():
         bearer(token_file)

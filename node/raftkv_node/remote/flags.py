@@ -12,7 +12,6 @@ from raftkv_node.util.addresses import host_port
 
 DEFAULT_ENDPOINT: Final = "127.0.0.1:2379"
 DEFAULT_PORT: Final = 2379
-HTTPS_PORT: Final = 443
 
 
 class Default(str):
@@ -30,13 +29,11 @@ class Endpoint:
         return host_port(self.host, self.port)
 
 
-def endpoint_urls(
-    text: str, secure: bool = False, *, one_scheme: bool = True, tls_port: int = DEFAULT_PORT
-) -> tuple[str, ...]:
+def endpoint_urls(text: str, secure: bool = False, *, one_scheme: bool = True) -> tuple[str, ...]:
     """Converts a comma-separated list of ``HOST:PORT`` or URLs into URLs with a scheme and a port.
 
-    An endpoint without a scheme uses TLS if `secure` is set or another endpoint uses TLS. `tls_port` is the default
-    port with TLS. `one_scheme` rejects a mix of http and https. Raises `ValueError` with a message for the user.
+    An endpoint without a scheme uses TLS if `secure` is set or another endpoint uses TLS. `one_scheme` rejects a mix of
+    http and https. Raises `ValueError` with a message for the user.
     """
     if "@" in text:
         raise ValueError("an endpoint must not contain credentials; use --user and --password-file")
@@ -45,7 +42,7 @@ def endpoint_urls(
     for part in filter(None, map(str.strip, text.split(","))):
         try:
             url = urlsplit(part if "://" in part else f"{scheme}://{part}")
-            port = url.port or (tls_port if url.scheme == "https" else DEFAULT_PORT)
+            port = url.port or DEFAULT_PORT
         except ValueError as error:
             raise ValueError(f"{part!r}: {error}") from error
         if url.scheme not in ("http", "https"):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import codecs
+import os
 import ssl
 from pathlib import Path
 
@@ -19,38 +21,55 @@ class TlsFiles:
         self._contents: Contents | None = None
         self._problem = ""
 
+    def check(self) -> None:
+        """Raises `ValueError` for unusable contents, and `OSError` for an unreadable file. Reads no pipe."""
+        if not self._has_pipe:
+            self._read()
+
     def current(self) -> Contents:
-        """Returns the contents. Raises `OSError` for an unreadable file or an empty CA, until a read succeeds."""
-        if self._contents is None:
-            self._contents = self._read()
-        elif not any(path and path.is_fifo() for path in self._paths):  # A pipe can be read only once.
-            self._reload()
+        """Returns the contents. Raises `OSError` for an unusable file, until a read succeeds."""
+        if self._contents is None or not self._has_pipe:
+            try:
+                self._contents, self._problem = self._read(), ""
+            except (OSError, ValueError) as error:
+                if self._contents is None:
+                    raise OSError(str(error)) from None
+                if str(error) != self._problem:
+                    self._problem = str(error)
+                    print_error(f"warning: a TLS file is unusable, and the previous contents stay in use: {error}")
         return self._contents
 
-    def _reload(self) -> None:
-        try:
-            if (contents := self._read()) != self._contents:
-                self._validate(contents)
-            self._contents, self._problem = contents, ""
-        except OSError as error:
-            if str(error) != self._problem:
-                self._problem = str(error)
-                names = ", ".join(str(path) for path in self._paths if path)
-                print_error(f"warning: the TLS files {names} are unusable; the previous contents stay in use: {error}")
+    @property
+    def _has_pipe(self) -> bool:
+        """Whether a file can be read only once."""
+        return any(path and path.is_fifo() for path in self._paths)
 
     def _read(self) -> Contents:
-        cacert, cert, key = (path.read_bytes() if path else None for path in self._paths)
-        if cacert == b"":  # gRPC would trust its default CAs instead.
-            raise OSError(f"the CA file {self._paths[0]} is empty: write the CA certificate to it in PEM format")
+        # gRPC cannot parse a byte order mark. A bundle has one for each file from which it was concatenated.
+        cacert, cert, key = (path.read_bytes().replace(codecs.BOM_UTF8, b"") if path else None for path in self._paths)
+        if (cacert, cert, key) != self._contents:
+            self._validate(cacert, cert, key)
         return cacert, cert, key
 
-    def _validate(self, contents: Contents) -> None:
-        """Raises `OSError` if a file is incomplete or the key does not match. gRPC would only fail to connect."""
-        cacert, cert, key = self._paths
+    def _validate(self, cacert: bytes | None, cert: bytes | None, key: bytes | None) -> None:
+        """Raises `ValueError` that names an unusable file. gRPC would only fail to connect."""
+        ca_file, cert_file, key_file = self._paths
+        if cacert == b"":  # gRPC would trust its default CAs instead.
+            raise ValueError(f"the CA file {ca_file} is empty: write the CA certificate to it in PEM format")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        if cacert:
-            context.load_verify_locations(cacert)
-        if cert:
-            context.load_cert_chain(cert, key, password="")  # Without a password, OpenSSL may prompt for one.
-        if self._read() != contents:
-            raise OSError("a file changed while it was being read")
+        context.set_ciphers("DEFAULT@SECLEVEL=0")  # The server decides which keys are too weak.
+        for path, pem in ((ca_file, cacert), (cert_file, cert)):
+            try:
+                if pem is not None:
+                    context.load_verify_locations(cadata=pem.decode("ascii", "ignore"))
+            except (ssl.SSLError, ValueError):
+                raise ValueError(f"{path} is not a PEM file with complete certificates, saved as UTF-8") from None
+        if cert is None or key is None:
+            return
+        with os.fdopen(os.memfd_create("identity"), "wb", buffering=0) as both:  # `ssl` reads a key only from a file.
+            both.write(cert + b"\n" + key)
+            try:
+                # Without a password, OpenSSL may prompt for one.
+                context.load_cert_chain(f"/proc/self/fd/{both.fileno()}", password="")
+            except ssl.SSLError:
+                raise ValueError(f"{key_file} is not a PEM file with the unencrypted key of {cert_file}") from None

@@ -123,6 +123,8 @@ def _usage_error(parser: argparse.ArgumentParser, message: str, words: Sequence[
         # A misspelled flag is reported first, because it often was meant to supply the argument that seems missing.
         if re.fullmatch(r"--[\w-]+", name) and not any(flag.startswith(name) for flag in known):
             return f"{name} is not a flag of {parser.prog}{did_you_mean(name, known) or more}"
+    if re.search(r":\S*@", message):
+        return f"an argument is not expected, and is not shown because it may contain a password{more}"
     if (names := subcommands(parser)) and (wrong := re.search(r"invalid choice: '([^']*)'", message)):
         if wrong[1] in words and any(map(_CREDENTIAL.match, words[: words.index(wrong[1])])):
             return f"the command must come before its flags{more}"
