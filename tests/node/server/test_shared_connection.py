@@ -54,3 +54,10 @@ def test_oversized_puts_do_not_cancel_watches_on_the_same_connection(connection:
         assert refused.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED, refused.value
     put(connection, b"watched")
     assert next(stream).events[0].kv.key == b"watched"
+
+
+def test_a_half_closed_stream_without_watches_is_closed(connection: grpc.Channel) -> None:
+    """jetcd before 0.8.6 leaves such a stream behind for each watch that it closes."""
+    requests = [rpc_pb2.WatchRequest(create_request={"key": b"k"}), rpc_pb2.WatchRequest(cancel_request={})]
+    responses = rpc_pb2_grpc.WatchStub(connection).Watch(iter(requests), timeout=60)
+    assert [response.canceled for response in responses] == [False, True]

@@ -106,7 +106,8 @@ class EventDispatcher:
                 frontend.range_streams.receive(number, event[2], now)
                 frontend.multi_step_calls.receive(number, event[2])
         elif kind == _engine.EV_STREAM_HALF_CLOSE:
-            if frontend is not None:  # a watch stays open: its client has only finished sending requests
+            if frontend is not None:
+                frontend.watches.half_closed(number)
                 frontend.range_streams.half_closed(number)
                 frontend.multi_step_calls.half_closed(number)
                 frontend.keep_alives.half_closed(number)

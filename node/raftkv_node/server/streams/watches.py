@@ -111,6 +111,9 @@ class Watches(ClientStreams[WatchStream]):
         self._tokens: dict[WatchStream, bytes] = {}
         self._users: dict[WatchStream, str] = {}
         """The authenticated user of each stream that has requested a watch."""
+        self._half_closed: set[WatchStream] = set()
+        self._finishing: set[WatchStream] = set()
+        """Half-closed streams without watches. `flush` closes them, because the hub may be iterating until then."""
         self._checked_permissions: object = None
         """The permission state against which the watches were last checked. It is compared by identity."""
 
@@ -179,6 +182,25 @@ class Watches(ClientStreams[WatchStream]):
         if held:
             self._held[stream] = held
         self._handle(call_id, stream, message, False)
+
+    def half_closed(self, call_id: int) -> None:
+        """Handles a half-close by the client. Its watches continue, and the stream is closed after the last one."""
+        stream = self._streams.get(call_id)
+        if stream is not None:
+            self._half_closed.add(stream)
+            self._finish_if_unused(stream)
+
+    def _finish_if_unused(self, stream: WatchStream) -> None:
+        if not stream.watchers and stream in self._half_closed:
+            self._finishing.add(stream)
+
+    def _end_finished(self) -> None:
+        """Closes the half-closed streams that can never send again. Some clients leave one behind for each watch."""
+        for stream in list(self._finishing):
+            if stream.watchers:  # A request that waited for the rate limit has created one.
+                self._finishing.remove(stream)
+            elif not (stream.output or stream.large_revisions or stream in self._held):
+                self.end(self._calls[stream])
 
     def _must_wait(self, call_id: int, stream: WatchStream, message: bytes) -> bool:
         """Applies the rate limit to a request. Returns True if the request was queued or rejected."""
@@ -272,6 +294,8 @@ class Watches(ClientStreams[WatchStream]):
     def _release(self, stream: WatchStream) -> None:
         del self._calls[stream]
         self._held.pop(stream, None)
+        self._half_closed.discard(stream)
+        self._finishing.discard(stream)
         self._tokens.pop(stream, None)
         self._users.pop(stream, None)
         self.hub.close_stream(stream)
@@ -334,6 +358,8 @@ class Watches(ClientStreams[WatchStream]):
                 self._send()
             if hub.output.sending:
                 self._send_chunks()
+            if self._finishing:
+                self._end_finished()
         except Exception as fault:
             self._fail_all(fault)
         return bool(self._listener_responses) and self._notify_listeners()
@@ -360,6 +386,7 @@ class Watches(ClientStreams[WatchStream]):
         self._metrics.method(Method.WATCH).sent += len(messages)
         for stream, last in last_messages:
             stream.set_queued(_flow_control_bytes(queued[last]))
+            self._finish_if_unused(stream)
         self.hub.output.set_congested(self._transport.streams_queued_bytes() >= MAX_QUEUED_BYTES)
 
     def _catch_up(self) -> None:

@@ -329,3 +329,39 @@ def test_streams_are_closed_if_their_events_are_lost_on_the_way_to_the_engine(se
     assert server.transport.ended == {7: (INTERNAL_FAULT.grpc_code, INTERNAL_FAULT.message)}
     server.turn()
     assert server.watches.count == 0
+
+
+@pytest.mark.parametrize("closes_first", [False, True])
+def test_a_half_closed_stream_ends_after_the_response_that_cancels_its_last_watch(
+    server: Server, closes_first: bool
+) -> None:
+    server.watch(7)
+    server.watch(8)
+    server.watches.half_closed(8)
+    if closes_first:
+        server.watches.half_closed(7)
+        server.watches.hub.cancel_with_reason(server.watches._streams[7].watchers[0], "compacted")
+    else:
+        server.watches.receive(7, rpc_pb2.WatchRequest(cancel_request={}).SerializeToString())
+        server.watches.half_closed(7)
+    server.turn()
+    assert server.transport.messages(7)[-1].canceled
+    assert (server.transport.ended, len(server.watches.hub.streams)) == ({7: (0, "")}, 1)
+    server.apply(commands.PUT, rpc_pb2.PutRequest(key=b"k"))
+    server.turn()
+    assert events(server, 8) == 1
+
+
+def test_a_half_closed_stream_ends_only_after_the_rest_of_a_large_response(server: Server) -> None:
+    server.watch(7)
+    server.put_many()
+    server.turn()
+    while not server.watches._streams[7].sending:
+        assert server.work(1)
+    server.watches.receive(7, rpc_pb2.WatchRequest(cancel_request={}).SerializeToString())
+    server.watches.half_closed(7)
+    server.turn()
+    assert not server.transport.ended
+    server.work()
+    assert (events(server, 7), server.transport.messages(7)[-1].canceled) == (COUNT, True)
+    assert server.transport.ended == {7: (0, "")}
