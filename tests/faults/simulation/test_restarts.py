@@ -217,6 +217,17 @@ def test_calls_that_require_a_leader_survive_a_transfer_but_not_a_partition() ->
     Stage(script).run()
 
 
+def test_a_write_that_a_former_leader_rejects_waits_for_the_election() -> None:
+    def script(stage: Stage) -> None:
+        former = stage.leader.raft
+        former._become_follower(former.term, 0)  # as after a pause of both followers, which still know it as the leader
+        writes = [send_put(stage, node) for node in stage.followers]
+        stage.wait(4)
+        assert [(write.error, len(write.responses)) for write in writes] == [("", 1)] * 2
+
+    Stage(script).run()
+
+
 def test_m20_a_short_catch_up_fails_no_call() -> None:
     def script(stage: Stage) -> None:
         node, downloading = restart_behind(stage)

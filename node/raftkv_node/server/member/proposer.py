@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftkv_node.adr import PRESSURE_SHRINK
-from raftkv_node.api.errors import NO_LEADER
 from raftkv_node.raft import ProposalError, ProposalReason
 from raftkv_node.server.consensus.compression import Compressor
 from raftkv_node.server.consensus.copy_limits import CopyLimits
@@ -98,16 +97,15 @@ class Proposer:
     def rejected(self, context: bytes, reason: ProposalReason) -> None:
         """Handles a forwarded proposal that the leader rejected.
 
-        If leadership has moved or is moving, the proposal is queued again for the next leader. Otherwise it fails.
+        If leadership has moved, is moving or was lost, the proposal waits for the next leader. Otherwise it fails.
         """
         first_seq: int = _CONTEXT.unpack(context)[0]
-        if reason in (ProposalReason.TRANSFERRING, ProposalReason.NOT_LEADER):
+        if reason in (ProposalReason.TRANSFERRING, ProposalReason.NOT_LEADER, ProposalReason.NO_LEADER):
             self._writes.requeue(first_seq)
             self.leader_rejects = True
         else:
             rejection = ProposalError(reason, "the leader rejected the proposal")
-            error = NO_LEADER if reason == ProposalReason.NO_LEADER else refusal(rejection)
-            self.fail(self._writes.refused(first_seq, error))
+            self.fail(self._writes.refused(first_seq, refusal(rejection)))
 
     def fail(self, errors: Sequence[tuple[int, EtcdError]]) -> None:
         """Counts failed proposals, and returns each error to its client if one is waiting."""
