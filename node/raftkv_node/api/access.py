@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Final
 
-from raftkv_node.api.methods import Method
+from raftkv_node.api.methods import UNARY, Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.auth.checks import permissions_of, require_root
 from raftkv_node.store.auth.state import AuthState
@@ -65,6 +65,15 @@ LEADER_CHANGES: Final = frozenset(
 AUTHORIZED_AFTER_READ: Final = LEADER_CHANGES | {Method.SET_QUOTA, Method.DELETE_QUOTA, Method.FOLLOW}
 """RPCs that change the cluster without a log entry that names their caller. They cannot be authorized when they are
 applied, so a linearizable read must first bring the member's users and roles up to date."""
+_SINGLE_KEY_WRITES: Final = (Method.PUT, Method.DELETE_RANGE, Method.TXN, Method.UNLOCK, Method.PROCLAIM, Method.RESIGN)
+"""Each is one log command, which fails when it is applied if its member had outdated users."""
+_WITHOUT_QUORUM: Final = (Method.BOOTSTRAP, Method.JOIN, Method.RETIRE, Method.RESOLVE_DISPUTE)
+IDENTIFIED_AFTER_READ: Final = frozenset(method for method in Method if method.writes and method.kind == UNARY) - {
+    *_SINGLE_KEY_WRITES,
+    *_WITHOUT_QUORUM,
+}
+"""RPCs that begin with a linearizable read while authentication is enabled. A log entry or a forwarded call names the
+user but not the token, so only the member that the client called can detect that a new password has revoked it."""
 
 
 def authorize_call(method: int, message: bytes, accounts: AuthState, user: str) -> None:

@@ -5,6 +5,9 @@ forwarded to the leader in one frame. The response holds each lease's granted TT
 that is lost, or that reaches a former leader, is sent again, because renewing a lease twice is harmless. Leases
 that the leader reports as undecided form a new round. A round's streams are closed only when it exceeds the request
 timeout, or after an internal error. Clients then open new streams, as with etcd.
+
+A forwarded round carries, in place of a user, the auth revision at which its tokens were checked. The leader rejects an
+outdated one. The round is checked again once its member has applied the newer users, and is then sent again.
 """
 
 from __future__ import annotations
@@ -27,7 +30,13 @@ from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTrans
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, FaultQueue, contain, guarded
 from raftkv_node.store.auth.checks import permissions_of, require_lease_write, user_of
 from raftkv_node.store.encoding import varint
-from raftkv_node.store.errors import MALFORMED_REQUEST, REPLICA_READ_ONLY, TOO_MANY_REQUESTS, EtcdError
+from raftkv_node.store.errors import (
+    AUTH_OLD_REVISION,
+    MALFORMED_REQUEST,
+    REPLICA_READ_ONLY,
+    TOO_MANY_REQUESTS,
+    EtcdError,
+)
 from raftkv_node.store.store import Store
 
 RESEND_SECONDS: Final = 0.5
@@ -43,7 +52,7 @@ _is_plain: Final = re.compile(rb"\x08[\x80-\xff]{0,9}[\x01-\x7f]").fullmatch
 """Matches an already validated request whose encoded lease ID can be copied into the response unchanged."""
 
 OnResponse = Callable[[bytes | EtcdError], None]
-AskLeader = Callable[[int, bytes, float, OnResponse], bool]
+AskLeader = Callable[[int, bytes, float, OnResponse, str], bool]
 """Forwards a method and a message to the leader, with a deadline. Returns False if no leader is reachable."""
 
 
@@ -66,9 +75,13 @@ class _Stream:
 class _Round:
     """The keep-alives received in one turn."""
 
-    __slots__ = ("calls", "header", "ids", "leases", "received_at", "sent_at")
+    __slots__ = ("auth_revision", "calls", "header", "ids", "leases", "received_at", "sent_at")
 
-    def __init__(self, calls: list[int], leases: list[int], ids: list[bytes], header: bytes, now: float) -> None:
+    def __init__(
+        self, calls: list[int], leases: list[int], ids: list[bytes], header: bytes, now: float, auth_revision: int
+    ) -> None:
+        self.auth_revision = auth_revision
+        """The auth revision at which the keep-alives were authorized, or 0 if auth was disabled."""
         self.calls: Final = calls
         self.leases: Final = leases
         self.ids: Final = ids
@@ -82,7 +95,8 @@ class _Round:
     def part(self, positions: list[int]) -> _Round:
         """Returns a round of the keep-alives at `positions`, with the same header and deadline."""
         calls, leases = [self.calls[at] for at in positions], [self.leases[at] for at in positions]
-        return _Round(calls, leases, [self.ids[at] for at in positions], self.header, self.received_at)
+        ids = [self.ids[at] for at in positions]
+        return _Round(calls, leases, ids, self.header, self.received_at, self.auth_revision)
 
 
 class KeepAlives(ClientStreams[_Stream]):
@@ -110,6 +124,8 @@ class KeepAlives(ClientStreams[_Stream]):
         self._calls: list[int] = []
         self._ids: list[bytes] = []
         self._leases: list[int] = []
+        self._checked_at = 0
+        """The auth revision at which the first of `_calls` was authorized."""
         self._rounds: dict[_Round, None] = {}
         self._waiting = 0
         self._tails: dict[int, bytes] = {0: b""}
@@ -139,6 +155,8 @@ class KeepAlives(ClientStreams[_Stream]):
         if self._waiting >= MAX_WAITING and not self._clients.admits("", 1, stream.waiting, self._waiting, MAX_WAITING):
             self.end(call_id, TOO_MANY_REQUESTS)
             return True
+        if not self._calls:
+            self._checked_at = self._auth_revision
         stream.waiting += 1
         self._waiting += 1
         self._calls.append(call_id)
@@ -146,11 +164,12 @@ class KeepAlives(ClientStreams[_Stream]):
         self._ids.append(b"\x10" + message[1:] if _is_plain(message) else _id(request.ID))
         return True
 
-    def _refusal(self, stream: _Stream, lease: int) -> EtcdError | None:
-        """Returns the error if the stream's user may not renew `lease`, or None.
+    @property
+    def _auth_revision(self) -> int:
+        return self._store.accounts.revision if self._store.accounts.enabled else 0
 
-        Forwarded rounds are not checked again, because the forwarding member has checked them.
-        """
+    def _refusal(self, stream: _Stream, lease: int) -> EtcdError | None:
+        """Returns the error if the stream's user may not renew `lease`, or None."""
         accounts = self._store.accounts
         try:
             require_lease_write(permissions_of(accounts, user_of(accounts, stream.token)), self._store.leases, lease)
@@ -179,7 +198,7 @@ class KeepAlives(ClientStreams[_Stream]):
         if not self._calls:
             return
         self._metrics.method(Method.LEASE_KEEP_ALIVE).received += len(self._calls)
-        round_ = _Round(self._calls, self._leases, self._ids, b"", now)
+        round_ = _Round(self._calls, self._leases, self._ids, b"", now, self._checked_at)
         self._calls, self._leases, self._ids = [], [], []
         self._rounds[round_] = None
         self._guarded(self._begin_round, round_, now)
@@ -206,7 +225,9 @@ class KeepAlives(ClientStreams[_Stream]):
     def _send_round(self, round_: _Round, now: float) -> None:
         """Asks the leader to renew the round's leases. If a round is sent more than once, the first response counts."""
         round_.sent_at = now
-        if self._store.follows:
+        if round_.auth_revision < self._auth_revision:
+            self._reauthorize(round_, now)
+        elif self._store.follows:
             self._fail_round(round_, REPLICA_READ_ONLY)
         elif self._lessor.leads(now):
             self._lessor.renew(round_.leases, now, partial(self._guarded, self._renewed, round_))
@@ -214,7 +235,21 @@ class KeepAlives(ClientStreams[_Stream]):
             message = pack_numbers(round_.leases)
             deadline = round_.received_at + self._timeout_seconds
             answered = partial(self._guarded, self._forward_answered, round_)
-            self._ask_leader(Method.LEASE_KEEP_ALIVE, message, deadline, answered)
+            self._ask_leader(Method.LEASE_KEEP_ALIVE, message, deadline, answered, str(round_.auth_revision))
+
+    def _reauthorize(self, round_: _Round, now: float) -> None:
+        """Replaces a round with the keep-alives that the current users allow, and closes the other streams."""
+        for call_id, lease in zip(round_.calls, round_.leases, strict=True):
+            stream = self._streams.get(call_id)
+            if stream is not None and (refusal := self._refusal(stream, lease)) is not None:
+                self.end(call_id, refusal)
+        allowed = round_.part([at for at, call_id in enumerate(round_.calls) if call_id in self._streams])
+        self._drop(round_)
+        if allowed.calls:
+            allowed.auth_revision = self._auth_revision
+            self._rounds[allowed] = None
+            self._waiting += len(allowed.calls)
+            self._guarded(self._send_round, allowed, now)
 
     def _forward_answered(self, round_: _Round, answer: bytes | EtcdError) -> None:
         """Handles the response to a forwarded round. A malformed response and most errors lead to a retry."""
@@ -309,6 +344,8 @@ class KeepAlives(ClientStreams[_Stream]):
 
         if len(message) % 8:
             call.error(MALFORMED_REQUEST)
+        elif call.user and int(call.user) < self._auth_revision:  # Releases before 0.9.0 send no revision.
+            call.error(AUTH_OLD_REVISION)
         else:
             self._lessor.renew(unpack_numbers(message), now, guarded(self._workers, call, renewed))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from time import monotonic
 
-from raftkv_node.api.access import AUTHORIZED_AFTER_READ, REAUTHORIZED_METHODS
+from raftkv_node.api.access import IDENTIFIED_AFTER_READ, REAUTHORIZED_METHODS
 from raftkv_node.api.methods import ADMIN_METHODS, BY_NUMBER, KEY_SPACE, Method
 from raftkv_node.server.auth.clients import host_of
 from raftkv_node.server.fairness.batch import Calls
@@ -67,7 +67,7 @@ class UnaryDispatcher:
             self._serve_each(batch)  # admin calls and health checks
             return
         # 2. The auth gate splits the batch by user. Some changes first wait until the users are up to date.
-        if batch.method in AUTHORIZED_AFTER_READ and not services.auth_gate.await_current_users(batch, self.dispatch):
+        if batch.method in IDENTIFIED_AFTER_READ and not services.auth_gate.await_current_users(batch, self.dispatch):
             return
         has_users = member.store.accounts.enabled
         for calls in services.auth_gate.identify(batch, self.dispatch) if has_users else [batch]:

@@ -4,8 +4,8 @@ A call is never rejected merely because this member lags. A client that has just
 another member may arrive before the log entry does. Before it rejects a call, the gate therefore performs a
 linearizable read and checks the call again.
 
-Nor may a call change the cluster because this member lags. Most writes are authorized again when they are applied. The
-others wait for a linearizable read before they are checked, even if auth seems to be disabled (`await_current_users`).
+Nor may a call change the cluster because this member lags. A write of keys is rejected when it is applied. Other
+changes wait for a linearizable read before they are checked (`await_current_users`).
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from raftkv_node import _engine
 from raftkv_node.api.access import (
     ACCESS,
     AUTHORIZED_AFTER_READ,
+    IDENTIFIED_AFTER_READ,
     KEY_ACCESS_METHODS,
     LEADER_CHANGES,
     Access,
@@ -48,6 +49,7 @@ CAPTURED_METADATA: Final = (
     f":timeout{Method.DEFRAGMENT.path}",
     CLIENT_HEADER,
     f":timeout{Method.AUTHENTICATE.path}",
+    ":cross-origin",
 )
 """The metadata of a call that the engine captures. `:common-name` is the CN of the client's certificate."""
 HAS_LEADER: Final = 0
@@ -59,6 +61,7 @@ API_VERSION: Final = 5
 DEFRAGMENT_TIMEOUT: Final = 6
 CLIENT: Final = 7
 LOGIN_TIMEOUT: Final = 8
+CROSS_ORIGIN: Final = 9
 _BEARER: Final = b"Bearer "
 _PER_REQUEST_ERRORS: Final = (INVALID_AUTH_TOKEN, AUTH_OLD_REVISION)
 """Errors that are reported for each request on a stream, instead of rejecting the stream itself."""
@@ -112,12 +115,11 @@ class AuthGate:
         return bool(kept)
 
     def _needs_current_users(self, method: int) -> bool:
-        """A member that only forwards or rejects an anonymous change does not wait, so it can do that while it lags.
-
-        With authentication it waits too. The leader receives only the user's name, and cannot detect a revoked token.
-        """
+        """A member that only forwards or rejects an anonymous change does not wait, so it can do that while it lags."""
         member = self._member
-        only_passes_on = method in LEADER_CHANGES and not (member.raft.is_leader or member.store.accounts.enabled)
+        if member.store.accounts.enabled:
+            return method in IDENTIFIED_AFTER_READ
+        only_passes_on = method in LEADER_CHANGES and not member.raft.is_leader
         return method in AUTHORIZED_AFTER_READ and not only_passes_on
 
     def _is_independent_of_users(self, method: int, metadata: _engine.Metadata) -> bool:

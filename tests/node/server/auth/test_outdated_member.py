@@ -18,6 +18,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.services.admin import TokenFile
+from raftkv_node.store.auth.sessions import hash_token
 from raftkv_node.store.errors import PERMISSION, USER_EMPTY
 
 from tests.support.server import users
@@ -34,9 +35,9 @@ CALLER_IN_ENTRY: dict[Method, dict[str, Any]] = {
     Method.ALARM: {"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": 1},
     Method.LEASE_GRANT: {"TTL": 60},
     Method.LEASE_REVOKE: {"ID": 1},
-    Method.LOCK: {"name": b"l", "lease": 1},
+    Method.LOCK: {"name": b"l"},
     Method.UNLOCK: KEY,
-    Method.CAMPAIGN: {"name": b"e", "lease": 1},
+    Method.CAMPAIGN: {"name": b"e"},
     Method.PROCLAIM: LEADER_KEY,
     Method.RESIGN: LEADER_KEY,
     Method.AUTH_ENABLE: {},
@@ -68,7 +69,7 @@ CHECKED_AFTER_READ: dict[Method, dict[str, Any]] = {
 }
 """Writes whose log entry names no caller. They are authorized after a linearizable read."""
 CHECKED_ON_ARRIVAL = {
-    "A renewal is not in the log, and each later one is checked again": {Method.LEASE_KEEP_ALIVE},
+    "The leader rejects the renewals that an outdated member forwards": {Method.LEASE_KEEP_ALIVE},
     "They must work without a quorum": {Method.BOOTSTRAP, Method.JOIN, Method.RETIRE, Method.RESOLVE_DISPUTE},
 }
 WRITES = CALLER_IN_ENTRY | CHECKED_AFTER_READ
@@ -125,10 +126,15 @@ def server(tmp_path: Path) -> Iterator[Server]:
 
 
 @on_a_fake_engine
-@pytest.mark.parametrize("change", ["auth enable", "user delete"])
+@pytest.mark.parametrize("change", ["auth enable", "user delete", "new password"])
 def test_every_write_is_authorized_by_the_changes_that_were_committed_before_it(server: Server, change: str) -> None:
     if change == "auth enable":
         outdated, credentials = server.outdated(Method.AUTH_ENABLE), None
+    elif change == "new password":
+        server.call(Method.AUTH_ENABLE)
+        server.member.store.accounts.sessions.begin(hash_token(b"old"), "former")
+        outdated = server.outdated(Method.USER_CHANGE_PASSWORD, certificate_of("root"), name="former")
+        credentials = headers({"token": b"old"})
     else:
         server.call(Method.AUTH_ENABLE)
         outdated = server.outdated(Method.USER_DELETE, certificate_of("root"), name="former")
@@ -177,7 +183,7 @@ def test_a_member_without_a_leader_rejects_a_call_for_the_leader_at_once(server:
 
 
 @pytest.mark.slow
-def test_a_paused_follower_forwards_no_membership_change_with_a_revoked_token(tmp_path: Path) -> None:
+def test_a_paused_follower_forwards_no_change_with_a_revoked_token(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "disk", ("--bcrypt-cost=4",)) as running:
         leader = running.leader()
         paused, other = (one for one in running.members if one is not leader)
@@ -185,14 +191,22 @@ def test_a_paused_follower_forwards_no_membership_change_with_a_revoked_token(tm
         old = root.at(paused)
         old.cluster.MemberList(rpc_pb2.MemberListRequest(linearizable=True))
         other_id = root.at(other).maintenance.Status(rpc_pb2.StatusRequest()).header.member_id
+        lease = root.lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600)).ID
         paused.signal(signal.SIGSTOP)
         root.auth.UserChangePassword(rpc_pb2.AuthUserChangePasswordRequest(name="root", password="new"))
         request = rpc_pb2.MemberUpdateRequest(ID=other_id, peerURLs=[other.peer_url])
-        call = old.cluster.stub.MemberUpdate.future(request, timeout=users.SECONDS, metadata=old.metadata)
-        sleep(0.3)  # The call must be in the socket before the member can apply the change.
+        options: dict[str, Any] = {"timeout": users.SECONDS, "metadata": old.metadata}
+        outcomes = [
+            old.cluster.stub.MemberUpdate.future(request, **options).result,
+            old.auth.stub.RoleAdd.future(rpc_pb2.AuthRoleAddRequest(name="new"), **options).result,
+            old.lease.stub.LeaseRevoke.future(rpc_pb2.LeaseRevokeRequest(ID=lease), **options).result,
+            old.lease.stub.LeaseKeepAlive(iter([rpc_pb2.LeaseKeepAliveRequest(ID=lease)]), **options).next,
+        ]
+        sleep(0.3)  # The calls must be in the socket before the member can apply the change.
         paused.signal(signal.SIGCONT)
-        with pytest.raises(grpc.RpcError, match="invalid auth token"):
-            call.result()
+        for outcome in outcomes:
+            with pytest.raises(grpc.RpcError, match="invalid auth token"):
+                outcome()
 
 
 @pytest.mark.slow

@@ -11,13 +11,19 @@ from unittest.mock import Mock, patch
 import pytest
 from raftkv_node.api.errors import NO_LEADER, NOT_LEADER, TIMEOUT
 from raftkv_node.api.methods import Method
-from raftkv_node.pb import rpc_pb2
+from raftkv_node.pb import auth_pb2, rpc_pb2
 from raftkv_node.server.leases import keep_alives as module
 from raftkv_node.server.leases.keep_alives import KeepAlives, pack_numbers, unpack_numbers
 from raftkv_node.server.leases.lessor import UNDECIDED
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT
 from raftkv_node.store import Batch, Store, commands
-from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
+from raftkv_node.store.errors import (
+    AUTH_OLD_REVISION,
+    INVALID_AUTH_TOKEN,
+    MALFORMED_REQUEST,
+    TOO_MANY_REQUESTS,
+    EtcdError,
+)
 
 from tests.support.server.connections import new_queues
 from tests.support.server.workers import Workers
@@ -50,8 +56,9 @@ class Follower:
     def _renew(self, leases: Sequence[int], _now: float, answer: Callable[[Any], None]) -> None:
         self.asked.append((list(leases), answer))
 
-    def _ask(self, method: int, message: bytes, _deadline: float, told: Callable[[Any], None]) -> bool:
+    def _ask(self, method: int, message: bytes, _deadline: float, told: Callable[[Any], None], revision: str) -> bool:
         assert method == Method.LEASE_KEEP_ALIVE
+        self.auth_revision = revision
         if self.reachable:
             self.asked.append((unpack_numbers(message), told))
         return self.reachable
@@ -200,7 +207,7 @@ def test_the_leader_returns_the_ttls_of_forwarded_keep_alives_in_request_order_o
     member: Follower,
 ) -> None:
     answers: list[Any] = []
-    call: Any = SimpleNamespace(ok=answers.append, error=answers.append)
+    call: Any = SimpleNamespace(user="", ok=answers.append, error=answers.append)
     member.streams.renew_forwarded(call, pack_numbers([8, 7]), 10.0)
     member.streams.renew_forwarded(call, pack_numbers([8, 7])[:-1], 10.0)
     assert answers == [MALFORMED_REQUEST]
@@ -248,7 +255,7 @@ def test_the_leader_answers_part_of_a_forwarded_keep_alive_batch_only_from_featu
     member: Follower, level: int, expected: Any
 ) -> None:
     responses: list[Any] = []
-    call: Any = SimpleNamespace(ok=responses.append, error=responses.append)
+    call: Any = SimpleNamespace(user="", ok=responses.append, error=responses.append)
     member.lessor.feature_level = level
     member.streams.renew_forwarded(call, pack_numbers([7, 8]), 10.0)
     member.asked[0][1]([module.UNDECIDED, 60])
@@ -271,3 +278,40 @@ def test_an_exception_fails_only_the_keep_alives_that_are_being_answered(member:
     assert (member.closed, member.sent) == (dict.fromkeys(failed, status_of(INTERNAL_FAULT)), renewed)
     assert member.streams._waiting == 0
     assert isinstance(member.workers.failures.pop().error, KeyError)
+
+
+def log_in(member: Follower, *names: str) -> None:
+    """Enables authentication at auth revision 5, and starts a session whose token is the user's name."""
+    accounts = member.store.accounts
+    accounts.enabled, accounts.revision = True, 5
+    for name in names:
+        accounts.users[name] = auth_pb2.User(name=name.encode(), roles=["root"])
+        accounts.sessions.begin(name.encode(), name)
+
+
+def test_the_leader_renews_no_lease_for_a_member_with_outdated_users(member: Follower) -> None:
+    log_in(member)
+    errors: list[Any] = []
+    for lease, revision in enumerate(("4", "5", "6", "")):
+        call: Any = SimpleNamespace(user=revision, error=errors.append)
+        member.streams.renew_forwarded(call, pack_numbers([lease]), 10.0)
+    assert errors == [AUTH_OLD_REVISION]
+    assert [leases for leases, _ in member.asked] == [[1], [2], [3]]
+
+
+def test_a_round_is_sent_again_without_the_tokens_that_were_revoked_meanwhile(member: Follower) -> None:
+    log_in(member, "revoked", "valid")
+    for call_id, token in ((1, b"revoked"), (2, b"valid")):
+        member.streams.open(call_id, False, token)
+        member.say(call_id, 70 + call_id)
+    member.streams.advance(10.0)
+    assert member.auth_revision == "5"
+    member.asked.pop()[1](AUTH_OLD_REVISION)
+    member.store.accounts.sessions.end("revoked")
+    member.store.accounts.revision = 6
+    member.streams.tick(10.1)
+    ((leases, answer),) = member.asked
+    assert (leases, member.auth_revision) == ([72], "6")
+    answer(pack_numbers([60]))
+    assert (member.sent, member.closed) == ({2: [(72, 60)]}, {1: status_of(INVALID_AUTH_TOKEN)})
+    assert member.streams._waiting == 0
