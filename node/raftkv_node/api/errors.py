@@ -6,6 +6,7 @@ from raftkv_node.store.errors import (
     FAILED_PRECONDITION,
     INVALID_ARGUMENT,
     NOT_FOUND,
+    PERMISSION_DENIED,
     UNAVAILABLE,
     EtcdError,
 )
@@ -17,6 +18,11 @@ def _error(code: int, text: str) -> EtcdError:
 
 NOT_OPEN = EtcdError(UNAVAILABLE, "raftkv: the cluster is not open to clients yet")
 AWAITS_AUTH = EtcdError(UNAVAILABLE, "raftkv: the cluster rejects clients until authentication is enabled")
+CROSS_ORIGIN_REQUEST = EtcdError(
+    PERMISSION_DENIED,
+    "raftkv: a browser sent this request for a page of another origin; enable authentication, or serve the page and "
+    "the API under one origin",
+)
 
 # Membership.
 MEMBER_NOT_FOUND = _error(NOT_FOUND, "member not found")

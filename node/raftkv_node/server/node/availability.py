@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from raftkv_node import _engine
-from raftkv_node.api.errors import AWAITS_AUTH, NO_LEADER, NOT_OPEN, learner_error
+from raftkv_node.api.errors import AWAITS_AUTH, CROSS_ORIGIN_REQUEST, NO_LEADER, NOT_OPEN, learner_error
 from raftkv_node.api.methods import (
     ADMIN_METHODS,
     ALWAYS_SERVED,
@@ -35,6 +35,7 @@ from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.runtime.responses import Fail
 from raftkv_node.server.services.auth_gate import (
     API_VERSION,
+    CROSS_ORIGIN,
     HAS_LEADER,
 )
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
@@ -101,6 +102,8 @@ class Availability:
         # A login needs no admin token, because it only reports that auth is disabled.
         if node.config.operated and self._awaits_auth(member) and method != Method.AUTHENTICATE:
             self._reject_each(calls, partial(self._unless_operator, AWAITS_AUTH))
+        if not member.store.accounts.enabled and any(_is_cross_origin(values) for values in calls.metadata or []):
+            self._reject_each(calls, _error_of_cross_origin)
         if not member.leader.is_expected(calls.received_at) and not node.is_starting(calls.received_at):
             self._reject_each(calls, _error_without_leader)
         if member.is_learner and method not in (Method.STATUS, Method.SNAPSHOT):
@@ -192,6 +195,15 @@ def _may_be_last_copy(member: Member) -> bool:
 
 def _level_error(member: Member, method: int) -> EtcdError:
     return member.feature_level_error(BY_NUMBER[method].rpc, BY_NUMBER[method].level)
+
+
+def _is_cross_origin(metadata: _engine.Metadata) -> bool:
+    """Whether a web page has sent a call. Any page can reach a member on localhost or behind the user's firewall."""
+    return metadata is not None and metadata[CROSS_ORIGIN] is not None
+
+
+def _error_of_cross_origin(calls: Calls, at: int) -> EtcdError | None:
+    return CROSS_ORIGIN_REQUEST if _is_cross_origin(calls.metadata_at(at)) else None
 
 
 def _error_without_leader(calls: Calls, at: int) -> EtcdError | None:

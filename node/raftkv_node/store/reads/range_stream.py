@@ -4,7 +4,8 @@ A worker reads each piece. Between pieces no transaction is open, however slowly
 revision is compacted in the meantime, the next piece fails with the compaction error, as in etcd.
 
 A piece exceeds its size by at most one record. As in etcd, the first piece has at most ten keys, so that the client can
-start early. The header, `more` and `count` are in the last piece.
+start early. `more` and `count` are in the last piece, and so is a stream's header. A response in parts begins with its
+header, because the JSON gateway requires adjacent records.
 
 Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
@@ -66,7 +67,8 @@ class RangePieces:
         if self._is_stream:
             return b"".join((b"\x0a", varint(size_bytes), *parts))
         if not self.response_bytes:
-            self.response_bytes, trial, is_last = size_bytes, copy(self._cursor), self.finished
+            parts.insert(0, self._header)
+            self.response_bytes, trial, is_last = len(self._header) + size_bytes, copy(self._cursor), self.finished
             while not is_last:
                 later, is_last = self._next_parts(trial, view, piece_bytes)
                 self.response_bytes += sum(map(len, later))
@@ -81,4 +83,4 @@ class RangePieces:
                 cursor.read(view, piece.add, piece_bytes - piece.record_bytes, max_keys)
             if not cursor.finished:
                 return piece.parts, False
-        return piece.finish(self._header, cursor.count(view)), True
+        return piece.finish(self._header if self._is_stream else b"", cursor.count(view)), True
