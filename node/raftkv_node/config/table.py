@@ -341,8 +341,8 @@ SETTINGS: tuple[Flag, ...] = (
         "peer-skip-client-san-verification",
         values.boolean,
         None,
-        "If false, the source address of a connecting member must match its certificate. If unset, the address is not "
-        "checked, unlike in etcd, and a member without allowed peer names logs a warning.",
+        "If true, the source address of a connecting member is not compared with its certificate. If unset, it must "
+        "match, except with --operated. A member that was upgraded or added enforces that once all peers have passed.",
         switch=True,
         former="experimental-peer-skip-client-san-verification",
         keys=("peer-transport-security.skip-client-san-verification",),

@@ -110,6 +110,8 @@ class Identity:
     never start with an empty one."""
     began_level: int = 0
     """The highest feature level of the release that first opened the log (L3). 0 if that release did not record it."""
+    checks_peer_addresses: bool = False
+    """Whether the source addresses of peers are enforced by default (`server/node/source_addresses.py`)."""
     disowned: bool = False
     """Whether a peer has reported that this disk is older than one it had seen (M5). An administrator must intervene
     (D10)."""
@@ -187,6 +189,7 @@ class Identity:
                 "bindings": {f"{member:016x}": disk.hex() for member, disk in sorted(self.bindings.items())},
                 "begun": self.begun,
                 "began_level": self.began_level,
+                "checks_peer_addresses": self.checks_peer_addresses,
                 "disowned": self.disowned,
                 "forcing": [f"{item:016x}" for item in self.forcing or ()],
                 "forcing_disk": self.forcing_disk.hex(),
@@ -238,6 +241,7 @@ class Identity:
             ),
             begun=bool(fields.get("begun", False)),
             began_level=int(fields.get("began_level", 0)),
+            checks_peer_addresses=bool(fields.get("checks_peer_addresses", False)),
             disowned=bool(fields.get("disowned", False)),
             forcing=_pair(fields.get("forcing", [])),
             forcing_disk=bytes.fromhex(fields.get("forcing_disk", "")),

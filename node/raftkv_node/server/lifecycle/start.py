@@ -47,6 +47,7 @@ from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.node.node import Node
+from raftkv_node.server.node.source_addresses import is_on_trial
 from raftkv_node.server.peers.frames import DEFERRABLE_FRAMES
 from raftkv_node.server.recovery.force_new_cluster import force, is_due
 from raftkv_node.server.recovery.recreate import found_anew
@@ -63,6 +64,7 @@ from raftkv_node.server.space.meter import release_ballast_for_start
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.server.transport.certificates import Certificates
 from raftkv_node.server.transport.listeners import ListenError, connection_limits, open_listeners
+from raftkv_node.server.transport.tls_settings import checks_source_address
 from raftkv_node.store.errors import StoreCorrupt, StoreDamaged
 
 if TYPE_CHECKING:
@@ -133,6 +135,7 @@ def start_node(config: NodeConfig, logger: Logger, environment: DeferredSigterm)
         **connection_limits(config),
     )
     engine.register_methods(registrations())
+    engine.enforce_source_addresses(not is_on_trial(config, identity))
     if config.enable_grpc_gateway:
         engine.register_gateway(gateway.routes(), gateway.descriptors())
     certificates = _load_certificates(config)
@@ -299,6 +302,7 @@ def identity_of(config: NodeConfig, identity: Identity) -> tuple[Identity, Confi
         client_urls=config.client_urls,
         zone=config.zone,
         founding=derived.configuration.encode(),
+        checks_peer_addresses=checks_source_address(config),
     )
     return issued, derived.configuration
 

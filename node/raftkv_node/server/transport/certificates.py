@@ -148,20 +148,6 @@ def _unprotected_urls(config: NodeConfig) -> list[str]:
     return [url.url for ca_file, mode, urls in ports if ca_file and mode == "url" for url in urls if not url.tls]
 
 
-def _admits_more_peers_than_etcd(config: NodeConfig) -> bool:
-    """Whether any member certificate from the CA is accepted from any address, although no setting asks for that.
-
-    The operator chooses the TLS settings of its members, so their owner could not act on a warning.
-    """
-    uses_tls = config.peer_tls != "url" or any(url.tls for url in config.listen_peer_urls)
-    return (
-        uses_tls
-        and config.peer_trusted_ca_file is not None
-        and config.peer_skip_client_san_verification is None
-        and not (config.peer_cert_allowed_cn or config.peer_cert_allowed_hostname or config.operated)
-    )
-
-
 class Certificates:
     """The certificates of the client, peer and metrics ports."""
 
@@ -173,7 +159,6 @@ class Certificates:
         self.metrics = PortCertificates("metrics", metrics) if metrics else None
         self.peer = PortCertificates("peer", peer) if peer else None
         self._unprotected = _unprotected_urls(config)
-        self._admits_more_peers = _admits_more_peers_than_etcd(config)
 
     def __iter__(self) -> Iterator[PortCertificates]:
         return (port for port in (self.client, self.peer, self.metrics) if port is not None)
@@ -185,12 +170,6 @@ class Certificates:
                 "a plaintext URL accepts connections without a certificate although a trusted CA is set",
                 url=url,
                 remedy="use an https or unixs URL",
-            )
-        if self._admits_more_peers:
-            logger.warn(
-                "unlike in etcd, the source address of a peer is not compared with its certificate",
-                remedy="set --peer-skip-client-san-verification=false, --peer-cert-allowed-cn or "
-                "--peer-cert-allowed-hostname",
             )
 
     def check(self, now: float, logger: Logger, metrics: Metrics) -> None:

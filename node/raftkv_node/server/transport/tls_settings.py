@@ -121,8 +121,14 @@ def peer_settings(config: NodeConfig) -> TlsSettings | None:
         allowed_common_names=config.peer_cert_allowed_cn,
         allowed_hostnames=config.peer_cert_allowed_hostname,
         trust_any_server=generated and ca_file is None,
-        check_source_address=ca_file is not None and config.peer_skip_client_san_verification is False,
+        check_source_address=checks_source_address(config),
     )
+
+
+def checks_source_address(config: NodeConfig) -> bool:
+    """Whether a peer's address is compared with its certificate. A pod's address may have no DNS record yet."""
+    skips = config.peer_skip_client_san_verification
+    return config.peer_trusted_ca_file is not None and not (config.operated if skips is None else skips)
 
 
 def _protocol(config: NodeConfig) -> TlsSettings:

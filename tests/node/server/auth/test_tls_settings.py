@@ -11,6 +11,7 @@ from raftkv_node.server.transport.tls_settings import TlsSettings, peer_settings
 
 PAIR, CA = "--peer-cert-file={pem} --peer-key-file={pem}", "--peer-trusted-ca-file={pem}"
 CHECK_ADDRESS = "--peer-skip-client-san-verification=false"
+OPERATED = "--operated --number=1 --admin-token-file={pem}"
 
 
 def parse(directory: Path, flags: str) -> NodeConfig:
@@ -25,9 +26,11 @@ def parse(directory: Path, flags: str) -> NodeConfig:
         (f"{PAIR} --peer-auto-tls", set()),
         (f"{PAIR} {CHECK_ADDRESS}", set()),
         ("--peer-auto-tls", {"trust_any_server"}),
-        (f"--peer-auto-tls {CA}", {"require_client_cert"}),
-        (CA, {"require_client_cert"}),
-        (f"{PAIR} {CA} {CHECK_ADDRESS}", {"require_client_cert", "check_source_address"}),
+        (f"--peer-auto-tls {CA}", {"require_client_cert", "check_source_address"}),
+        (CA, {"require_client_cert", "check_source_address"}),
+        (f"{PAIR} {CA} --peer-skip-client-san-verification", {"require_client_cert"}),
+        (f"{PAIR} {CA} {OPERATED}", {"require_client_cert"}),
+        (f"{PAIR} {CA} {OPERATED} {CHECK_ADDRESS}", {"require_client_cert", "check_source_address"}),
     ],
 )
 def test_a_peer_is_verified_unless_certificates_are_generated_without_a_ca(tmp_path: Path, flags, enabled) -> None:

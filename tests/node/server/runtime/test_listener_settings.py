@@ -84,24 +84,19 @@ def test_clients_and_peers_must_present_certificates_if_a_trusted_ca_is_configur
 
 
 @pytest.mark.parametrize(
-    ("flag", "admitted", "warns"),
+    ("flag", "admitted"),
     [
-        ("--peer-client-cert-auth", True, True),
-        ("--peer-cert-allowed-cn=moved", True, False),
-        ("--peer-skip-client-san-verification", True, False),
-        ("--peer-skip-client-san-verification=false", False, False),
+        ("--peer-client-cert-auth", False),
+        ("--peer-cert-allowed-cn=moved", False),
+        ("--peer-skip-client-san-verification", True),
     ],
 )
-def test_the_source_address_of_a_peer_is_checked_against_its_certificate_only_if_enabled(
-    start, ca, flag, admitted, warns
-):
+def test_the_source_address_of_a_peer_must_match_its_certificate_by_default(start, ca, flag, admitted):
     member, moved = start(flag), ca.pair("moved", names=[IPAddress(ip_address("127.0.0.9"))])
-    engine, log = member.harness.engine, io.StringIO()
+    engine = member.harness.engine
     engine.peer_connect(1, "127.0.0.1", member.peer, b"", _engine.TlsConfig(moved.cert, moved.key, ca.file))
     wait_for(lambda: member.harness.of(_engine.EV_PEER_UP) or "source" in str(engine.connection_failures()), "a result")
     assert bool(member.harness.of(_engine.EV_PEER_INBOUND)) == admitted
-    member.certificates.log_warnings(Logger(stream=log))
-    assert ("source address of a peer is not compared" in log.getvalue()) == warns
 
 
 def test_the_client_port_accepts_plaintext_if_the_client_tls_flag_is_set_to_both(start):
