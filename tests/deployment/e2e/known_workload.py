@@ -64,6 +64,8 @@ class Workload:
         """Sends calls to one member. Returns the longest put latency in seconds."""
         took = []
         with self._channel(address) as channel:
+            # The first call also logs in, which must not count as the latency of a put.
+            rpc_pb2_grpc.MaintenanceStub(channel).Status(rpc_pb2.StatusRequest(), timeout=30)
             stub = rpc_pb2_grpc.KVStub(channel)
             for number in range(puts):
                 began = time.monotonic()

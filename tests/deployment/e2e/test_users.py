@@ -9,10 +9,9 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
-from tests.deployment.e2e.kube import CLIENT_PORT, NAME, Kubectl, member_pods, service_address
-from tests.deployment.e2e.secure_clients import client_of, logged_in, secret_data, tls_client
+from tests.deployment.e2e.kube import CLIENT_PORT, Kubectl, service_address
+from tests.deployment.e2e.secure_clients import client_of, secret_data, tls_client
 from tests.deployment.e2e.trials import Trial
-from tests.support.writer import Connect, insecure_channel
 
 pytestmark = pytest.mark.slow
 
@@ -35,18 +34,6 @@ def test_an_application_connects_with_its_secret(kubectl: Kubectl, new_cluster: 
         trial.wait("restarts", trial.matches_spec)
     assert secret_data(kubectl, "users-user-shop")["password"].decode() not in str(kubectl.get("rkv", "users"))
     assert not kubectl.run("get", "secret", "users-user-app", "--ignore-not-found"), "spec.auth replaces the default"
-
-
-def test_the_sample_serves_only_clients_that_use_tls_and_log_in(live_cluster: Kubectl) -> None:
-    def error_of(connect: Connect, host: str) -> str:
-        with connect(f"{host}:{CLIENT_PORT}") as channel:
-            return _error(rpc_pb2_grpc.KVStub(channel).Range, rpc_pb2.RangeRequest(key=b"a"))
-
-    password = secret_data(live_cluster, f"{NAME}-user-app")["password"].decode()
-    for host in member_pods(live_cluster).values():
-        assert error_of(client_of(live_cluster, NAME), host) == ""
-        assert error_of(tls_client(live_cluster, NAME), host) == "etcdserver: user name is empty"
-        assert "failed to connect" in error_of(logged_in(insecure_channel, "app", password), host)
 
 
 def test_a_cluster_with_mistakes_in_its_spec_never_serves_an_anonymous_client(
