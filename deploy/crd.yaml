@@ -169,10 +169,13 @@ spec:
                       pattern: ^(New|(Adopt|Supersede) [0-9a-f]{16})$
                     restore:
                       description: >-
-                        Restores a new cluster from an etcd snapshot, a RaftKV snapshot or an archive. Set either from
-                        or backup. Changes have no effect once the first member has the data.
+                        Restores a new cluster from a snapshot of etcd or RaftKV, an archive, or the directory in which a
+                        schedule stores both. Set either from or backup. Changes have no effect once the first member
+                        has the data.
                       type: object
                       x-kubernetes-validations:
+                        - rule: "!has(self.allowEmpty) || !self.allowEmpty || !(has(self.backup) || has(self.at) || has(self.revision) || has(self.bumpRevision))"
+                          message: bootstrap.restore.allowEmpty must not be set together with backup, at, revision or bumpRevision
                         - rule: has(self.from) != has(self.backup)
                           message: bootstrap.restore must set exactly one of from and backup
                         - rule: "!has(self.at) || !has(self.revision)"
@@ -180,6 +183,12 @@ spec:
                         - rule: "!has(self.at) || self.at.matches('^[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}(:[0-9]{2}([.][0-9]{1,9})?)?(Z|[+-][0-9]{2}:[0-9]{2})$')"
                           message: "bootstrap.restore.at must be a time such as 2026-12-22T10:00:00Z"
                       properties:
+                        allowEmpty:
+                          description: >-
+                            If true, the cluster starts empty if the directory in from holds none of its files, and
+                            retained claims are adopted as without a restore. The same manifest then works on the first day
+                            and after a disaster. A storage error never counts as empty. Requires members of 0.9.0 or later.
+                          type: boolean
                         backup:
                           description: >-
                             Name of the RaftKVBackup in this namespace to restore. The cluster waits until the backup
@@ -189,8 +198,10 @@ spec:
                           maxLength: 253
                         from:
                           description: >-
-                            Location of the snapshot file or archive to restore. Set either s3 or volume. Mutually
-                            exclusive with backup.
+                            Location of the snapshot file or archive to restore, or of the cluster's directory, which is
+                            a schedule's path followed by the cluster's name. A directory selects the newest state of
+                            the cluster with this name and namespace, and requires members of 0.9.0 or later. Set either
+                            s3 or volume. Mutually exclusive with backup.
                           type: object
                           x-kubernetes-validations:
                             - rule: has(self.s3) != has(self.volume)

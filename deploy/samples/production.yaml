@@ -1,7 +1,7 @@
 # Five voters on hosts with persistent memory mounted (ext4 or xfs, dax=always) at /mnt/pmem0, one member per host.
 # The directory must exist on each host and belong to user 65532.
 # The cluster requires TLS and passwords, admits only the pods labelled app=shop, and is backed up to S3.
-# Before you apply this file, set the storage class and the bucket, and create the Secret orders-backup.
+# Before you apply this file, set the storage class and the bucket (twice), and create the Secret orders-backup.
 apiVersion: raftkv.dev/v1alpha1
 kind: RaftKVCluster
 metadata:
@@ -27,6 +27,11 @@ spec:
     resources:                      # verifying a backup takes as much memory as a member
       requests: {cpu: 100m, memory: 512Mi}
       limits: {memory: 2Gi}
+  bootstrap:
+    restore:                        # after a disaster, restores the newest data of the schedule below
+      allowEmpty: true              # on the first day, starts empty
+      from:
+        s3: {bucket: example-backups, path: raftkv/orders, region: eu-central-1, secretName: orders-backup}
   consensus:
     maxVoters: 5
     promoteAfter: 30s

@@ -142,6 +142,7 @@ EXIT_CORRUPT: Final = 67
 EXIT_MISMATCH: Final = 68
 EXIT_DURABILITY: Final = 69
 EXIT_NEWER: Final = 73
+EXIT_STILL_WRITTEN: Final = 80
 
 # Reserved member ID under which the operator raises the CORRUPT alarm to stop writes. No member has this ID. Like the
 # exit codes, it is duplicated from the member's package.

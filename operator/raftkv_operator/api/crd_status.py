@@ -271,6 +271,15 @@ class BackupStatus(TypedDict, total=False):
     conditions: list[ConditionStatus]
 
 
+class ScheduleEarlierFilesStatus(TypedDict, total=False):
+    """The fields of ``status.earlierFiles``."""
+
+    clusterID: str
+    directory: str
+    newest: str
+    time: str
+
+
 class ScheduleRestoreDrillStatus(TypedDict, total=False):
     """The fields of ``status.restoreDrill``."""
 
@@ -290,6 +299,7 @@ class ScheduleStatus(TypedDict, total=False):
     lastSuccessfulTime: str
     lastBackup: str
     lastRevision: int
+    earlierFiles: ScheduleEarlierFilesStatus | None
     restoreDrill: ScheduleRestoreDrillStatus | None
     conditions: list[ConditionStatus]
 
@@ -333,5 +343,6 @@ class ScheduleStatusPatch(TypedDict, total=False):
     lastSuccessfulTime: str | None
     lastBackup: str | None
     lastRevision: int | None
+    earlierFiles: ScheduleEarlierFilesStatus | None
     restoreDrill: ScheduleRestoreDrillStatus | None
     conditions: list[ConditionStatus] | None

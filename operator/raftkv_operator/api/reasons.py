@@ -268,9 +268,14 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "The storage provides less than `logBuffer.minimumDurability`.",
         "[Use disk mode or more durable storage](../troubleshoot.md#durabilitytooweak).",
     ),
+    "EarlierDataFound": (
+        "The cluster started empty, and its schedule found backups of an earlier cluster with this name and namespace.",
+        "[Restore them, or confirm the empty start](../disaster-recovery.md#if-the-cluster-started-empty).",
+    ),
     "IdentityConflict": (
-        "Volumes of an earlier cluster with this name exist, and their owner is ambiguous or "
-        "[not yet confirmed](../accidental-deletion.md#recover-a-deleted-namespace).",
+        "Volumes of an earlier cluster with this name exist. Their owner is ambiguous or "
+        "[not yet confirmed](../accidental-deletion.md#recover-a-deleted-namespace), or `bootstrap.restore` requests "
+        "other data.",
         "Set `bootstrap.identity` to `Adopt CLUSTER-ID` or `New`. If the request was [already carried "
         "out](../scale.md#applying-a-deleted-cluster-again), set `Adopt CLUSTER-ID` or `Supersede "
         "CLUSTER-ID`.",
@@ -313,7 +318,8 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
     "PreparationFailed": (
         "The first member cannot be restored from `bootstrap.restore` or `recovery.backTo`. The message gives"
         " the cause.",
-        "Correct the field. If you remove `bootstrap.restore`, the cluster starts empty.",
+        "Correct the field, or [name one of the listed choices](../disaster-recovery.md#if-the-restore-stalls). "
+        "If you remove `bootstrap.restore`, the cluster starts empty.",
     ),
     "PromotionFailed": (
         "`bootstrap.follow.promote` is set, but the cluster has no data yet, or [the "
@@ -524,7 +530,7 @@ SCHEDULE_CONDITIONS: Final[Mapping[str, ConditionType]] = {
     "Ready": ConditionType(
         "Backups and the archive are making progress, or are stopped by `suspend` or by hibernation.",
         "Scheduled BackupRunning BackupFailed NotArchiving RestoreNotVerified ReconcileError ClusterMissing "
-        "ClusterHibernates Suspended InvalidSchedule",
+        "EarlierDataFound ClusterHibernates Suspended InvalidSchedule",
     ),
     "Stalled": ConditionType("The spec is invalid. Otherwise it is absent.", "InvalidSchedule"),
     "Archiving": ConditionType(

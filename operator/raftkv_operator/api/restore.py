@@ -11,6 +11,7 @@ from raftkv_operator.api.crd_status import (
 )
 from raftkv_operator.api.location import TO_KEY, BackupLocation
 from raftkv_operator.api.objects import Object
+from raftkv_operator.api.versions import older
 
 REVISION_STEP: Final = 1_000_000_000_000
 """Amount by which a restore or a recovery raises the revision.
@@ -18,11 +19,15 @@ REVISION_STEP: Final = 1_000_000_000_000
 A member that re-creates a cluster from its own disk uses the same value. It exceeds half a year of writes at 60,000
 puts per second.
 """
+DIRECTORY_RELEASE: Final = "0.9.0"
+"""The first release that records the owner of a file, and can restore from a cluster's directory."""
+OR_EMPTY: Final = " (or no data, if it holds none)"
+"""Part of the title of a request that allows an empty start."""
 
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """A restore source: a snapshot, or an archive with an optional point in time or revision."""
+    """A restore source: a cluster's directory, a snapshot, or an archive with an optional point in time or revision."""
 
     location: BackupLocation | None = None
     """Location of the data. None until ``located`` has resolved it from the RaftKVBackup."""
@@ -34,6 +39,9 @@ class Restore:
     """Last revision to restore. If 0, there is no revision limit."""
     bump_revision: int = REVISION_STEP
     """Amount added to the restored revision. Unless it is 0, all older revisions are marked compacted."""
+    allow_empty: bool = False
+    """Whether the cluster starts empty if the directory holds none of its files. Such a request is *standing*: it
+    stays in the manifest, and applies only if no other data of the cluster exists (M3)."""
     problem: str = ""
     """Why the RaftKVBackup cannot be restored; empty if it can, or if it may still complete."""
     is_missing: bool = False
@@ -54,6 +62,7 @@ class Restore:
             at=group.get("at", ""),
             revision=int(group.get("revision", 0)),
             bump_revision=int(group.get("bumpRevision", REVISION_STEP)),
+            allow_empty=bool(group.get("allowEmpty")),
         )
 
     @property
@@ -65,7 +74,22 @@ class Restore:
         where = place.shown() if place.claim_name else place.place()
         point = f" at {self.at}" if self.at else f" at revision {self.revision}" if self.revision else ""
         keys = f", with the keys in Secret {place.key_secret_name}" if place.key_secret_name else ""
-        return where + point + (f", with Secret {secret}" if secret else "") + keys
+        return (
+            where
+            + point
+            + (OR_EMPTY if self.allow_empty else "")
+            + (f", with Secret {secret}" if secret else "")
+            + keys
+        )
+
+    def unsupported_by(self, version: str) -> str:
+        """Returns why members of this version cannot restore the source. Empty if no reason is known."""
+        if self.allow_empty and older(version, f"{DIRECTORY_RELEASE}-0"):
+            return (
+                f"an empty start requires members of {DIRECTORY_RELEASE} or later, not {version}: "
+                "raise spec.version of the cluster"
+            )
+        return self.location.unsupported_by(version) if self.location is not None else ""
 
     def located(self, backup: Object | None) -> Self:
         """Returns a copy with ``location`` taken from the RaftKVBackup object ``backup``.

@@ -13,6 +13,7 @@ termination message. Decisions are pure functions from the observed state to a s
 ``archiving``  the archive's Deployment, its progress and the restore drill
 =============  ========================================================================
 
+``earlier_files`` searches a schedule's directory for the files of an earlier cluster with the same name.
 ``reconciler`` reads the state and performs the action, ``probe`` queries an archiver, and ``watches`` connects kopf.
 A cluster's loop calls nothing here and does not select these pods, so a failing backup does not affect a cluster.
 """

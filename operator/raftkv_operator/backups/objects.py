@@ -7,7 +7,7 @@ and its disruption budget select members.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Final, Literal
 
@@ -16,10 +16,11 @@ from raftkv_operator.api.cluster_defaults import IMAGE, complete, initial_defaul
 from raftkv_operator.api.crd_status import (
     ClusterStatus,
 )
+from raftkv_operator.api.earlier_data import is_afresh, started_empty
 from raftkv_operator.api.last_backup import OPENS
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.objects import backup_status
-from raftkv_operator.api.restore import Restore
+from raftkv_operator.api.restore import DIRECTORY_RELEASE, Restore
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names, Object
 from raftkv_operator.backups.spec import ArchiveSpec
 from raftkv_operator.observe.interfaces import BACKUPS, SCHEDULES, Resource
@@ -37,6 +38,8 @@ ANNOTATION_REQUESTED: Final = f"{constants.GROUP}/requested-at"
 """When the schedule created the backup. A copy of the object has a later creation time."""
 ANNOTATION_CHECK: Final = f"{constants.GROUP}/check"
 """Each new value makes a completed backup check once that its file still exists."""
+_ANNOTATION_GENERATION: Final = f"{constants.GROUP}/schedule-generation"
+"""The generation of the schedule from which a pod was built."""
 FINALIZER: Final = f"{constants.GROUP}/backup-file"
 """Set on a backup whose file is deleted with it."""
 
@@ -61,6 +64,7 @@ class Cluster:
     members: Sequence[Mapping[str, Any]] = ()
     cluster_identity: ClusterIdentity | None = None
     member_pods: Sequence[Object] = ()
+    annotations: Mapping[str, str] = field(default_factory=dict)
 
     @classmethod
     def read(cls, raw: Object, member_pods: Sequence[Object] = (), repository: str = IMAGE) -> Cluster:
@@ -73,7 +77,8 @@ class Cluster:
         # Without defaults, a cluster that waits for its adoption would get the unregistered image of release 0.1.0.
         defaults = cluster_identity.defaults if cluster_identity else initial_defaults(raw["spec"], repository)
         spec = ClusterSpec.parse(complete(raw["spec"], defaults))
-        return cls(names, spec, status.get("clusterID", ""), status.get("members") or (), cluster_identity, member_pods)
+        members, annotations = status.get("members") or (), raw["metadata"].get("annotations") or {}
+        return cls(names, spec, status.get("clusterID", ""), members, cluster_identity, member_pods, annotations)
 
     @property
     def runs_as(self) -> Object:
@@ -84,6 +89,28 @@ class Cluster:
     def opened(self) -> bool:
         """Whether the cluster has been opened to clients."""
         return self.cluster_identity is not None and self.cluster_identity.phase == "Opened"
+
+    @property
+    def owner_flags(self) -> list[str]:
+        """The flags that identify this cluster's files. Empty if its image cannot record their owner."""
+        flags = [f"--namespace={self.names.namespace}", f"--cluster-name={self.names.cluster}"]
+        return flags if images.supports(self.runs_as, DIRECTORY_RELEASE) else []
+
+    @property
+    def is_afresh(self) -> bool:
+        """Whether the cluster started empty on purpose."""
+        return self.cluster_identity is not None and is_afresh(self.spec, self.cluster_identity, self.annotations)
+
+    @property
+    def record_flags(self) -> list[str]:
+        """The flags that record the owner beside new files, and whether it supersedes earlier clusters."""
+        return [*self.owner_flags, "--afresh"] if self.owner_flags and self.is_afresh else self.owner_flags
+
+    @property
+    def may_be_empty_by_mistake(self) -> bool:
+        """Whether the cluster started empty without a confirmation, and its image can search for earlier files."""
+        empty = self.cluster_identity is not None and started_empty(self.spec, self.cluster_identity)
+        return empty and not self.is_afresh and bool(self.owner_flags)
 
     def waits_for(self, backup: Object) -> bool:
         """Returns whether the cluster has yet to restore this backup, which it names as an object or by its file."""
@@ -136,6 +163,7 @@ def save_pod(
         "save",
         to.place(file),
         "--verify",
+        *cluster.record_flags,
         *to.flags(writes=True),
         f"--result-file={helper_pods.RESULT_FILE}",
         *connection.arguments,
@@ -173,6 +201,31 @@ def delete_pod(backup: Object, to: BackupLocation, file: str, runs_as: Object) -
     """Returns a pod that deletes ``file`` within ``to``."""
     arguments = ["snapshot", "delete", to.place(file)]
     return helper_pods.customize(_pod(backup, "delete", arguments, to, runs_as, ClientSettings(()), {}), runs_as)
+
+
+def earlier_files_pod_name(schedule: str) -> str:
+    """Returns the name of the pod that searches for the files of an earlier cluster."""
+    return f"{schedule}-search"
+
+
+def earlier_files_pod(schedule: Object, to: BackupLocation, cluster: Cluster) -> Object:
+    """Returns a pod that lists the clusters with this name and namespace that have files in ``to``."""
+    meta, user, name = schedule["metadata"], cluster.runs_as, cluster.names.cluster
+    arguments = ["snapshot", "list", to.place(name), *cluster.owner_flags, f"--result-file={helper_pods.RESULT_FILE}"]
+    metadata = {
+        "name": earlier_files_pod_name(meta["name"]),
+        "namespace": meta["namespace"],
+        "labels": {**_labels(name, "search"), LABEL_SCHEDULE: meta["name"]},
+        "annotations": {ANNOTATION_CLUSTER_ID: cluster.cluster_id, _ANNOTATION_GENERATION: str(meta["generation"])},
+        "ownerReferences": [_owner(schedule, SCHEDULES)],
+    }
+    spec = {
+        **helper_pods.pod(user, to.volumes()),
+        **helper_pods.where(cluster.spec),
+        "restartPolicy": "Never",
+        "containers": [helper_pods.container(CONTAINER, arguments, user, to.env(), to.mounts(read_only=True))],
+    }
+    return helper_pods.customize({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}, user)
 
 
 def scheduled_backup(schedule: Object, spec: Object, due: datetime, now: datetime) -> Object:
@@ -267,6 +320,7 @@ def archive_pod_spec(to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) ->
         f"--every={spec.every}",
         f"--snapshot-every={spec.snapshot_every}",
         f"--keep={spec.keep}",
+        *cluster.record_flags,
         *to.flags(writes=True),
         *connection.arguments,
     ]
@@ -308,15 +362,7 @@ def _pod(
         "metadata": {
             "name": pod_name(meta["name"]),
             "namespace": meta["namespace"],
-            "labels": {
-                constants.LABEL_NAME: "raftkv-backup",
-                constants.LABEL_INSTANCE: backup["spec"]["cluster"],
-                constants.LABEL_MANAGED_BY: constants.MANAGED_BY,
-                LABEL_BACKUP: meta["name"],
-                LABEL_TASK: task,
-                # A restored pod would save current data under the old file name, or delete the file.
-                "velero.io/exclude-from-backup": "true",
-            },
+            "labels": {**_labels(backup["spec"]["cluster"], task), LABEL_BACKUP: meta["name"]},
             "ownerReferences": [_owner(backup, BACKUPS)],
         },
         "spec": {
@@ -326,6 +372,17 @@ def _pod(
                 helper_pods.container(CONTAINER, arguments, user, [*to.env(), *connection.env], mounts, resources)
             ],
         },
+    }
+
+
+def _labels(cluster: str, task: Task) -> dict[str, str]:
+    return {
+        constants.LABEL_NAME: "raftkv-backup",
+        constants.LABEL_INSTANCE: cluster,
+        constants.LABEL_MANAGED_BY: constants.MANAGED_BY,
+        LABEL_TASK: task,
+        # A restored pod would save current data under the old file name, or delete the file.
+        "velero.io/exclude-from-backup": "true",
     }
 
 

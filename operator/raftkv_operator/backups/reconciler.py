@@ -25,7 +25,7 @@ from raftkv_operator.act.writes import send
 from raftkv_operator.api.cluster_defaults import IMAGE
 from raftkv_operator.api.objects import backup_status
 from raftkv_operator.api.types import Object
-from raftkv_operator.backups import archiving, backup, removal, retention, schedule
+from raftkv_operator.backups import archiving, backup, earlier_files, removal, retention, schedule
 from raftkv_operator.backups.archiving import Archive, Progress
 from raftkv_operator.backups.attempt import TERMINAL_PHASES, ObservedBackup
 from raftkv_operator.backups.decision import POLL_SECONDS, Decision
@@ -38,6 +38,7 @@ from raftkv_operator.backups.objects import (
     Cluster,
     archive_name,
     archive_pod_spec,
+    earlier_files_pod_name,
     file_left_event,
     pod_name,
 )
@@ -220,7 +221,12 @@ class BackupReconciler:
         except (KeyError, TypeError, ValueError):
             spec = None  # the decision reports it
         if spec is not None:
-            observed = replace(observed, archive=await self._archive(namespace, name, spec, observed.cluster))
+            pod = await self._kube.get(PODS, namespace, earlier_files_pod_name(name))
+            observed = replace(
+                observed,
+                archive=await self._archive(namespace, name, spec, observed.cluster),
+                search=earlier_files.search(raw, spec.to, observed.cluster, pod, observed.now),
+            )
             if retention.expired(backups, spec, observed.now):
                 observed = replace(observed, clusters=await self._clusters(namespace))
         metrics.backup_due(namespace, raw["spec"]["cluster"], name, schedule.late_since(observed))

@@ -11,12 +11,14 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final
 
+from raftkv_operator.api import earlier_data
 from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import (
     ScheduleRestoreDrillStatus,
     ScheduleStatus,
     ScheduleStatusPatch,
 )
+from raftkv_operator.api.remedy import with_remedy
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import archiving, objects, retention
 from raftkv_operator.backups.archiving import ARCHIVING, RESTORE_VERIFIED, Archive
@@ -24,6 +26,7 @@ from raftkv_operator.backups.attempt import TERMINAL_PHASES
 from raftkv_operator.backups.backup import check_pending
 from raftkv_operator.backups.cron import CronSchedule
 from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, POLL_SECONDS, Decision
+from raftkv_operator.backups.earlier_files import Search
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, Cluster
 from raftkv_operator.backups.retention import ScheduledBackup
 from raftkv_operator.backups.spec import ScheduleSpec, duration
@@ -37,7 +40,7 @@ from raftkv_operator.status.condition import Condition
 MAX_REQUEUE_SECONDS: Final = 600.0
 """Maximum time between two passes, because backups age without any event."""
 _ARCHIVE_POLL_SECONDS: Final = 30.0
-"""Maximum time between two passes while an archive's progress is polled or a backup is running."""
+"""Maximum time between two passes while an archive's progress or a search is polled, or a backup is running."""
 _POLL_SECONDS_BY_STATE: Final = {"ClusterMissing": 60.0, "ClusterHibernates": 60.0, "BackupRunning": POLL_SECONDS}
 """Time between two passes in the states that need polling. Clusters and Deployments are not watched."""
 _ACTIVE: Final = ("Scheduled", "BackupRunning")
@@ -56,6 +59,7 @@ class ObservedSchedule:
     backups: Sequence[ScheduledBackup] = ()
     cluster: Cluster | None = None
     archive: Archive = field(default_factory=Archive)
+    search: Search = field(default_factory=Search)
     last_error: str = ""
     """Why the last step of this operator failed; empty if it succeeded."""
     clusters: Sequence[Cluster] = ()
@@ -105,13 +109,18 @@ def decide(observed: ObservedSchedule) -> Decision:
     next_run = times.after(observed.now) if times and not spec.suspend else None
     archive_conditions, drill = _archive_conditions(observed, spec, state, message)
     ready = _ready(observed, state, message, archive_conditions)
-    status: ScheduleStatusPatch = {**_status(observed, [ready, *archive_conditions], next_run), "restoreDrill": drill}
+    status: ScheduleStatusPatch = {
+        **_status(observed, [ready, *archive_conditions], next_run),
+        "restoreDrill": drill,
+        "earlierFiles": observed.search.status,
+    }
     # Expiry frees quota for the due backup. A write that is backing off does not delay the others.
     writes: tuple[Write | None, ...] = (
         retention.expire(retention.expired(observed.backups, spec, observed.now), observed.clusters),
         _start_backup(observed, spec, due) if due and state == "Scheduled" else None,
         archiving.reconcile(observed.raw, spec, observed.cluster, observed.archive),
         _request_check(observed, spec),
+        observed.search.write,
     )
     possible: list[Write] = [write for write in writes if write is not None and write.task not in observed.deferred]
     if possible:
@@ -119,7 +128,7 @@ def decide(observed: ObservedSchedule) -> Decision:
     delays = [_POLL_SECONDS_BY_STATE.get(state, MAX_REQUEUE_SECONDS)]
     if next_run is not None:
         delays.append(max((next_run - observed.now).total_seconds(), 0.0))
-    if observed.running:
+    if observed.running or observed.search.is_pending:
         delays.append(_ARCHIVE_POLL_SECONDS)
     if archive_conditions and state in _ACTIVE:
         delays.append(
@@ -198,6 +207,11 @@ def _ready(observed: ObservedSchedule, state: str, message: str, archive_conditi
         return Condition("Ready", "True" if state in _STOPPED else "False", state, message)
     if observed.last_error:
         return Condition("Ready", "False", "ReconcileError", observed.last_error)
+    if found := observed.search.found:
+        cluster = observed.raw["metadata"]["namespace"], observed.raw["spec"]["cluster"]
+        return Condition(
+            "Ready", "False", earlier_data.REASON, with_remedy(found.problem(*cluster), found.remedy(*cluster))
+        )
     if observed.raw["spec"].get("schedule") and (failure := _backup_failure(observed)):
         return Condition("Ready", "False", _BACKUP_FAILED, failure)
     for item in archive_conditions:
@@ -205,6 +219,8 @@ def _ready(observed: ObservedSchedule, state: str, message: str, archive_conditi
             return Condition("Ready", "False", "NotArchiving", item.message)
         if item.type == RESTORE_VERIFIED and item.status == "False":
             return Condition("Ready", "False", "RestoreNotVerified", item.message)
+    if observed.search.error:
+        message += f", but the search for the files of an earlier cluster fails: {observed.search.error}"
     return Condition("Ready", "True", state, message)
 
 

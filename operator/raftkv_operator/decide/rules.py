@@ -35,6 +35,7 @@ from raftkv_operator.decide import (
 )
 from raftkv_operator.decide.bootstrap import (
     disk_preparation,
+    empty_start,
     from_backup,
     identity,
     new_cluster,
@@ -179,8 +180,9 @@ RULES: Final[Rules] = (
     *_COMPLETION,
 )
 
-IDLE_RULES: Final[Rules] = (defragmentation.defragment,)
-"""Optional maintenance. These rules are evaluated only if the cluster matches its spec."""
+IDLE_RULES: Final[Rules] = (defragmentation.defragment, empty_start.unconfirmed)
+"""Optional maintenance, and a stall that must not hide other work. These rules are evaluated only if the cluster
+matches its spec."""
 
 
 def decide(spec: ClusterSpec, seen: Observed) -> Decision:

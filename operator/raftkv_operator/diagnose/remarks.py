@@ -82,6 +82,8 @@ def _ignored_restore(spec: ClusterSpec, observed: Observed) -> str:
     cluster_identity = observed.cluster_identity
     if spec.restore is None or cluster_identity is None or cluster_identity.last_backup:
         return ""  # a cluster restored in place started from another backup
+    if spec.restore.allow_empty:
+        return ""  # a standing request is meant for the next cluster with this name
     if not cluster_identity.first_member:
         # The origin of an adopted cluster is unknown, but its claims show which custom resource created them.
         claims = (observed.claims.get(entry.number) for entry in cluster_identity.members if entry.bound)

@@ -22,7 +22,7 @@ OOM_KILLED: Final = "OOMKilled"
 MESSAGE_LIMIT_CHARACTERS: Final = 300
 """Maximum length of a message taken from a container, the scheduler or a kubelet."""
 
-_OWN_EXIT_CODES: Final = frozenset({1, 2, 3, *range(64, 78)})
+_OWN_EXIT_CODES: Final = frozenset({1, 2, 3, *range(64, 81)})
 """Exit codes of ``raftkv`` itself, which prints the cause as its last line (docs/reference/exit-codes.md)."""
 _RUNTIME_FAILURES: Final = ("StartError", "ContainerCannotRun", "ContainerStatusUnknown")
 """Termination reasons whose message comes from the container runtime or the kubelet."""
@@ -56,7 +56,9 @@ def current_termination(status: Mapping[str, Any]) -> Mapping[str, Any]:
     return state.get("terminated") or previous or {}
 
 
-def exit_message(pod: Object, name: str, terminated: Mapping[str, Any]) -> str:
+def exit_message(
+    pod: Object, name: str, terminated: Mapping[str, Any], limit_characters: int = MESSAGE_LIMIT_CHARACTERS
+) -> str:
     """Returns why the container with this name terminated, or an empty string if only the exit code is known.
 
     With ``FallbackToLogsOnError`` the kubelet copies the end of the log into the message of every failure. If the
@@ -69,7 +71,7 @@ def exit_message(pod: Object, name: str, terminated: Mapping[str, Any]) -> str:
             return f"{OOM_KILLED}: the container ran out of memory, with a limit of {limits['memory']}"
         return f"{OOM_KILLED}: the host ran out of memory, and the container has no memory limit"
     if code in _OWN_EXIT_CODES or reason in _RUNTIME_FAILURES:
-        line = last_line(terminated.get("message") or "")
+        line = last_line(terminated.get("message") or "", limit_characters)
         return _with_host_path(pod, name, line)
     signal_name = _SIGNAL_NAMES.get(code - _SIGNAL_EXIT_BASE)
     return f"the container was killed by {signal_name}" if signal_name else ""
@@ -105,12 +107,12 @@ def _with_host_path(pod: Object, name: str, line: str) -> str:
     )
 
 
-def last_line(text: str) -> str:
-    """Returns the last line that is not blank, truncated to ``MESSAGE_LIMIT_CHARACTERS``."""
+def last_line(text: str, limit_characters: int = MESSAGE_LIMIT_CHARACTERS) -> str:
+    """Returns the last line that is not blank, truncated to ``limit_characters``."""
     lines = [line.strip() for line in text.splitlines() if line.strip()]
     line = lines[-1] if lines else ""
     # Long host names must not displace the disk's position, by which a recovery chooses its member.
-    note = ExitReport.parse(line).position_note[:MESSAGE_LIMIT_CHARACTERS]
-    if note in line[:MESSAGE_LIMIT_CHARACTERS]:
-        return line[:MESSAGE_LIMIT_CHARACTERS]
-    return line[: MESSAGE_LIMIT_CHARACTERS - len(note)] + note
+    note = ExitReport.parse(line).position_note[:limit_characters]
+    if note in line[:limit_characters]:
+        return line[:limit_characters]
+    return line[: limit_characters - len(note)] + note

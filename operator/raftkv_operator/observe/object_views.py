@@ -34,6 +34,8 @@ from raftkv_operator.observe.pod_readiness import Readiness, read_readiness
 from raftkv_operator.observe.template_edits import kept_fields, template_edits
 from raftkv_operator.observe.timestamps import parse_time
 
+_PREPARATION_LIMIT_CHARACTERS = 1500
+"""Maximum length of a preparation's error, which can list the backups to choose from."""
 _VOLUME_CONFLICTS = ("volume node affinity conflict", "PersistentVolume's node affinity", "[VolumeBinding]")
 """The wordings of different scheduler releases for a host that cannot use a pod's bound volume."""
 RAISE_MEMORY = ". Raise the memory in spec.resources"
@@ -364,6 +366,8 @@ class PodView:
     """Whether the pod has a claim in addition to the member's own, for example for a preparation."""
     preparation_error: str = ""
     """The error message of a failed preparation. Empty if the preparation has not failed."""
+    awaits_archive: bool = False
+    """Whether the preparation failed only because the archive to restore is still being written."""
     resource_version: str = ""
 
     @property
@@ -426,6 +430,7 @@ class PodView:
             preparing=_is_preparing(raw),
             mounts_other_claim=_claims(raw) > 1,
             preparation_error=_preparation_error(raw),
+            awaits_archive=_preparation_exit(raw).get("exitCode") == constants.EXIT_STILL_WRITTEN,
             resource_version=meta.get("resourceVersion", ""),
         )
 
@@ -515,16 +520,20 @@ def _is_preparing(pod: Object) -> bool:
     return desired and terminated.get("exitCode") != 0
 
 
-def _preparation_error(pod: Object) -> str:
-    """Returns the error of a failed preparation, or an empty string. The last error is kept during a retry."""
+def _preparation_exit(pod: Object) -> Mapping[str, Any]:
+    """Returns the last termination of the preparation, which is kept during a retry. Empty if there is none."""
     container = container_status(pod, constants.PREPARE)
-    terminated = (container.get("state") or {}).get("terminated") or (container.get("lastState") or {}).get(
-        "terminated"
-    )
-    if not terminated or not terminated.get("exitCode"):
+    states = (container.get(name) or {} for name in ("state", "lastState"))
+    return next(filter(None, (state.get("terminated") for state in states)), {})
+
+
+def _preparation_error(pod: Object) -> str:
+    """Returns the error of a failed preparation, or an empty string."""
+    terminated = _preparation_exit(pod)
+    if not terminated.get("exitCode"):
         return ""
     return (
-        exit_message(pod, constants.PREPARE, terminated)
+        exit_message(pod, constants.PREPARE, terminated, _PREPARATION_LIMIT_CHARACTERS)
         or f"the init container exited with code {terminated['exitCode']}"
     )
 

@@ -89,6 +89,7 @@ async def observe(
             orphaning="orphan" in (meta.get("finalizers") or ()),
             dispute_choice=(meta.get("annotations") or {}).get(constants.ANNOTATION_RESOLVE_DISPUTE, ""),
             restart_approval=(meta.get("annotations") or {}).get(constants.ANNOTATION_RESTART, ""),
+            annotations=meta.get("annotations") or {},
         ),
         cluster_identity=read_cluster_identity(status, claims.values()),
         claims=claims,

@@ -36,6 +36,7 @@ class CustomResource:
     """The value of ``ANNOTATION_RESOLVE_DISPUTE``."""
     restart_approval: str = ""
     """The user's approval to restart a member even if the quorum is lost, as ``MEMBER-TEMPLATE`` (J10)."""
+    annotations: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

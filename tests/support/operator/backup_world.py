@@ -39,6 +39,8 @@ class BackupWorld(ObjectApi):
         self.objects: dict[tuple[str, str], Object] = {}
         self.files: dict[str, Object] = {}
         """The stored files, each with the result that verifying it gives."""
+        self.histories: list[Object] = []
+        """The newest state of each cluster ID that has files with the cluster's name and namespace."""
         self.result = RESULT
         self.has_private_key = True
         self.executed: list[Object] = []
@@ -215,6 +217,8 @@ class BackupWorld(ObjectApi):
         old_image = pod["spec"]["containers"][0]["image"].endswith(":0.2.0")
         if old_image and (verb in ("list", "verify") or "--unless-exists" in flags):
             return 64, "unrecognized arguments"
+        if verb == "list" and "--namespace" in flags:
+            return 0, json.dumps({"clusters": self.histories})
         if verb == "list":
             return 0, json.dumps({"files": self._matching(place, flags["--match"])})
         assert re.fullmatch(r"(/backups|s3://prod)/demo/[a-z0-9-]+\.[0-9]{8}\.db", place), place

@@ -31,6 +31,8 @@ class Backups:
         """The locations that can be restored from."""
         self.revisions: dict[str, int] = {}
         """The revision of the backup at each location. Defaults to 1."""
+        self.refusals: dict[str, tuple[int, str]] = {}
+        """The exit code and message with which a restore from a directory refuses to choose."""
         self.tries = 0
         self.arguments: list[str] = []
         """The arguments of the latest restore."""
@@ -90,7 +92,11 @@ class Backups:
             same = self.restored_from.get(disk.uuid) == chosen.file
             self._end(pod, 0 if same else 64, "" if same else "the new cluster was made of another state already")
             return
-        if chosen.file not in self.places:
+        if chosen.file in self.refusals:
+            self._end(pod, *self.refusals[chosen.file])
+            return
+        found = chosen.file in self.places
+        if not found and not chosen.allow_empty:
             self._end(pod, 71, f"raftkv snapshot restore: {chosen.file} is not there")
             return
         notes = (world.get(CLAIMS, f"data-{NAME}-{issued.number}") or claim)["metadata"].get("annotations") or {}
@@ -119,9 +125,10 @@ class Backups:
         world.bootstrap(disk.identity, settings)
         served = max([raft.revision for raft in world.clusters.values()])
         begun = world.clusters[issued.cluster_id]
-        begun.revision = max(self.revisions.get(chosen.file, 1), chosen.served_revision) + chosen.bump_revision
+        if found:
+            begun.revision = max(self.revisions.get(chosen.file, 1), chosen.served_revision) + chosen.bump_revision
         # A user may lower the bump of a first cluster.
-        protected = "bumpRevision" not in world.cluster["spec"].get("bootstrap", {}).get("restore", {})
+        protected = found and "bumpRevision" not in world.cluster["spec"].get("bootstrap", {}).get("restore", {})
         if (protected or world.status["identity"].get("givenUp")) and begun.revision <= served:
             raise ViolationError("a revision is served a second time, for other data")
         self._end(pod, 0, "")

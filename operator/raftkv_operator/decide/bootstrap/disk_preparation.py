@@ -67,6 +67,8 @@ def _next_step(view: ClusterView, member: MemberView, pod: PodView, desired: Pre
     if desired is None:
         holds_volume = pod.mounts_other_claim and not pod.preparing and view.cluster_identity.phase == "Latched"
         return restart("the restore is complete, and its pod must release the backup's volume", when=holds_volume)
+    if pod.awaits_archive:
+        return Wait("Preparing", f"waiting to restore {member.name}: {pod.preparation_error}", member.name)
     if pod.preparation_error:
         text = f"{member.name} cannot be restored from {title}: {pod.preparation_error}"
         return Stall("PreparationFailed", text, Remedy("CorrectSpec", desired.remedy))

@@ -44,12 +44,14 @@ def restore_preparation(view: ClusterView, member: MemberView) -> Preparation | 
     request = bootstrap_request(view.identity(member), first_settings(view.spec))
     return Preparation(
         title=restore.title,
-        remedy=restore.location.unsupported_by(view.spec.version).capitalize() or _remedy(cluster_identity),
+        remedy=restore.unsupported_by(view.spec.version).capitalize() or _remedy(cluster_identity),
         arguments=(
             "snapshot",
             "restore",
             *restore.arguments(restore.location.place()),
             *_bump_flags(restore, cluster_identity),
+            # A recovery replaces a cluster that had data, so it never starts empty.
+            *(("--allow-empty",) if restore.allow_empty and not cluster_identity.abandoned else ()),
             f"--bootstrap={request}",
             "--formatted",
             f"--origin={restore.title}",

@@ -98,7 +98,7 @@ def repeated_new(spec: ClusterSpec, observed: Observed, current: Collection[int]
 
 def unmet_restore(spec: ClusterSpec, observed: Observed, cluster_id: int) -> str:
     """Returns the reason why adopting a cluster would ignore ``spec.bootstrap.restore``. Empty if it would not."""
-    if spec.restore is None:
+    if spec.restore is None or spec.restore.allow_empty:
         return ""
     claims = (claim for claim in _claims(observed) if claim.cluster_id == cluster_id)
     sources = [key for claim in claims for key in claim.bootstrap_requests or () if not key.startswith(ADOPT)]

@@ -40,6 +40,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.api.remedy import Remedy, patch_spec
+from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import MemberIdentity, hex_id
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import NoteRecovery, UpdateStatefulSet
@@ -241,17 +242,23 @@ def _confirm_outage(view: ClusterView, request: Recovery) -> Iterator[Wait]:
         yield Wait("Recovery", text, chosen.name, remedy=crashed_pod_remedy(view, chosen.pod))
 
 
+def _missing_backup(restore: Restore | None) -> str:
+    """Returns the reason why a recovery without a member has no backup. A standing request does not choose one (M3)."""
+    if restore is None:
+        return "spec.recovery names no member, and spec.bootstrap.restore names no backup. Set one of them"
+    if restore.allow_empty:
+        return (
+            "spec.recovery names no member. Name one, or remove spec.bootstrap.restore.allowEmpty to restore a backup"
+        )
+    return ""
+
+
 def _unusable_source(view: ClusterView, request: Recovery) -> str:
     """Returns the reason why the requested member or backup cannot be used for the recovery. Empty if it can."""
     if request.back_to is not None:
         return restore_in_place.unavailable_reason(request.back_to, view.spec.version)
     if not request.member:
-        missing = view.spec.restore is None
-        return (
-            "spec.recovery names no member, and spec.bootstrap.restore names no backup. Set one of them"
-            if missing
-            else ""
-        )
+        return _missing_backup(view.spec.restore)
     claim = _chosen(view)
     if claim is None:
         names = ", ".join(view.names.member(claim.number) for claim in _disks(view))

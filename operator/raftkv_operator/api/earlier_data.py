@@ -1,0 +1,81 @@
+"""The backups of an earlier cluster with the same name and namespace, found beside those of an empty new cluster.
+
+A schedule finds them (``backups.earlier_files``) and copies the finding to an annotation of the cluster, which then
+stalls until the user restores them or confirms the empty start (``decide.bootstrap.empty_start``). Both annotations
+name the cluster ID, so that a copy in Git does not apply to a later cluster.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, Self
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.location import BackupLocation
+from raftkv_operator.api.remedy import Remedy, patch_spec
+from raftkv_operator.api.restore import OR_EMPTY
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, hex_id
+
+ANNOTATION_EARLIER_DATA: Final = f"{constants.GROUP}/earlier-data"
+ANNOTATION_START_AFRESH: Final = f"{constants.GROUP}/start-afresh"
+"""The ID of a cluster that started empty on purpose. Users set it."""
+REASON: Final = "EarlierDataFound"
+
+
+@dataclass(frozen=True, slots=True)
+class EarlierData:
+    """The newest state of an earlier cluster."""
+
+    cluster_id: str
+    """ID of the empty cluster."""
+    source: BackupLocation
+    time: str
+
+    def encode(self) -> str:
+        """Returns the value of ``ANNOTATION_EARLIER_DATA``."""
+        return json.dumps({"clusterID": self.cluster_id, "from": self.source.to_spec(), "time": self.time})
+
+    @classmethod
+    def parse(cls, text: str) -> Self | None:
+        """Parses the output of ``encode``. Returns None for any other text, because the annotation can be edited."""
+        try:
+            raw = json.loads(text)
+            return cls(raw["clusterID"], BackupLocation.parse(raw["from"]), raw["time"])
+        except (AttributeError, KeyError, TypeError, ValueError):
+            return None
+
+    def problem(self, namespace: str, cluster: str) -> str:
+        """Returns the description of the finding, with the command that confirms the empty start."""
+        confirm = ("kubectl", "annotate", "rkv", cluster, "-n", namespace, "--overwrite")
+        return (
+            f"cluster {cluster} started empty, but {self.source.shown()} holds the data of an earlier cluster with "
+            f"this name and namespace, from {self.time}. If the empty start is intended, run "
+            f"`{shlex.join(confirm)} {ANNOTATION_START_AFRESH}={self.cluster_id}`"
+        )
+
+    def remedy(self, namespace: str, cluster: str) -> Remedy:
+        """Returns the remedy that restores the earlier data in place."""
+        request = {"clusterID": self.cluster_id, "backTo": {"from": self.source.to_spec()}}
+        return Remedy(
+            "RestoreBackup",
+            "Otherwise restore that data in place",
+            patch_spec(namespace, cluster, {"recovery": request}),
+            data_loss="Writes since the empty start remain only in a final backup",
+        )
+
+
+def started_empty(spec: ClusterSpec, identity: ClusterIdentity) -> bool:
+    """Returns whether this custom resource bootstrapped the open cluster without data."""
+    bootstrapped = identity.phase == "Opened" and bool(identity.first_member) and not identity.abandoned
+    # A request that allows an empty start has no other bump than the default.
+    found_nothing = OR_EMPTY in identity.origin and not identity.revision_steps
+    return bootstrapped and spec.follow is None and (not identity.origin or found_nothing)
+
+
+def is_afresh(spec: ClusterSpec, identity: ClusterIdentity, annotations: Mapping[str, str]) -> bool:
+    """Returns whether the user chose an empty start, with the annotation or by superseding retained claims."""
+    confirmed = annotations.get(ANNOTATION_START_AFRESH) == hex_id(identity.cluster_id)
+    return confirmed or (bool(identity.superseded) and not identity.origin and started_empty(spec, identity))

@@ -1,0 +1,87 @@
+"""Searches a schedule's directory for the files of an earlier cluster, if its cluster started empty. Pure.
+
+One pod lists the directory, once for each cluster ID and location. ``status.earlierFiles`` keeps the result, and a
+finding is copied to the cluster (``api.earlier_data``).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import Final
+
+from raftkv_operator.api.crd_status import ScheduleEarlierFilesStatus
+from raftkv_operator.api.earlier_data import ANNOTATION_EARLIER_DATA, EarlierData
+from raftkv_operator.api.location import TO_KEY, BackupLocation
+from raftkv_operator.api.types import Object
+from raftkv_operator.backups import attempt, objects
+from raftkv_operator.backups.objects import Cluster
+from raftkv_operator.observe.interfaces import CLUSTERS, PODS
+from raftkv_operator.observe.object_views import blocked_reason, controller_uid
+from raftkv_operator.observe.timestamps import parse_time
+from raftkv_operator.resources.common_metadata import with_common_metadata
+from raftkv_operator.resources.writes import Create, Delete, Patch, Write
+
+RETRY_AFTER: Final = timedelta(minutes=5)
+"""Age at which a pod without a result is replaced."""
+
+
+@dataclass(frozen=True, slots=True)
+class Search:
+    """The state of the search, and its next step."""
+
+    status: ScheduleEarlierFilesStatus | None = None
+    """The result. None if no search is needed, or none has succeeded."""
+    found: EarlierData | None = None
+    write: Write | None = None
+    is_pending: bool = False
+    """Whether the search awaits its cluster, its pod or the user. Clusters are not watched, so it must be polled."""
+    error: str = ""
+
+
+def search(schedule: Object, to: BackupLocation, cluster: Cluster | None, pod: Object | None, now: datetime) -> Search:
+    """Returns the state of a schedule's search. ``pod`` is the pod that has the name of the search pod, if any."""
+    if cluster is None or not cluster.may_be_empty_by_mistake:
+        return Search(write=_delete(schedule, pod), is_pending=cluster is not None and not cluster.opened)
+    subject: ScheduleEarlierFilesStatus = {
+        "clusterID": cluster.cluster_id,
+        "directory": to.shown(cluster.names.cluster),
+    }
+    status: ScheduleEarlierFilesStatus = (schedule.get("status") or {}).get("earlierFiles") or {}
+    if subject.items() <= status.items():
+        return _report(status, to, cluster, _delete(schedule, pod))
+    desired = with_common_metadata(cluster.spec, PODS, objects.earlier_files_pod(schedule, to, cluster))
+    if pod is None:
+        return Search(write=Create(PODS, desired), is_pending=True)
+    is_current = desired["metadata"]["annotations"].items() <= (pod["metadata"].get("annotations") or {}).items()
+    listed = attempt.result(pod).get("clusters")
+    if is_current and isinstance(listed, list):
+        # The most recent cluster may have started empty by mistake too.
+        others = (item for item in listed if item["cluster_id"] != cluster.cluster_id)
+        earlier: Object = max(others, key=lambda item: item["revision"], default={})
+        return _report({**subject, "newest": earlier.get("name", ""), "time": earlier.get("time", "")}, to, cluster)
+    expired = now - (parse_time(pod["metadata"]["creationTimestamp"]) or now) >= RETRY_AFTER
+    error = attempt.failure(pod) if attempt.finished(pod) else blocked_reason(pod.get("status") or {})
+    return Search(write=_delete(schedule, pod) if expired or not is_current else None, is_pending=True, error=error)
+
+
+def _report(
+    status: ScheduleEarlierFilesStatus, to: BackupLocation, cluster: Cluster, cleanup: Delete | None = None
+) -> Search:
+    """Returns a finished search, with the write that copies its finding to the cluster."""
+    if not status.get("newest"):
+        return Search(status, write=cleanup)
+    path = "/".join(filter(None, (to.path, cluster.names.cluster, status["newest"])))
+    found = EarlierData(cluster.cluster_id, replace(to, path=path, encrypt_to=TO_KEY), status["time"])
+    # The first finding stays, so that two schedules do not overwrite each other's.
+    known = EarlierData.parse(cluster.annotations.get(ANNOTATION_EARLIER_DATA, ""))
+    if known is not None and known.cluster_id == found.cluster_id:
+        return Search(status, found, cleanup, is_pending=True)
+    annotation = {"metadata": {"annotations": {ANNOTATION_EARLIER_DATA: found.encode()}}}
+    return Search(status, found, Patch(CLUSTERS, cluster.names.cluster, annotation), is_pending=True)
+
+
+def _delete(schedule: Object, pod: Object | None) -> Delete | None:
+    if pod is None or "deletionTimestamp" in pod["metadata"] or controller_uid(pod) != schedule["metadata"]["uid"]:
+        return None
+    return Delete(PODS, pod["metadata"]["name"], pod["metadata"]["uid"])
