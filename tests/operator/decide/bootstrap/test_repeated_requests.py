@@ -6,9 +6,10 @@ import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.bootstrap_requests import decode_requests
 from raftkv_operator.api.restore import REVISION_STEP
-from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, STATEFUL_SETS
+from raftkv_operator.observe.interfaces import CLAIMS
 
-from tests.support.operator.world import NAME, World, sample
+from tests.support.operator.reapplying import reapply, stall_message
+from tests.support.operator.world import World, sample
 
 
 def manifest(identity="New", path="monday.db", **s3):
@@ -23,25 +24,6 @@ def running(spec):
     world.backups.places |= {"s3://backups/monday.db", "s3://backups/tuesday.db"}
     world.settle()
     return world
-
-
-def reapply(world, spec):
-    """Deletes the cluster and applies ``spec``. Returns the ID of the deleted cluster."""
-    cluster_id = world.status["clusterID"]
-    world.delete_cluster()
-    world.settle()
-    world.objects.pop((CLUSTERS.plural, NAME))
-    world.apply(spec)
-    return cluster_id
-
-
-def stall_message(world):
-    loop = world.operator()
-    for _ in range(5):
-        world.step(loop)
-    assert world.condition("Stalled")["reason"] == "IdentityConflict"
-    assert not world.of(STATEFUL_SETS)
-    return world.status["message"]
 
 
 def restore_in_place(world):

@@ -11,7 +11,7 @@ from raftkv_operator.api.restore import REVISION_STEP
 from raftkv_operator.backups.objects import Cluster
 from raftkv_operator.observe.interfaces import CLAIMS
 
-from tests.operator.decide.bootstrap.test_repeated_requests import reapply, stall_message
+from tests.support.operator.reapplying import reapply, stall_message
 from tests.support.operator.world import World, sample, settled
 
 DIRECTORY = "s3://backups/prod/demo"
@@ -39,6 +39,21 @@ def test_the_same_manifest_starts_empty_or_restores(has_files, replicas):
     assert (raft.revision > REVISION_STEP) == has_files
     assert Cluster.read(world.cluster).may_be_empty_by_mistake != has_files
     assert "no effect" not in world.status["message"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("moment", ["before", "after"])
+@pytest.mark.parametrize("places", [set(), {DIRECTORY}], ids=["first day", "after a disaster"])
+def test_a_standing_request_creates_one_cluster_if_the_operator_crashes_at_any_write(places, moment):
+    def run(crash_at):
+        world = World(manifest())
+        world.backups.places, world.crash_at = places, crash_at
+        world.settle()
+        assert len(world.clusters) == 1 and Cluster.read(world.cluster).may_be_empty_by_mistake == (not places)
+        return world
+
+    for number in range(1, run(None).side_effects + 1):
+        run((number, moment))
 
 
 def test_retained_claims_are_adopted_before_a_standing_request():
