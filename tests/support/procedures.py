@@ -68,6 +68,13 @@ DEPLOY_APPLICATION = Procedure(
 COPY_SECRET = Procedure("connect.md", "### In another namespace", "kubectl get secret")
 USE_ETCDCTL = Procedure("connect.md", "## Use etcdctl", "kubectl port-forward", "eval", "etcdctl put", "etcdctl get")
 STALL_DISKS = Procedure("start.md", "## See what the log buffer does", "etcdctl put", _PATCH, _WAIT, "etcdctl put")
+PREPARE_FOR_DISASTER = Procedure("disaster-recovery.md", "## Prepare", _MANIFEST)
+RECOVER_FROM_BUCKET = Procedure(
+    "disaster-recovery.md", "## Recover", *["kubectl create secret"] * 2, _APPLY, _WAIT, "kubectl logs"
+)
+EMPTY_START = Procedure(
+    "disaster-recovery.md", "## If the cluster started empty", _WAIT, "kubectl get", "kubectl annotate"
+)
 CERT_MANAGER_CA = Procedure("tls.md", "### Create a CA with cert-manager", _MANIFEST, "spec:")
 REISSUE_CERTIFICATES = Procedure(
     "troubleshoot.md", "### A certificate or its CA expires", f"{_PATCH} certificate", "cmctl renew demo-tls"

@@ -86,6 +86,9 @@ MESSAGE_ONE_BOOTSTRAP: Final = "bootstrap.restore and bootstrap.follow are mutua
 MESSAGE_ENDPOINTS: Final = "bootstrap.follow.endpoints must all use the same scheme, http:// or https://"
 MESSAGE_ONE_SOURCE: Final = "bootstrap.restore must set exactly one of from and backup"
 MESSAGE_ONE_POINT: Final = "bootstrap.restore.at and bootstrap.restore.revision are mutually exclusive"
+MESSAGE_ALLOW_EMPTY: Final = (
+    "bootstrap.restore.allowEmpty must not be set together with backup, at, revision or bumpRevision"
+)
 MESSAGE_TIME: Final = "bootstrap.restore.at must be a time such as 2026-12-22T10:00:00Z"
 MESSAGE_BACK_SOURCE: Final = "recovery.backTo must set exactly one of from and backup"
 MESSAGE_BACK_POINT: Final = "recovery.backTo.at and recovery.backTo.revision are mutually exclusive"

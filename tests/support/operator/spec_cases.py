@@ -26,6 +26,8 @@ def on_claim(**claim_spec: Any) -> dict[str, Any]:
 
 
 VALID_SPECS = [
+    restored(**FILE, allowEmpty=True),
+    restored(**FILE, bumpRevision=0),
     {"replicas": 3, "logBuffer": {**PMEM, "survivesPowerLoss": True}},
     {"replicas": 3, "logBuffer": MEMORY},
     {"replicas": 3, "logBuffer": {**LOCAL_DISK, "size": "1Gi"}},
@@ -180,6 +182,8 @@ RULE_VIOLATIONS = [
     (restored(), crd_messages.MESSAGE_ONE_SOURCE),
     (restored(**FILE, backup="nightly"), crd_messages.MESSAGE_ONE_SOURCE),
     (restored(**FILE, at="2026-12-22T10:00:00Z", revision=7), crd_messages.MESSAGE_ONE_POINT),
+    (restored(**FILE, allowEmpty=True, bumpRevision=0), crd_messages.MESSAGE_ALLOW_EMPTY),
+    (restored(backup="nightly", allowEmpty=True), crd_messages.MESSAGE_ALLOW_EMPTY),
     (restored(**FILE, at="yesterday"), crd_messages.MESSAGE_TIME),
     ({"replicas": 3, "consensus": {"maxVoters": 4}}, crd_messages.MESSAGE_ODD),
     ({"replicas": 3, "consensus": {"heartbeatInterval": "201ms"}}, crd_messages.MESSAGE_TIMEOUTS),
