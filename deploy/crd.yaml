@@ -47,10 +47,9 @@ spec:
               message: metadata.name must be at most 40 characters (a-z, 0-9, '-'), begin with a letter, end with a letter or digit
             - rule: >-
                 has(oldSelf.spec.auth) || !has(self.spec.auth) || !has(oldSelf.status) || !has(oldSelf.status.appSecret) ||
-                has(self.spec.auth.managed) && !self.spec.auth.managed ||
                 has(self.spec.auth.users) && self.spec.auth.users.exists(user, user.name == 'app' && (
-                !self.spec.auth.enabled || has(user.roles) && user.roles.size() > 0 && (!('app' in user.roles) ||
-                has(self.spec.auth.roles) && self.spec.auth.roles.exists(role, role.name == 'app'))))
+                !self.spec.auth.enabled || has(user.roles) && ('root' in user.roles || has(self.spec.auth.roles) &&
+                self.spec.auth.roles.exists(role, role.name in user.roles && has(role.permissions)))))
               message: >-
                 spec.auth would cut off the applications that use the default user app. Add
                 users: [{name: app, roles: [app]}] and roles: [{name: app, permissions: [{prefix: ""}]}] to it. A later

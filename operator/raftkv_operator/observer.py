@@ -139,7 +139,7 @@ class Observer:
             # The calls to the members need the admin token and the certificates.
             if identity is not None:
                 owned = await self._read_shared(spec, cluster["metadata"], identity.cluster_id)
-            await self._secrets.read(spec, cluster, objects.claims, self.clock())
+            await self._secrets.read(spec, cluster, objects.claims, self.clock(), self._users.found.kept_users)
             await self._certificates.read(spec, cluster, objects.pods, self._secrets.inherited)
         elif self.cache is not None:
             budget = self.cache.child(self.key, DISRUPTION_BUDGETS, self._names.disruption_budget)

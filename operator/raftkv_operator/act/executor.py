@@ -213,7 +213,7 @@ class Executor:
                     constants.ANNOTATION_CONFIGURATION: action.configuration.encode(),
                     constants.ANNOTATION_USED_BUFFERS: action.used_buffers.encode(action.claim_uid),
                     constants.ANNOTATION_REVISION_STEPS: str(action.revision_steps),
-                    constants.ANNOTATION_CLOSED_BY_DEFAULT: "true" if action.closed_by_default else None,
+                    constants.ANNOTATION_LOGIN: action.login or None,
                 }
                 optional = {constants.ANNOTATION_OLDEST: oldest, constants.ANNOTATION_CLIENTS: action.clients}
             case NoteRecovery():

@@ -90,6 +90,8 @@ class AuthProgress:
     """Whether authentication was enabled at the last successful check. None before the first check."""
     undeclared_roots: tuple[str, ...] = ()
     """Manually created users that held the role root at the last successful check."""
+    kept_users: tuple[User, ...] = ()
+    """The users whose Secrets the operator maintains because the data has them, although the spec does not."""
     has_default_user: bool | None = None
     """Whether an unset ``spec.auth`` gives the data the user ``app``. None if ``spec.auth`` is set, or before the
     first check."""

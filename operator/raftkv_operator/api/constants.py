@@ -45,8 +45,8 @@ ANNOTATION_CONFIGURATION: Final = f"{GROUP}/configuration"
 ANNOTATION_OLDEST: Final = f"{GROUP}/oldest-version"
 # Claim annotation: the TLS mode of the members' client ports, which is "Off", "Both" or "Required".
 ANNOTATION_CLIENTS: Final = f"{GROUP}/clients"
-# Claim annotation: present if the members' version requires TLS and logins by default.
-ANNOTATION_CLOSED_BY_DEFAULT: Final = f"{GROUP}/closed-by-default"
+# Claim annotation: whether clients must log in, as Required or Off. Only versions since 0.9.0 have it.
+ANNOTATION_LOGIN: Final = f"{GROUP}/login"
 # Claim annotation: a requested size that the storage class or the API server rejected for this claim. The next
 # accepted request removes it.
 ANNOTATION_CANNOT_GROW: Final = f"{GROUP}/cannot-grow-to"

@@ -215,7 +215,7 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
 
 STALLS: Final[Mapping[str, tuple[str, str]]] = {
     "AccessNotStated": (
-        "The retained claims come from the other side of version 0.9.0, which changed the defaults for TLS and logins.",
+        "The defaults for TLS and logins would change the access to the data on the retained claims.",
         "State `auth` and `tls.clients`. The command in `status.remedy` keeps the former access.",
     ),
     "AuthRequiresUpgrade": (

@@ -46,6 +46,11 @@ def certificate_problem(user: str, tls: Tls | None, names: Names) -> str:
     return ""
 
 
+def has_own_certificate(user: str, stored: CertificateSecret) -> bool:
+    """Returns whether a user's Secret holds a certificate with the user's name."""
+    return bool(stored.chain) and stored.chain[0].subject.rfc4514_string() == f"CN={user}"
+
+
 def user_certificate(
     user: str, stored: CertificateSecret | None, shared: CertificateSecret, ca: CertificateSecret | None
 ) -> dict[str, str]:
@@ -59,7 +64,7 @@ def user_certificate(
     if stored is not None and stored.chain:
         leaf = stored.chain[0]
         current = leaf.not_valid_before_utc == since and pem.signed_by(leaf, ca.chain[:1])
-        matches = leaf.subject.rfc4514_string() == f"CN={user}" and key_type in (None, pem.key_type_of(leaf))
+        matches = has_own_certificate(user, stored) and key_type in (None, pem.key_type_of(leaf))
         if current and matches and pem.fits(leaf, stored.key):
             return only_cas
     leaf, key = pem.issue(ca.chain[0], ca.key, user, (), since + pem.CLOCK_SKEW, key_type)

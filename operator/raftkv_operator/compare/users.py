@@ -21,7 +21,12 @@ from raftkv_operator.api.auth import ACCESSES, ROOT, Auth, AuthProgress, Permiss
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import Object
 from raftkv_operator.certificates.secret_format import CertificateSecret
-from raftkv_operator.certificates.users import certificate_problem, user_certificate, without_shared_roles
+from raftkv_operator.certificates.users import (
+    certificate_problem,
+    has_own_certificate,
+    user_certificate,
+    without_shared_roles,
+)
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.security.users import AuthState, for_data, steps
 from raftkv_operator.observe.interfaces import SECRETS, Kube, KubeError, MemberError, Members
@@ -149,10 +154,11 @@ class UserReader:
         ``closed`` is set while the members reject clients, and ``only_secrets`` while they reject changes of users.
         """
         self.begin_pass()
-        self._issued = {user.name: self._issued[user.name] for user in auth.users if user.name in self._issued}
-        self._verified = {user.name: self._verified[user.name] for user in auth.users if user.name in self._verified}
         try:
-            auth = await self._applicable(auth, members, leader, closed)
+            auth = await self._applicable(auth, members, leader)
+            names = {user.name for user in auth.users}
+            self._issued = {name: found for name, found in self._issued.items() if name in names}
+            self._verified = {name: found for name, found in self._verified.items() if name in names}
             problems = [await self._secret(user, owner, by_tls, tls) for user in auth.users]
             writes = tuple(Step("WriteSecret", name) for name in self.plan.writes)
             self.found = replace(self.found, due=writes, problem=next(filter(None, problems), ""))
@@ -162,7 +168,7 @@ class UserReader:
             # This failure must not block the reconciliation of members.
             self.found = replace(self.found, problem=f"cannot read the cluster's users and roles, retrying: {error}")
 
-    async def _applicable(self, auth: Auth, members: Members, leader: str, closed: bool) -> Auth:
+    async def _applicable(self, auth: Auth, members: Members, leader: str) -> Auth:
         """Returns the users and roles to enforce. They depend on the data, unless the spec declares them."""
         if not auth.managed:
             await self.probe(members, leader)
@@ -172,8 +178,12 @@ class UserReader:
             applicable = replace(auth, users=())  # members of 0.8.0 list no user for the admin token
         else:
             self._listed = await _list(members, leader, "")
-            applicable = for_data(auth, self._listed, closed=closed)
-        self.found = replace(self.found, has_default_user=applicable.managed if auth.is_default else None)
+            applicable = for_data(auth, self._listed)
+        self.found = replace(
+            self.found,
+            kept_users=() if applicable.managed else applicable.users,
+            has_default_user=applicable.managed if auth.is_default else None,
+        )
         return applicable
 
     async def _compare(self, auth: Auth, owner: Owner, members: Members, leader: str, closed: bool) -> None:
@@ -204,7 +214,9 @@ class UserReader:
                 self.plan.deletions[name] = secret["metadata"]
         wanted = steps(auth, state, self.plan.deletions, closed=closed)
         due = (*self.found.due, *(step for step in wanted if step.kind not in WITH_PASSWORD or step.name in ready))
-        self.found = replace(self.found, due=due, complete=ROOT not in state.wrong_passwords)
+        # A user that the spec does not declare could not be added again, so a closed cluster waits for its Secret.
+        awaits_secret = not auth.managed and any(user.name not in ready for user in auth.users)
+        self.found = replace(self.found, due=due, complete=ROOT not in state.wrong_passwords and not awaits_secret)
 
     async def probe(self, members: Members, leader: str) -> bool:
         """Detects without a password whether authentication is enabled, and stores the result in ``found``.
@@ -226,6 +238,8 @@ class UserReader:
         present = await self.kube.get(SECRETS, namespace, name)
         if present is not None and controller_uid(present) != owner.uid:
             return f"Secret {name} for user {user.name} exists and belongs to another owner"
+        if user in self.found.kept_users and present is not None:
+            user = replace(user, client_certificate=has_own_certificate(user.name, CertificateSecret.read(present)))
         problem = certificate_problem(user.name, tls, owner.names) if user.client_certificate else ""
         own_certificate = user.client_certificate and not problem
         password = password_in(present) or secrets.token_urlsafe(24)

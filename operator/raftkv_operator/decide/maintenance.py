@@ -85,13 +85,15 @@ def record_configuration(view: ClusterView) -> Action | None:
     """Records on each member's claim the state that is needed if only the claims remain (M3).
 
     That state is the next member number, the members and voters, the oldest version that can be started, the TLS mode
-    of the client port, the member's log buffers, whether the version is closed by default, and the revision steps. The
+    of the client port, the member's log buffers, whether clients must log in, and the revision steps. The
     next number is recorded before any object of a newly reserved number is created.
 
     A configuration change that affects only the settings causes no write.
     """
     conf, cluster_identity, clients = view.configuration, view.cluster_identity, view.spec.stage.clients
-    closed = is_closed_by_default(view.spec.version)
+    login = ""
+    if is_closed_by_default(view.spec.version):
+        login = "Required" if view.spec.requires_auth else "Off"
     for member in view.present:
         claim = member.claim
         if claim is None or claim.deleting or not member.annotated:
@@ -106,12 +108,12 @@ def record_configuration(view: ClusterView) -> Action | None:
         if desired is not None and desired.next_number != cluster_identity.next_number:
             desired = replace(desired, next_number=cluster_identity.next_number)
         buffers = used_buffers(member, claim.used_buffers)
-        state = (oldest, clients, buffers, closed, cluster_identity.revision_steps)
+        state = (oldest, clients, buffers, login, cluster_identity.revision_steps)
         before = (
             claim.oldest_version,
             claim.clients,
             claim.used_buffers,
-            claim.closed_by_default,
+            claim.login,
             claim.revision_steps,
         )
         if desired is not None and (desired, state) != (recorded, before):

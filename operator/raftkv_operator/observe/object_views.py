@@ -105,8 +105,8 @@ class ClaimView:
     """The oldest version that could start on this disk, as last recorded."""
     clients: str = ""
     """The cluster's client TLS mode (``Stage.clients``), as last recorded. Empty if it was not recorded."""
-    closed_by_default: bool = False
-    """Whether the members' version, as last recorded, requires TLS and logins by default."""
+    login: str = ""
+    """Whether clients had to log in, as ``Required`` or ``Off``. Empty if the members' version was before 0.9.0."""
     used_buffers: UsedBuffers = field(default_factory=UsedBuffers)
     path_missing: bool = False
     """Whether a directory of the member was found missing, and the member has not run since (J3)."""
@@ -219,7 +219,7 @@ class ClaimView:
             configuration=RecordedConfiguration.parse(annotations.get(constants.ANNOTATION_CONFIGURATION, "")),
             oldest_version=annotations.get(constants.ANNOTATION_OLDEST, ""),
             clients=annotations.get(constants.ANNOTATION_CLIENTS, ""),
-            closed_by_default=constants.ANNOTATION_CLOSED_BY_DEFAULT in annotations,
+            login=annotations.get(constants.ANNOTATION_LOGIN, ""),
             used_buffers=UsedBuffers.parse(annotations.get(constants.ANNOTATION_USED_BUFFERS, ""), meta["uid"]),
             path_missing=constants.ANNOTATION_PATH_MISSING in annotations,
             deleting="deletionTimestamp" in meta,

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.auth import ROOT
+from raftkv_operator.api.auth import ROOT, User
 from raftkv_operator.api.deletion_protection import protection_label
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.certificates.plan import LEAVES, DesiredTls
@@ -33,9 +33,17 @@ class SecretReader:
     _versions: Mapping[str, str] = field(default_factory=dict)
     _polled_at: datetime | None = None
 
-    async def read(self, spec: ClusterSpec, cluster: Object, claims: Iterable[Object], now: datetime) -> None:
+    async def read(
+        self,
+        spec: ClusterSpec,
+        cluster: Object,
+        claims: Iterable[Object],
+        now: datetime,
+        kept_users: Iterable[User] = (),
+    ) -> None:
         """Reads all Secrets. Root's is read even without ``spec.auth``, because authentication may still be on."""
-        wanted, root = _written(spec, self.names), self.names.user_secret(ROOT)
+        wanted = (*_written(spec, self.names), *(self.names.user_secret(user.name) for user in kept_users))
+        root = self.names.user_secret(ROOT)
         polled = (*wanted, *_sources(spec, self.names))
         found = {name: await self._get(name) for name in dict.fromkeys((*polled, root))}
         kept = [claim["metadata"] for claim in claims if "deletionTimestamp" not in claim["metadata"]]

@@ -184,7 +184,7 @@ class NoteConfiguration(MemberAction):
     """Records cluster state on a claim, so that it survives the loss of the status (M3).
 
     The state consists of the members and voters, the oldest version that can be started, the TLS mode of the client
-    port, the member's log buffers, whether the version is closed by default, and the revision steps.
+    port, the member's log buffers, whether clients must log in, and the revision steps.
     """
 
     founding: ClassVar[bool] = True
@@ -193,7 +193,7 @@ class NoteConfiguration(MemberAction):
     oldest_version: str
     clients: str
     used_buffers: UsedBuffers
-    closed_by_default: bool
+    login: str
     revision_steps: int
 
     def describe(self) -> str:

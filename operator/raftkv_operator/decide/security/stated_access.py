@@ -23,20 +23,27 @@ def keep_access(spec: ClusterSpec, observed: Observed, *, has_default_user: bool
 
 
 def check_adoption(spec: ClusterSpec, observed: Observed, result: RuleResult) -> RuleResult:
-    """Returns ``result``, or a stall if it adopts claims whose members had other defaults than the spec's version."""
+    """Returns ``result``, or a stall if it adopts claims whose access the spec would change by its defaults."""
     if not isinstance(result, WriteIdentity) or result.step != "AdoptIdentity" or not spec.unstated_access:
         return result
     cluster_id = result.cluster_identity.cluster_id
     claims = [claim for claim in observed.claims.values() if claim.cluster_id == cluster_id and claim.configuration]
-    was_closed = any(claim.closed_by_default for claim in claims)
-    if not claims or was_closed == is_closed_by_default(spec.version):
+    logins = {claim.login for claim in claims} - {""}
+    if claims and bool(logins) != is_closed_by_default(spec.version):
+        cause = (
+            f"the retained claims were last used by a version {'since' if logins else 'before'} 0.9.0, which has other "
+            f"defaults for TLS and logins than version {spec.version}"
+        )
+    elif "Off" in logins and "auth" in spec.unstated_access:
+        # Members with such data would admit anonymous clients from their start until the operator has closed them.
+        cause = "the retained claims belong to a cluster that admitted anonymous clients, but spec.auth is unset"
+    else:
         return result
     requires_tls = any(claim.clients == "Required" for claim in claims)
     fields = _unstated(spec, _unmanaged(enabled=False), requires_tls=requires_tls)
     return Stall(
         "AccessNotStated",
-        f"the retained claims were last used by a version {'since' if was_closed else 'before'} 0.9.0, which has other "
-        f"defaults for TLS and logins than version {spec.version}",
+        cause,
         Remedy(
             "CorrectSpec",
             "State spec.auth and spec.tls.clients. This command keeps the former access",

@@ -26,6 +26,9 @@ ROLE_INDEX: Final = "roles-declared-by-operator"
 Roles have no metadata. Unlike the status, this record stays with the roles through backups and adoption.
 """
 _INDEX_PREFIX: Final = b"\0role/"
+_DEFAULT_ENTRY: Final = Permission(b"\0default", b"", "Read")
+"""Entry of ``ROLE_INDEX`` that marks data with the default users. Any declared ``spec.auth`` removes it."""
+_APP_ROLES: Final = frozenset({APP, MARKER_ROLE})
 _RESERVED_ROLES: Final = frozenset({ROOT, MARKER_ROLE, ROLE_INDEX})
 
 
@@ -55,33 +58,29 @@ class AuthState:
         return sorted(self.users.keys() - {user.name for user in auth.users}) if auth.managed else []
 
 
-def for_data(auth: Auth, found: AuthState, *, closed: bool) -> Auth:
+def for_data(auth: Auth, found: AuthState) -> Auth:
     """Returns what the operator enforces on the data, if ``spec.auth`` is unset or not ``managed``.
 
     The default user joins only data that has no other users. Other data keeps its users, roles and passwords, with two
     exceptions. Authentication requires a user root with the role root, so the operator provides one if necessary.
-    Before a cluster opens, the users that an operator declared get their Secrets' passwords, because a backup may hold
-    passwords that were revoked since.
+    With an unset ``spec.auth``, the users that an operator declared get their Secrets' passwords, because a backup may
+    hold passwords that were revoked since.
     """
-    declared = {name for name, granted in found.users.items() if MARKER_ROLE in granted}
+    declared = {name for name, granted in found.users.items() if MARKER_ROLE in granted} if auth.is_default else set()
     if auth.is_default and _fits_default(auth, found, declared):
         return auth
     lacks_root = ROOT not in found.users.get(ROOT, ())
-    root = auth.users[:1] if lacks_root or (auth.is_default and ROOT in declared) else ()
-    renewed = sorted(declared - {ROOT}) if auth.is_default and closed else ()
-    others = (User(name, found.users[name] - {MARKER_ROLE}) for name in renewed)
+    root = auth.users[:1] if lacks_root or ROOT in declared else ()
+    others = (User(name, found.users[name] - {MARKER_ROLE}) for name in sorted(declared - {ROOT}))
     return replace(auth, users=(*root, *others), roles={}, managed=False)
 
 
-def _fits_default(auth: Auth, found: AuthState, declared: Collection[str]) -> bool:
-    """Returns whether the default users would neither remove a user from the data, nor change a user's access."""
-    if not found.users:
+def _fits_default(auth: Auth, found: AuthState, declared: set[str]) -> bool:
+    """Returns whether the data has the default users, or can get them without a change of any user's access."""
+    if _DEFAULT_ENTRY in found.roles.get(ROLE_INDEX, ()) or found.users.keys() <= declared & {ROOT}:
         return True
-    others = found.users.keys() - {ROOT, APP}
-    # The marker role exists before the operator adds a user, and is granted only afterwards.
-    is_ours = MARKER_ROLE in found.roles and (not others or (APP in declared and others.isdisjoint(declared)))
-    has_other_roles = bool(found.users.get(APP, frozenset()) - {APP, MARKER_ROLE})
-    return is_ours and not has_other_roles and found.roles.get(APP, frozenset()) <= auth.roles[APP]
+    has_default_access = found.users.get(APP) == _APP_ROLES and found.roles.get(APP) == auth.roles[APP]
+    return declared == {ROOT, APP} and has_default_access
 
 
 def steps(auth: Auth, found: AuthState, with_secret: Collection[str] = (), *, closed: bool = False) -> Iterator[Step]:
@@ -117,10 +116,10 @@ def steps(auth: Auth, found: AuthState, with_secret: Collection[str] = (), *, cl
         # A permission is identified by its key range. Granting another access type on the same range replaces it.
         kept = {(permission.key, permission.end) for permission in desired}
         yield from (Step("Revoke", role, permission=p) for p in sorted(present) if (p.key, p.end) not in kept)
-    if auth.is_default and marker and MARKER_ROLE not in found.roles:
-        return  # without that role, `for_data` would take the operator's first user for someone else's
+    if _DEFAULT_ENTRY in _index(auth) - found.roles.get(ROLE_INDEX, frozenset()):
+        return  # without that entry, `for_data` would take the operator's first user for someone else's
     for user in auth.users:
-        yield from _user_steps(user, found, {*auth.roles, *found.roles, *_RESERVED_ROLES}, closed)
+        yield from _user_steps(user, found, {*auth.roles, *found.roles, *_RESERVED_ROLES}, closed and auth.managed)
     if auth.managed:
         yield from _delete_roles(auth, found)
     yield from (Step("SetPassword", name) for name in found.wrong_passwords)
@@ -148,8 +147,14 @@ def _index_entry(role: str) -> Permission:
     return Permission(_INDEX_PREFIX + role.encode(), b"", "Read")
 
 
+def _index(auth: Auth) -> set[Permission]:
+    """Returns the entries that ``ROLE_INDEX`` must have."""
+    default = {_DEFAULT_ENTRY} if auth.is_default and auth.managed else set()
+    return default | set(map(_index_entry, auth.roles.keys() - _RESERVED_ROLES))
+
+
 def _record_roles(auth: Auth, found: AuthState) -> Iterator[Step]:
-    missing = set(map(_index_entry, auth.roles.keys() - _RESERVED_ROLES)) - found.roles.get(ROLE_INDEX, frozenset())
+    missing = _index(auth) - found.roles.get(ROLE_INDEX, frozenset())
     if ROLE_INDEX in found.roles:
         yield from (Step("Grant", ROLE_INDEX, permission=entry) for entry in sorted(missing))
     elif missing:
@@ -159,7 +164,7 @@ def _record_roles(auth: Auth, found: AuthState) -> Iterator[Step]:
 def _delete_roles(auth: Auth, found: AuthState) -> Iterator[Step]:
     """Deletes each recorded role that is no longer declared, and afterwards its record."""
     existing = {_index_entry(role): role for role in found.roles.keys() - _RESERVED_ROLES}
-    for entry in sorted(found.roles.get(ROLE_INDEX, frozenset()) - set(map(_index_entry, auth.roles))):
+    for entry in sorted(found.roles.get(ROLE_INDEX, frozenset()) - _index(auth)):
         yield Step("DeleteRole", existing[entry]) if entry in existing else Step("Revoke", ROLE_INDEX, permission=entry)
 
 

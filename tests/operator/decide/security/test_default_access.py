@@ -5,6 +5,7 @@ import codecs
 import json
 import shlex
 from copy import deepcopy
+from datetime import timedelta
 
 import pytest
 from raftkv_operator.api.access import DEFAULT_AUTH
@@ -111,6 +112,56 @@ def test_restored_users_that_an_operator_declared_get_their_secrets_passwords_an
     assert (world.accounts.users, world.accounts.roles) == (backup.users, backup.roles)
 
 
+def test_a_restored_cluster_stays_closed_and_keeps_a_user_whose_secret_cannot_be_written():
+    backup = running({**sample(1), "auth": SHOP}).accounts
+    world = World(sample(1))
+    world.accounts = deepcopy(backup)
+    world.store(SECRETS, {"metadata": {"name": "demo-user-shop"}})
+    loop = world.operator()
+    for _ in range(60):
+        world.step(loop)
+    assert (world.accounts.users, world.accounts.roles) == (backup.users, backup.roles)
+    assert world.condition("Available")["reason"] == "NotOpened" and "demo-user-shop" in world.status["message"]
+
+
+def test_the_secret_of_a_user_that_only_the_data_declares_is_renewed_and_retained():
+    spec = {**sample(1, whenDeleted="Retain"), "tls": {"clientCertAuth": True}}
+    world = running({**spec, "auth": {"users": [{"name": "shop", "clientCertificate": True}]}})
+    password = stored_password(world, "shop")
+    world.apply(spec)
+    world.settle()
+    world.delete_cluster()
+    world.settle()
+    world.deletions.reapply()
+    world.now += timedelta(days=100)
+    world.settle()
+    (certificate,) = pem.read(secret_value(world, "demo-user-shop"))
+    assert certificate.not_valid_after_utc > world.now and pem.subject(certificate) == "CN=shop"
+    assert world.accounts.passwords["shop"] == stored_password(world, "shop") == password
+
+
+def test_a_manual_grant_to_the_default_user_is_reverted():
+    world = settled(1)
+    world.accounts.users["app"].append("root")
+    world.settle()
+    assert "root" not in world.accounts.users["app"] and world.status["appSecret"]
+
+
+def test_a_manual_user_named_app_keeps_its_password_and_access():
+    world = running(sample(1), FakeAuth(False, {"app": "theirs"}, {"app": []}))
+    assert (world.accounts.passwords["app"], world.accounts.users["app"]) == ("theirs", [])
+
+
+def test_adopting_the_claims_of_an_open_cluster_stalls_while_auth_is_unset():
+    world = running({**sample(1, whenDeleted="Retain"), "auth": {"enabled": False}})
+    world.delete_cluster()
+    world.settle()
+    del world.cluster["spec"]["auth"]
+    world.deletions.reapply()
+    world.step(world.operator())
+    assert world.condition("Stalled")["reason"] == "AccessNotStated" and not world.of(PODS)
+
+
 def test_a_manual_user_on_a_default_cluster_stays_beside_app():
     world = settled(1)
     world.accounts.users["alice"] = []
@@ -166,7 +217,8 @@ def test_a_default_cluster_keeps_its_access_through_a_rollback():
     spec, before = world.cluster["spec"], deepcopy(world.accounts)
     assert _validate({**spec, "version": "0.8.0"}, spec) == [crd_messages.MESSAGE_ACCESS_NOT_STATED]
     edit(world, version="0.8.0", **json.loads(world.status["keepAccess"]))
-    assert (world.accounts, world.status["tls"]["clients"]) == (before, "Required")
+    assert world.accounts.enabled and world.status["tls"]["clients"] == "Required"
+    assert (world.accounts.passwords, world.accounts.roles["app"]) == (before.passwords, ALL_KEYS)
 
 
 @pytest.mark.parametrize(
@@ -195,6 +247,9 @@ def test_adopting_claims_from_the_other_side_of_0_9_0_stalls_until_the_access_is
         (SHOP, True),
         ({"users": [{"name": "app"}]}, True),
         ({"users": DEFAULT_AUTH["users"]}, True),
+        ({**DEFAULT_AUTH, "users": [{"name": "app", "roles": ["ap"]}]}, True),
+        ({**DEFAULT_AUTH, "roles": [{"name": "app"}]}, True),
+        ({"managed": False}, True),
         (DEFAULT_AUTH, False),
         ({**SHOP, "users": [{"name": "app", "roles": ["shop"]}]}, False),
         ({"enabled": False, "users": [{"name": "app"}]}, False),
