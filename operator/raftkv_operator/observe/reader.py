@@ -61,6 +61,7 @@ async def observe(
     """
     raw, meta = objects.cluster, objects.cluster["metadata"]
     status = objects.status
+    annotations: dict[str, str] = meta.get("annotations") or {}
     claims = by_number(ClaimView.read(o) for o in objects.claims)
     pods = by_number(PodView.read(o) for o in objects.pods)
     nodes: dict[int, NodeView] = {}
