@@ -9,7 +9,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Literal, Self
 
-from raftkv_client import keys, leases, requests
+from raftkv_client import keys, leases, pages, requests
 from raftkv_client.bindings import Binding
 from raftkv_client.caching import CacheKeeper
 from raftkv_client.connections import Tls, targets
@@ -94,6 +94,8 @@ class Client:
 
         Open leases are not revoked. They expire when their TTL runs out.
         """
+        if self._tasks.owner.is_parent:
+            return
         try:
             await self._tasks.finish_cleanups(self._members.timeout)
         finally:
@@ -151,8 +153,8 @@ class Client:
         total_timeout: float | None = None,
     ) -> Range:
         """Returns all keys from `first` (inclusive) to `end` (exclusive), read at a single revision."""
-        span = keys.Span(as_bytes(first), as_bytes(end), limit, revision, serializable, keys_only)
-        return await self._tasks.run(keys.get_range(self._members, span, timeout, TotalTimeout(total_timeout)))
+        span = pages.Span(as_bytes(first), as_bytes(end), limit, revision, serializable, keys_only)
+        return await self._tasks.run(pages.get_range(self._members, span, timeout, TotalTimeout(total_timeout)))
 
     async def put(
         self, key: Data, value: Data, *, lease: LeaseId = 0, previous: bool = False, timeout: float | None = None
@@ -161,7 +163,7 @@ class Client:
         return await self._tasks.run(self._members.send(requests.put(key, value, lease, previous), timeout))
 
     async def delete(self, key: Data, *, previous: bool = False, timeout: float | None = None) -> Deleted:
-        """Deletes a key if it exists."""
+        """Deletes a key if it exists. The result is true if this call deleted it."""
         return await self._tasks.run(self._members.send(requests.delete(as_bytes(key), b"", previous), timeout))
 
     async def delete_prefix(self, prefix: Data, *, previous: bool = False, timeout: float | None = None) -> Deleted:
@@ -411,12 +413,12 @@ class Cache:
                 raise total.error() from None
             raise
         self._task = self._tasks.start_endless(keeper.keep(), "raftkv-cache")
-        self._task.add_done_callback(lambda _: keeper.close())  # A task can be cancelled before it starts.
+        self._task.add_done_callback(lambda _: keeper.stopped())  # A task can be cancelled before it starts.
 
     async def close(self) -> None:
         """Stops updating the cache."""
         self._keeper.close()
-        if self._task is not None:
+        if self._task is not None and not self._tasks.owner.is_parent:
             self._task.cancel()
             await asyncio.wait([self._task])
 
@@ -429,7 +431,10 @@ class _Lost(asyncio.Event):
         self._is_lost = is_lost
 
     def is_set(self) -> bool:
-        return super().is_set() or self._is_lost()
+        return self._is_lost() or super().is_set()
+
+    def __bool__(self) -> bool:
+        return self.is_set()
 
     async def wait(self) -> Literal[True]:
         return self.is_set() or await super().wait()
@@ -461,6 +466,7 @@ class Lease:
 
     @property
     def id(self) -> int:
+        self._keeper.owner.check()
         return self._keeper.id
 
     @property
@@ -509,7 +515,8 @@ class Lease:
 
     async def close(self) -> None:
         """Stops renewing the lease and revokes it, which deletes its keys."""
-        await self._close(self._keeper)
+        if not self._keeper.is_left_to_parent():
+            await self._close(self._keeper)
 
     async def _close(self, keeper: LeaseKeeper, total: TotalTimeout = UNLIMITED) -> None:
         keeper.close()
@@ -519,7 +526,7 @@ class Lease:
 
 
 class Lock:
-    """A distributed lock that is held for the duration of its context, or until its lease is lost.
+    """A distributed lock that is held for the duration of its context, or until it is lost.
 
     A holder that stalls may notice too late that it has lost the lock, so its writes should be conditional on the lock.
     For a transaction, add `held` to `when`. For an external system, pass `fence` as a fencing token. That system must
@@ -540,16 +547,18 @@ class Lock:
     @property
     def fence(self) -> int:
         """The fencing token: the create revision of the lock's key. Each later holder has a higher token."""
+        self.lease._keeper.owner.check()
         return self._claim.fence
 
     @property
     def held(self) -> Compare:
         """A transaction comparison that is true while this holder still holds the lock."""
+        self.lease._keeper.owner.check()
         return self._claim.held
 
     @property
     def lost(self) -> asyncio.Event:
-        """An event that is set if the lease is lost while the lock is held."""
+        """An event that is set if the lease is lost or the lock's key is deleted while the lock is held."""
         return self.lease.lost
 
     async def __aenter__(self) -> Self:
@@ -568,6 +577,7 @@ class Lock:
 
         Raises:
             DeadlineExceeded: if the lock is not acquired within its timeout.
+            Error: if a key without a lease is under the lock's name, where it would block the lock forever.
             RuntimeError: if this object is already acquired or waiting. The lock is not reentrant.
         """
         total = TotalTimeout(self._total_timeout)
@@ -585,7 +595,7 @@ class Lock:
 
 
 class Leadership(Lock):
-    """Leadership of an election, held for the duration of its context or until its lease is lost."""
+    """Leadership of an election, held for the duration of its context or until it is lost."""
 
     async def proclaim(self, value: Data, *, timeout: float | None = None) -> None:
         """Updates the leader's value. Raises LeaseLost if another candidate may have been elected."""

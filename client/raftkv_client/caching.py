@@ -18,9 +18,10 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 
-from raftkv_client import keys, requests
+from raftkv_client import pages, requests
 from raftkv_client.deadlines import UNLIMITED, TotalTimeout
 from raftkv_client.errors import DeadlineExceeded, Error
+from raftkv_client.forks import Owner
 from raftkv_client.members import Members, backoff_seconds
 from raftkv_client.outages import OutageLog
 from raftkv_client.steps import Flow, Pause, Wait
@@ -55,14 +56,19 @@ class CacheKeeper:
         self._is_confirming = False
         """Whether a wait is reading the prefix. Concurrent waits share that read."""
         self._in_use = False
+        self._owner = Owner(f"the cache of {prefix!r}")
+        self._is_abandoned = False
+        """Whether the updates have stopped although neither the cache nor the client was closed."""
         self.closed = False
 
     def successor(self) -> CacheKeeper:
         """Returns the keeper for the next use of the same public object. Raises RuntimeError if it is still in use."""
+        self._owner.check()
         if self._in_use and not self.closed:
             raise RuntimeError("the cache is already open: close it first, or create another one")
         keeper = CacheKeeper(self._members, self._prefix, self._lock)
         keeper._in_use = True
+        keeper._owner.opened()
         return keeper
 
     @property
@@ -72,13 +78,13 @@ class CacheKeeper:
     def get(self, key: Data) -> KeyValue | None:
         if not (name := as_bytes(key)).startswith(self._prefix):  # None would claim that the key does not exist.
             raise ValueError(f"the key {name!r} is outside the cached prefix {self._prefix!r}: pass the whole key")
+        self._check_readable()
         with self._lock:
-            self._check_loaded()
             return self._kvs.get(name)
 
     def snapshot(self) -> Snapshot:
+        self._check_readable()
         with self._lock:
-            self._check_loaded()
             if self._snapshot is None:
                 self._snapshot = Snapshot(self._kvs, self._revision)
                 self._snapshot._version = self._version
@@ -91,7 +97,7 @@ class CacheKeeper:
         """Waits until a key has changed after the snapshot `since`, or else after this call."""
         if since is not None and not isinstance(since, Snapshot):
             raise TypeError(f"since must be a snapshot of this cache, not {since!r}: pass a time limit as timeout=")
-        self._check_loaded()
+        self._check_readable()
         version = self._version if since is None else since._version
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         if not (yield from self._wait(lambda: self._version != version, deadline)):
@@ -100,7 +106,7 @@ class CacheKeeper:
 
     def wait_for_revision(self, revision: int, timeout: float | None) -> Flow[None]:
         """Waits until the copy is valid at `revision` or at a later revision."""
-        self._check_loaded()
+        self._check_readable()
         seconds = self._members.timeout if timeout is None else timeout
         deadline, pause, cause = time.monotonic() + seconds, EVENT_WAIT_SECONDS, ""
         while not (yield from self._wait(lambda: self._revision >= revision, min(deadline, time.monotonic() + pause))):
@@ -151,22 +157,37 @@ class CacheKeeper:
         finally:
             self._is_confirming = False
 
-    def _check_loaded(self) -> None:
+    def _check_readable(self) -> None:
+        self._owner.check()
+        if self._is_abandoned:
+            raise RuntimeError(
+                f"the cache of {self._prefix!r} is no longer updated, because its background task was cancelled or "
+                "has failed: open it again, and with asyncio, in the event loop that reads it"
+            )
         if not self._revision:
             raise RuntimeError("the cache is not open: enter it as a context manager, or call its open() method first")
 
     def close(self) -> None:
-        """Stops the updates, from any thread."""
+        """Stops the updates, from any thread. In a forked child, it does nothing."""
+        if self._owner.is_parent:
+            return
+        self._owner.closed()
         self.closed = True
         if self._watch is not None:
             self._watch.close()
         self._notify()
 
+    def stopped(self) -> None:
+        """Records that the updates have stopped, for whatever reason."""
+        if not (self.closed or self._members.closed):
+            self._is_abandoned = True
+        self.close()
+
     def load(self, total: TotalTimeout = UNLIMITED) -> Flow[None]:
         """Lists the prefix, starts a watch after the listing's revision, and replaces the copy."""
         members, first, end = self._members, self._first, self._end
         header = yield from members.send(requests.header(first), total=total)
-        listed = yield from keys.get_range(members, keys.Span(first, end, 0, 0, False, False), None, total)
+        listed = yield from pages.get_range(members, pages.Span(first, end), None, total)
         watch = self._watch = ResumableWatch.after(members, first, end, listed.revision, cluster_id=header.cluster_id)
         if self.closed:  # Another thread may have called `close` before the watch existed.
             watch.close()
@@ -203,7 +224,7 @@ class CacheKeeper:
                     failures += 1
                     yield Pause(backoff_seconds(failures, 1))
         finally:
-            self.close()
+            self.stopped()
 
     def _apply(self, events: Sequence[Event]) -> None:
         with self._lock:

@@ -8,7 +8,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from raftkv_client import keys, leases, requests
+from raftkv_client import keys, leases, pages, requests
 from raftkv_client.bindings import Binding
 from raftkv_client.caching import CacheKeeper
 from raftkv_client.connections import Tls, targets
@@ -144,8 +144,8 @@ class Client:
         total_timeout: float | None = None,
     ) -> Range:
         """Returns all keys from `first` (inclusive) to `end` (exclusive), read at a single revision."""
-        span = keys.Span(as_bytes(first), as_bytes(end), limit, revision, serializable, keys_only)
-        return self._threads.run(keys.get_range(self._members, span, timeout, TotalTimeout(total_timeout)))
+        span = pages.Span(as_bytes(first), as_bytes(end), limit, revision, serializable, keys_only)
+        return self._threads.run(pages.get_range(self._members, span, timeout, TotalTimeout(total_timeout)))
 
     def put(
         self, key: Data, value: Data, *, lease: LeaseId = 0, previous: bool = False, timeout: float | None = None
@@ -154,7 +154,7 @@ class Client:
         return self._threads.run(self._members.send(requests.put(key, value, lease, previous), timeout))
 
     def delete(self, key: Data, *, previous: bool = False, timeout: float | None = None) -> Deleted:
-        """Deletes a key if it exists."""
+        """Deletes a key if it exists. The result is true if this call deleted it."""
         return self._threads.run(self._members.send(requests.delete(as_bytes(key), b"", previous), timeout))
 
     def delete_prefix(self, prefix: Data, *, previous: bool = False, timeout: float | None = None) -> Deleted:
@@ -349,7 +349,6 @@ class Cache:
         self._threads = threads
         self._keeper = keeper
         self._total_timeout = total_timeout
-        self._thread: threading.Thread | None = None
 
     def __enter__(self) -> Self:
         self.open()
@@ -361,8 +360,7 @@ class Cache:
     @property
     def connected(self) -> bool:
         """Whether the cache currently receives changes from a member."""
-        is_running = self._thread is not None and self._thread.is_alive()  # The thread does not survive a fork.
-        return is_running and self._keeper.connected
+        return self._keeper.connected
 
     def get(self, key: Data) -> KeyValue | None:
         """Returns the cached key, or None if it does not exist. Raises ValueError for a key outside the prefix."""
@@ -405,10 +403,7 @@ class Cache:
             timer.cancel()
             keeper.close()
             raise
-        self._thread = threading.Thread(
-            target=self._threads.run, args=(keeper.keep(),), name="raftkv-cache", daemon=True
-        )
-        self._thread.start()
+        threading.Thread(target=self._threads.run, args=(keeper.keep(),), name="raftkv-cache", daemon=True).start()
 
     def close(self) -> None:
         """Stops updating the cache."""
@@ -423,7 +418,10 @@ class _Lost(threading.Event):
         self._is_lost = is_lost
 
     def is_set(self) -> bool:
-        return super().is_set() or self._is_lost()
+        return self._is_lost() or super().is_set()
+
+    def __bool__(self) -> bool:
+        return self.is_set()
 
     def wait(self, timeout: float | None = None) -> bool:
         return self.is_set() or super().wait(timeout) or self.is_set()
@@ -456,6 +454,7 @@ class Lease:
 
     @property
     def id(self) -> int:
+        self._keeper.owner.check()
         return self._keeper.id
 
     @property
@@ -498,7 +497,8 @@ class Lease:
 
     def close(self) -> None:
         """Stops renewing the lease and revokes it, which deletes its keys."""
-        self._close(self._keeper)
+        if not self._keeper.is_left_to_parent():
+            self._close(self._keeper)
 
     def _close(self, keeper: LeaseKeeper, total: TotalTimeout = UNLIMITED) -> None:
         with self._changed:
@@ -508,7 +508,7 @@ class Lease:
 
 
 class Lock:
-    """A distributed lock that is held for the duration of its context, or until its lease is lost.
+    """A distributed lock that is held for the duration of its context, or until it is lost.
 
     A holder that stalls may notice too late that it has lost the lock, so its writes should be conditional on the lock.
     For a transaction, add `held` to `when`. For an external system, pass `fence` as a fencing token. That system must
@@ -529,16 +529,18 @@ class Lock:
     @property
     def fence(self) -> int:
         """The fencing token: the create revision of the lock's key. Each later holder has a higher token."""
+        self.lease._keeper.owner.check()
         return self._claim.fence
 
     @property
     def held(self) -> Compare:
         """A transaction comparison that is true while this holder still holds the lock."""
+        self.lease._keeper.owner.check()
         return self._claim.held
 
     @property
     def lost(self) -> threading.Event:
-        """An event that is set if the lease is lost while the lock is held."""
+        """An event that is set if the lease is lost or the lock's key is deleted while the lock is held."""
         return self.lease.lost
 
     def __enter__(self) -> Self:
@@ -555,6 +557,7 @@ class Lock:
 
         Raises:
             DeadlineExceeded: if the lock is not acquired within its timeout.
+            Error: if a key without a lease is under the lock's name, where it would block the lock forever.
             RuntimeError: if this object is already acquired or waiting. The lock is not reentrant.
         """
         total = TotalTimeout(self._total_timeout)
@@ -572,7 +575,7 @@ class Lock:
 
 
 class Leadership(Lock):
-    """Leadership of an election, held for the duration of its context or until its lease is lost."""
+    """Leadership of an election, held for the duration of its context or until it is lost."""
 
     def proclaim(self, value: Data, *, timeout: float | None = None) -> None:
         """Updates the leader's value. Raises LeaseLost if another candidate may have been elected."""

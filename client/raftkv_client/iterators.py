@@ -5,6 +5,10 @@ looping over. Python has no hook for the end of an `async for` either. Each loop
 iterator. Only the interpreter refers to that copy, and frees it as soon as the loop is left. Once no loop and no wait
 remains, an iterator that was never entered as a context manager suspends its stream. The next wait resumes it.
 
+Nothing marks the last of a series of `anext()` calls, and a reference cycle may keep its iterator until a garbage
+collection. The stream is therefore also suspended if no wait follows such a call within `IDLE_SECONDS`. An `async for`
+keeps its stream however long its body takes, because a compaction could prevent it from resuming.
+
 A program may poll with loops that time out before the stream has reconnected, and would then never receive an event.
 If a resumed loop is cancelled, a background task therefore prefetches the next events before the stream is suspended.
 
@@ -26,6 +30,7 @@ from raftkv_client.tasks import Tasks
 T_co = TypeVar("T_co", covariant=True)
 PREFETCH_SECONDS = 1.0
 """Maximum duration of a prefetch. etcd sends the past events of a new watch after up to 0.1 seconds."""
+IDLE_SECONDS = 3.0
 
 
 class Source(Protocol[T_co]):
@@ -49,6 +54,7 @@ class _Readers(Generic[T_co]):
         self._reading = asyncio.Lock()
         """Held by one wait at a time. A second wait on the stream would miss the events that the first has buffered."""
         self._prefetch: asyncio.Task[None] | None = None
+        self._idle_timer: asyncio.TimerHandle | None = None
         self._was_suspended = False
         self._needs_prefetch = False
         """Whether the last wait was cancelled, and followed a suspension."""
@@ -61,25 +67,37 @@ class _Readers(Generic[T_co]):
         prefetch, self._prefetch = self._prefetch, None
         if prefetch is not None:
             prefetch.cancel()
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
 
     async def next(self) -> T_co | None:
+        self._tasks.owner.check()
         self.join()
-        self._needs_prefetch = False
+        self._needs_prefetch = is_cancelled = False
+        loop = asyncio.get_running_loop()
         try:
             async with self._reading:
                 return await self._tasks.run(self._source.next())
         except asyncio.CancelledError:
             self._needs_prefetch = self._was_suspended and self._tasks.event_loop is not None
+            is_cancelled = True
             raise
         finally:
             self._count -= 1
+            is_bare_call = is_cancelled or not self._count  # An `async for` does not continue after a cancellation.
+            if is_bare_call and not (self.is_entered or loop.is_closed()):
+                if self._idle_timer is not None:
+                    self._idle_timer.cancel()
+                self._idle_timer = loop.call_later(IDLE_SECONDS, self._release)
 
     def leave(self) -> None:
         self._count -= 1
-        self._release_if_unused()
+        if not self._count:
+            self._release()
 
-    def _release_if_unused(self) -> None:
-        if self._count or self.is_entered:
+    def _release(self) -> None:
+        """Suspends the stream, unless a context, a wait or a prefetch uses it."""
+        if self.is_entered or self._reading.locked() or self._prefetch is not None:
             return
         if self._needs_prefetch and not self._tasks.closed:
             self._needs_prefetch = False
@@ -94,7 +112,7 @@ class _Readers(Generic[T_co]):
     def _prefetched(self, prefetch: asyncio.Task[None]) -> None:
         if prefetch is self._prefetch:
             self._prefetch = None
-            self._release_if_unused()
+            self._release()
 
 
 def _when_freed(subject: object, tasks: Tasks, callback: Callable[[], None]) -> None:

@@ -1,23 +1,18 @@
-"""Key operations that are built on the basic requests: paginated reads, conditional writes and read-modify-write."""
+"""Key operations that are built on the basic requests: reads of one key, conditional writes and read-modify-write."""
 
 from __future__ import annotations
 
 import random
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from raftkv_client import requests
 from raftkv_client.deadlines import TotalTimeout
-from raftkv_client.errors import Compacted
 from raftkv_client.members import Members
 from raftkv_client.steps import Flow, Pause
 from raftkv_client.transactions import Delete, Key, Put, Txn
-from raftkv_client.values import Data, KeyValue, LeaseId, Range, as_bytes
+from raftkv_client.values import Data, KeyValue, LeaseId, as_bytes
 
-PAGE_KEYS = 1000
-COMPACTED_READS = 3
-"""Maximum attempts to read a range. The read restarts if its revision is compacted between two pages."""
 MIN_CONFLICT_BACKOFF_SECONDS = 0.01
 MAX_CONFLICT_BACKOFF_SECONDS = 1.0
 
@@ -26,45 +21,6 @@ def get(members: Members, key: Data, revision: int, serializable: bool, timeout:
     request = requests.read(as_bytes(key), serializable=serializable, revision=revision)
     found = yield from members.send(request, timeout)
     return found.kvs[0] if found.kvs else None
-
-
-@dataclass(frozen=True, slots=True)
-class Span:
-    """A key range and the options for reading it."""
-
-    first: bytes
-    end: bytes
-    limit: int
-    revision: int
-    serializable: bool
-    keys_only: bool
-
-
-def get_range(members: Members, span: Span, timeout: float | None, total: TotalTimeout) -> Flow[Range]:
-    """Reads a range page by page, all at the same revision. The timeout applies to each page separately."""
-    for _ in range(COMPACTED_READS - 1):
-        try:
-            return (yield from _pages(members, span, timeout, total))
-        except Compacted:
-            if span.revision:
-                raise
-    return (yield from _pages(members, span, timeout, total))
-
-
-def _pages(members: Members, span: Span, timeout: float | None, total: TotalTimeout) -> Flow[Range]:
-    kvs: list[KeyValue] = []
-    key, revision, count = span.first, span.revision, None
-    settings = {"serializable": span.serializable, "keys_only": span.keys_only}
-    while True:
-        size = min(PAGE_KEYS, span.limit - len(kvs)) if span.limit else PAGE_KEYS
-        request = requests.read(key, span.end, limit=size, revision=revision, **settings)
-        page = yield from members.send(request, timeout, total)
-        kvs += page.kvs
-        count = page.count if count is None else count
-        revision = revision or page.revision
-        if not page.more or len(kvs) == span.limit:
-            return Range(tuple(kvs), revision, page.more, count)
-        key = page.kvs[-1].key + b"\0"
 
 
 def create(members: Members, key: Data, value: Data, lease: LeaseId, timeout: float | None) -> Flow[int | None]:

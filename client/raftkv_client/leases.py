@@ -1,7 +1,8 @@
 """Lease keep-alive logic.
 
 Invariant: an open lease is renewed until it is lost. It reads as lost once its TTL has passed since the last
-acknowledged grant or renewal was sent, even if the renewing thread or task has not run since.
+acknowledged grant or renewal was sent, even if the renewing thread or task has not run since. The renewal
+of a lock's lease counts only if a read then finds the lock's key, because anyone may delete that key.
 """
 
 from __future__ import annotations
@@ -9,17 +10,19 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable
-from contextlib import suppress
 
 from raftkv_client import requests
 from raftkv_client.deadlines import UNLIMITED, TotalTimeout
 from raftkv_client.errors import Error, LeaseLost
+from raftkv_client.forks import Owner
 from raftkv_client.members import Members
 from raftkv_client.outages import OutageLog, log
 from raftkv_client.steps import Flow, Pause
-from raftkv_client.values import LeaseId, lease_id
+from raftkv_client.values import KeyValue, LeaseId, lease_id
 
 RENEWALS_PER_TTL = 3
+LOCK_RENEWALS_PER_TTL = 4
+"""Renewals of a held lock. A deletion of its key is noticed within a third of the TTL, including the requests."""
 RETRIES_PER_TTL = 20
 TRUSTED_TTL_FRACTION = 0.9
 """Fraction of the TTL for which a lease is considered valid. The margin warns the owner before the lease expires."""
@@ -64,19 +67,25 @@ class LeaseKeeper:
         self.id = 0
         self.ttl = ttl
         self.closed = False
+        self.owner = Owner("the lease or lock")
+        self.held_key: KeyValue | None = None
+        """The key of the lock that is held with this lease."""
         self.interrupt: Callable[[], None] = lambda: None
         """Called when the renewals have stopped, to interrupt a wait that depends on the lease."""
 
     def successor(self) -> LeaseKeeper:
         """Returns the keeper for the next use of the same public object. Raises RuntimeError if it is still in use."""
+        self.owner.check()
         if self._in_use and not self.closed:
             raise RuntimeError("the lease or lock is already in use: close or release it first, or create another one")
         keeper = LeaseKeeper(self._members, self.ttl)
         keeper._in_use = True
+        keeper.owner.opened()
         return keeper
 
     def is_lost(self) -> bool:
         """Returns whether the lease was lost before it was closed. A late renewal does not undo the loss."""
+        self.owner.check()
         if self.id and not self.closed and (self._members.closed or time.monotonic() >= self._until):
             self._lost = True
         return self._lost
@@ -105,7 +114,7 @@ class LeaseKeeper:
     def _extend(self, sent_at: float, ttl: int) -> None:
         """Records an acknowledged grant or renewal. A TTL of 0 means that the lease no longer exists."""
         self._until = sent_at + ttl * TRUSTED_TTL_FRACTION
-        self._renew_at = sent_at + ttl / RENEWALS_PER_TTL
+        self._renew_at = sent_at + ttl / (LOCK_RENEWALS_PER_TTL if self.held_key else RENEWALS_PER_TTL)
 
     def keep(self) -> Flow[bool]:
         """Renews the lease periodically. Returns True when the lease is lost, or False when it is closed."""
@@ -116,18 +125,29 @@ class LeaseKeeper:
                 yield Pause(self._renew_at - begin)
                 continue
             try:
-                ttl = yield from self._members.send(requests.keep_alive(self.id), self._until - begin, outage=outage)
+                ttl = yield from self._renew(outage)
             except Error as error:
                 if not (self.closed or self._members.closed):
                     outage.failed(str(error))
                 self._renew_at = min(self._until, time.monotonic() + self.ttl / RETRIES_PER_TTL)
             else:
                 self._extend(begin, ttl)
-                if ttl <= 0:
-                    self._loss_reason = "it has expired or was revoked"
-                elif not self.is_lost():
+                if not self.is_lost():
                     outage.recovered()
         return self._lost
+
+    def _renew(self, outage: OutageLog) -> Flow[int]:
+        """Renews the lease once. Returns its TTL, or 0 if the lease or its lock's key no longer exists."""
+        send = self._members.send
+        ttl = yield from send(requests.keep_alive(self.id), self._until - time.monotonic(), outage=outage)
+        if ttl <= 0:
+            self._loss_reason = "it has expired or was revoked"
+        elif held := self.held_key:
+            found = yield from send(requests.read(held.key), self._until - time.monotonic(), outage=outage)
+            if not found or found.kvs[0].create_revision != held.create_revision:
+                self._loss_reason = f"the key {held.key!r} of its lock or election was deleted"
+                return 0
+        return ttl
 
     def stopped(self) -> bool:
         """Records that the renewals have stopped, for whatever reason. Returns whether the lease is lost."""
@@ -141,10 +161,25 @@ class LeaseKeeper:
         """Stops the renewals. A loss that has already happened stays visible."""
         self.is_lost()
         self.closed = True
+        self.owner.closed()
+
+    def is_left_to_parent(self) -> bool:
+        """Returns whether a forked child must not close the lease, because its parent relies on it. Logs that case."""
+        if self.owner.is_parent:
+            log.warning("lease %x and its lock or keys stay, because they belong to the parent process", self.id)
+        return self.owner.is_parent
 
     def revoke(self, total: TotalTimeout = UNLIMITED) -> Flow[None]:
-        """Revokes the lease, which deletes its keys. Errors are ignored, because the lease then expires anyway."""
+        """Revokes the lease, which deletes its keys. An error is only logged, because the lease then expires anyway."""
         if self._granted_id:
             seconds = min(self.ttl, self._members.timeout, total.left_seconds() + CLEANUP_SECONDS)
-            with suppress(Error):
+            try:
                 yield from self._members.send(requests.revoke(self._granted_id, brief=True), seconds)
+            except LeaseLost:
+                pass
+            except Error as error:
+                subject = f"the lock {self.held_key.key!r}" if self.held_key else "its keys"
+                text = "lease %x could not be revoked, so %s may stay for up to %d s: %s"
+                log.warning(text, self._granted_id, subject, self.ttl, error)
+                return
+            self._granted_id = 0

@@ -1,7 +1,8 @@
 """Locks and elections that use the same protocol as etcd's client library, so the two clients can be mixed.
 
 Each contender puts the key NAME/<lease ID in hex>, attached to its own lease. A contender holds the lock, or is the
-leader, when no older key remains under NAME/.
+leader, when no older key remains under NAME/. A key without a lease is never a claim. It would block the queue forever,
+and etcd's clients would not skip it, so it is reported as an error.
 """
 
 from __future__ import annotations
@@ -9,15 +10,25 @@ from __future__ import annotations
 import math
 import time
 
-from raftkv_client import requests
+from raftkv_client import pages, requests
 from raftkv_client.deadlines import UNLIMITED, TotalTimeout
-from raftkv_client.errors import Compacted, DeadlineExceeded, LeaseLost
+from raftkv_client.errors import Compacted, DeadlineExceeded, Error, LeaseLost
+from raftkv_client.forks import Owner
 from raftkv_client.leases import LeaseKeeper
 from raftkv_client.members import Members
 from raftkv_client.steps import Flow
 from raftkv_client.transactions import Compare, Get, Key, Put, Txn
 from raftkv_client.values import Data, KeyValue, Range, as_bytes, prefix_end
 from raftkv_client.watching import ResumableWatch
+
+
+def _check_is_claim(kv: KeyValue, prefix: bytes) -> None:
+    if not kv.lease:
+        raise Error(
+            f"the key {kv.key!r} has no lease, and blocks the lock or election {prefix[:-1]!r}: "
+            "delete the key, or keep locks and data under different prefixes",
+            "FAILED_PRECONDITION",
+        )
 
 
 class Claim:
@@ -70,16 +81,25 @@ class Claim:
         enqueue = requests.txn(Txn([missing], [put], [Get(self.key)]), repeatable=True)
         queued = yield from self._members.send(enqueue, total=total)
         fence = queued.revision if queued.succeeded else queued.found[0].create_revision
-        while True:
-            predecessor = yield from self._predecessor(fence, total)
-            if not predecessor.kvs:
-                break
+        while predecessor := (yield from self._predecessor(fence, total)):
+            _check_is_claim(predecessor.kvs[0], self._prefix)
+            if self._resumable is None:  # No later key can get ahead of this claim, so one check is enough.
+                yield from self._check_queue(fence, total)
             yield from self._wait(predecessor.kvs[0].key, predecessor.revision)
         own_key = yield from self._members.send(requests.read(self.key), total=total)
         if not own_key.kvs or own_key.kvs[0].create_revision != fence:
             raise LeaseLost("the lease was lost while waiting for the lock or election")
         keeper.check()
-        self.fence = fence
+        self.fence, keeper.held_key = fence, own_key.kvs[0]
+
+    def _check_queue(self, fence: int, total: TotalTimeout) -> Flow[None]:
+        """Raises Error if an older key has no lease. A predecessor that is another client may wait for it forever."""
+        span = pages.Span(self._prefix, prefix_end(self._prefix))
+        all_have_leases = Compare(span.first, "LEASE", "NOT_EQUAL", 0, span.end)
+        if not (yield from self._members.send(requests.txn(Txn([all_have_leases])), total=total)):
+            for kv in (yield from pages.get_range(self._members, span, None, total)):
+                if kv.create_revision < fence:
+                    _check_is_claim(kv, self._prefix)
 
     def _predecessor(self, fence: int, total: TotalTimeout) -> Flow[Range]:
         """Reads the claim immediately before this one in the queue. The result is empty if there is none."""
@@ -88,7 +108,7 @@ class Claim:
         return (yield from self._members.send(request, total=total))
 
     def _wait(self, key: bytes, revision: int) -> Flow[None]:
-        """Waits until `key` is deleted after `revision`. Also returns if that revision has been compacted."""
+        """Waits until `key` is deleted or loses its lease after `revision`, or until that revision is compacted."""
         left = None if self._deadline == math.inf else self._deadline - time.monotonic()
         if left is not None and left <= 0:
             raise DeadlineExceeded("timed out waiting for another holder", "DEADLINE_EXCEEDED")
@@ -97,7 +117,7 @@ class Claim:
             resumable.close()
         try:
             while (event := (yield from resumable.next())) is not None:
-                if event.type == "DELETE":
+                if event.type == "DELETE" or not event.kv.lease:
                     return
         except Compacted:
             return
@@ -124,6 +144,8 @@ def holder(members: Members, name: Data, timeout: float | None) -> Flow[tuple[Ke
     prefix = as_bytes(name) + b"/"
     oldest = {"sort_target": "CREATE", "sort_order": "ASCEND", "limit": 1}
     found = yield from members.send(requests.read(prefix, prefix_end(prefix), **oldest), timeout)
+    if found:
+        _check_is_claim(found.kvs[0], prefix)
     return (found.kvs[0] if found.kvs else None), found.revision
 
 
@@ -139,6 +161,7 @@ class LeaderObserver:
         self._seen = 0
         self._outdated = True
         """Whether the leader must be read. It stays set if the read fails or is cancelled."""
+        self._owner = Owner(f"the observer of the election {name!r}")
         self.closed = False
 
     @property
@@ -146,6 +169,9 @@ class LeaderObserver:
         return (resumable := self._resumable) is not None and resumable.connected
 
     def close(self) -> None:
+        if self._owner.is_parent:
+            return
+        self._owner.closed()
         self.closed = True
         if self._resumable is not None:
             self._resumable.close()
@@ -163,6 +189,7 @@ class LeaderObserver:
     def next(self) -> Flow[KeyValue | None]:
         """Waits until the leader or its value changes and returns the leader's key. Returns None after `close`."""
         while not self.closed:
+            self._owner.opened()
             if not self._outdated:
                 self._outdated = yield from self._changed()
                 continue

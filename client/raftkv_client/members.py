@@ -33,6 +33,18 @@ _REJECTED_BEFORE_PROPOSAL = (
     "there is no connection available",
 )
 """Errors that a member returns before it proposes the write."""
+_REJECTION_CODES = (
+    "INVALID_ARGUMENT",
+    "NOT_FOUND",
+    "FAILED_PRECONDITION",
+    "OUT_OF_RANGE",
+    "PERMISSION_DENIED",
+    "UNAUTHENTICATED",
+    "UNIMPLEMENTED",
+)
+_EXCEEDED_LIMITS = ("raftkv: ", "grpc: received message larger than max")
+"""Prefixes of the RESOURCE_EXHAUSTED errors that reject a write, unless they report that it was applied. The others may
+follow the write. For example, etcd applies the write that exceeds its database quota."""
 _OLD_AUTH_REVISION = "revision of auth store is old"
 _AUTH_ERRORS = ("invalid auth token", _OLD_AUTH_REVISION, "user name is empty")
 """Errors for a missing or outdated auth token. The request had no effect."""
@@ -43,6 +55,13 @@ def had_no_effect(failure: Failure) -> bool:
     """Returns True if the failed request cannot have had any effect."""
     not_sent = failure.code in FAILOVER_CODES and failure.text.startswith(_NOT_SENT)
     return not_sent or failure.text in _REJECTED_BEFORE_PROPOSAL
+
+
+def may_be_applied(failure: Failure) -> bool:
+    """Returns False only if the failure is known to reject a write."""
+    exceeds_limit = failure.code == "RESOURCE_EXHAUSTED" and failure.text.startswith(_EXCEEDED_LIMITS)
+    is_rejected = failure.code in _REJECTION_CODES or exceeds_limit or had_no_effect(failure)
+    return not is_rejected or " was applied" in failure.text
 
 
 def backoff_seconds(failures: int, members: int) -> float:
@@ -184,7 +203,7 @@ class Members:
                 response = yield Send(member, request.method, message, metadata, seconds)
             except Failure as failure:
                 self.observe(request.method, begin, failure.code)
-                if outcome is not None and failure.code in _UNKNOWN_OUTCOME_CODES and not had_no_effect(failure):
+                if outcome is not None and may_be_applied(failure):
                     outcome.is_unknown = True
                 retry = had_no_effect(failure) or (request.repeatable and failure.code in FAILOVER_CODES)
                 if retry or failure.code in FAILOVER_CODES:
@@ -209,7 +228,3 @@ class Members:
         if request.repeatable and (self.count > 1 or request.brief):
             return max(left / 2, min(left, MIN_ATTEMPT_SECONDS))
         return max(left, 0.0)
-
-
-_UNKNOWN_OUTCOME_CODES = (*FAILOVER_CODES, "CANCELLED", "UNKNOWN", "INTERNAL")
-"""Status codes after which a write may have been applied."""

@@ -103,7 +103,7 @@ def grant(ttl: int) -> Request[tuple[int, int]]:
 
 
 def revoke(lease: LeaseId, brief: bool = False) -> Request[None]:
-    """Builds a LeaseRevoke request. Set `brief` only if errors are ignored: a retry may find the lease revoked."""
+    """Builds a LeaseRevoke request. Set `brief` only if LeaseLost is ignored: a retry may find the lease revoked."""
     body = message("LeaseRevokeRequest")(ID=lease_id(lease))
     return Request("Lease/LeaseRevoke", body, lambda response: None, repeatable=True, writes=True, brief=brief)
 

@@ -17,6 +17,7 @@ import grpc.aio
 
 from raftkv_client.channels import Call, Channels
 from raftkv_client.connections import Tls
+from raftkv_client.forks import Owner
 from raftkv_client.steps import Failure, Flow, Open, Pause, Receive, Send, Step, Wait
 
 T = TypeVar("T")
@@ -121,6 +122,7 @@ class Tasks:
         self.event_loop: asyncio.AbstractEventLoop | None = None
         """The event loop of the streams, or None before the first stream."""
         self.closed = False
+        self.owner = Owner("the asyncio client")
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts a task that continues if its waiter is cancelled. It fails when the channels are closed."""
@@ -161,6 +163,7 @@ class Tasks:
     async def run(self, flow: Flow[T]) -> T:
         """Runs the flow to completion and returns its result."""
         try:
+            self.owner.opened()
             step = next(flow)
             while True:
                 try:

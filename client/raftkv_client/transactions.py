@@ -20,6 +20,8 @@ class Compare:
     target: str
     result: str
     value: int | bytes
+    end: bytes = b""
+    """If set, the condition must hold for every key from `key` up to this one."""
 
     def __bool__(self) -> bool:
         raise TypeError("a comparison has no local truth value. Pass it in `when` of a transaction.")
@@ -138,7 +140,7 @@ Operation: TypeAlias = Get | Put | Delete | Txn
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """The result of a transaction.
+    """The result of a transaction. Its truth value is `succeeded`.
 
     Attributes:
         succeeded: True if all comparisons held and `then` was executed. False if `otherwise` was executed.
@@ -148,6 +150,9 @@ class TxnResult:
     succeeded: bool
     revision: int
     results: tuple[Range | Written | Deleted | TxnResult, ...]
+
+    def __bool__(self) -> bool:
+        return self.succeeded
 
     @property
     def found(self) -> tuple[KeyValue, ...]:
@@ -166,7 +171,11 @@ _VALUE_FIELDS = {
 
 def _compare(item: Compare) -> Any:
     return message("Compare")(
-        key=item.key, target=item.target, result=item.result, **{_VALUE_FIELDS[item.target]: item.value}
+        key=item.key,
+        range_end=item.end,
+        target=item.target,
+        result=item.result,
+        **{_VALUE_FIELDS[item.target]: item.value},
     )
 
 

@@ -125,11 +125,17 @@ class Written:
 
 @dataclass(frozen=True, slots=True)
 class Deleted:
-    """The result of a delete: its revision, the number of deleted keys and, if requested, their previous states."""
+    """The result of a delete: its revision, the number of deleted keys and, if requested, their previous states.
+
+    It is true if a key was deleted.
+    """
 
     revision: int
     count: int
     previous: tuple[KeyValue, ...]
+
+    def __bool__(self) -> bool:
+        return self.count > 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ from enum import Enum, auto
 from typing import Any, Self
 
 from raftkv_client.errors import COMPACTED, Compacted, DeadlineExceeded, Error, PermissionDenied, Unavailable, error_of
+from raftkv_client.forks import Owner
 from raftkv_client.members import Members, backoff_seconds
 from raftkv_client.outages import OutageLog
 from raftkv_client.protocol import message, response_type
@@ -72,6 +73,7 @@ class ResumableWatch:
         self._metadata: Metadata = ()
         self._failures = 0
         self._opened = 0.0
+        self._owner = Owner(f"the watch on {key!r}")
         self.created = False
         self.closed = False
         self.member = members.current
@@ -88,7 +90,7 @@ class ResumableWatch:
     @property
     def connected(self) -> bool:
         """Whether a member has created the watch on a stream that is still open."""
-        stream = self._stream
+        stream = None if self._owner.is_parent else self._stream
         is_open = stream is not None and not stream.done() and not self._members.closed
         return is_open and self._state is _State.CONNECTED
 
@@ -98,7 +100,10 @@ class ResumableWatch:
         return self._delivered
 
     def close(self) -> None:
-        """Cancels the watch, from any thread. A pending `next` returns None."""
+        """Cancels the watch, from any thread. A pending `next` returns None. In a forked child, it does nothing."""
+        if self._owner.is_parent:
+            return
+        self._owner.closed()
         self.closed = True
         if (stream := self._stream) is not None:
             stream.cancel()
@@ -121,12 +126,14 @@ class ResumableWatch:
         Raises:
             Error: if the watch is not created within the client's request timeout.
         """
+        self._owner.check()
         open_deadline = time.monotonic() + self._members.timeout
         while not (self.created or self.closed):
             yield from self._advance(open_deadline)
 
     def next(self) -> Flow[Event | None]:
         """Returns the next event, or None if the watch was closed."""
+        self._owner.check()
         while not self._pending:
             if self.closed:
                 return None
@@ -180,6 +187,7 @@ class ResumableWatch:
     def _connect(self) -> Flow[None]:
         if self._members.closed:
             raise Error("the client is closed", "CANCELLED")
+        self._owner.opened()
         self._state, self.member = _State.CONNECTING, self._members.current
         try:
             deadline = time.monotonic() + self._request_seconds()

@@ -17,6 +17,9 @@ from raftkv_client.leases import LeaseKeeper
 from raftkv_client.members import Members
 from raftkv_client.protocol import message
 from raftkv_client.steps import Failure, Flow, Pause, Send
+from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED
+from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY
+from raftkv_node.server.space.gate import DELETION_TOO_LARGE
 
 from tests.support.client.clusters import endpoints, members
 from tests.support.machine import free_ports
@@ -151,6 +154,26 @@ def test_write_with_an_unknown_outcome_is_not_retried(loss: Failure) -> None:
     assert cluster.current == 1
     sent = run_flow(cluster.send(requests.read(b"key")), iter([loss, loss, READ]))
     assert [one.member for one in sent] == [1, 2, 0]
+
+
+@pytest.mark.parametrize(
+    ("code", "text", "may_have_happened"),
+    [
+        ("RESOURCE_EXHAUSTED", APPLIED_BUT_EXCEEDS_MEMORY.message, True),
+        ("DATA_LOSS", APPLIED_BUT_DAMAGED.message, True),
+        ("RESOURCE_EXHAUSTED", "the response exceeds the maximum gRPC message size", True),
+        ("RESOURCE_EXHAUSTED", "grpc: trying to send message larger than max (9 vs. 8)", True),
+        ("RESOURCE_EXHAUSTED", "etcdserver: mvcc: database space exceeded", True),
+        ("ABORTED", "an error of a proxy", True),
+        ("RESOURCE_EXHAUSTED", DELETION_TOO_LARGE.message, False),
+        ("RESOURCE_EXHAUSTED", "grpc: received message larger than max (9 vs. 8)", False),
+        ("NOT_FOUND", "etcdserver: requested lease not found", False),
+    ],
+)
+def test_a_write_may_have_happened_unless_its_error_is_a_known_rejection(code, text, may_have_happened) -> None:
+    with pytest.raises(Error) as raised:
+        run_flow(Members(3, 10, None, None, None).send(put()), iter([Failure(code, text)]))
+    assert raised.value.may_have_happened == may_have_happened
 
 
 def test_a_read_reserves_part_of_its_timeout_for_retries_on_other_members() -> None:

@@ -5,7 +5,7 @@ import gc
 from contextlib import suppress
 
 import pytest
-from raftkv_client import Compacted, Put, aio
+from raftkv_client import Compacted, Put, aio, iterators
 
 from tests.support.client.clusters import compact, endpoints, watchers
 from tests.support.polling import TIMEOUT_SECONDS, async_wait_until
@@ -168,5 +168,54 @@ def test_loops_that_are_shorter_than_a_reconnection_raise_compacted(run, three):
         with pytest.raises(Compacted):
             while True:
                 assert not await poll(watch)
+
+    run(test)
+
+
+@pytest.mark.parametrize("iterator", [lambda watch: watch, aiter], ids=["watch", "aiter"])
+def test_a_watch_that_nobody_reads_after_a_timeout_disconnects_and_resumes(run, three, monkeypatch, iterator):
+    monkeypatch.setattr(iterators, "IDLE_SECONDS", 0.05)
+
+    async def test(client):
+        watch = iterator(client.watch("k", start_revision=(await client.put("other", "")).revision))
+        for value in (b"first", b"second"):
+            waiting = asyncio.ensure_future(anext(watch))
+            await asyncio.sleep(0)
+            await until(lambda: watch.connected)
+            waiting.cancel()
+            await until(lambda: not watch.connected and not watchers(three))
+            await client.put("k", value)
+            assert (await anext(watch)).kv.value == value
+
+    run(test)
+
+
+def test_a_watch_disconnects_after_its_last_anext_but_not_during_the_body_of_a_loop(run, three, monkeypatch):
+    monkeypatch.setattr(iterators, "IDLE_SECONDS", 0.01)
+
+    async def test(client):
+        watch = client.watch("k", start_revision=(await client.put("k", "first")).revision)
+        await anext(watch)
+        await until(lambda: not watch.connected and not watchers(three))
+        await client.put("k", "second")
+        async for event in watch:
+            await asyncio.sleep(0.05)
+            assert event.kv.value == b"second" and watch.connected
+            break
+
+    run(test)
+
+
+def test_rare_and_short_calls_of_anext_receive_an_event(run, monkeypatch):
+    monkeypatch.setattr(iterators, "IDLE_SECONDS", 0)
+
+    async def test(client):
+        watch = client.watch("k", start_revision=(await client.put("k", "v")).revision)
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(0):
+                    assert (await anext(watch)).kv.value == b"v"
+                    return
+            await asyncio.sleep(0.01)
 
     run(test)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import threading
 
 import pytest
-from raftkv_client import Client, Compacted, Delete, Deleted, Error, Get, Key, Put, Range, Txn, Written, keys, requests
+from raftkv_client import Client, Compacted, Delete, Deleted, Error, Get, Key, Put, Range, Txn, Written, pages, requests
 
-from tests.support.client.clusters import compact
+from tests.support.client.clusters import ETCD, compact, endpoints, members
 from tests.support.server.processes import Cluster
 
 
@@ -104,6 +104,27 @@ def test_transaction_runs_one_branch_and_returns_all_its_results(client: Client)
     assert not client.txn(when=[Key("stock/apple").mod_revision != 0], otherwise=[Get("stock/apple")]).found
 
 
+def test_a_result_is_true_only_if_the_call_had_its_effect(connect, three: Cluster, client: Client) -> None:
+    with connect(endpoints(three)) as user:
+        assert not (user.delete("job") or user.delete_prefix("job") or user.get("job") or user.get_prefix("job"))
+        assert not user.txn([Key("job").exists], [Put("job", "then")], [Put("job", "otherwise")])
+        assert user.put("job", "") and user.get("job") and user.get_prefix("job") and user.modify("job", lambda _: "")
+        done = user.txn([Key("job").exists], [Txn([Key("job").missing]), Delete("none")])
+        assert done and not any(done.results)
+        assert user.delete("job") and not user.delete("job")
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(bool(ETCD), reason="etcd has no memory limit")
+def test_a_deletion_whose_response_exceeds_the_memory_limit_may_have_happened(tmp_path) -> None:
+    with members(tmp_path, 1, "--memory-limit=256Mi") as small, Client(endpoints(small), timeout=60) as client:
+        for number in range(85):
+            client.put(f"large/{number}", bytes(1 << 20))
+        with pytest.raises(Error, match="memory limit") as raised:
+            client.delete_prefix("large/", previous=True)
+        assert raised.value.may_have_happened and not client.get_prefix("large/")
+
+
 def test_using_a_txn_comparison_as_a_bool_raises_type_error() -> None:
     with pytest.raises(TypeError, match="no local truth value"):
         assert Key("a").value == "1"
@@ -158,7 +179,7 @@ def test_range_read_restarts_twice_after_a_compaction_unless_its_revision_is_pin
             compact(three, revisions[-1])
         return read(key, *arguments, **options)
 
-    monkeypatch.setattr(keys, "PAGE_KEYS", 1)
+    monkeypatch.setattr(pages, "FIRST_PAGE_KEYS", 1)
     monkeypatch.setattr(requests, "read", compact_between_pages)
     if succeeds:
         assert [kv.mod_revision for kv in client.get_prefix("page/")] == [revisions[-1]] * 2

@@ -181,7 +181,7 @@ def test_locks_and_elections_interoperate_with_etcdctl(
 
 
 def test_lock_waiter_keeps_waiting_for_the_holder_after_its_watch_is_compacted(three, client, monkeypatch):
-    client.put("queue/holder", "")
+    client.put("queue/holder", "", lease=client.grant(600))
     watch, watched = locks.ResumableWatch.after, []
 
     def compact_then_release(members, key, *arguments, **options):

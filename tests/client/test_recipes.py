@@ -1,4 +1,4 @@
-"""The manual's Python examples run as printed. `test_long_running_service.py` runs the registration recipes."""
+"""The manual's Python examples run as printed. `test_examples_in_failure.py` runs the others."""
 
 import os
 import socket
@@ -20,11 +20,6 @@ RECIPES = "docs/python-recipes.md"
 ENVIRONMENT = {"PYTHONPATH": str(ROOT / "client"), "PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
 
 
-def test_the_example_of_the_connection_guide_runs(three, client, capsys):
-    exec(python_example("docs/connect.md", "raftkv_client").replace("demo:2379", ",".join(endpoints(three))), {})
-    assert capsys.readouterr().out == "b'config/colour' b'blue'\n"
-
-
 def test_the_pytest_fixture_runs_a_member(tmp_path):
     (tmp_path / "test_example.py").write_text(python_example(RECIPES, "pytest.fixture"))
     command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", f"--basetemp={tmp_path / 'tmp'}"]
@@ -35,7 +30,9 @@ def test_the_pytest_fixture_runs_a_member(tmp_path):
 def test_a_gevent_worker_serves_requests_and_renews_its_lease_while_it_waits_for_a_lock(three, client, tmp_path, flags):
     (tmp_path / "gunicorn.conf.py").write_text(python_example(RECIPES, "init_gevent"))
     source = python_example(RECIPES, "start_response").replace("demo:2379", ",".join(endpoints(three)))
-    (tmp_path / "service.py").write_text(source)
+    write = "            if not client.txn("
+    hook = "            exec(unquote(environ['QUERY_STRING']))\n"  # The query injects a failure before the write.
+    (tmp_path / "service.py").write_text("from urllib.parse import unquote\n" + source.replace(write, hook + write))
 
     def get(path):
         with closing(HTTPConnection(*listener.getsockname(), timeout=60)) as connection:
@@ -47,10 +44,10 @@ def test_a_gevent_worker_serves_requests_and_renews_its_lease_while_it_waits_for
         environment = {**ENVIRONMENT, "HOME": str(tmp_path)}
         server = subprocess.Popen(command, cwd=tmp_path, env=environment, pass_fds=[listener.fileno()])
         try:
-            with client.lock("jobs/report") as lock:
+            with client.lock("locks/report") as lock:
                 waiter = threads.submit(get, "/report")
                 (queued,) = wait_until(
-                    "the waiter", lambda: [kv for kv in client.get_prefix("jobs/") if kv.key != lock.key]
+                    "the waiter", lambda: [kv for kv in client.get_prefix("locks/") if kv.key != lock.key]
                 )
                 client.put("config/colour", "green")
                 wait_until("the cached value", lambda: get("/") == b"green")
@@ -58,6 +55,9 @@ def test_a_gevent_worker_serves_requests_and_renews_its_lease_while_it_waits_for
                 wait_until("a renewal", lambda: client.time_to_live(queued.lease) > 7)
                 assert not waiter.done()
             assert waiter.result(60) == b"green" and client.get("report").value == b"done"
+            for failure in ("client.delete(lock.key)", "client.revoke(lock.lease)"):
+                assert get(f"/report?{failure}") == b"failed: the lock was lost"
+            assert client.get("report").version == 1
         finally:
             server.terminate()
             server.wait(60)
@@ -87,7 +87,14 @@ def test_a_starlette_service_keeps_no_watch_or_lock_of_a_disconnected_browser(th
         server = subprocess.Popen(command, cwd=tmp_path, env=ENVIRONMENT, pass_fds=[listener.fileno()], stderr=log)
         try:
             with ExitStack() as browsers:
-                assert send(browsers, "/colour", "PUT", b"green").read() == b"green"
+                for fail in (lambda kv: client.delete(kv.key), lambda kv: client.revoke(kv.lease), None):
+                    report = send(browsers, "/report")
+                    assert report.readline() == b"started\n"
+                    if fail:
+                        fail(client.leader("locks/report"))
+                    assert send(browsers, "/colour", "PUT", b"green").read() == b"green"
+                    assert report.read() == (b"failed: the lock was lost\n" if fail else b"done\n")
+                    assert bool(client.get("report")) != bool(fail)
                 streams = [send(browsers, "/changes") for _ in range(30)]
                 wait_until("the watches", lambda: watchers(three) == 1 + len(streams))
                 client.put("config/size", "3")
@@ -96,9 +103,9 @@ def test_a_starlette_service_keeps_no_watch_or_lock_of_a_disconnected_browser(th
                 assert send(browsers, "/report").readline() == b"started\n"
                 for _ in range(5):
                     send(browsers, "/report")
-                wait_until("the queue", lambda: client.get_prefix("jobs/").count == 6)
+                wait_until("the queue", lambda: client.get_prefix("locks/").count == 6)
             wait_until("only the cache's watch", lambda: watchers(three) == 1)
-            wait_until("an empty queue", lambda: not client.get_prefix("jobs/"))
+            wait_until("an empty queue", lambda: not client.get_prefix("locks/"))
         finally:
             server.terminate()
             server.wait(60)

@@ -72,7 +72,8 @@ class FakeMember(services.KVServicer, services.WatchServicer, services.LeaseServ
     def Range(self, request, context):
         self._begin("Range", context)
         self.reads.append(request)
-        return pb.RangeResponse(header=self._header(), kvs=[{"key": key} for key in self.keys], more=self.has_more)
+        kvs = [{"key": key, "lease": 0xAB} for key in self.keys]
+        return pb.RangeResponse(header=self._header(), kvs=kvs, more=self.has_more)
 
     def Txn(self, request, context):
         self._begin("Txn", context)

@@ -1,0 +1,119 @@
+"""The client reports a lock that is lost, that it could not release, or that a data key blocks."""
+
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import grpc
+import pytest
+from raftkv_client import Error, KeyValue
+from raftkv_client.leases import LeaseKeeper
+from raftkv_client.members import Members
+from raftkv_client.protocol import message
+from raftkv_client.steps import Pause
+
+from tests.support.client.clusters import endpoints, watchers
+from tests.support.polling import TIMEOUT_SECONDS, wait_until
+
+
+@pytest.mark.parametrize("change", ["deleted", "re-created"])
+def test_a_leader_whose_key_is_deleted_is_lost(connect, three, client, change, caplog, monkeypatch):
+    for name in ("RENEWALS_PER_TTL", "LOCK_RENEWALS_PER_TTL"):
+        monkeypatch.setattr(f"raftkv_client.leases.{name}", 2000)
+    with connect(endpoints(three)) as user, user.elect("office", "first", ttl=600) as first:
+        first.proclaim("a new value is no loss")
+        assert not first.lost.is_set()
+        client.delete(first.key)
+        if change == "re-created":
+            client.put(first.key, "", lease=first.lease.id)
+        wait_until("the warning", lambda: f"the key {first.key!r} of its lock or election was deleted" in caplog.text)
+        assert first.lost.is_set()
+
+
+def test_the_event_lost_is_true_only_while_it_is_set(connect, fake):
+    with connect(fake.endpoint) as client:
+        lease = client.lease(600)
+        lease.open()
+        lost = getattr(lease.lost, "_subject", lease.lost)
+        assert not lost
+    assert lost
+    lease.close()
+
+
+def test_a_held_lock_checks_its_key_more_often_than_every_third_of_its_ttl(monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    for module in ("leases", "members"):
+        monkeypatch.setattr(f"raftkv_client.{module}.time", clock)
+    keeper = LeaseKeeper(Members(1, 10, None, None, None), 60)
+    keeper.id, keeper.held_key = 7, KeyValue(b"l/7", b"", 5, 5, 1, 7)
+    keeper._extend(0, 60)
+    flow = keeper.keep()
+    pause = next(flow)
+    assert isinstance(pause, Pause) and pause.seconds < 20
+    clock.monotonic = lambda: pause.seconds
+    assert flow.send(None).method == "Lease/LeaseKeepAlive"
+    assert flow.send(message("LeaseKeepAliveResponse")(TTL=60).SerializeToString()).method == "KV/Range"
+    with pytest.raises(StopIteration):
+        flow.send(b"")
+    assert keeper.is_lost()
+
+
+@pytest.mark.parametrize(
+    ("code", "text", "is_logged"),
+    [
+        (grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader", True),
+        (grpc.StatusCode.NOT_FOUND, "etcdserver: requested lease not found", False),
+    ],
+)
+def test_a_failed_revocation_is_logged_unless_the_lease_is_gone(connect, fake, caplog, code, text, is_logged):
+    with connect(fake.endpoint) as client, client.lease(600):
+        fake.failing["LeaseRevoke"] = code, text
+        client._members.timeout = 0.2 if is_logged else TIMEOUT_SECONDS
+    assert ("lease ab could not be revoked, so its keys may stay for up to 600 s" in caplog.text) == is_logged
+
+
+def test_a_failed_release_names_the_lock_and_a_repeated_release_logs_nothing(three, connect, client, caplog):
+    with connect(endpoints(three)) as user:
+        with user.lock("released") as released:
+            pass
+        kept = user.lock("kept", ttl=600)
+        kept.acquire()
+    released.release()
+    assert "could not be revoked" not in caplog.text
+    kept.release()
+    assert f"so the lock {kept.key!r} may stay for up to 600 s" in caplog.text
+
+
+def test_a_data_key_under_the_name_is_named_by_every_call(connect, three, client):
+    with connect(endpoints(three)) as user:
+        with user.lock("orders/7") as lock:
+            user.put("orders/7/status", "paid")
+            assert user.leader("orders/7").key == lock.key
+        for call in (
+            user.lock("orders/7").acquire,
+            user.elect("orders/7", "v").acquire,
+            lambda: user.leader("orders/7"),
+            lambda: next(user.leaders("orders/7")),
+        ):
+            with pytest.raises(Error, match="the key b'orders/7/status' has no lease"):
+                call()
+        assert client.get_prefix("orders/").count == 1, "the failed attempts have left the queue"
+        user.delete("orders/7/status")
+        with user.lock("orders/7", timeout=0):
+            pass
+
+
+def test_a_data_key_is_named_even_if_another_client_waits_for_it(client):
+    lease = client.grant(600)
+    client.put("l/holder", "", lease=lease)
+    client.put("l/data", "")
+    client.put("l/waiter", "", lease=lease)
+    with pytest.raises(Error, match="the key b'l/data' has no lease"):
+        client.lock("l", timeout=TIMEOUT_SECONDS).acquire()
+
+
+def test_a_waiter_names_a_holders_key_that_was_overwritten_without_a_lease(three, client):
+    with ThreadPoolExecutor() as threads, client.lock("l") as holder:
+        waiting = threads.submit(client.lock("l", timeout=TIMEOUT_SECONDS).acquire)
+        wait_until("the waiter's watch", lambda: watchers(three))
+        client.put(holder.key, "")
+        assert f"the key {holder.key!r} has no lease" in str(waiting.exception(TIMEOUT_SECONDS))
