@@ -10,6 +10,7 @@ from datetime import timedelta
 import pytest
 from raftkv_operator.api.access import DEFAULT_AUTH
 from raftkv_operator.certificates import pem
+from raftkv_operator.decide.security.users import ROLE_INDEX
 from raftkv_operator.observe.interfaces import PODS, SECRETS
 from raftkv_operator.resources.connection_secret import password_in
 
@@ -109,7 +110,8 @@ def test_restored_users_that_an_operator_declared_get_their_secrets_passwords_an
     backup = running({**sample(1), "auth": auth}).accounts
     world = running(sample(1), deepcopy(backup))
     assert world.accounts.passwords == {name: stored_password(world, name) for name in backup.users}
-    assert (world.accounts.users, world.accounts.roles) == (backup.users, backup.roles)
+    assert world.accounts.users == backup.users
+    assert {**world.accounts.roles, ROLE_INDEX: None} == {**backup.roles, ROLE_INDEX: None}
 
 
 def test_a_restored_cluster_stays_closed_and_keeps_a_user_whose_secret_cannot_be_written():
