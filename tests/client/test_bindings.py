@@ -11,7 +11,7 @@ from raftkv_node.pb import rpc_pb2 as pb
 from raftkv_node.remote.client import Remote, stub
 from raftkv_operator.resources import connection_secret
 
-from tests.support.client.clusters import write_binding
+from tests.support.client.clusters import ETCD, write_binding
 from tests.support.client.secure import secure_cluster
 from tests.support.engine.certificates import CertificateAuthority
 from tests.support.polling import TIMEOUT_SECONDS, wait_until
@@ -68,6 +68,8 @@ def test_a_running_client_follows_a_new_password_a_second_user_and_a_restore(con
             assert client.get("k").value == b"1"
 
             cluster.restore(backup)
+            for number in range(30 if ETCD else 0):  # etcd holds a request until its log reaches the token's index.
+                administer("RoleAdd", pb.AuthRoleAddRequest(name=str(number)))
             (secret / "password").unlink()
             with pytest.raises(PermissionDenied, match="secret/password cannot be read"):
                 client.get("k")
