@@ -70,7 +70,8 @@ def open_newest(
     print_error(f"the newest state of the cluster {owner} is in {shown}/{chosen.name}")
     try:
         with open_source(join_place(place, chosen.name), Point(), keys, digest) as source:
-            if source.revision < chosen.revision:
+            # A snapshot with a higher revision has replaced the file that the record describes.
+            if source.revision < chosen.revision or (source.revision > chosen.revision and not chosen.is_archive):
                 raise Damaged(f"it ends at revision {source.revision} instead of {chosen.revision}")
             yield source, _highest_revision(backups)
     except (SnapshotFileError, Damaged, Undecodable, Newer, WrongKey, StoreCorrupt) as error:
@@ -85,6 +86,9 @@ def _reject_wrong_level(place: str, owner: Owner) -> None:
         raise ConfigError(f"{storage.place} is above the cluster's directory. Append /{owner.cluster_name} to the path")
     if names & {catalogue.BASES, catalogue.SEGMENTS}:
         raise ConfigError(f"{storage.place} is an archive that lacks {catalogue.ARCHIVE}. Name another backup")
+    _, name = _split(place)
+    if name.startswith(f"{inventory.ARCHIVE_PREFIX}-") and name != owner.cluster_name:
+        raise ConfigError(f"{storage.place} is not an archive. Copy the archive's name from raftkv snapshot list")
 
 
 def highest_revision_beside(place: str) -> int:

@@ -33,7 +33,7 @@ class Backup:
     has_record: bool = False
     is_archive: bool = False
     has_data: bool = True
-    """False for an archive that has neither a snapshot nor a segment yet."""
+    """False for an archive that has not stored a snapshot or a segment yet."""
     is_incomplete: bool = False
     """Whether the snapshot was taken without a quorum, and so may be older than its time."""
     is_afresh: bool = False
@@ -97,18 +97,20 @@ def _archive(storage: Storage, name: str) -> Backup:
     newest_files = map(storage.find, (catalogue.COMPLETE, last.name if last else catalogue.ARCHIVE))
     changed = max((file.changed for file in newest_files if file), default=0.0)
     times = [file.time for files in (found.bases, found.segments) for file in files if file.time]
-    times += filter(None, (archive.time, chain.time if chain else 0))
-    has_gap = last is not None and (chain is None or chain.index < last.index)
+    complete_index, _, complete_time = found.complete  # Shows the end of an archive that has lost its newest files.
+    times += filter(None, (archive.time, complete_time))
+    has_data = last is not None or complete_index > 0
+    has_gap = has_data and (chain is None or chain.index < max(complete_index, last.index if last else 0))
     return replace(
         archive,
         time=max(times, default=int(changed * 1000)),
         first_time=min(times, default=0),
         cluster_id=found.cluster_id,
         revision=max(archive.revision, found.highest_revision),
-        has_data=last is not None,
+        has_data=has_data,
         is_disputed=chain is not None and chain.base in found.disputed,
         changed=changed,
-        problem=Damaged("files are missing before its end (see raftkv archive status)") if has_gap else None,
+        problem=Damaged("files are missing (see raftkv archive status)") if has_gap else None,
     )
 
 

@@ -13,7 +13,7 @@ from raftkv_node.remote.flags import Default
 from . import inventory
 from .archive.catalogue import format_time
 from .command import run_command
-from .newest import histories
+from .newest import current_histories
 from .owners import owner_from
 from .stored import matching, write_result
 
@@ -36,7 +36,8 @@ def _list(args: argparse.Namespace) -> None:
     if owner is None:
         write_result(args.result_file, {"files": names[:MAX_RESULT_FILES]})
     else:
-        write_result(args.result_file, {"clusters": [_row(one) for one in histories(backups)[:MAX_RESULT_CLUSTERS]]})
+        clusters = current_histories(backups)[:MAX_RESULT_CLUSTERS]
+        write_result(args.result_file, {"clusters": [_row(one) for one in clusters]})
     rows = [_row(backup) for backup in backups]
     if args.json:
         print(json.dumps({"files": names, "backups": rows}))

@@ -53,6 +53,12 @@ def histories(backups: Sequence[Backup]) -> list[Backup]:
     return sorted(newest.values(), key=lambda backup: -backup.time)
 
 
+def current_histories(own: Sequence[Backup]) -> list[Backup]:
+    """Returns the `histories` of one owner, except those that another history succeeds."""
+    heads = histories(own)
+    return [head for head in heads if not any(_is_superseded(head, other, own) for other in heads if other is not head)]
+
+
 def choose(place: str, backups: Sequence[Backup], owner: Owner, now: float) -> Backup:
     """Returns the owner's newest state in the directory `place`. `now` is in Unix seconds.
 
@@ -88,16 +94,16 @@ def choose(place: str, backups: Sequence[Backup], owner: Owner, now: float) -> B
 
 def _is_superseded(backup: Backup, chosen: Backup, own: Sequence[Backup]) -> bool:
     """Returns whether `backup` has no write that `chosen` lacks, other than writes that a restore has discarded."""
-    if not backup.cluster_id:
-        return backup.time <= chosen.time
     if backup.cluster_id == chosen.cluster_id:
         is_later = backup.time > chosen.time and not backup.is_incomplete
         is_equal = backup.revision == chosen.revision and backup.problem is None
         return backup.revision <= chosen.revision and (is_equal or not is_later)
     history = [other for other in own if other.cluster_id == chosen.cluster_id]
     is_bumped = backup.revision // REVISION_STEP < chosen.revision // REVISION_STEP
-    has_ended = backup.time <= min(other.first_time for other in history)
-    return has_ended and (is_bumped or any(other.is_afresh for other in history))
+    if backup.time <= min(other.first_time for other in history):
+        return is_bumped or any(other.is_afresh for other in history)
+    # A snapshot without an ID from the chosen cluster's lifetime is that cluster's, or another owner's.
+    return not backup.cluster_id and backup.time <= chosen.time
 
 
 def unreadable(place: str, newest: Backup, backups: Sequence[Backup], owner: Owner, cause: Exception) -> StorageError:

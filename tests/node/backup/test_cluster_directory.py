@@ -12,6 +12,7 @@ import pytest
 from google.protobuf import json_format
 from raftkv_node import cli
 from raftkv_node.backup import directories, inventory
+from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.segments import Damaged
 from raftkv_node.backup.inventory import Backup
 from raftkv_node.backup.newest import Ambiguous, NothingToRestore, StillWritten, choose
@@ -38,6 +39,7 @@ def backup(name, times, revision, owner=OURS, **more):
 
 
 LOST = backup("x", (1, 10), 100)
+OWNERLESS = backup("?.db", (5,), 0, None)
 GAP = {"problem": Damaged("files are missing")}
 
 
@@ -59,9 +61,12 @@ GAP = {"problem": Damaged("files are missing")}
         pytest.param([LOST, backup("e", (11, 20), 5, is_afresh=True)], "e", id="empty on purpose"),
         pytest.param([LOST, backup("e", (11, 20), 5), backup("y", (21, 30), STEP)], "y", id="accident, then restored"),
         pytest.param([LOST, backup("y", (11,), STEP, has_data=False)], "x", id="nothing archived yet"),
-        pytest.param([backup("?.db", (5,), 0, None)], Ambiguous, id="only an ownerless snapshot"),
-        pytest.param([LOST, backup("?.db", (5,), 0, None)], "x", id="older ownerless snapshot"),
+        pytest.param([OWNERLESS], Ambiguous, id="only an ownerless snapshot"),
+        pytest.param([LOST, OWNERLESS], "x", id="older ownerless snapshot"),
         pytest.param([LOST, backup("?.db", (15,), 0, None)], Ambiguous, id="newer ownerless snapshot"),
+        pytest.param([OWNERLESS, backup("e", (11, 20), 500)], Ambiguous, id="ownerless, then empty by accident"),
+        pytest.param([OWNERLESS, backup("e", (11, 20), 5, is_afresh=True)], "e", id="ownerless, then afresh"),
+        pytest.param([OWNERLESS, backup("y", (11, 20), STEP + 100)], "y", id="ownerless, then restored"),
         pytest.param([LOST, backup("o", (2, 5), 7, None)], Ambiguous, id="ownerless archive"),
         pytest.param([backup("x", (1, 10), 100, changed=950, every_seconds=5)], StillWritten, id="running"),
         pytest.param([backup("x", (1, 10), 100, changed=930, every_seconds=5)], "x", id="stopped"),
@@ -217,9 +222,26 @@ def test_an_unreadable_archive_never_falls_back_to_an_older_snapshot(directory, 
     assert f"{ARCHIVE}, cannot be restored" in message and "name a backup: old.db" in message
 
 
+@pytest.mark.parametrize("lost", ["log/", ("log/", "base/")])
+def test_an_archive_that_has_lost_its_newest_files_is_neither_older_nor_empty(directory, capsys, lost):
+    directory.fill()
+    archive = directory.world.storage
+    end = catalogue.read(archive).newest()
+    catalogue.record_complete(archive, end.index, end.term, end.time + 2)
+    for file in list(archive.list()):
+        if file.name.startswith(lost):
+            archive.delete(file.name)
+    assert directory.restore(directory.place, *OWNER, "--allow-empty") == 75
+    assert "files are missing" in capsys.readouterr().err
+    directory.storage.put_bytes("old.db", b"")
+    write_record(directory.storage, "old.db.owner.json", Record(OURS, 7, 3, end.time + 1))
+    assert directory.restore(directory.place, *OWNER) == 75
+    assert f"{ARCHIVE}, cannot be restored" in capsys.readouterr().err
+
+
 def test_a_mistaken_path_never_counts_as_empty(directory, tmp_path):
     directory.fill()
-    for path, code in (("", 64), ("demo/typo.db", 70), (f"demo/{ARCHIVE[:-1]}8", 70)):
+    for path, code in (("", 64), ("demo/typo.db", 70), (f"demo/{ARCHIVE[:-1]}8", 70), ("demo/archive-7", 64)):
         assert directory.restore(str(tmp_path / "bucket" / path), *OWNER, "--allow-empty") == code
 
 
@@ -251,6 +273,15 @@ def test_list_shows_archives_and_snapshots_with_their_owners(directory, tmp_path
     assert (found["name"], found["revision"], found["cluster_id"]) == (ARCHIVE, 4, ARCHIVE[-16:])
 
 
+@pytest.mark.parametrize(("is_afresh", "expected"), [(False, ["new.db", "old.db"]), (True, ["new.db"])])
+def test_the_listed_clusters_omit_data_that_the_user_has_discarded(directory, tmp_path, is_afresh, expected):
+    for name, record in (("old.db", Record(OURS, 7, 900, 1)), ("new.db", Record(OURS, 8, 5, 2, is_afresh))):
+        directory.storage.put_bytes(name, b"")
+        write_record(directory.storage, f"{name}.owner.json", record)
+    assert cli.main(["snapshot", "list", directory.place, *OWNER, f"--result-file={tmp_path}/result"]) == 0
+    assert [one["name"] for one in json.loads((tmp_path / "result").read_text())["clusters"]] == expected
+
+
 @pytest.mark.slow
 def test_the_same_command_is_right_on_the_first_day_and_after_each_disaster(tmp_path, capsys):
     place, keys = tmp_path / "demo", f"--encryption-key-file={key_file(tmp_path / 'keys', new_key()).path}"
@@ -272,3 +303,7 @@ def test_the_same_command_is_right_on_the_first_day_and_after_each_disaster(tmp_
             assert (
                 cli.main(["snapshot", "save", f"{place}/{day}.db", f"--endpoints={member.endpoint}", *OWNER, keys]) == 0
             )
+        # A save without an owner replaces the file but not its record, so the file may be any cluster's.
+        client.kv.Put(rpc_pb2.PutRequest(key=b"later"))
+        assert cli.main(["snapshot", "save", f"{place}/2.db", f"--endpoints={member.endpoint}", keys]) == 0
+        assert cli.main(["snapshot", "verify", str(place), *OWNER, keys]) == 75

@@ -136,7 +136,7 @@ class Catalogue:
         """The snapshots that have an anchor file. The snapshot itself may be missing."""
         self.disputed = frozenset(disputed)
         """The snapshots that were taken while the members held different data (D22)."""
-        self._complete = complete
+        self.complete = complete
 
     def last(self) -> Base | Segment | None:
         """Returns the file that reaches furthest into the log, whether or not it is part of a chain."""
@@ -175,7 +175,7 @@ class Catalogue:
             best = max(fitting, key=lambda segment: (segment.last_term, segment.last))
             found.append(best)
             index, term = best.last, best.last_term
-        return Chain(base, found, self._complete[2] if self._complete[:2] == (index, term) else 0)
+        return Chain(base, found, self.complete[2] if self.complete[:2] == (index, term) else 0)
 
     def newest(self) -> Chain | None:
         """Returns the chain of the newest snapshot, or None if there is no snapshot."""
