@@ -13,7 +13,7 @@ from pathlib import Path
 from raftkv_node._engine import LogCorrupt, LogIndex, RingImage
 from raftkv_node.adr.decision_table import Action, Observed, Verdict, decide
 from raftkv_node.adr.disk_durability import NETWORK_BOOTSTRAP_REASON
-from raftkv_node.adr.environment import Medium, Probe
+from raftkv_node.adr.environment import Medium, Probe, same_file_system
 from raftkv_node.adr.errors import (
     LOST_RING_ROWS,
     REPLACE,
@@ -106,7 +106,7 @@ def scan_log(state: OpenState) -> ScanResult:
             Refusal.ABSENT,
             f"the log buffer directory {options.adr_path} does not exist on {observed.host}: is it mounted?",
         )
-    probe = _check_durability(state, ring_probe, had_level_power=_had_level_power(previous, rings))
+    probe = _check_durability(state, ring_probe, had_level_power=_had_level_power(previous, ring_probe))
     scan = ScanResult(previous, verdict, probe, later=[])
     _read_log(state, scan)
     known = state.index.configuration
@@ -125,11 +125,11 @@ def _probe_buffer(options: LogOptions, directory: Path) -> Probe:
     return probe.declared() if options.adr_survives_power_loss else probe
 
 
-def _had_level_power(previous: Manifest | None, rings: list[RingFile]) -> bool:
-    """Returns whether the last start accepted the level `power` for one of the log buffers in `rings`."""
-    if previous is None or previous.level != Level.POWER:
+def _had_level_power(previous: Manifest | None, ring_probe: Probe | None) -> bool:
+    """Returns whether the last start accepted the level `power` for a log buffer on the probed file system."""
+    if previous is None or ring_probe is None or previous.mode != Mode.RING or previous.level != Level.POWER:
         return False
-    return any(ring.path.name == previous.ring_file for ring in rings)
+    return same_file_system(previous.file_system, ring_probe.identity, ring_probe.file_system)
 
 
 def lock_ring_directory(state: OpenState, directory: Path) -> None:

@@ -78,6 +78,20 @@ def test_d12_a_member_that_has_run_on_the_device_keeps_starting_at_the_level_ker
         assert level_at_start(cxl, clean=clean, minimum_durability=minimum) == Level.KERNEL
 
 
+def test_d12_a_member_keeps_starting_on_the_device_without_its_drained_buffer(cxl: Member) -> None:
+    """`--force-new-cluster` deletes the buffer, and so does a start that has no space for two buffers."""
+    level_at_start(cxl, adr_survives_power_loss=True)
+    shutil.rmtree(cxl.ring_directory)
+    assert level_at_start(cxl) == Level.KERNEL
+
+
+def test_d12_a_member_that_has_run_on_another_device_needs_the_declaration(cxl: Member) -> None:
+    level_at_start(cxl, adr_survives_power_loss=True)
+    cxl.rewrite_manifest(file_system="uuid:another")
+    with pytest.raises(DurabilityTooLow):
+        cxl.open()
+
+
 def test_d12_a_member_that_moves_to_the_device_needs_the_declaration(cxl: Member) -> None:
     assert level_at_start(cxl, adr_path=None) == Level.POWER
     with pytest.raises(DurabilityTooLow):
