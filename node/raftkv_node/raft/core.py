@@ -133,6 +133,8 @@ class Core(ABC):
                 self._configurations.append((entry.index, Configuration.decode(entry.data)))
         self.voters_index = self.configuration_index
         """An index after which no entry of this log changes the voters."""
+        self.demoted: frozenset[int] = frozenset()
+        """Members whose vote an entry has taken away since this member started."""
         self._trim_configurations()
         self._set_members()
         self._reset_election_timer()
@@ -311,6 +313,8 @@ class Core(ABC):
             raise InvariantViolation(Invariant.REMOVED_NEVER_RETURNS, f"{sorted(lost)} at {index}")
         if configuration.all_voters != self.configuration.all_voters:
             self.voters_index = index
+            non_voters = configuration.ids - configuration.all_voters
+            self.demoted = non_voters & (self.demoted | self.configuration.all_voters)
         self._configurations.append((index, configuration))
 
     def _truncate_log(self, first: int) -> None:

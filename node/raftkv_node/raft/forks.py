@@ -11,7 +11,8 @@ In both cases it must not lead. Until it has the missing entry, it checks each m
 - The leader's log differs from a committed entry, or has other data at the same index and term.
 
 No correct peer sends such a message to a lagging member, however long the message was delayed. The exception is a vote
-request, which does not show that its log is committed. It counts only if its sender is the reporting peer.
+request, which does not show that its log is committed. It counts only if its sender is the reporting peer, and only an
+election timeout after the report, because the report can overtake a request from before that peer caught up.
 """
 
 from __future__ import annotations
@@ -33,12 +34,13 @@ class Forks(EarlyElections):
         self._missing_index = 0
         """Index of a committed configuration that this log lacks, or 0 if none is known."""
         self._reporter = NO_MEMBER
+        self._reported_tick = 0
         self._resend_index = 0
         """Index of a committed entry that the leader must send again for comparison, or 0."""
 
     def configuration_missing(self, index: int, reporter: int) -> None:
         """Records that the peer `reporter` has committed a configuration at `index` that this log lacks."""
-        self._missing_index, self._reporter = index, reporter
+        self._missing_index, self._reporter, self._reported_tick = index, reporter, self._tick
         log = self._log
         newest_first = range(log.committed, log.base_index, -1)
         # Empty entries are equal in both histories.
@@ -63,7 +65,8 @@ class Forks(EarlyElections):
         kind, committed_term = message.type, self._log.term_at(self._log.committed)
         if kind in (MessageType.PRE_VOTE, MessageType.VOTE):
             has_entry = message.sender == self._reporter and message.index >= self._missing_index
-            return has_entry and message.log_term < committed_term
+            follows_report = self._tick - self._reported_tick >= self.config.election_ticks
+            return has_entry and follows_report and message.log_term < committed_term
         if kind not in (MessageType.APPEND, MessageType.HEARTBEAT):
             return False
         is_append = kind == MessageType.APPEND

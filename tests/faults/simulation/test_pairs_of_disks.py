@@ -40,6 +40,7 @@ HISTORIES = {
     "three to five": (THREE, LEARNERS | FIVE),
     "promotion": (THREE | LEARNERS, FIVE),
     "replacement": (THREE, LEARNERS | {"1245": voters(1, 2, 4, 5, remove=(3,))}),
+    "demotion": (THREE | LEARNERS, {"1345 learners 2": voters(1, 3, 4, 5)}),
 }
 """The changes before and after the copy. Each change is named after its result."""
 
@@ -70,6 +71,7 @@ FORKS = {
 SAMPLE = (
     *(("three to five", fork) for fork in ("equal terms", "higher term", "later configuration")),
     ("two to three", "shorter"),
+    ("demotion", "later configuration"),
 )
 
 
@@ -104,6 +106,7 @@ class PairHistory(SplitHistory):
             self._hold_election()
         if self._fork.changes_settings:
             self._change_settings()
+            self._report_to_current_members()
         self.groups = []
         self._run_for(5 * SECOND)
 
@@ -117,6 +120,15 @@ class PairHistory(SplitHistory):
         self.act(leader, self.change_now, leader, change, leader.raft.configuration_index)
         self._run_for(SECOND)
         assert leader.raft.committed_configuration[0] > self.nodes[3].raft.configuration_index
+
+    def _report_to_current_members(self) -> None:
+        """Delivers the pair's reports before it can exit. Both ends of a real connection send theirs at once."""
+        for sender in PAIR:
+            report = self.nodes[sender].member.admission.encode_generations()
+            for node in self.nodes.values():
+                if node.up and not node.restored:
+                    self.starting = node
+                    self.act(node, node.member.admission.handle_generations, sender, report)
 
     def _hold_election(self) -> None:
         """Transfers leadership within the pair."""

@@ -37,3 +37,21 @@ def test_m5_the_heartbeat_of_a_second_leader_proves_a_fork(member: int, term: in
     raft = lacking_member(member)
     raft.step(Message(MessageType.HEARTBEAT, REPORTER, member, term, index=MISSING_INDEX))
     assert raft.has_forked == has_forked
+
+
+@pytest.mark.parametrize("kind", [MessageType.PRE_VOTE, MessageType.VOTE])
+def test_m5_a_vote_request_that_the_report_has_overtaken_proves_no_fork(kind: MessageType) -> None:
+    """The reporter was a deposed leader with many uncommitted entries when it sent the request, and then caught up."""
+    world = World()
+    for command in ("cluster 1 2 3", "campaign 1", "run silent", "transfer 1 2", "run silent"):
+        world.execute(command)
+    raft = world.nodes[3].raft
+    assert raft.term_at(raft.commit_index) == 2
+    request = Message(kind, 1, 3, 2, index=MISSING_INDEX, log_term=1)
+    raft.configuration_missing(MISSING_INDEX, 1)
+    raft.step(request)
+    assert not raft.has_forked
+    for _ in range(raft.config.election_ticks):
+        raft.tick()
+    raft.step(request)
+    assert raft.has_forked

@@ -404,11 +404,12 @@ class Admission:
         """Returns whether the member `by` has committed a voter that this member's log has not promoted yet.
 
         A higher index alone is no evidence, because outdated disks can commit configurations too. They can rarely add a
-        voter, and they then count only if this member is one of their voters or the new voter itself reports it.
+        voter, and they then count only if this member is one of their voters or the new voter itself reports it. A
+        voter that this log has demoted is no evidence either, because outdated disks still list it.
         """
         own = self._raft.configuration
         is_later = report.configuration_index > self._raft.voters_index
-        new_voters = report.voters - own.removed - (own.all_voters if is_later else own.ids)
+        new_voters = report.voters - own.removed - (own.all_voters | self._raft.demoted if is_later else own.ids)
         concerns_this_member = by in new_voters or self._identity.member_id in report.voters
         return bool(own.voters and new_voters and report.configuration_index) and concerns_this_member
 

@@ -41,7 +41,7 @@ class Started:
         self.workers = Workers()
         self.generations = PeerGenerations(directory, Workers(), Mock(), pytest.fail)
         raft = Mock(configuration=configuration, configuration_index=CONFIGURATION_INDEX, durable_index=int(not fresh))
-        raft.vote, self.now, self.raft = 0, 0.0, raft
+        raft.vote, raft.demoted, self.now, self.raft = 0, frozenset(), 0.0, raft
         raft.configure_mock(voters_index=CONFIGURATION_INDEX, commit_index=CONFIGURATION_INDEX, has_forked=False)
         raft.committed_configuration = CONFIGURATION_INDEX, configuration
         self.admission = Admission(
