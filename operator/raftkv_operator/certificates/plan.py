@@ -276,14 +276,17 @@ def _leaf(desired: DesiredTls, role: Role, secrets: ObservedSecrets, now: dateti
     elif rotation.state is State.UNTRUSTED:
         yield change("a new CA is trusted ahead of its use", rotation, installs=False)
     else:
-        # The clients' Secret, which the operator also uses, trusts an old CA for as long as the members' Secret does.
-        needed = why or (role == "clients" and set(rotation.old) & set(sibling.old))
-        if rotation.state is State.COMPLETE and not needed:
-            rotation = replace(rotation, old=())
+        rotation = rotation if why else _without_unneeded_cas(role, rotation, sibling)
         if {*current, *rotation.old} != set(stored.authorities):
             yield change("an old CA is no longer trusted", rotation, installs=False)
         elif set(stored.both_cas) != set(_both_cas(role, stored.authorities, secrets)):
             yield change("the CAs of the client port have changed", rotation, installs=False)
+
+
+def _without_unneeded_cas(role: Role, rotation: Rotation, sibling: Rotation) -> Rotation:
+    # The clients' Secret, which the operator also uses, trusts an old CA for as long as the members' Secret does.
+    is_needed = role == "clients" and not set(rotation.old).isdisjoint(sibling.old)
+    return replace(rotation, old=()) if rotation.state is State.COMPLETE and not is_needed else rotation
 
 
 def _both_cas(role: Role, own: tuple[pem.Certificate, ...], secrets: ObservedSecrets) -> tuple[pem.Certificate, ...]:

@@ -30,12 +30,7 @@ FIRST_VERSION: Final = "0.2.0"
 
 def current_stage(tls: Tls | None, version: str, observed: Observed) -> Stage:
     """Returns the TLS modes that the members' ports should use now."""
-    # A spoiled annotation must not pass for a member without TLS, which would make all others accept plaintext.
-    readable = {number: pod for number, pod in observed.pods.items() if not pod.template.is_spoiled}
-    pods = [Stage.read(pod.template.settings) for pod in readable.values()]
-    without_pod = [workload for number, workload in observed.sets.items() if number not in readable]
-    running = pods + [Stage.read(workload.template.settings) for workload in without_pod if workload.replicas]
-    known = running + [Stage.read(workload.template.settings) for workload in without_pod if not workload.replicas]
+    running, known = _stages(observed)
     found = observed.security.certificates
     ready = found is not None and found.ready and observed.expired_certificate is None
     if tls is not None and not any(known) and ((known and not ready) or older(version, FIRST_VERSION)):
@@ -54,6 +49,17 @@ def current_stage(tls: Tls | None, version: str, observed: Observed) -> Stage:
     elif not found.peers_share_ca:
         trust = _next_trust(trust, {stage.peer_trust for stage in running if stage})
     return replace(stage, peer_trust=trust)
+
+
+def _stages(observed: Observed) -> tuple[list[Stage], list[Stage]]:
+    """Returns the stages of the members that run or are about to, and those of all members."""
+    # A spoiled annotation must not pass for a member without TLS, which would make all others accept plaintext.
+    readable = {number: pod for number, pod in observed.pods.items() if not pod.template.is_spoiled}
+    pods = [Stage.read(pod.template.settings) for pod in readable.values()]
+    without_pod = [workload for number, workload in observed.sets.items() if number not in readable]
+    running = pods + [Stage.read(workload.template.settings) for workload in without_pod if workload.replicas]
+    known = running + [Stage.read(workload.template.settings) for workload in without_pod if not workload.replicas]
+    return running, known
 
 
 def _next_trust(desired: PeerTrust, running: Collection[PeerTrust]) -> PeerTrust:

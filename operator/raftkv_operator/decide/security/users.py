@@ -101,6 +101,19 @@ def steps(auth: Auth, found: AuthState, with_secret: Collection[str] = (), *, cl
         yield from (Step("RevokeRole", name, role) for role in sorted(found.users[name] - {MARKER_ROLE}))
         yield Step("DeleteSecret", name)
     yield from _record_roles(auth, found)
+    yield from _role_steps(auth, found)
+    if _DEFAULT_ENTRY in _index(auth) - found.roles.get(ROLE_INDEX, frozenset()):
+        return  # without that entry, `for_data` would take the operator's first user for someone else's
+    for user in auth.users:
+        yield from _user_steps(user, found, {*auth.roles, *found.roles, *_RESERVED_ROLES}, closed and auth.managed)
+    if auth.managed:
+        yield from _delete_roles(auth, found)
+    yield from (Step("SetPassword", name) for name in found.wrong_passwords)
+    if auth.enabled != found.enabled:
+        yield Step("Enable" if auth.enabled else "Disable")
+
+
+def _role_steps(auth: Auth, found: AuthState) -> Iterator[Step]:
     marker = {MARKER_ROLE: frozenset[Permission]()} if auth.users else {}
     for role, desired in {**marker, **auth.roles}.items():
         if role == ROLE_INDEX:
@@ -116,15 +129,6 @@ def steps(auth: Auth, found: AuthState, with_secret: Collection[str] = (), *, cl
         # A permission is identified by its key range. Granting another access type on the same range replaces it.
         kept = {(permission.key, permission.end) for permission in desired}
         yield from (Step("Revoke", role, permission=p) for p in sorted(present) if (p.key, p.end) not in kept)
-    if _DEFAULT_ENTRY in _index(auth) - found.roles.get(ROLE_INDEX, frozenset()):
-        return  # without that entry, `for_data` would take the operator's first user for someone else's
-    for user in auth.users:
-        yield from _user_steps(user, found, {*auth.roles, *found.roles, *_RESERVED_ROLES}, closed and auth.managed)
-    if auth.managed:
-        yield from _delete_roles(auth, found)
-    yield from (Step("SetPassword", name) for name in found.wrong_passwords)
-    if auth.enabled != found.enabled:
-        yield Step("Enable" if auth.enabled else "Disable")
 
 
 def _user_steps(user: User, found: AuthState, known_roles: Collection[str], closed: bool) -> Iterator[Step]:
