@@ -186,6 +186,21 @@ def test_the_replication_pod_is_upgraded_with_the_members_and_not_with_the_opera
     assert _version(world) == "0.3.0"
 
 
+@pytest.mark.parametrize("requested", ["0.8.0", "0.9.0"])
+def test_members_of_an_earlier_release_are_promoted_by_a_release_that_raises_the_revision(requested):
+    access = {"auth": {"enabled": False}, "tls": {"clients": "Both"}}
+    world = World({**replica(), **access, "version": "0.8.0"})
+    set_password(world, b"first")
+    world.settle()
+    assert _version(world) == "0.8.0"
+    world.move.fails = "keeps the pod"
+    world.bad_versions.add("0.9.0")  # The upgrade never completes.
+    world.apply({**replica(promote=True), **access, "version": requested})
+    run(world)
+    assert "--promote" in template(world)["spec"]["containers"][0]["args"]
+    assert _version(world) == "0.9.0"
+
+
 def test_an_upgrade_of_the_members_does_not_interrupt_a_cutover():
     world = _on_old_members(cutover=True)
     before = template(world)
