@@ -145,7 +145,7 @@ def test_a_changed_source_password_recreates_the_replication_pod_but_a_missing_s
 
 def test_a_source_password_change_during_a_cutover_recreates_the_replication_pod_only_if_that_pod_fails(world):
     world.apply(replica(cutover=True))
-    run(world)
+    run(world, passes=30)  # The default users are created first.
     before = template(world)
     set_password(world, b"second")
     run(world, passes=3)
