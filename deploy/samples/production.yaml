@@ -9,7 +9,6 @@ metadata:
 spec:
   replicas: 5
   version: 0.9.0
-  tls: {}                           # members and clients; docs/connect.md says how applications connect
   auth:                             # the Secret orders-user-shop holds the application's credentials
     enabled: true                   # without it, server-side apply of empty lists removes auth and keeps the users
     roles:

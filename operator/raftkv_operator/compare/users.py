@@ -188,7 +188,7 @@ class UserReader:
 
     async def _compare(self, auth: Auth, owner: Owner, members: Members, leader: str, closed: bool) -> None:
         ready = set(self.plan.passwords)
-        awaits_root = ROOT not in ready and any(user.name == ROOT for user in auth.users)
+        without_secret = {user.name for user in auth.users} - ready
         if ROOT not in ready:
             is_current = await self.probe(members, leader)
             if self.found.enabled is not False:
@@ -206,17 +206,20 @@ class UserReader:
         self.found = replace(self.found, enabled=state.enabled, undeclared_roots=state.undeclared_roots(auth))
         if state.passwordless:
             self.found = replace(self.found, problem=self.found.problem or _passwordless_problem(state.passwordless[0]))
-        if awaits_root or ROOT in state.passwordless:
+        if ROOT in without_secret or ROOT in state.passwordless:
             return
+        await self._plan_deletions(auth, state, owner)
+        wanted = steps(auth, state, self.plan.deletions, closed=closed)
+        due = (*self.found.due, *(step for step in wanted if step.kind not in WITH_PASSWORD or step.name in ready))
+        # A user that the spec does not declare could not be added again, so a closed cluster waits for its Secret.
+        awaits_secret = not auth.managed and bool(without_secret)
+        self.found = replace(self.found, due=due, complete=ROOT not in state.wrong_passwords and not awaits_secret)
+
+    async def _plan_deletions(self, auth: Auth, state: AuthState, owner: Owner) -> None:
         for name in state.removed_users(auth):
             secret = await self.kube.get(SECRETS, owner.names.namespace, owner.names.user_secret(name))
             if secret is not None and _is_disposable(secret, auth, owner):
                 self.plan.deletions[name] = secret["metadata"]
-        wanted = steps(auth, state, self.plan.deletions, closed=closed)
-        due = (*self.found.due, *(step for step in wanted if step.kind not in WITH_PASSWORD or step.name in ready))
-        # A user that the spec does not declare could not be added again, so a closed cluster waits for its Secret.
-        awaits_secret = not auth.managed and any(user.name not in ready for user in auth.users)
-        self.found = replace(self.found, due=due, complete=ROOT not in state.wrong_passwords and not awaits_secret)
 
     async def probe(self, members: Members, leader: str) -> bool:
         """Detects without a password whether authentication is enabled, and stores the result in ``found``.
