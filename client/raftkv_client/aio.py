@@ -414,6 +414,7 @@ class Cache:
             raise
         self._task = self._tasks.start_endless(keeper.keep(), "raftkv-cache")
         self._task.add_done_callback(lambda _: keeper.stopped())  # A task can be cancelled before it starts.
+        keeper.is_loop_closed = self._task.get_loop().is_closed
 
     async def close(self) -> None:
         """Stops updating the cache."""

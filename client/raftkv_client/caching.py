@@ -59,6 +59,8 @@ class CacheKeeper:
         self._owner = Owner(f"the cache of {prefix!r}")
         self._is_abandoned = False
         """Whether the updates have stopped although neither the cache nor the client was closed."""
+        self.is_loop_closed: Callable[[], bool] = lambda: False
+        """Whether the event loop of the updates is closed. Closing a loop does not cancel its tasks."""
         self.closed = False
 
     def successor(self) -> CacheKeeper:
@@ -73,7 +75,7 @@ class CacheKeeper:
 
     @property
     def connected(self) -> bool:
-        return self._watch is not None and self._watch.connected and self._is_listed
+        return self._watch is not None and self._watch.connected and self._is_listed and not self.is_loop_closed()
 
     def get(self, key: Data) -> KeyValue | None:
         if not (name := as_bytes(key)).startswith(self._prefix):  # None would claim that the key does not exist.
@@ -159,10 +161,10 @@ class CacheKeeper:
 
     def _check_readable(self) -> None:
         self._owner.check()
-        if self._is_abandoned:
+        if self._is_abandoned or (self.is_loop_closed() and not (self.closed or self._members.closed)):
             raise RuntimeError(
-                f"the cache of {self._prefix!r} is no longer updated, because its background task was cancelled or "
-                "has failed: open it again, and with asyncio, in the event loop that reads it"
+                f"the cache of {self._prefix!r} is no longer updated, because its background task or its event loop "
+                "has stopped: open it again, and with asyncio, in the event loop that reads it"
             )
         if not self._revision:
             raise RuntimeError("the cache is not open: enter it as a context manager, or call its open() method first")

@@ -22,6 +22,7 @@ from weakref import WeakSet
 
 from raftkv_client.certificates import Certificates
 from raftkv_client.connections import Tls, options
+from raftkv_client.forks import Owner
 from raftkv_client.steps import FAILOVER_CODES, NOT_CONNECTED, Failure, Flow, Open, Pause, Send
 
 MAX_FAILING_SECONDS = 0.9
@@ -49,6 +50,8 @@ class _Channel:
         self.methods: dict[str, Any] = {}
         self.calls: WeakSet[Call] = WeakSet()
         """The references are weak, because an application may drop a watch without closing it."""
+        self.owner = Owner("the channel")
+        """The process that last started a call while no other was in flight. An inherited call never finishes."""
         self.has_responded = False
         """False from a connection attempt until the next response. gRPC repeats a failed attempt in the background."""
         self.responded_at = 0.0
@@ -58,6 +61,9 @@ class _Channel:
         """Whether the calls have failed for `MAX_FAILING_SECONDS`."""
         self.may_be_slow = False
         """Whether the last failure was a timeout, which a busy member causes as well."""
+
+    def has_inherited_call(self) -> bool:
+        return self.owner.is_parent and bool(self.calls)
 
     def responded(self) -> None:
         self.has_responded, self.responded_at = True, time.monotonic()
@@ -99,6 +105,9 @@ class Call:
         self._step = step
         self._started_at = started_at
         self._has_responded = False
+        if not channel.calls:
+            channel.owner.closed()
+            channel.owner.opened()
         channel.calls.add(self)
 
     def start(self) -> Any:
@@ -233,9 +242,13 @@ class Channels:
             return [channel.grpc for channel in unused]
 
     def close(self) -> list[Any]:
-        """Rejects further calls, and returns all gRPC channels."""
+        """Rejects further calls, and returns the gRPC channels to close.
+
+        In a forked child, closing a channel would wait forever for a call of the parent, so such a channel stays open.
+        """
         with self._lock:
             self._closed = True
             if self._race is not None:
                 self._end_race(None)
-            return [channel.grpc for channel in (*self._current.values(), *self._replaced)]
+            channels = (*self._current.values(), *self._replaced)
+            return [channel.grpc for channel in channels if not channel.has_inherited_call()]

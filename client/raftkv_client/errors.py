@@ -50,6 +50,8 @@ class Compacted(Error):
 
 
 COMPACTED = "required revision has been compacted"
+RESPONSE_TOO_LARGE = "Received message larger than max"
+"""Part of gRPC's error for a response that exceeds the client's limit. A member's error for a request is lower case."""
 _DENIED = ("permission denied", "authentication failed", "invalid auth token", "user name is empty")
 
 

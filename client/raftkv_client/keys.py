@@ -37,7 +37,8 @@ def replace(
 
 def remove(members: Members, key: Data, revision: int, timeout: float | None) -> Flow[int | None]:
     """Deletes a key only if its `mod_revision` equals `revision`. Returns the new revision, or None on a mismatch."""
-    return (yield from _if(members, Txn([Key(key).mod_revision == revision], [Delete(key)]), timeout))
+    unchanged = [Key(key).mod_revision == revision, Key(key).exists]  # A missing key has the mod_revision 0.
+    return (yield from _if(members, Txn(unchanged, [Delete(key)]), timeout))
 
 
 def _if(members: Members, txn: Txn, timeout: float | None) -> Flow[int | None]:

@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from typing import TypeAlias, TypeVar
 
 from raftkv_client.deadlines import UNLIMITED, TotalTimeout
-from raftkv_client.errors import Error, error_of
+from raftkv_client.errors import RESPONSE_TOO_LARGE, Error, error_of
 from raftkv_client.outages import OutageLog
 from raftkv_client.protocol import response_type
-from raftkv_client.requests import Request, authenticate
+from raftkv_client.requests import Request, authenticate, without_size_limit
 from raftkv_client.steps import FAILOVER_CODES, NOT_CONNECTED, Failure, Flow, Metadata, Pause, Send
 
 T = TypeVar("T")
@@ -176,6 +176,9 @@ class Members:
                 try:
                     return (yield from self._send_with_retries(request, deadline, metadata, outage, outcome))
                 except Failure as failure:
+                    if RESPONSE_TOO_LARGE in failure.text and (unlimited := without_size_limit(request)):
+                        request = unlimited
+                        continue
                     logins += 1
                     if logins > LOGINS_PER_CALL or not self.should_reauthenticate(failure.text, metadata):
                         raise error_of(failure) from None

@@ -1,7 +1,8 @@
 """Reads a range in pages, so that neither a response nor the member's work for it grows with the range.
 
 A request can limit its keys but not its bytes. The first page is therefore small, and the size of the records that were
-read last sets the limit of each later page.
+read last sets the limit of each later page. Where the values suddenly grow, gRPC rejects the response before it is
+received. Reading then continues with one key, and the limit at most doubles with each page.
 
 etcd visits every key up to a request's range end, whatever the limit. If each page named the end of the whole range,
 the read would take quadratic time. A page therefore names a nearer end. Think of the keys as a tree of prefixes: the
@@ -19,7 +20,7 @@ from statistics import fmean
 
 from raftkv_client import requests
 from raftkv_client.deadlines import TotalTimeout
-from raftkv_client.errors import Compacted
+from raftkv_client.errors import RESPONSE_TOO_LARGE, Compacted, Error
 from raftkv_client.members import Members
 from raftkv_client.steps import Flow
 from raftkv_client.values import KeyValue, Range, prefix_end
@@ -86,17 +87,25 @@ def _pages(members: Members, span: Span, timeout: float | None, total: TotalTime
     branches: set[int] = set()
     start, end, revision, count = span.first, span.end, span.revision, 0
     size = PAGE_KEYS if span.keys_only else FIRST_PAGE_KEYS
+    max_size = PAGE_KEYS
     settings = {"serializable": span.serializable, "keys_only": span.keys_only}
     while True:
         limit = min(size, span.limit - len(kvs)) if span.limit else size
         request = requests.read(start, end, limit=limit, revision=revision, **settings)
-        page = yield from members.send(request, timeout, total)
+        try:
+            page = yield from members.send(request, timeout, total)
+        except Error as error:
+            if limit == 1 or RESPONSE_TOO_LARGE not in str(error):
+                raise
+            size = max_size = 1
+            continue
         kvs += page.kvs
         count, revision = count or page.count, revision or page.revision
         is_complete = end == span.end and not page.more
         if is_complete or len(kvs) == span.limit:
             return Range(tuple(kvs), revision, len(kvs) < count, count)
-        start, end, size = page.kvs[-1].key + b"\0" if page.more else end, span.end, _page_keys(kvs)
+        max_size = min(2 * max_size, PAGE_KEYS)
+        start, end, size = page.kvs[-1].key + b"\0" if page.more else end, span.end, min(max_size, _page_keys(kvs))
         if len(kvs) > size and count - len(kvs) > FINAL_PAGES * size:
             last = kvs[-1].key
             branches.add(_shared_bytes(kvs[-min(len(page) + 1, len(kvs))].key, last))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar
 
 from raftkv_client.protocol import message
@@ -70,6 +70,17 @@ def read(key: bytes, end: bytes = b"", **fields: Any) -> Request[Range]:
     """Builds a Range request. `fields` are additional fields of etcd's RangeRequest."""
     body = message("RangeRequest")(key=key, range_end=end, **fields)
     return Request("KV/Range", body, _range, repeatable=True, local=body.serializable, brief=not end)
+
+
+def without_size_limit(request: Request[T]) -> Request[T] | None:
+    """Returns a read of at most one key as a transaction, whose response may have any size. Otherwise returns None."""
+    body = request.message
+    if request.method != "KV/Range" or (body.range_end and body.limit != 1):
+        return None
+    wrapped = message("TxnRequest")(success=[{"request_range": body}])
+    return replace(
+        request, method="KV/Txn", message=wrapped, parse=lambda done: request.parse(done.responses[0].response_range)
+    )
 
 
 def header(key: bytes) -> Request[Any]:

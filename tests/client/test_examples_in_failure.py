@@ -1,16 +1,19 @@
 """The manual's examples notice or repair a deleted key, an expired lease, and a second worker with the same code.
 
-A revocation stands in for an expiry. `test_recipes.py` injects the failures into the web services.
+An expiry takes the examples' TTL of ten seconds, so those cases are `long`, and CI revokes the lease instead.
+`test_recipes.py` injects the failures into the web services.
 """
 
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from unittest.mock import patch
 
 import pytest
 import raftkv_client
-from raftkv_client import DeadlineExceeded, LeaseLost
+from raftkv_client import DeadlineExceeded, LeaseLost, Unavailable
+from raftkv_client.leases import LeaseKeeper
 
 from tests.support.client.blocking import Blocking
 from tests.support.client.clusters import endpoints
@@ -19,12 +22,35 @@ from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.slow
 README, RECIPES = "client/README.md", "docs/python-recipes.md"
-FAILURES = {"deleted": lambda client, kv: client.delete(kv.key), "expired": lambda client, kv: client.revoke(kv.lease)}
+FAILURES = {"deleted": lambda client, kv: client.delete(kv.key), "revoked": lambda client, kv: client.revoke(kv.lease)}
 LOCK_EXAMPLES = {
     "lock": ("timeout=30) as lock", "locks/report"),
     "try-lock": ("timeout=0)", "locks/report"),
     "asyncio": ("async def main", "locks/colour"),
 }
+
+
+def expire(client, kv):
+    """Drops the renewals of the key's lease until the cluster has expired that lease."""
+    renew = LeaseKeeper._renew
+
+    def renew_others(keeper, outage):
+        if keeper.id == kv.lease:
+            raise Unavailable("the test drops this renewal")
+        return renew(keeper, outage)
+
+    with patch.object(LeaseKeeper, "_renew", renew_others):
+        wait_until("the expiry", lambda: getattr(client.get(kv.key), "lease", 0) != kv.lease)
+
+
+with_each_failure = pytest.mark.parametrize(
+    "fail",
+    [*(pytest.param(fail, id=name) for name, fail in FAILURES.items()), pytest.param(expire, marks=pytest.mark.long)],
+)
+with_each_sequence = pytest.mark.parametrize(
+    "failures",
+    [pytest.param(FAILURES.values(), id="quick"), pytest.param([expire], id="expire", marks=pytest.mark.long)],
+)
 
 
 def run(three, client, fragment, before="", inject=None):
@@ -36,14 +62,14 @@ def run(three, client, fragment, before="", inject=None):
     exec("\n".join(lines), {**vars(raftkv_client), "client": client, "inject": inject})
 
 
-@pytest.mark.parametrize("failure", FAILURES)
+@with_each_failure
 @pytest.mark.parametrize("example", LOCK_EXAMPLES)
-def test_a_fenced_write_fails_after_a_second_worker_has_taken_the_lock(three, client, example, failure):
+def test_a_fenced_write_fails_after_a_second_worker_has_taken_the_lock(three, client, example, fail):
     fragment, name = LOCK_EXAMPLES[example]
     revisions = []
 
     def lose_to_second_worker():
-        FAILURES[failure](client, client.leader(name))
+        fail(client, client.leader(name))
         with ThreadPoolExecutor() as threads:
             threads.submit(run, three, client, fragment).result()
         revisions.append(client.get_prefix("").kvs)
@@ -63,10 +89,10 @@ def test_the_try_lock_example_reports_only_another_holder_as_not_acquired(three,
     assert capsys.readouterr().out == "not acquired\n" and not client.get_prefix("")
 
 
-@pytest.mark.parametrize("failure", FAILURES)
-def test_the_election_example_raises_after_a_second_worker_was_elected(three, client, failure):
+@with_each_failure
+def test_the_election_example_raises_after_a_second_worker_was_elected(three, client, fail):
     def lose_to_second_worker():
-        FAILURES[failure](client, client.leader("leader/web"))
+        fail(client, client.leader("leader/web"))
         run(three, client, "proclaim")
 
     with pytest.raises(LeaseLost):
@@ -76,11 +102,11 @@ def test_the_election_example_raises_after_a_second_worker_was_elected(three, cl
 def test_the_lease_example_reports_an_expiry(three, client, capsys, caplog, monkeypatch):
     monkeypatch.setattr("raftkv_client.leases.RENEWALS_PER_TTL", 100)
 
-    def expire():
+    def revoke():
         client.revoke(lease := client.get("workers/1").lease)
         wait_until("the loss", lambda: f"lease {lease:x} is lost" in caplog.text)
 
-    run(three, client, "lease.lost", "lease.lost", expire)
+    run(three, client, "lease.lost", "lease.lost", revoke)
     assert "the lease is lost" in capsys.readouterr().out
     with pytest.raises(LeaseLost):
         run(three, client, "lease.lost", "client.renew", lambda: client.revoke(client.get("session/1").lease))
@@ -109,6 +135,23 @@ def test_the_examples_that_read_notice_a_deleted_key(three, client, capsys):
         run(three, client, "colour = config.get", "client.cache(", delete)
 
 
+def test_the_example_that_waits_for_a_cache_notices_a_deleted_key_and_a_second_worker(three, client, capsys):
+    def run_second_worker():
+        run(three, client, "wait_for_revision")
+        assert capsys.readouterr().out == "b'yellow'\n"
+
+    run(three, client, "wait_for_revision", "client.put(", run_second_worker)
+    assert capsys.readouterr().out == "b'yellow'\n"
+    put = client.put
+
+    def put_and_delete(*arguments):
+        put(*arguments)
+        return client.delete(arguments[0])
+
+    with patch.object(client, "put", put_and_delete), pytest.raises(KeyError, match="config/colour"):
+        run(three, client, "wait_for_revision")
+
+
 @contextmanager
 def worker(connect, three, function, *arguments):
     """Runs a recipe's function on its own client until the context ends. Its pauses are ten times shorter."""
@@ -128,12 +171,15 @@ def worker(connect, three, function, *arguments):
             assert not running.done(), running.exception()
 
 
-def test_a_registration_returns_after_a_deletion_an_expiry_and_the_exit_of_a_second_worker(connect, three, client):
+@with_each_sequence
+def test_a_registration_returns_after_a_deletion_an_expiry_and_the_exit_of_a_second_worker(
+    connect, three, client, failures
+):
     def registration():
         return wait_until("the registration", lambda: client.get("services/web"))
 
     with worker(connect, three, "register", "services/web", "here"):
-        for fail in FAILURES.values():
+        for fail in failures:
             fail(client, registration())
         own_lease = registration().lease
         with worker(connect, three, "register", "services/web", "here"):
@@ -142,11 +188,12 @@ def test_a_registration_returns_after_a_deletion_an_expiry_and_the_exit_of_a_sec
     wait_until("the deregistration", lambda: not client.get("services/web"))
 
 
-def test_only_the_elected_worker_works_and_a_deposed_one_campaigns_again(connect, three, client):
+@with_each_sequence
+def test_only_the_elected_worker_works_and_a_deposed_one_campaigns_again(connect, three, client, failures):
     with ExitStack() as workers:
         for name in ("a", "b"):
             workers.enter_context(worker(connect, three, "lead", name))
-        for fail in FAILURES.values():
+        for fail in failures:
             wait_until("both candidates", lambda: client.get_prefix("leaders/").count == 2)
             fail(client, client.leader("leaders/scheduler"))
             with client.watch("scheduler/last-run", start_revision=client.put("mark", "").revision) as runs:

@@ -5,36 +5,65 @@ import subprocess
 import sys
 
 import pytest
-from raftkv_client import aio
+from raftkv_client import Client, Error, aio
 
 from tests.support.client.clusters import endpoints
 from tests.support.manual import ROOT
+from tests.support.polling import TIMEOUT_SECONDS
 
-PROGRAM = """
-import os, sys
-from raftkv_client import Client
+ENVIRONMENT = {"PYTHONPATH": str(ROOT / "client"), "GRPC_ENABLE_FORK_SUPPORT": "0"}
+"""gRPC's own fork handlers sometimes abort a child beside an open stream. These children send no request."""
+PRELUDE = """
+import asyncio, os, signal, sys
+from raftkv_client import Client, Put, aio
 
-client = Client(sys.argv[1])
-with client.cache("c/") as cache:
-    if not os.fork():
+parent = os.getpid()
+
+def is_child(*uses):
+    if os.fork():
+        assert os.wait()[1] == 0, "the child has failed or hung"
+        return False
+    signal.alarm(60)
+    for use in uses:
         try:
-            cache.get("c/k")
+            use()
         except RuntimeError as error:
-            print(error, flush=True)
+            print(str(error).partition(" was opened before a fork")[0], flush=True)
+    return True
+"""
+THREADS = """
+with Client(sys.argv[1]) as client, client.cache("c/") as cache, client.watch("c/k") as watch, client.lock("l") as lock:
+    if not is_child(cache.snapshot, lock.lost.is_set, lambda: next(watch)):
+        cache.wait_for_revision(client.txn([lock.held], [Put("c/k", "v")]).revision)
+        assert cache.get("c/k") and next(watch).kv == cache.get("c/k")
+if os.getpid() != parent:
+    os._exit(0)  # As a worker of multiprocessing or Celery does.
+"""
+ASYNCIO = """
+async def main():
+    async with aio.Client(sys.argv[1]) as client, client.cache("c/") as cache, client.lock("l") as lock:
+        if not is_child(cache.snapshot, lock.lost.is_set, lambda: client.get("k").send(None)):
+            await cache.wait_for_revision((await client.txn([lock.held], [Put("c/k", "v")])).revision)
+            assert cache.get("c/k")
+    if os.getpid() != parent:
         os._exit(0)
-    os.wait()
+
+asyncio.run(main())
 """
 
 
 @pytest.mark.slow
-def test_a_cache_raises_in_a_real_child(three):
-    command = [sys.executable, "-c", PROGRAM, endpoints(three)[0]]
-    printed = subprocess.check_output(command, env={"PYTHONPATH": str(ROOT / "client")}, timeout=120, text=True)
-    assert "the cache of b'c/' was opened before a fork" in printed
+@pytest.mark.parametrize(
+    ("program", "last"), [(THREADS, "the watch on b'c/k'"), (ASYNCIO, "the asyncio client")], ids=["threads", "asyncio"]
+)
+def test_a_real_child_gets_errors_and_closes_everything_without_harm_to_its_parent(three, client, program, last):
+    command = [sys.executable, "-c", PRELUDE + program.replace('lock("l")', 'lock("l", ttl=600)'), endpoints(three)[0]]
+    printed = subprocess.check_output(command, env=ENVIRONMENT, timeout=120, text=True)
+    assert printed.splitlines() == ["the cache of b'c/'", "the lease or lock", last]
 
 
 def test_every_inherited_object_raises_and_closing_it_leaves_the_parents_alone(connect, three, client, monkeypatch):
-    """The child's process ID is simulated. In a real child, gRPC itself can crash beside an open stream."""
+    """The child's process ID is simulated, so that the asyncio objects can be used on their event loop."""
     with (
         connect(endpoints(three)) as user,
         user.cache("c/") as cache,
@@ -76,3 +105,31 @@ def test_a_cache_raises_after_the_event_loop_that_opened_it_has_ended(fake):
         runner.run(cache.open())
         runner.run(client.close())
     assert cache.get("c/k") is None, "a cache whose client was closed keeps its last state"
+
+
+@pytest.mark.slow
+def test_a_cache_raises_after_its_event_loop_was_closed_without_a_cancellation(three):
+    program = """
+loop, cache = asyncio.new_event_loop(), aio.Client(sys.argv[1]).cache("c/")
+loop.run_until_complete(cache.open())
+loop.close()
+try:
+    cache.get("c/k")
+except RuntimeError as error:
+    print(cache.connected, error, flush=True)
+os._exit(0)
+"""
+    command = [sys.executable, "-c", PRELUDE + program, endpoints(three)[0]]
+    printed = subprocess.check_output(command, env=ENVIRONMENT, timeout=120, text=True)
+    assert printed.startswith("False the cache of b'c/' is no longer updated")
+
+
+def test_closing_an_inherited_client_cancels_the_childs_own_watch(three, client, monkeypatch):
+    user = Client(endpoints(three))
+    user.get("k")
+    monkeypatch.setattr("raftkv_client.forks.os", type("os", (), {"getpid": lambda: -1}))
+    with user.watch("k", timeout=TIMEOUT_SECONDS) as watch:
+        user.close()
+        client.put("k", "v")
+        with pytest.raises(Error, match="the client is closed"):
+            next(watch)

@@ -112,6 +112,7 @@ def test_a_result_is_true_only_if_the_call_had_its_effect(connect, three: Cluste
         done = user.txn([Key("job").exists], [Txn([Key("job").missing]), Delete("none")])
         assert done and not any(done.results)
         assert user.delete("job") and not user.delete("job")
+        assert user.remove("job", 0) is None, "a missing key has the mod_revision 0"
 
 
 @pytest.mark.slow

@@ -4,7 +4,8 @@ import random
 from bisect import bisect_left
 
 import pytest
-from raftkv_client import KeyValue, Put, Range, pages
+from raftkv_client import Error, KeyValue, Put, Range, connections, pages, requests
+from raftkv_client.connections import MAX_RANGE_BYTES
 from raftkv_client.deadlines import UNLIMITED
 
 from tests.support.client.clusters import endpoints
@@ -24,7 +25,7 @@ class Etcd:
     def __init__(self, keys, value=lambda _: b"v"):
         self.keys = sorted(set(keys))
         self.kvs = tuple(KeyValue(key, value(index), 1, 1, 1, 0) for index, key in enumerate(self.keys))
-        self.visits, self.page_bytes = 0, []
+        self.visits, self.rejections, self.page_bytes = 0, 0, []
 
     def send(self, request, *_):
         asked = request.message
@@ -32,7 +33,10 @@ class Etcd:
         end = len(self.keys) if asked.range_end == b"\0" else max(first, bisect_left(self.keys, asked.range_end))
         kvs = self.kvs[first : min(end, first + asked.limit)]
         self.visits += end - first
-        self.page_bytes.append(sum(len(kv.value) for kv in kvs))
+        if (size := sum(len(kv.value) for kv in kvs)) > MAX_RANGE_BYTES:
+            self.rejections += 1
+            raise Error(f"Received message larger than max ({size} vs. {MAX_RANGE_BYTES})", "RESOURCE_EXHAUSTED")
+        self.page_bytes.append(size)
         yield from ()
         return Range(kvs, 7, len(kvs) < end - first, end - first)
 
@@ -75,11 +79,32 @@ def test_pages_of_large_values_are_bounded_in_bytes():
     assert etcd.page_bytes[0] == pages.FIRST_PAGE_KEYS * len(value) and max(etcd.page_bytes[1:]) <= pages.PAGE_BYTES
 
 
-def test_only_one_page_is_too_large_where_the_values_grow():
+@pytest.mark.parametrize("small_keys", [16, 500, 3500])
+def test_few_pages_are_rejected_where_the_values_grow(small_keys):
     value = bytes(1 << 20)
-    etcd = Etcd((b"k/%05d" % number for number in range(9000)), lambda index: value if index > 3500 else b"")
-    assert len(etcd.read()) == 9000
-    assert sum(size > pages.PAGE_BYTES for size in etcd.page_bytes) == 1
+    etcd = Etcd((b"k/%05d" % number for number in range(9000)), lambda index: value if index >= small_keys else b"")
+    assert etcd.read() == Range(etcd.kvs, 7, False, 9000)
+    assert 1 <= etcd.rejections <= 4
+
+
+def test_no_page_exceeds_the_limit_but_a_single_key_may(connect, three, client, monkeypatch):
+    limit = 50_000
+    monkeypatch.setattr(connections, "MAX_RANGE_BYTES", limit)
+    values = [b""] * 20 + [bytes(limit // 3)] * 9 + [bytes(2 * limit), b""]
+    written = client.txn(then=[Put(f"p/{number:02}", value) for number, value in enumerate(values)])
+    sizes, parse = [], requests._range
+
+    def record(response):
+        sizes.append(response.ByteSize() if len(response.kvs) > 1 else 0)
+        return parse(response)
+
+    monkeypatch.setattr(requests, "_range", record)
+    with connect(endpoints(three)) as reader, reader.watch("k") as watch:
+        assert [kv.value for kv in reader.get_prefix("p/")] == values
+        assert max(sizes) <= limit and watch.connected
+        assert reader.get_range("p/29", "q", limit=1) == Range((reader.get("p/29"),), written.revision, True, 2)
+        assert reader.modify("p/29", lambda old: str(len(old))).value == b"%d" % (2 * limit)
+        assert reader.get("p/29", revision=written.revision).value == values[29]
 
 
 def test_a_read_and_a_cache_with_estimated_ends_have_every_key(connect, three, client, monkeypatch):
