@@ -423,8 +423,8 @@ spec:
                           maxLength: 253
                         from:
                           description: >-
-                            Location of the snapshot file or archive to restore in place. Set either s3 or volume.
-                            Mutually exclusive with backup.
+                            Location of the snapshot file or archive to restore in place. A cluster's directory is not
+                            accepted. Set either s3 or volume. Mutually exclusive with backup.
                           type: object
                           x-kubernetes-validations:
                             - rule: has(self.s3) != has(self.volume)

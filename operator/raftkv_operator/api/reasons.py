@@ -530,7 +530,7 @@ SCHEDULE_CONDITIONS: Final[Mapping[str, ConditionType]] = {
     "Ready": ConditionType(
         "Backups and the archive are making progress, or are stopped by `suspend` or by hibernation.",
         "Scheduled BackupRunning BackupFailed NotArchiving RestoreNotVerified ReconcileError ClusterMissing "
-        "EarlierDataFound ClusterHibernates Suspended InvalidSchedule",
+        "EarlierDataFound SearchFailed ClusterHibernates Suspended InvalidSchedule",
     ),
     "Stalled": ConditionType("The spec is invalid. Otherwise it is absent.", "InvalidSchedule"),
     "Archiving": ConditionType(

@@ -220,7 +220,8 @@ def _ready(observed: ObservedSchedule, state: str, message: str, archive_conditi
         if item.type == RESTORE_VERIFIED and item.status == "False":
             return Condition("Ready", "False", "RestoreNotVerified", item.message)
     if observed.search.error:
-        message += f", but the search for the files of an earlier cluster fails: {observed.search.error}"
+        message = f"the search for the files of an earlier cluster fails: {observed.search.error}"
+        return Condition("Ready", "False", "SearchFailed", message)
     return Condition("Ready", "True", state, message)
 
 

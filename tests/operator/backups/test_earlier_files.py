@@ -64,7 +64,8 @@ def test_a_failed_search_is_reported_and_repeated():
     world, cluster = new_cluster(history("a" * 16, 57))
     world.pod_outcome = lambda _pod: "access denied"
     world.run(60)
-    assert "access denied" in world.condition(SCHEDULES, "nightly", "Ready")[2]
+    status, reason, message = world.condition(SCHEDULES, "nightly", "Ready")
+    assert (status, reason) == ("False", "SearchFailed") and "access denied" in message
     world.pod_outcome = lambda _pod: ""
     world.run(600)
     assert finding(cluster) is not None
