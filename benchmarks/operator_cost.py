@@ -57,7 +57,7 @@ POLL_SECONDS: Final = 0.25
 FLAT: Final = 1.25
 """The maximum ratio of a cluster's cost among many clusters to its cost among few."""
 HOUR: Final = 3600.0
-FULL_READ_REQUESTS: Final = 8
+FULL_READ_REQUESTS: Final = 20
 FULL_READ_SECONDS: Final = REPAIR_SECONDS * 0.875
 """The mean interval between full reads of an idle cluster, which is 0.75 to 1.0 times `REPAIR_SECONDS`.
 
