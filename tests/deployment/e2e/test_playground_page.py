@@ -108,7 +108,7 @@ async def _follow_tutorial(kubectl: Kubectl, folder: Path) -> None:
         run(remove_buffer)
         run(wait)
         await click_next_button()
-        assert run(put_again, exit_code=1) in section
+        assert run(put_again, exit_code=2) in section  # The login is the write that times out.
         await tab.until(_HINT.format("Without a log buffer"), SECONDS)
         await click_next_button()
         await _wait_until_serving(tab)
