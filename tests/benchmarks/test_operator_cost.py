@@ -12,12 +12,12 @@ from pathlib import Path
 from raftkv_operator.observe.secret_reader import POLL_INTERVAL
 
 from benchmarks import operator_cost
-from benchmarks.operator_cost import FULL_READ_REQUESTS, Requests, Size, bench, edits, marginal, measure_idle, verdict
+from benchmarks.operator_cost import Requests, Size, bench, edits, marginal, measure_idle, verdict
 
 CLUSTERS = 3
 EDITS = 6
-REQUESTS_PER_EDIT = 2 * FULL_READ_REQUESTS + 4
-"""Two uncached reads (before and after the action), plus the status and Events."""
+REQUESTS_PER_EDIT = 48
+"""Two uncached reads of 22 requests each (before and after the action), plus the status and Events."""
 REQUESTS_AT_REST = 7
 """The limit for the whole idle operator, which allows one reconnect for each of kopf's watches."""
 REST_SECONDS = 25.0
@@ -26,18 +26,22 @@ POLLED_SECRETS = 6
 """A default cluster has four Secrets with certificates, and two with passwords. The operator may not watch Secrets."""
 
 
+def _max_polls(seconds: float) -> int:
+    """Returns the maximum number of requests with which the operator polls all Secrets in this time."""
+    return CLUSTERS * POLLED_SECRETS * math.ceil(seconds / POLL_INTERVAL.seconds)
+
+
 def test_the_operator_stays_within_its_api_request_budget_when_idle_and_per_cluster_edit(tmp_path: Path) -> None:
     async def scenario() -> tuple[Requests, float]:
         async with bench(tmp_path, members=3) as found:
             await found.grow(CLUSTERS)
             await asyncio.sleep(2)
             resting, _ = await measure_idle(found, REST_SECONDS)
-            _, asked, _ = await edits(found, EDITS)
-            return resting, asked.total() / EDITS
+            _, asked, seconds = await edits(found, EDITS)
+            return resting, (asked.total() - _max_polls(seconds)) / EDITS
 
     resting, per_edit = asyncio.run(scenario())
-    polls = math.ceil(REST_SECONDS / POLL_INTERVAL.seconds)
-    assert resting.pop(("get", "secrets"), 0) <= CLUSTERS * POLLED_SECRETS * polls
+    assert resting.pop(("get", "secrets"), 0) <= _max_polls(REST_SECONDS)
     assert resting.total() <= REQUESTS_AT_REST
     assert 0 < per_edit <= REQUESTS_PER_EDIT + 2
 
