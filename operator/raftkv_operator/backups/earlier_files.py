@@ -47,7 +47,9 @@ def search(schedule: Object, to: BackupLocation, cluster: Cluster | None, pod: O
         "clusterID": cluster.cluster_id,
         "directory": to.shown(cluster.names.cluster),
     }
-    status: ScheduleEarlierFilesStatus = (schedule.get("status") or {}).get("earlierFiles") or {}
+    status: ScheduleEarlierFilesStatus = (schedule.get("status") or {}).get(
+        "earlierFiles"
+    ) or ScheduleEarlierFilesStatus()
     if subject.items() <= status.items():
         return _report(status, to, cluster, _delete(schedule, pod))
     desired = with_common_metadata(cluster.spec, PODS, objects.earlier_files_pod(schedule, to, cluster))
