@@ -81,7 +81,7 @@ LATER_STEPS = [
     (Method.OBSERVE, {"name": b"e"}, "server.services.concurrency:KeyAccess.read"),
     (Method.AUTHENTICATE, {"name": "root"}, "server.services.auth:AuthService._queue_login"),
     (Method.AUTHENTICATE, {"name": "root"}, "server.services.auth:AuthService._password_check"),
-    (Method.AUTHENTICATE, {"name": "root"}, "server.services.auth:password_matches"),
+    (Method.AUTHENTICATE, {"name": "root"}, "server.auth.passwords:PasswordChecker.matches"),
     (Method.AUTHENTICATE, {"name": "root", "password": "pw"}, "server.services.auth:AuthService._log_in"),
     (Method.AUTH_STATUS, {}, RESPOND),
     (Method.USER_GET, {"name": "root"}, RESPOND),

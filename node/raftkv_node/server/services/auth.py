@@ -18,7 +18,7 @@ from raftkv_node.api.methods import AUTH
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import auth_pb2, rpc_pb2
 from raftkv_node.server.auth.password_queue import Job, PasswordQueue
-from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, PASSWORD_TOO_LONG, hash_password, password_matches
+from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, PASSWORD_TOO_LONG, PasswordChecker, hash_password
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import ClientCall
 from raftkv_node.server.runtime.conditions import Ability
@@ -84,6 +84,8 @@ class AuthService(MemberService):
         self._signed_tokens = signed_tokens
         self._answers = answers
         self._passwords = passwords
+        self._checker = PasswordChecker()
+        """Used only in a login's turn. An earlier answer would let a client test guesses and cancel the wrong ones."""
         super().__init__(config, member, (AUTH,))
 
     # -- changes ------------------------------------------------------------------------------------------------------
@@ -189,7 +191,7 @@ class AuthService(MemberService):
             return user
 
         def job() -> Callable[[], None]:
-            if not password_matches(password, user.password):
+            if not self._checker.matches(password, user.password):
                 return partial(call.error, AUTH_FAILED)
             return verified
 

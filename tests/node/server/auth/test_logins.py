@@ -232,14 +232,14 @@ def test_password_checks_do_not_block_other_requests(tmp_path: Path) -> None:
         began = time.monotonic()
         logins = [
             nobody.auth.stub.Authenticate.future(rpc_pb2.AuthenticateRequest(name="root", password=password))
-            for password in ("pw", "no", "pw")
+            for password in ("no", "no", "no", "pw")  # Only the wrong ones need bcrypt after the first login.
         ]
         served = 0
         while not all(one.done() for one in logins):
             root.kv.Put(put(b"k%d" % served))
             served += 1
         assert served > 20 * (time.monotonic() - began)
-        assert [one.exception() is None for one in logins] == [True, False, True]
+        assert [one.exception() is None for one in logins] == [False, False, False, True]
 
 
 def restart(member: NodeProcess) -> None:

@@ -6,11 +6,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
 
+import bcrypt
 import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, hash_password
+from raftkv_node.server.auth import passwords
+from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, PasswordChecker, hash_password
 from raftkv_node.server.runtime.conditions import Condition, Conditions
 from raftkv_node.server.services.auth import MAX_SHARED_LOGINS, MAX_SHARED_SIGNED_LOGINS, NO_PASSWORD_USER, AuthService
 from raftkv_node.store.auth.sessions import hash_token
@@ -30,6 +32,9 @@ class Logins:
         self.queue = Mock(take_matching=Mock(return_value=[]))
         self.driver.apply(add_user("root", ""), grant_role("root", "root"), add_user("cert", no_password=True))
         self.driver.apply(add_user("ann", hash_password(PASSWORD, 4)), rpc_pb2.AuthEnableRequest())
+        member = Mock(store=self.driver.store, conditions=Conditions(Condition.DIRECTORY_GONE))
+        member.reads.add = lambda caught_up, _now: caught_up(None)
+        self.service = AuthService(parse_arguments([], {}), member, Mock(), self.queue)
 
     def log_in(self, name: str, password: str, in_queue=(), during_check=(), signer=None) -> str | EtcdError | None:
         """Returns the token, the error, or None without a response. Root makes the given changes during the login."""
@@ -42,12 +47,9 @@ class Logins:
                 self.driver.apply(AsUser("root"), *during_check)
                 job()()
 
-        member, call = Mock(store=self.driver.store), Mock(method=Method.AUTHENTICATE)
-        member.reads.add = lambda caught_up, _now: caught_up(None)
-        member.conditions = Conditions(Condition.DIRECTORY_GONE)
-        self.queue.submit = submit
-        service = AuthService(parse_arguments([], {}), member, Mock(), self.queue, signer)
-        service.dispatch(call, rpc_pb2.AuthenticateRequest(name=name, password=password).SerializeToString(), 0.0)
+        call = Mock(method=Method.AUTHENTICATE)
+        self.queue.submit, self.service._signed_tokens = submit, signer
+        self.service.dispatch(call, rpc_pb2.AuthenticateRequest(name=name, password=password).SerializeToString(), 0.0)
         if call.ok.called:
             return rpc_pb2.AuthenticateResponse.FromString(call.ok.call_args.args[0]).token
         return call.error.call_args.args[0] if call.error.called else None
@@ -58,6 +60,13 @@ def logins(tmp_path: Path) -> Iterator[Logins]:
     logins = Logins(tmp_path)
     yield logins
     logins.driver.store.close(commit=False)
+
+
+@pytest.fixture
+def checks(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Counts the checks that bcrypt performs."""
+    monkeypatch.setattr(bcrypt, "checkpw", counted := Mock(wraps=bcrypt.checkpw))
+    return counted
 
 
 def test_the_correct_password_returns_a_token(logins: Logins) -> None:
@@ -113,3 +122,33 @@ def test_a_login_that_shares_a_check_is_signed_for_the_current_auth_revision(log
     logins.queue.take_matching.assert_called_once_with("ann", PASSWORD, MAX_SHARED_SIGNED_LOGINS)
     token = rpc_pb2.AuthenticateResponse.FromString(other.ok.call_args.args[0]).token
     assert token == f"ann {logins.driver.store.accounts.revision}"
+
+
+def test_repeated_logins_cost_one_check_and_each_wrong_password_costs_another(logins: Logins, checks: Mock) -> None:
+    assert len({logins.log_in("ann", PASSWORD) for _ in range(20)}) == 20
+    assert checks.call_count == 1
+    assert [logins.log_in("ann", "wrong") for _ in range(3)] == [AUTH_FAILED] * 3
+    assert isinstance(logins.log_in("ann", PASSWORD), str)
+    assert checks.call_count == 4
+
+
+@pytest.mark.parametrize(
+    ("name", "changes"),
+    [
+        ("ann", [change_password("ann", hash_password("other", 4))]),
+        ("ann", [change_password("ann", "")]),
+        ("ann", [delete_user("ann")]),
+        ("ann", [delete_user("ann"), add_user("ann", hash_password("other", 4))]),
+        ("bob", [add_user("bob", hash_password("other", 4))]),
+    ],
+)
+def test_a_remembered_password_is_valid_only_with_its_hash(logins: Logins, name, changes) -> None:
+    assert isinstance(logins.log_in("ann", PASSWORD), str)
+    assert logins.log_in(name, PASSWORD, in_queue=changes) == AUTH_FAILED
+
+
+def test_the_least_recently_used_password_is_forgotten(checks: Mock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(passwords, "MAX_REMEMBERED_PASSWORDS", 2)
+    checker, hashes = PasswordChecker(), {password: hash_password(password, 4).encode() for password in "abc"}
+    assert all(checker.matches(password, hashes[password]) for password in "abacab")
+    assert [call.args[0] for call in checks.call_args_list] == [b"a", b"b", b"c", b"b"]
