@@ -249,6 +249,7 @@ def test_the_chart_and_plain_manifests_have_the_same_crd_and_rbac() -> None:
 
 def test_the_operator_and_the_member_define_the_same_exit_codes() -> None:
     ours = {n: v for n, v in vars(constants).items() if n.startswith("EXIT_") and n != "EXIT_USAGE"}
+    assert ours.pop("EXIT_STILL_WRITTEN") == newest.StillWritten.exit_code
     assert ours == {n: getattr(adr, n) for n in ours}
 
 
