@@ -13,6 +13,7 @@ import jsonschema_rs
 import pytest
 import yaml
 from raftkv_node import adr
+from raftkv_node.backup import newest
 from raftkv_node.config import parse_arguments
 from raftkv_node.store.apply import alarms
 from raftkv_operator.act import executor
