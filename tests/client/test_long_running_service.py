@@ -90,7 +90,8 @@ def test_an_application_survives_renewals_a_new_ca_rolling_restarts_and_a_restor
         cluster.restore(backup)
         check("restore")
 
-        assert "is lost: " in caplog.text
+        # The recipe notices the lost lease through a renewal or through its next write, whichever comes first.
+        assert "is lost: " in caplog.text or "lease not found" in caplog.text
         for application in applications:
             assert application.cache.get("app/lost/0") is None
             with pytest.raises(Compacted, match="revision fell"):

@@ -117,7 +117,8 @@ def test_a_backup_during_scale_out_contains_all_earlier_acknowledged_writes(
         status = kubectl.get("rkvb", "growing")["status"]
         wait_until("five members", lambda: settled(kubectl, 5), _SECONDS)
     history = load.writer.history
-    (file,) = _files(kubectl)
+    file, owner_record = _files(kubectl)
+    assert owner_record.name == f"{file.name}.owner.json"
     assert status["place"] == f"{_CLAIM}:prod/{NAME}/{file.name}"
     assert status["sizeBytes"] == file.stat().st_size and status["keys"] >= len(before.acknowledged)
     # The file's contents match a member's data at that revision.
@@ -154,4 +155,4 @@ def test_a_schedule_creates_an_immediate_backup_and_an_archive(cluster_with_clai
     kubectl.run("delete", "rkvbs", "nightly")
     assert kubectl.get("rkvb", name)["status"]["phase"] == "Completed", "backups outlive their schedule"
     kubectl.run("delete", "rkvb", name)
-    assert len(_files(kubectl)) == 1, "by default, a file outlives its backup"
+    assert [file.suffix for file in _files(kubectl)] == [".db", ".json"], "by default, a file outlives its backup"

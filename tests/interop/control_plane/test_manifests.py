@@ -221,7 +221,7 @@ def test_the_cluster_charts_documented_upgrade_changes_only_the_version(served: 
     values, install, _, scale, uninstall, _ = procedures.CLUSTER_CHART.steps()
     upgrade, _ = procedures.UPGRADE_CLUSTER_CHART.steps()
     file = tmp_path / "values.yaml"
-    file.write_text(values)
+    file.write_text(values + "  tls: {clientCertAuth: true}\n  auth: {enabled: true}\n")
     for command in (install, scale):
         _helm(served, command, file)
     before = served.call("GET", f"{CLUSTERS}/demo")[1]["spec"]
@@ -277,6 +277,6 @@ def test_helm_4_keeps_auth_when_the_last_user_or_role_is_removed(served: ApiServ
     declared = {"users": [{"name": "shop"}], "roles": [{"name": "shop"}]}
     for before, after in ((declared, {"users": []}), ({"enabled": True, **declared}, {"users": [], "roles": []})):
         apply(auth=before)
-        assert Auth.parse({"auth": apply(auth=after)}) == Auth.parse({"auth": {}}, "0.9.0")
+        assert Auth.parse({"auth": apply(auth=after)}, RELEASE) == Auth.parse({"auth": {}}, RELEASE)
     assert apply(auth={"enabled": False, "users": []})["enabled"] is False
     assert apply() is None

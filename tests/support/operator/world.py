@@ -62,6 +62,7 @@ FIRST_OF_LEVEL = ("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
 """The release that introduced each feature level."""
 UNMOUNTED = "raftkv: the log buffer is missing: mount it and start again"
 SIDECAR = "istio-proxy"
+_MODELLED_OWNERS = (CLUSTERS.kind, CLAIMS.kind)
 _RUNNER = asyncio.Runner()
 _SEED = choose_seed()
 
@@ -125,6 +126,8 @@ class World(Machines):
         """Whether a service mesh injects its proxy into new pods, before the member's container."""
         self.out_of_memory: set[str] = set()
         """Uids of the claims whose member is OOM-killed at every start."""
+        self.collector_lags = False
+        """Whether Secrets without a living owner stay until ``collect_secrets`` is called."""
         self._count = 0
         self._ids = random.Random(_SEED)
         """The source of the operator's IDs. The live voter with the lowest ID leads, so they affect every outcome."""
@@ -412,7 +415,8 @@ class World(Machines):
             owner = self.get(STATEFUL_SETS, pod["metadata"]["name"].removesuffix("-0"))
             if owner is None or owner["metadata"]["uid"] != pod["metadata"]["ownerReferences"][0]["uid"]:
                 self.end_pod(pod)
-        self.collect_secrets()
+        if not self.collector_lags:
+            self.collect_secrets()
         for raft in self.clusters.values():
             self._run_raft(raft)
         self.disputes.tick()
@@ -431,7 +435,7 @@ class World(Machines):
         alive = {one["metadata"].get("uid") for one in self.objects.values()} - {dying_uid}
         for secret in self.of(SECRETS):
             owners = secret["metadata"].get("ownerReferences") or []
-            remaining = [one for one in owners if one["uid"] in alive]
+            remaining = [one for one in owners if one["uid"] in alive or one.get("kind") not in _MODELLED_OWNERS]
             if owners and not remaining:
                 del self.objects[SECRETS.plural, secret["metadata"]["name"]]
             elif remaining != owners:

@@ -121,7 +121,7 @@ class Admission:
         self._has_logged_wait = False
         self._generations = peer_generations
         self._latest_report = GenerationReport()
-        self._missing_configuration: tuple[int, GenerationReport] | None = None
+        self.missing_configuration: tuple[int, GenerationReport] | None = None
         """The sender and the report of committed voters that this member's log lacks."""
         self._hellos: dict[int, Hello] = {}
         """The last accepted hello of each member, by member ID."""
@@ -368,8 +368,8 @@ class Admission:
             self.rejected(by, f"member {own:x} {problem} {reported[0]}")
         if self._lacks_configuration_of(report):
             self._reject_own_disk(by, report)
-        if self._missing_configuration is None and self._lacks_voters_of(by, report):
-            self._missing_configuration = by, report
+        if self.missing_configuration is None and self._lacks_voters_of(by, report):
+            self.missing_configuration = by, report
             self._raft.configuration_missing(report.configuration_index, by)
             self.check_for_fork()
         if reported == current and not self._gate.is_open:  # The set would otherwise grow with each new member.
@@ -415,11 +415,11 @@ class Admission:
 
     def check_for_fork(self) -> None:
         """Raises :class:`Refused` if this member does not merely lag, but has continued an outdated configuration."""
-        if self._missing_configuration is None:
+        if self.missing_configuration is None:
             return
-        by, report = self._missing_configuration
+        by, report = self.missing_configuration
         if not self._raft.has_forked and not self._lacks_voters_of(by, report):
-            self._missing_configuration = None
+            self.missing_configuration = None
             self._raft.configuration_received()
         elif self._raft.has_forked or self._raft.commit_index >= report.configuration_index:
             self._reject_own_disk(by, report)

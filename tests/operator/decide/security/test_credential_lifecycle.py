@@ -110,6 +110,7 @@ def test_retained_credentials_are_deleted_with_the_last_claim(world):
 
 def test_a_cluster_recreated_without_its_disks_does_not_adopt_old_secrets_that_await_garbage_collection(world):
     before = credentials(world)
+    world.collector_lags = True
     world.apply(secured("Delete"))
     delete(world)
     world.clusters.clear()
