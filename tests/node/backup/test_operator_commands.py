@@ -17,6 +17,13 @@ from raftkv_operator.resources import helper_pods
 from tests.support.backup.s3_server import KEY, SECRET, S3Server
 from tests.support.server.processes import RAFTKV, cluster
 
+DEMO = {
+    "metadata": {"name": "demo", "namespace": "default"},
+    "spec": {"replicas": 3},
+    # The standalone member of these tests has no TLS.
+    "status": {"members": [{"number": 1, "role": "Leader", "ready": True}]},
+}
+
 
 def _run(pod: dict[str, Any], endpoint: str, result: Path, code: int = 0) -> None:
     """Runs the pod's command as a kubelet would, with the Secret's keys in its environment variables."""
@@ -40,8 +47,7 @@ def test_backup_pods_save_to_a_bucket_and_delete_from_it(s3: S3Server, tmp_path:
     to = BackupLocation.parse({"s3": place})
     meta = {"name": "one", "namespace": "default", "uid": "0123456789"}
     backup = {"metadata": meta, "spec": {"cluster": "demo"}}
-    raw = {"metadata": {"name": "demo", "namespace": "default"}, "spec": {"replicas": 3}}
-    demo, result = Cluster.read(raw), tmp_path / "result"
+    demo, result = Cluster.read(DEMO), tmp_path / "result"
     assert demo.names == Names("default", "demo")
     with cluster(tmp_path, 1, "adr") as one:
         _run(objects.save_pod(backup, to, "demo/one.db", demo, {}, 60), one.members[0].endpoint, result)
@@ -59,7 +65,7 @@ def test_backup_pods_save_to_a_bucket_and_delete_from_it(s3: S3Server, tmp_path:
 def test_backup_pods_find_and_verify_an_existing_file_without_overwriting_it(s3: S3Server, tmp_path: Path) -> None:
     to = BackupLocation.parse({"s3": {"bucket": s3.bucket("again"), "endpoint": s3.endpoint, "secretName": "keys"}})
     backup = {"metadata": {"name": "one", "namespace": "default", "uid": "0123456789"}, "spec": {"cluster": "demo"}}
-    demo = Cluster.read({"metadata": {"name": "demo", "namespace": "default"}, "spec": {"replicas": 3}})
+    demo = Cluster.read(DEMO)
     file, glob, result = "demo/one.01234567.db", record.pattern("one"), tmp_path / "result"
 
     def run(pod, endpoint="", code=0):

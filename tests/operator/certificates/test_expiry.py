@@ -9,6 +9,7 @@ from datetime import timedelta
 from functools import cache
 
 import pytest
+from raftkv_operator.api.crd_defaults import VERSION
 from raftkv_operator.certificates import pem
 from raftkv_operator.kubectl import certificates as plugin
 from raftkv_operator.kubectl.table import Screen
@@ -30,19 +31,25 @@ SUPPLIED = {"secretName": "servers", "clientSecretName": "apps"}
 
 
 @cache
-def _with_default_ca(replicas):
+def _with_default_ca(replicas, version):
     world, objects = TlsWorld(), recipe()
     del objects["demo-root"]["spec"]["duration"], objects["demo-root"]["spec"]["privateKey"]["rotationPolicy"]
     world.install(*objects.values())
     world.now += timedelta(days=45)
-    world.apply({**sample(replicas), "tls": {"issuerRef": {"name": "demo-ca"}, "clientCertAuth": True, **FAST_KEYS}})
+    world.apply(
+        {
+            **sample(replicas),
+            "version": version,
+            "tls": {"issuerRef": {"name": "demo-ca"}, "clientCertAuth": True, **FAST_KEYS},
+        }
+    )
     world.settle()
     return world
 
 
-def on_day(day, replicas=3):
+def on_day(day, replicas=3, version=VERSION):
     """Returns a cluster and its operator. cert-manager renews its 90-day CA on day 60, and its certificates on 105."""
-    world = _with_default_ca(replicas).fork()
+    world = _with_default_ca(replicas, version).fork()
     loop = world.settle()
     world.now = START + timedelta(days=day)
     world.run(loop, minutes=1)
@@ -87,7 +94,7 @@ def test_the_status_and_the_alert_name_the_ca_a_week_ahead_and_no_renewal_is_for
     assert world.status["remedy"]["command"] == "cmctl renew -n default demo-tls demo-tls-client"
     assert "CN=demo-root" in [labels.get("ca") for labels in world.firing_expiry_alerts()]
     assert world.condition("Ready")["status"] == "True"
-    assert world.files(f"{MEMBERS}-issued") == _with_default_ca(3).files(f"{MEMBERS}-issued")
+    assert world.files(f"{MEMBERS}-issued") == _with_default_ca(3, VERSION).files(f"{MEMBERS}-issued")
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
@@ -102,13 +109,16 @@ def test_a_cluster_with_an_expired_ca_is_not_ready(replicas, restarts_operator):
     assert "are valid" not in shown(world)
 
 
-@pytest.mark.parametrize(("day", "restarted"), [(83, ()), (91, ()), (91, (1, 2)), (91, (1, 2, 3))])
-def test_the_runbook_repairs_the_cluster_and_no_status_offers_a_recovery_or_blames_the_issuer(day, restarted):
-    world, loop = on_day(day)
+@pytest.mark.parametrize(
+    ("day", "restarted", "version"),
+    [(83, (), VERSION), (91, (), VERSION), (91, (1, 2), VERSION), (91, (1, 2, 3), VERSION), (91, (1, 2), "0.8.0")],
+)
+def test_the_runbook_repairs_the_cluster_and_no_status_offers_a_recovery_or_blames_the_issuer(day, restarted, version):
+    world, loop = on_day(day, version=version)
     for number in restarted:
         world.end_pod(world.pod_of(number))
     world.run(loop, minutes=12 if restarted else 1)
-    assert (world.status["quorum"] == "Lost") == bool(restarted)
+    assert (world.status["quorum"] == "Lost") == (version == "0.8.0"), "since 0.9.0, peers have their own certificate"
     pods, cluster_id = [pod["metadata"]["uid"] for pod in world.of(PODS)], world.status["clusterID"]
     for status in (json.dumps(world.status), *follow_runbook(world, loop)):
         for advice in ("SelfSigned", "re-create the cluster", "last resort", "network policies", "Bring back"):
