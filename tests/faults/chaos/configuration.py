@@ -129,7 +129,6 @@ def draw_epoch(seed: int, number: int, has_previous_release: bool) -> Epoch:
         return random.Random(f"{seed}/{deck}/{shuffles}").sample(options, len(options))[place]
 
     rng = random.Random(f"{seed}/{number}/configuration")
-    # These exclude each other, because release 0.3.0 cannot serve reads over long round trips.
     peers = deal("peers", "none", "local", "local", "distant", "mixed releases", "mixed releases")
     size = 1 if peers == "none" else deal("size", 3, 3, 5)
     previous = rng.randint(1, max(1, size - 1)) * (peers == "mixed releases" and has_previous_release)

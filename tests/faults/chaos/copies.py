@@ -27,9 +27,8 @@ from tests.faults.chaos.members import PASSWORD, ChaosCluster, NotHealed, retry_
 from tests.support.backup.keys import key_file, new_key
 from tests.support.combined.requests import Requests
 from tests.support.histories.checker import Contradiction, check
-from tests.support.server.processes import NodeProcess, channel, free_ports
+from tests.support.server.processes import RAFTKV, NodeProcess, channel, free_ports
 from tests.support.store.model import State
-from tools.releases import program
 
 COMMAND_SECONDS = 180.0
 VALUE_BYTES = 256 << 10
@@ -67,12 +66,12 @@ class SingleMember(NodeProcess):
 
 
 class Copies(ExitStack):
-    """Context manager that owns the processes of the copies. `raftkv follow` runs from `follow_release`, if set."""
+    """Context manager that owns the processes of the copies."""
 
-    def __init__(self, cluster: ChaosCluster, record: Record, seed: str, follow_release: str = "") -> None:
+    def __init__(self, cluster: ChaosCluster, record: Record, seed: str) -> None:
         super().__init__()
         self._cluster, self._record, self._epoch = cluster, record, cluster.epoch
-        self._rng, self._follow_release = random.Random(seed), follow_release
+        self._rng = random.Random(seed)
         self._archive, self._password_file = cluster.root / "archived", cluster.root / "password"
         self._password_file.write_text(PASSWORD)
         self._replica = self._member("replica", f"--memory-limit={self._epoch.replica_memory_limit_mib << 20}")
@@ -117,9 +116,7 @@ class Copies(ExitStack):
     def _start_archiver(self) -> Command:
         self._keys.insert(0, new_key())
         key_file(self._key_file, *self._keys)
-        return self._start(
-            "archive", [*program(""), "archive", str(self._archive), "--every=1s", *self._backup_flags()]
-        )
+        return self._start("archive", [RAFTKV, "archive", str(self._archive), "--every=1s", *self._backup_flags()])
 
     def _backup_flags(self) -> list[str]:
         packing = [*self._key_flags, "--compress"] if self._epoch.encrypted else []
@@ -127,7 +124,7 @@ class Copies(ExitStack):
 
     def _follow(self, replica: SingleMember, *flags: str) -> list[str]:
         target = [f"--endpoints=http://{replica.endpoint}", f"--buffer={replica.folder / 'buffer'}", *self._login("--")]
-        return [*program(self._follow_release), "follow", *target, *flags]
+        return [RAFTKV, "follow", *target, *flags]
 
     def _source(self) -> list[str]:
         return [f"--source={self._urls()}", *self._tls("--source-"), *self._login("--source-")]
@@ -172,9 +169,9 @@ class Copies(ExitStack):
     def _check_encrypted(self, revision: int) -> None:
         """Compares a snapshot with the archive, and searches for plaintext, also in unfinished files."""
         snapshot = self._cluster.root / "encrypted.db"
-        _run([*program(""), "snapshot", "save", str(snapshot), *self._backup_flags()])
+        _run([RAFTKV, "snapshot", "save", str(snapshot), *self._backup_flags()])
         states = [f"--from={self._archive}", f"--from-revision={revision}", f"--to={snapshot}"]
-        if "No keys differ" not in (text := _run([*program(""), "diff", "", *states, *self._key_flags]).stdout):
+        if "No keys differ" not in (text := _run([RAFTKV, "diff", "", *states, *self._key_flags]).stdout):
             raise Contradiction("COPY_HAS_THE_KEYS", f"the snapshot differs from the archive:\n{text}")
         for file in filter(Path.is_file, (snapshot, *self._archive.rglob("*"))):
             data = file.read_bytes()
@@ -219,7 +216,7 @@ class Copies(ExitStack):
 
         def has_revision() -> bool:
             archiver.check_running()
-            status = _run([*program(""), "archive", "status", str(self._archive)], may_fail=True).stdout
+            status = _run([RAFTKV, "archive", "status", str(self._archive)], may_fail=True).stdout
             ranges[:] = [
                 (int(a), int(b or a)) for a, b in re.findall(r"restored: revisions? (\d+)(?: to (\d+))?", status)
             ]
@@ -237,7 +234,7 @@ class Copies(ExitStack):
             f"--initial-advertise-peer-urls={member.peer_url}",
             "--bump-revision=0",  # The comparison reads the restored revision.
         ]
-        _run([*program(""), "snapshot", "restore", str(self._archive), *flags, *self._key_flags])
+        _run([RAFTKV, "snapshot", "restore", str(self._archive), *flags, *self._key_flags])
         member.start()
         yield self._session(member)
         member.kill()

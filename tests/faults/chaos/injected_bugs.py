@@ -3,7 +3,7 @@
 `PLANTS` are in the clients or in the machine, so the members run unmodified. Some bugs are harmless in a healthy
 cluster and appear only under faults.
 
-`RELEASED_BUGS` restores bugs of release 0.3.0. It reverts a fix in the members, or runs a part of that release.
+`RELEASED_BUGS` restores a bug that a release had, by reverting its fix in the members.
 The load, the faults and the checks are those of any run. Drawn configurations that rarely show the bug are skipped.
 """
 
@@ -146,28 +146,6 @@ PLANTS: dict[str, dict[str, Any]] = {
 """Arguments for `Settings`, by bug name."""
 
 RELEASED_BUGS: dict[str, dict[str, Any]] = {
-    "guessed-lease-ttls": {
-        "follow_release": "0.3.0",
-        "wanted": lambda epoch: epoch.replica == "cutover" and epoch.backlog_leases > 10_000,
-        "expected": "COPY_HAS_THE_LEASES",
-    },
-    "promotes-two-histories": {
-        "follow_release": "0.3.0",
-        "wanted": lambda epoch: epoch.source_restored and not epoch.replica,
-        "expected": "COPY_HAS_ONE_HISTORY",
-    },
-    "cutover-reads-all-values": {
-        "follow_release": "0.3.0",
-        "wanted": lambda epoch: (
-            epoch.replica == "cutover" and epoch.replica_memory_limit_mib and epoch.backlog_mib > 40
-        ),
-        "expected": "--cutover.*does not fit in the member's memory limit",
-    },
-    "recovery-reads-whole-buffer": {
-        "reverted_fix": "0.3.0",  # The fix is in the engine, which cannot be patched.
-        "wanted": lambda epoch: any(0 < one.memory_limit_mib <= one.buffer_mib for one in epoch.members),
-        "expected": "MEMORY_WITHIN_LIMIT[^\n]*buffer_mib=256",
-    },
     "rejects-calls-while-starting": {
         "reverted_fix": "calls wait for the start",
         "wanted": lambda epoch: all("--initial-corrupt-check=true" in one.flags for one in epoch.members),

@@ -28,13 +28,13 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.store.errors import AUTH_NOT_ENABLED
 
 from tests.faults.chaos.certificates import Certificates
-from tests.faults.chaos.configuration import OPTIONAL_FLAGS, Epoch, Medium, MemberSetup
+from tests.faults.chaos.configuration import Epoch, Medium, MemberSetup
 from tests.faults.chaos.disks import Disk
 from tests.faults.chaos.links import Links, link_host, listen_host
 from tests.support.polling import wait_until
 from tests.support.server.processes import NodeProcess, channel, free_ports
 from tests.support.server.users import Service
-from tools.releases import PREVIOUS, RELEASES, program
+from tools.releases import PREVIOUS, program
 
 MAX_MEMBERS = 60
 HEAL_SECONDS = 90.0
@@ -124,8 +124,6 @@ class ChaosMember(NodeProcess):
         return self.folder / "mechanisms"
 
     def _program(self) -> list[str]:
-        if self.reverted_fix in RELEASES:
-            return program(self.reverted_fix)
         if not (self.setup.probed or self.reverted_fix):
             return program(PREVIOUS if self.setup.previous_release else "")
         sources = ["env", "--unset=PYTHONPATH", sys.executable, "-m", "tests.faults.chaos.probed_member"]
@@ -141,13 +139,6 @@ class ChaosMember(NodeProcess):
         if self.certificates is not None:
             command += self.certificates.arguments(self.name)
             command += ["--listen-metrics-urls", f"http://127.0.0.1:{self.metrics_port}"]
-        release = PREVIOUS if self.setup.previous_release else self.reverted_fix
-        if release in RELEASES:
-            known = json.loads((Path(__file__).parents[2] / "releases/compat/surface" / f"{release}.json").read_text())[
-                "flag"
-            ]
-            newer = {flag for group in OPTIONAL_FLAGS for flag in group if flag.partition("=")[0] not in known}
-            command = [part for part in command if part not in newer]
         return [*LIMITED, *self._program(), *command[1:]]
 
     def open_channel(self) -> grpc.Channel:

@@ -83,9 +83,7 @@ class Settings:
     expected: str = ""
     """Pattern of the finding that stops the run. By default, any finding does."""
     reverted_fix: str = ""
-    """An injected bug: a fix that the members run without (`probed_member.py`), or a release that predates it."""
-    follow_release: str = ""
-    """An injected bug: the release whose `raftkv follow` runs in place of this checkout's."""
+    """An injected bug: a fix that the members run without (`probed_member.py`)."""
     calm_seconds: float = 3.0
     """Time under load after each recovery. If 0, calls may time out or be unavailable even after the recovery."""
     round_seconds: float = ROUND_SECONDS
@@ -234,7 +232,7 @@ def _play_epoch(name: str, epoch: Epoch, settings: Settings, totals: Totals, beg
     with (
         running_cluster(epoch, settings) as cluster,
         monitored(cluster, record, totals.coverage),
-        Copies(cluster, record, name, settings.follow_release) as copies,
+        Copies(cluster, record, name) as copies,
     ):
         configure(cluster, record)
         try:

@@ -13,8 +13,6 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
-from unittest.mock import patch
 
 import pytest
 from grpc import StatusCode
@@ -207,18 +205,6 @@ def test_random_configurations_are_reproducible_and_cover_every_feature() -> Non
     assert epochs[3] == draw_epoch(1, 3, True) != draw_epoch(2, 3, True)
     assert {name for epoch in epochs for name, used in epoch.features().items() if used} == set(Epoch().features())
     assert not any(draw_epoch(1, number, False).features()["previous release"] for number in range(6))
-
-
-def test_a_member_running_an_older_release_is_started_only_with_flags_that_it_supports() -> None:
-    def command(**options: Any) -> set[str]:
-        return set(ChaosMember("n1", Path(), 0, 0, list(flags), **options).command())
-
-    flags = {"--corrupt-check-time=7s", "--scrub-interval=3s"}
-    with patch("tests.faults.chaos.members.program", lambda _release: ["raftkv"]):
-        assert flags <= command()
-        assert flags - command(reverted_fix="0.3.0") == {"--scrub-interval=3s"}
-        with patch("tests.faults.chaos.members.PREVIOUS", "0.3.0"):
-            assert flags - command(setup=MemberSetup(previous_release=True)) == {"--scrub-interval=3s"}
 
 
 @pytest.mark.parametrize(

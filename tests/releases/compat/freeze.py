@@ -9,7 +9,6 @@ import sys
 from pathlib import Path
 
 from raftkv_node import __version__
-from raftkv_operator.api.reasons import all_names
 
 from tests.releases.compat import frozen_backups, frozen_data, public_surface
 
@@ -23,12 +22,9 @@ def main() -> None:
     if not data.exists():
         frozen_data.freeze(data)
     frozen_backups.freeze(frozen_backups.BACKUPS / f"{__version__}.tar.xz")
-    found = public_surface.surface()
-    found["Python name"] = {
-        name: what for name, what in found["Python name"].items() if public_surface.is_documented(name)
-    }
-    found["condition or Event reason"] = {name: {} for name in all_names()}
-    shown.parent.mkdir(exist_ok=True)
+    found = {public_surface.DELIBERATE_CHANGES: {}, **public_surface.surface()}
+    for previous in public_surface.SURFACES.iterdir():
+        previous.unlink()
     shown.write_text(public_surface.to_json(found))
     print(f"{__version__}: {data}, {shown}")
 

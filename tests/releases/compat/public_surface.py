@@ -1,33 +1,36 @@
-"""Extracts the public interface from code and manifests. `make freeze-release` saves it, and later releases keep it.
+"""Extracts the public interface from code and manifests. `make freeze-release` saves it for the next release's test.
 
-`surface` returns the interface as nested dictionaries. `breaking_changes` reports the parts of an older interface that
-were removed or changed in meaning. Additions are allowed unless they are required. This module runs with the
-interpreter of the release that is being frozen.
+The interface is what the manual, the commands' help and the CRDs show, and the RPCs and reasons that adjacent releases
+exchange. `surface` returns it as nested dictionaries. `breaking_changes` reports the parts of an older interface that
+were removed or changed in meaning. Additions are allowed unless they are required.
 """
 
 from __future__ import annotations
 
 import argparse
-import ast
-import importlib
 import inspect
 import json
 import re
 import tempfile
 from collections.abc import Iterator
+from enum import Enum
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import raftkv_client
 import raftkv_node
 import raftkv_operator.metrics
 import yaml
 from prometheus_client.metrics_core import Metric
 from prometheus_client.parser import text_string_to_metric_families
-from raftkv_node import adr, cli, config
+from raftkv_node import adr, cli
+from raftkv_node.adr import errors as log_errors
 from raftkv_node.api.methods import Method
+from raftkv_node.config import errors as config_errors
+from raftkv_node.config.table import FLAGS
 from raftkv_node.pb import admin_pb2
-from raftkv_node.server import lifecycle
+from raftkv_node.server.lifecycle import exits
 from raftkv_operator.api.reasons import all_names
 
 from tests.support.server.processes import cluster
@@ -40,9 +43,13 @@ COMMANDS = (
     *("backup", "certificates", "hibernate", "leave-hosts", "logs", "move-leader", "replace", "report", "restart"),
     *("status", "top", "wake"),
 )
-OPERATOR = ROOT / "operator" / "raftkv_operator"
 BOUNDS = {"minimum": 1, "minLength": 1, "minItems": 1, "maximum": -1, "maxLength": -1, "maxItems": -1}
 """The bounds of a field, and the direction in which each becomes stricter."""
+
+SURFACES = Path(__file__).parent / "surface"
+"""Holds one file, which is named after the previous release."""
+DELIBERATE_CHANGES = "deliberate changes"
+"""The part of that file that is edited manually. It maps each accepted break to a quotation of its upgrade step."""
 
 Surface = dict[str, Any]
 
@@ -50,46 +57,20 @@ Surface = dict[str, Any]
 def surface() -> Surface:
     """Returns the whole public interface of the installed code."""
     return {
-        "flag": {
-            f"--{one.name}": {"default": str(one.default), "variables": list(one.variables)} for one in config.FLAGS
-        },
+        "flag": {f"--{one.name}": {"default": str(one.default), "variables": list(one.variables)} for one in FLAGS},
         "command": {f"raftkv {name}": command(name) for name in COMMANDS},
         "custom resource": resource("RaftKVCluster"),
         "backup resource": {kind: resource(kind) for kind in ("RaftKVBackup", "RaftKVBackupSchedule")},
-        "condition or Event reason": reasons(),
-        "export": exports(),
+        "condition or Event reason": {name: {} for name in all_names()},
+        "name in raftkv_client": {name: {} for name in raftkv_client.__all__},
         "metric": {**node_metrics(), **operator_metrics()},
         "exit code": exit_codes(),
         "call": {method.path: {} for method in Method},
         "admin protocol": protocol(),
-        "Python name": {name: python_name(getattr(adr, name)) for name in adr.__all__},
+        "name in raftkv_node.adr": {
+            name: python_name(getattr(adr, name)) for name in adr.__all__ if is_documented(name)
+        },
     }
-
-
-def reasons() -> Surface:
-    """The names in the table of reasons, and the CamelCase string literals of the operator.
-
-    A release freezes only the table. Releases up to 0.4.0 froze literals, which include phases and other values.
-    """
-    found: Surface = {name: {} for name in all_names()}
-    for path in OPERATOR.rglob("*.py"):
-        tree = ast.parse(path.read_text())
-        exported = {id(part) for node in tree.body if "__all__" in ast.unparse(node)[:7] for part in ast.walk(node)}
-        for node in ast.walk(tree):
-            text = node.value if isinstance(node, ast.Constant) and id(node) not in exported else None
-            if isinstance(text, str) and re.fullmatch(r"([A-Z][a-z]+)+", text):
-                found[text] = {}
-    return found
-
-
-def exports() -> Surface:
-    """The names in `__all__` of each package."""
-    found: Surface = {}
-    for path in ROOT.glob("*/raftkv_*/**/__init__.py"):
-        if "__all__" in path.read_text():
-            package = ".".join(path.parent.relative_to(ROOT).parts[1:])
-            found[package] = {name: {} for name in importlib.import_module(package).__all__}
-    return found
 
 
 def is_documented(name: str) -> bool:
@@ -189,7 +170,7 @@ def merged(families: list[Metric]) -> Surface:
 
 
 def exit_codes() -> Surface:
-    places = (vars(adr), vars(config), vars(lifecycle))
+    places = (vars(log_errors), vars(config_errors), vars(exits))
     return {str(code): name for place in places for name, code in place.items() if name.startswith("EXIT_")}
 
 
@@ -217,13 +198,13 @@ def protocol() -> Surface:
 
 
 def python_name(value: object) -> Surface:
-    """Describes a class by its own public attributes and its base classes, or a function by its parameters."""
+    """Describes a class by its documented attributes and its base classes, or a function by its parameters."""
     if not inspect.isclass(value):
         return parameters(value) if inspect.isfunction(value) else {}
     found: Surface = {"is a": [base.__name__ for base in value.__mro__]}
     for base in value.__mro__:
         for name, attribute in vars(base).items() if base.__module__.startswith("raftkv") else ():
-            if not name.startswith("_"):
+            if not name.startswith("_") and (is_documented(name) or isinstance(attribute, Enum)):
                 attribute = getattr(attribute, "__func__", attribute)
                 found[f".{name}"] = parameters(attribute) if inspect.isfunction(attribute) else {}
     return found

@@ -1,49 +1,32 @@
-"""The public interface of earlier releases still exists and has the same meaning (`public_surface.py`)."""
+"""The public interface of the previous release still exists and has the same meaning (`public_surface.py`)."""
 
 from __future__ import annotations
 
 import json
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.releases.compat.public_surface import Surface, breaking_changes, surface
+from tests.releases.compat.public_surface import DELIBERATE_CHANGES, SURFACES, Surface, breaking_changes, surface
+from tools import ROOT
+from tools.releases import PREVIOUS
 
-FROZEN = sorted((Path(__file__).parent / "surface").glob("*.json"))
-
-CHOSEN_WHEN_MADE = frozenset(
-    f"custom resource spec .{field} has gone"
-    for field in ("image .repository default", "storage .size default", "storage default size")
-)
-"""Fields whose defaults the operator records when it creates a cluster (``status.identity.defaults``).
-
-Existing clusters were stored with the defaults of their release.
-"""
-DEFAULT_STATUS = frozenset(
-    f"{resource} status had no default and has {{'observedGeneration': -1}}"
-    for resource in ("custom resource", "backup resource RaftKVBackup", "backup resource RaftKVBackupSchedule")
-)
-"""This default corrects a wrong result: Helm and Flux reported a resource without a status as ready."""
-NEVER_REPORTED = frozenset({"condition or Event reason AlreadyExists has gone"})
-"""A frozen string literal that releases only compared with the API server's errors."""
-BUMPS_BY_DEFAULT = frozenset({"command raftkv snapshot restore --bump-revision default was '0' and is 'None'"})
-"""This default corrects wrong results: a restored cluster reused revisions."""
+FROZEN = SURFACES / f"{PREVIOUS}.json"
 
 
-@pytest.fixture(scope="module")
-def today() -> Surface:
-    return surface()
+def test_every_breaking_change_since_the_previous_release_is_listed_as_deliberate() -> None:
+    frozen, today = json.loads(FROZEN.read_text()), surface()
+    deliberate = frozen.pop(DELIBERATE_CHANGES)
+    assert frozen.keys() == today.keys() and all(frozen.values())
+    found = {sentence for part, names in frozen.items() for sentence in breaking_changes(part, names, today[part])}
+    assert found == deliberate.keys(), f'undo the change, or list it under "{DELIBERATE_CHANGES}" in {FROZEN}'
 
 
-@pytest.mark.parametrize("release", FROZEN, ids=lambda path: path.stem)
-def test_the_public_interface_has_no_breaking_changes_since_any_release(release: Path, today: Surface) -> None:
-    frozen = json.loads(release.read_text())
-    assert len(frozen) == (8 if release.stem == "0.1.0" else len(today)) and all(frozen.values())
-    found = [sentence for part, names in frozen.items() for sentence in breaking_changes(part, names, today[part])]
-    accepted = CHOSEN_WHEN_MADE | DEFAULT_STATUS | NEVER_REPORTED | BUMPS_BY_DEFAULT
-    found = [sentence for sentence in found if sentence not in accepted]
-    assert not found, "since " + release.stem + ":\n" + "\n".join(found)
+def test_every_deliberate_change_quotes_an_upgrade_step_of_this_release() -> None:
+    newer_entries, _, _ = (ROOT / "CHANGELOG.md").read_text().partition(f"\n## {PREVIOUS}\n")
+    steps = newer_entries.partition("### Upgrade steps")[2].partition("\n#")[0]
+    for change, step in json.loads(FROZEN.read_text())[DELIBERATE_CHANGES].items():
+        assert step and step in steps, change
 
 
 OLD: dict[str, Any] = {
