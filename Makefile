@@ -36,7 +36,6 @@ BY_FILE := -n 2 --dist loadfile --no-loadscope-reorder
 IN_IDLE_TIME := TEST_COMPILED=core PYTHONPATH="$(CURDIR)/$(COMPILED_CORE)" chrt --idle 0 $(PYTEST) -n 2 --dist worksteal
 ON_TMPFS := tests/deployment/hosts/on_tmpfs.sh
 CLUSTER := $(BIN)/python -m tests.deployment.cluster.real_cluster
-ON_KUBERNETES := $(BIN)/python -m tests.interop.control_plane.whole_cluster
 # Debian packages that the tests require: etcdctl, jq, h2load, QEMU and tools for its guest, valgrind, a browser and zsh. CI also uses ccache.
 PACKAGES := busybox-static ccache chromium debootstrap e2fsprogs etcd-client fuse3 jq libpython3-dev libssl-dev ndctl nghttp2-client pkg-config python3-dev python3-venv \
   qemu-system-x86 valgrind zsh
@@ -293,9 +292,9 @@ charts: venv
 	$(BIN)/python -m pytest -q tests/chart tests/deployment/e2e/test_chart.py
 
 ## Run all end-to-end scenarios on the playground, or on the cluster in E2E_KUBECONFIG.
-## ONLY=EXPRESSION JOBS=N. REAL=1 uses a real Kubernetes control plane.
+## ONLY=EXPRESSION JOBS=N
 e2e: venv
-	LONG=1 AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(if $(REAL),$(BIN)/python -m tests.interop.control_plane.whole_cluster --operator) $(BIN)/python -m pytest -q tests/deployment/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)
+	LONG=1 AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(BIN)/python -m pytest -q tests/deployment/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)
 
 ## Upgrade, roll back and finalize clusters of released versions under load.
 ## SEED=N. SHORT=1 tests only the previous release.
@@ -383,16 +382,9 @@ clients: venv
 ## STORE=etcd runs the API server tests on etcd, for comparison.
 kubernetes: venv
 	$(if $(STORE),STORE=$(STORE)) $(BIN)/python -m pytest tests/interop/control_plane
-	$(if $(STORE),,$(BIN)/python -m tests.interop.control_plane.isolated $(BIN)/python -m pytest tests/interop/control_plane/kubeadm_scenarios.py tests/interop/control_plane/revert_scenarios.py)
+	$(if $(STORE),,$(BIN)/python -m tests.interop.control_plane.isolated $(BIN)/python -m pytest tests/interop/control_plane/kubeadm_scenarios.py)
+	$(if $(STORE),,$(BIN)/python -m pytest tests/interop/control_plane/revert_scenarios.py)
 	$(if $(STORE),,$(BIN)/python -m pytest --capture=no tests/interop/control_plane/disk_stall_scenarios.py)
-	$(if $(STORE),,$(ON_KUBERNETES) $(BIN)/python -m pytest tests/deployment/e2e/test_chart.py)
-	$(if $(STORE),,$(ON_KUBERNETES) --operator $(BIN)/python -m pytest tests/deployment/e2e -m control_plane)
-
-## Compare the playground's API server with a recording of a real one.
-## RECORDING=DIR (required)
-conformance-k8s: venv
-	@if [ -z "$(RECORDING)" ]; then echo "conformance-k8s: skipped, because RECORDING=DIR is not set"; \
-	else $(BIN)/python -m tests.interop.conformance.kubernetes.replay "$(RECORDING)"; fi
 
 ##@ Kubernetes in containers (docs/internals/real-cluster.md)
 

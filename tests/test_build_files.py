@@ -29,7 +29,7 @@ def test_make_without_arguments_describes_every_target() -> None:
 def test_every_test_path_and_module_in_the_makefile_exists() -> None:
     # The test levels only call other targets. A dry run can execute such recursive calls, so leave them out.
     targets = [target for target in TARGETS if target not in ("check", "test", "test-ci", "test-all")]
-    commands = make("--dry-run", "RECORDING=unused", *targets)
+    commands = make("--dry-run", *targets)
     paths = set(re.findall(r"(?<![\w/.-])tests/[\w/.-]+", commands))
     modules = set(re.findall(r"-m ((?:tests|tools|benchmarks)\.[\w.]+)", commands))
     assert paths and modules

@@ -84,8 +84,8 @@ def test_make_test_reaches_every_package(quick_files):
 
 
 def test_every_listed_prefix_matches_a_test(tests):
-    lists = (levels.SAMPLE, levels.SLOW, levels.ONLY_IN_TEST_ALL, levels.TIMING)
-    lists += (levels.CONTROL_PLANE, levels.LONGEST, *levels.GROUP_PATHS.values())
+    lists = (levels.SAMPLE, levels.SLOW, levels.ONLY_IN_TEST_ALL, levels.TIMING, levels.LONGEST)
+    lists += tuple(levels.GROUP_PATHS.values())
     assert [prefix for one in lists for prefix in one if not any(test.startswith(prefix) for test in tests)] == []
 
 

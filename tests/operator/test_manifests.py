@@ -27,9 +27,9 @@ from raftkv_operator.observe.object_views import PodView, StatefulSetView
 from raftkv_operator.resources import member as member_objects
 from raftkv_operator.resources.common import covers
 from raftkv_operator.resources.shared import in_place, read_token, shared_objects
-from raftkv_playground.apiserver.crd.functions import FUNCTIONS
 
 from tests.support.operator import crd_messages
+from tests.support.operator.cel_functions import FUNCTIONS
 from tests.support.operator.member_config import member_config
 from tests.support.operator.schema import (
     CRD,

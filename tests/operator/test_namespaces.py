@@ -5,7 +5,7 @@ import sys
 import pytest
 import yaml
 from raftkv_playground.apply import apply, documents
-from raftkv_playground.client import Resource
+from raftkv_playground.client import SERVICE_ACCOUNTS, Resource
 
 from tests.support.operator.processes import RAFTKV, ROOT, Operator, api
 from tests.support.operator.world import NAME, sample
@@ -27,7 +27,7 @@ def grant_access(api, namespace):
     binding = {
         "metadata": {"name": "operator"},
         "roleRef": {"apiGroup": BINDINGS.group, "kind": "ClusterRole", "name": "raftkv-operator"},
-        "subjects": [{"apiGroup": BINDINGS.group, "kind": "User", "name": "operator"}],
+        "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "operator"}],
     }
     api.ask(lambda client: client.create(BINDINGS, binding, namespace))
 
@@ -46,8 +46,11 @@ def operator(api, tmp_path):
     for item in (*roles, *namespaces):
         api.ask(lambda client, item=item: apply(client, item))
     grant_access(api, "a")
+    api.ask(lambda client: client.create(SERVICE_ACCOUNTS, {"metadata": {"name": "operator"}}, "default"))
+    request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
+    issued = api.ask(lambda c: c.create(SERVICE_ACCOUNTS, request, "default", name="operator", subresource="token"))
     config = yaml.safe_load(api.config.read_text())
-    config["users"][0]["user"] = {"token": (api.config.parent / "tokens" / "operator").read_text().strip()}
+    config["users"][0]["user"] = {"token": issued["status"]["token"]}
     (tmp_path / "config").write_text(yaml.safe_dump(config))
     program = (sys.executable, "-c", WITH_SHORT_INTERVALS)
     running = Operator(tmp_path / "log", tmp_path / "config", ("--namespace=a", "--namespace=b"), program)

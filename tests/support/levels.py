@@ -94,7 +94,6 @@ ONLY_IN_TEST_ALL = (
 """Tests that CI omits."""
 
 TIMING = (
-    "tests/interop/conformance/kubernetes/test_replay.py",
     "tests/deployment/e2e/test_invalid_resources.py",
     "tests/deployment/e2e/test_dashboard.py",
     "tests/deployment/e2e/test_zones.py",
@@ -127,15 +126,6 @@ TIMING = (
 """Tests that measure rates, scheduling or memory, or that wait for other processes under a deadline. A busy machine
 disturbs them, so `make test` omits them and CI retries them. Never add a test whose subject is durability or
 consistency: a retry would hide a real violation."""
-
-CONTROL_PLANE = (
-    "tests/deployment/e2e/test_invalid_resources.py",
-    "tests/deployment/e2e/test_namespace_deleted.py",
-    "tests/deployment/e2e/test_rejected_requests.py",
-    "tests/deployment/e2e/test_users.py",
-    "tests/deployment/e2e/test_zones.py",
-)
-"""Scenarios that depend on validation, garbage collection or scheduling. `make kubernetes` repeats only these."""
 
 LONGEST = (
     "tests/deployment/image/",
@@ -217,7 +207,7 @@ def pytest_configure(config: pytest.Config) -> None:
         "long: runs only with LONG=1, as in `make test-all`",
         "interpreted(why): cannot run on the compiled modules",
         "real_time: depends on the real clock, so it cannot run at idle priority with the simulated tests around it",
-        *(f"{name}: set by tests/support/levels.py" for name in (*LEVELS, *GROUPS, "timing", "control_plane")),
+        *(f"{name}: set by tests/support/levels.py" for name in (*LEVELS, *GROUPS, "timing")),
     ):
         config.addinivalue_line("markers", marker)
 
@@ -242,8 +232,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         item.add_marker(_group(item))
         if item.nodeid.startswith(TIMING):
             item.add_marker("timing")
-        if item.nodeid.startswith(CONTROL_PLANE):
-            item.add_marker("control_plane")
     for function, cases in functions.items():
         for item, level in _levels(function, cases, recorded.get(function)):
             item.add_marker(level)

@@ -36,8 +36,7 @@ ALLOWED_SKIPS = (
     "this system collapses nothing",
     "this system has no (transparent huge pages|huge page to spare)",
     "these tests run at a high nice value themselves",
-    # The recording and the schemas are not part of the repository.
-    "no recording: set RECORDING",
+    # The schemas are not part of the repository.
     "no schemas: set GRAFANA_SCHEMAS",
 )
 """Patterns for the reasons that may skip a test in CI."""

@@ -26,7 +26,7 @@ TAKEOVER_SECONDS = 120.0
 LEASE = ("raftkv-system", "raftkv-operator")
 _FLAG = f"--lease={'/'.join(LEASE)}"
 _OPERATOR = r"raftkv operator "
-_API_SERVER = r"raftkv_playground\.apiserver"
+_API_SERVER = r"/kube-apiserver "
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

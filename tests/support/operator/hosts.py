@@ -31,7 +31,8 @@ from raftkv_operator.observe.interfaces import (
     Resource,
 )
 from raftkv_operator.observe.timestamps import format_time, parse_time
-from raftkv_playground.controllers.scheduling import ClusterState, choose
+
+from tests.support.operator import scheduler
 
 HOSTS = tuple(f"n{number}" for number in range(1, 11))
 HOSTNAME = "kubernetes.io/hostname"
@@ -332,10 +333,10 @@ class Machines:
         )
 
     def best_host(self, pod: Object) -> str | None:
-        """Returns the host that the playground's scheduler selects for a pod, regardless of its claims."""
+        """Returns the host that the scheduler selects for a pod, regardless of its claims."""
         nodes = [node for node in self.of(NODES) if node["metadata"]["name"] not in self.full_hosts]
         bound = [other for other in self.of(PODS) if other["spec"].get("nodeName")]
-        return choose({**pod, "spec": {**pod["spec"], "volumes": []}}, ClusterState(nodes, bound)).node
+        return scheduler.choose(pod, nodes, bound)
 
     def _collect_stateful_sets(self) -> None:
         """Foreground deletion: a StatefulSet stays until its pod is gone."""

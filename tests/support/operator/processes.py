@@ -19,8 +19,9 @@ from raftkv_playground.apply import apply, documents
 from raftkv_playground.client import ApiClient
 from raftkv_playground.client import Resource as ApiResource
 
+from tests.interop.control_plane.control_plane import ApiServer, programs
 from tests.support.operator.world import NAME, NAMESPACE
-from tests.support.polling import wait_until
+from tests.support.server.processes import cluster
 
 ROOT = Path(__file__).parents[3]
 TIMEOUT_SECONDS = 60.0
@@ -55,17 +56,16 @@ class Api:
 
 @pytest.fixture
 def api(tmp_path: Path) -> Iterator[Api]:
-    state = tmp_path / "api"
-    options = (f"--state-dir={state}", "--identity=operator=user:operator")
-    process = subprocess.Popen([sys.executable, "-m", "raftkv_playground.apiserver", *options])
-    try:
-        wait_until("a kubeconfig", (state / "kubeconfig").is_file)
-        found = Api(state / "kubeconfig")
-        found.ask(lambda client: client.wait_ready())
-        yield found
-    finally:
-        process.terminate()
-        process.wait()
+    """kube-apiserver on one member, without controllers. Tests delete CRDs, so they cannot share a server."""
+    programs()
+    with cluster(tmp_path / "store", 1, "adr") as store:
+        server = ApiServer(tmp_path / "api", [store.members[0].endpoint])
+        server.start()
+        try:
+            server.wait_ready()
+            yield Api(server.kubectl.kubeconfig)
+        finally:
+            server.kill()
 
 
 class Operator:

@@ -12,7 +12,8 @@ import jsonschema_rs
 import yaml
 from raftkv_operator.api.types import Names
 from raftkv_operator.resources.common import Owner
-from raftkv_playground.apiserver.crd.functions import FUNCTIONS
+
+from tests.support.operator.cel_functions import FUNCTIONS
 
 ROOT = Path(__file__).parents[3]
 CRD: dict[str, Any] = yaml.safe_load((ROOT / "deploy/crd.yaml").read_text())

@@ -1,1 +1,0 @@
-"""Compares the playground's API server with a recording of a real one."""
