@@ -26,6 +26,8 @@ jobs:
         with:
           fetch-depth: 0 # The upgrade tests build earlier releases from the history.
           persist-credentials: false
+      # The runner's root file system has no barriers, so the tests could not use the default durability level.
+      - run: sudo mount --options remount,barrier /
       - run: sudo apt-get update && sudo apt-get install --yes libssl-dev pkg-config python3-dev python3-venv
       # CI=false lets the tests that require Debian's packages skip. The summary lists them.
       - run: make ${{ matrix.targets }} CI=false

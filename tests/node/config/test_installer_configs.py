@@ -13,6 +13,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.support.engine.certificates import CertificateAuthority
 from tests.support.polling import wait_until
 from tests.support.server.processes import CHANNEL_OPTIONS, RAFTKV, START_SECONDS, channel, free_ports
+from tests.support.storage import disk_level, durability_variables
 
 TLS_FLAGS = """
     --cert-file={cert} --key-file={key} --trusted-ca-file={ca} --client-cert-auth=true
@@ -107,13 +108,15 @@ def test_member_serves_clients_with_the_configurations_that_common_etcd_installe
     client, peer, other = (f"127.0.0.1:{port}" for port in free_ports(3))
     places = {"client": client, "peer": peer, "other": other, "data": tmp_path / "data", "file": tmp_path / "config"}
     flags, variables, file = (text.format(**places, **files) for text in INSTALLERS[installer])
-    places["file"].write_text(file)
+    # A configuration file replaces all variables, so it must declare the level too.
+    places["file"].write_text(f"{file}\nminimum-durability: {disk_level(tmp_path).value}\n")
     arguments, environment = shlex.split(flags), dict(word.split("=", 1) for word in variables.split())
     treatments = {one.treatment for one in Settings(arguments, environment).findings(bootstrapping=True)}
     assert treatments <= {Treatment.IMPLEMENTED, Treatment.IGNORED}
 
     log = tmp_path / "log"
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "RAFTKV_"))}
+    environment |= durability_variables(tmp_path)
     with log.open("wb") as output:
         process = subprocess.Popen([RAFTKV, "node", *arguments], env=inherited | environment, stderr=output)
 

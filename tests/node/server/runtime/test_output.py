@@ -22,6 +22,7 @@ from raftkv_node.server.runtime.output import Output, outputs
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import NodeProcess, free_ports
+from tests.support.storage import durability_variables
 
 PIPE_BYTES = 4096
 
@@ -155,7 +156,8 @@ def member(tmp_path: Path) -> Iterator[NodeProcess]:
 
 
 def start(member: NodeProcess, pipe: Pipe) -> None:
-    member.process = subprocess.Popen(member.command(), stdout=pipe.writer, stderr=pipe.writer)
+    variables = os.environ | durability_variables(member.folder)
+    member.process = subprocess.Popen(member.command(), env=variables, stdout=pipe.writer, stderr=pipe.writer)
 
 
 def test_a_member_serves_and_stops_while_nobody_reads_its_log(member: NodeProcess, pipe: Pipe) -> None:
