@@ -165,15 +165,13 @@ def _variables(dashboard: Mapping[str, Any]) -> dict[str, str]:
 
 
 def draw(document: Mapping[str, Any]) -> dict[str, Figure]:
-    """Returns each dashboard and the README's excerpt, by file name."""
+    """Returns each dashboard, by file name."""
     drawn = {}
     for path in DASHBOARDS:
         dashboard = json.loads(path.read_text())
         title, panels = dashboard["title"], dashboard["panels"]
         recording = Recording(document["found"][path.name], document["seconds"], _SCRAPE_SECONDS, document["events"])
         drawn[f"dashboard-{path.stem.removeprefix('raftkv-')}.svg"] = recording.draw(title, panels)
-        if excerpt := [panel for panel in panels if panel["title"].startswith("Commit latency by stage")]:
-            drawn["dashboard-commit-latency.svg"] = recording.draw(title, excerpt)
     return drawn
 
 
