@@ -4,6 +4,7 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
 import yaml
 
 from tests.deployment.hosts import fresh_machine
@@ -26,6 +27,7 @@ def test_make_without_arguments_describes_every_target() -> None:
     assert described == [target for target in TARGETS if target not in INTERNAL_TARGETS]
 
 
+@pytest.mark.slow
 def test_every_test_path_and_module_in_the_makefile_exists() -> None:
     # The test levels only call other targets. A dry run can execute such recursive calls, so leave them out.
     targets = [target for target in TARGETS if target not in ("check", "test", "test-ci", "test-all")]
@@ -49,6 +51,7 @@ def test_actionlint_accepts_the_workflows() -> None:
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+@pytest.mark.slow
 def test_a_clone_by_git_for_windows_has_the_same_files() -> None:
     fresh_machine.windows()
 

@@ -44,6 +44,7 @@ def test_every_linked_heading_exists(page: Path) -> None:
             assert anchor in anchors(to), f"{page.name} links to #{anchor} of {to.name}, which does not exist"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", reference.PAGES, ids=lambda page: page.stem)
 def test_the_generated_tables_are_current(page: Path) -> None:
     assert reference.written(page.read_text()) == page.read_text(), "run make docs to regenerate the tables"

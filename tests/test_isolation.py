@@ -79,6 +79,7 @@ def test_kubectl_without_test_isolation_connects_to_the_server_in_the_users_kube
     assert decoy.connections
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", ["tests", "benchmarks"])
 def test_kubectl_and_boto3_ignore_the_users_configuration_in_tests_and_benchmarks(run_as_user, decoy, package):
     source = (

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import durations, level_report, levels
+from tests.support import level_listing, levels
 from tests.support.adr.crash_scenarios import SCENARIOS
 from tests.support.sample_run import run
 from tools import ROOT
@@ -25,7 +25,7 @@ TESTED_THROUGH = {
 
 @pytest.fixture(scope="module")
 def tests():
-    return level_report.collect()
+    return level_listing.collect()
 
 
 @pytest.fixture(scope="module")
@@ -59,13 +59,13 @@ def test_the_makefile_runs_every_suite():
 
 def test_a_suite_that_ignores_other_files_collects_all_of_its_tests(tests):
     expected = {test for test, markers in tests.items() if levels.MODEL in markers}
-    assert level_report.collect("--suite=model").keys() == expected
+    assert level_listing.collect("--suite=model").keys() == expected
 
 
 def test_make_test_runs_a_test_in_each_directory_of_product_tests(tests, quick_files):
     directories = {Path(test.partition("::")[0]).parent for test in tests if test.startswith(PRODUCT_TESTS)}
     missing = directories - {file.parent for file in quick_files} - COVERED_BY_THE_DEMO
-    assert not missing, "add a test of each directory to SAMPLE in tests/support/levels.py"
+    assert not missing, "mark a test of each directory with pytest.mark.sample"
 
 
 def test_make_test_reaches_every_package(quick_files):
@@ -80,12 +80,11 @@ def test_make_test_reaches_every_package(quick_files):
             own_tests = TESTED_THROUGH.get(name, Path("tests", part, *package[1:]))
             if own_tests not in quick_paths and f"from {name}" not in sources:
                 missing.append(name)
-    assert not missing, "add a test of each package to SAMPLE in tests/support/levels.py"
+    assert not missing, "mark a test of each package with pytest.mark.sample"
 
 
 def test_every_listed_prefix_matches_a_test(tests):
-    lists = (levels.SAMPLE, levels.SLOW, levels.ONLY_IN_TEST_ALL, levels.TIMING, levels.LONGEST)
-    lists += tuple(levels.GROUP_PATHS.values())
+    lists = (levels.SLOW, levels.ONLY_IN_TEST_ALL, levels.TIMING, levels.LONGEST, *levels.GROUP_PATHS.values())
     assert [prefix for one in lists for prefix in one if not any(test.startswith(prefix) for test in tests)] == []
 
 
@@ -104,23 +103,14 @@ def test_a_new_test_is_quick_unless_it_is_slow_or_uses_a_shared_fixture(tmp_path
     assert run(tmp_path, source, options=["--suite=quick"]) == "10 passed, 2 deselected"
 
 
-def test_ci_runs_every_case_that_exceeds_the_budget_of_make_test(tmp_path):
-    cheap = levels.QUICK_BUDGET_SECONDS / 1.5
-    assert run(tmp_path, TEN_CASES, options=["--suite=sources"], seconds=cheap) == "9 passed, 1 deselected"
-    assert run(tmp_path, TEN_CASES, options=["--suite=sources"], seconds=100) == "10 passed"
-    assert run(tmp_path, TEN_CASES, options=["--suite=sources"], seconds=cheap, LONG="1") == "10 passed"
+def test_make_test_runs_the_first_case_of_a_sample_and_ci_runs_the_others(tmp_path):
+    source = f"pytestmark = pytest.mark.slow\n@pytest.mark.sample\n{TEN_CASES}"
+    assert run(tmp_path, source, options=["--suite=quick"]) == "1 passed, 9 deselected"
+    assert run(tmp_path, source, options=["--suite=sources"]) == "9 passed, 1 deselected"
+    assert run(tmp_path, source, options=["--suite=sources"], LONG="1") == "10 passed"
 
 
 def test_pytest_without_a_suite_omits_only_the_tests_marked_long(tmp_path):
-    source = f"{TEN_CASES}\n@pytest.mark.long\ndef test_long(): ..."
-    assert run(tmp_path, source, seconds=100) == "10 passed, 1 deselected"
+    source = f"@pytest.mark.slow\n{TEN_CASES}\n@pytest.mark.long\ndef test_long(): ..."
+    assert run(tmp_path, source) == "10 passed, 1 deselected"
     assert run(tmp_path, source, LONG="1") == "11 passed"
-
-
-@pytest.mark.parametrize(("directory", "counts_waits"), [("tests/node", True), ("tests/operator/decide", False)])
-def test_the_recorded_duration_of_a_simulated_test_excludes_waits(tmp_path, directory, counts_waits):
-    name = f"{directory}/test_sample.py"
-    source = "def test_it(): __import__('time').sleep(0.3)\ndef test_skipped(): pytest.skip()"
-    run(tmp_path, source, name, ["--junitxml=report.xml"])
-    found = durations.read_reports([tmp_path / "report.xml"], [f"{name}::test_it", f"{name}::test_skipped"])
-    assert [seconds >= 0.3 for seconds in found.values()] == [counts_waits]

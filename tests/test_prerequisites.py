@@ -32,10 +32,12 @@ def check(*arguments):
     return done.returncode, done.stderr
 
 
+@pytest.mark.slow
 def test_the_check_passes_silently_if_all_prerequisites_are_installed():
     assert check(sys.executable) == (0, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("minor", "is_required"), [(14, False), (15, True)])
 def test_patch_is_required_only_where_lmdb_is_built_from_source(replace_binary, minor, is_required):
     replace_binary("patch", "exit 127")
@@ -44,6 +46,7 @@ def test_patch_is_required_only_where_lmdb_is_built_from_source(replace_binary, 
     assert ("patch" in lacking) is is_required
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("minor", [10, 11, 15, 16])
 def test_make_accepts_the_versions_of_python_that_the_package_declares(replace_binary, minor):
     declared = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"])
@@ -55,6 +58,7 @@ def test_make_accepts_the_versions_of_python_that_the_package_declares(replace_b
     assert ("too new" in message and "PYTHON=" in message) is (minor == 16)
 
 
+@pytest.mark.slow
 def test_the_package_build_reports_a_python_that_is_too_new():
     script = "import runpy, setuptools.command.build_py, sys; sys.version_info = (3, 99); runpy.run_path('setup.py')"
     done = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=False)

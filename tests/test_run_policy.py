@@ -26,6 +26,7 @@ def test_it():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "in_ci"),
     [
@@ -41,6 +42,7 @@ def test_a_test_with_a_missing_prerequisite_is_skipped_locally_and_fails_in_ci(t
     assert run(tmp_path, source, CI="true") == in_ci
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "error", "outcome"),
     [
@@ -109,6 +111,7 @@ def test_the_simulation_suite_runs_in_the_background_and_its_failure_fails_the_t
     assert (tmp_path / "simulation.log").read_text() == "message\n"
 
 
+@pytest.mark.slow
 def test_a_suite_in_containers_starts_after_the_simulation_has_finished(tmp_path):
     finished = str(tmp_path / "finished")
     commands = {
@@ -124,6 +127,7 @@ def test_a_suite_without_its_prerequisites_is_not_reported_as_passed(capfd):
     assert capfd.readouterr().out.splitlines()[-2].split()[:2] == ["dax", "skipped"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("-p", "xdist", "-n", "1")])
 def test_the_failure_report_has_exactly_one_line_per_failed_test(tmp_path, options):
     source = (
@@ -141,12 +145,14 @@ def test_the_failure_report_has_exactly_one_line_per_failed_test(tmp_path, optio
     ]
 
 
+@pytest.mark.slow
 def test_the_failure_report_includes_the_signal_and_source_line_of_a_crashed_pytest_worker(tmp_path):
     listed = tmp_path / "failures"
     run(tmp_path, "def test_it(): __import__('os').abort()", options=("-p", "xdist", "-n1"), FAILURE_LIST=str(listed))
     assert re.search(r"Aborted .* test_sample.py:2 in test_it", listed.read_text()[: suites.MAX_FAILURE_CHARACTERS])
 
 
+@pytest.mark.slow
 def test_the_failure_report_includes_a_test_module_that_cannot_be_imported(tmp_path):
     listed = tmp_path / "failures"
     run(tmp_path, "import not_installed", FAILURE_LIST=str(listed))
@@ -160,6 +166,7 @@ def test_the_failures_of_every_suite_are_printed_just_before_the_summary_table(c
     assert lines[-7:-4] == ["many: FAILED 9", "many: and 91 more", "one: FAILED 1"]
 
 
+@pytest.mark.slow
 def test_the_summary_counts_skipped_tests_by_reason(tmp_path, capfd):
     source = "@pytest.mark.parametrize('case', [1, 2])\ndef test_it(case): pytest.skip('no Docker')"
     run(tmp_path, source, SKIP_LIST=str(tmp_path / "skips"))
@@ -190,6 +197,7 @@ def test_a_suite_that_passed_with_fewer_iterations_does_not_count_as_a_full_pass
     assert record.describe("dax") == "passed on a, with CUTS=1, 2 skipped"
 
 
+@pytest.mark.slow
 def test_the_source_hash_outside_a_git_checkout_depends_on_source_files_and_not_on_build_output(tmp_path):
     (tmp_path / "source.py").write_text("1")
     before = source_version(tmp_path)

@@ -98,6 +98,7 @@ def test_the_raft_operator_and_playground_packages_do_not_import_the_native_engi
         assert not re.search(r"^\s*(from|import)\s.*\b_engine\b", path.read_text(), flags=re.MULTILINE), path
 
 
+@pytest.mark.slow
 def test_no_module_imports_a_test_module() -> None:
     """Shared helpers belong in tests/support, or in a helper module beside the tests."""
     pattern = re.compile(r"^\s*(?:from|import) tests\b.*\b(?:test_\w+|conftest)\b", flags=re.MULTILINE)
@@ -131,6 +132,7 @@ def test_no_attribute_in_a_compiled_module_collides_with_a_c_keyword() -> None:
         assert not re.search(rf"\bself\._({'|'.join(words.split())})\b", text), name
 
 
+@pytest.mark.slow
 def test_member_code_never_raises_an_exception_instance_stored_in_a_module_constant() -> None:
     """A shared instance would retain its traceback and the frames of every request. Use `EtcdError.fresh`."""
     for path in sorted((_ROOT / "node" / "raftkv_node").rglob("*.py")):

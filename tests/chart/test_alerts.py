@@ -185,6 +185,7 @@ def _check(cases: list[dict[str, Any]], scrape_seconds: int, directory: Path) ->
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scrape_seconds", [15, 30, 60])
 def test_failing_writes_are_pending_within_two_minutes_and_one_failure_never_fires(
     tmp_path: Path, scrape_seconds: int
@@ -200,6 +201,7 @@ def test_failing_writes_are_pending_within_two_minutes_and_one_failure_never_fir
     _check([lasting, single], scrape_seconds, tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "scrape_seconds", [60, *(pytest.param(seconds, marks=pytest.mark.long) for seconds in (15, 30))]
 )

@@ -20,6 +20,7 @@ def check(query, labels):
     return {"expr": expression, "eval_time": "50m", "exp_samples": [{"labels": labels, "value": 1}]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operator", ["1+0x50", "1+0x20 stale"], ids=["operator runs", "operator is down"])
 @pytest.mark.parametrize("place", ['namespace="shop"', 'namespace="system", exported_namespace="shop"'])
 def test_dashboards_and_alerts_include_a_failed_cluster_but_not_a_deleted_cluster(operator, place, tmp_path):

@@ -18,6 +18,7 @@ def operator_pod(release):
     return deployment["spec"]["template"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["0.3.0+1a2b3c4d5e6f.2", f"0.3.0+{'a' * 40}.1"])
 def test_labels_are_valid_if_the_chart_version_has_semver_build_metadata(tmp_path, version):
     helm("package", str(CHART), "--version", version, "--app-version", version, "--destination", str(tmp_path))
@@ -30,6 +31,7 @@ def test_labels_are_valid_if_the_chart_version_has_semver_build_metadata(tmp_pat
     assert [value for value in values if not LABEL_VALUE.fullmatch(value)] == []
 
 
+@pytest.mark.slow
 def test_false_and_zero_in_security_contexts_are_honoured():
     pod_context = {"runAsNonRoot": False, "runAsUser": 0, "fsGroup": 0}
     context = {"readOnlyRootFilesystem": False, "capabilities": {"add": ["NET_BIND_SERVICE"]}}

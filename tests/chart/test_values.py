@@ -16,7 +16,10 @@ from tests.chart.helm import CHART, Release, RenderError, helm, missing_prerequi
 from tests.chart.values import EVERYTHING
 
 ROOT = Path(__file__).parents[2]
-pytestmark = pytest.mark.skipif(missing_prerequisite() is not None, reason=missing_prerequisite() or "")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(missing_prerequisite() is not None, reason=missing_prerequisite() or ""),
+]
 OPENSHIFT = "security.openshift.io/v1"
 
 

@@ -38,6 +38,7 @@ def test_every_snapshot_equals_the_store_at_its_revision(connect, three, client)
         assert tuple(snapshot.values()) == client.get_prefix("c/", revision=snapshot.revision).kvs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["has been compacted", "ID changed from 1 to 2", "revision fell"])
 def test_the_cache_lists_again_and_keeps_its_keys_until_that_succeeds(connect, fake, cause, caplog):
     fake.keys = [b"c/old"]

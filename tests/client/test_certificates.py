@@ -59,6 +59,7 @@ def test_a_working_connection_is_kept_and_the_next_one_uses_the_new_ca(connect, 
         assert fake.client_name == b"second"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["old key", "half a certificate", "empty CA", "missing key"])
 def test_half_written_files_change_nothing(connect, fake, ca, tls, damage, caplog):
     trusted, cert, key = Path(tls.ca_file), Path(tls.cert_file), Path(tls.key_file)

@@ -78,6 +78,7 @@ def test_client_fails_over_from_a_frozen_member(three: Cluster) -> None:
             hung.signal(signal.SIGCONT)
 
 
+@pytest.mark.slow
 def test_write_is_retried_until_the_cluster_starts(tmp_path: Path) -> None:
     """The write was never sent, so it is safe to retry until a member accepts the connection."""
     with members(tmp_path, 1) as late:
@@ -92,6 +93,7 @@ def test_write_is_retried_until_the_cluster_starts(tmp_path: Path) -> None:
             assert written
 
 
+@pytest.mark.slow
 def test_unreachable_endpoints_raise_unavailable_promptly() -> None:
     begin = time.monotonic()
     with Client([f"127.0.0.1:{port}" for port in free_ports(2)], timeout=0.5) as client:

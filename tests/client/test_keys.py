@@ -11,6 +11,7 @@ from tests.support.client.clusters import ETCD, compact, endpoints, members
 from tests.support.server.processes import Cluster
 
 
+@pytest.mark.sample
 def test_put_get_and_delete_return_revisions_and_previous_values(client: Client) -> None:
     assert client.get("pet") is None
     first = client.put("pet", "cat")
@@ -83,6 +84,7 @@ def test_concurrent_modify_calls_lose_no_update(client: Client) -> None:
     assert client.modify("counter", lambda old: "0").version == 81
 
 
+@pytest.mark.sample
 def test_transaction_runs_one_branch_and_returns_all_its_results(client: Client) -> None:
     client.put("stock/apple", "3")
     client.put("basket/apple", "1")

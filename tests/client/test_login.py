@@ -71,6 +71,7 @@ def test_client_logs_in_again_after_a_member_restart(guarded: Cluster) -> None:
         assert next(watch).kv.value == b"2"
 
 
+@pytest.mark.slow
 def test_mutual_tls_requires_a_client_certificate_and_a_trusted_ca(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     server, mine = authority.pair("server"), authority.pair("client")
@@ -135,6 +136,7 @@ def test_an_endpoint_with_a_password_is_refused_without_printing_it(endpoint: st
     assert "hunter2" not in str(refused.value)
 
 
+@pytest.mark.slow
 def test_the_async_client_verifies_the_tls_server_name_and_presents_its_certificate(tmp_path: Path) -> None:
     ca = CertificateAuthority(tmp_path)
     served, own = ca.pair("server"), ca.pair("client")

@@ -18,6 +18,7 @@ def send_event(fake, revision):
     fake.send(events=[{"kv": {"key": b"k", "mod_revision": revision}}])
 
 
+@pytest.mark.slow
 def test_a_watch_logs_each_cause_once_and_then_its_recovery(connect, fake, caplog):
     caplog.set_level(logging.INFO, "raftkv_client")
     with ThreadPoolExecutor() as threads, connect(fake.endpoint) as client, client.watch("k") as watch:
@@ -85,6 +86,7 @@ def test_a_watch_raises_compacted_if_the_revision_fell(connect, fake):
             next(watch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("start_revision", "change"),
     [(0, {"lag": 40}), (100, {}), (100, {"lag": 40}), (100, {"revision": 2}), (0, {"cluster_id": 2})],
@@ -104,6 +106,7 @@ def test_a_watch_that_has_missed_nothing_continues(connect, fake, start_revision
         assert event.result(30).kv.mod_revision == 100
 
 
+@pytest.mark.slow
 def test_the_check_for_a_restore_is_repeated_until_its_read_succeeds(connect, fake):
     with ThreadPoolExecutor() as threads, connect(fake.endpoint, timeout=0.2) as client, client.watch("k") as watch:
         fake.revision, fake.failing["Range"] = 2, NO_LEADER

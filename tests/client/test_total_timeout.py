@@ -18,6 +18,7 @@ CALLS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CALLS)
 def test_total_timeout_expires_before_the_timeout_of_a_request(connect, fake, name, monkeypatch):
     monkeypatch.setattr("raftkv_client.leases.CLEANUP_SECONDS", 0.05)
@@ -29,6 +30,7 @@ def test_total_timeout_expires_before_the_timeout_of_a_request(connect, fake, na
     assert time.monotonic() - begin < LONG_SECONDS / 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hanging", ["Range", "Txn"])
 def test_only_an_expiry_during_the_write_sets_may_have_happened(connect, fake, hanging):
     with connect(fake.endpoint) as client:

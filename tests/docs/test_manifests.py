@@ -103,6 +103,7 @@ def test_every_manifest_is_valid(file: Path) -> None:
 _CLUSTER = "apiVersion: raftkv.dev/v1alpha1\nkind: RaftKVCluster\nmetadata: {name: demo}\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("page", "error"),
     [

@@ -69,6 +69,7 @@ def _quotes() -> list[str]:
     return sorted({quote for place in places for quote in re.findall(r"`([^`]+)`", place)})
 
 
+@pytest.mark.slow
 def test_every_quoted_message_occurs_in_the_source() -> None:
     quotes = _quotes()
     assert {"IdentityConflict", "is on host X", "is on a network file system"} <= set(quotes)

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import subprocess
 
+import pytest
+
 from tests.support.manual import ROOT, anchors
 from tools.releases import PREVIOUS, commit_of
 
@@ -32,6 +34,7 @@ def _broken(links: set[str]) -> list[str]:
     return sorted(link for link in links if not resolves(link))
 
 
+@pytest.mark.slow
 def test_the_runbook_links_and_other_anchors_in_released_code_and_manifests_resolve() -> None:
     links = {
         link

@@ -28,6 +28,7 @@ def check_downtime_is_planned(world: World) -> None:
     assert (gauge("quorum_margin"), gauge("quorum_expected")) == (1, 1)
 
 
+@pytest.mark.slow
 def test_the_quorum_expected_gauge_is_zero_during_bootstrap_or_a_restore_in_place() -> None:
     world = World()
     world.apply(settled(3).cluster["spec"])

@@ -61,6 +61,7 @@ def test_members_are_reached_by_ipv6_addresses() -> None:
     assert all(disk.wiped for disk in world.disks.values()), "wipe requests also use IPv6 addresses"
 
 
+@pytest.mark.sample
 def test_scaling_out_and_in_never_reuses_a_member_number() -> None:
     world = settled(3)
     loop = world.operator()
@@ -74,6 +75,7 @@ def test_scaling_out_and_in_never_reuses_a_member_number() -> None:
     assert len(world.of(CLAIMS)) == 3
 
 
+@pytest.mark.sample
 def test_scaling_in_keeps_the_leader_and_one_member_in_each_zone() -> None:
     world = settled(5)
     loop = world.operator()
@@ -87,6 +89,7 @@ def test_scaling_in_keeps_the_leader_and_one_member_in_each_zone() -> None:
     assert {i.number for i, _ in raft.members.values()} == {1, 3, 5}
 
 
+@pytest.mark.sample
 def test_scaling_in_removes_unhealthy_members_first() -> None:
     world = settled(5)
     loop = world.operator()
@@ -193,6 +196,7 @@ def test_a_member_whose_log_buffer_is_missing_is_replaced_after_the_node_loss_ti
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 3, 4]
 
 
+@pytest.mark.sample
 def test_a_member_on_a_dead_host_is_replaced_after_the_timeout() -> None:
     world = World({**sample(3), "nodeLossPolicy": {"replaceAfter": "2m"}})
     loop = world.settle()
@@ -299,6 +303,7 @@ def test_a_member_number_is_skipped_if_its_stateful_set_name_is_taken() -> None:
     assert [m["number"] for m in world.status["identity"]["members"]] == [2]
 
 
+@pytest.mark.sample
 def test_a_version_change_restarts_members_one_by_one_and_the_leader_last() -> None:
     world = settled(3)
     loop = world.operator()

@@ -66,6 +66,7 @@ def test_an_error_in_the_event_of_one_cluster_does_not_look_like_a_stalled_watch
     assert (cached.version(("default", "bad")), errors("watch-event")) == ("7", before + 1)
 
 
+@pytest.mark.slow
 def test_a_fixed_release_reaches_members_that_all_exit_on_the_same_entry() -> None:
     world = settled(3)
     for claim in world.of(CLAIMS):

@@ -161,6 +161,7 @@ async def test_the_standby_operator_takes_over_after_a_clean_shutdown(quick: Non
             assert (health.message(), guard.holds()) == ("ok", True)
 
 
+@pytest.mark.slow
 @run
 async def test_an_operator_stops_when_it_loses_the_lease_and_resumes_when_it_regains_it(quick: None) -> None:
     api, working = Api(), Working()

@@ -18,14 +18,17 @@ REQUESTS = {
 }
 STEP = timedelta(minutes=4)
 """Limits the number of passes. A week still has more than the 1,024 failures at which a power of two overflows."""
-pytestmark = pytest.mark.parametrize(
-    ("requests", "code"),
-    [
-        pytest.param(requests, code, marks=() if (requests, code) == ("reads", 0) else pytest.mark.long)
-        for requests in REQUESTS
-        for code in (0, 401, 403, 404, 409, 422, 429, 500)
-    ],
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.parametrize(
+        ("requests", "code"),
+        [
+            pytest.param(requests, code, marks=() if (requests, code) == ("reads", 0) else pytest.mark.long)
+            for requests in REQUESTS
+            for code in (0, 401, 403, 404, 409, 422, 429, 500)
+        ],
+    ),
+]
 
 
 def fail_for_a_week(world, kube, requests, code, step):

@@ -185,6 +185,7 @@ def test_defaults_of_the_crd_and_of_the_code_agree() -> None:
     assert replace(ClusterSpec.parse(defaulted), **no_access) == ClusterSpec(replicas=3)
 
 
+@pytest.mark.slow
 def test_the_status_written_by_the_operator_conforms_to_the_crd_schema() -> None:
     from tests.support.operator.world import settled
 
@@ -220,6 +221,7 @@ def test_rbac_covers_the_operators_requests_without_wildcards() -> None:
     assert hasattr(kube.KubeClient, "json_patch")
 
 
+@pytest.mark.slow
 def test_no_custom_resource_can_name_another_namespace() -> None:
     """Otherwise its author could use the operator or a pod to read objects without having permission."""
     for path in sorted((ROOT / "deploy").glob("crd*.yaml")):
@@ -232,6 +234,7 @@ def test_no_custom_resource_can_name_another_namespace() -> None:
                     assert not any("namespace" in name for name in names), f"{path.name}{place}"
 
 
+@pytest.mark.slow
 def test_the_chart_and_plain_manifests_have_the_same_crd_and_rbac() -> None:
     template = (ROOT / "charts/raftkv-operator/templates/crd.yaml").read_text()
     inner = yaml.safe_load("\n".join(line for line in template.splitlines() if not line.startswith("{{")))

@@ -11,6 +11,8 @@ from raftkv_operator.resources import member as member_objects
 from tests.support.operator.first_release import first_operator
 from tests.support.operator.world import World, sample, settled
 
+pytestmark = pytest.mark.slow
+
 FIRST = {**sample(3), "version": "0.1.0"}
 """As an API server keeps it: the version that was the default when the cluster was made."""
 COMPACTED = {"options": {"autoCompaction": {"retention": "1h"}}}

@@ -3,14 +3,10 @@
 Every test gets one marker for its level, which is the first command that runs it:
 
 =============  ===============  =====================================================================
-`level_quick`  `make test`      cheap tests and the tests in `SAMPLE`
-`level_ci`     `make test-ci`   tests that are marked `slow`, or are too expensive for `make test`
+`level_quick`  `make test`      unmarked tests, and the first case of each `sample`
+`level_ci`     `make test-ci`   tests that are marked `slow`, or use a shared fixture
 `level_all`    `make test-all`  tests that are marked `long`, or are in `ONLY_IN_TEST_ALL`
 =============  ===============  =====================================================================
-
-Each test function has a time budget in `make test`, which runs as many of its cases as fit. Their cost is recorded in
-`tests/durations.json` (see `durations.py`). A function without a record counts as cheap. CI runs the remaining cases.
-It has no budget, because a budget cannot distinguish a surplus seed from the only test of a scenario.
 
 Every test also gets one marker for its group, which says what it runs on. `SUITES` selects by these two markers.
 Without `--suite`, pytest runs all requested tests, except that those marked `long` require `LONG=1`.
@@ -21,45 +17,11 @@ The lists below contain prefixes of test IDs.
 from __future__ import annotations
 
 import os
-import time
-import zlib
-from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-
-from tests.support import durations
-
-QUICK_BUDGET_SECONDS = 0.25
-"""Time for all cases of one test function in `make test`."""
-
-SAMPLE = (
-    # Tests that depend on the host's storage.
-    "tests/node/adr/test_log_library.py",
-    "tests/node/server/test_network_disks.py",
-    "tests/node/server/metrics/test_busy_time.py",
-    "tests/playground/test_default_directories.py",
-    # Real processes.
-    "tests/client/test_keys.py::test_put_get_and_delete_",
-    "tests/client/test_keys.py::test_transaction_",
-    "tests/deployment/e2e/test_playground_page.py::test_cross_site_",
-    "tests/node/backup/test_restore.py::test_restored_cluster_of_any_size_",
-    "tests/node/server/repair_mode/test_repair.py::test_d29_members_with_different_damaged_records_",
-    "tests/node/server/test_crash.py::test_a_member_restarts_without_log_replay_",
-    "tests/releases/compat/test_frozen_data.py::test_a_member_serves_and_restarts_",
-    # The simulation and the operator's model.
-    "tests/faults/simulation/test_member_simulation.py::test_a_fixed_seed_",
-    "tests/faults/simulation/test_raft_simulation.py::test_a_fixed_seed_",
-    "tests/operator/decide/recovery/test_quorum_loss.py::test_a_cluster_is_abandoned_only_",
-    "tests/operator/diagnose/test_incidents.py::test_following_the_suggested_remedies_",
-    "tests/operator/status/test_confirmations.py",
-    "tests/operator/test_cluster_lifecycle.py::test_a_member_on_a_dead_host_",
-    "tests/operator/test_cluster_lifecycle.py::test_a_version_change_",
-    "tests/operator/test_cluster_lifecycle.py::test_scaling_",
-)
-"""`make test` runs at least one case of these functions, whatever they cost, and even if they are marked `slow`."""
 
 SLOW = (
     "tests/benchmarks/",
@@ -203,7 +165,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     for marker in (
-        "slow: starts processes, sleeps or takes more than a second, so `make test` leaves it to `make test-ci`",
+        "slow: takes more than about 0.3 s with all its cases, so `make test` leaves it to `make test-ci`",
+        "sample: `make test` runs its first case, although the test is slow",
         "long: runs only with LONG=1, as in `make test-all`",
         "interpreted(why): cannot run on the compiled modules",
         "real_time: depends on the real clock, so it cannot run at idle priority with the simulated tests around it",
@@ -225,29 +188,18 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 @pytest.hookimpl(tryfirst=True)  # `-m` must see the markers.
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Marks the tests, deselects those that another command runs, and starts the longest tests first."""
-    recorded = durations.load(config.rootpath)
-    functions = defaultdict(list)
+    seen_functions = set()
     for item in items:
-        functions[durations.function_of(item.nodeid)].append(item)
         item.add_marker(_group(item))
         if item.nodeid.startswith(TIMING):
             item.add_marker("timing")
-    for function, cases in functions.items():
-        for item, level in _levels(function, cases, recorded.get(function)):
-            item.add_marker(level)
+        function = item.nodeid.partition("[")[0]
+        item.add_marker(_level(item, is_first_case=function not in seen_functions))
+        seen_functions.add(function)
     suite = SUITES.get(config.getoption("suite"))
     is_selected = {item: _is_selected(markers_of(item), suite) for item in items}
     config.hook.pytest_deselected(items=[item for item in items if not is_selected[item]])
     items[:] = sorted(filter(is_selected.get, items), key=_start_order)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
-    """Reports the CPU time of a simulated test. It may run at idle priority, where elapsed time is meaningless."""
-    started = time.process_time()
-    yield
-    if markers_of(item) & {CORE, MODEL}:
-        item.user_properties.append((durations.CPU_PROPERTY, time.process_time() - started))
 
 
 def markers_of(item: pytest.Item) -> set[str]:
@@ -260,23 +212,13 @@ def _group(item: pytest.Item) -> str:
     return next((group for group, paths in GROUP_PATHS.items() if item.nodeid.startswith(paths)), SOURCES)
 
 
-def _levels(function: str, cases: list[pytest.Item], case_seconds: float | None) -> Iterator[tuple[pytest.Item, str]]:
-    """Yields each case of a test function with its level."""
-    quick_cases = int(QUICK_BUDGET_SECONDS / case_seconds) if case_seconds else len(cases)
-    # The first user of a shared fixture pays for it, so the recorded time says little about the other users.
-    shares_fixture = _uses_shared_fixture(cases[0])
-    needs_sample = function.startswith(SAMPLE)
-    # The first cases of a grid differ in only one parameter. A hash spreads the choice, and is the same in every run.
-    for item in sorted(cases, key=lambda item: zlib.crc32(item.name.encode())):
-        markers = markers_of(item)
-        if "long" in markers or item.nodeid.startswith(ONLY_IN_TEST_ALL):
-            yield item, ALL
-            continue
-        is_slow = "slow" in markers or function.startswith(SLOW) or shares_fixture or quick_cases <= 0
-        is_quick = "timing" not in markers and (needs_sample or not is_slow)
-        yield item, QUICK if is_quick else CI
-        needs_sample = False
-        quick_cases -= is_quick
+def _level(item: pytest.Item, is_first_case: bool) -> str:
+    markers = markers_of(item)
+    if "long" in markers or item.nodeid.startswith(ONLY_IN_TEST_ALL):
+        return ALL
+    is_slow = "slow" in markers or item.nodeid.startswith(SLOW) or _uses_shared_fixture(item)
+    is_sample = "sample" in markers and is_first_case
+    return CI if "timing" in markers or (is_slow and not is_sample) else QUICK
 
 
 def _uses_shared_fixture(item: pytest.Item) -> bool:

@@ -4,17 +4,15 @@ import os
 import subprocess
 import sys
 
-from tests.support import durations
 from tools import ROOT
 
 
-def run(directory, source, name="tests/test_sample.py", options=(), seconds=0.0, **variables):
-    """Returns pytest's summary, such as "1 passed". `seconds` is the recorded duration of a case of `test_it`."""
+def run(directory, source, name="tests/test_sample.py", options=(), **variables):
+    """Returns pytest's summary, such as "1 passed"."""
     path = directory / name
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(f"import pytest\n{source}")
     (directory / "pytest.ini").write_text("[pytest]\n")
-    durations.save(directory, {f"{name}::test_it": seconds})
     environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), **variables}
     environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.support.run_policy", "-p", "rerunfailures"]

@@ -123,6 +123,7 @@ def test_in_the_tutorial_a_stall_stops_writes_only_without_a_log_buffer(tmp_path
         asyncio.run(_follow_tutorial(kubectl, tmp_path / "browser"))
 
 
+@pytest.mark.sample
 def test_cross_site_requests_are_rejected(live_cluster: Kubectl) -> None:
     address = (live_cluster.folder / "state" / "page").read_text().strip()
     for headers in ({}, {"X-Playground": "guessed"}, {"Host": "elsewhere.example"}):

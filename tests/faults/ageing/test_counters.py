@@ -15,6 +15,8 @@ from tests.support.adr.harness import LOCAL_DISK, Machine, Member, append_durabl
 from tests.support.store.driver import Driver
 from tests.support.store.watches import Watching, create
 
+pytestmark = pytest.mark.slow
+
 LIMITS = [1 << 31, 1 << 32, 1 << 53]
 
 

@@ -304,6 +304,7 @@ def silent(end: socket.socket) -> bool:
         end.settimeout(PATIENCE_SECONDS)
 
 
+@pytest.mark.slow
 def test_a_one_way_partition_holds_back_data_in_that_direction_only() -> None:
     with linked() as (links, one, two):
         one.sendall(b"before")
@@ -333,6 +334,7 @@ def test_a_link_reset_closes_connections_and_rejects_new_ones() -> None:
                 raise ConnectionResetError
 
 
+@pytest.mark.slow
 def test_a_slow_link_adds_latency_and_limits_bandwidth() -> None:
     with linked() as (links, one, two):
         links.set([(1, 2)], Rule(delay_ms=300))
@@ -429,6 +431,7 @@ def disk(tmp_path: Path) -> Iterator[Disk]:
     made.stop()
 
 
+@pytest.mark.slow
 def test_slowfs_delays_each_flush_by_the_configured_time(disk: Disk) -> None:
     with (disk.mount / "file").open("wb", buffering=0) as file, disk.inject(DiskFault(flush_ms=50)):
         time.sleep(0.1)
@@ -461,6 +464,7 @@ def test_slowfs_returns_enospc_beyond_the_configured_free_space(disk: Disk) -> N
     assert (disk.mount / "file").stat().st_size == 8192
 
 
+@pytest.mark.slow
 def test_slowfs_stalls_flushes_and_nothing_else(disk: Disk) -> None:
     with (disk.mount / "file").open("wb", buffering=0) as file:
         flushing = threading.Thread(target=os.fsync, args=(file.fileno(),))

@@ -11,6 +11,8 @@ import pytest
 from tests.faults.fuzz.targets import BYTES_PER_BYTE, OVERHEAD_BYTES, TARGETS, Target, mutated
 from tests.support.fixed_seeds import choose_seed
 
+pytestmark = pytest.mark.slow
+
 MUTATIONS = 300
 #: Those that go through files and folders.
 SLOW_MUTATIONS = {"segment_file": 40, "manifest_file": 40, "snapshot_stream": 60, "ring_file": 150}

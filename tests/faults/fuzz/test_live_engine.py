@@ -6,12 +6,15 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from tests.faults.fuzz.live_engine import ATTACKS
 from tests.support.fixed_seeds import choose_seed
 
 SECONDS = 4.0
 
 
+@pytest.mark.slow
 def test_the_grpc_server_keeps_serving_after_clients_misbehave() -> None:
     # Use a separate process, so that earlier tests do not count towards the peak memory.
     command = [

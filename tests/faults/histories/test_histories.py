@@ -22,6 +22,7 @@ from tests.support.store.model import Model
 SEEDS = st.integers(0, 1 << 40)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(SEEDS)
 def test_legal_histories_are_accepted(seed: int) -> None:
@@ -35,6 +36,7 @@ def test_legal_histories_without_watches_and_with_many_indeterminate_writes_are_
     check(Generator(seed, unknown=0.4, watches=0).make())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plant", PLANTS, ids=lambda one: one.__name__)
 def test_each_injected_anomaly_is_detected(plant: Anomaly) -> None:
     planted = 0
@@ -80,6 +82,7 @@ def _disturb(history: History, rng: random.Random) -> None:
             operation.response.kvs[0].mod_revision += 1
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(SEEDS)
 def test_the_checker_agrees_with_a_search_over_all_orders(seed: int) -> None:

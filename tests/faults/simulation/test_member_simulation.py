@@ -38,6 +38,7 @@ def run(seed: int) -> MemberWorld:
         ) from violation
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize(
     "seed", [pytest.param(n, marks=() if SEEDS or n < CI_SEEDS else pytest.mark.long) for n in range(FIRST, LAST)]
 )

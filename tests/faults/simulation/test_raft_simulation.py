@@ -31,6 +31,7 @@ def run(seed: int) -> World:
         ) from violation
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize("seed", range(FIRST, LAST))
 def test_a_fixed_seed_violates_no_raft_invariant(seed: int) -> None:
     world = run(seed)

@@ -9,6 +9,8 @@ from raftkv_node.store.encoding import record, record_id
 
 from tests.interop.moves.harness import move
 
+pytestmark = pytest.mark.slow
+
 
 def before_the_fence(monkeypatch, action):
     raise_fence = cutover.raise_fence

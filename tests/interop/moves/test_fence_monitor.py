@@ -9,6 +9,8 @@ from raftkv_node.follow.target import OPENED
 
 from tests.interop.moves.harness import Follow, move
 
+pytestmark = pytest.mark.slow
+
 
 def test_every_cutover_retry_reports_writes_that_the_source_accepted_while_unfenced(tmp_path):
     with move(tmp_path) as sides:

@@ -12,6 +12,8 @@ from raftkv_node.store.encoding import varint
 from tests.interop.moves.harness import Follow, move
 from tests.support.store.page_faults import replace_bytes
 
+pytestmark = pytest.mark.slow
+
 DAY_SECONDS = 86_400
 
 

@@ -17,6 +17,8 @@ from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def etcd(tmp_path):

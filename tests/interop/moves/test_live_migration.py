@@ -56,6 +56,7 @@ def here(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
+@pytest.mark.slow
 def test_migration_from_etcd_loses_no_write_or_watch_event(etcd: Cluster, here: Cluster, tmp_path: Path) -> None:
     source, target = Client(etcd.members[0].endpoint), Client(here.members[0].endpoint)
     fill(source, 1, KEYS)
@@ -183,6 +184,7 @@ def follower_of(etcd: Cluster, target: Target, buffer: Path) -> Replicator:
     return Replicator(Source(remote, Rate(0)), target, buffer, 1 << 20, Progress())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("moment", "fence_seconds"), [("compare_keys", 60.0), ("lift_fence", 0.0)])
 def test_a_failed_cutover_leaves_the_source_read_only_if_another_cutover_is_running(
     etcd: Cluster, here: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, moment: str, fence_seconds: float
@@ -210,6 +212,7 @@ def test_a_failed_cutover_leaves_the_source_read_only_if_another_cutover_is_runn
         source.put(b"slipped")
 
 
+@pytest.mark.slow
 def test_a_failed_cutover_makes_the_source_writable_even_if_an_earlier_attempt_left_it_read_only(
     etcd: Cluster, here: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -261,6 +264,7 @@ def test_a_migration_resumes_after_its_processes_are_killed_at_random_times(
     assert target.put(b"k") == source.range().header.revision + 1
 
 
+@pytest.mark.slow
 def test_the_replica_enforces_the_source_clusters_auth_once_the_snapshot_is_loaded(
     etcd: Cluster, here: Cluster, tmp_path: Path
 ) -> None:
@@ -345,6 +349,7 @@ def test_a_promotion_finishes_loading_a_downloaded_snapshot_without_the_source(
     assert list(target.range().kvs) == list(kvs)
 
 
+@pytest.mark.slow
 def test_migration_between_raftkv_clusters_and_back_to_etcd_keeps_all_data(here: Cluster, tmp_path: Path) -> None:
     """The return to etcd uses a snapshot. Writes pause from the fence until etcd serves."""
     with cluster(tmp_path / "first", SIZE, "adr") as first:

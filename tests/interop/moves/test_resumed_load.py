@@ -14,6 +14,8 @@ from raftkv_node.store.encoding import record, record_id
 
 from tests.interop.moves.harness import assert_same, move
 
+pytestmark = pytest.mark.slow
+
 
 def partly_loaded(sides, value):
     """Writes two keys, and returns the replica cluster after it has loaded the first one with this value."""

@@ -23,6 +23,7 @@ def case_id(item: Scenario | InjectedBug) -> str:
     return item.name.replace(" ", "-")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=case_id)
 def test_acknowledged_records_are_recovered_from_every_crash_state(scenario: Scenario) -> None:
     """D2 to D9: in every crash state the log opens, has all acknowledged records, and has no unwritten record."""
@@ -40,6 +41,7 @@ def test_d1_torn_write_does_not_revive_a_record_of_an_older_generation() -> None
     assert tally.exhausted == tally.moments == 10 and tally.exhaustive > 40
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plant", BUGS, ids=case_id)
 def test_injected_bug_is_detected(plant: InjectedBug) -> None:
     assert explore(plant, 1, QUICK).violations, "no crash state exposed the injected bug"

@@ -193,6 +193,7 @@ def test_d12_low_durability_error_includes_the_reason(folder: Path) -> None:
     member.open(minimum_durability=Level.KERNEL)[0].close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("upper, level", [("memory", "process"), ("volatile", "process"), ("disk", "power")])
 def test_d12_probe_detects_the_durability_of_real_overlay_mounts(tmp_path: Path, upper: str, level: str) -> None:
     """Mounts real overlays in a separate mount namespace, if the kernel allows unprivileged mounts."""

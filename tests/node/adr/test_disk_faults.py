@@ -466,6 +466,7 @@ def on_disk(folder: Path) -> Member:
     return Member(folder, Machine(), ring=False).make()
 
 
+@pytest.mark.slow
 def test_flushes_in_disk_mode_seldom_grow_a_preallocated_segment_file(on_disk: Member) -> None:
     """A flush that grows the file also waits for the file system's journal."""
     log = open_log(on_disk, WriteRecorder(), zero_ahead_bytes=16 << 10)

@@ -398,6 +398,7 @@ def test_d7_torn_header_update_leaves_a_valid_header(path: Path) -> None:
         assert 2 not in sequences or all(choices)
 
 
+@pytest.mark.slow
 def test_d7_any_partially_persisted_batch_recovers_to_a_prefix(path: Path) -> None:
     ring, index = ring_at(path), LogIndex()
     ring.append([hard_state(1, 1, 0)], index)

@@ -17,6 +17,7 @@ ROUNDS = 5
 APPEND_PROCESS = "tests.support.adr.append_process"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["ring", "disk"])
 def test_a_killed_process_has_lost_nothing_that_it_acknowledged(mode: str) -> None:
     folder = laboratory()

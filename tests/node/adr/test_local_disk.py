@@ -113,6 +113,7 @@ def test_d4_appends_during_a_sync_do_not_block_and_are_batched_into_the_next_syn
     assert len(log.take_buffer_sync_durations_seconds()) == 2
 
 
+@pytest.mark.slow
 def test_a_stalled_data_volume_delays_no_append_until_the_log_buffer_is_full(local: Member) -> None:
     files = Gated(local.data)
     log, _ = local.open(files=files, adr_size_bytes=MIB, drain_interval_seconds=0.001)
@@ -154,6 +155,7 @@ def test_d2_a_zeroed_block_followed_by_synced_records_is_reported_as_corruption(
     assert refused.value.kind == Refusal.CORRUPT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_concurrent_appends_syncs_drains_and_reads_keep_every_entry(local: Member, seed: int) -> None:
     rng, written = random.Random(seed), []

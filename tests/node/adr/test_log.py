@@ -435,6 +435,7 @@ def test_small_log_buffer_is_drained_when_half_full(member: Member) -> None:
     log.close()
 
 
+@pytest.mark.slow
 def test_reads_are_correct_during_appends_drains_and_segment_deletion(either: Member) -> None:
     """Reads return correct entries or none while the ring is overwritten and segments are deleted."""
     log, _ = either.open(drain_interval_seconds=0.001, segment_size_bytes=3000)

@@ -7,6 +7,7 @@ import json
 import shutil
 import tempfile
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node._engine import LogCorrupt, LogIndex, RingImage, log_encode, log_extract, log_scan
@@ -18,6 +19,8 @@ from raftkv_node.adr.segments import decode_header as decode_segment_header
 
 from tests.support.adr.crash import laboratory
 from tests.support.adr.harness import Machine, Member, append_durably, entries
+
+pytestmark = pytest.mark.slow
 
 words = st.integers(0, 2**64 - 1)
 

@@ -16,6 +16,8 @@ from raftkv_node.adr.errors import Unusable
 
 from tests.support.adr.harness import LOCAL_DISK, Machine, Member, append_durably
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 RECOVER_TWICE = """
 import re, sys

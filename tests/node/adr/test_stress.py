@@ -214,6 +214,7 @@ def eager_switches() -> Iterator[None]:
     sys.setswitchinterval(before)
 
 
+@pytest.mark.slow
 def test_concurrent_appends_drains_reads_and_compactions_keep_entries_intact(either: Member) -> None:
     first = int(os.environ.get("STRESS_SEED") or choose_seed())
     for seed in range(first, first + ROUNDS):

@@ -418,6 +418,7 @@ def test_restore_fails_instead_of_returning_older_data_if_a_required_snapshot_is
         world.restore()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value_bytes", [1, 100, 5000])
 def test_total_uploaded_bytes_stay_below_three_times_the_size_of_the_archived_log(world, monkeypatch, value_bytes):
     monkeypatch.setattr(segment_writer, "REPLACED_GRACE_SECONDS", 0)
@@ -471,6 +472,7 @@ def _check_restorable(world, rng, archiver, cluster):
         assert any(one.states.get(revision) == state for one in candidates)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("runs", [5, pytest.param(100, marks=pytest.mark.long)])
 def test_revisions_reported_as_restorable_restore_correctly_after_random_rollbacks_and_file_losses(
     tmp_path, monkeypatch, runs

@@ -22,6 +22,7 @@ _ENTRIES = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(_ENTRIES, st.integers(1, 1 << 40), st.integers(0, 1 << 40), st.data())
 def test_segment_round_trips_and_any_damage_is_detected(

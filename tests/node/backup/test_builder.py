@@ -90,6 +90,7 @@ print(Path("/proc/self/status").read_text())
 """
 
 
+@pytest.mark.slow
 def test_memory_does_not_grow_with_the_backup(tmp_path: Path) -> None:
     """Building from 256 MiB of values must use less than 200 MiB of memory."""
     command = [sys.executable, "-c", FILL, str(tmp_path / "built")]

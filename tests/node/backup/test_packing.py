@@ -51,6 +51,7 @@ def test_an_encrypted_or_compressed_file_round_trips_and_its_damage_is_detected(
             original(damaged, keys)
 
 
+@pytest.mark.slow
 def test_a_damaged_header_is_not_reported_as_a_wrong_key(keys):
     stored = packed(b"data", keys)
     for at in range(len(AGE_MAGIC), len(stored)):
@@ -184,6 +185,7 @@ def test_restore_uses_an_older_snapshot_if_the_newest_encrypted_snapshot_is_dama
         assert world.restore()[1] == cluster.state
 
 
+@pytest.mark.slow
 def test_a_process_exits_cleanly_while_a_daemon_thread_encrypts(keys):
     program = f"""
 import itertools, threading

@@ -94,6 +94,7 @@ def test_a_replay_restores_a_quota_and_rejects_the_same_writes_as_the_cluster_di
         assert state.quotas() == admin_pb2.StoredQuotas(quotas=[quota]).SerializeToString()
 
 
+@pytest.mark.slow
 def test_snapshot_taken_during_a_compaction_is_restored(tmp_path: Path) -> None:
     """The pending deletions exceed MAX_QUEUED_DELETES, and the restore applies no log entry."""
     last = 2 * MAX_QUEUED_DELETES

@@ -17,6 +17,8 @@ from tests.support.polling import wait_until
 from tests.support.server.processes import NodeProcess, cluster
 from tests.support.server.users import Client
 
+pytestmark = pytest.mark.slow
+
 EVERYTHING = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
 
 
@@ -44,6 +46,7 @@ def restored(held: Content, bump: int = 0) -> type[NodeProcess]:
     return Restored
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize(("size", "mode"), [(1, "disk"), (3, "adr"), (5, "disk")])
 def test_restored_cluster_of_any_size_has_the_revisions_leases_and_users_of_the_backup(
     size: int, mode: str, tmp_path: Path

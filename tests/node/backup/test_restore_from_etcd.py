@@ -19,6 +19,8 @@ from tests.support.server.processes import RAFTKV, NodeProcess, cluster
 from tests.support.server.users import Client, add_user, enable
 from tools.conda import installed
 
+pytestmark = pytest.mark.slow
+
 LEASES = {77: 600, -5: 1200}
 ALL = {"key": b"\0", "range_end": b"\0"}
 

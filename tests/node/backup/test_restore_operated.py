@@ -49,6 +49,7 @@ def issued(node: ManagedMember, disk_uuid: bytes, size: int = 1) -> admin_pb2.Bo
     return admin_pb2.BootstrapRequest(identity=identity, settings=settings(size))
 
 
+@pytest.mark.slow
 def test_m1_restore_refuses_a_member_id_that_was_assigned_to_another_disk(tmp_path: Path) -> None:
     held = example(tmp_path / "source")
     (node,) = Cluster(tmp_path, 1).nodes
@@ -80,6 +81,7 @@ def test_m1_restore_refuses_a_member_id_that_was_assigned_to_another_disk(tmp_pa
         node.kill()
 
 
+@pytest.mark.slow
 def test_m1_restore_killed_at_any_step_keeps_the_disk_uuid(tmp_path: Path) -> None:
     """The disk is either fully restored or still waiting. In both cases it keeps the UUID that it reported."""
     held = example(tmp_path / "source", keys=5)
@@ -104,6 +106,7 @@ def test_m1_restore_killed_at_any_step_keeps_the_disk_uuid(tmp_path: Path) -> No
     assert step > 10
 
 
+@pytest.mark.slow
 def test_m1_first_member_starts_from_the_backup_and_a_second_joins(tmp_path: Path) -> None:
     held = example(tmp_path / "source")
     made = Cluster(tmp_path, 2)
@@ -132,6 +135,7 @@ def test_m1_first_member_starts_from_the_backup_and_a_second_joins(tmp_path: Pat
             node.kill()
 
 
+@pytest.mark.slow
 def test_init_container_command_generated_by_the_operator_restores_the_member(tmp_path: Path) -> None:
     """Runs the init container's command on the disk of a waiting member. Only the paths are replaced."""
     backups = tmp_path / "backups"

@@ -88,6 +88,7 @@ def store(tmp_path, monkeypatch):
         server.shutdown()
 
 
+@pytest.mark.slow
 def test_uploads_default_to_content_md5_as_the_only_checksum_and_to_the_system_ca_bundle(store):
     storage = open_storage(store.place)
     storage.put_bytes("small", b"data")
@@ -120,12 +121,14 @@ def test_a_denied_listing_of_unfinished_uploads_is_no_error(store):
     assert open_storage(store.place).clear(0) is None
 
 
+@pytest.mark.slow
 def test_error_names_the_checksum_setting_if_the_s3_server_rejects_the_configured_checksums(store, monkeypatch):
     monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", "when_supported")
     with pytest.raises(StorageError, match="AWS_REQUEST_CHECKSUM_CALCULATION"):
         open_storage(store.place).put_bytes("small", b"data")
 
 
+@pytest.mark.slow
 def test_a_configured_ca_file_overrides_the_system_cas_and_is_reloaded_when_it_changes(store, tmp_path):
     other = CertificateAuthority(tmp_path, "other")
     storage = open_storage(f"{store.place}&ca={other.file}")
@@ -141,6 +144,7 @@ def test_multipart_upload_fits_in_10000_parts_if_the_file_is_20_percent_larger_t
     assert 10_000 * s3.part_bytes(size_bytes) >= 1.2 * size_bytes
 
 
+@pytest.mark.slow
 def test_the_part_size_follows_the_size_of_the_file(store, tmp_path, monkeypatch):
     monkeypatch.setattr(s3, "_PLANNED_PARTS", 2)
     (tmp_path / "file").write_bytes(bytes(20 << 20))
@@ -149,6 +153,7 @@ def test_the_part_size_follows_the_size_of_the_file(store, tmp_path, monkeypatch
     assert sorted(size >> 20 for _, size in store.uploads) == [8, 10, 10, 12]
 
 
+@pytest.mark.slow
 def test_credentials_directory_overrides_environment_variables_and_is_reloaded_after_rotation(
     store, tmp_path, monkeypatch
 ):
@@ -165,6 +170,7 @@ def test_credentials_directory_overrides_environment_variables_and_is_reloaded_a
     assert [key for key, _ in store.uploads] == ["tests-only", "first", "rotated"]
 
 
+@pytest.mark.slow
 def test_rotated_keys_in_the_shared_credentials_file_are_used(store, tmp_path, monkeypatch):
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")

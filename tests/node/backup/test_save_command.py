@@ -25,6 +25,8 @@ from tests.support.polling import wait_until
 from tests.support.server.processes import RAFTKV, Cluster, cluster
 from tests.support.server.users import Client
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:

@@ -165,6 +165,7 @@ def test_snapshot_streams_over_the_json_gateway(three: Cluster) -> None:
     assert hashlib.sha256(b"".join(blobs[:-1])).digest() == blobs[-1]
 
 
+@pytest.mark.slow
 def test_learner_serves_a_snapshot_with_and_without_quorum(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr") as made:
         first = made.members[0]
@@ -228,6 +229,7 @@ def test_d24_a_backup_waits_while_a_raft_snapshot_replaces_the_backend_directory
         assert resume.called != is_renaming
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_finalized", [False, True], ids=["checksums in memory", "stored checksums"])
 @pytest.mark.parametrize("zeroes_page", [False, True], ids=["changed value", "page that crashes LMDB"])
 def test_d19_a_backup_of_damaged_data_fails_and_the_member_records_the_damage(

@@ -40,6 +40,7 @@ def _names(storage: Storage, prefix: str = "") -> list[str]:
     return [one.name for one in storage.list(prefix)]
 
 
+@pytest.mark.slow
 def test_stored_files_can_be_read_listed_and_deleted(place: str) -> None:
     storage = open_storage(place)
     assert _names(storage) == []
@@ -62,6 +63,7 @@ def test_stored_files_can_be_read_listed_and_deleted(place: str) -> None:
         storage.get_bytes("b/2")
 
 
+@pytest.mark.slow
 def test_large_file_round_trips_through_upload_and_download(place: str, tmp_path: Path) -> None:
     path = tmp_path / "large.db"
     path.write_bytes(random.Random(3).randbytes(20 << 20))
@@ -81,6 +83,7 @@ class _FailingSource(io.BytesIO):
         return super().read(size)
 
 
+@pytest.mark.slow
 def test_an_upload_whose_source_fails_leaves_no_partial_file(place: str) -> None:
     storage = open_storage(place)
     with pytest.raises(StorageError, match="the disk broke"):
@@ -88,6 +91,7 @@ def test_an_upload_whose_source_fails_leaves_no_partial_file(place: str) -> None
     assert _names(storage) == []
 
 
+@pytest.mark.slow
 def test_a_killed_upload_leaves_no_visible_file_and_cleanup_deletes_its_temporary_data(place: str) -> None:
     program = (
         "import sys; from raftkv_node.backup.storage import open_storage;"

@@ -88,6 +88,7 @@ def test_the_report_ends_with_the_section_for_the_measured_buffer(buffer: LogBuf
     assert printed == {"spec": {"logBuffer": {"size": "64Mi", "minimumDurability": level, **yaml.safe_load(fields)}}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flag", "remedy"),
     [

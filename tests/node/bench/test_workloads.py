@@ -28,6 +28,8 @@ from raftkv_node.remote.flags import parse_endpoints
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster
 from tests.support.server.users import add_user, enable
 
+pytestmark = pytest.mark.slow
+
 _SIZE = Size(clients=20, connections=2, total=500, key_space=50)
 _TIMEOUT = 60
 

@@ -89,6 +89,7 @@ def test_kubectl_plugin_completion_offers_commands_flags_and_values(
     assert capsys.readouterr().out.split() == offered.split()
 
 
+@pytest.mark.slow
 def test_real_kubectl_invokes_the_plugin_completion(tmp_path: Path) -> None:
     if (kubectl := binaries.KUBECTL.find()) is None:
         pytest.skip(binaries.KUBECTL.skip_reason)

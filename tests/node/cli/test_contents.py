@@ -126,6 +126,7 @@ def test_text_report_lists_the_largest_prefix_first(filled: NodeProcess) -> None
     assert "2 more prefixes" in by_writes
 
 
+@pytest.mark.slow
 def test_unreachable_member_is_reported() -> None:
     done = subprocess.run(
         [RAFTKV, "contents", "--endpoints", "127.0.0.1:1"], capture_output=True, text=True, check=False, timeout=90

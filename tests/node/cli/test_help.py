@@ -33,6 +33,7 @@ def test_a_help_page_has_an_example_that_parses(page, capsys, monkeypatch):
     parse(shlex.split(line.removeprefix(name)))
 
 
+@pytest.mark.slow
 def test_help_and_completion_import_no_command_code():
     code = f"""
 import sys

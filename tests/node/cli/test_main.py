@@ -17,6 +17,7 @@ from raftkv_node.config import EXIT_USAGE, flags_help
 from tests.support.server.processes import RAFTKV
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 @pytest.mark.parametrize("words", [("node", "--help"), ("--help",), ("adr", "probe", "/"), ("operator", "--help")])
 def test_closed_stdout_pipe_exits_silently_with_the_sigpipe_code(words: tuple[str, ...], unbuffered: str) -> None:
@@ -41,6 +42,7 @@ def test_closed_stdout_pipe_exits_silently_with_the_sigpipe_code(words: tuple[st
     assert (done.stderr, done.returncode) == ("", 128 + signal.SIGPIPE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", ["node --no-such-flag", "snapshot save", "bench", "no-such-command"])
 def test_usage_error_keeps_its_exit_code_when_stderr_is_closed(words: str) -> None:
     reader, writer = os.pipe()

@@ -121,6 +121,7 @@ def test_invalid_arguments_are_usage_errors(
     assert message in " ".join(capsys.readouterr().err.split())
 
 
+@pytest.mark.slow
 def test_a_quota_survives_a_forced_new_cluster_and_only_root_manages_it(tmp_path: Path, quota: Run) -> None:
     with cluster(tmp_path, 2, "adr", ("--bcrypt-cost", "4")) as made:
         member = made.members[0]

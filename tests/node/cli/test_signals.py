@@ -46,6 +46,7 @@ sys.exit(launcher.main())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("moment", "seconds", "output"),
     [("inside_grpc", 600, ""), ("inside_a_finalizer", 0.1, ""), ("twice", 600, "cleaned up\n")],

@@ -100,6 +100,7 @@ def put(connection, timeout):
         return rpc_pb2_grpc.KVStub(connection).Put(request, timeout=timeout).header.revision
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("installer", INSTALLERS)
 def test_member_serves_clients_with_the_configurations_that_common_etcd_installers_generate(installer, tmp_path):
     authority = CertificateAuthority(tmp_path)

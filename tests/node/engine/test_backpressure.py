@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 import grpc
 import h2.events
+import pytest
 
 from tests.support.engine.harness import ECHO, SIZE, Harness, wait_for
 from tests.support.engine.raw_http2 import Raw, message
@@ -36,6 +37,7 @@ def send_round_robin(raw: Raw, bodies: dict[int, bytes]) -> None:
             assert not raw.of(h2.events.StreamReset)
 
 
+@pytest.mark.slow
 def test_concurrent_large_requests_above_the_buffer_limit_all_complete(server: Harness) -> None:
     """100 half-sent requests of 1.5 MB would exceed the connection's limit before any of them completed."""
     raw = Raw(server.port)
@@ -48,6 +50,7 @@ def test_concurrent_large_requests_above_the_buffer_limit_all_complete(server: H
     raw.sock.close()
 
 
+@pytest.mark.slow
 def test_a_large_response_is_sent_completely_while_the_request_queue_is_full(launch: Callable[..., Harness]) -> None:
     server = launch(max_inbox_bytes=4 << 20).start()
     raw = Raw(server.port)
@@ -71,6 +74,7 @@ def test_a_large_response_is_sent_completely_while_the_request_queue_is_full(lau
     raw.sock.close()
 
 
+@pytest.mark.slow
 def test_new_request_is_delayed_while_unread_responses_exceed_the_connection_buffer_limit(
     launch: Callable[..., Harness],
 ) -> None:

@@ -82,6 +82,7 @@ def test_writer_rejects_a_value_that_is_too_large_to_read_back() -> None:
         writer.add([(b"a", bytes(1 << 30))])  # never read, so the zeros take no memory
 
 
+@pytest.mark.slow
 def test_damaged_file_raises_bolt_error_and_never_crashes(tmp_path: Path) -> None:
     path, rng = tmp_path / "file", random.Random(1)
     size = write_bolt(path, {b"a": [(b"%04d" % n, bytes(50)) for n in range(2000)], b"b": [(b"k", bytes(9000))]})

@@ -29,6 +29,7 @@ def test_a_unary_call_returns_its_response_unchanged(channel: grpc.Channel) -> N
         assert echo(message, timeout=10) == message
 
 
+@pytest.mark.slow
 def test_concurrent_calls_each_receive_their_own_response(server: Harness, channel: grpc.Channel) -> None:
     echo = channel.unary_unary(ECHO)
     calls = [echo.future(str(i).encode(), timeout=30) for i in range(2000)]
@@ -56,6 +57,7 @@ def test_unknown_method_or_service_returns_unimplemented(channel: grpc.Channel) 
         assert error.value.details() == text
 
 
+@pytest.mark.slow
 def test_large_messages_can_be_sent_and_received(launch: Callable[..., Harness]) -> None:
     server = launch(max_message_bytes=32 * MIB).start()
     options = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
@@ -128,6 +130,7 @@ def test_client_cancellation_is_reported_to_the_handler(server: Harness, channel
     assert server.stat("calls") == 0
 
 
+@pytest.mark.slow
 def test_stream_messages_arrive_in_order(server: Harness, channel: grpc.Channel) -> None:
     sent = [str(i).encode() * (i % 50) for i in range(3000)]
     assert list(channel.stream_stream(CHAT)(iter(sent), timeout=60)) == sent
@@ -135,6 +138,7 @@ def test_stream_messages_arrive_in_order(server: Harness, channel: grpc.Channel)
     assert server.of(native.EV_CANCELLED) == []
 
 
+@pytest.mark.slow
 def test_concurrent_streams_each_receive_their_own_messages(server: Harness) -> None:
     async def chat(channel: grpc.aio.Channel, name: int) -> None:
         call = channel.stream_stream(CHAT)(timeout=60)
@@ -318,6 +322,7 @@ def test_partially_received_message_above_the_connection_buffer_limit_returns_re
         assert channel.unary_unary(ECHO)(b"still here", timeout=10) == b"still here"
 
 
+@pytest.mark.slow
 def test_requests_that_arrive_while_the_request_queue_is_full_are_read_later(launch: Callable[..., Harness]) -> None:
     """Regression test: a connection that received data while reading was paused was never read again."""
     server = launch(max_inbox_bytes=4 * MIB).start()
@@ -341,6 +346,7 @@ def test_requests_that_arrive_while_the_request_queue_is_full_are_read_later(lau
         assert all(len(call.result()) == 10_000 for call in calls)
 
 
+@pytest.mark.slow
 def test_server_stops_reading_from_clients_while_the_request_queue_is_full(launch: Callable[..., Harness]) -> None:
     server = launch(max_inbox_bytes=4 * MIB).start()
     message = bytes(10_000)  # fits a frame, so that few messages are half received
@@ -386,6 +392,7 @@ def test_shutdown_cancels_calls_after_the_grace_period(server: Harness) -> None:
         server.event(native.EV_CANCELLED)
 
 
+@pytest.mark.slow
 def test_keepalive_pings_on_an_idle_stream_are_allowed(launch: Callable[..., Harness]) -> None:
     """A client that has an idle stream and pings at the permitted rate stays connected."""
     server = launch(keepalive_min_interval_seconds=0.2).start()

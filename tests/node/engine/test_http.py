@@ -99,6 +99,7 @@ def test_bad_requests_are_refused_and_closed(server: Harness, request_bytes: byt
     assert server.of(native.EV_HTTP) == []
 
 
+@pytest.mark.slow
 def test_slow_or_idle_connections_time_out(launch: Callable[..., Harness]) -> None:
     server = launch(handshake_timeout_seconds=0.2, idle_http1_timeout_seconds=0.2).start()
     began = time.monotonic()
@@ -169,6 +170,7 @@ def test_invalid_response_headers_and_status_codes_are_rejected(server: Harness)
         reply(1, 999, "text/plain", b"")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl (Debian curl)")
 def test_curl_works_over_http1_and_http2(server: Harness) -> None:
     for option in ("--http1.1", "--http2-prior-knowledge"):

@@ -175,6 +175,7 @@ def test_http_headers_set_grpc_metadata_and_deadlines(launch: Callable[..., Harn
     assert post(server, "/v9/hang", "{}", Grpc_Timeout="100m") == refused
 
 
+@pytest.mark.slow
 def test_large_response_is_queued_until_the_client_reads_it(launch: Callable[..., Harness]) -> None:
     """A large response is converted to JSON as the client reads it. The rest counts as queued, as for gRPC."""
     server = start(launch, max_message_bytes=20_000_000, max_http_body_bytes=40_000_000)
@@ -300,6 +301,7 @@ def test_pipelined_requests_are_answered_in_order(gateway: Harness) -> None:
                 assert answer == (wanted if path == b"echo" else {"code": 5, "message": "Not Found"})
 
 
+@pytest.mark.slow
 def test_many_pipelined_requests_take_bounded_cpu_time(gateway: Harness) -> None:
     """Moving the remaining input after each request would take quadratic time."""
     count = 150_000

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import math
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node._engine import Histogram
+
+pytestmark = pytest.mark.slow
 
 _VALUES = st.lists(
     st.one_of(st.integers(0, 300), st.integers(0, 1 << 40), st.integers(0, (1 << 64) - 1)), min_size=1, max_size=200

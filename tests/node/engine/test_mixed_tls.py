@@ -31,6 +31,7 @@ def credentials(authority: CertificateAuthority, client: Pair | None = None) -> 
     return grpc.ssl_channel_credentials(Path(authority.file).read_bytes(), key, chain)
 
 
+@pytest.mark.slow
 def test_one_port_serves_grpc_with_and_without_tls(
     launch: Callable[..., Harness], authority: CertificateAuthority, pair: Pair
 ) -> None:
@@ -110,6 +111,7 @@ def test_tls_peer_link_never_falls_back_to_plaintext(
     assert b.of(native.EV_PEER_INBOUND) == []
 
 
+@pytest.mark.slow
 def test_certificates_are_renewed_under_load(
     launch: Callable[..., Harness], authority: CertificateAuthority, pair: Pair, tmp_path: Path
 ) -> None:

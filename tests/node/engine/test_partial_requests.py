@@ -39,6 +39,7 @@ def stall(server, sockets, path):
     return raw
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", [ECHO, CHAT])
 def test_the_longest_stalled_request_is_cancelled_to_free_memory_for_a_new_request(server, sockets, path):
     oldest, *others = [stall(server, sockets, path) for _ in range(4)]

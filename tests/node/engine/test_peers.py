@@ -223,6 +223,7 @@ def test_invalid_handshake_is_closed_without_a_response(node: Callable[..., Harn
     assert b.of(native.EV_PEER_INBOUND) == []
 
 
+@pytest.mark.slow
 def test_handshake_with_a_silent_peer_times_out(node: Callable[..., Harness]) -> None:
     b = node(handshake_timeout_seconds=0.2)
     with socket.create_connection(("127.0.0.1", b.port), timeout=20) as sock:
@@ -326,6 +327,7 @@ def test_a_failed_lookup_is_reported(node: Callable[..., Harness]) -> None:
     _await_dial_error(a, "lookup empty..label: ")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("backlog", "step"), [(0, "dial tcp"), (1000, "handshake with")], ids=["firewall", "frozen"])
 def test_a_peer_that_never_responds_is_reported(node: Callable[..., Harness], backlog: int, step: str) -> None:
     """A listener with a full backlog drops packets, as a firewall does."""

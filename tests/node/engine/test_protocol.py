@@ -51,6 +51,7 @@ def test_message_split_into_single_bytes_is_reassembled(raw: Raw) -> None:
     assert raw.answer(raw.request(CHAT, chat))[0] == chat
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "chunks", "code", "text"),
     [
@@ -152,6 +153,7 @@ def test_oversized_headers_fail_only_their_request(server: Harness, raw: Raw) ->
     assert server.stat("calls_rejected") == 1
 
 
+@pytest.mark.slow
 def test_exceeding_max_concurrent_streams_closes_the_connection(launch: Callable[..., Harness]) -> None:
     server = launch(max_concurrent_streams=10).start()
     raw = Raw(server.port)
@@ -188,6 +190,7 @@ def test_pings_between_responses_are_allowed(server: Harness, raw: Raw) -> None:
     assert server.stat("too_many_pings") == 0
 
 
+@pytest.mark.slow
 def test_shutdown_sends_goaway_and_completes_pending_calls(server: Harness, raw: Raw) -> None:
     assert raw.answer(raw.request(ECHO, message(b"x")))[0] == message(b"x")
     hang = raw.request(HANG, message(b"x"))

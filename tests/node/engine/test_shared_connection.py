@@ -54,6 +54,7 @@ def test_rejecting_oversized_requests_does_not_affect_other_streams(server: Harn
     assert raw.answer(chat)[0] == message(b"before") + message(b"after")
 
 
+@pytest.mark.slow
 def test_mass_cancellation_does_not_close_the_connection(server: Harness, raw: Raw) -> None:
     """Regression test: cancelling 20,000 watches closed the connection for all other calls."""
     chat = raw.request(CHAT, end=False)
@@ -68,6 +69,7 @@ def test_mass_cancellation_does_not_close_the_connection(server: Harness, raw: R
     assert raw.answer(chat)[0] == message(b"still here")
 
 
+@pytest.mark.slow
 def test_one_connection_carries_thousands_of_streams(server: Harness, raw: Raw) -> None:
     """Regression test: the 4,097th stream and all later calls hung."""
     streams = [raw.request(MUTE, end=False) for _ in range(5_000)]
@@ -75,6 +77,7 @@ def test_one_connection_carries_thousands_of_streams(server: Harness, raw: Raw) 
     assert server.stat("calls") == len(streams)
 
 
+@pytest.mark.slow
 def test_server_stops_reading_from_a_client_that_reads_no_responses(server: Harness) -> None:
     """Otherwise, error responses would accumulate without limit. The server continues when the client reads."""
     block = headers("/no/such")

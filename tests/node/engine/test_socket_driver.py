@@ -170,6 +170,7 @@ def test_shutdown_completes_while_another_thread_polls(rounds: str) -> None:
         harness.close()
 
 
+@pytest.mark.slow
 def test_no_call_is_lost_when_socket_io_moves_between_the_polling_thread_and_the_io_thread(choosing: Harness) -> None:
     """Alternates single calls and bursts, while another thread keeps waking the engine."""
     stop = threading.Event()

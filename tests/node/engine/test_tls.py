@@ -32,6 +32,7 @@ def credentials(authority: CertificateAuthority, client: Pair | None = None) -> 
     return grpc.ssl_channel_credentials(Path(authority.file).read_bytes(), key, chain)
 
 
+@pytest.mark.slow
 def test_unary_calls_and_streams_work_over_tls(
     launch: Callable[..., Harness], authority: CertificateAuthority, server_pair: Pair
 ) -> None:
@@ -63,6 +64,7 @@ def test_one_engine_serves_separate_plaintext_and_tls_ports(
         assert error.value.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("offered", "chosen"),
     [(["h2"], "h2"), (["http/1.1"], "http/1.1"), (["http/1.1", "h2"], "h2"), ([], None)],
@@ -170,6 +172,7 @@ def test_invalid_certificate_files_and_settings_are_rejected(
         engine.peer_connect(1, "127.0.0.1", 1, b"", native.TlsConfig(server_pair.cert, server_pair.key))
 
 
+@pytest.mark.slow
 def test_burst_of_handshakes_is_spread_over_event_loop_iterations(
     launch: Callable[..., Harness], server_pair: Pair
 ) -> None:

@@ -40,6 +40,7 @@ def replace_ca(member, directory):
     member.restart(successor)
 
 
+@pytest.mark.slow
 def test_follow_and_the_archiver_reconnect_with_a_new_ca_and_certificate(member, access, tmp_path):
     def read(channel, _):
         return stub("KV", channel).Range(rpc_pb2.RangeRequest(), timeout=30)
@@ -51,6 +52,7 @@ def test_follow_and_the_archiver_reconnect_with_a_new_ca_and_certificate(member,
         wait_until("the archiver's next attempt", lambda: archiver._call(read), 20, retry_on=(ClusterError,))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["other key", "half a certificate", "empty CA", "missing key"])
 def test_half_written_files_change_nothing(ca, member, access, damage, capfd):
     with closing(Remote(access)) as remote:
@@ -67,6 +69,7 @@ def test_half_written_files_change_nothing(ca, member, access, damage, capfd):
     assert capfd.readouterr().err.count("previous contents stay in use") == 1
 
 
+@pytest.mark.slow
 def test_a_call_that_a_restarting_etcd_closes_without_a_status_is_not_a_permanent_error(member, access):
     member.failing["Range"] = grpc.StatusCode.UNKNOWN, "Stream removed (Data frame with END_STREAM flag received)"
     with closing(Remote(access)) as remote, pytest.raises(Unreachable):

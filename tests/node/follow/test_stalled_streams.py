@@ -36,6 +36,7 @@ def remote():
     server.stop(0).wait()
 
 
+@pytest.mark.slow
 def test_a_stream_times_out_if_the_member_sends_nothing_but_not_if_the_client_reads_slowly(remote):
     call = remote.channel().unary_stream("/etcdserverpb.Watch/Watch")(b"")
     call.initial_metadata()

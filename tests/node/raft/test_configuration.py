@@ -42,6 +42,7 @@ changes = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(configurations(), changes)
 def test_a_membership_change_is_rejected_or_produces_the_requested_configuration(
     before: Configuration, change: ConfigurationChange
@@ -71,6 +72,7 @@ def test_a_membership_change_is_rejected_or_produces_the_requested_configuration
     assert after.settings == (before.settings if change.settings is None else change.settings)
 
 
+@pytest.mark.slow
 @given(configurations(), changes)
 def test_simple_and_joint_configuration_encodings_round_trip(
     before: Configuration, change: ConfigurationChange

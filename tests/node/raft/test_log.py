@@ -40,6 +40,7 @@ actions = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=400)
 @given(actions)
 def test_entries_up_to_the_durable_index_survive_every_crash(steps: list[tuple[str, int, int]]) -> None:

@@ -87,6 +87,7 @@ def test_a_message_that_is_truncated_or_has_trailing_bytes_is_rejected() -> None
         decode_message(data + b"x")
 
 
+@pytest.mark.slow
 @given(st.lists(messages(), max_size=4))
 def test_frame_consists_of_length_prefixed_messages(given_messages: list[Message]) -> None:
     parts = [b"k"]

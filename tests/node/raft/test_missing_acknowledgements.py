@@ -76,6 +76,7 @@ def test_the_leader_never_overestimates_the_number_of_acks_still_needed_to_commi
     assert watched.least, "the lower bound is sometimes exact"
 
 
+@pytest.mark.slow
 def test_randomized_cluster_simulation_exercises_commits_in_joint_configurations() -> None:
     groups = [CheckedCluster(seed) for seed in range(20)]
     for group in groups:

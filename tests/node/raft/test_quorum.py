@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import combinations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from raftkv_node.raft.quorum import (
@@ -59,6 +60,7 @@ def test_joint_consensus_requires_both_majorities(
     assert joint_agreed_value(voters, outgoing, values) == expected
 
 
+@pytest.mark.slow
 @given(nonempty, voter_sets, vote_maps)
 def test_vote_counting_matches_a_naive_implementation(
     voters: frozenset[int], outgoing: frozenset[int], votes: dict[int, bool]

@@ -30,6 +30,7 @@ from tests.support.store.page_faults import PAGE_BYTES
 INTACT = {b"key-a": b"second", b"key-b": b"only"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new", "keys", "losses"),
     [
@@ -152,6 +153,7 @@ def test_keys_of_a_damaged_lease_still_expire(tmp_path: Path) -> None:
     assert set(SnapshotFile(files.output).leases()) == {(-1, MISSING_LEASE_SECONDS, 0), (2, 88, 0)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("damage", "dropped", "has_new_root"),
     [
@@ -214,6 +216,7 @@ def _write_random_txn(files: MemberFiles, rng: random.Random, history: set[tuple
     files.append(txn)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 100), marks=pytest.mark.long)], ids=str)
 def test_each_key_is_recovered_or_reported_after_random_page_corruption(seeds: range) -> None:
     for seed in seeds:

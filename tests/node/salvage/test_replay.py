@@ -62,6 +62,7 @@ def test_damaged_value_is_rebuilt_from_the_log(tmp_path: Path) -> None:
     assert (files.salvage(), files.losses) == ({b"a": b"newer", b"b": b"2"}, set())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ring", [False, True])
 @pytest.mark.parametrize(
     ("damaged", "keys", "losses"),
@@ -85,6 +86,7 @@ def test_log_replay_stops_at_the_first_damaged_unapplied_entry(
     assert (LATER_WRITES in files.losses) == (ring or LATER_WRITES in losses)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("request_", "is_replayed"),
     [
@@ -109,6 +111,7 @@ def test_replay_stops_at_an_entry_that_depends_on_a_lost_value(
     assert ((Kind.NOT_REPLAYED, b"after") in files.losses) != is_replayed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ring", [False, True])
 def test_damage_to_any_header_field_of_the_last_entry_is_reported(tmp_path: Path, ring: bool) -> None:
     files = MemberFiles(tmp_path, ring=ring)
@@ -269,6 +272,7 @@ def _files_with_failing_entry(directory: Path, monkeypatch: pytest.MonkeyPatch, 
     return files
 
 
+@pytest.mark.slow
 def test_the_snapshot_has_the_state_before_an_entry_that_cannot_be_applied(tmp_path: Path, monkeypatch) -> None:
     files = _files_with_failing_entry(tmp_path, monkeypatch, KeyError())
     assert files.salvage() == {b"a": b"1", b"b": b"1"}
@@ -282,6 +286,7 @@ def test_an_entry_that_cannot_be_decoded_counts_as_lost(tmp_path: Path, monkeypa
     assert files.losses == {LATER_WRITES, (Kind.NOT_REPLAYED, b""), (Kind.NOT_REPLAYED, b"d")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_wrapped", [False, True])
 @pytest.mark.parametrize("kind", [MemoryError, OSError, lmdb.DiskError])
 def test_memory_and_disk_errors_never_count_as_a_bad_entry(tmp_path: Path, monkeypatch, kind, is_wrapped) -> None:

@@ -31,6 +31,7 @@ def starting(stepped: SteppedNode, monkeypatch: pytest.MonkeyPatch) -> SteppedNo
     return stepped
 
 
+@pytest.mark.slow
 def test_a_put_and_a_stream_during_the_initial_corruption_check_succeed(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk") as running:
         (restarted,) = running.members
@@ -100,6 +101,7 @@ def test_a_joining_member_serves_the_queued_calls_that_were_not_cancelled(steppe
     assert stepped.served_ids == [2] and 2 not in stepped.errors
 
 
+@pytest.mark.slow
 def test_a_restarted_member_without_a_leader_applies_its_log_before_a_serializable_read(tmp_path: Path) -> None:
     with cluster(tmp_path, 2, "disk") as running:
         member, old_backend = running.leader(), tmp_path / "old"
@@ -120,6 +122,7 @@ def test_a_restarted_member_without_a_leader_applies_its_log_before_a_serializab
         assert read.header.revision >= revisions[-2]  # The log records a commit index with the next entry.
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("stall", [Condition.STORAGE_BLOCKED, Condition.APPLY_BLOCKED])
 def test_a_replay_holds_reads_while_the_backend_is_busy_but_not_once_it_is_stalled(

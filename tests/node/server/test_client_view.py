@@ -13,6 +13,8 @@ from tests.support.server.added_member import add_member
 from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import channel, cluster
 
+pytestmark = pytest.mark.slow
+
 REQUIRE_LEADER = (("hasleader", "true"),)
 
 

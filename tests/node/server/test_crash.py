@@ -24,6 +24,8 @@ from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, channel, cluster
 from tests.support.values import incompressible
 
+pytestmark = pytest.mark.slow
+
 CLIENTS = 6
 KEYS_PER_CLIENT = 4
 
@@ -234,6 +236,7 @@ def test_etcd_20418_a_resumed_isolated_leader_serves_no_stale_read(tmp_path: Pat
             assert read(old, 20) == b"new"
 
 
+@pytest.mark.sample
 def test_a_member_restarts_without_log_replay_after_a_clean_shutdown(tmp_path: Path) -> None:
     """D9: on SIGTERM, the member transfers leadership and exits with code 0. The next start replays nothing."""
     with cluster(tmp_path, 3, "adr") as under_test:

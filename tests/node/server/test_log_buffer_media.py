@@ -17,6 +17,8 @@ from tests.support.server.force_new_cluster import get, put
 from tests.support.server.processes import NodeProcess, cluster, free_ports
 from tests.support.server.startup_errors import refused
 
+pytestmark = pytest.mark.slow
+
 NEVER_DRAIN = ("--adr-drain-interval=60s", "--adr-drain-size=100Mi")
 EVICTED_WHILE_LOADING = """
 import signal, sys

@@ -48,6 +48,7 @@ def nodes(tmp_path: Path) -> Iterator[list[NodeProcess]]:
             one.kill()
 
 
+@pytest.mark.slow
 def test_a_member_with_an_identity_file_but_a_deleted_raft_log_refuses_to_start(nodes: list[NodeProcess]) -> None:
     """A member with its identity and nothing else has forgotten votes and entries: it must not start empty (M1)."""
     member = nodes[0]
@@ -65,6 +66,7 @@ def test_a_member_with_an_identity_file_but_a_deleted_raft_log_refuses_to_start(
     assert "its log was lost" in member.log_text()
 
 
+@pytest.mark.slow
 def test_m1_m4_a_wiped_member_does_not_come_back_under_its_old_id(nodes: list[NodeProcess]) -> None:
     """A standalone member finds its ID by its URL. Its peers know the old disk UUID and reject the new one."""
     first, second = nodes[:2]
@@ -87,6 +89,7 @@ def test_m1_m4_a_wiped_member_does_not_come_back_under_its_old_id(nodes: list[No
     assert first.get("/health")[0] != 200, "two members are needed, and one of them has lost its votes"
 
 
+@pytest.mark.slow
 def test_a_member_bootstrapped_on_insufficiently_durable_storage_exits_with_the_matching_code(
     nodes: list[NodeProcess],
 ) -> None:
@@ -109,6 +112,7 @@ def test_a_member_bootstrapped_on_insufficiently_durable_storage_exits_with_the_
     assert member.wait() == EXIT_DURABILITY, member.log_text()
 
 
+@pytest.mark.slow
 def test_a_second_process_on_the_same_data_directory_cannot_overwrite_the_member_id(nodes: list[NodeProcess]) -> None:
     """The log is locked only once there is an identity. Regression: a second process overwrote it on Join."""
     first, second = nodes[0], replace(nodes[1], folder=nodes[0].folder)
@@ -135,6 +139,7 @@ def test_a_second_process_on_the_same_data_directory_cannot_overwrite_the_member
         second.kill()
 
 
+@pytest.mark.slow
 def test_m5_a_member_on_an_outdated_copy_of_its_volume_exits_even_if_its_peer_has_restarted(
     nodes: list[NodeProcess], tmp_path: Path
 ) -> None:
@@ -210,6 +215,7 @@ def test_m5_the_log_generation_of_a_peer_is_not_acknowledged_until_it_is_saved_t
     assert (kept.stored, told) == ({0xA1: (7, 1)}, [1])
 
 
+@pytest.mark.slow
 def test_a_member_refuses_to_start_on_the_volume_of_another_member(nodes: list[NodeProcess]) -> None:
     """A PVC that is mounted in the wrong pod would let that pod impersonate the PVC's member."""
     member = nodes[0]
@@ -237,6 +243,7 @@ def test_a_backend_io_error_reports_the_free_disk_space(tmp_path: Path, monkeypa
     store.close()
 
 
+@pytest.mark.slow
 def test_puts_are_rejected_at_the_quota_until_space_is_freed(nodes: list[NodeProcess]) -> None:
     """A member must reject growth at its quota, because a full LMDB would stop every member."""
     member = nodes[0]
@@ -276,6 +283,7 @@ def test_transactions_without_puts_are_accepted_at_the_quota() -> None:
     assert (kept.call_ids, kept.payloads, kept.errors) == ([], [], [(5, NO_SPACE)])
 
 
+@pytest.mark.slow
 def test_a_request_larger_than_a_quarter_of_the_log_buffer_succeeds(nodes: list[NodeProcess]) -> None:
     """Any request within --max-request-bytes fits in the log buffer, regardless of the buffer's size and usage."""
     member = nodes[0]
@@ -296,6 +304,7 @@ def test_a_request_larger_than_a_quarter_of_the_log_buffer_succeeds(nodes: list[
     wait_until("healthy member", member.healthy)
 
 
+@pytest.mark.slow
 def test_large_unknown_protobuf_fields_do_not_crash_the_member(nodes: list[NodeProcess]) -> None:
     """Unknown fields can make a small request exceed --max-request-bytes. They must not reach the log."""
     member = nodes[0]

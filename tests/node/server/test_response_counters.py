@@ -13,6 +13,7 @@ from tests.support.server.processes import cluster
 from tests.support.server.users import Client, refusal
 
 
+@pytest.mark.slow
 def test_failed_cancelled_and_timed_out_calls_are_counted_and_internal_calls_are_not(tmp_path: Path) -> None:
     with cluster(tmp_path, 2, "disk") as running:
         client = Client(running.members[0])

@@ -30,6 +30,8 @@ from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import RAFTKV, NodeProcess, channel, free_ports
 from tests.support.server.startup_errors import _read_only_mounts, refused, ring_file, start_and_kill
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[NodeProcess]:

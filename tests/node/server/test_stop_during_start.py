@@ -19,6 +19,8 @@ from tests.support.polling import wait_until
 from tests.support.server.force_new_cluster import get, put
 from tests.support.server.processes import RAFTKV, START_SECONDS, NodeProcess, free_ports
 
+pytestmark = pytest.mark.slow
+
 AS_PID_1 = ("unshare", "--map-root-user", "--pid", "--kill-child")
 INSTANTS = {
     "interpreter": "stop()",

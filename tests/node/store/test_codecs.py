@@ -83,6 +83,7 @@ def test_put_fast_path_requires_a_short_key_a_non_empty_value_and_no_options(
         assert enc.simple_put(payload[:-1] if cut < 0 else payload + b"x") == 0
 
 
+@pytest.mark.slow
 @settings(max_examples=500)
 @given(st.one_of(st.binary(max_size=40), st.binary(max_size=12).map(lambda data: b"\x0a\x02ab\x12" + data)))
 def test_put_fast_path_accepts_only_canonically_encoded_requests(payload: bytes) -> None:
@@ -101,6 +102,7 @@ def test_put_fast_path_handles_value_sizes_at_varint_boundaries(size: int) -> No
 commands_of_a_batch = st.lists(st.tuples(st.integers(0, 255), st.binary(max_size=20)), max_size=20)
 
 
+@pytest.mark.slow
 @given(uint64s, uint64s, commands_of_a_batch)
 def test_command_batch_encoding_round_trips(origin: int, first: int, items: list[tuple[int, bytes]]) -> None:
     kinds = bytes(kind for kind, _ in items)
@@ -118,6 +120,7 @@ def test_decoding_arbitrary_bytes_as_a_command_batch_fails_or_round_trips(data: 
     assert commands.encode_batch(batch.origin, batch.first_seq, batch.kinds, batch.payloads) == data
 
 
+@pytest.mark.slow
 @given(commands_of_a_batch, st.data())
 def test_a_command_batch_with_missing_or_trailing_bytes_is_rejected(
     items: list[tuple[int, bytes]], data: st.DataObject
@@ -149,6 +152,7 @@ key_steps = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(key_steps, st.lists(st.tuples(st.integers(0, 300), st.integers(0, 300), st.integers(0, 5)), max_size=10))
 def test_the_sorted_key_index_matches_a_reference_model(
@@ -157,6 +161,7 @@ def test_the_sorted_key_index_matches_a_reference_model(
     _check_order(steps, reads, sorted_keys.MERGE_THRESHOLD_KEYS)
 
 
+@pytest.mark.slow
 def test_the_sorted_key_index_matches_a_reference_model_when_stored_in_small_chunks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -172,6 +177,7 @@ def test_the_sorted_key_index_matches_a_reference_model_when_stored_in_small_chu
     check()
 
 
+@pytest.mark.slow
 def test_the_sorted_key_index_matches_a_reference_model_with_many_random_keys() -> None:
     """Uses the production chunk size, and reads and changes chunks while their tails are unsorted."""
     chance, order, model = random.Random(1), SortedKeys(), set()
@@ -317,6 +323,7 @@ def test_txn_operation_limit_is_enforced() -> None:
     assert validate.check_txn(rpc_pb2.TxnRequest(success=[txn_op(many[:100]), *many[100:]])) == e.TOO_MANY_OPERATIONS
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(any_txns)
 def test_valid_txn_branch_has_no_conflicting_writes(request_: Any) -> None:
@@ -333,6 +340,7 @@ def test_valid_txn_branch_has_no_conflicting_writes(request_: Any) -> None:
                     assert not (put == key if not end else put >= key and (end == b"\0" or put < end))
 
 
+@pytest.mark.slow
 @given(st.one_of(puts, deletes, ranges))
 def test_requests_generated_for_property_tests_pass_validation(request_: Any) -> None:
     checks = {
@@ -361,6 +369,7 @@ def test_transactions_are_classified_as_read_only_or_serializable() -> None:
     assert not is_serializable(txn())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", ["random", "ascending", "descending", "one prefix", "few"])
 def test_large_key_sets_are_sorted_in_small_partitions(shape: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression: sorting millions of keys at once held the GIL and stalled a member that prepared a snapshot."""

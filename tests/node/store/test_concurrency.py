@@ -8,6 +8,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import pytest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import ColdRead, Store
 from raftkv_node.store.watch.hub import WatchHub
@@ -17,6 +18,7 @@ from tests.support.store.driver import TERM, batch_of
 KEYS = [b"k%04d" % n for n in range(1500)]
 
 
+@pytest.mark.slow
 def test_reads_and_watches_stay_consistent_during_writes_and_compactions(tmp_path: Path) -> None:
     rng = random.Random(7)
     store = Store.open(tmp_path / "s", commit_interval_seconds=0.001, value_cache_bytes=60_000)

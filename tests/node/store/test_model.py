@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
@@ -17,6 +18,8 @@ from raftkv_node.store.reads.cold import ColdRead
 from tests.support.store.comparison import SETTINGS, Pair, moments, plain
 from tests.support.store.driver import TERM, Driver, batch_of, fast_folder
 from tests.support.store.strategies import quotas, range_txns, ranges, txns, writes, writes_with_quotas
+
+pytestmark = pytest.mark.slow
 
 
 @SETTINGS

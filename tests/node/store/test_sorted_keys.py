@@ -9,6 +9,7 @@ from raftkv_node.store.errors import IndexBroken
 from raftkv_node.store.sorted_keys import SortedKeys
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.sets(st.integers(0, 9000)), st.lists(st.tuples(st.integers(0, 9000), st.integers(0, 5000)), max_size=5))
 def test_consecutive_keys_can_be_removed_and_reinserted_in_bulk(some: set[int], runs: list[tuple[int, int]]) -> None:

@@ -446,6 +446,7 @@ def puts(slices: int, value: bytes = b"v") -> list[rpc_pb2.PutRequest]:
     return [rpc_pb2.PutRequest(key=b"k%06d" % n, value=value) for n in range(slices * writer.SLICE_RECORDS)]
 
 
+@pytest.mark.slow
 def test_large_commit_is_throttled_unless_the_store_is_closing(make_resting: Callable[..., Driver]) -> None:
     """Regression: after a stall all members committed seconds of changes at once, which starved requests of CPU."""
     driver = make_resting("at-rest", 1.0)
@@ -470,6 +471,7 @@ def test_small_commit_is_not_throttled(make_resting: Callable[..., Driver]) -> N
     assert seconds_to_commit(driver) < 30
 
 
+@pytest.mark.slow
 def test_backend_commit_is_not_throttled_while_the_write_buffer_is_full(make_resting: Callable[..., Driver]) -> None:
     """No entry is added while apply waits, so no new write can signal that the commit is urgent."""
     value = bytes(100)
@@ -509,12 +511,14 @@ def commits_of_a_backlog(driver: Driver) -> int:
     return driver.store.backend.commits_total - before
 
 
+@pytest.mark.slow
 def test_a_write_backlog_is_spread_over_several_backend_commits(make_driver: Callable[..., Driver]) -> None:
     """Regression: after a stall every member committed up to 16 MiB in one transaction at the same time."""
     driver = make_driver("s", start_thread=True, commit_interval_seconds=0.01)
     assert commits_of_a_backlog(driver) > 4
 
 
+@pytest.mark.slow
 def test_backlog_above_the_buffer_limit_is_committed_in_few_transactions(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver("s", start_thread=True, commit_interval_seconds=0.01, buffer_limit_bytes=1 << 20)
     assert commits_of_a_backlog(driver) <= 4
@@ -547,6 +551,7 @@ def test_close_does_not_wait_for_the_commit_interval(make_driver: Callable[..., 
     assert seconds_to_commit(driver, driver.store.close) < 30
 
 
+@pytest.mark.slow
 def test_commit_thread_does_not_spin_while_entries_are_not_durable(
     make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -713,6 +718,7 @@ def _pages(
             between()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stream", [False, True])
 @pytest.mark.parametrize("cache", [2000, 1 << 30], ids=["cold", "cached"])
 def test_paginated_list_has_linear_cost_during_writes(
@@ -794,6 +800,7 @@ def test_back_to_back_compactions_still_delete_records(driver: Driver) -> None:
     assert len(driver.store.backend.reader.scan(b"", b"\xff" * 12, 1000)) == len(keys)
 
 
+@pytest.mark.slow
 def test_compaction_outpaces_writes_even_with_slow_commits(driver: Driver) -> None:
     def write(count: int) -> None:
         driver.apply(*[rpc_pb2.PutRequest(key=b"k", value=b"v")] * count)

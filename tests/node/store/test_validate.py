@@ -64,6 +64,7 @@ def random_branch(rng: random.Random, depth: int) -> list[RequestOp]:
     return [operation() for _ in range(rng.randrange(4))]
 
 
+@pytest.mark.slow
 def test_txn_conflict_detection_matches_a_naive_search() -> None:
     rng, verdicts = random.Random(36), []
     for _ in range(1500):

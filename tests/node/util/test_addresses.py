@@ -11,6 +11,7 @@ from raftkv_node.util.addresses import grpc_target
 from tests.support.server.processes import cluster
 
 
+@pytest.mark.slow
 def test_snapshot_save_resolves_endpoints_from_a_hosts_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     hosts = tmp_path / "hosts"
     hosts.write_text("127.0.0.1 demo.default.svc demo # the Service\n")

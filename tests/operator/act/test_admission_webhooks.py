@@ -38,6 +38,7 @@ def warnings(world):
     return [event["message"] for event in world.events if event["reason"] == "ReconcileError"]
 
 
+@pytest.mark.slow
 def test_fields_that_webhooks_add_cause_no_writes():
     world = World({**sample(1), **FOLLOW, "tls": {}, "auth": {}, "networkPolicy": {"clients": []}})
     kinds = (CLAIMS, DEPLOYMENTS, DISRUPTION_BUDGETS, NETWORK_POLICIES, PODS, SECRETS, SERVICES, STATEFUL_SETS)
@@ -82,6 +83,7 @@ def test_fields_that_webhooks_add_to_backups_and_archivers_cause_no_writes():
     assert writes(dict.fromkeys((BACKUPS, DEPLOYMENTS, PODS), add_defaults)) == writes({})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("resource", "webhook", "settings"),
     [
@@ -122,6 +124,7 @@ def test_a_write_that_a_webhook_undoes_is_reported_and_does_not_block_scaling(re
     assert world.condition("Stalled")["reason"] == "None"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("resource", [SERVICES, NETWORK_POLICIES, DEPLOYMENTS], ids=lambda value: value.kind)
 def test_a_deletion_that_waits_for_a_finalizer_is_not_reported_as_failed(resource):
     world = World({**sample(1), **FOLLOW, "networkPolicy": {"clients": []}})
@@ -137,6 +140,7 @@ def test_a_deletion_that_waits_for_a_finalizer_is_not_reported_as_failed(resourc
     world.settle(loop)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["root's Secret", "AuthEnable"])
 def test_m2_a_new_cluster_rejects_clients_while_attempts_to_enable_auth_silently_fail(fault, monkeypatch):
     world = World({**sample(1), "auth": {}})

@@ -48,6 +48,7 @@ def audit(world, *kinds):
     return labels
 
 
+@pytest.mark.slow
 def test_every_write_of_every_kind_has_the_label():
     world = World({**WITH_ALL_KINDS, **team("a")})
     labels = audit(world, *KINDS)
@@ -58,6 +59,7 @@ def test_every_write_of_every_kind_has_the_label():
     assert teams(world.of(PODS)) == {None}
 
 
+@pytest.mark.slow
 def test_adding_changing_and_removing_the_metadata_changes_no_spec_and_restarts_no_member():
     def specs():
         return [(body["metadata"]["uid"], body.get("spec")) for kind in (*KINDS, PODS) for body in world.of(kind)]

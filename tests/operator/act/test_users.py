@@ -121,6 +121,7 @@ def test_users_are_reconciled_on_a_real_member_and_can_log_in_with_their_secret(
     assert said[-1] == "Disable"
 
 
+@pytest.mark.slow
 def test_declared_users_are_created_once_and_only_drift_is_corrected() -> None:
     world = settled(3)
     spec, loop = world.cluster["spec"], world.operator()
@@ -141,6 +142,7 @@ def test_declared_users_are_created_once_and_only_drift_is_corrected() -> None:
     assert "aiting for Secret missing" in world.status["message"]
 
 
+@pytest.mark.slow
 def test_an_invalid_user_or_permission_does_not_block_the_valid_ones() -> None:
     world = settled(3)
     spec, loop, accounts = world.cluster["spec"], world.operator(), world.accounts

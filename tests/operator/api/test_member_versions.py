@@ -46,6 +46,7 @@ def sample_specs():
             yield from ({group: part} for part in parts)
 
 
+@pytest.mark.slow
 def test_a_field_is_rejected_for_each_release_that_lacks_its_flag():
     for fields in sample_specs():
         for version, known in RELEASED_FLAGS.items():

@@ -177,6 +177,7 @@ def pods(world: World) -> set[str]:
     return {pod["metadata"]["uid"] for pod in world.of(PODS)}
 
 
+@pytest.mark.slow
 def test_an_unknown_flag_is_reported_and_restarts_no_member() -> None:
     world = settled(3)
     loop, before = world.operator(), pods(world)

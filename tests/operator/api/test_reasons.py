@@ -6,6 +6,7 @@ import ast
 from pathlib import Path
 from typing import get_args
 
+import pytest
 from raftkv_operator import loop
 from raftkv_operator.api import reasons
 from raftkv_operator.decide import Action
@@ -29,6 +30,7 @@ def test_the_mapping_from_operator_actions_to_status_reasons_covers_exactly_the_
     assert {*filter(None, reasons.ACTIONS.values())} <= reasons.all_names()
 
 
+@pytest.mark.slow
 def test_every_status_or_event_reason_in_the_source_is_declared_and_every_declared_reason_is_used() -> None:
     allowed = {
         "Stall": (0, reasons.STALLS),

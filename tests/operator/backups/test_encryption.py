@@ -93,6 +93,7 @@ def test_a_backup_to_recipients_waits_for_capable_members_and_gets_only_the_keys
     assert "verified before encryption" in world.condition(BACKUPS, "one", "Complete")[2]
 
 
+@pytest.mark.slow
 def test_a_reapplied_backup_that_cannot_be_decrypted_stays_restorable_and_keeps_its_file():
     world = BackupWorld()
     world.has_private_key = False

@@ -381,6 +381,7 @@ def test_the_schedule_status_reports_a_failed_restore_drill_and_keeps_the_last_s
     assert _condition(world, "RestoreVerified")[0] == "Unknown" and schedule["status"]["restoreDrill"] == success
 
 
+@pytest.mark.slow
 def test_a_restore_drill_that_stops_running_is_reported_as_overdue():
     world = BackupWorld()
     world.schedule(archive={"drillEvery": "1m"})
@@ -418,6 +419,7 @@ def test_a_restore_drill_is_reported_as_unsupported_if_a_member_version_is_too_o
     assert _condition(world, "Archiving")[0] == "True" and _condition(world, "RestoreVerified")[1] == "VersionTooOld"
 
 
+@pytest.mark.slow
 def test_a_schedule_with_restore_drills_reports_a_lost_backup_file():
     world = BackupWorld()
     schedule = world.schedule(immediate=True, archive={"drillEvery": "5m"})
@@ -434,6 +436,7 @@ def test_a_schedule_with_restore_drills_reports_a_lost_backup_file():
     assert "no longer exists" in _condition(world, "Ready")[2]
 
 
+@pytest.mark.slow
 def test_a_backup_annotation_timestamp_without_a_time_zone_does_not_block_status_updates():
     world = BackupWorld()
     world.schedule(schedule="@hourly", immediate=True, archive={"drillEvery": "1d"})

@@ -92,6 +92,7 @@ def test_a_backup_completes_on_retry_after_one_failure() -> None:
     assert _status(world)["phase"] == "Completed" and _status(world)["failures"] == 1
 
 
+@pytest.mark.slow
 def test_a_backup_waits_for_its_cluster_only_until_the_deadline() -> None:
     world = BackupWorld()
     cluster = world.of(CLUSTERS)["demo"]
@@ -105,6 +106,7 @@ def test_a_backup_waits_for_its_cluster_only_until_the_deadline() -> None:
     assert "RaftKVCluster none does not exist" in _status(world, "other")["message"]
 
 
+@pytest.mark.slow
 def test_a_hung_backup_pod_is_deleted_at_the_deadline() -> None:
     world = BackupWorld()
     world.pod_outcome = lambda _pod: "stay"
@@ -181,6 +183,7 @@ def test_a_pod_with_another_owner_is_reported_and_not_deleted() -> None:
 # --- schedules ---
 
 
+@pytest.mark.slow
 def test_a_schedule_creates_nightly_backups_and_keeps_max_count() -> None:
     world = BackupWorld()
     world.schedule(timeZone="Europe/Berlin", retention={"maxCount": 3})
@@ -192,6 +195,7 @@ def test_a_schedule_creates_nightly_backups_and_keeps_max_count() -> None:
     assert status["nextScheduleTime"] == "2026-12-07T01:00:00Z" and _condition(status, "Ready")["status"] == "True"
 
 
+@pytest.mark.slow
 def test_retention_keeps_the_last_completed_backup_beyond_max_age() -> None:
     world = BackupWorld()
     world.schedule(immediate=True, retention={"maxAge": "2d", "maxCount": 9})
@@ -205,6 +209,7 @@ def test_retention_keeps_the_last_completed_backup_beyond_max_age() -> None:
     assert len(phases) == 3 and len(world.files) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("retention", [{"maxCount": 1}, {"maxAge": "1d"}])
 def test_retention_keeps_the_last_backup_of_a_previous_cluster_of_the_same_name(retention: Object) -> None:
     world = BackupWorld()
@@ -234,6 +239,7 @@ def test_a_run_past_its_starting_deadline_is_skipped() -> None:
     assert not world.of(BACKUPS)
 
 
+@pytest.mark.slow
 def test_a_schedule_never_runs_two_backups_concurrently() -> None:
     world = BackupWorld()
     world.schedule(schedule="@hourly")
@@ -286,6 +292,7 @@ def test_the_archiver_deployment_is_created_updated_and_deleted_to_match_the_sch
     assert not world.of(DEPLOYMENTS)
 
 
+@pytest.mark.slow
 def test_the_archiver_uses_tls_once_all_members_accept_it() -> None:
     world = BackupWorld()
     world.schedule(archive={})

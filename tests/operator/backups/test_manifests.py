@@ -48,6 +48,7 @@ def test_backup_crds_limit_spec_string_lengths_and_have_cel_rules_that_compile(r
     }
 
 
+@pytest.mark.slow
 def test_backup_location_fields_have_the_same_schema_in_all_crds() -> None:
     cluster_crd = yaml.safe_load((ROOT / "deploy/crd.yaml").read_text())
     cluster = cluster_crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]
@@ -93,6 +94,7 @@ def test_invalid_backup_and_schedule_specs_are_rejected_with_a_message() -> None
     assert _validation_errors(BACKUPS, {**spec, "deadline": "tomorrow"})
 
 
+@pytest.mark.slow
 def test_objects_written_by_the_operator_match_the_schemas() -> None:
     world = BackupWorld()
     world.schedule(immediate=True, archive={"drillEvery": "30s"})

@@ -218,6 +218,7 @@ def _restored_namespace(to=TO):
     return world
 
 
+@pytest.mark.slow
 def test_reapplied_backups_are_verified_a_few_at_a_time_and_do_not_delay_the_schedule():
     world = _restored_namespace()
     world.pod_outcome = lambda pod: "stay" if pod["metadata"]["labels"][LABEL_TASK] == "verify" else ""

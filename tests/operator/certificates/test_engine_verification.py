@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from pathlib import Path
 
+import pytest
 from raftkv_node import _engine as native
 from raftkv_operator.api import constants
 
@@ -13,6 +14,7 @@ from tests.support.operator.certificates import MEMBERS, annotate, created, secr
 from tests.support.operator.world import NAME
 
 
+@pytest.mark.slow
 def test_members_connect_with_certificates_from_before_and_after_a_ca_rotation(tmp_path: Path) -> None:
     world = created()
     world.settle()

@@ -30,6 +30,8 @@ from tests.support.operator.certificates import (
     secure,
 )
 
+pytestmark = pytest.mark.slow
+
 RSA = {"privateKey": {"algorithm": "RSA"}}
 P384 = {"privateKey": {"algorithm": "ECDSA", "size": 384}}
 

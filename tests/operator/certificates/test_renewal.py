@@ -33,6 +33,8 @@ from tests.support.operator.certificates import (
 )
 from tests.support.operator.world import NAME, World, sample
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_new_cluster_with_tls_enabled_gets_working_certificates(tmp_path: Path) -> None:
     world = created()

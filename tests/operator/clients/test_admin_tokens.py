@@ -64,6 +64,7 @@ def test_a_deleted_admin_token_secret_is_recreated_with_the_token_that_members_u
     assert read_token(world.get(SECRETS, "demo-admin")) in known.values()
 
 
+@pytest.mark.slow
 def test_token_rotation_is_not_reported_as_quorum_loss(guarded: tuple[World, ClusterLoop, dict[str, str]]) -> None:
     world, loop, known = guarded
     secret = world.get(SECRETS, "demo-admin")
@@ -83,6 +84,7 @@ def test_token_rotation_is_not_reported_as_quorum_loss(guarded: tuple[World, Clu
     assert world.status["readyReplicas"] == 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leader_first", [False, True])
 @pytest.mark.parametrize("deleted", [False, True], ids=["renewed", "deleted"])
 def test_a_restarted_operator_reports_members_that_lack_the_new_token(

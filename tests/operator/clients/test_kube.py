@@ -95,6 +95,7 @@ def test_stateful_sets_are_deleted_with_foreground_propagation(tmp_path: Path) -
     assert policies == ["Foreground", "Background"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", [200, 502])
 @pytest.mark.parametrize("body", ["<html>Sign in</html>", '{"items": [{"meta', '"no upstream"', ""])
 def test_a_response_that_is_not_a_json_object_is_an_error_and_not_an_empty_list(
@@ -149,6 +150,7 @@ def test_eviction_ignores_a_missing_or_replaced_pod_but_raises_a_disruption_budg
         _with_server(tmp_path, answer, use)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ["metrics", "log"])
 @pytest.mark.parametrize(
     ("sent", "message"),

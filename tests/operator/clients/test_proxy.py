@@ -33,6 +33,7 @@ def test_no_proxy_accepts_networks_addresses_domains_and_ports(host, no_proxy, d
     assert bypasses_proxy(URL(f"https://{host}"), {"NO_PROXY": no_proxy}) == direct
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("form", "direct"), [("http://{}", True), ("http://{}", False), ("{}", False), ("me:secret@{}", False)]
 )

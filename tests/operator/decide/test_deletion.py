@@ -48,6 +48,7 @@ def controlled(world):
     return {key for key, body in world.objects.items() if controller_uid(body) == world.cluster["metadata"]["uid"]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["Retain", "Delete"])
 @pytest.mark.parametrize("first", ["operator", "collector"])
 def test_orphan_deletion_keeps_all_objects_and_a_recreated_cluster_adopts_them(policy, first):
@@ -109,6 +110,7 @@ def test_deletion_protection_restarts_no_member_and_is_reported_as_inactive_with
     assert "deletionProtection" not in world.status["message"]
 
 
+@pytest.mark.slow
 def test_deletion_protection_does_not_block_member_replacement_scale_in_or_user_removal(protected):
     edit(protected, replaceMembers=[protected.status["members"][0]["id"]])
     protected.settle()
@@ -136,6 +138,7 @@ def test_a_protected_cluster_warns_until_its_namespace_is_labelled(protected, na
     assert protected.condition("SpecApplied")["status"] == "True"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("members", ["stopped", "deleted", "running", "paused"])
 def test_j8_the_remedies_for_a_deleted_namespace_keep_all_volumes(protected, namespace, members):
     world, namespace["deletionTimestamp"] = protected, "2026-01-01T00:00:00Z"

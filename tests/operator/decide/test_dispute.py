@@ -20,6 +20,7 @@ def choose(world: World, value: str) -> None:
     run(world, 12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_quorum", [True, False])
 def test_d31_data_divergence_is_resolved_only_by_an_annotation_with_the_reported_id_and_a_member_name(
     has_quorum: bool,

@@ -11,6 +11,7 @@ from tests.support.operator.state_machine import ClusterHistory
 from tests.support.operator.world import settled
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 @pytest.mark.parametrize("code", HALT_REASONS)
 def test_the_remedy_stays_the_same_when_the_lost_quorum_is_reported(code: int, replicas: int) -> None:

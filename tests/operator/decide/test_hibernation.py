@@ -10,6 +10,8 @@ from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 
 from tests.support.operator.world import NAME, World, sample, settled
 
+pytestmark = pytest.mark.slow
+
 
 def hibernated(replicas: int) -> World:
     """Returns a fully hibernated cluster."""

@@ -130,6 +130,7 @@ def test_m10_deleting_a_member_after_its_scale_in_was_reverted_is_detected(monke
         world.settle()
 
 
+@pytest.mark.slow
 def test_m3_a_second_bootstrap_after_status_loss_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(identity, "_identity_holders", lambda observed: ())
     world = settled(3)
@@ -146,6 +147,7 @@ def test_m3_assigning_a_member_identity_before_recording_it_on_the_volume_claim_
         World(sample(3)).settle()
 
 
+@pytest.mark.slow
 def test_m1_reusing_a_member_number_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     right = scale_up.numbers
 
@@ -188,6 +190,7 @@ def test_m11_a_restart_that_loses_the_quorum_is_detected(monkeypatch: pytest.Mon
         world.settle()
 
 
+@pytest.mark.slow
 def test_scale_in_violates_no_invariant_without_an_injected_bug() -> None:
     assert callable(decide)
     assert reconfiguration.remove in rules.RULES

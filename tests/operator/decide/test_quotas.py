@@ -73,6 +73,7 @@ def test_unsetting_spec_quotas_keeps_the_quotas_and_an_empty_list_deletes_them()
     assert condition(world) is None
 
 
+@pytest.mark.slow
 def test_quotas_wait_until_the_upgrade_is_finalized_and_do_not_delay_it() -> None:
     world = World({**sample(1), "version": "0.2.0"})
     loop = world.settle()
@@ -88,6 +89,7 @@ def test_quotas_wait_until_the_upgrade_is_finalized_and_do_not_delay_it() -> Non
     assert (list(quotas(world)), condition(world)) == ([b"/a/"], ("True", "Applied"))
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 def test_a_real_member_reports_the_quotas_that_the_operator_sets(tmp_path: Path) -> None:
     first, second = Quota(b"/a/", max_bytes=1 << 40), Quota("/é/".encode(), max_keys=3)

@@ -23,6 +23,7 @@ def has_notice(world):
     return any(one["type"] == "SpecApplied" and one["status"] == "False" for one in world.status["conditions"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "text"),
     [
@@ -90,6 +91,7 @@ def test_spec_recovery_is_reported_as_ignored_while_the_cluster_is_hibernated():
     assert "spec.recovery is ignored: the cluster is hibernated" in world.status["message"]
 
 
+@pytest.mark.slow
 def test_completed_bootstrap_and_member_replacement_requests_are_not_reported_as_ignored():
     spec = {**sample(3), "bootstrap": {"identity": "New"}}
     world = World(spec)

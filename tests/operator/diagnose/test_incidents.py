@@ -36,6 +36,7 @@ def _reason(world: IncidentWorld, condition: str) -> str:
     return world.condition(condition)["reason"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 @pytest.mark.parametrize(("version", "step"), [("0.4.0", "Salvage"), ("0.5.0", "OverwriteKeys")])
 def test_pods_of_damaged_members_that_would_fail_to_restart_are_neither_evicted_nor_deleted(
@@ -119,6 +120,8 @@ def test_the_pod_of_a_member_with_corrupt_data_is_deleted_on_an_approved_restart
     assert not world.of(PODS)
 
 
+@pytest.mark.sample
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("version", "expandable", "fault", "numbers", "steps"),
     [
@@ -182,6 +185,7 @@ def test_the_status_suggests_no_second_volume_expansion_while_the_crashed_member
     assert "remedy" not in world.status
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("fault", "step"), [("fill_volumes", "GrowVolumes"), ("damage_record", "Salvage")])
 def test_quorum_recovery_from_a_member_with_an_unusable_disk_is_refused_and_the_cluster_id_is_unchanged(
     fault: str, step: str
@@ -205,6 +209,7 @@ def test_the_status_suggests_quorum_recovery_and_warns_of_data_loss_if_only_the_
     assert world.status["remedy"]["action"] == "Recover" and "may be missing" in world.status["remedy"]["dataLoss"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_the_status_reports_deleted_pvcs_and_suggests_retaining_their_volumes(replicas: int) -> None:
     world = running(replicas)
@@ -218,6 +223,7 @@ def test_the_status_reports_deleted_pvcs_and_suggests_retaining_their_volumes(re
     assert metrics.REGISTRY.get_sample_value("raftkv_operator_cluster_deleted_claims", labels) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_the_status_suggests_recreating_claims_for_retained_volumes_instead_of_a_quorum_recovery(replicas: int) -> None:
     user = AdvisedUser(running(replicas))
@@ -229,6 +235,7 @@ def test_the_status_suggests_recreating_claims_for_retained_volumes_instead_of_a
     assert user.reach_ready() == ["CreateClaims"]
 
 
+@pytest.mark.slow
 def test_the_status_suggests_reusing_a_corrupt_volume_and_salvaging_its_data_after_namespace_deletion() -> None:
     user = AdvisedUser(running(1))
     user.commit("damage_record")
@@ -300,6 +307,7 @@ QUICK = (*range(8), 10, 34, 36, 61, 71, 85)
 """The histories that CI runs. With the fixed seed, the last ones need rare remedies."""
 
 
+@pytest.mark.sample
 @pytest.mark.slow
 @pytest.mark.parametrize("history", [pytest.param(n, marks=() if n in QUICK else pytest.mark.long) for n in range(300)])
 def test_following_the_suggested_remedies_makes_the_cluster_ready_after_random_user_mistakes(history: int) -> None:

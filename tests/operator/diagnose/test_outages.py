@@ -41,6 +41,7 @@ def _live(cluster: World, rounds: Iterable[Iterable[tuple[str, int]]]) -> World:
     return world
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cluster", "rounds", "expected"),
     [

@@ -21,6 +21,8 @@ from tests.support.operator.unknown_errors import (
 )
 from tests.support.operator.world import NAME, NAMESPACE, sample
 
+pytestmark = pytest.mark.slow
+
 ERROR = "an unforeseen error"
 PLACES = (*CALLS, *REQUIRED_READS, *START_STEPS)
 
@@ -195,7 +197,6 @@ def test_the_remedy_for_a_mistyped_storage_class_names_the_class(replicas: int) 
 ROUTINE = ("pass", "pass", "kill_pod", "annotate", "crash_before", "crash_after", "request_fails", "name_member")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "number", [pytest.param(n, marks=() if n < len(PLACES) else pytest.mark.long) for n in range(140)]
 )

@@ -37,6 +37,7 @@ def _request_restart(world):
     world.apply({**world.cluster["spec"], "pod": {"annotations": {constants.ANNOTATION_RESTARTED: "now"}}})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_a_healthy_life_cycle_causes_no_warning(replicas):
     world = World(sample(replicas))
@@ -76,6 +77,7 @@ def test_a_member_restart_that_exceeds_the_grace_period_causes_each_warning_even
     assert _warnings(world) == ["MembersNotReady", "QuorumCritical"]
 
 
+@pytest.mark.slow
 def test_a_large_backend_quota_delays_the_warning_about_a_slow_member_restart():
     world = settled(3)
     world.apply({**world.cluster["spec"], "options": {"quotaBackendBytes": "30Gi"}, "storage": {"size": "61Gi"}})
@@ -112,6 +114,7 @@ def test_a_host_failure_causes_an_immediate_warning_event(replicas, expected):
     assert _warnings(world) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("alarm", "reason", "remedy"),
     [("NOSPACE", "NoSpace", "spec.options.quotaBackendBytes"), ("CORRUPT", "CorruptAlarm", "kubectl raftkv replace")],
@@ -163,6 +166,7 @@ def test_an_alarm_for_a_full_log_buffer_or_volume_is_reported_until_it_clears(al
     world.check_settled()
 
 
+@pytest.mark.slow
 def test_a_member_can_be_replaced_while_a_corrupt_alarm_keeps_all_pods_unready():
     world = settled(3)
     (raft,), member = world.clusters.values(), _member_ids(world)[0]
@@ -237,6 +241,7 @@ def test_j21_a_change_of_owner_is_advised_only_for_the_subdirectory_of_the_clust
     assert world.status["message"].endswith(f"On that host, run: chown -R 65532 /mnt/pmem0/raftkv/{own}")
 
 
+@pytest.mark.slow
 def test_the_status_suggests_starting_members_instead_of_a_quorum_recovery_while_their_hosts_may_return():
     world = settled(3)
     world.dead_hosts |= {world.host_of("demo-2"), world.host_of("demo-3")}

@@ -20,6 +20,8 @@ from raftkv_operator.kubectl.table import Screen
 
 from tests.support.operator.kubectl_server import Server, server
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["server"]  # fixtures
 
 

@@ -29,6 +29,7 @@ def test_the_plugin_package_matches_the_main_package_in_version_dependencies_and
     assert {name: f"{run.__module__}:{run.__name__}" for name, (_, run) in main.COMMANDS.items()} == points
 
 
+@pytest.mark.slow
 def test_the_report_command_runs_without_the_python_dependencies_of_the_member_or_the_operator(server, tmp_path):
     subprocess.run([sys.executable, "-c", WITHOUT_OTHER_PACKAGES, "report", "demo", "report.tgz"], check=True)
     assert (tmp_path / "report.tgz").stat().st_size

@@ -187,6 +187,7 @@ def quorum_lost() -> World:
     return world
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [lambda: settled(1), blocked, hibernated, quorum_lost, lambda: World(sample(3))])
 def test_the_status_command_always_prints_the_status_message_of_the_cluster(make: Callable[[], World]) -> None:
     world = make()

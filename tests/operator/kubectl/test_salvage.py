@@ -42,6 +42,7 @@ def test_the_pod_mounts_the_members_volumes_read_only_at_the_same_paths(buffer: 
         assert "persistentVolumeClaim" not in volume or volume["persistentVolumeClaim"]["readOnly"]
 
 
+@pytest.mark.slow
 def test_the_command_requires_a_stopped_member_and_applies_its_flags(
     server: Server, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -59,6 +59,7 @@ def test_an_up_to_date_status_is_not_marked_stale(api, capsys):
     assert json.loads(_status(capsys, "demo", "-o", "json"))["stale"] == []
 
 
+@pytest.mark.slow
 def test_a_dead_operator_and_dead_members_make_the_status_stale(api, capsys):
     api.lease_age = lambda: 120
     _fail_pods(api, 1, 2)

@@ -101,6 +101,7 @@ def test_the_scratch_directory_can_be_a_volume(toolbox):
     assert (claim["resources"]["requests"]["storage"], claim["storageClassName"]) == ("3Gi", "fast")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flag", "message"),
     [("--user=shop", "Omit --user"), ("--schedule=weekly", "kubectl get rkvbs"), ("--schedule=nightly", "of demo")],

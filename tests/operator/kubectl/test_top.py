@@ -81,6 +81,7 @@ def test_no_latency_is_shown_without_commits() -> None:
     assert "commitP50Seconds" not in rates.between(idle, rates.Counts(101.0, idle.single, 1000, 50, idle.commits))
 
 
+@pytest.mark.slow
 def test_top_prints_once_if_stdout_is_not_a_terminal(
     server: Server,
     capsys: pytest.CaptureFixture[str],

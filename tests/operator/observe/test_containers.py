@@ -23,6 +23,7 @@ def _member(world, number):
     return next(one for one in world.status["members"] if one["number"] == number)
 
 
+@pytest.mark.slow
 def test_member_state_is_read_from_the_member_container_even_if_a_sidecar_is_listed_first():
     world = World(sample())
     world.sidecar = True
@@ -40,6 +41,7 @@ def test_member_state_is_read_from_the_member_container_even_if_a_sidecar_is_lis
     assert [one["number"] for one in world.status["members"]] == [1, 3, 4]
 
 
+@pytest.mark.slow
 def test_the_status_of_an_oom_killed_member_includes_the_memory_limit_and_omits_the_container_log():
     world = World({**sample(), "resources": {"limits": {"memory": "256Mi"}}})
     world.settle()

@@ -24,6 +24,7 @@ def observe_hosts(world: World, hosts: Hosts) -> dict[str, HostView]:
     return dict(asyncio.run(observe()).placement.hosts)
 
 
+@pytest.mark.slow
 def test_cached_node_state_is_kept_if_the_api_server_returns_500_and_cleared_if_it_returns_403(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import MemberError
 
@@ -11,6 +12,7 @@ from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.world import NAME, NAMESPACE, settled
 
 
+@pytest.mark.slow
 def test_reconciliation_does_not_wait_for_a_member_that_has_timed_out():
     world = settled(3)
     address = f"https://{world.pod_of(3)['status']['podIP']}:2379"

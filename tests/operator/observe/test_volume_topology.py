@@ -71,6 +71,7 @@ def test_the_host_of_a_volume_is_derived_from_its_node_affinity(terms, expected)
     assert (found and (found[0], found[1].exists)) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [TOPOLVM, "openebs.io/nodename"])
 def test_a_member_is_replaced_when_the_host_of_its_csi_volume_is_deleted(key):
     world = World({"replicas": 3})

@@ -56,6 +56,7 @@ def test_the_service_gets_its_load_balancer_class():
     assert world.get(SERVICES, "demo")["spec"]["loadBalancerClass"] == "example.com/internal"
 
 
+@pytest.mark.slow
 def test_existing_and_new_claims_get_labels_and_annotations():
     world = settled(1)
     pods, options = pod_uids(world), "argocd.argoproj.io/sync-options"
@@ -69,6 +70,7 @@ def test_existing_and_new_claims_get_labels_and_annotations():
         assert metadata["annotations"][options] == "Replace=false,Prune=false,Delete=false"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("local_disks", [True, False])
 def test_the_status_warns_of_local_volumes_on_karpenter_nodes_until_pods_are_annotated_do_not_disrupt(local_disks):
     world = settled(3, local_disks)

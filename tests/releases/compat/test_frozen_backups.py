@@ -27,6 +27,7 @@ def test_an_encrypted_backup_of_an_earlier_release_restores_only_with_its_key(ex
     assert (result["revision"], result["hash"]) == (expected[name]["revision"], expected[name]["hash"])
 
 
+@pytest.mark.slow
 def test_a_revert_plan_of_an_earlier_release_can_be_applied_and_undone(expected, tmp_path):
     node = NodeProcess("m1", tmp_path, *free_ports(2), arguments=["--minimum-durability", "process"])
     revert = ["revert", PREFIX, f"--plan={tmp_path}/revert.plan", f"--endpoints={node.endpoint}", "--apply"]

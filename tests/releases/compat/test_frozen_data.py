@@ -86,6 +86,7 @@ def held(store: Store) -> dict[str, Any]:
     return {"revision": store.revision, "compact_revision": digest.compact_revision, "hash": digest.hash}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("archive", ARCHIVES, ids=name)
 def test_a_data_directory_written_by_an_earlier_release_opens_with_all_its_data(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
@@ -109,6 +110,7 @@ def test_a_data_directory_written_by_an_earlier_release_opens_with_all_its_data(
     log.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("archive", ARCHIVES, ids=name)
 def test_the_salvage_command_recovers_every_key_written_by_an_earlier_release(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
@@ -135,6 +137,8 @@ class Resumed(NodeProcess):
         return [sys.executable, "-m", "tests.releases.compat.recorded_host", str(self.folder), *super().command()[1:]]
 
 
+@pytest.mark.sample
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "archive",
     [path for path in ARCHIVES if state(path) in ("ring-killed", "ring-installing", "disk-killed")],

@@ -17,6 +17,8 @@ from raftkv_node.pb import health_pb2, health_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, free_ports
 
+pytestmark = pytest.mark.slow
+
 Code = grpc.StatusCode
 Put, Range, Delete, Txn = rpc_pb2.PutRequest, rpc_pb2.RangeRequest, rpc_pb2.DeleteRangeRequest, rpc_pb2.TxnRequest
 Op = rpc_pb2.RequestOp

@@ -14,6 +14,8 @@ from tests.interop.conformance.etcd.auth_calls import answers
 from tests.support.server.processes import START_SECONDS, Cluster, cluster
 from tools import binaries
 
+pytestmark = pytest.mark.slow
+
 ETCDCTL = binaries.ETCDCTL.find()
 RECORDED = Path(__file__).with_name("auth-etcd-3.5.30.txt")
 DENIED = "PERMISSION_DENIED etcdserver: permission denied"

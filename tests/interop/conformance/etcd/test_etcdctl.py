@@ -20,7 +20,7 @@ from tests.support.server.processes import START_SECONDS, Cluster, NodeProcess, 
 from tools import binaries
 
 ETCDCTL = binaries.ETCDCTL.find()
-pytestmark = pytest.mark.skipif(ETCDCTL is None, reason=binaries.ETCDCTL.skip_reason)
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(ETCDCTL is None, reason=binaries.ETCDCTL.skip_reason)]
 
 
 @pytest.fixture(scope="module")

@@ -24,6 +24,8 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.server.processes import Cluster, channel, cluster
 
+pytestmark = pytest.mark.slow
+
 HEADERS = ("Access-Control-Allow-Origin", "Content-Type", "Transfer-Encoding", "X-Content-Type-Options")
 """The headers that the recording includes."""
 OWN_NUMBERS = re.compile(

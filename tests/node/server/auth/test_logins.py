@@ -17,6 +17,8 @@ from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 from tests.support.server.users import READ, READWRITE, SECONDS, Client, add_user, enable, grant, refusal
 
+pytestmark = pytest.mark.slow
+
 Code = grpc.StatusCode
 DENIED = (Code.PERMISSION_DENIED, "etcdserver: permission denied")
 NO_USER = (Code.INVALID_ARGUMENT, "etcdserver: user name is empty")

@@ -170,6 +170,7 @@ def test_a_login_that_cannot_finish_in_time_is_checked_only_after_the_others(mon
     assert ([name[-1] for name in logins.checked], logins.errors) == (list("adecb"), {})
 
 
+@pytest.mark.slow
 def test_a_herd_of_different_users_that_time_out_and_retry_drains(monkeypatch: pytest.MonkeyPatch) -> None:
     """A check takes 100 steps, and a client waits for 500. Their starts are spread, so one is always about to leave."""
     logins, now, clients = Logins(400), 0, 400
@@ -217,6 +218,7 @@ def start_logins(client: Client, count: int, name: str, password: str) -> list[A
     return [client.auth.stub.Authenticate.future(request, timeout=LOGIN_SECONDS) for _ in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cost", [4, pytest.param(10, marks=pytest.mark.long)])
 def test_a_thousand_concurrent_logins_get_their_tokens(tmp_path: Path, cost: int) -> None:
     with cluster(tmp_path, 1, "adr", ("--bcrypt-cost", str(cost))) as single:
@@ -226,6 +228,7 @@ def test_a_thousand_concurrent_logins_get_their_tokens(tmp_path: Path, cost: int
         assert Client(single.members[0], tokens.pop()).auth.AuthStatus(rpc_pb2.AuthStatusRequest()).enabled
 
 
+@pytest.mark.slow
 def test_wrong_passwords_do_not_lock_another_user_out(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr") as single:
         (member,) = single.members
@@ -243,6 +246,7 @@ def test_wrong_passwords_do_not_lock_another_user_out(tmp_path: Path) -> None:
         assert Client(member).log_in("root").token
 
 
+@pytest.mark.slow
 def test_logins_succeed_during_a_password_change_that_keeps_the_same_password(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", ("--bcrypt-cost", "4")) as single:
         root = enable(single.members[0])

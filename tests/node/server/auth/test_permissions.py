@@ -43,6 +43,7 @@ def check_access(tenants: Tenants, start: Any, cases: list[tuple[Method, Any, st
         assert found == [ANONYMOUS, error, ""], (method, request)
 
 
+@pytest.mark.slow
 def test_a_query_requires_permission_for_all_data_that_it_returns(tenants: Tenants) -> None:
     tenants.as_root(Method.ROLE_ADD, add_role("other"))
     cases = [
@@ -83,6 +84,7 @@ def test_a_snapshot_is_denied_if_auth_is_enabled_before_its_request_arrives(tena
     assert tenants.error(stream) == DENIED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("user", "retry_error"), [("", ANONYMOUS), ("ann", "")])
 def test_a_write_that_is_in_flight_when_auth_is_enabled_is_rejected_without_effect(
     tenants: Tenants, user: str, retry_error: str
@@ -139,6 +141,7 @@ def test_a_watch_requires_read_permission_on_its_whole_range(tenants: Tenants) -
         assert next_response(tenants, watch(tenants, user, **fields)).cancel_reason == reason, fields
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change", [(Method.ROLE_REVOKE_PERMISSION, revoke("app", b"a", b"b")), (Method.USER_DELETE, delete_user("ann"))]
 )

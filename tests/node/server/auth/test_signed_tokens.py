@@ -87,6 +87,7 @@ with TemporaryDirectory() as made:
 """A shared signer for tests that need no specific key."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", METHODS)
 def test_tokens_of_each_signing_method_verify_with_the_same_key(tmp_path: Path, method: str) -> None:
     files = key_files(tmp_path, method)
@@ -104,6 +105,7 @@ def test_tokens_of_each_signing_method_verify_with_the_same_key(tmp_path: Path, 
     assert token_user(SignedTokens(with_files(tmp_path, method, ttl="1h")), token[:-4] + "AAAA") == ""
 
 
+@pytest.mark.slow
 def test_a_token_with_a_different_signing_method_is_rejected(tmp_path: Path) -> None:
     """Otherwise an unsigned token, or a token signed with the public key, would be accepted."""
     files = key_files(tmp_path, "RS256")

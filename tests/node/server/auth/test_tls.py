@@ -159,6 +159,7 @@ def test_etcdctl_connects_with_a_client_certificate(secured: Secured) -> None:
     assert (done.stdout + done.stderr).count("is healthy") == len(secured.members)
 
 
+@pytest.mark.slow
 def test_the_ca_can_be_rotated_without_a_restart(tmp_path: Path) -> None:
     """The usual procedure is to trust both CAs, renew the certificates, and then remove the old CA."""
     with running(tmp_path) as secured:

@@ -96,6 +96,7 @@ def test_an_invalid_mode_or_retention_is_rejected(mode: str, retention: str, say
         new_compactor(mode, retention)
 
 
+@pytest.mark.slow
 def test_only_the_leader_compacts_and_an_idle_cluster_appends_no_entries(tmp_path: Path) -> None:
     flags = ("--auto-compaction-mode=periodic", "--auto-compaction-retention=1s")
     with cluster(tmp_path, 3, "adr", flags) as running:

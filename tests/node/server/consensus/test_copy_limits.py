@@ -93,6 +93,7 @@ def test_a_burst_of_transactions_with_ignore_value_puts_is_split_across_log_entr
     assert max(kinds.count(commands.TXN) for kinds in logged_kinds(lone, before)) == 1
 
 
+@pytest.mark.slow
 def test_a_transaction_is_rejected_if_the_values_kept_by_its_ignore_value_puts_exceed_the_memory_limit(lone):
     write(lone, KEYS)
     large, small = results(lone, send(lone, Method.TXN, [copy_of(KEYS), copy_of(KEYS[:1])]))
@@ -112,6 +113,7 @@ def test_size_limits_on_ignore_value_puts_are_enforced_on_apply_if_the_value_gre
     assert lone.member.store.revision == 2 + applied
 
 
+@pytest.mark.slow
 def test_a_caller_without_permission_learns_nothing_about_the_size_of_values(lone):
     write(lone, KEYS)
     lone.member.store.accounts.enabled = True
@@ -119,6 +121,7 @@ def test_a_caller_without_permission_learns_nothing_about_the_size_of_values(lon
     assert large == missing != OK
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prepare", [bytes, lambda payload: checked(payload, 128)], ids=["inline", "worker"])
 def test_only_ignore_value_puts_in_the_larger_transaction_branch_count_toward_the_memory_limit(lone, prepare):
     write(lone, KEYS)

@@ -26,6 +26,7 @@ def started(directory, size, limit):
     return cluster(directory, size, "disk", (f"--max-request-bytes={limit}", "--election-timeout=3000"))
 
 
+@pytest.mark.slow
 def test_a_request_of_32_mib_is_forwarded_and_replicated(tmp_path):
     value = random.Random(1).randbytes((32 << 20) - 16)
     with started(tmp_path, 2, 32 << 20) as running:

@@ -88,6 +88,7 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
     lone.close()
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted("replaces the time budget")
 def test_keep_alives_and_serializable_reads_continue_while_a_lease_with_many_keys_is_revoked(server: Server) -> None:
     revoked = server.call(Method.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=LARGE_LEASE))
@@ -112,6 +113,7 @@ def test_keep_alives_and_serializable_reads_continue_while_a_lease_with_many_key
     assert revoked in server.answers and large == [[0]]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted("replaces the time budget")
 def test_later_writes_do_not_wait_for_the_range_reads_of_an_earlier_transaction(server: Server) -> None:
     txn = server.call(Method.TXN, SORTED_RANGES)

@@ -36,6 +36,7 @@ def wait_committed(nodes: list[NodeProcess], applied_index: float) -> None:
         )
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted("changes a default")
 @pytest.mark.parametrize(("size", "mode"), [(1, "disk"), (3, "adr")])
 def test_d17_members_without_a_value_cache_prefetch_and_stay_consistent(

@@ -39,6 +39,7 @@ def member(tmp_path: Path) -> Iterator[NodeProcess]:
     one.kill()
 
 
+@pytest.mark.slow
 def test_an_exceeded_quota_is_reported_in_health_status_metrics_and_log(member: NodeProcess) -> None:
     def health(target: str = "/health") -> dict[str, str]:
         found: dict[str, str] = json.loads(member.get(target)[1])

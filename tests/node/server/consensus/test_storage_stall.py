@@ -70,6 +70,7 @@ def write(member: NodeProcess, timeout_seconds: float, compare_fails: bool = Fal
             rpc_pb2_grpc.KVStub(connection).Txn(request, timeout_seconds)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compare_fails", [False, True], ids=["values stored", "nothing stored"])
 def test_a_leader_with_a_stalled_disk_transfers_leadership_and_stops_accepting_entries(
     three: Cluster, compare_fails: bool

@@ -17,6 +17,8 @@ from tests.support.server.force_new_cluster import ACCEPT, FLAG, get, members, p
 from tests.support.server.processes import NodeProcess, free_ports
 from tests.support.server.startup_errors import refused, ring_file
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[NodeProcess]:

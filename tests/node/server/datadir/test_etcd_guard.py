@@ -77,11 +77,13 @@ class NestedLog(NodeProcess):
         return [*super().command(), f"--wal-dir={self.data_dir}/member/wal"]
 
 
+@pytest.mark.slow
 def test_etcd_refuses_to_start_in_a_raftkv_data_directory(stopped: NodeProcess) -> None:
     assert_etcd_exits(stopped)
     assert_serves_its_data(stopped)
 
 
+@pytest.mark.slow
 def test_etcd_refuses_to_start_if_the_raftkv_log_is_in_the_member_subdirectory(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", make=NestedLog) as running:
         (member,) = running.members
@@ -122,6 +124,7 @@ def test_the_cleanup_of_an_interrupted_restore_does_not_delete_etcd_files(tmp_pa
     assert file.read_bytes() == b"etcd"
 
 
+@pytest.mark.slow
 def test_a_member_warns_about_etcd_files_in_its_data_directory_and_never_deletes_them(stopped: NodeProcess) -> None:
     (stopped.data_dir / "member").unlink()
     (stopped.data_dir / etcd_guard.SEEN_FILE_NAME).unlink()  # as before the first start of 0.5.0
@@ -160,6 +163,7 @@ def test_an_earlier_raftkv_release_can_start_wipe_and_restore_a_member_despite_t
         assert_serves_its_data(member)
 
 
+@pytest.mark.slow
 def test_a_member_refuses_to_start_if_a_restore_replaced_only_the_member_subdirectory(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk") as running:
         (member,) = running.members
@@ -286,6 +290,7 @@ def test_bootstrap_without_a_data_dir_flag_is_rejected_if_the_default_etcd_data_
     check_founding(parse_arguments(["--data-dir=default.raftkv"], {}))
 
 
+@pytest.mark.slow
 def test_hidden_entries_in_a_new_data_directory_are_accepted_and_kept(tmp_path: Path) -> None:
     (tmp_path / "n1/data/.snapshot/hourly.0").mkdir(parents=True)
     (tmp_path / "n1/data/.bashrc").write_text("alias k=kubectl")

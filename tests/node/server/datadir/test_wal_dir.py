@@ -34,6 +34,7 @@ def write_and_kill(node, *arguments):
     return response.header.revision
 
 
+@pytest.mark.slow
 def test_a_new_member_stores_its_wal_in_wal_dir_and_finds_it_after_a_restart_without_the_flag(node, tmp_path):
     wal = tmp_path / "disk" / "wal"
     (wal / "lost+found").mkdir(parents=True)
@@ -48,6 +49,7 @@ def test_a_new_member_stores_its_wal_in_wal_dir_and_finds_it_after_a_restart_wit
     assert "mount their volume there" in node.log_text()
 
 
+@pytest.mark.slow
 def test_an_existing_member_ignores_discovery_srv_and_uses_wal_dir_only_after_its_wal_is_moved_there(node, tmp_path):
     wal = tmp_path / "wal"
     arguments = f"--wal-dir={wal}", "--discovery-srv=example.invalid"
@@ -62,6 +64,7 @@ def test_an_existing_member_ignores_discovery_srv_and_uses_wal_dir_only_after_it
     assert (node.data_dir / "wal").resolve() == wal
 
 
+@pytest.mark.slow
 def test_a_mount_point_and_a_log_file_in_the_data_directory_do_not_prevent_the_first_start(node):
     wal = node.data_dir / "fast"
     (wal / "lost+found").mkdir(parents=True)

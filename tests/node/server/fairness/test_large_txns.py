@@ -191,6 +191,7 @@ def test_a_transaction_that_is_cancelled_during_its_validation_is_not_dispatched
     assert (queue.serve(), queue.dispatched, queue.txns.queue.shares.total_bytes) == (None, [], 0)
 
 
+@pytest.mark.slow
 def test_a_large_nested_transaction_is_applied_unless_it_has_duplicate_keys(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr") as running:
         client = Client(running.members[0])
@@ -240,6 +241,7 @@ def test_a_member_validates_large_transactions_in_separate_event_loop_iterations
     assert len(set(validated_in_turns)) == len(validated_in_turns) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [(), ("--user-rate-limits=ann=10",)], ids=["unlimited", "rate-limited"])
 def test_waiting_transactions_are_applied_with_the_permissions_of_their_users(
     tmp_path: Path, limit: tuple[str, ...]

@@ -25,6 +25,8 @@ from tests.support.polling import wait_until
 from tests.support.server.processes import START_SECONDS, channel, cluster
 from tests.support.server.users import READWRITE, SECONDS, add_user, enable, refusal
 
+pytestmark = pytest.mark.slow
+
 LIMIT_BYTES = 256 << 20
 KEYS, VALUE_BYTES = 850, 100_000
 

@@ -18,6 +18,7 @@ TXN = rpc_pb2.TxnRequest(success=[{"request_put": {"key": b"%d" % number}} for n
 LARGE_PUT = rpc_pb2.PutRequest(key=b"k", value=bytes(32 << 10))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "write"), [(Method.TXN, TXN), (Method.PUT, LARGE_PUT)], ids=["txn", "large put"])
 def test_equal_write_load_on_all_members_does_not_reduce_the_batch_size(method: int, write: Any) -> None:
     with Group(3) as group:

@@ -13,7 +13,7 @@ from raftkv_node.store.errors import TOO_MANY_REQUESTS
 
 from tests.support.server.stepped_node import SteppedNode
 
-pytestmark = pytest.mark.interpreted
+pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 GET = rpc_pb2.RangeRequest(key=b"k").SerializeToString()
 
 

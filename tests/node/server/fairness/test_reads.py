@@ -222,6 +222,7 @@ def before_backend_read(server: Server, number: int, action: Callable[[], object
     return reads
 
 
+@pytest.mark.slow
 @uncached
 @pytest.mark.parametrize("read", [range_of(), SORTED, txn_of(range_of())], ids=["plain", "sorted", "txn"])
 @pytest.mark.parametrize("slices", [0, 3, 30], ids=["before the read index", "first attempt", "in parts or alone"])

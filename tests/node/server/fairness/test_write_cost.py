@@ -65,6 +65,7 @@ def writes_in_first_entry(store: Store, method: int, request: Any) -> int:
     return len(writes.take(1.0).call_ids)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "write"),
     [
@@ -107,6 +108,7 @@ def test_the_queued_writes_of_many_users_stay_within_the_memory_budget() -> None
     assert 0.9 * memory.waiting_write_bytes < fair.queue.shares.total_bytes <= memory.waiting_write_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key_bytes", [8, 1400, 2100])
 @pytest.mark.parametrize("kind", [commands.DELETE_RANGE, commands.LEASE_REVOKE])
 def test_writing_and_deleting_keys_grows_the_database_by_at_most_4_times_the_bytes_the_rate_limit_counts(

@@ -35,6 +35,7 @@ def integrity(member: NodeProcess) -> admin_pb2.Integrity:
     return member.describe().integrity
 
 
+@pytest.mark.slow
 def test_d30_a_member_with_a_damaged_log_keeps_running_during_a_digest_mismatch_or_if_needed_for_quorum(
     tmp_path: Path,
 ) -> None:

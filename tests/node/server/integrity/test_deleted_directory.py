@@ -14,6 +14,8 @@ from tests.support.polling import wait_until
 from tests.support.salvage.oracle import keys_of
 from tests.support.server.processes import NodeProcess, channel, cluster
 
+pytestmark = pytest.mark.slow
+
 LONG = pytest.mark.long
 
 

@@ -17,6 +17,8 @@ from raftkv_node.server.snapshots.admin_reads import CHUNK_BYTES
 from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 
+pytestmark = pytest.mark.slow
+
 
 def put(member: NodeProcess, key: str, timeout: float = 30, value: bytes = b"") -> None:
     with channel(member.endpoint) as connection:

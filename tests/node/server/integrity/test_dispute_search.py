@@ -101,6 +101,7 @@ def opened(*data: int) -> State:
     return spread(compare(tuple(map(Member, data)), 0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "depth"),
     [

@@ -22,6 +22,8 @@ from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 from tests.support.store.divergence import diverge
 
+pytestmark = pytest.mark.slow
+
 
 def call(member: NodeProcess, stub: type, rpc: str, request: Any) -> Any:
     with channel(member.endpoint) as connection:

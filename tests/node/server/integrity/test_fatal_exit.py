@@ -20,6 +20,8 @@ from tests.support.polling import wait_until
 from tests.support.server.processes import NodeProcess, channel, cluster
 from tests.support.store.page_faults import replace_bytes
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import signal
 import sys

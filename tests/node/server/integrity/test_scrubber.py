@@ -28,6 +28,8 @@ from tests.support.server.processes import channel, cluster
 from tests.support.store.page_faults import PAGE_BYTES, page_of, replace_bytes, used_pages
 from tests.support.store.read_errors import ReadErrors
 
+pytestmark = pytest.mark.slow
+
 DAY = 86_400
 
 

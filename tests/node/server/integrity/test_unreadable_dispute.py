@@ -28,6 +28,7 @@ def test_d22_a_member_neither_sends_nor_accepts_snapshots_if_its_record_of_data_
     assert (dispute.may_send_to(2), dispute.may_send_to(3)) == (True, False)
 
 
+@pytest.mark.slow
 def test_d22_a_member_with_a_damaged_record_of_data_mismatches_distrusts_its_data_until_all_peers_respond(
     tmp_path: Path,
 ) -> None:

@@ -149,6 +149,7 @@ def test_one_keep_alive_stream_returns_the_ttl_of_each_lease(client: Client) -> 
         client.revoke(lease)
 
 
+@pytest.mark.slow
 def test_e1_e4_no_lease_expires_early_after_a_leader_crash_pause_or_restart(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "adr") as made:
         leader = made.leader()

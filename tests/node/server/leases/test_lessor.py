@@ -276,6 +276,7 @@ def test_e7_mass_expiry_is_rate_limited_and_a_lease_with_a_later_deadline_still_
     assert last - first >= 5000 / EXPIRIES_PER_SECOND - 1
 
 
+@pytest.mark.slow
 def test_e6_the_remaining_ttl_of_a_long_lease_survives_a_leader_change(leader: Leader) -> None:
     leader.grant(7, 8, ttl=3600)
     leader.live(2000)
@@ -296,6 +297,7 @@ def test_e6_the_remaining_ttl_of_a_long_lease_survives_a_leader_change(leader: L
     assert leader.ended[8] - elected <= 3600 + MAX_DELAY
 
 
+@pytest.mark.slow
 def test_e6_a_new_leader_uses_the_last_ttl_checkpoint_in_the_log(leader: Leader) -> None:
     """The member is elected before it has applied the previous leader's last checkpoint."""
     leader.grant(7, ttl=3600)
@@ -333,6 +335,7 @@ def test_a_reused_lease_id_expires_after_its_new_ttl(leader: Leader) -> None:
     assert 7 in leader.ended
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_e1_no_lease_expires_early_under_random_faults(tmp_path: Path, seed: int) -> None:
     """The faults are process pauses, quorum loss, leader changes and log stalls."""

@@ -13,6 +13,8 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, free_ports
 
+pytestmark = pytest.mark.slow
+
 Code = grpc.StatusCode
 URL_MISMATCH = "the cluster has a different peer URL for this member"
 

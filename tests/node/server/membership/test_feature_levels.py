@@ -119,6 +119,7 @@ STATES = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(STATES, st.floats(0, 100))
 def test_l2_l3_the_feature_level_rises_only_if_all_members_respond_and_support_the_new_level(
     scene: ObservedState, ready_seconds: float

@@ -44,6 +44,7 @@ windows = st.lists(
 Windows = list[Mapping[str, int]]
 
 
+@pytest.mark.slow
 @given(preferences, candidates, windows)
 def test_leadership_moves_only_between_caught_up_voters_and_never_to_a_less_preferred_zone(
     preference: LeaderPreference, those: list[LeaderCandidate], recent: Windows
@@ -65,6 +66,7 @@ def test_leadership_moves_only_between_caught_up_voters_and_never_to_a_less_pref
         assert side_of(target.member_id, target.zone) == dominant_side(recent) != side_of(own.member_id, own.zone)
 
 
+@pytest.mark.slow
 @given(preferences, candidates, windows)
 def test_a_leadership_transfer_does_not_trigger_another(
     preference: LeaderPreference, those: list[LeaderCandidate], recent: Windows
@@ -77,6 +79,7 @@ def test_a_leadership_transfer_does_not_trigger_another(
         assert desired_leader(preference, ready, move.target, recent, SETTLE) is None
 
 
+@pytest.mark.slow
 @given(preferences, candidates, windows, st.randoms(use_true_random=False))
 def test_the_order_of_the_members_does_not_affect_the_desired_leader(
     preference: LeaderPreference, those: list[LeaderCandidate], recent: Windows, order: random.Random
@@ -87,11 +90,13 @@ def test_the_order_of_the_members_does_not_affect_the_desired_leader(
     assert desired_leader(preference, shuffled, LEADER, recent, SETTLE) == first
 
 
+@pytest.mark.slow
 @given(candidates, windows)
 def test_leadership_is_not_transferred_without_a_preference(those: list[LeaderCandidate], recent: Windows) -> None:
     assert desired_leader(LeaderPreference(), those, LEADER, recent, SETTLE) is None
 
 
+@pytest.mark.slow
 @given(windows)
 def test_write_traffic_moves_leadership_only_to_a_zone_that_consistently_sends_most_writes(recent: Windows) -> None:
     side = dominant_side(recent)

@@ -43,6 +43,7 @@ def status(node: NodeProcess) -> rpc_pb2.StatusResponse:
         return stub.Status(rpc_pb2.StatusRequest(), timeout=20, wait_for_ready=True)
 
 
+@pytest.mark.slow
 def test_m4_a_member_removed_while_down_is_rejected_and_causes_no_election(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "disk", DISK) as under_test:
         leader = under_test.leader()
@@ -128,6 +129,7 @@ def test_m4_a_member_confirms_its_own_removal_if_the_response_of_the_leader_is_l
         assert gone.wait() == 0
 
 
+@pytest.mark.slow
 def test_m5_m15_a_stale_copy_of_a_data_directory_taken_while_running_is_detected(tmp_path: Path) -> None:
     """In disk mode, the copy's next generation is valid, but the copy lacks acknowledged entries."""
     with cluster(tmp_path, 3, "disk", DISK) as under_test:
@@ -146,6 +148,7 @@ def test_m5_m15_a_stale_copy_of_a_data_directory_taken_while_running_is_detected
         put(leader, b"k", b"and on")
 
 
+@pytest.mark.slow
 def test_m5_a_restarted_member_waits_for_a_dead_voter_only_until_the_stale_disk_check_times_out(tmp_path: Path) -> None:
     """One of three members is permanently down. The others restart, and the cluster serves again."""
     with cluster(tmp_path, 3, "disk", (*DISK, "--newest-disk-patience", "2s")) as under_test:
@@ -161,6 +164,7 @@ def test_m5_a_restarted_member_waits_for_a_dead_voter_only_until_the_stale_disk_
         assert "timed out waiting for unreachable voters" in restarted.log_text()
 
 
+@pytest.mark.slow
 def test_m5_a_restarted_member_waits_for_a_quorum_of_peers_if_the_stale_disk_check_has_no_timeout(
     tmp_path: Path,
 ) -> None:
@@ -208,6 +212,7 @@ def identity(node: NodeProcess, number: int) -> admin_pb2.Identity:
     )  # fmt: skip
 
 
+@pytest.mark.slow
 def test_m13_a_standby_serves_reads_and_watches_and_forwards_writes(tmp_path: Path) -> None:
     made = Cluster(tmp_path, 2, None)
     try:

@@ -16,6 +16,8 @@ from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel
 
+pytestmark = pytest.mark.slow
+
 IMITATE_FIRST_RELEASE = """
 import sys
 from raftkv_node.server.membership.feature_levels import FeatureLevels

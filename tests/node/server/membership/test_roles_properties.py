@@ -6,6 +6,7 @@ import random
 from collections import Counter
 from dataclasses import replace
 
+import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 from raftkv_node.server.membership.roles import (
@@ -19,6 +20,8 @@ from raftkv_node.server.membership.roles import (
     surplus_learners,
     survives_zone_loss,
 )
+
+pytestmark = pytest.mark.slow
 
 LONG_AGO = 1e9
 AFTER = 30.0

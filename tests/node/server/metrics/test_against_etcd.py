@@ -64,6 +64,7 @@ def measure(directory: Path, make: type[NodeProcess]) -> dict[str, float]:
         return found
 
 
+@pytest.mark.slow
 def test_metrics_match_those_of_etcd_under_the_same_load(tmp_path: Path) -> None:
     etcd, raftkv = measure(tmp_path / "etcd", EtcdProcess), measure(tmp_path / "raftkv", NodeProcess)
     assert {name: raftkv[name] for name in EQUAL.split()} == {name: etcd[name] for name in EQUAL.split()}

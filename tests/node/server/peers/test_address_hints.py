@@ -2,6 +2,7 @@
 
 import asyncio
 
+import pytest
 from raftkv_node import _engine
 from raftkv_node.server.peers.resolver import HINT_LIFETIME_SECONDS, Resolver
 from raftkv_operator.clients.members import Channels
@@ -41,6 +42,7 @@ class Named(ManagedMember):
         return identity
 
 
+@pytest.mark.slow
 def test_restarted_members_reconnect_using_peer_ips_from_the_operator_while_dns_is_stale(tmp_path):
     hosts = tmp_path / "hosts"
     cluster = Cluster(tmp_path, 3)

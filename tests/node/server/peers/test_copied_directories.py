@@ -18,6 +18,7 @@ REFUSAL = "is already running at"
 NEWCOMER = hello(OTHER, generation=2)
 
 
+@pytest.mark.slow
 def test_m5_copies_on_other_ports_are_refused_until_their_original_stops(tmp_path: Path) -> None:
     with cluster(tmp_path / "originals", 3, "disk", FLAGS) as originals:
         copies = Cluster(tmp_path / "copies", 3, None, FLAGS)

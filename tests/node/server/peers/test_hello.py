@@ -24,6 +24,7 @@ HELLO = Hello(HelloKind.MEMBER, 0xC1, 2, 1, b"d" * 16, 7, 99, "http://b:2380")
 VALIDATOR = HelloValidator(0xC1, 1, frozenset({5}), {2: b"d" * 16}, {2: (7, 99)})
 
 
+@pytest.mark.slow
 @given(
     st.builds(
         Hello,

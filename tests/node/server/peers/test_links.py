@@ -310,6 +310,7 @@ def test_m4_every_connection_of_a_removed_member_is_closed(fixture: Fixture) -> 
     assert sorted(fixture.transport.closed) == [INBOUND, INBOUND + 1]
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=200).map(lambda tail: b"\x01" + tail) | st.binary(max_size=200))
 def test_a_malformed_frame_only_closes_its_connection(frame: bytes) -> None:
     made = Fixture()

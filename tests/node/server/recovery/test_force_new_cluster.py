@@ -50,6 +50,7 @@ STEPS = 12
 # -- with processes ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["adr", "disk"])
 def test_m6_a_surviving_member_forms_a_new_cluster_that_rejects_the_old_members(mode: str, tmp_path: Path) -> None:
     minimum = () if mode == "adr" else ("--minimum-durability", "process")
@@ -106,6 +107,7 @@ def check_old_members_are_rejected(survivor: NodeProcess, lost: list[NodeProcess
     assert get(survivor, b"kept") == b"2"
 
 
+@pytest.mark.slow
 def test_m6_d12_a_member_without_its_log_buffer_forms_a_new_cluster_from_its_disk(tmp_path: Path) -> None:
     """Rows 9 to 11: such a disk is usable only with new IDs, after the loss is accepted."""
     with cluster(tmp_path, 3, "adr") as old:
@@ -129,6 +131,7 @@ def test_m6_d12_a_member_without_its_log_buffer_forms_a_new_cluster_from_its_dis
         assert get(survivor, b"kept") == b"1"
 
 
+@pytest.mark.slow
 def test_m6_invalid_uses_of_force_new_cluster_are_rejected(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", ("--minimum-durability", "process")) as alone:
         node = alone.members[0]
@@ -142,6 +145,7 @@ def test_m6_invalid_uses_of_force_new_cluster_are_rejected(tmp_path: Path) -> No
         assert (result.returncode, "there is no member" in result.stderr) == (EXIT_USAGE, True)
 
 
+@pytest.mark.slow
 def test_m6_a_wiped_initial_member_exits_as_already_bootstrapped(tmp_path: Path) -> None:
     """The error has etcd's text. A wiped member derives the same ID from its URL, but has lost its votes."""
     with cluster(tmp_path, 3, "disk", ("--minimum-durability", "process")) as old:
@@ -382,6 +386,7 @@ def test_m6_d15_force_new_cluster_first_completes_an_interrupted_snapshot_instal
     assert not (config.data_dir / install.COMPLETE).exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("old_is_left", [True, False])
 @pytest.mark.parametrize("ring_is_lost", [True, False])
 def test_m6_d15_force_new_cluster_keeps_a_received_snapshot_after_a_crash_while_replacing_the_backend(
@@ -408,6 +413,7 @@ def test_m6_d15_force_new_cluster_keeps_a_received_snapshot_after_a_crash_while_
     store.close(commit=False)
 
 
+@pytest.mark.slow
 def test_m6_force_new_cluster_is_atomic_across_a_crash_at_any_step(
     member: tuple[NodeConfig, Identity], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,7 +25,10 @@ from tests.support.server.processes import Cluster, NodeProcess, channel
 from tests.support.server.startup_errors import _read_only_mounts
 from tests.support.server.volumes import VolumeMember, on_volumes
 
-pytestmark = pytest.mark.skipif(not _read_only_mounts(), reason="this user may not mount in a namespace of its own")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not _read_only_mounts(), reason="this user may not mount in a namespace of its own"),
+]
 VOLUME_BYTES = 96 << 20
 VALUE_BYTES = 400_000
 ALL_KEYS = {"key": b"k", "range_end": b"l"}
@@ -197,7 +200,6 @@ def test_d26_a_leader_with_free_space_raises_the_nospace_alarm_if_a_majority_has
         assert put(members[2], b"")
 
 
-@pytest.mark.slow
 def test_d26_keys_can_be_deleted_after_a_lagging_follower_has_reported_room_that_it_lacks(tmp_path: Path) -> None:
     with on_volumes(tmp_path, [4 * VOLUME_BYTES, VOLUME_BYTES, VOLUME_BYTES], "disk") as (cluster, members):
         transfer_leadership(cluster, members[0])
@@ -226,7 +228,6 @@ def test_d26_a_leader_with_a_full_volume_transfers_leadership_and_catches_up_onc
         assert count(full) == 20
 
 
-@pytest.mark.slow
 def test_m20_plain_grpc_avoids_a_full_follower_with_health_checks_or_once_it_is_stopped(tmp_path: Path) -> None:
     """The channel with health checks is that of the connection guide. Stopping the member is the runbook's remedy."""
 

@@ -52,6 +52,7 @@ def hello_tells_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(NodeProcess, "command", without)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("hello_tells_nothing")
 def test_m15_a_member_that_lost_acknowledged_entries_exits_with_the_data_loss_code(tmp_path: Path) -> None:
     """A copy taken from a running member has a valid next generation, so only the match index reveals the loss."""

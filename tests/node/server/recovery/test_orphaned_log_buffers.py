@@ -28,6 +28,7 @@ def neighbours(tmp_path: Path) -> Iterator[Cluster]:
         found.kill_all()
 
 
+@pytest.mark.slow
 def test_the_log_buffer_of_a_removed_member_is_deleted_after_its_retention(neighbours: Cluster, tmp_path: Path) -> None:
     first, second, last = neighbours.members
     (rings,) = (tmp_path / "pmem").iterdir()

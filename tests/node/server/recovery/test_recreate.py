@@ -75,6 +75,7 @@ def watched(node: ManagedMember, revision: int) -> rpc_pb2.WatchResponse:
         return next(one for one in answers if one.canceled or one.events)
 
 
+@pytest.mark.slow
 def test_m6_a_cluster_is_recreated_from_one_member_and_accepts_new_members(old: Cluster) -> None:
     survivor, *lost = old.nodes
     before = put(survivor, "kept", "1")
@@ -119,6 +120,7 @@ def test_m6_a_cluster_is_recreated_from_one_member_and_accepts_new_members(old: 
     assert get(survivor, "kept") == "2"
 
 
+@pytest.mark.slow
 def test_m5_a_cluster_recreated_from_a_copied_data_directory_can_share_a_host_with_the_original_member(
     old: Cluster,
 ) -> None:
@@ -224,6 +226,7 @@ def check_new_cluster(config: NodeConfig, new: Identity) -> None:
 _NONE = Configuration()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_copy", [False, True])
 def test_m6_a_recreation_killed_at_any_step_completes_at_the_next_start(
     member: tuple[NodeConfig, Identity], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_copy: bool

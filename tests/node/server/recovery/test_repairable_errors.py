@@ -18,6 +18,8 @@ from tests.support.polling import wait_until
 from tests.support.server.processes import NodeProcess, free_ports
 from tests.support.server.startup_errors import refused, ring_file, start_and_kill
 
+pytestmark = pytest.mark.slow
+
 OTHER_UID = 12345
 """An unused user ID."""
 

@@ -26,6 +26,8 @@ from tests.support.server.processes import Cluster, NodeProcess, channel, cluste
 from tests.support.store.divergence import diverge
 from tests.support.store.page_faults import fill_page, page_of, replace_bytes, zero_page
 
+pytestmark = pytest.mark.slow
+
 VALUES = {revision: b"balance=%d000" % revision for revision in (2, 3, 4, 5)}
 """The values of the key `account`, by revision. Only the last one is cached before it is read."""
 
@@ -198,6 +200,7 @@ def test_d29_a_sole_member_repairs_a_damaged_value_and_auth_role_from_its_in_mem
     assert VALUES[5] in saved and b"next-commit" in saved
 
 
+@pytest.mark.sample
 def test_d29_members_with_different_damaged_records_repair_each_other_at_startup(running: Cluster) -> None:
     first, second, third = running.members
     for name in (b"lease-01", b"lease-02"):

@@ -40,6 +40,7 @@ def file_output(path: Path) -> Output:
     return open_audit_output(parse_arguments(flags, {}))
 
 
+@pytest.mark.slow
 def test_audit_records_are_dropped_and_counted_without_delaying_calls_while_the_output_is_blocked() -> None:
     reading, writing = os.pipe()
     output = Output(writing, audit_log.MAX_QUEUED_BYTES)
@@ -60,6 +61,7 @@ def test_audit_records_are_dropped_and_counted_without_delaying_calls_while_the_
     assert records[-1]["method"] == "AuthDisable", "writes to keys cannot displace it"
 
 
+@pytest.mark.slow
 def test_a_flood_of_unauthenticated_calls_does_not_drop_audit_records_of_authenticated_users(tmp_path: Path) -> None:
     output = open_audit_output(parse_arguments([f"--audit-log-path={tmp_path / 'audit.log'}"], {}))
     callers: Any = SimpleNamespace(user_of=lambda _: "", has_admin_token=lambda _: False, auth_enabled=False)
@@ -104,6 +106,7 @@ def test_unauthenticated_calls_cannot_evict_audit_records_through_log_rotation(t
     assert sum(record.get("records", 1) for record in records) == log.records
 
 
+@pytest.mark.slow
 def test_the_records_of_calls_in_progress_are_bounded_and_written_at_shutdown(tmp_path: Path) -> None:
     output = open_audit_output(parse_arguments([f"--audit-log-path={tmp_path / 'audit.log'}"], {}))
     log = log_to(output)

@@ -28,6 +28,7 @@ def put(key: bytes) -> rpc_pb2.RequestOp:
     return rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=b"v"))
 
 
+@pytest.mark.slow
 def test_audit_records_are_marked_as_truncated_if_a_batch_has_too_many_large_transactions_to_parse() -> None:
     large = rpc_pb2.TxnRequest(success=[put(b"other")] * 4000).SerializeToString()
     small = rpc_pb2.TxnRequest(success=[put(b"/w/small")]).SerializeToString()

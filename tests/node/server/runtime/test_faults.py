@@ -61,6 +61,7 @@ def test_an_exception_in_an_http_handler_returns_500(stepped: SteppedNode) -> No
     assert stepped.engine.http == [(500, b"internal error\n")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "error",
     [StoreError("failed"), InvariantViolation(Invariant.COMMIT_MONOTONIC, "back"), OSError(errno.EIO, "failed")],

@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 # Runs in a separate process because it changes the collector's settings permanently.
 _RENEWALS = """
 import gc
@@ -26,6 +28,7 @@ print(most)
 """
 
 
+@pytest.mark.slow
 def test_continuous_object_churn_does_not_grow_the_young_gc_generations() -> None:
     done = subprocess.run([sys.executable, "-c", _RENEWALS], capture_output=True, text=True, timeout=120, check=True)
     assert int(done.stdout) < 2_000

@@ -250,6 +250,7 @@ class AutoTlsNode(NodeProcess):
         return status(self.client_port, client_context(), path), ""
 
 
+@pytest.mark.slow
 def test_a_cluster_runs_with_auto_tls_and_without_the_gateway(tmp_path):
     flags = ("--auto-tls", "--peer-auto-tls", "--enable-grpc-gateway=false")
     with cluster(tmp_path, 2, "disk", flags, AutoTlsNode) as running:
@@ -258,6 +259,7 @@ def test_a_cluster_runs_with_auto_tls_and_without_the_gateway(tmp_path):
             assert status(member.client_port, client_context(), "/v3/kv/range", '{"key": "YQ=="}') == 404
 
 
+@pytest.mark.slow
 def test_a_client_is_not_authenticated_by_its_certificate_common_name_without_client_cert_auth(tmp_path, ca):
     own, (port, plain_port, peer_port) = ca.pair("member"), free_ports(3)
     member = NodeProcess("n1", tmp_path, plain_port, peer_port)

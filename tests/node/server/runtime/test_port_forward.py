@@ -2,6 +2,7 @@
 
 import urllib.request
 
+import pytest
 from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.resources.member import arguments
 from raftkv_playground.kubelet.rewrite import Rewriter
@@ -18,6 +19,7 @@ def listen_flags():
     return [flag.replace("$(POD_IP)", POD_IP) for flag in flags if flag.startswith(wanted)]
 
 
+@pytest.mark.slow
 def test_clients_and_metrics_are_served_on_the_pod_address_and_on_loopback(tmp_path):
     client, peer, metrics = free_ports(3)
     node = NodeProcess("demo-1", tmp_path, client, peer)

@@ -29,6 +29,8 @@ from tests.support.server.managed_members import CLUSTER_ID, TOKEN, Cluster, for
 from tests.support.server.processes import channel
 from tests.support.server.users import Client, enable, refusal
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:

@@ -44,6 +44,7 @@ def metadata(token: bytes, *, needs_leader: bool = False) -> tuple[bytes | None,
     return tuple(values)
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted("a stand-in for the member")
 @pytest.mark.parametrize(("is_learner", "leader_id"), [(False, 0), (True, 7), (True, 0)])
 def test_rejecting_one_call_of_a_batch_does_not_mix_up_the_auth_tokens_of_the_other_calls(

@@ -17,6 +17,8 @@ from tests.support.polling import wait_until
 from tests.support.server.managed_members import TOKEN, Cluster, put, settings
 from tests.support.server.processes import RAFTKV, START_SECONDS, channel
 
+pytestmark = pytest.mark.slow
+
 ADMIN = {"metadata": [("authorization", f"Bearer {TOKEN}")], "timeout": START_SECONDS}
 AWAITING = settings(1, opened=True)
 AWAITING.awaits_auth = True

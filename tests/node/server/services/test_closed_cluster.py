@@ -17,6 +17,7 @@ from tests.support.server.managed_members import TOKEN, Cluster, put, settings
 from tests.support.server.processes import START_SECONDS, channel
 
 
+@pytest.mark.slow
 def test_only_the_operator_can_set_up_users_before_the_cluster_accepts_clients(tmp_path: Path) -> None:
     (node,) = (cluster := Cluster(tmp_path, 1)).nodes
     node.start()

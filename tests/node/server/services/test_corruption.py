@@ -91,6 +91,7 @@ def with_wrong_value(under_test: Cluster) -> NodeProcess:
     return bad
 
 
+@pytest.mark.slow
 def test_the_leader_finds_the_member_whose_data_differ(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "adr", ("--corrupt-check-time", "300ms")) as three:
         wait_until("check", lambda: three.leader().metric("raftkv_corruption_checks_total") >= 2)
@@ -111,6 +112,7 @@ def test_the_leader_finds_the_member_whose_data_differ(tmp_path: Path) -> None:
         assert "members hold different data" in three.leader().log_text()
 
 
+@pytest.mark.slow
 def test_hashes_are_compared_after_a_compaction(tmp_path: Path) -> None:
     flags = ("--experimental-compact-hash-check-enabled", "--experimental-compact-hash-check-time", "100ms")
     with cluster(tmp_path, 3, "adr", flags) as three:
@@ -125,6 +127,7 @@ def test_hashes_are_compared_after_a_compaction(tmp_path: Path) -> None:
         wait_until("alarm", lambda: alarms(leader) == [(number, CORRUPT)])
 
 
+@pytest.mark.slow
 def test_the_initial_corruption_check_stops_a_member_with_different_data(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "adr", ("--experimental-initial-corrupt-check=true",)) as three:
         wait_until("the initial checks", lambda: all(map(serves_clients, three.members)))

@@ -24,6 +24,8 @@ from raftkv_node.pb import (
 from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_SECONDS = 60
 UNKNOWN, CANCELLED, UNAVAILABLE = grpc.StatusCode.UNKNOWN, grpc.StatusCode.CANCELLED, grpc.StatusCode.UNAVAILABLE
 SESSION_EXPIRED = UNKNOWN, "mutex: session is expired"

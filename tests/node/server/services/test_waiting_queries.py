@@ -22,6 +22,7 @@ QUERIES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted("a fake engine")
 def test_a_read_only_call_fails_if_its_auth_token_becomes_invalid_while_it_waits_for_a_read_index(
     stepped: SteppedNode, monkeypatch: pytest.MonkeyPatch

@@ -22,6 +22,7 @@ from tests.support.values import incompressible
 ReadLog, ReadSnapshot = admin_pb2.ReadLogRequest, admin_pb2.ReadSnapshotRequest
 
 
+@pytest.mark.slow
 def test_the_read_log_and_read_snapshot_rpcs_each_return_all_written_data(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk") as members, grpc.insecure_channel(members.members[0].endpoint) as channel:
         keys, admin = rpc_pb2_grpc.KVStub(channel), admin_pb2_grpc.AdminStub(channel)

@@ -12,6 +12,8 @@ from tests.support.polling import wait_until
 from tests.support.server.processes import START_SECONDS, Cluster, NodeProcess, channel, cluster, free_ports
 from tests.support.writer import Writer
 
+pytestmark = pytest.mark.slow
+
 SMALL_LOG = ("--log-retention-entries", "10", "--log-retention-bytes", "256Ki")
 VALUE_BYTES = 1000
 

@@ -70,6 +70,7 @@ def test_a_range_with_a_sort_target_but_no_sort_order_is_sorted_and_not_chunked(
     assert server.keys_of(1) == [b"k0000", b"k0100"]
 
 
+@pytest.mark.slow
 def test_chunked_responses_pause_for_slow_clients_and_calls_above_the_concurrency_limit_are_queued(
     server: Server,
 ) -> None:

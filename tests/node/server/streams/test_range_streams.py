@@ -205,6 +205,7 @@ def test_invalid_requests_are_rejected(server: Server) -> None:
     assert server.streams.count == 0 and server.work() == 0
 
 
+@pytest.mark.slow
 def test_streams_above_the_concurrency_limit_start_in_order_of_arrival_and_all_succeed(server: Server) -> None:
     for call_id in range(200):
         server.open(call_id)
@@ -354,6 +355,7 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
     made.kill()
 
 
+@pytest.mark.slow
 def test_streaming_large_ranges_to_slow_clients_uses_bounded_memory(node: NodeProcess) -> None:
     """60 MB of values for eight clients that do not read: a few MB of memory each, and the others are served."""
     with channel(node.endpoint) as connection:
@@ -391,6 +393,7 @@ def test_streaming_large_ranges_to_slow_clients_uses_bounded_memory(node: NodePr
         assert 'grpc_method="RangeStream"' in node.get("/metrics")[1]
 
 
+@pytest.mark.slow
 def test_range_stream_returns_the_same_result_as_range(node: NodeProcess) -> None:
     with channel(node.endpoint) as connection:
         kv = rpc_pb2_grpc.KVStub(connection)

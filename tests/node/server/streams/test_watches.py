@@ -145,6 +145,7 @@ def test_a_client_with_too_many_watches_is_refused_and_others_are_not(server: Se
     assert (limited.hub.watcher_bytes, limited.hub.watcher_bytes_by_client) == (0, {})
 
 
+@pytest.mark.slow
 def test_a_large_watch_response_is_sent_in_chunks_at_the_pace_of_the_client(server: Server) -> None:
     server.watch(7)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
@@ -189,6 +190,7 @@ def test_a_large_watch_response_is_delivered_even_if_the_worker_queue_is_full(
     assert events(server, 7) == COUNT
 
 
+@pytest.mark.slow
 def test_compacting_a_partly_sent_revision_fails_the_stream(server: Server) -> None:
     server.watch(7)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
@@ -219,6 +221,7 @@ def test_a_watch_stream_fails_if_the_events_of_one_revision_exceed_the_maximum_m
     assert server.transport.ended == {7: (error.grpc_code, error.message)} and server.watches.count == 0
 
 
+@pytest.mark.slow
 def test_a_large_event_reaches_all_of_many_watchers_with_bounded_buffering(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -261,6 +264,7 @@ def test_a_server_internal_watch_closes_after_its_first_event_response(server: S
     assert not server.transport.sent
 
 
+@pytest.mark.slow
 def test_a_server_internal_watch_gets_an_empty_response_if_the_events_of_a_revision_are_too_large(
     server: Server,
 ) -> None:

@@ -64,6 +64,7 @@ def test_removing_a_member_clears_its_alarms(driver: Driver) -> None:
     assert list(driver.reopen().store.alarms.raised) == [(rpc_pb2.NOSPACE, 1)]
 
 
+@pytest.mark.slow
 def test_number_of_active_alarms_is_limited(driver: Driver) -> None:
     answers = driver.apply(*[alarm(Alarm.ACTIVATE, member) for member in range(MAX_ACTIVE_ALARMS + 1)])
     assert answers.index(TOO_MANY_REQUESTS) == MAX_ACTIVE_ALARMS

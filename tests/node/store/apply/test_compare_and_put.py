@@ -6,6 +6,7 @@ from collections.abc import Callable
 from itertools import product
 from pathlib import Path
 
+import pytest
 from google.protobuf.message import DecodeError
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -94,6 +95,7 @@ def parsed(payload: bytes) -> rpc_pb2.TxnRequest | None:
         return None
 
 
+@pytest.mark.slow
 @given(payloads())
 @settings(max_examples=200, deadline=None)
 def test_fast_path_matches_only_valid_compare_and_put_transactions(payload: bytes) -> None:
@@ -109,6 +111,7 @@ def test_fast_path_matches_only_valid_compare_and_put_transactions(payload: byte
     assert request == general
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=60), st.integers(0, 60))
 @settings(max_examples=200, deadline=None)
 def test_fast_path_parser_handles_arbitrary_bytes(noise: bytes, at: int) -> None:
@@ -128,6 +131,7 @@ def test_kubernetes_transactions_use_the_fast_path() -> None:
         assert match_compare_and_put(request.SerializeToString()) is not None
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.lists(st.one_of(payloads(), payloads(), st.none()), min_size=1, max_size=8), max_size=6),
     st.booleans(),
@@ -239,6 +243,7 @@ plain_or_not = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=500, derandomize=True, deadline=None)
 @given(st.lists(st.tuples(plain_or_not, st.sampled_from([0, 0, 0, 1, 3])), min_size=1, max_size=4))
 def test_raft_entry_uses_the_fast_path_only_if_every_request_is_a_plain_put_or_a_compare_and_put(requests) -> None:

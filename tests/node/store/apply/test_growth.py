@@ -103,6 +103,7 @@ SMALL_WRITES: dict[str, list[Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", STATES)
 def test_the_cpu_cost_of_a_small_write_does_not_grow_with_the_store_size(
     make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch, state: str

@@ -10,6 +10,8 @@ from tests.support.store.driver import batch_of
 from tests.support.store.pauses import finish, slices, start_deferred
 from tests.support.store.watches import Watching, create
 
+pytestmark = pytest.mark.slow
+
 Compare, Delete, Op = rpc_pb2.Compare, rpc_pb2.DeleteRangeRequest, rpc_pb2.RequestOp
 Put, Range, Txn = rpc_pb2.PutRequest, rpc_pb2.RangeRequest, rpc_pb2.TxnRequest
 VALUE_BYTES = 1 << 20

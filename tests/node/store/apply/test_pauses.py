@@ -52,6 +52,7 @@ def stored(driver: Driver) -> list[tuple[bytes, bytes]]:
         return list(found)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DELETIONS)
 def test_large_deletion_is_applied_incrementally_and_becomes_visible_atomically(
     make_driver: Callable[..., Driver], name: str
@@ -168,6 +169,7 @@ def test_prefetching_values_for_a_transaction_examines_a_bounded_number_of_keys(
     assert len(KEYS) < cold.examined <= prefetch.MAX_EXAMINED_KEYS + 1
 
 
+@pytest.mark.slow
 def test_deleting_many_keys_makes_only_the_watchers_of_those_keys_unsynced(driver: Driver) -> None:
     watching = Watching(fill(driver))
     stream = watching.hub.open_stream(0.0)
@@ -185,6 +187,7 @@ def test_deleting_many_keys_makes_only_the_watchers_of_those_keys_unsynced(drive
     assert [event.prev_kv.value for event in events[2:-1]] == [key[::-1] for key in KEYS]
 
 
+@pytest.mark.slow
 def test_a_replica_cluster_applies_a_large_revision_incrementally_and_exposes_it_atomically(
     make_driver: Callable[..., Driver],
 ) -> None:
@@ -219,6 +222,7 @@ def test_a_replica_cluster_applies_a_large_revision_incrementally_and_exposes_it
     assert (replica.hash().hash, stored(replica)) == (source.hash().hash, records)
 
 
+@pytest.mark.slow
 def test_a_replica_reloads_a_snapshot_incrementally_without_exposing_partial_state(
     make_driver: Callable[..., Driver],
 ) -> None:
@@ -358,6 +362,7 @@ class PausingPair(Pair):
                 client.check(self.model, self.model.revision)
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted("lowers limits")
 @settings(SETTINGS, max_examples=60, derandomize=True)
 @given(

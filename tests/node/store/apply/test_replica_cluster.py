@@ -110,6 +110,7 @@ def assert_same(driver: Driver, source: Driver) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_replica_matches_the_source_despite_resent_revisions_and_restarts(
     make_driver: Callable[..., Driver], seed: int
@@ -428,6 +429,7 @@ def test_incremental_replication_cannot_interrupt_a_snapshot_load(make_driver: C
         assert (told.taken, told.phase) == (False, LOADING)
 
 
+@pytest.mark.slow
 def test_replication_counts_toward_a_quota_but_is_never_rejected(tmp_path: Path) -> None:
     source, replica = Driver(tmp_path / "source"), Driver(tmp_path / "replica")
     replica.set_quota(b"k", max_keys=1, max_bytes=1)

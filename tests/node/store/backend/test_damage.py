@@ -196,6 +196,7 @@ def test_d24_a_record_deleted_by_compaction_is_not_reported_as_damaged(make_fill
     assert (driver.store.backend.reader.read(DELETED), driver.store.backend.damage) == (None, None)
 
 
+@pytest.mark.slow
 def test_d19_random_corruption_of_database_pages_causes_no_wrong_result():
     command = [sys.executable, "-m", "tests.support.store.fault_runs", "0", "40"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)

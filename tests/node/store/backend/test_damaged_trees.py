@@ -43,6 +43,7 @@ def history(make_driver):
     return driver
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lib_version", [0, 1])
 def test_the_page_reader_agrees_with_lmdb_and_finds_no_defect_in_an_intact_file(tmp_path, lib_version):
     rng, expected = random.Random(1), {}
@@ -84,6 +85,7 @@ def test_d28_a_zeroed_page_of_old_revisions_is_repaired_by_compaction_and_defrag
         assert reopened.range(b"key").kvs[0].value == b"new"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commits_first", [False, True])
 @pytest.mark.parametrize("pages", [[0], [1], [0, 1]])
 @pytest.mark.parametrize("byte", [b"\0", b"\x08", b"\xff"])
@@ -121,6 +123,7 @@ def test_d28_a_damaged_value_in_an_intact_tree_does_not_keep_compactions_from_fr
     assert backend.size_in_use_bytes < before / 2
 
 
+@pytest.mark.slow
 def test_d28_a_corrupted_length_field_causes_no_large_allocation(make_driver):
     driver, flipped = make_driver(value_cache_bytes=0), 16 << 20
     driver.store.backend.store_checksums()

@@ -38,6 +38,7 @@ TRIGGERS: dict[str, Callable[[Driver], object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trigger", TRIGGERS)
 def test_a_deferred_commit_is_triggered(
     make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch, trigger: str

@@ -184,6 +184,7 @@ def test_a_table_that_this_release_does_not_know_is_copied(sparse: Driver) -> No
         assert contents(driver.store)[b"unknown"] == [(b"key", b"value")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_commits_during_defragmentation_reach_the_new_file(root: Path, sparse: Driver, seed: int) -> None:
     with closing(open_sparse(root / "reference")) as reference:
@@ -310,6 +311,7 @@ def test_a_hard_link_to_the_old_database_file_is_not_truncated(root: Path, spars
     assert task.finished and (root / "link").read_bytes() == expected
 
 
+@pytest.mark.slow
 def test_reads_on_other_threads_succeed_while_the_backend_thread_defragments(root: Path) -> None:
     with closing(open_sparse(root / install.BACKEND, commit_interval_seconds=0.001)) as driver:
         backend = driver.store.backend
@@ -449,6 +451,7 @@ def recovered(data_dir: Path, marker: tuple[int, int] | None = None) -> Contents
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transfer", [False, True], ids=["alone", "beside a snapshot transfer"])
 def test_etcd_14685_a_kill_or_power_cut_at_any_defragmentation_step_preserves_the_last_commit(
     root: Path, sparse: Driver, transfer: bool
@@ -497,6 +500,7 @@ def test_d14_startup_syncs_the_backend_directory_in_case_a_crash_left_a_rename_u
     assert synced == [sparse.path]
 
 
+@pytest.mark.slow
 def test_d15_installing_a_snapshot_at_any_defragmentation_step_is_crash_safe(root: Path) -> None:
     with closing(open_sparse(root / "leader")) as leader:
         leader.put(b"newer")

@@ -7,6 +7,7 @@ import subprocess
 import sys
 
 import lmdb
+import pytest
 
 CREATE_FILES = """
 import sys
@@ -26,6 +27,7 @@ Database(root / "empty.mdb", 1 << 20, subdir=False)
 """
 
 
+@pytest.mark.slow
 def test_new_files_use_the_lmdb_0_9_format_even_if_an_environment_variable_selects_lmdb_1(tmp_path):
     environment = {**os.environ, "LMDB_DEFAULT_LIB_VERSION": "1"}
     subprocess.run([sys.executable, "-c", CREATE_FILES, tmp_path], env=environment, check=True)

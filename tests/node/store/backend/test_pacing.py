@@ -116,6 +116,7 @@ def test_small_write_after_a_long_idle_period_is_committed_immediately(run: Run)
     assert run.waits == 0
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.floats(0.0, 30.0), st.integers(0, 100 << 20)), max_size=30))
 def test_any_backlog_is_eventually_committed(steps: list[tuple[float, int]]) -> None:
     run = Run()

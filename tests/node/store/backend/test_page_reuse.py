@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.store.driver import Driver
 
 RECORDS, VALUE = 1000, bytes(4000)
 
 
+@pytest.mark.slow
 def test_space_freed_by_compaction_is_reused(driver: Driver) -> None:
     sizes = []
     for number in range(4):

@@ -66,6 +66,7 @@ def test_prefix_metrics_match_the_stored_records(make_driver: Callable[..., Driv
     assert not any(one.writes for one in prefix_stats(again, opened.store.mvcc).values())
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(min_size=1, max_size=4), min_size=1, max_size=8), st.binary(max_size=6))
 def test_a_record_counts_only_toward_the_longest_monitored_prefix_that_matches_its_key(
     prefixes: list[bytes], key: bytes

@@ -48,6 +48,7 @@ def test_d25_a_commit_waits_for_free_space_and_then_writes_only_the_entries_that
     assert not backend.reservation.is_waiting
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value_bytes", [0, 300, 1400, 2050, 4100])
 def test_d25_a_commit_fits_in_its_preallocated_disk_space_even_without_reusable_pages(
     driver: Driver, value_bytes: int

@@ -208,6 +208,7 @@ def test_another_clusters_snapshot_is_refused(tmp_path: Path, store: Store) -> N
         made.feed(stream_of(store.backend))
 
 
+@pytest.mark.slow
 def test_damaged_snapshot_stream_is_never_accepted(tmp_path: Path, store: Store) -> None:
     """A stream with a flipped bit, an extra byte or a missing byte is not accepted."""
     stream = stream_of(store.backend)
@@ -317,6 +318,7 @@ def test_the_snapshot_receiver_waits_for_pending_disk_io_before_writing_or_closi
             assert not finished_early
 
 
+@pytest.mark.slow
 def test_snapshot_sender_aborts_before_the_growing_backend_fills_the_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -397,6 +399,7 @@ def leftovers(folder: Path) -> set[str]:
     return {path.name for path in folder.iterdir()} - {install.BACKEND}
 
 
+@pytest.mark.slow
 def test_d15_crash_at_any_installation_step_leaves_the_old_or_new_state(tmp_path: Path) -> None:
     """Recovery finds the old state before the log records the snapshot, and the new state afterwards."""
     steps = 0
@@ -422,6 +425,7 @@ def test_d15_crash_at_any_installation_step_leaves_the_old_or_new_state(tmp_path
     assert applied(folder) == 60 and not leftovers(folder)
 
 
+@pytest.mark.slow
 def test_d15_recovery_of_an_interrupted_installation_survives_another_crash(tmp_path: Path) -> None:
     for stop in range(20):
         folder, stream = old_and_new(tmp_path / str(stop))

@@ -17,6 +17,7 @@ def backend(tmp_path, monkeypatch):
         assert opened.damage is None
 
 
+@pytest.mark.slow
 def test_concurrent_writes_and_deletes_are_not_reported_as_damage(backend, tmp_path):
     rng = random.Random(0)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.store.encoding import MAX_SUB_REVISION, record_id
@@ -14,6 +15,7 @@ def _entry(number: int) -> Entry:
     return Entry(b"%d" % number, 2, 0, 2, 1)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, derandomize=True, deadline=None)
 @given(st.integers(0, 600), st.lists(st.tuples(st.integers(0, 7), st.none() | st.binary(min_size=1, max_size=200))))
 def test_cache_accounting_matches_its_contents(limit_bytes, steps) -> None:

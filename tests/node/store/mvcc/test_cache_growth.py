@@ -98,6 +98,7 @@ def test_reads_overfill_a_full_cache_by_a_bounded_amount_instead_of_evicting(mak
     assert driver.store.metrics()["cache_bytes"] < INITIAL_CAPACITY_BYTES + MAX_EXCESS_BYTES + 2 * len(VALUE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "read",
     [
@@ -122,6 +123,7 @@ def test_scanning_many_large_values_does_not_grow_the_cache(driver, read) -> Non
     assert driver.store.metrics()["cache_bytes"] <= INITIAL_CAPACITY_BYTES + SCAN_BYTES
 
 
+@pytest.mark.slow
 def test_prev_kv_watchers_cause_no_repeated_cache_misses(driver) -> None:
     write_all(driver).store.watching(True, True)
     write_all(driver)

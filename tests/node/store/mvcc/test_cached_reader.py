@@ -37,6 +37,7 @@ def random_range(rng: random.Random, oldest: int, newest: int) -> Get:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_cached_and_uncached_reads_both_match_the_reference_model(tmp_path, seed) -> None:
     rng, pair, inline = random.Random(seed), Pair(tmp_path), 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.store.encoding import MAX_SUB_REVISION, record_id
@@ -11,6 +12,7 @@ revisions = st.integers(1, 1000) | st.integers(1, (1 << 63) - 1)
 subs = st.sampled_from([0, 0, 0, 1, 1 << 7, 1 << 15, 1 << 23, MAX_SUB_REVISION])
 
 
+@pytest.mark.slow
 @settings(max_examples=300, derandomize=True, deadline=None)
 @given(st.lists(st.builds(record_id, revisions, subs, st.booleans()), unique=True), st.integers(1, 5))
 def test_compacted_records_are_dequeued_for_deletion_in_revision_order(ids, many) -> None:

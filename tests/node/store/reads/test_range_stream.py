@@ -58,6 +58,7 @@ streamed = st.builds(Range, **range_fields, sort_order=st.sampled_from([Range.NO
 piece_sizes = st.sampled_from([1, 60, 250, 10_000])
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
 @given(
     steps=st.lists(st.tuples(st.lists(writes, min_size=1, max_size=3), moments), max_size=14),

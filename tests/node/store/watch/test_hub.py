@@ -324,6 +324,7 @@ steps = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
 @given(st.lists(st.tuples(st.integers(0, 1), watch_requests), max_size=3), st.lists(steps, max_size=30))
 def test_watch_guarantees_hold_under_random_interleavings(first: list[Any], script: list[Any]) -> None:

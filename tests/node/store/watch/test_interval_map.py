@@ -15,6 +15,7 @@ SHAPES = {
 }
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.booleans(), KEYS, st.none() | KEYS, KEYS), min_size=20))
 def test_key_lookups_match_a_linear_search_after_each_interval_insertion_or_removal(steps):

@@ -335,6 +335,7 @@ steps = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
 @given(st.lists(st.tuples(st.integers(0, 1), watch_requests), max_size=3), st.lists(steps, max_size=40))
 def test_watchers_receive_the_same_events_at_any_read_speed(first: list[Any], script: list[Any]) -> None:

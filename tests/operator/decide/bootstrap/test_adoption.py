@@ -16,6 +16,8 @@ from raftkv_operator.observe.object_views import ClaimView, RecordedConfiguratio
 
 from tests.support.operator.world import NAME, ViolationError, World, sample, settled
 
+pytestmark = pytest.mark.slow
+
 
 def recreated(replicas: int = 3, word: str = "", keep: int | None = None) -> World:
     """Returns a cluster that was deleted with policy Retain and re-created over its claims."""

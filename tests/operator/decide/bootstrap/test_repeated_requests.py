@@ -38,6 +38,7 @@ def forget_requests(world):
         claim["metadata"]["annotations"].pop(constants.ANNOTATION_BOOTSTRAP_REQUESTS, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("first", "again"),
     [
@@ -59,6 +60,7 @@ def test_a_cr_recreated_with_an_already_used_bootstrap_spec_stalls_until_the_exi
     assert (world.status["clusterID"], world.backups.tries) == (old, restores)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("earlier", [manifest("", ""), manifest(path=""), manifest(path="tuesday.db")])
 def test_a_previously_ignored_restore_request_runs_when_the_cluster_is_recreated(earlier):
     world = running(earlier)
@@ -127,6 +129,7 @@ def test_each_restore_of_the_same_backup_starts_above_the_revisions_on_the_claim
         assert world.clusters[int(world.status["clusterID"], 16)].revision > raft.revision
 
 
+@pytest.mark.slow
 def test_setting_bootstrap_identity_to_supersede_allows_exactly_one_more_restore_of_the_same_backup():
     world = running(manifest())
     first = world.status["clusterID"]
@@ -138,6 +141,7 @@ def test_setting_bootstrap_identity_to_supersede_allows_exactly_one_more_restore
     assert f"belongs to cluster {second}" in stall_message(world)
 
 
+@pytest.mark.slow
 def test_a_repeated_bootstrap_request_is_detected_after_recovery_and_claim_deletion():
     world = running(manifest())
     first = world.status["clusterID"]
@@ -149,6 +153,7 @@ def test_a_repeated_bootstrap_request_is_detected_after_recovery_and_claim_delet
     assert f"Adopt {second}" in stall_message(world)
 
 
+@pytest.mark.slow
 def test_a_stale_adoption_request_does_not_undo_a_restore_in_place():
     world = running(manifest("", ""))
     first = world.status["clusterID"]
@@ -173,6 +178,7 @@ def test_a_repeated_restore_request_is_detected_if_an_older_operator_ran_the_ori
     assert "came from this same request" in stall_message(world)
 
 
+@pytest.mark.slow
 def test_a_repeated_restore_request_is_detected_after_an_in_place_restore_by_an_older_operator():
     world = running(manifest())
     restore_in_place(world)
@@ -182,6 +188,7 @@ def test_a_repeated_restore_request_is_detected_after_an_in_place_restore_by_an_
     assert "came from this same request" in stall_message(world)
 
 
+@pytest.mark.slow
 def test_a_recreated_cr_stalls_if_the_pvcs_do_not_record_whether_its_bootstrap_request_already_ran():
     world = running(manifest("", ""))
     reapply(world, manifest())

@@ -119,6 +119,7 @@ def test_a_promotion_does_not_restart_the_replication_pod_during_the_snapshot_lo
     assert run(world) == "Done"
 
 
+@pytest.mark.slow
 def test_a_cutover_waits_for_the_user_to_confirm_that_the_source_is_closed_to_clients(world):
     world.apply(replica(cutover=True))
     assert run(world, 30) == "TakingOver"
@@ -155,6 +156,7 @@ def test_a_source_password_change_during_a_cutover_recreates_the_replication_pod
     assert template(world) != before
 
 
+@pytest.mark.slow
 def test_the_replication_pod_keeps_its_image_if_the_image_of_a_new_version_cannot_be_pulled(world):
     world.scale(3)
     world.settle()
@@ -201,6 +203,7 @@ def test_members_of_an_earlier_release_are_promoted_by_a_release_that_raises_the
     assert _version(world) == "0.9.0"
 
 
+@pytest.mark.slow
 def test_an_upgrade_of_the_members_does_not_interrupt_a_cutover():
     world = _on_old_members(cutover=True)
     before = template(world)
@@ -209,6 +212,7 @@ def test_an_upgrade_of_the_members_does_not_interrupt_a_cutover():
     assert world.status["version"] == "0.3.0" and template(world) == before
 
 
+@pytest.mark.slow
 def test_an_upgrade_of_the_operator_does_not_interrupt_a_cutover():
     world = _on_old_members(cutover=True)
     # Release 0.2.0 wrote the same flags but for --listen, and no pod annotations.

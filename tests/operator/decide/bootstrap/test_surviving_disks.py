@@ -60,6 +60,7 @@ def check_recovered(world, members=(1, 2, 3), loop=None):
     assert not world.of(INSPECTIONS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_unlabeled_pvcs_with_data_are_reported_and_not_modified_until_the_user_confirms_their_adoption(replicas):
     world = recreated(settled(replicas))
@@ -71,6 +72,7 @@ def test_unlabeled_pvcs_with_data_are_reported_and_not_modified_until_the_user_c
     check_recovered(world, range(1, replicas + 1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("buffer", "drained"), [("pmem", 0), ("pmem", 1), ("claim", 0), ("disk", 0), ("memory", 3)])
 def test_adopted_members_restart_with_their_original_undrained_log_buffers(buffer, drained):
     world = settled_on(buffer)
@@ -81,6 +83,7 @@ def test_adopted_members_restart_with_their_original_undrained_log_buffers(buffe
     check_recovered(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", ["before", "after"])
 def test_adoption_survives_an_operator_crash(moment):
     stalled = recreated(settled(3), drained=0)
@@ -95,6 +98,7 @@ def test_an_adoption_request_stalls_if_no_pvc_exists():
     assert "no claim" in stall(World({**sample(3), "bootstrap": {"identity": f"Adopt {hex_id(255)}"}}))
 
 
+@pytest.mark.slow
 def test_adopting_a_wrong_cluster_id_stalls_until_it_is_corrected():
     world = recreated(settled(3))
     edit(world, bootstrap={"identity": f"Adopt {hex_id(255)}"})
@@ -103,6 +107,7 @@ def test_adopting_a_wrong_cluster_id_stalls_until_it_is_corrected():
     check_recovered(world)
 
 
+@pytest.mark.slow
 def test_bootstrap_identity_new_leaves_the_claims_untouched():
     world = recreated(settled(3))
     claims = copy_of(world.of(CLAIMS))
@@ -112,6 +117,7 @@ def test_bootstrap_identity_new_leaves_the_claims_untouched():
     assert world.of(CLAIMS)[:3] == claims and numbers(world) == [4, 5, 6] and not world.of(INSPECTIONS)
 
 
+@pytest.mark.slow
 def test_a_preexisting_empty_pvc_blocks_bootstrap_only_while_its_volume_is_unreadable():
     world = World(sample(3))
     world.store(CLAIMS, {"metadata": {"name": "data-demo-2", "labels": {}}, "spec": {}})
@@ -153,6 +159,7 @@ def test_unformatted_volumes_do_not_block_the_adoption_of_a_readable_disk():
     check_recovered(world, [1])
 
 
+@pytest.mark.slow
 def test_adoption_waits_for_a_majority_of_readable_disks_and_replaces_the_unreachable_member():
     world = recreated(settled(3, local_disks=True))
     edit(world, bootstrap={"identity": f"Adopt {hex_id(*world.clusters)}"})
@@ -164,6 +171,7 @@ def test_adoption_waits_for_a_majority_of_readable_disks_and_replaces_the_unreac
     check_recovered(world, [1, 2, 4])
 
 
+@pytest.mark.slow
 def test_an_adopted_cluster_regains_its_quorum_when_the_missing_pvcs_are_recreated():
     world = recreated(settled(3), "data-demo-1")
     confirm(world)
@@ -202,6 +210,7 @@ def adopted(world):
     return [constants.ANNOTATION_CLUSTER_ID in (c["metadata"].get("annotations") or {}) for c in world.of(CLAIMS)[:3]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fields", [{"cluster_id": 255}, {"number": 9}, {"member_id": 255}, {"disk_uuid": "other"}])
 def test_an_existing_cluster_does_not_adopt_a_foreign_disk(monkeypatch, fields):
     world = settled(3)
@@ -219,6 +228,7 @@ def test_a_confirmed_adoption_leaves_out_the_disk_of_another_cluster(monkeypatch
     assert adopted(world) == [True, True, False]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("buffer", ["pmem", "claim"])
 def test_an_existing_cluster_adopts_its_recreated_pvcs_without_user_confirmation(buffer):
     world = settled_on(buffer)
@@ -227,6 +237,7 @@ def test_an_existing_cluster_adopts_its_recreated_pvcs_without_user_confirmation
     assert all(constants.ANNOTATION_DEFAULTS in c["metadata"]["annotations"] for c in world.of(CLAIMS)[-3:])
 
 
+@pytest.mark.slow
 def test_tls_and_authentication_stay_required_after_the_secrets_are_lost():
     world = World({**sample(3), "tls": {}, "auth": {}})
     world.settle()
@@ -241,6 +252,7 @@ def test_tls_and_authentication_stay_required_after_the_secrets_are_lost():
     assert world.accounts.passwords["root"] != password
 
 
+@pytest.mark.slow
 def test_the_status_of_an_adopted_cluster_lists_assumed_defaults_until_the_spec_sets_those_fields():
     world = recreated(settled(3))
     edit(world, options={"autoCompaction": {"mode": "Periodic"}})  # the API server adds this default

@@ -30,6 +30,7 @@ def _warnings(world: World) -> list[str]:
     return [event["reason"] for event in world.events if event["type"] == "Warning"]
 
 
+@pytest.mark.slow
 def test_each_integrity_problem_sets_a_condition_and_emits_one_event() -> None:
     world = settled(3)
     for report, condition, reason in (
@@ -57,6 +58,7 @@ def test_each_integrity_problem_sets_a_condition_and_emits_one_event() -> None:
     assert _warnings(world).count("DataRepaired") == 1 and numbers(world) == [1, 2, 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("obstacle", ["damage", "divergence"])
 def test_a_leader_with_a_failing_disk_is_replaced_only_once_the_other_members_have_intact_data(obstacle: str) -> None:
     world = settled(3)
@@ -74,6 +76,7 @@ def test_a_leader_with_a_failing_disk_is_replaced_only_once_the_other_members_ha
     world.check_settled()
 
 
+@pytest.mark.slow
 def test_a_member_being_replaced_is_not_removed_while_another_member_has_damaged_data(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

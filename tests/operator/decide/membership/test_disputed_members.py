@@ -18,6 +18,8 @@ from tests.support.operator.log_buffers import run
 from tests.support.operator.member_faults import claim_uid
 from tests.support.operator.world import World, settled
 
+pytestmark = pytest.mark.slow
+
 
 def members(world: World) -> list[int]:
     """Returns the numbers in the committed configuration, which changes long before the status does."""

@@ -16,6 +16,8 @@ from tests.support.operator.rules import KILLED
 from tests.support.operator.spec_cases import MEMORY
 from tests.support.operator.world import NAME, World, sample
 
+pytestmark = pytest.mark.slow
+
 LARGE = {"options": {"quotaBackendBytes": "30Gi"}, "storage": {"size": "61Gi"}}
 WITHIN_ALLOWANCE = timedelta(minutes=15)
 """The quota allows a little over 20 minutes."""

@@ -15,6 +15,8 @@ from tests.support.operator.rules import KILLED
 from tests.support.operator.spec_cases import MEMORY
 from tests.support.operator.world import NAME, World, raft_voters, sample
 
+pytestmark = pytest.mark.slow
+
 MORE_MEMORY = {"limits": {"memory": "4Gi"}}
 
 

@@ -10,6 +10,8 @@ from tests.support.operator.hosts import HOSTS
 from tests.support.operator.log_buffers import BUFFERS, edit, numbers, run, settled_on
 from tests.support.operator.world import settled
 
+pytestmark = pytest.mark.slow
+
 
 def wait(world, minutes):
     for _ in range(minutes // 2):

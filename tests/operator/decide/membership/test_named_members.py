@@ -40,6 +40,7 @@ def crashes(world: World, name: str) -> None:
     world.objects.pop((PODS.plural, f"{name}-0"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "leads"), [(1, True), (3, True), (3, False), (5, False)])
 def test_a_running_member_is_replaced_without_reducing_the_live_voters(size: int, leads: bool) -> None:
     world = settled(size)
@@ -58,6 +59,7 @@ def test_a_running_member_is_replaced_without_reducing_the_live_voters(size: int
     assert f"{name}: it is listed in spec.replaceMembers" in told and "Updating" in said
 
 
+@pytest.mark.slow
 def test_members_listed_for_replacement_are_replaced_one_at_a_time() -> None:
     world = settled(3)
     edit(world, edits.replace_members(world.cluster, ["1", "2", "3"]))
@@ -68,6 +70,7 @@ def test_members_listed_for_replacement_are_replaced_one_at_a_time() -> None:
     assert {*ids(world)} == {f"{NAME}-{number}" for number in (4, 5, 6)}
 
 
+@pytest.mark.slow
 def test_among_members_listed_for_replacement_the_failed_member_is_replaced_first() -> None:
     world = settled(3)
     loop = world.operator()
@@ -80,6 +83,7 @@ def test_among_members_listed_for_replacement_the_failed_member_is_replaced_firs
     assert {*ids(world)} == {f"{NAME}-{number}" for number in (1, 4, 5)}
 
 
+@pytest.mark.slow
 def test_a_requested_replacement_waits_while_another_member_is_down() -> None:
     world = settled(3)
     loop, before = world.operator(), ids(world)
@@ -118,6 +122,7 @@ def test_cancelling_a_replacement_keeps_the_member() -> None:
     assert ids(world) == before
 
 
+@pytest.mark.slow
 def test_stale_member_ids_in_the_spec_do_not_affect_a_recreated_cluster() -> None:
     world = settled(3)
     world.cluster["spec"]["storage"]["retentionPolicy"]["whenDeleted"] = "Delete"
@@ -177,6 +182,7 @@ def test_a_leadership_transfer_waits_for_a_target_that_is_down() -> None:
     assert world.status["leader"] == name
 
 
+@pytest.mark.slow
 def test_leadership_is_not_transferred_to_a_member_listed_for_replacement() -> None:
     world = settled(3)
     name = follower(world)

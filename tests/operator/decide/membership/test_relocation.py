@@ -16,6 +16,8 @@ from tests.support.operator.fakes import FakeKube
 from tests.support.operator.hosts import HOSTS
 from tests.support.operator.world import NAME, World, sample, settled
 
+pytestmark = pytest.mark.slow
+
 
 def run_for(world: World, loop: ClusterLoop, duration: timedelta = timedelta(hours=1), passes: int = 60) -> None:
     """Advances the clock while the operator runs."""

@@ -8,6 +8,8 @@ from tests.support.operator.hosts import HOSTS
 from tests.support.operator.log_buffers import numbers
 from tests.support.operator.world import World, sample, settled
 
+pytestmark = pytest.mark.slow
+
 
 def scale_in(world, leader, *sizes):
     (raft,) = world.clusters.values()

@@ -12,6 +12,8 @@ from raftkv_operator.observe.interfaces import PODS
 from tests.support.operator.hosts import HOSTS
 from tests.support.operator.world import World, sample
 
+pytestmark = pytest.mark.slow
+
 PREFERRED = {"scheduling": {"antiAffinity": "Preferred"}}
 
 

@@ -594,6 +594,7 @@ def test_members_are_stopped_only_in_an_outage_with_a_usable_source(changes, exp
 SWITCHED_OFF = {"pods.1": None, "pods.2.deleting": True, "spec.recovery.switched_off": ("n2",)}
 
 
+@pytest.mark.sample
 @cases(
     {
         "stopped": ({"pods": {}}, "RecoverCluster"),

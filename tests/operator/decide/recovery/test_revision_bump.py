@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide import Stall
 
 from tests.support.operator.world import World, settled
+
+pytestmark = pytest.mark.slow
 
 PUTS_A_DAY = 58_200 * 86_400
 """At the manual's rate; a backup is made each night."""

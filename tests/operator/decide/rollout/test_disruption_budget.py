@@ -63,6 +63,7 @@ def forbid(world: World) -> None:
     world.objects.pop((PODS.plural, f"{NAME}-2-0"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stop", [halt, lose])
 def test_evictions_are_blocked_before_a_voter_is_stopped(stop: Callable[[World], None]) -> None:
     world = settled(3)
@@ -75,6 +76,7 @@ def test_evictions_are_blocked_before_a_voter_is_stopped(stop: Callable[[World],
     assert writes[0] == "PodDisruptionBudget" and "StatefulSet" in writes
 
 
+@pytest.mark.slow
 def test_evictions_are_blocked_while_a_members_pod_cannot_be_created() -> None:
     world = settled(3)
     loop = world.operator()
@@ -87,6 +89,7 @@ def test_evictions_are_blocked_while_a_members_pod_cannot_be_created() -> None:
     assert allowed(world) == 1
 
 
+@pytest.mark.slow
 def test_one_eviction_is_allowed_again_after_the_lost_member_is_replaced() -> None:
     world = settled(3)
     loop = world.operator()
@@ -122,6 +125,7 @@ def test_m19_a_second_eviction_is_refused_while_no_pod_can_be_created_and_no_ope
     assert world.evict_pods() == 1
 
 
+@pytest.mark.slow
 def test_m19_no_step_of_scaling_allows_two_evictions() -> None:
     world = settled(3)
     loop = world.operator()
@@ -132,6 +136,7 @@ def test_m19_no_step_of_scaling_allows_two_evictions() -> None:
         assert world.of(DISRUPTION_BUDGETS)[0]["spec"]["minAvailable"] == replicas - 1
 
 
+@pytest.mark.slow
 def test_m19_no_pod_is_added_until_the_disruption_budget_is_updated() -> None:
     world = settled(3)
     world.refused["merge PodDisruptionBudget"] = KubeError(500, "InternalError", "no")
@@ -155,6 +160,7 @@ def test_the_pdb_falls_back_to_max_unavailable_if_an_admission_policy_denies_sta
     assert "minAvailable" in budget["spec"]
 
 
+@pytest.mark.slow
 def test_the_pdb_falls_back_to_max_unavailable_if_an_admission_policy_denies_min_available(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -182,6 +188,7 @@ def with_unchangeable_budget(limit: int | str | None) -> World:
     return world
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [None, 1, "50%"])
 def test_m19_no_voter_is_stopped_until_the_budget_blocks_evictions(limit: int | str | None) -> None:
     world = with_unchangeable_budget(limit)
@@ -204,6 +211,7 @@ def test_hibernation_completes_even_if_the_pdb_cannot_be_updated() -> None:
     assert not world.of(PODS)
 
 
+@pytest.mark.slow
 def test_a_lost_voter_is_replaced_although_the_budget_cannot_block_evictions() -> None:
     world = with_unchangeable_budget(1)
     lose(world)
@@ -213,6 +221,7 @@ def test_a_lost_voter_is_replaced_although_the_budget_cannot_block_evictions() -
     assert [member["number"] for member in world.status["members"] if member["ready"]] == [1, 3, 4]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["lost buffer", "absent buffer", "deleted claim"])
 def test_m19_a_voter_is_replaced_even_if_an_admission_policy_denies_pdbs_that_block_evictions(fault: str) -> None:
     world = running()

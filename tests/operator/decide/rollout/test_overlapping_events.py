@@ -25,6 +25,7 @@ def with_slow_pods(buffer: str, start_seconds: int = 8, stop_seconds: int = 5) -
     return world
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("minutes_down", [0, 4])
 @pytest.mark.parametrize(("buffer", "graceful"), [("memory", True), ("pmem", True), ("disk", False)])
 def test_a_rollout_waits_for_voters_that_are_starting_after_a_host_reboot(
@@ -60,6 +61,7 @@ def test_a_spec_edit_recreates_the_pods_of_voters_that_fail_to_start(code: int, 
     assert len(before - pod_uids(world)) == 2
 
 
+@pytest.mark.slow
 def test_an_uncordon_does_not_delete_a_pod_that_is_starting_on_another_host() -> None:
     world = with_slow_pods("pmem")
     loop, home = world.operator(), world.host_of(f"{NAME}-2")
@@ -101,6 +103,7 @@ def test_the_status_suggests_an_in_place_pod_resize_for_oom_killed_members_with_
     assert message.endswith("--subresource resize") and "kubectl delete pod" not in message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("histories", [2, pytest.param(25, marks=pytest.mark.long)])
 @pytest.mark.parametrize("buffer", BUFFERS)
 def test_no_member_is_replaced_during_random_overlapping_spec_edits_reboots_and_evictions(

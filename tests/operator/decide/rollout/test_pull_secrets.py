@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.interfaces import PODS, STATEFUL_SETS
@@ -28,6 +29,7 @@ def test_changing_pull_secrets_updates_the_pod_template_without_a_restart() -> N
             assert workload["spec"]["template"]["spec"].get("imagePullSecrets", []) == secrets
 
 
+@pytest.mark.slow
 def test_a_pod_that_cannot_pull_its_image_is_recreated_once_with_new_secrets() -> None:
     world = settled(3)
     loop = world.operator()

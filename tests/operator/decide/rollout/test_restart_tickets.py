@@ -114,6 +114,7 @@ def test_m11_a_member_is_not_evicted_if_the_restart_approval_from_the_leader_has
     assert world.get(PODS, f"{action.member}-0") is not None
 
 
+@pytest.mark.slow
 def test_m11_a_disruption_budget_that_blocks_a_restart_is_respected_and_reported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -148,6 +149,7 @@ def test_a_failed_eviction_is_not_reported_as_a_disruption_budget_denial(monkeyp
         asyncio.run(executor.run(action))
 
 
+@pytest.mark.slow
 def test_a_member_is_not_evicted_unless_its_host_check_pod_is_protected_and_still_exists() -> None:
     executor, action = decided(settled(3))
     check, kube = NodeRequestView("check", "uid", 1, None, "host", "Running", False, "", action.pod_uid), AsyncMock()

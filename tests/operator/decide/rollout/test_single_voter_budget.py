@@ -17,6 +17,7 @@ from tests.support.operator.world import World, sample, settled
 BY_NAME = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [HOSTS[0]]}]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("local_disk", "buffer", "policy", "if_ready", "if_crashed"),
     [
@@ -41,6 +42,7 @@ def test_the_only_voter_may_be_evicted_if_its_data_can_move_with_the_pod(
     assert world.may_evict(world.pod_of(1)) == if_crashed
 
 
+@pytest.mark.slow
 def test_an_unreadable_persistent_volume_object_blocks_evictions_but_not_rollouts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -60,6 +62,7 @@ def test_an_unreadable_persistent_volume_object_blocks_evictions_but_not_rollout
     assert pod_uids(world) != before
 
 
+@pytest.mark.slow
 def test_a_spec_edit_restarts_the_only_voter_with_a_local_disk_unless_its_host_is_cordoned() -> None:
     world = settled(1, local_disks=True)
     before = pod_uids(world)
@@ -106,6 +109,7 @@ def test_excluding_a_host_replaces_the_only_voter_if_its_disk_is_node_local() ->
     assert not world.may_evict(world.pod_of(2))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["Allow", "Block"])
 def test_three_voters_get_min_available_2_regardless_of_the_single_voter_policy(policy: str) -> None:
     world = settled(1)
@@ -136,6 +140,7 @@ def namespaced(monkeypatch: pytest.MonkeyPatch) -> World:
     return settled(1, local_disks=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crashed", [False, True])
 def test_a_namespace_scoped_operator_does_not_restart_the_only_voter_while_its_host_is_cordoned(
     namespaced: World, crashed: bool
@@ -181,6 +186,7 @@ def test_the_only_voter_restarts_only_by_opt_in_if_the_pod_that_checks_for_a_cor
     assert pod_uids(world) != before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_namespaced", [False, True])
 @pytest.mark.parametrize("passes", range(9))
 def test_a_node_drain_is_blocked_even_if_it_starts_during_a_restart_of_the_only_voter(
@@ -204,6 +210,7 @@ def test_a_node_drain_is_blocked_even_if_it_starts_during_a_restart_of_the_only_
     assert pod_uids(world) != before and not world.of(NODE_REQUESTS) and not world.of(HOST_BUDGETS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_a_hibernating_cluster_allows_evictions_only_while_it_has_no_pods(replicas: int) -> None:
     world = settled(replicas, local_disks=True)

@@ -16,6 +16,8 @@ from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 from tests.support.operator.first_release import first_operator
 from tests.support.operator.world import NAME, STATED_DEFAULTS, World, sample, settled, version_of
 
+pytestmark = pytest.mark.slow
+
 FIRST = {**sample(3), "version": "0.1.0"}
 
 

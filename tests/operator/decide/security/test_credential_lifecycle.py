@@ -79,6 +79,7 @@ def events(world, reason):
     return [event["message"] for event in world.events if event["reason"] == reason]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["background", "foreground", "owner references lost"])
 def test_a_cluster_recreated_over_its_disks_keeps_its_ca_and_passwords(world, how):
     before = credentials(world)
@@ -96,6 +97,7 @@ def test_a_cluster_recreated_over_its_disks_keeps_its_ca_and_passwords(world, ho
         assert [one["uid"] for one in owners if one.get("controller")] == [world.cluster["metadata"]["uid"]]
 
 
+@pytest.mark.slow
 def test_retained_credentials_are_deleted_with_the_last_claim(world):
     world.scale(2)
     world.settle()
@@ -108,6 +110,7 @@ def test_retained_credentials_are_deleted_with_the_last_claim(world):
     assert not credentials(world)
 
 
+@pytest.mark.slow
 def test_a_cluster_recreated_without_its_disks_does_not_adopt_old_secrets_that_await_garbage_collection(world):
     before = credentials(world)
     world.collector_lags = True
@@ -122,6 +125,7 @@ def test_a_cluster_recreated_without_its_disks_does_not_adopt_old_secrets_that_a
     assert all(data != before[name] for name, data in credentials(world).items())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "effect"), [(CA_SECRET, "has a new CA"), ("demo-user-shop", "with a new password")])
 @pytest.mark.real_time
 def test_the_operator_reports_a_deleted_secret_of_an_idle_cluster_within_the_poll_interval(world, name, effect):
@@ -158,6 +162,7 @@ def test_a_missing_secret_of_a_paused_cluster_causes_no_repeated_writes(world):
     assert len(world.writes) == writes and "was deleted" in world.status["message"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("deleted", [(CA_SECRET,), (CA_SECRET, CLIENTS)])
 def test_client_certificates_stay_trusted_for_a_week_after_their_ca_is_deleted(world, deleted, tmp_path):
     old = secrets(world)
@@ -272,6 +277,7 @@ def test_auth_that_is_enabled_in_a_restored_backup_but_missing_from_the_spec_is_
     assert condition["reason"] == "AuthNotInSpec" and "restored from s3://backups/a.db" in condition["message"]
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 def test_the_operator_needs_no_password_to_detect_that_auth_is_enabled_on_a_member_process(tmp_path):
     (tmp_path / "token").write_text("admin")

@@ -66,6 +66,7 @@ def test_empty_client_and_metrics_allowlists_open_no_port_to_application_pods():
     assert open_ports(with_policy(settled(3), clients=[], metrics=[]), {"app": "shop"}) == set()
 
 
+@pytest.mark.slow
 def test_the_policy_exists_before_the_first_member():
     world = World({**sample(), "networkPolicy": {"clients": []}})
     world.settle()

@@ -10,6 +10,8 @@ from tests.support.operator.log_buffers import edit
 from tests.support.operator.replica_cluster import SOURCE
 from tests.support.operator.world import World, sample
 
+pytestmark = pytest.mark.slow
+
 AUTH = {"users": [{"name": "shop"}]}
 
 

@@ -19,6 +19,8 @@ from tests.support.operator.log_buffers import numbers
 from tests.support.operator.states import cases, changed
 from tests.support.operator.world import World, sample, settled
 
+pytestmark = pytest.mark.slow
+
 ROLES = [{"name": "shop", "permissions": [{"prefix": "shop/"}]}]
 SHOP = {"name": "shop", "roles": ["shop"]}
 AUTH = {"roles": ROLES, "users": [SHOP]}

@@ -37,6 +37,8 @@ from tests.support.operator.states import (
 )
 from tests.support.operator.world import NAME, World, sample
 
+pytestmark = pytest.mark.slow
+
 DURABLE_CHANGES = [("disk", "claim"), ("disk", "memory"), ("pmem", "disk"), ("pmem", "local-disk"), ("claim", "pmem")]
 
 

@@ -85,6 +85,7 @@ def test_a_re_created_cluster_recovers_from_the_retained_log_buffer_pvcs() -> No
     assert _uids(world) == before
 
 
+@pytest.mark.slow
 def test_the_log_buffer_pvc_of_a_corrupt_member_is_kept() -> None:
     world = settled_on("claim")
     world.refusals[claim_uid(world, 2)] = (constants.EXIT_CORRUPT, "raftkv: damaged")
@@ -93,6 +94,7 @@ def test_the_log_buffer_pvc_of_a_corrupt_member_is_kept() -> None:
     assert (numbers(world), _owners(world)) == ([1, 3, 4], [1, 2, 3, 4])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("clean", "expected"), [(True, [1, 2, 3]), (False, [1, 3, 4])], ids=["drained", "undrained"])
 def test_deleting_a_log_buffer_pvc_replaces_the_member_only_after_an_unclean_shutdown(
     clean: bool, expected: list[int]
@@ -106,6 +108,7 @@ def test_deleting_a_log_buffer_pvc_replaces_the_member_only_after_an_unclean_shu
     assert numbers(world) == _owners(world) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fate", ["deleted", "vacated"])
 def test_a_member_is_replaced_if_its_undrained_log_buffer_pvc_is_on_a_deleted_or_excluded_host(fate: str) -> None:
     world = settled_on("claim")
@@ -122,6 +125,7 @@ def test_a_member_is_replaced_if_its_undrained_log_buffer_pvc_is_on_a_deleted_or
     assert numbers(world) == _owners(world) == [1, 3, 4]
 
 
+@pytest.mark.slow
 def test_a_mistyped_log_buffer_storage_class_can_be_corrected() -> None:
     world = World({**sample(3), "logBuffer": on_claim(storageClassName="nvmee")})
     world.unknown_classes.add("nvmee")
@@ -132,6 +136,7 @@ def test_a_mistyped_log_buffer_storage_class_can_be_corrected() -> None:
     check_changed(world)
 
 
+@pytest.mark.slow
 def test_no_member_restarts_while_its_log_buffer_pvc_cannot_be_created() -> None:
     world = settled_on("disk")
     world.refused["create PersistentVolumeClaim buffer-"] = KubeError(403, "Forbidden", "exceeded quota")
@@ -144,6 +149,7 @@ def test_no_member_restarts_while_its_log_buffer_pvc_cannot_be_created() -> None
     check_changed(world)
 
 
+@pytest.mark.slow
 def test_the_retain_policy_keeps_log_buffer_pvcs_after_the_log_buffer_medium_changes_to_disk() -> None:
     world = settled_on("claim")
     edit(world, storage=RETAIN, logBuffer=BUFFERS["disk"])

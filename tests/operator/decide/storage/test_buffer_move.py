@@ -12,6 +12,8 @@ from tests.support.operator.hosts import HOSTS
 from tests.support.operator.log_buffers import BUFFERS, buffer_claims, edit, numbers, pod_uids, run, settled_on
 from tests.support.operator.world import NAME, World, sample
 
+pytestmark = pytest.mark.slow
+
 MEMBER = f"{NAME}-2"
 
 

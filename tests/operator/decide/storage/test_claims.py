@@ -79,6 +79,7 @@ def run(world, passes=30):
     return loop
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("offered", "other"), [(ONCE, ONCE_POD), (ONCE_POD, ONCE)])
 def test_pvcs_get_the_access_mode_of_matching_static_volumes_if_the_spec_sets_none(offered, other):
     world = StaticVolumes(sample())
@@ -90,6 +91,7 @@ def test_pvcs_get_the_access_mode_of_matching_static_volumes_if_the_spec_sets_no
     assert modes(world) == [offered] * 3
 
 
+@pytest.mark.slow
 def test_volumes_may_be_created_after_the_cluster():
     world = StaticVolumes(sample())
     loop = run(world)
@@ -99,6 +101,7 @@ def test_volumes_may_be_created_after_the_cluster():
     world.check_settled()
 
 
+@pytest.mark.slow
 def test_setting_the_access_mode_lets_pending_pvcs_bind_if_the_operator_cannot_list_volumes():
     world = StaticVolumes(sample())
     world.kube = Namespaced(world)
@@ -110,6 +113,7 @@ def test_setting_the_access_mode_lets_pending_pvcs_bind_if_the_operator_cannot_l
     world.check_settled()
 
 
+@pytest.mark.slow
 def test_a_pending_pvc_that_binds_just_before_the_delete_request_is_not_deleted():
     class BindsFirst(FakeKube):
         async def delete(self, resource, *arguments):
@@ -127,6 +131,7 @@ def test_a_pending_pvc_that_binds_just_before_the_delete_request_is_not_deleted(
     assert uids(world, CLAIMS) == before
 
 
+@pytest.mark.slow
 def test_an_existing_cluster_keeps_its_access_mode_when_it_scales_out():
     world = World(with_mode(ONCE_POD))
     world.settle()
@@ -156,6 +161,7 @@ def test_a_new_claim_is_protected_from_argocd_pruning():
     assert protection(world) == [("Prune=false,Delete=false", "IgnoreExtraneous")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [3, 0])
 def test_existing_and_retained_pvcs_get_argocd_prune_protection_and_keep_custom_sync_options(replicas):
     world = World(sample(4, whenScaled="Retain"))

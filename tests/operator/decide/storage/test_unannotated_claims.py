@@ -34,6 +34,7 @@ def retained(replicas: int = 3) -> World:
     return world
 
 
+@pytest.mark.slow
 def test_m10_unannotated_pvcs_of_an_earlier_cluster_survive_the_creation_and_deletion_of_a_new_cluster() -> None:
     world = retained()
     world.settle()
