@@ -29,7 +29,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # tools/suites.py lists the suites of each level, runs them, and prints a summary table.
 RUN_LEVEL = MAKE="$(MAKE)" $(BIN)/python -m tools.suites $@ $(if $(SUITES),--only $(SUITES)) $(if $(PARALLEL),--parallel $(PARALLEL))
 # tests/support/levels.py selects the tests of each `--suite`.
-PYTEST := $(BIN)/python -m pytest --durations 25 $(if $(REPORTS),--junitxml=$(REPORTS)/$$$$.xml)
+PYTEST := $(BIN)/python -m pytest --durations 25
 # A script exits with 77 when this machine lacks one of its prerequisites. That is a failure only in CI.
 OR_SKIP := $(if $(filter true 1,$(CI)),,|| { code=$$?; [ $$code -eq 77 ] || exit $$code; echo skipped >>"$${SKIP_NOTE:-/dev/null}"; })
 BY_FILE := -n 2 --dist loadfile --no-loadscope-reorder
@@ -81,7 +81,7 @@ check: venv
 	@$(RUN_LEVEL)
 
 ## Run the quick tests and the demo. This requires neither root nor Docker.
-## SUITES=NAME,... REPORTS=DIR writes JUnit reports.
+## SUITES=NAME,...
 test: venv
 	@$(RUN_LEVEL)
 
@@ -239,11 +239,6 @@ test-quick: venv
 ## LONG=1 adds the quick and the long tests.
 test-sources: venv
 	$(PYTEST) $(BY_FILE) --suite sources
-
-## Print the size and the most expensive tests of each suite.
-## REPORTS=DIR first records the durations from `make test test-ci REPORTS=DIR`, which decide the tests' levels.
-durations: venv
-	$(BIN)/python -m tests.support.level_report $(REPORTS)
 
 ## Measure branch coverage of the member, the operator and the client into build/coverage/html.
 ## TESTS='PATH ...' defaults to the quick tests. JOBS=2
