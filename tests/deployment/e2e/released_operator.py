@@ -44,7 +44,7 @@ class ReleasedOperator:
     def end(self) -> None:
         """Stops the operator as a kubelet does: with SIGTERM, and with SIGKILL after a grace period.
 
-        Only this checkout's operator must exit by itself. kopf can hang in 0.2.0, and a release cannot be fixed.
+        Only this checkout's operator must exit by itself. A release cannot be fixed.
         """
         process, self._process = self._process, None
         if process is None:

@@ -13,23 +13,22 @@ from tests.deployment.e2e.kube import playground
 from tests.deployment.e2e.released_operator import released_operator
 from tests.deployment.e2e.trials import DISK, Trial
 from tests.support.writer import insecure_channel
-from tools.releases import RELEASES, is_known, program
+from tools.releases import PREVIOUS, is_known, program
 
-OLDEST = next(iter(RELEASES))
-_STEPS = ((PRESENT, 5), (OLDEST, 3), (PRESENT, 4))
+_STEPS = ((PRESENT, 5), (PREVIOUS, 3), (PRESENT, 4))
 """The operator version that takes over, and the size to which the cluster is scaling at that time."""
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
 @pytest.mark.skipif(EXISTING is not None, reason="changes operators, which only a playground of its own lets")
-@pytest.mark.skipif(not is_known(OLDEST), reason="this clone's history does not go back to the first release")
+@pytest.mark.skipif(not is_known(PREVIOUS), reason="this clone's history lacks the previous release")
 def test_changing_the_operator_version_during_scaling_restarts_no_member(tmp_path: Path) -> None:
     """Each operator finishes the operation that the previous one started."""
-    image = f"raftkv:{OLDEST}={shlex.join(program(OLDEST))}"
+    image = f"raftkv:{PREVIOUS}={shlex.join(program(PREVIOUS))}"
     with playground(tmp_path, "--no-operator", "--image", image, ready=("get", "nodes")) as kubectl:
-        trial = Trial(kubectl, "handed", logBuffer=DISK, version=OLDEST)
-        with released_operator(kubectl, OLDEST) as operator, trial.under_writes(connect=insecure_channel):
+        trial = Trial(kubectl, "handed", logBuffer=DISK, version=PREVIOUS)
+        with released_operator(kubectl, PREVIOUS) as operator, trial.under_writes(connect=insecure_channel):
             for version, size in _STEPS:
                 before = trial.pods()
                 trial.scale(size)

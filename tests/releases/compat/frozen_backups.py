@@ -13,7 +13,7 @@ import tempfile
 from pathlib import Path
 
 from raftkv_node.backup.archive import catalogue
-from raftkv_node.backup.storage import open_storage
+from raftkv_node.backup.storage.locations import open_storage
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.releases.compat.frozen_data import anonymous, contents, fill

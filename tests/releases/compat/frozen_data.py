@@ -2,8 +2,7 @@
 
 There is one archive for each state in which a member can be found. It holds the data directory, the log buffer and, in
 `expected.json`, the expected contents. All archives come from single-member clusters except the last, which comes from
-a cluster of three. Keys and values are the same in every run, but IDs, secrets and times are not. This module runs with
-the interpreter of the release that is being frozen, so it uses only APIs that also exist in 0.1.0.
+a cluster of three. Keys and values are the same in every run, but IDs, secrets and times are not.
 """
 
 from __future__ import annotations
@@ -19,23 +18,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from raftkv_node.adr import (
-    Files,
-    Identity,
-    Level,
-    Log,
-    LogOptions,
-    Recovered,
-    configuration,
-    entry,
-    hard_state,
-    snapshot,
-)
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import read_manifest
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.options import Identity, LogOptions
+from raftkv_node.adr.records import configuration, entry, hard_state, snapshot
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
+from raftkv_node.store.store import Store
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel, free_ports

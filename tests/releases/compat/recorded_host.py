@@ -8,8 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from raftkv_node import cli
-from raftkv_node.adr import Environment, Probe
-from raftkv_node.adr.environment import FileSystemInfo
+from raftkv_node.adr.environment import Environment, FileSystemInfo, Probe
 from raftkv_node.adr.manifest import Manifest, read_manifest
 from raftkv_node.server.member import storage
 

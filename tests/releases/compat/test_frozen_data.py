@@ -6,22 +6,26 @@ import json
 import sys
 from dataclasses import replace
 from pathlib import Path
+from types import Entry, EntryType
 from typing import Any
 
 import pytest
-from raftkv_node.adr import Files, Log, Recovered
+from configuration import Configuration
 from raftkv_node.adr import commands as adr
-from raftkv_node.config import parse_arguments
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Configuration, Entry, EntryType
 from raftkv_node.salvage.procedure import salvage
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import data_loss, newer_data
 from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.peers.generations import PeerGenerations
-from raftkv_node.store import Store, decode_batch
 from raftkv_node.store.backend import install
+from raftkv_node.store.commands import decode_batch
+from raftkv_node.store.store import Store
 
 from tests.releases.compat.frozen_data import contents, fill
 from tests.releases.compat.recorded_host import DATA, Recorded, manifest_of, unpack

@@ -23,7 +23,6 @@ from tests.support.engine.certificates import Pair
 from tests.support.engine.tls_client import client_context
 from tests.support.writer import Connect, insecure_channel
 
-LAST_OPEN_RELEASE = "0.8.0"
 CALL_SECONDS = 30.0
 """A deadline that only detects hangs."""
 _READ = rpc_pb2.RangeRequest(key=b"stock", serializable=True)
@@ -165,4 +164,4 @@ def with_company_certificates(trial: Trial) -> Access:
 
 
 CLUSTERS = (open_to_all, with_auth, secured_with_etcdctl, with_company_certificates)
-"""Functions that create a cluster of `LAST_OPEN_RELEASE` and secure it."""
+"""Functions that create a cluster of the previous release and secure it."""

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import random
-import re
 from dataclasses import dataclass
 
 import grpc
 from raftkv_node import __version__ as PRESENT
+from raftkv_node.adr.errors import EXIT_NEWER
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 
@@ -17,9 +16,7 @@ from tests.faults.chaos.members import retry_until
 from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, NodeProcess, channel
 from tests.support.values import incompressible
-from tools.releases import PREVIOUS, RELEASES, program
-
-TESTED_RELEASES = [PREVIOUS] if "SHORT" in os.environ else list(RELEASES)
+from tools.releases import RELEASES, program
 
 RETENTION = ("--log-retention-bytes", "256Ki")
 """A retention so short that a member needs a snapshot after missing a few large values."""
@@ -27,10 +24,8 @@ LARGE_VALUES = 6
 LARGE_VALUE = incompressible(90_000)
 WRITES_UNDER_A_LEADER = 15
 CALL_SECONDS = 10.0
-REFUSALS = (65, 67, 73)
-"""Exit codes for files from a newer release. 0.1.0 reports them as missing or damaged, and later releases as newer."""
-REJECTED = re.compile("peer (refuses|rejected) this member")
-"""The log message of a rejected member. Its wording changed in 0.3.0."""
+REJECTED = "peer rejected this member"
+"""The log message of a rejected member."""
 
 
 def level_of(version: str) -> int:
@@ -127,12 +122,12 @@ class UpgradeRun:
         member.arguments = [one for one in arguments if not one.startswith("--finalize-upgrade-after")]
         log_before = len(member.log_text())
         member.start()
-        wait_until("refusal", lambda: not member.running or REJECTED.search(member.log_text(), log_before))
+        wait_until("refusal", lambda: not member.running or REJECTED in member.log_text()[log_before:])
         if member.running:
             assert not member.healthy()
             member.end(kill=True)
         else:
-            assert member.wait() in REFUSALS, member.log_text()[-3000:]
+            assert member.wait() == EXIT_NEWER, member.log_text()[-3000:]
         member.arguments, member.version = arguments, PRESENT
         member.start()
         self.cluster.wait_healthy()

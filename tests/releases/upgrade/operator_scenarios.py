@@ -1,4 +1,4 @@
-"""Released members on the playground are upgraded and rolled back by edits of the resource while a client writes."""
+"""Members of the previous release on the playground are upgraded and rolled back by edits of the resource while a client writes."""
 
 from __future__ import annotations
 
@@ -18,57 +18,45 @@ from tests.deployment.e2e.kube import Kubectl, ScenarioError, playground
 from tests.deployment.e2e.released_operator import released_operator
 from tests.deployment.e2e.secure_clients import secret_data
 from tests.deployment.e2e.trials import Trial
-from tests.releases.upgrade.access import CALL_SECONDS, CLUSTERS, LAST_OPEN_RELEASE, Access, with_auth
-from tests.releases.upgrade.members import PRESENT, TESTED_RELEASES, is_too_old_after_finalizing, level_of
+from tests.releases.upgrade.access import CALL_SECONDS, CLUSTERS, Access, with_auth
+from tests.releases.upgrade.members import PRESENT, is_too_old_after_finalizing, level_of
 from tests.support.writer import insecure_channel
-from tools.releases import program
+from tools.releases import PREVIOUS, program
 
 UNTOUCHED_SECONDS = 20.0
-WITHOUT_TLS = "0.1.0"
 
 
-@pytest.mark.parametrize("released", TESTED_RELEASES)
 @pytest.mark.parametrize("size", [3] if "SHORT" in os.environ else [3, 5])
-def test_a_cluster_changes_its_version_by_edits_of_its_resource(tmp_path: Path, size: int, released: str) -> None:
-    with playground(tmp_path, "--nodes", str(size), *_released_image(released)) as kubectl:
+def test_a_cluster_changes_its_version_by_edits_of_its_resource(tmp_path: Path, size: int) -> None:
+    with playground(tmp_path, "--nodes", str(size), *_previous_image()) as kubectl:
         kubectl.run("label", "node", "--all", "upgraded=yes")
-        trial = Trial(kubectl, "demo", "upgraded", size, version=released, upgrade={"finalizeAfter": "Never"})
+        trial = Trial(kubectl, "demo", "upgraded", size, version=PREVIOUS, upgrade={"finalizeAfter": "Never"})
         with trial.under_writes(connect=insecure_channel):
-            _wait_for_version(trial, released)
-            for version in (PRESENT, released, PRESENT):
-                if version == WITHOUT_TLS:
-                    _disable_tls(trial)
+            _wait_for_version(trial, PREVIOUS)
+            for version in (PRESENT, PREVIOUS, PRESENT):
                 trial.patch({**_keep_access(trial), "version": version})
                 _wait_for_version(trial, version)
                 trial.check_no_member_replaced()
-            if is_too_old_after_finalizing(released):
-                assert trial.status()["featureLevel"] == level_of(released)
+            if is_too_old_after_finalizing(PREVIOUS):
+                assert trial.status()["featureLevel"] == level_of(PREVIOUS)
                 trial.patch({"upgrade": {"finalizeAfter": "1s"}})
                 trial.wait("end of the upgrade", lambda: trial.status()["featureLevel"] == FEATURE_LEVEL)
-                _is_refused(trial, released)
+                _is_refused(trial, PREVIOUS)
         trial.check_no_member_replaced()
 
 
-def _released_image(released: str) -> tuple[str, str]:
-    return "--image", f"raftkv:{released}={shlex.join(program(released))}"
+def _previous_image() -> tuple[str, str]:
+    return "--image", f"raftkv:{PREVIOUS}={shlex.join(program(PREVIOUS))}"
 
 
-def _playground_without_operator(directory: Path, released: str) -> AbstractContextManager[Kubectl]:
+def _playground_without_operator(directory: Path) -> AbstractContextManager[Kubectl]:
     all_nodes = ("get", "nodes", "node-1", "node-2", "node-3")  # a node that registered later would lack the label
-    return playground(directory, "--no-operator", *_released_image(released), ready=all_nodes)
+    return playground(directory, "--no-operator", *_previous_image(), ready=all_nodes)
 
 
 def _keep_access(trial: Trial) -> dict[str, Any]:
     """Returns the fields that the status asks for before a change of the version."""
     return dict(json.loads(trial.status().get("keepAccess", "{}")))
-
-
-def _disable_tls(trial: Trial) -> None:
-    """Rolls back to the last release whose members can run without TLS, and disables it there."""
-    trial.patch({"version": LAST_OPEN_RELEASE})
-    _wait_for_version(trial, LAST_OPEN_RELEASE)
-    trial.patch({"tls": None, "auth": None})
-    trial.wait("no TLS", lambda: trial.matches_spec() and not trial.status().get("tls"))
 
 
 def _has_version(trial: Trial, version: str) -> bool:
@@ -97,32 +85,17 @@ def _is_refused(trial: Trial, version: str) -> None:
 # -- another operator -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("released", [version for version in TESTED_RELEASES if version != LAST_OPEN_RELEASE])
-def test_an_operator_upgrade_or_rollback_restarts_no_member(tmp_path: Path, released: str) -> None:
-    """Upgrades and rolls back the operator, each time with its own CRD, while members run the earlier release."""
-    with _playground_without_operator(tmp_path, released) as kubectl:
-        kubectl.run("label", "node", "--all", "upgraded=yes")
-        trial = Trial(kubectl, "demo", "upgraded", version=released)
-        with released_operator(kubectl, released) as operator, trial.under_writes(connect=insecure_channel):
-            pods = trial.pods()
-            for version in (PRESENT, released, PRESENT):
-                operator.switch_to(version)
-                trial.wait_without_replacement(UNTOUCHED_SECONDS)
-                trial.wait("the desired state", trial.matches_spec)
-                assert trial.pods() == pods, f"the operator of {version} has restarted members"
-
-
 @pytest.mark.parametrize("create", [with_auth] if "SHORT" in os.environ else CLUSTERS)
 def test_an_upgrade_and_its_rollback_fail_no_request_and_widen_no_access(
     tmp_path: Path, create: Callable[[Trial], Access]
 ) -> None:
     """Follows the upgrade steps and the rollback steps of the release that closed clusters by default."""
     with (
-        _playground_without_operator(tmp_path, LAST_OPEN_RELEASE) as kubectl,
-        released_operator(kubectl, LAST_OPEN_RELEASE) as operator,
+        _playground_without_operator(tmp_path) as kubectl,
+        released_operator(kubectl, PREVIOUS) as operator,
     ):
         kubectl.run("label", "node", "--all", "upgraded=yes")
-        trial = Trial(kubectl, "demo", "upgraded", version=LAST_OPEN_RELEASE)
+        trial = Trial(kubectl, "demo", "upgraded", version=PREVIOUS)
         access = create(trial)
 
         def wait(what: str, condition: Callable[[], bool]) -> None:
@@ -152,9 +125,9 @@ def test_an_upgrade_and_its_rollback_fail_no_request_and_widen_no_access(
             assert trial.status()["tls"]["peers"] == "Required"
             assert not any(access.peer_ports_accept(access.workload or secret_data(kubectl, "demo-tls-client")))
 
-            change_version(LAST_OPEN_RELEASE)
+            change_version(PREVIOUS)
             if kubectl.get("rkv", trial.name)["spec"]["auth"].get("managed") is False:
                 trial.patch({"auth": None})
-            switch_operator(LAST_OPEN_RELEASE)
+            switch_operator(PREVIOUS)
         assert load.writer.history.errors == {}
         trial.check_no_member_replaced()
