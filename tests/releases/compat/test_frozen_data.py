@@ -6,17 +6,17 @@ import json
 import sys
 from dataclasses import replace
 from pathlib import Path
-from types import Entry, EntryType
 from typing import Any
 
 import pytest
-from configuration import Configuration
 from raftkv_node.adr import commands as adr
 from raftkv_node.adr.files import Files
 from raftkv_node.adr.log import Log
 from raftkv_node.adr.open_state import Recovered
 from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.types import Entry, EntryType
 from raftkv_node.salvage.procedure import salvage
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import data_loss, newer_data

@@ -1,4 +1,4 @@
-"""Members of the previous release on the playground are upgraded and rolled back by edits of the resource while a client writes."""
+"""A cluster on the playground is upgraded and rolled back by edits of its resource while a client writes."""
 
 from __future__ import annotations
 
