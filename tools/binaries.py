@@ -14,16 +14,25 @@ import shutil
 import subprocess
 import sys
 import tomllib
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache
+from pathlib import Path
+from typing import TypeVar
 
 from tools import BINARIES, ROOT, PackageUnavailable
 from tools.conda import channel, installed
+
+# isort: split
+# tools.conda has made the playground importable.
+from raftkv_playground import programs
+from raftkv_playground.conda import DownloadError
 
 RUST = "rust=1.95"
 """The toolchain for machines without a recent one. PINNED_RUST=1 always uses it, because each clippy adds lints."""
 _RUST_BINARIES = ("cargo", "rustc", "rustdoc", "cargo-clippy", "clippy-driver", "cargo-fmt", "rustfmt")
 _VERSION_SECONDS = 60
+_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True)
@@ -83,6 +92,31 @@ def has_recent_rust() -> bool:
     required = tuple(map(int, declared.split(".")[:2]))
     paths = map(shutil.which, ("cargo", "rustc"))
     return all(path and _version(path, "--version") >= required for path in paths)
+
+
+def control_plane() -> programs.Programs:
+    """Returns the Kubernetes binaries that the playground runs. Raises `PackageUnavailable`."""
+    return _require(programs.find)
+
+
+def kubernetes_package() -> Path:
+    """Returns the bin directory of the playground's download, which also has kubeadm. Raises `PackageUnavailable`."""
+    return _require(programs.download)
+
+
+def _require(obtain: Callable[[], _Result]) -> _Result:
+    if isinstance(result := _attempt(obtain), DownloadError):
+        raise PackageUnavailable(str(result))
+    return result
+
+
+@cache
+def _attempt(obtain: Callable[[], _Result]) -> _Result | DownloadError:
+    """Also remembers a failure, because each test would otherwise wait for the same timeout."""
+    try:
+        return obtain()
+    except DownloadError as error:
+        return error
 
 
 def _link(package: str, *names: str) -> None:

@@ -13,6 +13,8 @@ from raftkv_playground.client import ApiClient, ApiError, Resource
 
 FIELD_MANAGER = "raftkv-playground"
 RETRY_SECONDS = 0.1
+_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+"""libyaml parses the CRDs ten times faster."""
 
 
 def documents(paths: Iterable[Path]) -> list[dict[str, Any]]:
@@ -25,7 +27,7 @@ def documents(paths: Iterable[Path]) -> list[dict[str, Any]]:
         files = sorted(path.glob("*.yaml")) if path.is_dir() else [path]
         for file in files:
             with file.open("rb") as stream:  # Errors would quote the lines of a string, which may hold a Secret.
-                for document in filter(None, yaml.safe_load_all(stream)):
+                for document in filter(None, yaml.load_all(stream, _LOADER)):
                     found += _objects(file, document)
     return found
 
@@ -52,8 +54,8 @@ async def find_resource(client: ApiClient, item: Mapping[str, Any]) -> Resource:
 async def apply(client: ApiClient, item: dict[str, Any], timeout_seconds: float = 10.0) -> dict[str, Any]:
     """Applies one object. Raises ApiError on failure.
 
-    NotFound errors are retried for up to ``timeout_seconds``, because a newly created CRD or namespace can take a
-    moment to become usable.
+    Some errors are retried for up to ``timeout_seconds``, because a newly created CRD or namespace takes a moment to
+    become usable.
     """
     deadline = asyncio.get_running_loop().time() + timeout_seconds
     while True:
@@ -65,6 +67,7 @@ async def apply(client: ApiClient, item: dict[str, Any], timeout_seconds: float 
                 resource, metadata["name"], namespace, item, "apply", field_manager=FIELD_MANAGER, force=True
             )
         except ApiError as error:
-            if not error.not_found or asyncio.get_running_loop().time() > deadline:
+            lacks_service_account = error.code == 403 and "error looking up service account" in error.message
+            if not (error.not_found or lacks_service_account) or asyncio.get_running_loop().time() > deadline:
                 raise
         await asyncio.sleep(RETRY_SECONDS)

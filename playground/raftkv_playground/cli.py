@@ -1,25 +1,21 @@
-"""The ``raftkv playground`` command, which runs a local Kubernetes API, nodes and the RaftKV operator."""
+"""The ``raftkv playground`` command, which runs a Kubernetes control plane, simulated nodes and the operator."""
 
 from __future__ import annotations
 
 import argparse
-import importlib
+import signal
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from raftkv_playground.programs import Programs
 
 _PACKAGE = Path(__file__).parent
 DEPLOY = _PACKAGE / "deploy" if (_PACKAGE / "deploy").is_dir() else _PACKAGE.parents[1] / "deploy"
 """Directory of RaftKV's manifests and samples. A wheel has a copy of the repository's directory."""
 SAMPLES = DEPLOY / "samples"
-COMPONENTS = {
-    "controllers": "raftkv_playground.controllers.manager",
-    "kubelet": "raftkv_playground.kubelet.main",
-}
-"""Subcommands that run one component in this process, mapped to the module that provides its ``main(argv)``.
-
-The supervisor runs the same modules as child processes.
-"""
 
 
 class _Defaults(argparse.ArgumentDefaultsHelpFormatter):
@@ -42,13 +38,14 @@ def _samples() -> str:
 
 def parser() -> argparse.ArgumentParser:
     root = argparse.ArgumentParser(
-        prog="raftkv playground", description="Run RaftKV on a simulated local Kubernetes cluster."
+        prog="raftkv playground", description="Run RaftKV on a local Kubernetes cluster with simulated nodes."
     )
     commands = root.add_subparsers(dest="command", required=True, metavar="COMMAND")
     up = commands.add_parser(
         "up",
         help="start the playground and run until Ctrl-C",
-        description="Run an API server, controllers, nodes and the operator as local processes until Ctrl-C.",
+        description="Run Kubernetes' control plane, simulated nodes and the operator as local processes until Ctrl-C. "
+        "The first start downloads Kubernetes from conda-forge, unless PATH has a tested version.",
         formatter_class=_Defaults,
     )
     up.add_argument("--nodes", type=int, default=3, help="number of nodes (1 to 9), named node-1, node-2, ...")
@@ -84,6 +81,10 @@ def parser() -> argparse.ArgumentParser:
         "--operator-arg", action="append", default=[], dest="operator_args", metavar="ARG",
         help="additional argument for the operator. Repeatable",
     )  # fmt: skip
+    up.add_argument(
+        "--apiserver-arg", action="append", default=[], dest="apiserver_args", metavar="ARG",
+        help="additional argument for kube-apiserver. Repeatable",
+    )  # fmt: skip
     up.add_argument("--ready-file", type=Path, help="file that receives the kubeconfig's path when startup is complete")
     up.add_argument("--timeout", type=float, default=60.0, metavar="SECONDS", help="timeout of each startup step")
     up.add_argument(
@@ -109,19 +110,12 @@ def parser() -> argparse.ArgumentParser:
         help="address on which the web page listens. The page has no login, so use 0.0.0.0 only in a container whose "
         "port is published on the host's 127.0.0.1",
     )  # fmt: skip
-    up.add_argument("--log-level", default="INFO", help="log level of the controllers and kubelets")
-    for name in COMPONENTS:
-        commands.add_parser(name, help=f"run only the {name}", add_help=False)
+    up.add_argument("--log-level", default="INFO", help="log level of the kubelets")
     return root
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    arguments = list(sys.argv[1:] if argv is None else argv)
-    if arguments and arguments[0] in COMPONENTS:
-        component = importlib.import_module(COMPONENTS[arguments[0]])
-        code: int = component.main(arguments[1:])
-        return code
-    options = parser().parse_args(arguments)
+    options = parser().parse_args(argv)
     if options.operator and not options.apply:
         options.apply = [DEPLOY / "crd.yaml", DEPLOY / "crd-backups.yaml", DEPLOY / "rbac.yaml"]
     if not 1 <= options.nodes <= 9:
@@ -132,12 +126,22 @@ def main(argv: Sequence[str] | None = None) -> int:
     if missing:
         known = "" if all(path.exists() for path in options.samples) else f"; the samples are {_samples()}"
         parser().error(f"no such file: {', '.join(missing)}{known}")
-    import asyncio  # Help and completion do not need this slow import.
+    import asyncio  # Help and completion do not need these slow imports.
 
-    return asyncio.run(_up(options))
+    from raftkv_playground import conda, programs
+
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)  # An exception also stops the download's process.
+    try:
+        return asyncio.run(_up(options, programs.find()))
+    except conda.DownloadError as error:
+        print(f"cannot start: {error}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        return 0
 
 
-async def _up(options: argparse.Namespace) -> int:
+async def _up(options: argparse.Namespace, programs: Programs) -> int:
     from raftkv_playground.supervisor import Options, Supervisor
 
     settings = Options(
@@ -151,6 +155,7 @@ async def _up(options: argparse.Namespace) -> int:
         kubelet=options.kubelet,
         operator=options.operator,
         operator_args=options.operator_args,
+        apiserver_args=options.apiserver_args,
         ready_file=options.ready_file,
         timeout_seconds=options.timeout,
         restart_backoff_seconds=options.restart_backoff,
@@ -161,7 +166,7 @@ async def _up(options: argparse.Namespace) -> int:
         page_address=options.page_address,
     )
     try:
-        supervisor = Supervisor(settings)
+        supervisor = Supervisor(settings, programs)
     except OSError as error:
         print(f"cannot start: {error}", file=sys.stderr)
         return 1

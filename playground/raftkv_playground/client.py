@@ -1,7 +1,6 @@
-"""A small asyncio Kubernetes API client for the playground's controllers and kubelets.
+"""A small asyncio Kubernetes API client for the playground's components.
 
-Every playground component accesses the API server only over HTTPS, with its own bearer token. The controllers and
-kubelets can therefore run against any API server. Objects are plain ``dict`` values, as returned by the API.
+Objects are plain ``dict`` values, as returned by the API.
 
 Theory of operation
 -------------------
@@ -14,7 +13,7 @@ refused, reset or timeout) raises ``ApiError`` with code 0 and reason ``Unreacha
 When a watch ends, the informer resumes from the last resourceVersion. After 410 Gone (the history was compacted), it
 lists again and delivers the differences from the cache as ordinary events. Events are delivered in order and always
 include an object's latest state, but intermediate states may be skipped. Failures are retried with a bounded, jittered
-backoff. Handlers run synchronously on the event loop, so they should only enqueue work (see ``controllers``).
+backoff. Handlers run synchronously on the event loop, so they should only enqueue work.
 """
 
 from __future__ import annotations
@@ -110,6 +109,7 @@ POD_DISRUPTION_BUDGETS = Resource("policy", "v1", "poddisruptionbudgets", "PodDi
 ENDPOINT_SLICES = Resource("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice")
 LEASES = Resource("coordination.k8s.io", "v1", "leases", "Lease")
 STORAGE_CLASSES = Resource("storage.k8s.io", "v1", "storageclasses", "StorageClass", False)
+CSI_DRIVERS = Resource("storage.k8s.io", "v1", "csidrivers", "CSIDriver", False)
 CUSTOM_RESOURCE_DEFINITIONS = Resource(
     "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", False
 )

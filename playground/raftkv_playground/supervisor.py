@@ -2,13 +2,15 @@
 
 Theory of operation
 -------------------
-``Supervisor`` is the parent of the API server, the controllers, the kubelets and the operator. Each child has a
-parent-death signal, so the kernel kills it if the supervisor exits for any reason. The kubelet does the same for its
-pods. A separate janitor process detects the supervisor's exit through a closed pipe. It kills any remaining process
+``Supervisor`` is the parent of Kubernetes' control plane, its store, the kubelets and the operator. It runs the volume
+provisioner and the web page itself. Each child has a parent-death signal, so the kernel kills it if the supervisor
+exits for any reason. The kubelet does the same for its pods.
+
+A separate janitor process detects the supervisor's exit through a closed pipe. It kills any remaining process
 that has the playground's marker in its environment, and removes the temporary directories.
 
 A child that exits unexpectedly is restarted after a delay that doubles with each failure, and a progress line reports
-the restart. The API server is the exception. Its state is only in memory, so the playground shuts down if it exits.
+the restart. If a process of the control plane exits during startup, the start fails instead.
 
 Progress lines name each step that the supervisor waits for, because startup is the first thing a new user sees.
 """
@@ -30,7 +32,7 @@ import tempfile
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TextIO
 
@@ -42,11 +44,15 @@ from raftkv_playground.address_blocks import Block, reserve_block
 from raftkv_playground.addresses import host_port
 from raftkv_playground.apply import apply, documents, find_resource
 from raftkv_playground.client import ApiClient, ApiError
+from raftkv_playground.control_plane import CLUSTER_NAME, HOST, RAFTKV, ControlPlane
 from raftkv_playground.janitor import MARKER
+from raftkv_playground.kubelet.addresses import AddressPool
 from raftkv_playground.kubelet.process import Process
 from raftkv_playground.objects import condition_true, status_of
 from raftkv_playground.page.faults import Disks
 from raftkv_playground.page.server import Page
+from raftkv_playground.programs import Programs
+from raftkv_playground.provisioner import Provisioner
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +66,10 @@ POLL_SECONDS = 0.1
 LOG_TAIL_LINES = 15
 CLUSTER_KIND = "RaftKVCluster"
 CLIENT_PORT = 2379
-RAFTKV = Path(sys.executable).with_name("raftkv")
+CONTROL_PLANE = "control-plane"
+"""Subdirectory of the state directory that holds the control plane's credentials. Each start replaces it."""
+_MEMBER_SETTINGS = ("ETCD_", "RAFTKV_")
+"""Prefixes of the environment variables that configure a member."""
 
 
 class StartError(Exception):
@@ -81,6 +90,7 @@ class Options:
     kubelet: bool = True
     operator: bool = True
     operator_args: Sequence[str] = ()
+    apiserver_args: Sequence[str] = ()
     operator_service_account: tuple[str, str] = ("raftkv-system", "raftkv-operator")
     ready_file: Path | None = None
     timeout_seconds: float = 60.0
@@ -112,22 +122,24 @@ class Progress:
 
 @dataclass(slots=True)
 class Child:
-    """A supervised child process. If ``essential`` is set, the playground shuts down when the process exits."""
+    """A supervised child process."""
 
     name: str
     argv: list[str]
     log: Path
-    env: Mapping[str, str] = field(default_factory=dict)
-    essential: bool = False
+    env: Mapping[str, str]
+    in_control_plane: bool
+    """If set, an exit during startup fails the start, and shutdown kills the process, because its data is discarded."""
     process: Process | None = None
     restarts: int = 0
 
 
 class Supervisor:
-    """Runs a playground. ``await Supervisor(options).run()`` returns the exit code."""
+    """Runs a playground. ``await Supervisor(options, programs).run()`` returns the exit code."""
 
-    def __init__(self, options: Options, out: TextIO = sys.stdout) -> None:
+    def __init__(self, options: Options, programs: Programs, out: TextIO = sys.stdout) -> None:
         self.options = options
+        self._programs = programs
         self.progress = Progress(out)
         self._out = out
         self._temporary: list[Path] = []
@@ -136,8 +148,8 @@ class Supervisor:
         self.kubeconfig = (options.kubeconfig or self.state / "kubeconfig").absolute()
         self._environment = Path(f"{self.kubeconfig}.env")
         self._marker = uuid.uuid4().hex
-        self._lock: TextIO | None = None
-        self._block: Block | None = None
+        self._held = contextlib.AsyncExitStack()
+        """Locks, addresses, ports and connections, which are released after the last process has exited."""
         self._janitor: subprocess.Popen[bytes] | None = None
         self._children: list[Child] = []
         self._watchers: list[asyncio.Task[None]] = []
@@ -176,15 +188,15 @@ class Supervisor:
     def _check_files(self) -> None:
         """Raises an error if a manifest is invalid, or if the start would replace a file that no playground created."""
         documents([*self.options.apply, *self.options.samples])
-        if (self.state / "apiserver").exists() and not (self.state / "lock").exists():
-            raise StartError(f"the playground would replace {self.state / 'apiserver'}. Set another --state-dir.")
+        if (self.state / CONTROL_PLANE).exists() and not (self.state / "lock").exists():
+            raise StartError(f"the playground would replace {self.state / CONTROL_PLANE}. Set another --state-dir.")
         if self.kubeconfig.exists() and not _is_own_kubeconfig(self.kubeconfig):
             raise StartError(f"the playground would replace {self.kubeconfig}. Set --kubeconfig to a new file.")
 
     def _lock_state(self) -> None:
-        self._lock = (self.state / "lock").open("w")
+        lock = self._held.enter_context((self.state / "lock").open("w"))
         try:
-            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             raise StartError(f"another playground uses {self.state}. Stop it, or set another --state-dir.") from error
 
@@ -202,7 +214,7 @@ class Supervisor:
         )
 
     def _launch(self, child: Child) -> None:
-        env = {**os.environ, **child.env, MARKER: self._marker, "PYTHONUNBUFFERED": "1"}
+        env = {**child.env, MARKER: self._marker, "PYTHONUNBUFFERED": "1"}
         child.log.parent.mkdir(parents=True, exist_ok=True)
         child.process = Process.start(child.argv, env, str(self.state), child.log)
         pids = self.state / "pids"
@@ -210,10 +222,13 @@ class Supervisor:
         (pids / child.name).write_text(f"{child.process.pid}\n")
 
     def start(
-        self, name: str, argv: list[str], *, essential: bool = False, env: Mapping[str, str] | None = None
+        self, name: str, argv: list[str], *, in_control_plane: bool = False, env: Mapping[str, str] | None = None
     ) -> Child:
-        """Starts a child process and monitors it."""
-        child = Child(name, argv, self.state / "logs" / f"{name}.log", env or {}, essential)
+        """Starts a child process and monitors it. ``env`` is added to this process's environment."""
+        inherited = dict(os.environ)
+        if in_control_plane:  # The user's settings for other members must not configure the store.
+            inherited = {key: value for key, value in inherited.items() if not key.startswith(_MEMBER_SETTINGS)}
+        child = Child(name, argv, self.state / "logs" / f"{name}.log", {**inherited, **(env or {})}, in_control_plane)
         self._children.append(child)
         self._launch(child)
         self._watchers.append(asyncio.create_task(self._watch(child), name=f"watch {name}"))
@@ -231,11 +246,8 @@ class Supervisor:
                 if exit_status.signal
                 else f"exit code {exit_status.code}"
             )
-            if child.essential:
-                what = "The playground's state is lost." if self._started else "See its log below."
-                self._request_shutdown(
-                    f"{'' if self._started else 'cannot start: '}the {child.name} exited ({cause}). {what}"
-                )
+            if child.in_control_plane and not self._started:
+                self._request_shutdown(f"cannot start: the {child.name} exited ({cause}). See its log below.")
                 return
             if (exit_status.finished - exit_status.started).total_seconds() > RESTART_RESET_SECONDS:
                 delay = RESTART_FIRST_SECONDS
@@ -262,7 +274,7 @@ class Supervisor:
         for child in reversed(self._children):
             if child.process is not None and child.process.running:
                 with contextlib.suppress(TimeoutError):
-                    await child.process.stop(STOP_GRACE_SECONDS)
+                    await child.process.stop(0 if child.in_control_plane else STOP_GRACE_SECONDS)
         for task in self._watchers:
             task.cancel()
         await asyncio.gather(*self._watchers, return_exceptions=True)
@@ -272,8 +284,7 @@ class Supervisor:
             await asyncio.to_thread(self._janitor.wait)
         for path in self._temporary:
             shutil.rmtree(path, ignore_errors=True)
-        if self._block is not None:
-            self._block.release()
+        await self._held.aclose()
 
     # -- startup steps
 
@@ -321,22 +332,31 @@ class Supervisor:
         self._lock_state()
         self._start_janitor()
         try:
-            self._block = reserve_block()
+            block = reserve_block()
         except RuntimeError as error:
             raise StartError(str(error)) from error
+        self._held.callback(block.release)
         await self._write_environment()
-        await self._start_apiserver()
-        async with ApiClient.from_kubeconfig(self.kubeconfig, field_manager="raftkv-playground") as client:
-            self._start_controllers()
-            if self.options.kubelet:
-                self._start_kubelets()
-                await self.progress.wait(f"{self.options.nodes} nodes", self._nodes_ready(client))
-            await self._apply_all(client, self.options.apply)
-            if self.options.operator:
-                await self._start_operator(client)
-            await self._apply_all(client, self.options.samples)
-            for item in self._sample_clusters():
-                await self._wait_for_cluster(client, item)
+        plane = self._prepare_control_plane(block)
+        client = ApiClient.from_kubeconfig(plane.kubeconfig, field_manager="raftkv-playground")
+        await self._held.enter_async_context(client)
+        await self._start_api_server(plane, client)
+        # The garbage collector discovers new kinds only every 30 seconds, so the CRDs precede the controller manager.
+        manifests = documents(self.options.apply)
+        await self._apply_all(client, [item for item in manifests if _is_crd(item)])
+        await self._start_controllers(plane, client)
+        if self.options.kubelet:
+            self._start_kubelets(plane, block)
+        await self.progress.wait("the controllers", self._controllers_ready(client))
+        if self.options.kubelet:
+            await self.progress.wait(f"{self.options.nodes} nodes", self._nodes_ready(client))
+        plane.write_kubeconfig(self.kubeconfig, "admin", plane.token)
+        await self._apply_all(client, [item for item in manifests if not _is_crd(item)])
+        if self.options.operator:
+            await self._start_operator(plane, client)
+        await self._apply_all(client, documents(self.options.samples))
+        for item in self._sample_clusters():
+            await self._wait_for_cluster(client, item)
         await self._print_instructions()
         self._started = True
         if self.options.ready_file is not None:
@@ -358,49 +378,70 @@ class Supervisor:
             await asyncio.sleep(POLL_SECONDS)
         raise StartError(f"timed out after {self.options.timeout_seconds:g} s waiting for {what}{last}")
 
-    async def _start_apiserver(self) -> None:
-        """Starts the API server and writes the kubeconfigs of the controllers, the kubelets and the admin.
+    def _prepare_control_plane(self, block: Block) -> ControlPlane:
+        """Creates new credentials, and removes the credentials and the store of an earlier start."""
+        directory = self.state / CONTROL_PLANE
+        for stale in (directory, self.memory / CONTROL_PLANE):
+            shutil.rmtree(stale, ignore_errors=True)
+        plane = ControlPlane(directory, self._programs, port=self.options.port, service_network=block.services)
+        self._held.enter_context(plane)
+        exports = (f"export {name}={shlex.quote(value)}\n" for name, value in plane.store_variables().items())
+        (directory / "store.env").write_text("".join(["unset ETCDCTL_USER ETCDCTL_PASSWORD\n", *exports]))
+        return plane
 
-        The server writes its credentials to ``<state>/apiserver``. The admin's kubeconfig is the one that users get.
-        """
-        assert self._block is not None
-        directory = self.state / "apiserver"
-        shutil.rmtree(directory, ignore_errors=True)
-        argv = [sys.executable, "-m", "raftkv_playground.apiserver", f"--state-dir={directory}"]
-        argv += [f"--port={self.options.port}", f"--service-network={self._block.services}"]
-        argv += ["--identity=controllers=masters:system:kube-controller-manager"]
-        argv += ["--identity=kubelet=masters:system:nodes"]
-        self.start("apiserver", argv, essential=True)
+    async def _start_api_server(self, plane: ControlPlane, client: ApiClient) -> None:
+        async def store_listens() -> str | None:
+            with contextlib.suppress(ConnectionError):
+                _, writer = await asyncio.open_connection(HOST, plane.store_port)
+                writer.close()
+                return plane.store_url
+            return None
 
-        async def ready() -> str | None:
-            if not (directory / "kubeconfig").exists():
-                return None
-            async with ApiClient.from_kubeconfig(directory / "kubeconfig") as client:
-                await client.request("GET", "/readyz")
-                return client.base_url
+        async def ready() -> str:
+            await client.request("GET", "/readyz")
+            return plane.url
 
+        self.start("store", plane.store_command(self.memory / CONTROL_PLANE), in_control_plane=True)
+        # An API server that finds no store backs off for a second or more.
+        await self.progress.wait("Kubernetes' store", self._poll("Kubernetes' store", store_listens))
+        self.start("apiserver", [*plane.api_server_command(), *self.options.apiserver_args], in_control_plane=True)
         await self.progress.wait("the API server", self._poll("the API server", ready))
-        for name in ("controllers", "kubelet", "admin"):
-            token = (directory / "tokens" / name).read_text().strip()
-            path = self.kubeconfig if name == "admin" else self.state / f"{name}.kubeconfig"
-            write_kubeconfig(path, read_kubeconfig(directory / "kubeconfig"), name, token)
 
-    def _start_controllers(self) -> None:
-        argv = [sys.executable, "-m", "raftkv_playground.controllers.manager"]
-        argv += [f"--kubeconfig={self.state / 'controllers.kubeconfig'}", f"--volumes-dir={self.state / 'volumes'}"]
-        argv += [f"--node-grace={self.options.node_grace_seconds}"]
-        self.start("controllers", [*argv, f"--log-level={self.options.log_level}"])
+    async def _start_controllers(self, plane: ControlPlane, client: ApiClient) -> None:
+        command = plane.controller_manager_command(self.options.node_grace_seconds)
+        self.start("controllers", command, in_control_plane=True)
+        self.start("scheduler", plane.scheduler_command(), in_control_plane=True)
+        provisioner = Provisioner(client, self.state / "volumes")
+        await provisioner.install()
+        task = asyncio.create_task(provisioner.run(), name="provisioner")
+        task.add_done_callback(self._on_provisioner_exit)
+        self._watchers.append(task)
 
-    def _start_kubelets(self) -> None:
+    def _on_provisioner_exit(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled():
+            self._request_shutdown(f"the volume provisioner failed: {task.exception()!r}")
+
+    async def _controllers_ready(self, client: ApiClient) -> str:
+        """Waits for the two objects that the controller manager must create before a pod can start."""
+
+        async def ready() -> str:
+            await client.get(api.SERVICE_ACCOUNTS, "default", "default")
+            await client.get(api.CONFIG_MAPS, "kube-root-ca.crt", "default")
+            return "ready"
+
+        return await self._poll("the controllers", ready)
+
+    def _start_kubelets(self, plane: ControlPlane, block: Block) -> None:
         """Starts one kubelet process for all nodes. Pod processes are its children and are killed when it exits."""
-        assert self._block is not None
         options = self.options
         for switched_off in self.state.glob("nodes/*/off"):
             switched_off.unlink()
         argv = [sys.executable, "-m", "raftkv_playground.kubelet.main"]
-        argv += [f"--kubeconfig={self.state / 'kubelet.kubeconfig'}", f"--state-dir={self.state}"]
-        argv += [f"--memory-dir={self.memory}", f"--pod-cidr={self._block.pods}"]
-        argv += [f"--ca-file={self.state / 'apiserver' / 'ca.crt'}", f"--log-level={options.log_level}"]
+        pair = plane.ca.issue("kubelet", map(AddressPool(block.pods).host, range(1, options.nodes + 1)))
+        argv += [f"--cert-file={pair.certificate}", f"--key-file={pair.key}"]
+        argv += [f"--kubeconfig={plane.kubeconfig}", f"--state-dir={self.state}"]
+        argv += [f"--memory-dir={self.memory}", f"--pod-cidr={block.pods}"]
+        argv += [f"--ca-file={plane.ca_file}", f"--log-level={options.log_level}"]
         argv += [f"--restart-backoff={options.restart_backoff_seconds}"]
         argv += [f"--restart-backoff-limit={options.restart_backoff_limit_seconds}"]
         argv += [f"--node=node-{number}" for number in range(1, options.nodes + 1)]
@@ -410,17 +451,28 @@ class Supervisor:
     async def _nodes_ready(self, client: ApiClient) -> str:
         async def ready() -> str | None:
             nodes, _ = await client.list(api.NODES)
-            names = [node["metadata"]["name"] for node in nodes if condition_true(node, "Ready")]
+            usable = [node for node in nodes if condition_true(node, "Ready") and not node["spec"].get("taints")]
+            names = [node["metadata"]["name"] for node in usable]
             return f"{', '.join(sorted(names))} ready" if len(names) >= self.options.nodes else None
 
         return await self._poll("the nodes", ready)
 
-    async def _apply_all(self, client: ApiClient, paths: Sequence[Path]) -> None:
-        for item in documents(paths):
+    async def _apply_all(self, client: ApiClient, items: Sequence[dict[str, Any]]) -> None:
+        for item in items:
             if item["metadata"]["name"] == host_storage.CLUSTER_CRD:
                 await self._adapt_to_disk(item)
             await apply(client, item)
+            if _is_crd(item):
+                await self._wait_until_established(client, item["metadata"]["name"])
             self.progress.print_line(f"applied {item['kind']} {item['metadata']['name']}")
+
+    async def _wait_until_established(self, client: ApiClient, name: str) -> None:
+        async def established() -> str | None:
+            return (
+                name if condition_true(await client.get(api.CUSTOM_RESOURCE_DEFINITIONS, name), "Established") else None
+            )
+
+        await self._poll(f"the CRD {name}", established)
 
     async def _adapt_to_disk(self, crd: dict[str, Any]) -> None:
         """Lets a cluster with the default minimum durability start on a host that has no durable disk."""
@@ -453,7 +505,7 @@ class Supervisor:
                 )
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _start_operator(self, client: ApiClient) -> None:
+    async def _start_operator(self, plane: ControlPlane, client: ApiClient) -> None:
         """Starts the operator with its ServiceAccount's token, so it has exactly the permissions in the manifests."""
         namespace, name = self.options.operator_service_account
 
@@ -468,7 +520,7 @@ class Supervisor:
 
         secret = await self._poll(f"the operator's service account {namespace}/{name}", token)
         path = self.state / "operator.kubeconfig"
-        write_kubeconfig(path, read_kubeconfig(self.kubeconfig), "operator", secret, namespace)
+        plane.write_kubeconfig(path, "operator", secret, namespace)
         argv = [str(RAFTKV), "operator", f"--kubeconfig={path}", *self.options.operator_args]
         names = f"hosts-file:{self.state / 'names' / 'default.hosts'}"
         self.start("operator", argv, env={"KUBECONFIG": str(path), "RAFTKV_RESOLVER": names})
@@ -531,35 +583,12 @@ def _is_own_kubeconfig(path: Path) -> bool:
     """Returns whether the file is empty, or names no other cluster than a playground."""
     with contextlib.suppress(yaml.YAMLError):
         match path.is_file() and yaml.safe_load(path.read_bytes()):
-            case None | {"clusters": [{"name": "raftkv-playground"}]}:
+            case None:
                 return True
+            case {"clusters": [{"name": name}]}:
+                return bool(name == CLUSTER_NAME)
     return False
 
 
-def read_kubeconfig(path: Path) -> dict[str, object]:
-    """Returns the first cluster entry of a kubeconfig, which is expected to be the only one."""
-    config = yaml.safe_load(path.read_text())
-    cluster: dict[str, object] = config["clusters"][0]["cluster"]
-    return cluster
-
-
-def write_kubeconfig(path: Path, cluster: dict[str, object], user: str, token: str, namespace: str = "default") -> None:
-    """Writes a kubeconfig that only its owner can read."""
-    config = {
-        "apiVersion": "v1",
-        "kind": "Config",
-        "clusters": [{"name": "raftkv-playground", "cluster": cluster}],
-        "users": [{"name": user, "user": {"token": token}}],
-        "contexts": [
-            {
-                "name": "raftkv-playground",
-                "context": {"cluster": "raftkv-playground", "user": user, "namespace": namespace},
-            }
-        ],
-        "current-context": "raftkv-playground",
-    }
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with contextlib.suppress(FileNotFoundError):
-        path.unlink()
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-        yaml.safe_dump(config, file)
+def _is_crd(item: Mapping[str, Any]) -> bool:
+    return bool(item["kind"] == api.CUSTOM_RESOURCE_DEFINITIONS.kind)

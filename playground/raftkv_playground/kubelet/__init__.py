@@ -17,9 +17,8 @@ The modules are:
 * ``process``: starts and stops processes.
 * ``probes``: runs probes.
 * ``logs`` and ``server``: store and serve container output.
+* ``endpoints`` (pure): selects the pods behind a Service.
 * ``resolve``: maintains the hosts files that pods use for name resolution.
 * ``proxy``: forwards connections from Service addresses to ready endpoints.
 * ``node``: maintains the Node object.
-
-The kubelet is an ordinary HTTP client of the API, so it also works with a real API server.
 """

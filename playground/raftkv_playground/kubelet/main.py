@@ -8,6 +8,7 @@ import ipaddress
 import logging
 import os
 import shutil
+import ssl
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,7 +24,7 @@ from raftkv_playground.kubelet.node import NodeAgent, allocatable
 from raftkv_playground.kubelet.power import Switch
 from raftkv_playground.kubelet.proxy import ServiceProxy
 from raftkv_playground.kubelet.resolve import Resolver
-from raftkv_playground.kubelet.server import KubeletServer
+from raftkv_playground.kubelet.server import KubeletServer, mutual_tls
 from raftkv_playground.kubelet.volumes import Attachments, NodeRoot, VolumeMounter
 from raftkv_playground.kubelet.worker import NodeServices, PodWorker
 from raftkv_playground.objects import Object, deleting, uid_of
@@ -99,7 +100,7 @@ class Kubelets:
         pod_block: str,
         images: Mapping[str, Image],
         ca_certificate: str,
-        server_token: str | None = None,
+        tls: ssl.SSLContext,
         settings: Settings | None = None,
     ) -> None:
         self.client = client
@@ -111,11 +112,10 @@ class Kubelets:
         if len(nodes) >= AddressPool.RESERVED:
             raise ValueError(f"too many nodes: the maximum is {AddressPool.RESERVED - 1}")
         self._ca_certificate = ca_certificate
-        self._server_token = server_token
+        self._tls = tls
         self._pods = Informer(client, api.PODS)
         self._services = Informer(client, api.SERVICES)
-        self._slices = Informer(client, api.ENDPOINT_SLICES)
-        self._resolver = Resolver(layout.names, self._services, self._slices)
+        self._resolver = Resolver(layout.names, self._services, self._pods)
         self._shared: dict[str, NodeServices] = {}
         self._workers: dict[str, tuple[PodWorker, asyncio.Task[None]]] = {}
         self._powered_off = set(nodes)
@@ -238,13 +238,13 @@ class Kubelets:
 
     async def run(self) -> None:
         self._prepare()
-        server = KubeletServer(self._find, self._server_token)
+        server = KubeletServer(self._find, self._tls)
         ports = await server.start([shared.host_ip for shared in self._shared.values()])
         agents = [
             NodeAgent(self.client, node, f"zone-{ZONES[i % len(ZONES)]}", shared.host_ip, ports[shared.host_ip])
             for i, (node, shared) in enumerate(self._shared.items())
         ]
-        informers = [self._services, self._slices, self._pods]
+        informers = [self._services, self._pods]
         try:
             await self.client.wait_ready()
             for agent in agents:
@@ -257,7 +257,7 @@ class Kubelets:
             # Create this hosts file at startup for processes that are not pods, such as the playground's operator.
             self._resolver.path("default")
             self._pods.add_handler(self._pod_changed)
-            proxy = ServiceProxy(self._services, self._slices, EventRecorder(self.client, "kube-proxy"))
+            proxy = ServiceProxy(self._services, self._pods, EventRecorder(self.client, "kube-proxy"))
             log.info("nodes %s are ready", ", ".join(self.nodes))
             async with asyncio.TaskGroup() as group:
                 for agent in agents:
@@ -294,9 +294,7 @@ class Kubelets:
 
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
-        prog="raftkv playground kubelet",
-        description="Run the kubelets of several nodes in one process.",
-        epilog="Example: raftkv playground kubelet --kubeconfig=config --state-dir=. --node=a",
+        prog="python -m raftkv_playground.kubelet.main", description="Run the kubelets of several nodes in one process."
     )
     parser.add_argument("--kubeconfig", type=Path, required=True)
     parser.add_argument("--state-dir", type=Path, required=True)
@@ -306,8 +304,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--image", action="append", default=[], metavar="NAME=COMMAND", help="allow pods to use another image"
     )
-    parser.add_argument("--ca-file", type=Path, required=True, help="CA certificate that pods trust")
-    parser.add_argument("--server-token-file", type=Path, help="bearer token that log requests require")
+    parser.add_argument("--ca-file", type=Path, required=True, help="CA of the API server's certificates")
+    parser.add_argument("--cert-file", type=Path, required=True, help="certificate for the nodes' addresses")
+    parser.add_argument("--key-file", type=Path, required=True, help="key of --cert-file")
     parser.add_argument("--restart-backoff", type=float, default=Settings().backoff_first_seconds, metavar="SECONDS")
     parser.add_argument(
         "--restart-backoff-limit", type=float, default=Settings().backoff_limit_seconds, metavar="SECONDS"
@@ -328,7 +327,7 @@ def main(argv: Sequence[str] | None = None) -> int:
                 pod_block=options.pod_cidr,
                 images=image_map(options.image),
                 ca_certificate=options.ca_file.read_text(),
-                server_token=options.server_token_file.read_text().strip() if options.server_token_file else None,
+                tls=mutual_tls(options.cert_file, options.key_file, options.ca_file),
                 settings=Settings(options.restart_backoff, options.restart_backoff_limit),
             )
             await stop_on_signals(kubelets.run())

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import datetime
 import logging
-import os
 import platform
 from collections.abc import Mapping
 from typing import Any
@@ -24,14 +23,8 @@ PODS_PER_NODE = 110
 
 
 def allocatable() -> dict[str, str]:
-    """Returns the machine's resources. Every playground node reports all of them, because no limits are enforced."""
-    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return {
-        "cpu": str(os.cpu_count() or 1),
-        "memory": f"{memory // 1024}Ki",
-        "ephemeral-storage": "100Gi",
-        "pods": str(PODS_PER_NODE),
-    }
+    """Returns a node's resources. No limit is enforced, and the scheduler must place members on a small machine too."""
+    return {"cpu": "64", "memory": "256Gi", "ephemeral-storage": "1Ti", "pods": str(PODS_PER_NODE)}
 
 
 def build_status(name: str, host_ip: str, port: int, version: str, before: Mapping[str, Any]) -> Object:
@@ -88,13 +81,12 @@ class NodeAgent:
         self._zone = zone
         self._host_ip = host_ip
         self._port = port
-        self._version = "v1.36.2"
+        self._version = ""
 
     async def register(self) -> None:
         """Creates the Node, or adopts an existing Node with the same name. Raises ApiError."""
         labels = build_labels(self.name, self._zone)
-        version = await self._client.request("GET", "/version")
-        self._version = version.get("gitVersion", self._version) if isinstance(version, dict) else self._version
+        self._version = (await self._client.request("GET", "/version"))["gitVersion"]
         try:
             node = await self._client.create(api.NODES, {"metadata": {"name": self.name, "labels": labels}, "spec": {}})
         except ApiError as error:

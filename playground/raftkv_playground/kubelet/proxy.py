@@ -21,7 +21,8 @@ from dataclasses import dataclass
 from raftkv_playground.addresses import host_port
 from raftkv_playground.client import Informer
 from raftkv_playground.events import EventRecorder
-from raftkv_playground.objects import Object, labels_of
+from raftkv_playground.kubelet.endpoints import ready_pods, target_port
+from raftkv_playground.objects import Object
 
 log = logging.getLogger(__name__)
 
@@ -44,12 +45,12 @@ class Frontend:
 
 
 def frontends(services: Iterable[Object]) -> set[Frontend]:
-    """Returns a frontend for each TCP port of each Service with a loopback cluster IP. Has no side effects."""
+    """Returns a frontend for each TCP port of each Service with a loopback cluster IP and a selector."""
     found = set()
     for service in services:
         metadata, spec = service["metadata"], service["spec"]
         address = spec.get("clusterIP") or ""
-        if not address.startswith("127.") or metadata.get("deletionTimestamp"):
+        if not address.startswith("127.") or metadata.get("deletionTimestamp") or not spec.get("selector"):
             continue
         for port in spec.get("ports") or []:
             if port.get("protocol", "TCP") == "TCP":
@@ -58,26 +59,18 @@ def frontends(services: Iterable[Object]) -> set[Frontend]:
     return found
 
 
-def backends(frontend: Frontend, slices: Iterable[Object]) -> list[tuple[str, int]]:
+def backends(frontend: Frontend, service: Object, pods: Iterable[Object]) -> list[tuple[str, int]]:
     """Returns the (address, port) pairs of a Service port's ready endpoints. Has no side effects."""
-    found = []
-    for item in slices:
-        if item["metadata"]["namespace"] != frontend.namespace:
-            continue
-        if labels_of(item).get("kubernetes.io/service-name") != frontend.service:
-            continue
-        ports = [p["port"] for p in item.get("ports") or [] if (p.get("name") or "") == frontend.port_name]
-        for endpoint in item.get("endpoints") or []:
-            if ports and (endpoint.get("conditions") or {}).get("ready", True):
-                found += [(address, int(ports[0])) for address in endpoint["addresses"]]
-    return sorted(set(found))
+    ports = [port for port in service["spec"].get("ports") or [] if port.get("name", "") == frontend.port_name]
+    found = {(pod["status"]["podIP"], target_port(port, pod)) for pod in ready_pods(service, pods) for port in ports}
+    return sorted((address, port) for address, port in found if port is not None)
 
 
 class ServiceProxy:
     """Proxies connections for all Services while ``run`` is active."""
 
-    def __init__(self, services: Informer, slices: Informer, events: EventRecorder) -> None:
-        self._services, self._slices, self.events = services, slices, events
+    def __init__(self, services: Informer, pods: Informer, events: EventRecorder) -> None:
+        self._services, self._pods, self.events = services, pods, events
         self._servers: dict[Frontend, asyncio.Server] = {}
         self._last_backend: dict[Frontend, int] = {}
         self._open: dict[Frontend, int] = {}
@@ -122,7 +115,8 @@ class ServiceProxy:
 
     def _choose(self, frontend: Frontend) -> list[tuple[str, int]]:
         """Returns all ready endpoints, rotated so that the next one in round-robin order is first."""
-        found = backends(frontend, self._slices.store.values())
+        service = self._services.get(frontend.service, frontend.namespace)
+        found = backends(frontend, service, self._pods.store.values()) if service else []
         if not found:
             return []
         index = self._last_backend[frontend] = (self._last_backend.get(frontend, -1) + 1) % len(found)

@@ -17,11 +17,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
 from raftkv_playground.client import Informer
-from raftkv_playground.objects import Object, labels_of
+from raftkv_playground.kubelet import endpoints
+from raftkv_playground.objects import Object
 
 log = logging.getLogger(__name__)
 
@@ -34,47 +35,34 @@ def _names(first: str, namespace: str, own: bool) -> list[str]:
     return [*names, first] if own else names
 
 
-def build_hosts(namespace: str, services: Iterable[Object], slices: Iterable[Object]) -> str:
+def build_hosts(namespace: str, services: Iterable[Object], pods: Collection[Object]) -> str:
     """Returns the content of the hosts file for pods in ``namespace``. Has no side effects."""
     lines = ["127.0.0.1 localhost"]
-    by_service: dict[tuple[str, str], list[Object]] = {}
-    for item in slices:
-        name = labels_of(item).get("kubernetes.io/service-name")
-        if name:
-            by_service.setdefault((item["metadata"]["namespace"], name), []).append(item)
     for service in sorted(services, key=lambda s: (s["metadata"]["namespace"], s["metadata"]["name"])):
         where, name = service["metadata"]["namespace"], service["metadata"]["name"]
         own, address = where == namespace, service["spec"].get("clusterIP")
         if address and address != "None":
             lines.append(" ".join([address, *_names(name, where, own)]))
-        endpoints = sorted(_ready(by_service.get((where, name), [])))
-        for ip, hostname in endpoints:
+        ready = endpoints.ready_pods(service, pods)
+        found = sorted((pod["status"]["podIP"], endpoints.hostname(service, pod) or "") for pod in ready)
+        for ip, hostname in found:
             if hostname:
                 lines.append(" ".join([ip, *_names(f"{hostname}.{name}", where, own)]))
         if address == "None":
-            lines += [" ".join([ip, *_names(name, where, own)]) for ip, _ in endpoints]
+            lines += [" ".join([ip, *_names(name, where, own)]) for ip, _ in found]
     return "\n".join(lines) + "\n"
 
 
-def _ready(slices: Iterable[Object]) -> list[tuple[str, str]]:
-    found = []
-    for item in slices:
-        for endpoint in item.get("endpoints") or []:
-            if (endpoint.get("conditions") or {}).get("ready", True):
-                found += [(address, endpoint.get("hostname") or "") for address in endpoint["addresses"]]
-    return found
-
-
 class Resolver:
-    """Keeps the hosts files up to date, using the Service and EndpointSlice informers."""
+    """Keeps the hosts files up to date, using the Service and Pod informers."""
 
-    def __init__(self, directory: Path, services: Informer, slices: Informer) -> None:
+    def __init__(self, directory: Path, services: Informer, pods: Informer) -> None:
         self._directory = directory
-        self._services, self._slices = services, slices
+        self._services, self._pods = services, pods
         self._asked: set[str] = set()
         self._written: dict[str, str] = {}
         self._changed = asyncio.Event()
-        for informer in (services, slices):
+        for informer in (services, pods):
             informer.add_handler(lambda _type, _item: self._changed.set())
 
     def path(self, namespace: str) -> Path:
@@ -85,7 +73,7 @@ class Resolver:
         return self._directory / f"{namespace}.hosts"
 
     def _write(self, namespace: str) -> None:
-        text = build_hosts(namespace, self._services.store.values(), self._slices.store.values())
+        text = build_hosts(namespace, self._services.store.values(), self._pods.store.values())
         if self._written.get(namespace) == text:
             return
         self._directory.mkdir(parents=True, exist_ok=True)

@@ -1,10 +1,10 @@
-"""The kubelet's HTTP endpoint, from which the API server fetches container logs.
+"""The kubelet's HTTPS endpoint, from which the API server fetches container logs.
 
 It serves ``GET /containerLogs/<namespace>/<pod>/<container>`` with the query parameters of ``kubectl logs``
 (``follow``, ``previous``, ``tailLines``, ``sinceSeconds``, ``sinceTime``, ``timestamps``, ``limitBytes``). Like a real
 kubelet, it listens on the node's InternalIP and on the port in the Node's
-``status.daemonEndpoints.kubeletEndpoint.Port``. Each node in this process has its own address. If a bearer token was
-configured at startup, every request must present it.
+``status.daemonEndpoints.kubeletEndpoint.Port``. Each node in this process has its own address. Every connection
+requires a client certificate of the playground's CA, which the API server presents.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime
-import hmac
 import logging
 import ssl
 from collections.abc import Callable, Mapping
+from pathlib import Path
 
 from aiohttp import web
 
@@ -46,18 +46,25 @@ def log_options(query: Mapping[str, str]) -> LogOptions:
     )
 
 
+def mutual_tls(certificate: Path, key: Path, ca_file: Path) -> ssl.SSLContext:
+    """Returns a server context that accepts only clients with a certificate of the CA."""
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=ca_file)
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.load_cert_chain(certificate, key)
+    return context
+
+
 class KubeletServer:
     """The HTTP server of all nodes in this process. ``find(namespace, pod)`` returns a pod's worker."""
 
-    def __init__(self, find: Find, token: str | None, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(self, find: Find, tls: ssl.SSLContext) -> None:
         self._find = find
-        self._token = token
         self._tls = tls
         self._runner: web.AppRunner | None = None
 
     async def start(self, hosts: list[str]) -> dict[str, int]:
         """Listens on each host address. Returns a map from host to port."""
-        app = web.Application(middlewares=[self._authenticate])
+        app = web.Application()
         app.router.add_get("/healthz", _healthy)
         app.router.add_get("/containerLogs/{namespace}/{pod}/{container}", self._logs)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
@@ -83,15 +90,6 @@ class KubeletServer:
     async def stop(self) -> None:
         if self._runner is not None:
             await self._runner.cleanup()
-
-    @web.middleware
-    async def _authenticate(self, request: web.Request, handler: Callable[[web.Request], object]) -> web.StreamResponse:
-        given = request.headers.get("Authorization", "").removeprefix("Bearer ")
-        if self._token and not hmac.compare_digest(given.encode(), self._token.encode()):
-            raise web.HTTPUnauthorized(text="Unauthorized")
-        response = await handler(request)  # type: ignore[misc]
-        assert isinstance(response, web.StreamResponse)
-        return response
 
     async def _logs(self, request: web.Request) -> web.StreamResponse:
         where = request.match_info

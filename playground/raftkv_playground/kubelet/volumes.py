@@ -23,8 +23,8 @@ from raftkv_playground import client as api
 from raftkv_playground.client import ApiClient, ApiError
 from raftkv_playground.kubelet.plan import ConfigError, PodContext, field_value, resource_value, source_data
 from raftkv_playground.objects import Object, status_of
+from raftkv_playground.provisioner import PROVISIONER
 
-DISK_DRIVER = "disk.playground.raftkv.dev"
 TOKEN_SECONDS = 3600
 
 
@@ -233,7 +233,7 @@ class VolumeMounter:
                 raise MountError(error.message) from error
             raise
         spec = volume["spec"]
-        if (disk := spec.get("csi")) and disk["driver"] == DISK_DRIVER:
+        if (disk := spec.get("csi")) and disk["driver"] == PROVISIONER:
             path = self._disks / str(disk["volumeHandle"])
             if not path.is_dir():
                 raise MountError(f"network disk {disk['volumeHandle']} does not exist")

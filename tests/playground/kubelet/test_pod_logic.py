@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from raftkv_playground.kubelet import registries
 from raftkv_playground.kubelet.container import Settings, backoff_seconds
+from raftkv_playground.kubelet.endpoints import ready_pods
 from raftkv_playground.kubelet.images import Image, find, image_map, repository_name
 from raftkv_playground.kubelet.logs import LogFile
 from raftkv_playground.kubelet.plan import ConfigError, PodContext, Sources, expand, plan_container
@@ -226,36 +227,50 @@ def test_probe_thresholds_count_consecutive_results() -> None:
     assert results == [None, None, None, True, None, None, None, None, None, False]
 
 
-def a_service(name: str, address: str) -> Object:
-    ports = [{"name": "client", "port": 2379}, {"port": 53, "protocol": "UDP"}]
-    return {"metadata": {"name": name, "namespace": "ns"}, "spec": {"clusterIP": address, "ports": ports}}
+def a_service(name: str, address: str, **spec: Any) -> Object:
+    ports = [{"name": "client", "port": 2379, "targetPort": "grpc"}, {"port": 53, "protocol": "UDP"}]
+    spec = {"clusterIP": address, "ports": ports, "selector": {"app": "p"}, **spec}
+    return {"metadata": {"name": name, "namespace": "ns"}, "spec": spec}
 
 
-def a_slice(service: str, *endpoints: tuple[str, str, bool]) -> Object:
+def a_backend(number: int, *, ready: bool = True, phase: str = "Running", **metadata: Any) -> Object:
+    containers = [{"ports": [{"name": "grpc", "containerPort": number + 1}]}]
+    conditions = [{"type": "Ready", "status": str(ready)}]
     return {
-        "metadata": {"name": f"{service}-1", "namespace": "ns", "labels": {"kubernetes.io/service-name": service}},
-        "ports": [{"name": "client", "port": 1}],
-        "endpoints": [{"addresses": [ip], "hostname": host, "conditions": {"ready": r}} for ip, host, r in endpoints],
+        "metadata": {"name": f"p-{number}", "namespace": "ns", "labels": {"app": "p"}, **metadata},
+        "spec": {"hostname": f"p-{number}", "subdomain": "peers", "containers": containers},
+        "status": {"phase": phase, "podIP": f"127.77.0.{number + 1}", "conditions": conditions},
     }
+
+
+def test_service_selects_ready_pods_unless_it_publishes_the_others() -> None:
+    ready, unready, terminating = a_backend(0), a_backend(1, ready=False), a_backend(2, deletionTimestamp="now")
+    never = [a_backend(3, phase="Failed"), a_backend(4, namespace="other"), a_backend(5, labels={"app": "q"})]
+    pods = [ready, unready, terminating, *never, {**a_backend(6), "status": {}}]
+    assert ready_pods(a_service("a", "None"), pods) == [ready]
+    assert ready_pods(a_service("a", "None", publishNotReadyAddresses=True), pods) == [ready, unready, terminating]
+    assert ready_pods(a_service("a", "None", selector=None), pods) == []
 
 
 def test_hosts_file_resolves_services_and_ready_pods() -> None:
     services = [a_service("peers", "None"), a_service("client", "127.78.0.9")]
-    slices = [a_slice("peers", ("127.77.0.1", "p-0", True), ("127.77.0.2", "p-1", False))]
-    own = addresses_of(build_hosts("ns", services, slices))
+    pods = [a_backend(0), a_backend(1, ready=False)]
+    own = addresses_of(build_hosts("ns", services, pods))
+    assert "p-0.client" not in own, "a pod has a name only below its subdomain"
     assert own["p-0.peers.ns.svc.cluster.local"] == own["p-0.peers.ns.svc"] == own["p-0.peers"] == ["127.77.0.1"]
     assert own["peers.ns.svc"] == ["127.77.0.1"] and "p-1.peers.ns.svc" not in own
     assert own["client.ns.svc"] == own["client"] == ["127.78.0.9"]
-    other = addresses_of(build_hosts("other", services, slices))
+    other = addresses_of(build_hosts("other", services, pods))
     assert other["client.ns.svc"] == ["127.78.0.9"] and "client" not in other
 
 
 def test_service_proxy_routes_cluster_ips_to_ready_endpoints() -> None:
     services = [a_service("peers", "None"), a_service("client", "127.78.0.9"), a_service("real", "10.96.0.1")]
-    (frontend,) = frontends(services)
+    (frontend,) = frontends([*services, a_service("kubernetes", "127.78.0.1", selector=None)])
     assert frontend == Frontend("127.78.0.9", 2379, "ns", "client", "client")
-    slices = [a_slice("client", ("127.77.0.2", "", True), ("127.77.0.3", "", False)), a_slice("peers", ("x", "", True))]
-    assert backends(frontend, slices) == [("127.77.0.2", 1)]
+    without_the_port = a_backend(3) | {"spec": {"containers": [{}]}}
+    pods = [a_backend(0), a_backend(1), a_backend(2, ready=False), without_the_port]
+    assert backends(frontend, services[1], pods) == [("127.77.0.1", 1), ("127.77.0.2", 2)]
 
 
 def test_container_log_offsets_are_computed_for_tail_lines_and_since_time(tmp_path: Any) -> None:

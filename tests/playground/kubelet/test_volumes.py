@@ -11,7 +11,6 @@ import pytest
 from raftkv_playground.client import ApiError, Resource
 from raftkv_playground.kubelet.plan import PodContext
 from raftkv_playground.kubelet.volumes import (
-    DISK_DRIVER,
     Attachments,
     MountError,
     NodeRoot,
@@ -19,6 +18,7 @@ from raftkv_playground.kubelet.volumes import (
     write_files,
 )
 from raftkv_playground.objects import Object
+from raftkv_playground.provisioner import PROVISIONER
 
 
 class Api:
@@ -140,7 +140,7 @@ def test_a_projected_volume_contains_the_files_of_all_its_sources(tmp_path: Path
 
 
 def a_claim(bench: Bench, *modes: str) -> Object:
-    spec = {"csi": {"driver": DISK_DRIVER, "volumeHandle": "d"}, "accessModes": list(modes)}
+    spec = {"csi": {"driver": PROVISIONER, "volumeHandle": "d"}, "accessModes": list(modes)}
     bench.api.objects[("PersistentVolumeClaim", "c")] = {"spec": {"volumeName": "pv"}, "status": {"phase": "Bound"}}
     bench.api.objects[("PersistentVolume", "pv")] = {"metadata": {"name": "pv"}, "spec": spec}
     return {"name": "v", "persistentVolumeClaim": {"claimName": "c"}}

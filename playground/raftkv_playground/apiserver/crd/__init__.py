@@ -1,1 +1,0 @@
-"""Custom resource support: structural schemas, defaulting, validation rules and CustomResourceDefinitions."""

@@ -1,1 +1,0 @@
-"""Strategies that implement the kind-specific defaulting, admission and validation of the built-in kinds."""
