@@ -71,7 +71,7 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, list]
-  # With spec.deletionProtection, the operator reports a namespace that is unprotected or is being deleted.
+  # With spec.deletionProtection, the operator reports a namespace that is being deleted.
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [get]

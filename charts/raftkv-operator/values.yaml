@@ -40,9 +40,10 @@ crds:
   install: true
 
 deletionProtection:
-  # Install the admission policy that enforces `spec.deletionProtection` and protects the CRDs from deletion. Requires
-  # Kubernetes 1.30 or later. Uninstalling the chart keeps the policy. Changing this value to false removes it.
-  enabled: false
+  # Install the admission policy that protects the CRDs and namespaces with retained claims, and that enforces
+  # `spec.deletionProtection`. If null, it is installed on Kubernetes 1.30 or later, unless `namespaces` is set.
+  # Uninstalling the chart keeps the policy. Changing this value to false removes it.
+  enabled: null
 
 # Host directories that `spec.logBuffer.source.hostPath.path` may name, without their subdirectories. If empty, every
 # directory is allowed. Existing clusters keep their paths. Requires Kubernetes 1.30 or later.

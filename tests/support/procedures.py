@@ -188,5 +188,7 @@ MOVE_FROM_ETCD = Procedure(
     "move-from-etcd.md", "## On Kubernetes", _MANIFEST, _APPLY, _WAIT, _PATCH, _WAIT, _PATCH, _WAIT
 )
 UNINSTALL = Procedure(
-    "install.md", "## Uninstall", "kubectl delete rkv", "helm uninstall", "kubectl delete -f", "kubectl delete pvc"
+    "install.md",
+    "## Uninstall",
+    *("kubectl delete rkv", "helm uninstall", "kubectl label", "kubectl delete -f", "kubectl delete pvc"),
 )

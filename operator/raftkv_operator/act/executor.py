@@ -16,6 +16,7 @@ from raftkv_operator.act.users import run_step
 from raftkv_operator.act.writes import send
 from raftkv_operator.api import constants, last_backup
 from raftkv_operator.api.bootstrap_requests import encode_requests
+from raftkv_operator.api.deletion_protection import DISPOSABLE
 from raftkv_operator.api.follow import FollowerPlan
 from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names, Object, hex_id
@@ -57,7 +58,7 @@ from raftkv_operator.decide.actions.objects import (
 from raftkv_operator.decide.bootstrap.replica_cluster import RunFollower, StopFollower
 from raftkv_operator.decide.common_metadata import ApplyCommonMetadata
 from raftkv_operator.decide.decisions import Action
-from raftkv_operator.decide.deletion_protection import SetDeletionProtection
+from raftkv_operator.decide.deletion_protection import SetClaimRetention, SetDeletionProtection
 from raftkv_operator.decide.dispute import RecordDispute
 from raftkv_operator.decide.membership.node_requests import CheckHost, DeleteNodeRequest, RequestNode
 from raftkv_operator.decide.quotas import DeleteQuota, SetQuota
@@ -177,6 +178,9 @@ class Executor:
                 return Replace(DEPLOYMENTS, body)
             case StopFollower(uid):
                 return Delete(DEPLOYMENTS, self._names.follower, uid)
+            case SetClaimRetention(name, uid, disposable):
+                labels = DISPOSABLE if disposable else dict.fromkeys(DISPOSABLE)
+                return Patch(CLAIMS, name, {"metadata": {"uid": uid, "labels": labels}})
             case StampClaim() | NoteRecovery() | NoteConfiguration() | RecordBootstrapRequests():
                 metadata = {"uid": action.claim_uid, "annotations": self._claim_annotations(action)}
             case RecordDispute(claim_uid=uid, value=value):
@@ -328,7 +332,7 @@ class Executor:
         elif isinstance(action, buffer_claims.DeleteBufferClaim):
             await delete_protected(self.kube, CLAIMS, namespace, action.name, action.uid, action.resource_version)
         elif (claim_template := self.spec.buffer_claim_template) is not None:
-            body = member_objects.buffer_claim(claim_template, self._owner(), action.number, action.suffix)
+            body = member_objects.buffer_claim(self.spec, claim_template, self._owner(), action.number, action.suffix)
             await self.kube.create(CLAIMS, namespace, body)
 
     async def _grow(self, action: GrowDisk) -> None:

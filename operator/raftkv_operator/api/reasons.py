@@ -137,7 +137,6 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
         "This generation of the spec was reconciled, and none of its requests is ignored or risky.",
         "Applied",
         explained={
-            "NamespaceUnprotected": "The namespace may lack the [protection](../accidental-deletion.md) label.",
             "NodeMayBeConsolidated": "[Karpenter](../node-pools.md#autoscalers) may delete a node with a local volume.",
             "BudgetDenied": "An admission policy forces a [weaker budget](../node-pools.md#the-disruption-budget).",
             "QuotaExceedsVolume": "The volumes are too small for the database quota. Raise `storage.size`.",
@@ -417,6 +416,7 @@ ACTIONS: Final[Mapping[str, str]] = {
     "Retire": "",
     "Rewind": "ClusterRewinds",
     "RunFollower": "",
+    "SetClaimRetention": "",
     "SetDeletionProtection": "",
     "SetQuota": "",
     "SetSecretOwners": "",
@@ -462,7 +462,6 @@ REMEDIES: Final[Mapping[str, str]] = {
     "FixStorage": "Provide or repair the log buffer or the volume that a member requires.",
     "GrowVolumes": "Raise `storage.size`.",
     "OverwriteKeys": "Overwrite keys of which no intact copy exists, and compact.",
-    "ProtectNamespace": "Label the namespace for deletion protection.",
     "Recover": "[Re-create the cluster](../troubleshoot.md#the-quorum-is-lost) from one member's disk.",
     "RecoverNamespace": "Finish the deletion, and [recover](../accidental-deletion.md#recover-a-deleted-namespace).",
     "RecreateCluster": "Delete a cluster that never accepted a write, and create it again.",

@@ -297,6 +297,11 @@ class ClusterSpec:
             self.survives_power_loss,
         )
 
+    @property
+    def deletes_data(self) -> bool:
+        """Whether the claims are deleted with the cluster. ``spec.deletionProtection`` implies ``Retain``."""
+        return self.when_deleted == "Delete" and not self.deletion_protection
+
     def with_log_buffer(self, buffer: LogBuffer, claim_template: ClaimTemplate | None = None) -> Self:
         """Returns a copy that has another log buffer, and a maximum request size that fits in it."""
         return replace(

@@ -26,7 +26,7 @@ from raftkv_operator.decide.actions.admin import Retire
 from raftkv_operator.decide.actions.objects import DeleteClaim, DeleteShared, DeleteStatefulSet
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Decision, Rest, RuleResult, Wait
-from raftkv_operator.decide.deletion_protection import label_changes
+from raftkv_operator.decide.deletion_protection import label_changes, retention_changes
 from raftkv_operator.decide.membership.stop_safety import RESTART_TIMEOUT, holds_volatile_entries
 from raftkv_operator.decide.security import secret_owners
 from raftkv_operator.decide.selection import select_decision
@@ -57,9 +57,10 @@ def decide_deletion(spec: ClusterSpec, observed: Observed) -> Decision:
 def _steps(spec: ClusterSpec, observed: Observed) -> Iterator[RuleResult]:
     """Yields the steps of the first unfinished stage. A stage starts only when the previous stage has no steps left."""
     names = Names(observed.namespace, observed.name)
-    destroy = spec.when_deleted == "Delete" and not spec.deletion_protection
+    destroy = spec.deletes_data
     ours = {n: s for n, s in sorted(observed.sets.items()) if s.owner_uid == observed.uid}
     stages = (
+        () if destroy else retention_changes(spec, observed),
         () if spec.deletion_protection else label_changes(spec, observed),
         _wipe(names, observed, set(ours)) if destroy else (),
         _stop(names, observed, ours, set() if destroy else _awaiting_restart(spec, observed)),

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftkv_operator.api.cluster_defaults import DEFAULT_QUOTA_BYTES, recommended_size
-from raftkv_operator.api.deletion_protection import ENABLED, LABEL
 from raftkv_operator.api.pods import DO_NOT_DISRUPT
 from raftkv_operator.api.quantities import mebibytes, quantity
 from raftkv_operator.api.remedy import Remedy, patch_spec
@@ -53,14 +52,3 @@ def risky_settings(spec: ClusterSpec, observed: Observed) -> Iterator[Finding]:
         text = "Karpenter may delete a node together with a member's local volume"
         remedy = Remedy("CorrectSpec", f'Add {DO_NOT_DISRUPT}: "true" to spec.pod.annotations')
         yield Finding("NodeMayBeConsolidated", text, remedy)
-    yield from _unprotected_namespace(observed)
-
-
-def _unprotected_namespace(observed: Observed) -> Iterator[Finding]:
-    name, namespace = observed.namespace, observed.objects.protection.namespace
-    if namespace.unlabelled:
-        text = f"deletion protection does not cover namespace {name}, whose deletion would stop every member"
-        command = ("kubectl", "label", "namespace", name, f"{LABEL}={ENABLED}")
-        yield Finding("NamespaceUnprotected", text, Remedy("ProtectNamespace", "Label the namespace", command))
-    elif namespace.error and not namespace.deleting:
-        yield Finding("NamespaceUnprotected", f"the protection of namespace {name} is unknown: {namespace.error}")

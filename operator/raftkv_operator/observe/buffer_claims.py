@@ -8,6 +8,7 @@ from typing import Self
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.claims import SELECTED_NODE, missing_protection
+from raftkv_operator.api.deletion_protection import is_disposable
 from raftkv_operator.api.log_buffer import ClaimTemplate, claim_suffix, split_suffix
 from raftkv_operator.api.types import Object
 
@@ -36,6 +37,8 @@ class BufferClaimView:
     deleting: bool = False
     missing_protection: Mapping[str, str] = field(default_factory=dict)
     """Annotations that the claim needs so that Argo CD does not prune it."""
+    disposable: bool = False
+    """Whether the claim's label permits the deletion of its namespace."""
 
     @property
     def suffix(self) -> str:
@@ -77,4 +80,5 @@ class BufferClaimView:
             drained=constants.ANNOTATION_DRAINED in annotations,
             deleting="deletionTimestamp" in meta,
             missing_protection=missing_protection(annotations),
+            disposable=is_disposable(raw),
         )

@@ -7,7 +7,7 @@ a policy that is unbound or only warns.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -47,12 +47,11 @@ class Protectable:
 class NamespaceView:
     """Observed state of a protected cluster's namespace."""
 
-    unlabelled: bool = False
     deleting: bool = False
     unretained_volumes: tuple[str, ...] = ()
     """The cluster's volumes that are not known to outlive their claims. They are read only during a deletion."""
     error: str = ""
-    """Why the namespace or a volume could not be read."""
+    """Why a volume could not be read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,10 +99,10 @@ class ProtectionReader:
     async def _namespace(self, claims: Sequence[Object]) -> NamespaceView:
         try:
             raw = await self._kube.get(NAMESPACES, "", self._names.namespace)
-        except KubeError as error:
-            return replace(self.found.namespace, error=str(error))
+        except KubeError:
+            return self.found.namespace  # An operator that is limited to namespaces loses its Role in a deletion.
         if raw is None or "deletionTimestamp" not in raw["metadata"]:
-            return NamespaceView(unlabelled=raw is not None and not protection_label(raw))
+            return NamespaceView()
         names = sorted(filter(None, (claim["spec"].get("volumeName") for claim in claims)))
         try:
             volumes = filter(None, [await self._kube.get(PERSISTENT_VOLUMES, "", name) for name in names])

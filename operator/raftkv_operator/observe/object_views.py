@@ -15,6 +15,7 @@ from raftkv_operator.api.addresses import host_port
 from raftkv_operator.api.bootstrap_requests import decode_requests
 from raftkv_operator.api.claims import SELECTED_NODE, ClaimMetadata, missing_protection
 from raftkv_operator.api.cluster_defaults import Defaults, read_defaults
+from raftkv_operator.api.deletion_protection import is_disposable
 from raftkv_operator.api.log_buffer import VOLUME, BufferState, LogBuffer, UsedBuffers
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template
@@ -136,6 +137,8 @@ class ClaimView:
     access_mode: str = ""
     missing_protection: Mapping[str, str] = field(default_factory=dict)
     """Annotations that the claim needs so that Argo CD does not prune it."""
+    disposable: bool = False
+    """Whether the claim's label permits the deletion of its namespace."""
     resource_version: str = ""
     metadata: ClaimMetadata = field(default_factory=ClaimMetadata)
     defaults: Defaults = field(default_factory=dict)
@@ -237,6 +240,7 @@ class ClaimView:
             finalizers=tuple(meta.get("finalizers") or ()),
             access_mode=next(iter(spec.get("accessModes") or ()), ""),
             missing_protection=missing_protection(annotations),
+            disposable=is_disposable(raw),
             resource_version=meta.get("resourceVersion", ""),
             metadata=ClaimMetadata(meta["labels"], annotations),
             defaults=read_defaults(annotations.get(constants.ANNOTATION_DEFAULTS, "")),

@@ -14,6 +14,7 @@ from dataclasses import replace
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.claims import READ_WRITE_ONCE, missing_protection
+from raftkv_operator.api.deletion_protection import DISPOSABLE
 from raftkv_operator.api.log_buffer import VOLUME, BufferState, ClaimTemplate
 from raftkv_operator.api.pod_fields import present_fields
 from raftkv_operator.api.pods import REQUIRED_AFFINITY
@@ -59,7 +60,7 @@ def claim(
         "metadata": {
             "name": names.claim(number),
             "namespace": names.namespace,
-            "labels": {**spec.claim_metadata.labels, **common.labels(owner, number)},
+            "labels": {**spec.claim_metadata.labels, **common.labels(owner, number), **_retention(spec)},
             "annotations": {
                 **missing_protection({}),
                 **spec.claim_metadata.annotations,
@@ -76,7 +77,13 @@ def claim(
     }
 
 
-def buffer_claim(claim_template: ClaimTemplate, owner: common.Owner, number: int, suffix: str) -> Object:
+def _retention(spec: ClusterSpec) -> dict[str, str]:
+    return DISPOSABLE if spec.deletes_data else {}
+
+
+def buffer_claim(
+    spec: ClusterSpec, claim_template: ClaimTemplate, owner: common.Owner, number: int, suffix: str
+) -> Object:
     """Builds the PersistentVolumeClaim for a member's log buffer. Like the disk's claim, it has no owner reference."""
     annotations = {
         **claim_template.annotations,
@@ -90,7 +97,7 @@ def buffer_claim(claim_template: ClaimTemplate, owner: common.Owner, number: int
         "metadata": {
             "name": owner.names.buffer_claim(number, suffix),
             "namespace": owner.names.namespace,
-            "labels": {**labels, **common.labels(owner), constants.LABEL_BUFFER_OF: str(number)},
+            "labels": {**labels, **common.labels(owner), constants.LABEL_BUFFER_OF: str(number), **_retention(spec)},
             "annotations": {**annotations, **missing_protection(annotations)},
         },
         "spec": claim_template.claim_spec,

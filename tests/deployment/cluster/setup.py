@@ -187,6 +187,7 @@ def uninstall() -> None:
     if KUBECTL.run("get", CRDS[0], "--ignore-not-found"):
         KUBECTL.everywhere("delete", "rkv,rkvbs,rkvb", "--all", "--all-namespaces")
     helm("uninstall", RELEASE, f"--namespace={NAMESPACE}", "--ignore-not-found", kubeconfig=KUBECTL.kubeconfig)
+    KUBECTL.run("label", "--overwrite", *CRDS, "raftkv.dev/deletion-protection=disabled", check=False)
     KUBECTL.run("delete", *CRDS, "--ignore-not-found")
     KUBECTL.run("delete", "pvc,secret", "--all")
 

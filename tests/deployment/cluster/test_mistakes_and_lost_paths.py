@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.deployment.cluster import hosts
-from tests.deployment.cluster.helpers import ONE_PER_HOST, condition, member_hosts, plugin
+from tests.deployment.cluster.helpers import ONE_PER_HOST, member_hosts, plugin
 from tests.deployment.cluster.setup import KUBECTL
 from tests.deployment.cluster.shell import shell
 from tests.deployment.e2e.host_control import real_hosts
-from tests.deployment.e2e.kube import settled, wait_until
+from tests.deployment.e2e.kube import ScenarioError, settled, wait_until
 from tests.deployment.e2e.media import LOCAL_DISK
 from tests.deployment.e2e.trials import DISK, RECOVERY_SECONDS, Trial
 
@@ -24,27 +24,20 @@ def _four_hosts() -> Iterator[None]:
         yield
 
 
-@pytest.fixture
-def _deletion_protection() -> Iterator[None]:
-    policy = str(hosts.ROOT / "deploy/deletion-protection.yaml")
-    KUBECTL.run("apply", "-f", policy)
-    yield
-    KUBECTL.run("delete", "-f", policy)
-
-
 def _follow_remedy(trial: Trial, action: str) -> None:
     trial.wait(f"the remedy {action}", lambda: trial.status()["remedy"]["action"] == action)
     shell(trial.status()["remedy"]["command"])
 
 
-@pytest.mark.usefixtures("_deletion_protection")
 def test_the_remedies_keep_a_protected_clusters_volumes_when_its_namespace_is_deleted(
     new_cluster: Callable[..., Trial],
 ) -> None:
     trial = new_cluster("demo", logBuffer=DISK, deletionProtection=True)
     trial.create()
     namespace, volumes = trial.kubectl.namespace, [trial.volume_of(pod).name for pod in trial.pods()]
-    trial.wait("the warning", lambda: f"label namespace {namespace}" in condition(trial, "SpecApplied")["message"])
+    with pytest.raises(ScenarioError, match="claims of RaftKV cluster demo"):
+        KUBECTL.run("delete", "namespace", namespace)
+    KUBECTL.run("label", "namespace", namespace, "raftkv.dev/deletion-protection=disabled")
     KUBECTL.run("delete", "namespace", namespace, "--wait=false")
     _follow_remedy(trial, "RetainVolumes")
     _follow_remedy(trial, "RecoverNamespace")

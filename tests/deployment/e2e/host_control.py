@@ -71,6 +71,8 @@ def own_namespace(kubeconfig: Path = hosts.KUBECONFIG) -> Iterator[Kubectl]:
         kube.wait_until("a service account", lambda: bool(kubectl.get("serviceaccount", "default")), kube.START_SECONDS)
         yield kubectl
     finally:
+        exemption = "raftkv.dev/deletion-protection=disabled"  # A test may leave retained claims, or no namespace.
+        kubectl.run("label", "--overwrite", "namespace", kubectl.namespace, exemption, check=False)
         kubectl.run("delete", "namespace", kubectl.namespace, "--wait=false", "--ignore-not-found")
 
 

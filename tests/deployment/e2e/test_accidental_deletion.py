@@ -77,6 +77,7 @@ def _delete_namespace_without_draining(trial):
     kubectl, pods = trial.kubectl, trial.pods()
     for pod in pods:
         trial.signal(pod, signal.SIGSTOP)
+    kubectl.run("label", "namespace", kubectl.namespace, "raftkv.dev/deletion-protection=disabled")
     kubectl.run("delete", "namespace", kubectl.namespace, "--wait=false")
     kubectl.run("delete", "pod", *pods, "--grace-period=1", "--ignore-not-found")
     trial.wait("the deletion", lambda: not kubectl.run("get", "namespace", kubectl.namespace, "--ignore-not-found"))

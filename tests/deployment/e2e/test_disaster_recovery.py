@@ -73,6 +73,7 @@ class Site:
             return any(row[:3:2] == archive for row in rows)
 
         wait_until("the revision in the archive", is_archived, START_SECONDS)
+        self.kubectl.run("label", "namespace", self.kubectl.namespace, "raftkv.dev/deletion-protection=disabled")
         self.kubectl.run("delete", "namespace", self.kubectl.namespace, f"--timeout={START_SECONDS:.0f}s")
         self.kubectl.run("create", "namespace", self.kubectl.namespace)
 

@@ -157,6 +157,7 @@ def test_disks_copied_to_another_namespace_become_a_separate_cluster(hosts: Kube
     original.wait("the original as it was", original.matches_spec)
     check_writes(hosts, "twin", history)
     assert copy.status()["identity"]["givenUp"] == original.status()["clusterID"] != copy.status()["clusterID"]
+    hosts.run("label", "namespace", inside.namespace, "raftkv.dev/deletion-protection=disabled")
     hosts.run("delete", "namespace", inside.namespace, "--wait=false")
 
 

@@ -41,6 +41,7 @@ def elsewhere(kubectl: Kubectl) -> Iterator[Kubectl]:
         }
     )
     yield inside
+    kubectl.run("label", "namespace", _SPACE, "raftkv.dev/deletion-protection=disabled")
     kubectl.run("delete", "namespace", _SPACE, f"--timeout={START_SECONDS:.0f}s")
 
 

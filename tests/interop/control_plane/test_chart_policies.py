@@ -1,6 +1,9 @@
 """The chart's admission policies through installs, upgrades and uninstalls by Helm, on a real API server."""
 
+import itertools
+
 import pytest
+from raftkv_operator.api.constants import LABEL_CLUSTER
 from raftkv_operator.api.deletion_protection import ENABLED, LABEL
 
 from tests.chart.helm import CHART, helm
@@ -12,7 +15,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 SECRETS = "/api/v1/namespaces/default/secrets"
 CLUSTERS = "/apis/raftkv.dev/v1alpha1/namespaces/default/raftkvclusters"
-POLICIES = ("validatingadmissionpolicy,validatingadmissionpolicybinding", "-l", "app.kubernetes.io/instance=raftkv")
+CLAIM = {"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}
+POLICIES = ("validatingadmissionpolicy,validatingadmissionpolicybinding", "-l", "raftkv.dev/policy=deletion-protection")
 
 
 def install(api, *values):
@@ -24,31 +28,43 @@ def uninstall(api):
     helm("uninstall", "raftkv", kubeconfig=api.kubectl.kubeconfig)
 
 
-def test_deletion_protection_survives_an_uninstall_and_ends_when_it_is_disabled_or_deleted(api):
+def test_deletion_protection_is_the_default_survives_an_uninstall_and_ends_when_it_is_disabled_or_deleted(api):
     def expect(*, enforced):
-        assert len(api.kubectl.get(*POLICIES)["items"]) == (2 if enforced else 0)
+        assert len(api.kubectl.get(*POLICIES)["items"]) == (4 if enforced else 0)
         code = 403 if enforced else 200
         wait_until("the policy", lambda: api.call("DELETE", f"{SECRETS}/kept?dryRun=All")[0] == code, START_SECONDS)
+        # A new claim shows whether the API server still updates its cache after the policy was removed once.
+        name = f"team-{next(numbers)}"
+        path = f"/api/v1/namespaces/{name}"
+        api.call("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
+        claim = {**CLAIM, "metadata": {"name": "data", "labels": {LABEL_CLUSTER: "demo"}}}
+        assert api.call("POST", f"{path}/persistentvolumeclaims", claim)[0] == 201
+        wait_until("the claim", lambda: api.call("DELETE", f"{path}?dryRun=All")[0] == code, START_SECONDS)
 
+    numbers = itertools.count()
     api.call("POST", SECRETS, {"metadata": {"name": "kept", "labels": {LABEL: ENABLED}}})
-    install(api, "deletionProtection.enabled=true")
+    install(api, "namespaces={default}")
+    expect(enforced=False)
+    install(api)
     expect(enforced=True)
     hint = api.call("DELETE", f"{SECRETS}/kept")[1]["message"]
     assert hint.index("Retain") < hint.index(f"{LABEL}=disabled")
     uninstall(api)
     expect(enforced=True)
-    install(api)
+    install(api, "namespaces={default}")
     expect(enforced=True)  # a reinstallation that forgets the value must not release the volumes
-    install(api, "deletionProtection.enabled=true")
+    install(api, "namespaces={default}", "deletionProtection.enabled=true")
     install(api, "deletionProtection.enabled=false")
     expect(enforced=False)
 
     for _ in range(2):
-        install(api, "deletionProtection.enabled=true")
+        install(api)
         uninstall(api)
         expect(enforced=True)
     api.kubectl.run("delete", *POLICIES)
     expect(enforced=False)
+    install(api)
+    expect(enforced=True)
 
 
 def buffer_on(path):

@@ -7,10 +7,11 @@ from datetime import timedelta
 
 import pytest
 from raftkv_operator.act import adoption
-from raftkv_operator.api.deletion_protection import ENABLED, LABEL, protection_label
+from raftkv_operator.api.deletion_protection import ENABLED, LABEL, is_disposable, protection_label
 from raftkv_operator.decide import Rest
 from raftkv_operator.decide.bootstrap.orphans import AdoptObject
 from raftkv_operator.decide.deletion import WIPE_TIMEOUT, decide_deletion
+from raftkv_operator.decide.deletion_protection import retention_changes
 from raftkv_operator.observe import deletion_protection
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.deletion_protection import Protectable
@@ -127,18 +128,44 @@ def namespace(protected, monkeypatch):
     return protected.store(NAMESPACES, {"metadata": {"name": "default"}})["metadata"]
 
 
-@pytest.mark.parametrize("label", [ENABLED, "disabled"])
-def test_a_protected_cluster_warns_until_its_namespace_is_labelled(protected, namespace, label):
-    protected.settle()
-    protected.check_settled()
-    assert protected.condition("SpecApplied")["reason"] == "NamespaceUnprotected"
-    assert protected.status["remedy"]["command"] == f"kubectl label namespace default {LABEL}=enabled"
-    namespace["labels"] = {LABEL: label}
+def test_a_protected_cluster_requires_no_label_on_its_namespace(protected, namespace):
     protected.settle()
     assert protected.condition("SpecApplied")["status"] == "True"
 
 
+def disposable(world):
+    return {is_disposable(claim) for claim in world.of(CLAIMS)}
+
+
 @pytest.mark.slow
+def test_the_claims_permit_the_deletion_of_the_namespace_only_under_the_policy_delete():
+    world = settled_on("claim")
+    pods = pod_uids(world)
+    assert disposable(world) == {True}
+    for protection, policy in ((True, "Delete"), (False, "Delete"), (False, "Retain"), (False, "Delete")):
+        edit(world, deletionProtection=protection, storage={"retentionPolicy": {"whenDeleted": policy}})
+        world.settle()
+        assert disposable(world) == {policy == "Delete" and not protection} and pod_uids(world) == pods
+    edit(world, storage={"retentionPolicy": {"whenDeleted": "Retain"}})
+    world.delete_cluster()
+    world.settle()
+    assert disposable(world) == {False}, "the deletion immediately followed the edit"
+
+
+@cases(
+    {
+        "labelled": ({}, []),
+        "unlabelled": ({"claims.1.disposable": False}, [True]),
+        "unlabelled, unused": (UNUSED_CLAIM | {"claims.1.disposable": False}, [True]),
+        "earlier cluster": ({"claims.1.disposable": False, "claims.1.cluster_id": OTHER_ID}, []),
+        "already deleted": ({"claims.1.disposable": False, "claims.1.deleting": True}, []),
+        "policy Retain": ({"spec.when_deleted": "Retain"}, [False]),
+    }
+)
+def test_only_the_clusters_own_claims_follow_its_retention_policy(changes, expected):
+    assert [action.disposable for action in retention_changes(*state(changes, members=1))] == expected
+
+
 @pytest.mark.parametrize("members", ["stopped", "deleted", "running", "paused"])
 def test_j8_the_remedies_for_a_deleted_namespace_keep_all_volumes(protected, namespace, members):
     world, namespace["deletionTimestamp"] = protected, "2026-01-01T00:00:00Z"
@@ -179,7 +206,7 @@ def test_the_status_never_proposes_to_release_volumes_that_it_cannot_confirm(pro
     monkeypatch.setattr(protected.kube, "get", get)
     namespace["deletionTimestamp"] = "2026-01-01T00:00:00Z"
     run(protected, 2)
-    assert "no such permission" in protected.status["message"]
+    assert ("no such permission" in protected.status["message"]) == (hidden is PERSISTENT_VOLUMES)
     assert protected.status.get("remedy", {}).get("action") == (None if hidden is NAMESPACES else "RetainVolumes")
 
 
@@ -253,7 +280,8 @@ def test_a_service_with_another_owner_is_reported_as_a_conflict_and_survives_clu
     assert world.of(SERVICES) == [service] and controller_uid(service) == "other"
 
 
-RETAIN = {"spec.when_deleted": "Retain"}
+UNLABELLED = {"claims.*.disposable": False}
+RETAIN = {"spec.when_deleted": "Retain"} | UNLABELLED
 LABELLED = {"objects.protection.objects": (Protectable(CLAIMS, "data-demo-1", "1", ENABLED),)}
 SECRET = {"security.secrets.ca": SecretView("ca", "1", True, False, frozenset(), ())}
 CRASHED_IN_MEMORY = {"nodes": {}, "pods.1.log_buffer.medium": "Memory", "pods.1.exit_code": 137}
@@ -263,7 +291,8 @@ CRASHED_IN_MEMORY = {"nodes": {}, "pods.1.log_buffer.medium": "Memory", "pods.1.
     {
         "policy Delete": ({}, "Retire 1"),
         "policy Retain": (RETAIN, "DeleteStatefulSet 1"),
-        "protected": ({"spec.deletion_protection": True}, "DeleteStatefulSet 1"),
+        "just changed to Retain": ({"spec.when_deleted": "Retain"}, "SetClaimRetention"),
+        "protected": ({"spec.deletion_protection": True} | UNLABELLED, "DeleteStatefulSet 1"),
         "orphan finalizer": ({"resource.orphaning": True}, ""),
         "orphaned object": ({"objects.orphans": (Orphan(SERVICES, "demo"),)}, ""),
         "foreign StatefulSet": ({"sets.1.owner_uid": "other"}, "Wait Stop"),
@@ -305,10 +334,11 @@ def test_deletion_wipes_only_its_own_members_under_the_policy_delete(changes, ex
         "unused, Retain, unbound": (UNUSED_CLAIM | RETAIN | UNBOUND, "DeleteClaim 1"),
         "unused, Retain, no member": (UNUSED_CLAIM | RETAIN | {"cluster_identity.members": ()}, "DeleteClaim 1"),
         "only a buffer": (BUFFER_CLAIM | {"claims": {}}, "DeleteBufferClaim 1"),
-        "only a buffer, Retain": (BUFFER_CLAIM | RETAIN | {"claims": {}}, ""),
+        "only a buffer, Retain": (BUFFER_CLAIM | RETAIN | {"claims": {}, "buffer_claims.1.disposable": False}, ""),
         "protection disabled": (LABELLED, "SetDeletionProtection"),
         "protected, no label": (
             {
+                **UNLABELLED,
                 "spec.deletion_protection": True,
                 "objects.protection.objects": (Protectable(CLAIMS, "data-demo-1", "1", ""),),
             },

@@ -67,7 +67,7 @@ def test_the_log_buffer_pvc_is_built_from_its_volume_claim_template_and_used_by_
     template = {"metadata": {"labels": {"team": "a"}, "annotations": {"b": "c"}}, "spec": {"storageClassName": "nvme"}}
     spec = _spec({**LOCAL_DISK, "size": "256Mi", "source": {"volumeClaimTemplate": template}})
     assert spec.buffer_claim_template is not None
-    claim = member.buffer_claim(spec.buffer_claim_template, OWNER, 2, spec.buffer_claim_suffix)
+    claim = member.buffer_claim(spec, spec.buffer_claim_template, OWNER, 2, spec.buffer_claim_suffix)
     assert claim["spec"] == {
         "accessModes": ["ReadWriteOnce"],
         "storageClassName": "nvme",
@@ -108,7 +108,7 @@ def test_the_log_buffer_pvc_defaults_to_320_mib_and_has_the_same_metadata_as_in_
     def claim(claim_spec: Object) -> Object:
         spec = _spec({**LOCAL_DISK, "source": {"volumeClaimTemplate": {"spec": claim_spec}}})
         assert spec.buffer_claim_template is not None
-        return member.buffer_claim(spec.buffer_claim_template, OWNER, 2, spec.buffer_claim_suffix)
+        return member.buffer_claim(spec, spec.buffer_claim_template, OWNER, 2, spec.buffer_claim_suffix)
 
     default, released = claim({}), claim({"resources": {"requests": {"storage": "192Mi"}}})
     assert [item["spec"]["resources"]["requests"]["storage"] for item in (default, released)] == ["320Mi", "192Mi"]

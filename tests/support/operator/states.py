@@ -33,8 +33,10 @@ OTHER_ID = 0xFF
 
 STOPPED: Changes = {"sets": {}, "pods": {}, "nodes": {}}
 UNBOUND: Changes = {"cluster_identity.members.1": MemberIdentity(1)}
-UNUSED_CLAIM: Changes = {"claims.1": ClaimView("data-demo-1", "claim-1", 1, issued_for=UID)}
-BUFFER_CLAIM: Changes = {"buffer_claims": (BufferClaimView("buffer-demo-1-old", "buffer-1", 1, issued_for=UID),)}
+UNUSED_CLAIM: Changes = {"claims.1": ClaimView("data-demo-1", "claim-1", 1, issued_for=UID, disposable=True)}
+BUFFER_CLAIM: Changes = {
+    "buffer_claims": (BufferClaimView("buffer-demo-1-old", "buffer-1", 1, issued_for=UID, disposable=True),)
+}
 NO_LEADER: Changes = {"configuration": None}
 UNRESPONSIVE: Changes = {"nodes.1": None, "pods.1.running": False, "configuration.members.1.recent_active": False}
 IN_MEMORY: Changes = {"pods.1.log_buffer.medium": "Memory", "sets.1.buffers.current.medium": "Memory"}
@@ -86,7 +88,15 @@ def state(changes: Changes, members: int = 3) -> tuple[ClusterSpec, Observed]:
         cluster_identity=ClusterIdentity(CLUSTER_ID, "Opened", members + 1, first_member=1, members=entries),
         claims={
             n: ClaimView(
-                f"data-demo-{n}", f"claim-{n}", n, CLUSTER_ID, 10 + n, f"disk-{n}", UID, configuration=recorded
+                f"data-demo-{n}",
+                f"claim-{n}",
+                n,
+                CLUSTER_ID,
+                10 + n,
+                f"disk-{n}",
+                UID,
+                configuration=recorded,
+                disposable=True,
             )
             for n in numbers
         },

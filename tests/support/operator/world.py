@@ -25,6 +25,7 @@ from raftkv_node.server.consensus.alarms import FENCES
 from raftkv_operator.act.executor import Executor
 from raftkv_operator.api import constants
 from raftkv_operator.api.access import DEFAULT_AUTH
+from raftkv_operator.api.deletion_protection import is_disposable
 from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.quotas import Quota
 from raftkv_operator.api.types import ClusterSpec, Object
@@ -649,6 +650,8 @@ class World(Machines):
         assert {i.number for i, _ in raft.members.values()} == {m["number"] for m in self.status["identity"]["members"]}
         assert self.condition("Ready")["status"] == "True"
         assert self.status["readyReplicas"] == spec.replicas
+        disks = (self.get(CLAIMS, f"data-{NAME}-{identity.number}") for identity, _ in raft.members.values())
+        assert all(disk is not None and is_disposable(disk) == spec.deletes_data for disk in disks)
 
 
 @cache
