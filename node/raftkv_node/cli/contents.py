@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from google.protobuf import json_format
+from humanize import naturalsize
 
 from raftkv_node.backup.command import EXIT_FAILED, run_command
 from raftkv_node.cli.parsers import contents_parser
@@ -19,7 +20,6 @@ from raftkv_node.remote.client import Access, Remote, Unreachable, stub
 from raftkv_node.remote.connection import access_from
 from raftkv_node.util.key_text import key_text
 from raftkv_node.util.scans import scan_timeout_seconds
-from raftkv_node.util.units import format_bytes
 from raftkv_node.util.usage import print_error
 
 CONTENTS_TIMEOUT_SECONDS: Final = 600.0
@@ -98,7 +98,7 @@ def _report(args: argparse.Namespace, responses: list[admin_pb2.ContentsResponse
                 writer.user or "-",
                 names.get(writer.member_id, f"{writer.member_id:x}"),
                 f"{writer.writes:,}",
-                format_bytes(writer.bytes),
+                naturalsize(writer.bytes, binary=True),
             )
             for writer in writers
         )
@@ -123,9 +123,9 @@ def _report(args: argparse.Namespace, responses: list[admin_pb2.ContentsResponse
 def _prefix_row(usage: Any) -> tuple[str, ...]:
     return (
         _text(usage.prefix),
-        *(f"{usage.keys:,}", format_bytes(usage.bytes)),
-        *(f"{usage.old_records:,}", format_bytes(usage.old_bytes)),
-        *(f"{usage.writes:,}", format_bytes(usage.written_bytes)),
+        *(f"{usage.keys:,}", naturalsize(usage.bytes, binary=True)),
+        *(f"{usage.old_records:,}", naturalsize(usage.old_bytes, binary=True)),
+        *(f"{usage.writes:,}", naturalsize(usage.written_bytes, binary=True)),
     )
 
 

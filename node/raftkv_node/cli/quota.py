@@ -7,6 +7,8 @@ import json
 from collections.abc import Sequence
 from contextlib import closing
 
+from humanize import naturalsize
+
 from raftkv_node.backup.command import EXIT_FAILED, run_command
 from raftkv_node.cli.parsers import quota_parser
 from raftkv_node.cli.tables import format_table
@@ -14,7 +16,6 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc
 from raftkv_node.remote.client import Remote
 from raftkv_node.remote.connection import access_from
 from raftkv_node.util.key_text import key_text
-from raftkv_node.util.units import format_bytes
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -67,7 +68,8 @@ def _row(usage: admin_pb2.QuotaUsage) -> tuple[str, ...]:
     return (
         key_text(quota.prefix),
         *(f"{usage.used_keys:,}", f"{quota.max_keys:,}" if quota.max_keys else "-"),
-        *(format_bytes(usage.used_bytes), format_bytes(quota.max_bytes) if quota.max_bytes else "-"),
+        naturalsize(usage.used_bytes, binary=True),
+        naturalsize(quota.max_bytes, binary=True) if quota.max_bytes else "-",
         f"{max(100 * used // limit for used, limit in shares if limit)}%",
         "spec.quotas" if quota.declared else "command",
     )

@@ -3,18 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any
+
+from tabulate import tabulate
 
 
 def format_table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     """Formats a table with left-aligned text columns and right-aligned numeric columns."""
-    lines: list[Any] = [head, *rows]
-    widths = [max(len(line[at]) for line in lines) for at in range(len(head))]
-    left = [not any(line[at][:1].isdigit() for line in lines[1:]) for at in range(len(head))]
-    return "\n".join(
-        "  ".join(
-            text.ljust(width) if to_left else text.rjust(width)
-            for text, width, to_left in zip(line, widths, left, strict=True)
-        ).rstrip()
-        for line in lines
-    )
+    cells = list(rows)
+    sides = ["right" if any(row[at][:1].isdigit() for row in cells) else "left" for at in range(len(head))]
+    return tabulate(cells, head, "plain", colalign=sides, disable_numparse=True, preserve_whitespace=True)

@@ -1,4 +1,7 @@
-"""Parses durations and formats byte counts, for all commands."""
+"""Parses durations and times, for all commands.
+
+durationpy is not used, because it would accept settings that etcd rejects. For example, it reads ``5mm`` as 150 days.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,6 @@ from typing import Final
 _NANOSECONDS: Final = {"ns": 1, "us": 1e3, "\u00b5s": 1e3, "ms": 1e6, "s": 1e9, "m": 60e9, "h": 3600e9, "d": 86400e9}
 _TERM: Final = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|\u00b5s|ms|s|m|h|d)")
 _FLOAT_WITH_OPTIONAL_UNIT: Final = re.compile(r"(.*?)(ms|s|m|h|)", re.DOTALL)
-_BYTE_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 
 
 def parse_duration(text: str, *, days: bool = False, plain_seconds: bool = False) -> float:
@@ -31,15 +33,6 @@ def parse_duration(text: str, *, days: bool = False, plain_seconds: bool = False
         with suppress(ValueError):
             return float(match[1]) * _NANOSECONDS[match[2] or "s"] / 1e9
     raise ValueError(f"{text!r} is not a duration such as {'5s, 12h or 7d' if days else '100ms'}")
-
-
-def format_bytes(count: float) -> str:
-    """Formats a number of bytes with a binary unit, for example ``1.5 MiB``."""
-    for unit in _BYTE_UNITS:
-        if count < 1024 or unit == _BYTE_UNITS[-1]:
-            break
-        count /= 1024
-    return f"{count:.0f} {unit}" if count >= 10 or unit == "B" else f"{count:.1f} {unit}"
 
 
 def parse_time(text: str) -> int:

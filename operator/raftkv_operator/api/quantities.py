@@ -6,25 +6,22 @@ therefore does not restart a member.
 
 from __future__ import annotations
 
-import re
 from decimal import ROUND_CEILING, Decimal
 from typing import Any, Final
 
-_FORM: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))(?:([eE][+-]?\d{1,3})|([KMGTPE]i|[numkMGTPE]))?")
-_BINARY: Final = {"Ki": 10, "Mi": 20, "Gi": 30, "Ti": 40, "Pi": 50, "Ei": 60}
-_DECIMAL: Final = {"n": -9, "u": -6, "m": -3, "k": 3, "M": 6, "G": 9, "T": 12, "P": 15, "E": 18}
+_MAX_DIGITS: Final = 1000
 _MEBIBYTE: Final = 1 << 20
 
 
 def quantity(value: str | float) -> Decimal:
     """Returns the exact value of a quantity. Raises ``ValueError`` if ``value`` is not a quantity."""
-    found = _FORM.fullmatch(str(value))
-    if found is None:
+    from kubernetes.utils import parse_quantity  # imported lazily, so that the plugin's help and completion stay fast
+
+    parsed: Decimal = parse_quantity(str(value))
+    # The library also accepts "nan", "inf" and exponents whose value would take minutes to convert to an integer.
+    if not parsed.is_finite() or abs(parsed.adjusted()) > _MAX_DIGITS:
         raise ValueError(f"not a quantity: {value!r}")
-    number, exponent, suffix = found.groups()
-    if suffix in _BINARY:
-        return Decimal(number) * (1 << _BINARY[suffix])
-    return Decimal(number + (exponent or "")).scaleb(_DECIMAL.get(suffix, 0))
+    return parsed
 
 
 def whole_bytes(value: str | float) -> int:

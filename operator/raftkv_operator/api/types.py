@@ -17,6 +17,8 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Final, Literal, Self, cast
 
+import durationpy
+
 from raftkv_operator.api import crd_defaults, objects
 from raftkv_operator.api.access import unstated_access
 from raftkv_operator.api.auth import Auth
@@ -45,19 +47,10 @@ FINAL: Final = ("ProvenLost", "Corrupt")
 
 MIN_REPLACE_AFTER: Final = timedelta(minutes=1)
 
-_DURATION: Final = re.compile(r"([0-9]+)(ms|s|m|h)")
-_UNIT_MILLISECONDS: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000}
-
 
 def milliseconds(text: str) -> int:
-    """Converts a duration such as ``100ms``, ``1s``, ``1m30s`` or ``10m`` to milliseconds.
-
-    Raises ``ValueError`` for any other text.
-    """
-    parts = _DURATION.findall(text)
-    if not parts or "".join(number + unit for number, unit in parts) != text:
-        raise ValueError(f"not a duration: {text!r}")
-    return sum(int(number) * _UNIT_MILLISECONDS[unit] for number, unit in parts)
+    """Converts a duration such as ``100ms`` or ``1m30s`` to milliseconds. Raises ``ValueError`` for other text."""
+    return round(durationpy.from_str(text) / timedelta(milliseconds=1))
 
 
 def _duration(group: Mapping[str, Any], name: str, default_milliseconds: int) -> int:

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
+import durationpy
+
 from raftkv_operator.api import constants
 from raftkv_operator.api.crd_status import (
     ConditionStatus,
@@ -18,7 +20,7 @@ from raftkv_operator.api.crd_status import (
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import objects
 from raftkv_operator.backups.objects import ARCHIVE_CONTAINER, LABEL_SCHEDULE, Cluster
-from raftkv_operator.backups.spec import ArchiveSpec, ScheduleSpec, duration
+from raftkv_operator.backups.spec import ArchiveSpec, ScheduleSpec
 from raftkv_operator.observe.containers import container_spec, container_status, current_termination, exit_message
 from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS
 from raftkv_operator.observe.interfaces import DEPLOYMENTS
@@ -157,7 +159,7 @@ def archiving(schedule: Object, spec: ArchiveSpec, observed: Archive) -> Conditi
     if progress.age_seconds is None:
         message = f"nothing can be restored until a snapshot is stored{cause}"
         return Condition(ARCHIVING, "False", "NothingRestorable", message)
-    limit = (LAG_ALLOWANCE + 2 * duration(spec.every)).total_seconds()
+    limit = (LAG_ALLOWANCE + 2 * durationpy.from_str(spec.every)).total_seconds()
     if progress.age_seconds > limit:
         cause = cause or ": see the log of the archive's pod"
         message = f"the newest archived revision, {progress.revision}, is more than {limit:.0f} s old{cause}"
@@ -210,7 +212,7 @@ def restore_verified(
     if not images.supports(cluster.runs_as, objects.FILE_CHECKS_VERSION):
         message = f"archive.drillEvery requires that all members run {objects.FILE_CHECKS_VERSION} or later"
         return Condition(RESTORE_VERIFIED, "False", "VersionTooOld", message)
-    limit = DRILL_ALLOWANCE + 2 * duration(every)
+    limit = DRILL_ALLOWANCE + 2 * durationpy.from_str(every)
     text = "the first restore drill is overdue: see the log of the archive's pod"
     first_overdue = Condition(RESTORE_VERIFIED, "False", "DrillOverdue", text)
     # The report stays until a drill ends, or each restart of the archiver would reset the deadline.

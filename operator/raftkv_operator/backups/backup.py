@@ -18,6 +18,8 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any, Final, Unpack, cast
 
+from humanize import naturalsize
+
 from raftkv_operator.api.backoff import backoff_seconds
 from raftkv_operator.api.crd_status import (
     BackupRunsAsStatus,
@@ -38,7 +40,7 @@ from raftkv_operator.backups.attempt import (
     report,
     set_finalizer,
 )
-from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, NEVER_SECONDS, POLL_SECONDS, Decision, size
+from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, NEVER_SECONDS, POLL_SECONDS, Decision
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, FINALIZER, Task, pod_name
 from raftkv_operator.backups.spec import BackupSpec
 from raftkv_operator.observe.interfaces import PODS
@@ -335,7 +337,7 @@ def _complete(observed: ObservedBackup, spec: BackupSpec, pod: Object, result: M
         **contents,
         completedAt=format_time(saved_at),
         place=place,
-        size=size(result["bytes"]),
+        size=naturalsize(result["bytes"], binary=True),
         keys=result["keys"],
         clusterID=recorded.get("clusterID", cluster_id),
         possiblyIncomplete=True if incomplete else None,

@@ -29,13 +29,3 @@ class Decision:
     requeue_seconds: float = NEVER_SECONDS
     file_left: str = ""
     """A warning to publish before the action, when a deleted backup may leave its file behind."""
-
-
-def size(count: int) -> str:
-    """Formats a byte count for display, for example ``358 MiB``."""
-    amount, unit = float(count), "B"
-    for larger in ("KiB", "MiB", "GiB", "TiB"):
-        if amount < 1024:
-            break
-        amount, unit = amount / 1024, larger
-    return f"{amount:.0f} {unit}" if amount >= 10 or unit == "B" else f"{amount:.1f} {unit}"

@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final
 
+import durationpy
+
 from raftkv_operator.api import earlier_data
 from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import (
@@ -29,7 +31,7 @@ from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, POLL_SECONDS,
 from raftkv_operator.backups.earlier_files import Search
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, Cluster
 from raftkv_operator.backups.retention import ScheduledBackup
-from raftkv_operator.backups.spec import ScheduleSpec, duration
+from raftkv_operator.backups.spec import ScheduleSpec
 from raftkv_operator.observe.interfaces import BACKUPS
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.resources.common_metadata import with_common_metadata
@@ -257,7 +259,7 @@ def _request_check(observed: ObservedSchedule, spec: ScheduleSpec) -> Patch | No
         return None
     for item in observed.successful:
         checked = parse_time(item.status.get("checkedFor")) or item.completed(observed.now)
-        if observed.now - checked >= duration(spec.archive.drill_every):
+        if observed.now - checked >= durationpy.from_str(spec.archive.drill_every):
             request = {ANNOTATION_CHECK: format_time(observed.now)}
             return Patch(BACKUPS, item.name, {"metadata": {"uid": item.raw["metadata"]["uid"], "annotations": request}})
     return None

@@ -2,29 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Final, Self
 
+import durationpy
+
 from raftkv_operator.api import crd_defaults
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.types import Object
 
-_SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-_DURATION: Final = re.compile(r"([0-9]{1,5})([smhd])")
-
-
-def duration(text: str) -> timedelta:
-    """Parses a duration such as ``30s``, ``15m``, ``6h`` or ``30d``. Raises ``ValueError`` for anything else."""
-    found = _DURATION.fullmatch(text)
-    if found is None:
-        raise ValueError(f"not a duration: {text!r}")
-    return timedelta(seconds=int(found[1]) * _SECONDS[found[2]])
-
-
-_DEFAULT_DEADLINE: Final = duration(crd_defaults.BACKUP_DEADLINE)
+_DEFAULT_DEADLINE: Final = durationpy.from_str(crd_defaults.BACKUP_DEADLINE)
 
 
 @dataclass(frozen=True)
@@ -50,7 +39,7 @@ class BackupSpec:
             cluster=spec["cluster"],
             to=BackupLocation.parse(spec["to"]),
             deletes_file=spec.get("deletionPolicy", crd_defaults.BACKUP_DELETION_POLICY) == "Delete",
-            deadline=duration(spec["deadline"]) if "deadline" in spec else cls.deadline,
+            deadline=durationpy.from_str(spec["deadline"]) if "deadline" in spec else cls.deadline,
             resources=dict(spec.get("resources", {})),
             allow_incomplete=bool(spec.get("allowIncomplete", False)),
             reuse_name=bool(spec.get("reuseName", False)),
@@ -112,9 +101,9 @@ class ScheduleSpec:
             time_zone=spec.get("timeZone", cls.time_zone),
             suspend=bool(spec.get("suspend", cls.suspend)),
             immediate=bool(spec.get("immediate", cls.immediate)),
-            starting_deadline=duration(late) if late else None,
+            starting_deadline=durationpy.from_str(late) if late else None,
             max_count=int(retention.get("maxCount", cls.max_count)),
-            max_age=duration(age) if age else None,
+            max_age=durationpy.from_str(age) if age else None,
             archive=ArchiveSpec.parse(spec["archive"]) if "archive" in spec else None,
             backup={name: spec[name] for name in ("cluster", "to", "deadline", "resources") if name in spec},
         )

@@ -10,14 +10,17 @@ import json
 import re
 import shlex
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
+import durationpy
+
 from raftkv_operator.api import constants
 from raftkv_operator.api.crd_status import ClusterStatus, ConditionStatus, MemberStatus
 from raftkv_operator.api.objects import cluster_status
-from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterIdentity, ClusterSpec, Names, Object, milliseconds
+from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterIdentity, ClusterSpec, Names, Object
 from raftkv_operator.kubectl.status_document import pod_of
 
 WRITERS: Final = "Writers"
@@ -234,7 +237,7 @@ def replace(cluster: Object, after: str | None) -> Edit:
     """
     policy = {"nodeLossPolicy": cluster["spec"].get("nodeLossPolicy") or {}}
     before = ClusterSpec.parse({"replicas": 0, **policy}).replace_after
-    desired = timedelta(milliseconds=_milliseconds(after)) if after else MIN_REPLACE_AFTER
+    desired = _duration(after) if after else MIN_REPLACE_AFTER
     missing = [entry["name"] for entry in cluster_status(cluster).get("members") or () if entry.get("missingSince")]
     if not missing and after is None:
         raise EditRejectedError(
@@ -266,11 +269,11 @@ def text(duration: timedelta) -> str:
     return "".join(f"{number}{unit}" for number, unit in parts if number) or "0s"
 
 
-def _milliseconds(duration: str) -> int:
-    try:
-        return milliseconds(duration)
-    except ValueError as error:
-        raise EditRejectedError(f"{duration} is not a valid duration. Examples: 90s, 5m, 1h") from error
+def _duration(written: str) -> timedelta:
+    if "mm" not in written:  # The library reads this typo as months.
+        with suppress(ValueError):
+            return durationpy.from_str(written)
+    raise EditRejectedError(f"{written} is not a valid duration. Examples: 90s, 5m, 1h")
 
 
 def remark(cluster: Object) -> str:

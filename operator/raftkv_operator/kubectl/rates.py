@@ -7,10 +7,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from humanize import naturalsize
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv_operator.api.types import Object
-from raftkv_operator.kubectl.status_text import size
 from raftkv_operator.kubectl.table import Cell, Column, Screen, table
 
 WRITES: Final = frozenset({"Put", "DeleteRange", "Txn"})
@@ -143,7 +143,7 @@ def show(members: Sequence[Object], screen: Screen) -> str:
         return [Cell(_time(item.get(name))) for item in members]
 
     def sizes(name: str) -> list[Cell]:
-        return [Cell(size(item[name]) if item.get(name) else "") for item in members]
+        return [Cell(naturalsize(item[name], binary=True) if item.get(name) else "") for item in members]
 
     columns = [
         Column("MEMBER", 9, [Cell(item["name"], "title" if item.get("leads") else "") for item in members]),

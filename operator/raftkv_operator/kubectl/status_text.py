@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from humanize import naturalsize
+
 from raftkv_operator.api.types import Object
 from raftkv_operator.kubectl.table import Cell, Colour, Column, Screen, plain, table
 from raftkv_operator.observe.timestamps import parse_time
@@ -84,14 +86,6 @@ def age(since: str, now: datetime) -> str:
         if seconds >= 2 * length:
             return f"{seconds // length}{unit}"
     return f"{seconds}s"
-
-
-def size(number: int) -> str:
-    """Formats a number of bytes with a binary unit."""
-    for unit, length in (("Gi", 1 << 30), ("Mi", 1 << 20), ("Ki", 1 << 10)):
-        if number >= length:
-            return f"{number / length:.3g}{unit}"
-    return str(number)
 
 
 def _ready(document: Object) -> str:
@@ -217,7 +211,9 @@ def _log_buffer(member: Mapping[str, Any]) -> Cell:
     if not capacity:
         return Cell("none" if medium == "disk" else medium)
     share = 100 * log.get("logBufferUsedBytes", 0) // capacity
-    return Cell(f"{share}% of {size(capacity)}", "bad" if share >= 90 else "doubt" if share >= 50 else "")
+    return Cell(
+        f"{share}% of {naturalsize(capacity, binary=True)}", "bad" if share >= 90 else "doubt" if share >= 50 else ""
+    )
 
 
 def _member_problems(document: Object, now: datetime) -> Iterator[str]:

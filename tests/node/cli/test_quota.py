@@ -60,7 +60,8 @@ def test_every_member_enforces_and_reports_a_quota_until_it_is_deleted(three: Cl
     assert put(first, b"/a/1") == ""
     assert quota(second, "set", "/a/", "--max-keys=2", "--max-bytes=1Ki") == (
         0,
-        "PREFIX  KEYS  MAX KEYS  SIZE  MAX SIZE  USED  SET BY\n/a/        1         2   9 B   1.0 KiB   50%  command\n",
+        "PREFIX      KEYS    MAX KEYS     SIZE    MAX SIZE    USED  SET BY\n"
+        "/a/            1           2  9 Bytes     1.0 KiB     50%  command\n",
     )
     assert put(third, b"/a/2") == ""
     for member in three.members:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from raftkv_node.util.units import format_bytes, parse_duration
+from raftkv_node.util.units import parse_duration
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("0", 0), ("100ms", 0.1), ("1.5s", 1.5), ("1h30m", 5400), (".5m", 30)])
@@ -28,10 +28,3 @@ def test_durations_without_a_unit_are_accepted_only_if_the_caller_enables_them(t
 def test_an_invalid_duration_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="is not a duration"):
         parse_duration(text, days=True, plain_seconds=True)
-
-
-@pytest.mark.parametrize(
-    ("count", "text"), [(5, "5 B"), (1536, "1.5 KiB"), (64 << 20, "64 MiB"), (1 << 50, "1024 TiB")]
-)
-def test_bytes_are_shown_in_binary_units(count: int, text: str) -> None:
-    assert format_bytes(count) == text

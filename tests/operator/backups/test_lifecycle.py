@@ -40,7 +40,7 @@ def test_a_backup_is_saved_once_and_its_pod_is_deleted() -> None:
     world.backup()
     world.run(60)
     status = _status(world)
-    assert (status["phase"], status["revision"], status["size"]) == ("Completed", 51847, "77 MiB")
+    assert (status["phase"], status["revision"], status["size"]) == ("Completed", 51847, "77.5 MiB")
     assert status["clusterID"] == "00000000deadbeef" and _condition(status, "Complete")["status"] == "True"
     assert len(world.files) == 1 and not world.of(PODS)
     writes = world.writes

@@ -27,7 +27,7 @@ __all__ = ["server"]  # fixtures
 
 def test_status_shows_a_named_cluster_or_lists_all_clusters(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.status(["demo"]) == 0
-    assert "demo in shop: Recovering" in (shown := capsys.readouterr().out) and "0% of 64Mi" in shown
+    assert "demo in shop: Recovering" in (shown := capsys.readouterr().out) and "0% of 64.0 MiB" in shown
     assert cli.status(["demo", "-o", "json"]) == 0
     assert json.loads(capsys.readouterr().out)["members"][0]["lagEntries"] == 0
     assert cli.status(["-o", "json"]) == 0

@@ -59,8 +59,8 @@ def cells(found: str) -> list[list[str]]:
 def test_status_shows_a_degraded_cluster_with_the_operators_messages() -> None:
     found = shown(document_of(recorded()))
     assert found.startswith(TROUBLE)
-    assert "demo-2   Leader   yes     node-2   -     0% of 64Mi   1Gi    0" in found
-    assert "demo-3   Voter    no      -        0     -            1Gi    0" in found
+    assert "demo-2   Leader   yes     node-2   -     0% of 64.0 MiB   1Gi    0" in found
+    assert "demo-3   Voter    no      -        0     -                1Gi    0" in found
     assert "  demo-3: not ready for" in found and "QuorumSafe is False for" in found
     assert "Unschedulable: demo-3: 0/3 nodes" in found
 
@@ -251,7 +251,7 @@ def test_the_replace_command_shortens_the_replacement_timeout_only_if_a_member_i
     assert edit.patch == {"spec": {"nodeLossPolicy": {"replaceAfter": "1m"}}}
     assert "demo-2 after 1m instead of 10m" in edit.effect and "--after=10m" in edit.effect
     assert edits.replace(cluster, "1h30m").patch["spec"]["nodeLossPolicy"] == {"replaceAfter": "1h30m"}
-    for wrong in ("10s", "soon", "10m"):
+    for wrong in ("10s", "soon", "10m", "5mm", "-5m"):
         with pytest.raises(edits.EditRejectedError):
             edits.replace(cluster, wrong)
 

@@ -56,7 +56,8 @@ def test_rates_are_computed_between_two_samples() -> None:
         "7.9",
         "ms",
         "25%",
-        "100Mi",
+        "100.0",
+        "MiB",
         "25%",
     ]
 

@@ -11,10 +11,11 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
+from humanize import naturalsize
+
 from raftkv_node.bench.log_buffer.options import MEMBERS, LogBuffer
 from raftkv_node.bench.members import RAFTKV
 from raftkv_node.util.scratch import scratch_directory
-from raftkv_node.util.units import format_bytes
 
 _PUT_BYTES: Final = 768
 """Space for one put in a member's log and database."""
@@ -74,6 +75,7 @@ def check_space(data_dir: Path, buffer: LogBuffer, puts: int) -> None:
     ):
         if (free := shutil.disk_usage(path).free) < required:
             raise DirectoryError(
-                f"{flag} {path} has {format_bytes(free)} free, and the benchmark requires {format_bytes(required)}; "
+                f"{flag} {path} has {naturalsize(free, binary=True)} free, "
+                f"and the benchmark requires {naturalsize(required, binary=True)}; "
                 f"use a larger volume, or lower {setting}"
             )
