@@ -7,11 +7,10 @@ from typing import Any
 
 import pytest
 from raftkv_operator.observe.interfaces import BACKUPS, SCHEDULES, Resource
-from raftkv_playground.apply import apply, documents
 from raftkv_playground.client import Resource as ApiResource
 
 from tests.support.operator.backup_world import TO
-from tests.support.operator.processes import ROOT, Api, Operator, api, start
+from tests.support.operator.processes import Api, Operator, api, start
 from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.slow
@@ -21,8 +20,7 @@ __all__ = ["api", "start"]
 
 def test_the_operator_process_reconciles_backups_and_schedules(api: Api, start: Callable[..., Operator]) -> None:
     api.install()
-    for item in documents([ROOT / "deploy" / "crd-backups.yaml"]):
-        api.ask(lambda client, item=item: apply(client, item))
+    api.install("crd-backups.yaml")
 
     def resource(one: Resource) -> ApiResource:
         return ApiResource(one.group, one.version, one.plural, one.kind, True)

@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 from raftkv_operator.api import constants
-from raftkv_playground.apply import apply, documents
 from raftkv_playground.client import ApiClient
 from raftkv_playground.client import Resource as ApiResource
 
+from tests.deployment.e2e.kube import Kubectl
 from tests.interop.control_plane.control_plane import ApiServer, programs
 from tests.support.operator.world import NAME, NAMESPACE
 from tests.support.server.processes import cluster
@@ -43,10 +43,11 @@ class Api:
 
         return asyncio.run(run())
 
-    def install(self) -> None:
-        """``kubectl apply -f deploy/crd.yaml``."""
-        for item in documents([ROOT / "deploy" / "crd.yaml"]):
-            self.ask(lambda client, item=item: apply(client, item))
+    def install(self, file: str = "crd.yaml") -> None:
+        """Applies a file of CRDs from ``deploy/``, and waits until the API server serves them."""
+        kubectl, path = Kubectl(self.config), str(ROOT / "deploy" / file)
+        kubectl.run("apply", "--server-side", "-f", path)
+        kubectl.run("wait", "--for=condition=Established", "-f", path)
 
     def status(self) -> dict[str, Any]:
         """Returns the status of the cluster resource."""
