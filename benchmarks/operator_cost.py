@@ -1,8 +1,8 @@
 """Measures the operator's cost with 1, 50 and 200 clusters: when idle, per edit, and with broken clusters present.
 
-The playground's API server and controllers and the operator's process are real. Nodes and members are fakes
+Kubernetes' control plane and the operator's process are real. Nodes and members are fakes
 (``fake_fleet.py``): pods are reported ready without a process, and the operator's calls are answered without a member.
-The API server counts requests by sender, so kopf's own requests are included. Full reads happen every ten minutes,
+The API server's audit log counts requests, so kopf's own are included. Full reads happen every ten minutes,
 which is longer than a measurement, so their requests are calculated. Finally, real members are used to measure the time
 from ``kubectl apply`` to Available for a cluster of five (``time_to_available.py``).
 
@@ -19,7 +19,6 @@ import asyncio
 import itertools
 import json
 import os
-import re
 import sys
 import tempfile
 import time
@@ -64,7 +63,15 @@ FULL_READ_SECONDS: Final = REPAIR_SECONDS * 0.875
 A measurement is shorter, so these requests are calculated. `test_an_idle_cluster_sends_few_api_requests_per_hour`
 checks their number.
 """
-_LINE: Final = re.compile(r'^\w+\{user="([^"]*)",verb="([^"]*)",resource="([^"]*)"\} (\d+)$')
+_AUDIT_POLICY: Final = {
+    "apiVersion": "audit.k8s.io/v1",
+    "kind": "Policy",
+    "omitStages": ["ResponseStarted", "ResponseComplete"],
+    "rules": [{"level": "Metadata", "users": [OPERATOR]}],
+}
+"""Records each request of the operator once, on arrival."""
+_AUDIT_LOG_MB: Final = 10_000
+"""The size at which the API server rotates the audit log. No run reaches it."""
 
 Requests = Counter[tuple[str, str]]
 """Requests by verb and resource."""
@@ -94,19 +101,23 @@ class Size:
 class Operator:
     """The operator's process, observed from outside."""
 
-    def __init__(self, client: ApiClient, state: Path) -> None:
-        self._client = client
+    def __init__(self, state: Path, audit_log: Path) -> None:
         self.pid = int((state / "pids" / "operator").read_text())
+        self._audit_log = audit_log
+        self._offset = 0
+        self._requests: Requests = Counter()
 
-    async def requests(self) -> Requests:
-        """Returns the requests that the API server has counted so far."""
-        text = await self._client.request("GET", "/metrics")
-        found: Requests = Counter()
-        for line in text.splitlines():
-            match = _LINE.match(line)
-            if match and match[1] == OPERATOR:
-                found[match[2], match[3] or "(discovery)"] = int(match[4])
-        return found
+    def requests(self) -> Requests:
+        """Returns the requests that the API server has recorded so far."""
+        with self._audit_log.open("rb") as log:
+            log.seek(self._offset)
+            for line in itertools.takewhile(lambda line: line.endswith(b"\n"), log):
+                self._offset += len(line)
+                event = json.loads(line)
+                target = event.get("objectRef", {"resource": "(discovery)"})
+                resource = "/".join(target[part] for part in ("resource", "subresource") if part in target)
+                self._requests[event["verb"], resource] += 1
+        return self._requests.copy()
 
     def cpu_seconds(self) -> float:
         """Returns the user and system CPU time so far."""
@@ -180,11 +191,12 @@ class Bench:
 @asynccontextmanager
 async def bench(directory: Path, members: int) -> AsyncIterator[Bench]:
     """Runs the playground, the operator and the fakes. Raises RuntimeError on exit if the fakes had failures."""
-    with playground(directory, "--no-kubelet", "--ready-file", str(directory / "ready")) as kubectl:
-        while not (directory / "ready").exists():
-            await asyncio.sleep(0.1)
+    policy, audit_log = directory / "audit-policy.json", directory / "audit.log"
+    policy.write_text(json.dumps(_AUDIT_POLICY))
+    flags = (f"--audit-policy-file={policy}", f"--audit-log-path={audit_log}", f"--audit-log-maxsize={_AUDIT_LOG_MB}")
+    with playground(directory, "--no-kubelet", *(f"--apiserver-arg={flag}" for flag in flags)) as kubectl:
         async with ApiClient.from_kubeconfig(kubectl.kubeconfig) as client, Fleet(client, FLEET_NODES) as fleet:
-            found = Bench(client, Operator(client, directory / "state"), members)
+            found = Bench(client, Operator(directory / "state", audit_log), members)
             try:
                 yield found
             finally:
@@ -195,17 +207,17 @@ async def bench(directory: Path, members: int) -> AsyncIterator[Bench]:
 
 async def measure_idle(found: Bench, seconds: float) -> tuple[Requests, float]:
     """Returns the operator's requests and CPU time during an idle period."""
-    requests, cpu = await found.operator.requests(), found.operator.cpu_seconds()
+    requests, cpu = found.operator.requests(), found.operator.cpu_seconds()
     await asyncio.sleep(seconds)
-    return await found.operator.requests() - requests, found.operator.cpu_seconds() - cpu
+    return found.operator.requests() - requests, found.operator.cpu_seconds() - cpu
 
 
 async def edits(found: Bench, count: int) -> tuple[list[tuple[float, float]], Requests, float]:
     """Edits different clusters in sequence. Returns the times of each edit, all requests, and the total seconds."""
-    requests, began, taken = await found.operator.requests(), time.monotonic(), []
+    requests, began, taken = found.operator.requests(), time.monotonic(), []
     for i in range(count):
         taken.append(await found.edit(i * max(1, found.clusters // count) % found.clusters, 31 + i))
-    return taken, await found.operator.requests() - requests, time.monotonic() - began
+    return taken, found.operator.requests() - requests, time.monotonic() - began
 
 
 async def measure(found: Bench, clusters: int, rest_seconds: float) -> Size:

@@ -74,8 +74,7 @@ def starts(count: int) -> list[dict[str, float]]:
     """Starts clusters in sequence. The first one is handled by an operator that has done no work yet."""
     with tempfile.TemporaryDirectory() as found:
         directory = Path(found)
-        with playground(directory, "--nodes", str(NODES), "--ready-file", str(directory / "ready")) as kubectl:
-            wait_until("the playground", (directory / "ready").exists, START_SECONDS)
+        with playground(directory, "--nodes", str(NODES)) as kubectl:
             log = directory / "state" / "logs" / "operator.log"
             wait_until("the operator", lambda: "watching all namespaces" in log.read_text(), START_SECONDS)
             time.sleep(_WARM_SECONDS)

@@ -8,6 +8,7 @@ import sys
 import threading
 
 import pytest
+from raftkv_playground import programs
 
 from tests.deployment.e2e.kube import playground
 from tools import ROOT, binaries
@@ -61,6 +62,7 @@ def run_as_user(decoy, tmp_path):
     environment = {name: value for name, value in os.environ.items() if not name.startswith((MARKER, "AWS_", "E2E_"))}
     environment |= dict.fromkeys(endpoints, url)
     environment |= {"HOME": str(tmp_path), "KUBECONFIG": str(tmp_path / ".kube/config")}
+    environment |= {"XDG_CACHE_HOME": str(programs.cache().parent)}  # Another HOME would download Kubernetes again.
     environment |= {"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": str(port)}
     environment |= {"DOCKER_HOST": f"tcp://{host}:{port}"}
 

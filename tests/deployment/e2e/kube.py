@@ -120,26 +120,26 @@ def wait_until(what: str, condition: Callable[[], bool], timeout_seconds: float)
 
 
 @contextmanager
-def playground(
-    state: Path, *options: str, ready: tuple[str, ...] = ("get", "crd", "raftkvclusters.raftkv.dev")
-) -> Iterator[Kubectl]:
-    """Starts a playground as a user would, and stops it like Ctrl-C. The kubectl call ``ready`` detects readiness."""
+def playground(state: Path, *options: str) -> Iterator[Kubectl]:
+    """Starts a playground as a user would, and stops it like Ctrl-C. Raises `PackageUnavailable`."""
     if binaries.KUBECTL.find() is None:
         raise PackageUnavailable(binaries.KUBECTL.skip_reason)
-    kubeconfig = state / "kubeconfig"
+    binaries.control_plane()
+    kubeconfig, ready = state / "kubeconfig", state / "ready"
+    ready.unlink(missing_ok=True)
     command = [str(Path(sys.executable).with_name("raftkv")), "playground", "up"]
-    command += ["--state-dir", str(state / "state"), "--kubeconfig", str(kubeconfig), *options]
+    command += ["--state-dir", str(state / "state"), "--kubeconfig", str(kubeconfig), "--ready-file", str(ready)]
+    command += ["--timeout", f"{START_SECONDS:.0f}", *options]
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, cwd=ROOT)
     try:
-        kubectl = Kubectl(kubeconfig)
 
         def is_up() -> bool:
             if process.poll() is not None:
                 raise SystemExit(f"the playground ended with code {process.returncode}")
-            return kubeconfig.exists() and bool(kubectl.run(*ready))
+            return ready.exists()
 
-        wait_until("the playground's API", is_up, START_SECONDS)
-        yield kubectl
+        wait_until("the playground", is_up, START_SECONDS)
+        yield Kubectl(kubeconfig)
     finally:
         process.send_signal(signal.SIGTERM)
         try:

@@ -33,7 +33,7 @@ def bare(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
     folder = tmp_path_factory.mktemp("chart")
     (folder / "nothing.yaml").touch()
     options = ("--no-operator", "--apply", str(folder / "nothing.yaml"))
-    with playground(folder, *options, ready=("get", "namespace", "default")) as kubectl:
+    with playground(folder, *options) as kubectl:
         yield kubectl
 
 

@@ -18,7 +18,7 @@ def test_helm_3_installs_and_upgrades_both_charts(tmp_path):
     binary = installed(f"kubernetes-helm={OLDEST_HELM}") / "helm"
     (tmp_path / "nothing.yaml").touch()
     options = ("--no-operator", "--apply", str(tmp_path / "nothing.yaml"))
-    with playground(tmp_path, *options, ready=("get", "namespace", "default")) as kubectl:
+    with playground(tmp_path, *options) as kubectl:
 
         def run(*arguments):
             return helm(*arguments, kubeconfig=kubectl.kubeconfig, binary=binary)

@@ -25,7 +25,7 @@ POD = "single-1-0"
 def namespaced(tmp_path: Path) -> Iterator[Kubectl]:
     (tmp_path / "nothing.yaml").touch()
     options = ("--nodes=2", "--no-operator", "--apply", str(tmp_path / "nothing.yaml"))
-    with playground(tmp_path, *options, ready=("get", "namespace", "default")) as kubectl:
+    with playground(tmp_path, *options) as kubectl:
         where = ("--namespace=raftkv-system", "--create-namespace", "--set=namespaces={default}")
         helm("install", "raftkv", str(CHART), *where, kubeconfig=kubectl.kubeconfig)
         yield kubectl

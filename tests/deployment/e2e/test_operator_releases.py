@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 def test_changing_the_operator_version_during_scaling_restarts_no_member(tmp_path: Path) -> None:
     """Each operator finishes the operation that the previous one started."""
     image = f"raftkv:{PREVIOUS}={shlex.join(program(PREVIOUS))}"
-    with playground(tmp_path, "--no-operator", "--image", image, ready=("get", "nodes")) as kubectl:
+    with playground(tmp_path, "--no-operator", "--image", image) as kubectl:
         trial = Trial(kubectl, "handed", logBuffer=DISK, version=PREVIOUS)
         with released_operator(kubectl, PREVIOUS) as operator, trial.under_writes(connect=insecure_channel):
             for version, size in _STEPS:

@@ -1,4 +1,4 @@
-"""A real Kubernetes control plane on any etcd-compatible store, as processes on free loopback ports."""
+"""Runs the playground's control plane on any etcd-compatible store, as processes that a test controls."""
 
 from __future__ import annotations
 
@@ -10,31 +10,26 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
+import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import yaml
+from raftkv_playground.control_plane import ControlPlane
 
 from tests.deployment.e2e.kube import Kubectl
-from tests.support.engine.certificates import CertificateAuthority
-from tests.support.machine import free_ports
-from tools.conda import installed
+from tools import binaries
 
-PACKAGE = "kubernetes-server=1.34"
 START_SECONDS = 120.0
 """Timeout for every wait, long enough for a small and busy machine."""
 EVENT_SECONDS = 15
 COMPACTION_SECONDS = 5
-SERVICE_NETWORK = "10.96.0.0/16"
-_TOKENS = {"admin": "system:masters", "kubelet": "system:masters"}
-"""The group of each user. A user's token is the user's name."""
 
 
 def programs() -> Path:
     """Returns the directory of the control plane's binaries. Raises `PackageUnavailable`."""
-    return installed(PACKAGE)
+    return binaries.kubernetes_package()
 
 
 class Process:
@@ -79,51 +74,14 @@ class ApiServer(Process):
     """kube-apiserver. `kubectl` has administrator credentials."""
 
     def __init__(self, folder: Path, endpoints: Sequence[str], extra: Sequence[str] = ()) -> None:
-        folder.mkdir(parents=True, exist_ok=True)
-        authority = CertificateAuthority(folder)
-        serving, signing = authority.pair("kube-apiserver"), authority.pair("service-accounts")
-        (port,) = free_ports(1)
-        self.url = f"https://127.0.0.1:{port}"
-        self.authority, self.signing_key = Path(authority.file), Path(signing.key)
-        tokens = folder / "tokens.csv"
-        tokens.write_text("".join(f"{name},{name},{name},{group}\n" for name, group in _TOKENS.items()))
-        tokens.chmod(0o600)
+        self.plane = ControlPlane(folder, binaries.control_plane())
+        weakref.finalize(self, self.plane.close)  # The port stays reserved while a test restarts the server.
+        self.url, self.authority = self.plane.url, self.plane.ca_file
+        self.headers = {"Authorization": f"Bearer {self.plane.token}"}
         urls = [endpoint if "://" in endpoint else f"http://{endpoint}" for endpoint in endpoints]
-        super().__init__(
-            "kube-apiserver",
-            folder,
-            [
-                f"--etcd-servers={','.join(urls)}",
-                *("--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", f"--secure-port={port}"),
-                f"--tls-cert-file={serving.cert}",
-                f"--tls-private-key-file={serving.key}",
-                f"--service-account-signing-key-file={signing.key}",
-                f"--service-account-key-file={signing.cert}",
-                "--service-account-issuer=https://kubernetes.default.svc",
-                f"--service-cluster-ip-range={SERVICE_NETWORK}",
-                f"--token-auth-file={tokens}",
-                "--authorization-mode=RBAC",
-                "--endpoint-reconciler-type=none",  # it rejects a loopback address for the Service `kubernetes`
-                "--allow-privileged",
-                *extra,
-            ],
-        )
-        self.kubectl = Kubectl(self.kubeconfig("admin"))
-
-    def kubeconfig(self, user: str) -> Path:
-        """Writes a kubeconfig for a user and returns its path."""
-        path = self.log.parent / f"{user}.kubeconfig"
-        one = {
-            "apiVersion": "v1",
-            "kind": "Config",
-            "current-context": "it",
-            "contexts": [{"name": "it", "context": {"cluster": "it", "user": user}}],
-            "clusters": [{"name": "it", "cluster": {"server": self.url, "certificate-authority": str(self.authority)}}],
-            "users": [{"name": user, "user": {"token": user}}],
-        }
-        path.write_text(yaml.safe_dump(one))
-        path.chmod(0o600)
-        return path
+        super().__init__("kube-apiserver", folder, [])
+        self.command = [*self.plane.api_server_command(urls), *extra]
+        self.kubectl = Kubectl(self.plane.kubeconfig)
 
     def in_namespace(self, name: str) -> Kubectl:
         """Returns the administrator's kubectl for another namespace."""
@@ -132,7 +90,7 @@ class ApiServer(Process):
     def call(self, method: str, path: str, body: object = None, patch: str = "merge") -> tuple[int, Any]:
         """Sends a request and returns the status and body. Avoids kubectl, which costs 0.1 s of CPU time per call."""
         kind = "application/json" if method != "PATCH" else f"application/{patch}-patch+json"
-        headers = {"Authorization": "Bearer admin", "Content-Type": kind}
+        headers = {**self.headers, "Content-Type": kind}
         context = ssl.create_default_context(cafile=str(self.authority))
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(self.url + path, data, headers, method=method)
@@ -146,7 +104,7 @@ class ApiServer(Process):
     def watched(self, path: str, count: int) -> list[Any]:
         """Returns the first `count` events of a watch."""
         context = ssl.create_default_context(cafile=str(self.authority))
-        request = urllib.request.Request(self.url + path, headers={"Authorization": "Bearer admin"})
+        request = urllib.request.Request(self.url + path, headers=self.headers)
         with urllib.request.urlopen(request, timeout=START_SECONDS, context=context) as answer:
             return [json.loads(line) for line in itertools.islice(answer, count)]
 

@@ -96,7 +96,7 @@ def _members(store: Store, directory: Path, volume: Path) -> Iterator[list[NodeP
 def _control_plane(directory: Path, members: list[NodeProcess]) -> Iterator[tuple[ApiServer, Process]]:
     """Runs the API server, and a controller manager with the default leader election."""
     api = ApiServer(directory / "api", [member.endpoint for member in members])
-    flags = [f"--kubeconfig={api.kubeconfig('admin')}", "--secure-port=0", f"--flex-volume-plugin-dir={directory}/flex"]
+    flags = [f"--kubeconfig={api.kubectl.kubeconfig}", "--secure-port=0", f"--flex-volume-plugin-dir={directory}/flex"]
     manager = Process("kube-controller-manager", directory, flags)
     with running(api):
         api.wait_ready()

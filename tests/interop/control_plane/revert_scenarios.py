@@ -1,22 +1,23 @@
-"""`raftkv revert` under a real controller manager. These tests require the network namespace of `isolated.py`."""
+"""`raftkv revert` on the playground's store, under Kubernetes' controller manager."""
 
 from __future__ import annotations
 
 import os
 import re
+import shlex
+import signal
 import subprocess
 from pathlib import Path
 
+import grpc
 import pytest
 import yaml
 from raftkv_node import cli
-from raftkv_node.pb import rpc_pb2
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.deployment.e2e.kube import Kubectl, wait_until
-from tests.interop.control_plane.whole_cluster import whole_cluster
+from tests.deployment.e2e.kube import Kubectl, playground, wait_until
 from tests.support import procedures
 from tests.support.server.processes import RAFTKV
-from tests.support.server.users import Client
 
 APPLICATION = """
 - {apiVersion: v1, kind: Secret, metadata: {name: web}, stringData: {token: example}}
@@ -43,13 +44,29 @@ KINDS = "secret,service,pvc,deployment"
 
 @pytest.fixture(scope="module")
 def kubernetes(tmp_path_factory):
-    with whole_cluster(tmp_path_factory.mktemp("kubernetes"), nodes=1) as running:
-        yield running
+    with playground(tmp_path_factory.mktemp("kubernetes"), "--nodes=1", "--no-operator") as kubectl:
+        yield kubectl
+
+
+def pid_of(kubernetes, component):
+    return int((kubernetes.folder / "state" / "pids" / component).read_text())
+
+
+def store_access(kubernetes):
+    """Returns the endpoint and the files with which the API server connects to its store, by their flag in raftkv."""
+    arguments = Path(f"/proc/{pid_of(kubernetes, 'apiserver')}/cmdline").read_text().split("\0")
+    values = dict(argument.partition("=")[::2] for argument in arguments)
+    flags = {"endpoints": "servers", "cacert": "cafile", "cert": "certfile", "key": "keyfile"}
+    return {ours: values[f"--etcd-{theirs}"] for ours, theirs in flags.items()}
+
+
+def store_flags(kubernetes):
+    return [f"--{flag}={value}" for flag, value in store_access(kubernetes).items()]
 
 
 def deploy(kubernetes, namespace):
     """Runs the application. Returns its kubectl, and a file on its volume."""
-    kubectl = Kubectl(kubernetes.kubectl.kubeconfig, namespace)
+    kubectl = Kubectl(kubernetes.kubeconfig, namespace)
     kubectl.apply({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}})
     kubectl.apply(*yaml.safe_load(APPLICATION))
     kubectl.run("rollout", "status", "deployment/web", "--timeout=90s")
@@ -59,7 +76,10 @@ def deploy(kubernetes, namespace):
 
 
 def read_all(kubernetes):
-    return Client(kubernetes.store.members[0]).kv.Range(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0"))
+    access = store_access(kubernetes)
+    credentials = grpc.ssl_channel_credentials(*(Path(access[name]).read_bytes() for name in ("cacert", "key", "cert")))
+    with grpc.secure_channel(access["endpoints"].removeprefix("https://"), credentials) as channel:
+        return rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0"), timeout=60)
 
 
 def identities(kubectl):
@@ -67,10 +87,10 @@ def identities(kubectl):
 
 
 def test_the_manuals_recipe_brings_back_a_namespace_and_changes_no_other(kubernetes, tmp_path, capsys):
-    endpoints = f"--endpoints={kubernetes.store.members[0].endpoint}"
+    store = store_flags(kubernetes)
 
     def shell(*lines):
-        script = "\n".join([f"cluster=({endpoints})", *lines])
+        script = "\n".join([f"cluster=({shlex.join(store)})", *lines])
         path = os.pathsep.join([str(Path(RAFTKV).parent), os.environ["PATH"]])
         environment = {**os.environ, "PATH": path, "KUBECONFIG": str(shop.kubeconfig)}
         return subprocess.check_output(["bash", "-ec", script], cwd=tmp_path, env=environment, text=True, timeout=330)
@@ -89,12 +109,13 @@ def test_the_manuals_recipe_brings_back_a_namespace_and_changes_no_other(kuberne
     steps = procedures.REVERT_NAMESPACE.steps()
     history = shell(*steps[:3])
     too_late = int(re.search(r"(\d+) .* delete ", history)[1]) - 1
-    flags = ["--exact", f"--to-revision={too_late}", f"--plan={tmp_path}/late.plan", "--apply", endpoints]
+    flags = ["--exact", f"--to-revision={too_late}", f"--plan={tmp_path}/late.plan", "--apply", *store]
     assert cli.main(["revert", "/registry/namespaces/shop", *flags]) == 1
     assert "terminating: 1" in capsys.readouterr().out
-    kubernetes.controller_manager.end()
+    controller_manager = pid_of(kubernetes, "controllers")
+    os.kill(controller_manager, signal.SIGSTOP)
     print(history, shell(*(step.replace("7311", re.search(r"Revert to (\d+)", history)[1]) for step in steps[3:])))
-    kubernetes.controller_manager.start()
+    os.kill(controller_manager, signal.SIGKILL)  # The playground starts another.
 
     wait_until("a bound volume", lambda: shop.get("pv", file.parent.name)["status"]["phase"] == "Bound", 90)
     # Restored statuses prove nothing. This deletion requires the garbage collector, and the new pod all other parts.
@@ -107,11 +128,11 @@ def test_the_manuals_recipe_brings_back_a_namespace_and_changes_no_other(kuberne
 
 def test_a_revert_keeps_a_recreated_claim_and_its_volume(kubernetes, tmp_path, capsys):
     kubectl, _ = deploy(kubernetes, "claims")
-    endpoints = f"--endpoints={kubernetes.store.members[0].endpoint}"
-    assert cli.main(["snapshot", "save", f"{tmp_path}/a.db", endpoints]) == 0
+    store = store_flags(kubernetes)
+    assert cli.main(["snapshot", "save", f"{tmp_path}/a.db", *store]) == 0
     kubectl.run("delete", "deployment,pvc", "web")
     _, file = deploy(kubernetes, "claims")
-    before, flags = identities(kubectl), [f"--from={tmp_path}/a.db", f"--plan={tmp_path}/plan", "--apply", endpoints]
+    before, flags = identities(kubectl), [f"--from={tmp_path}/a.db", f"--plan={tmp_path}/plan", "--apply", *store]
     assert cli.main(["revert", "/registry/persistentvolumeclaims/claims/", *flags]) == 1
     assert "recreated: 1" in capsys.readouterr().out
     assert identities(kubectl) == before and file.read_text() == "42"

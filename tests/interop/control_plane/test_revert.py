@@ -23,7 +23,7 @@ def test_revert_restores_deleted_config_maps_with_their_uids_and_notifies_watche
     emptied = api.call("GET", MAPS)[1]
     assert not emptied["items"]
     url = f"{api.url}{MAPS}?watch=1&resourceVersion={emptied['metadata']['resourceVersion']}"
-    request = urllib.request.Request(url, headers={"Authorization": "Bearer admin"})
+    request = urllib.request.Request(url, headers=api.headers)
     with urllib.request.urlopen(request, timeout=60, context=ssl.create_default_context(cafile=api.authority)) as watch:
         flags = [f"--from={tmp_path}/backup.db", f"--plan={tmp_path}/plan", "--apply", endpoints]
         assert cli.main(["revert", "/registry/configmaps/default/", *flags]) == 0

@@ -50,8 +50,7 @@ def _previous_image() -> tuple[str, str]:
 
 
 def _playground_without_operator(directory: Path) -> AbstractContextManager[Kubectl]:
-    all_nodes = ("get", "nodes", "node-1", "node-2", "node-3")  # a node that registered later would lack the label
-    return playground(directory, "--no-operator", *_previous_image(), ready=all_nodes)
+    return playground(directory, "--no-operator", *_previous_image())
 
 
 def _keep_access(trial: Trial) -> dict[str, Any]:
