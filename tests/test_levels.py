@@ -17,7 +17,6 @@ TEN_CASES = "@pytest.mark.parametrize('case', range(10))\ndef test_it(case): ...
 PRODUCT_TESTS = ("tests/node/", "tests/operator/", "tests/client/", "tests/playground/", "tests/chart/", "tests/docs/")
 COVERED_BY_THE_DEMO = {Path("tests/playground/e2e")}
 TESTED_THROUGH = {
-    "raftkv_playground.apiserver.strategies": Path("tests/playground/apiserver"),
     "raftkv_playground.page": Path("tests/deployment/e2e/test_playground_page.py"),
 }
 """The tests of the packages that no test imports."""

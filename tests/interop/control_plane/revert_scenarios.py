@@ -48,16 +48,11 @@ def kubernetes(tmp_path_factory):
         yield kubectl
 
 
-def pid_of(kubernetes, component):
-    return int((kubernetes.folder / "state" / "pids" / component).read_text())
-
-
 def store_access(kubernetes):
-    """Returns the endpoint and the files with which the API server connects to its store, by their flag in raftkv."""
-    arguments = Path(f"/proc/{pid_of(kubernetes, 'apiserver')}/cmdline").read_text().split("\0")
-    values = dict(argument.partition("=")[::2] for argument in arguments)
-    flags = {"endpoints": "servers", "cacert": "cafile", "cert": "certfile", "key": "keyfile"}
-    return {ours: values[f"--etcd-{theirs}"] for ours, theirs in flags.items()}
+    """Returns the store's endpoint and TLS files, by the name of their flag."""
+    words = shlex.split((kubernetes.folder / "state/control-plane/store.env").read_text())
+    variables = dict(word.split("=", 1) for word in words if "=" in word)
+    return {name.removeprefix("ETCDCTL_").lower(): value for name, value in variables.items()}
 
 
 def store_flags(kubernetes):
@@ -112,7 +107,7 @@ def test_the_manuals_recipe_brings_back_a_namespace_and_changes_no_other(kuberne
     flags = ["--exact", f"--to-revision={too_late}", f"--plan={tmp_path}/late.plan", "--apply", *store]
     assert cli.main(["revert", "/registry/namespaces/shop", *flags]) == 1
     assert "terminating: 1" in capsys.readouterr().out
-    controller_manager = pid_of(kubernetes, "controllers")
+    controller_manager = int((kubernetes.folder / "state/pids/controllers").read_text())
     os.kill(controller_manager, signal.SIGSTOP)
     print(history, shell(*(step.replace("7311", re.search(r"Revert to (\d+)", history)[1]) for step in steps[3:])))
     os.kill(controller_manager, signal.SIGKILL)  # The playground starts another.
