@@ -129,7 +129,9 @@ class Child:
     log: Path
     env: Mapping[str, str]
     in_control_plane: bool
-    """If set, an exit during startup fails the start, and shutdown kills the process, because its data is discarded."""
+    """If set, an exit during startup fails the start."""
+    stop_grace_seconds: float = 0.0
+    """Time between SIGTERM and SIGKILL at shutdown. Only the kubelet needs any, because only volumes can be kept."""
     process: Process | None = None
     restarts: int = 0
 
@@ -274,7 +276,7 @@ class Supervisor:
         for child in reversed(self._children):
             if child.process is not None and child.process.running:
                 with contextlib.suppress(TimeoutError):
-                    await child.process.stop(0 if child.in_control_plane else STOP_GRACE_SECONDS)
+                    await child.process.stop(child.stop_grace_seconds)
         for task in self._watchers:
             task.cancel()
         await asyncio.gather(*self._watchers, return_exceptions=True)
@@ -446,7 +448,8 @@ class Supervisor:
         argv += [f"--restart-backoff-limit={options.restart_backoff_limit_seconds}"]
         argv += [f"--node=node-{number}" for number in range(1, options.nodes + 1)]
         argv += [f"--image={rule}" for rule in options.images]
-        self.start("kubelet", argv, env=self._disks.variables(os.environ))
+        kubelet = self.start("kubelet", argv, env=self._disks.variables(os.environ))
+        kubelet.stop_grace_seconds = STOP_GRACE_SECONDS
 
     async def _nodes_ready(self, client: ApiClient) -> str:
         async def ready() -> str | None:

@@ -285,7 +285,7 @@ class Container:
 
     # -- stop
 
-    async def stop(self, grace_seconds: float) -> None:
+    async def stop(self, grace_seconds: float, *, run_hook: bool = True) -> None:
         """Stops the container permanently: runs preStop, sends SIGTERM, and sends SIGKILL after the grace period."""
         self._stopping = True
         process = self.process
@@ -293,7 +293,7 @@ class Container:
             return
         begin = asyncio.get_running_loop().time()
         self.worker.event("Normal", "Killing", f"Stopping container {self.name}")
-        hook: Any = (self.spec.get("lifecycle") or {}).get("preStop")
+        hook: Any = (self.spec.get("lifecycle") or {}).get("preStop") if run_hook else None
         if hook and grace_seconds > 0:
             passed, text = await probes.check(hook, self.target(), grace_seconds)
             if not passed:

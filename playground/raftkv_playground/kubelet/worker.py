@@ -133,8 +133,12 @@ class PodWorker:
         self._stop.set()
 
     async def shut_down(self, grace_seconds: float) -> None:
-        """Stops the containers gracefully for a node shutdown, without deleting the Pod object."""
-        await asyncio.gather(*(container.stop(grace_seconds) for container in [*self._running, *self._sidecars]))
+        """Stops the containers when the playground exits, without deleting the Pod object.
+
+        preStop hooks are omitted, because they wait for clients to move to other pods, which also stop.
+        """
+        containers = [*self._running, *self._sidecars]
+        await asyncio.gather(*(container.stop(grace_seconds, run_hook=False) for container in containers))
 
     def termination_file(self, container: Object) -> Path:
         return self.directory / "termination" / str(container["name"])
