@@ -17,6 +17,12 @@ FIRST_RELEASE: Final[Mapping[int, str]] = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0", 3
 FEATURE_LEVEL: Final = max(FIRST_RELEASE)
 """The highest feature level that this release supports."""
 
+BASE_LEVEL: Final = 4
+"""The lowest feature level at which this release proposes commands (L5). It opens the data of every level."""
+
+OLDEST_PEER: Final = (0, 8)
+"""The series of the previous release, which is the oldest that may serve a cluster together with this one (L7)."""
+
 
 class ReleaseInfo(NamedTuple):
     """The release information that a member reports. The defaults describe 0.1.0, which reports none."""

@@ -35,11 +35,6 @@ READS: Final = False
 WRITES: Final = True
 """Marks an RPC that changes the data or state of the cluster or the member."""
 
-SINCE_0_2: Final = 1
-"""The feature level of RPCs added in release 0.2.0."""
-SINCE_0_3: Final = 2
-"""The feature level of RPCs added in release 0.3.0."""
-
 
 class Method(IntEnum):
     """A served RPC. Its value is the number by which the engine identifies it.
@@ -74,55 +69,49 @@ class Method(IntEnum):
     RESTART_TICKET = 25, ADMIN, "RestartTicket", admin_pb2.RestartTicketRequest, WRITES
     RANGE_STREAM = 26, KV, "RangeStream", rpc_pb2.RangeRequest, READS, SERVER_STREAM
     HASH = 27, MAINTENANCE, "Hash", rpc_pb2.HashRequest, READS
-    LEASE_GRANT = 28, LEASE, "LeaseGrant", rpc_pb2.LeaseGrantRequest, WRITES, UNARY, SINCE_0_2
-    LEASE_REVOKE = 29, LEASE, "LeaseRevoke", rpc_pb2.LeaseRevokeRequest, WRITES, UNARY, SINCE_0_2
-    LEASE_KEEP_ALIVE = 30, LEASE, "LeaseKeepAlive", rpc_pb2.LeaseKeepAliveRequest, WRITES, BIDI_STREAM, SINCE_0_2
+    LEASE_GRANT = 28, LEASE, "LeaseGrant", rpc_pb2.LeaseGrantRequest, WRITES
+    LEASE_REVOKE = 29, LEASE, "LeaseRevoke", rpc_pb2.LeaseRevokeRequest, WRITES
+    LEASE_KEEP_ALIVE = 30, LEASE, "LeaseKeepAlive", rpc_pb2.LeaseKeepAliveRequest, WRITES, BIDI_STREAM
     """When forwarded between members, this carries the leases to renew and returns the granted TTL of each."""
-    LEASE_TIME_TO_LIVE = 31, LEASE, "LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest, READS, UNARY, SINCE_0_2
-    LEASE_LEASES = 32, LEASE, "LeaseLeases", rpc_pb2.LeaseLeasesRequest, READS, UNARY, SINCE_0_2
-    MEMBER_UPDATE = 33, CLUSTER, "MemberUpdate", rpc_pb2.MemberUpdateRequest, WRITES, UNARY, SINCE_0_2
+    LEASE_TIME_TO_LIVE = 31, LEASE, "LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest, READS
+    LEASE_LEASES = 32, LEASE, "LeaseLeases", rpc_pb2.LeaseLeasesRequest, READS
+    MEMBER_UPDATE = 33, CLUSTER, "MemberUpdate", rpc_pb2.MemberUpdateRequest, WRITES
     DEFRAGMENT = 34, MAINTENANCE, "Defragment", rpc_pb2.DefragmentRequest, READS
     DOWNGRADE = 35, MAINTENANCE, "Downgrade", rpc_pb2.DowngradeRequest, READS
     SNAPSHOT = 36, MAINTENANCE, "Snapshot", rpc_pb2.SnapshotRequest, READS, SERVER_STREAM
-    LOCK = 40, LOCKS, "Lock", lock_pb2.LockRequest, WRITES, UNARY, SINCE_0_2
-    UNLOCK = 41, LOCKS, "Unlock", lock_pb2.UnlockRequest, WRITES, UNARY, SINCE_0_2
-    CAMPAIGN = 42, ELECTION, "Campaign", election_pb2.CampaignRequest, WRITES, UNARY, SINCE_0_2
-    PROCLAIM = 43, ELECTION, "Proclaim", election_pb2.ProclaimRequest, WRITES, UNARY, SINCE_0_2
-    LEADER = 44, ELECTION, "Leader", election_pb2.LeaderRequest, READS, UNARY, SINCE_0_2
-    OBSERVE = 45, ELECTION, "Observe", election_pb2.LeaderRequest, READS, SERVER_STREAM, SINCE_0_2
-    RESIGN = 46, ELECTION, "Resign", election_pb2.ResignRequest, WRITES, UNARY, SINCE_0_2
-    AUTH_ENABLE = 48, AUTH, "AuthEnable", rpc_pb2.AuthEnableRequest, WRITES, UNARY, SINCE_0_2
-    AUTH_DISABLE = 49, AUTH, "AuthDisable", rpc_pb2.AuthDisableRequest, WRITES, UNARY, SINCE_0_2
+    LOCK = 40, LOCKS, "Lock", lock_pb2.LockRequest, WRITES
+    UNLOCK = 41, LOCKS, "Unlock", lock_pb2.UnlockRequest, WRITES
+    CAMPAIGN = 42, ELECTION, "Campaign", election_pb2.CampaignRequest, WRITES
+    PROCLAIM = 43, ELECTION, "Proclaim", election_pb2.ProclaimRequest, WRITES
+    LEADER = 44, ELECTION, "Leader", election_pb2.LeaderRequest, READS
+    OBSERVE = 45, ELECTION, "Observe", election_pb2.LeaderRequest, READS, SERVER_STREAM
+    RESIGN = 46, ELECTION, "Resign", election_pb2.ResignRequest, WRITES
+    AUTH_ENABLE = 48, AUTH, "AuthEnable", rpc_pb2.AuthEnableRequest, WRITES
+    AUTH_DISABLE = 49, AUTH, "AuthDisable", rpc_pb2.AuthDisableRequest, WRITES
     AUTH_STATUS = 50, AUTH, "AuthStatus", rpc_pb2.AuthStatusRequest, READS
     AUTHENTICATE = 51, AUTH, "Authenticate", rpc_pb2.AuthenticateRequest, READS
-    USER_ADD = 52, AUTH, "UserAdd", rpc_pb2.AuthUserAddRequest, WRITES, UNARY, SINCE_0_2
+    USER_ADD = 52, AUTH, "UserAdd", rpc_pb2.AuthUserAddRequest, WRITES
     USER_GET = 53, AUTH, "UserGet", rpc_pb2.AuthUserGetRequest, READS
     USER_LIST = 54, AUTH, "UserList", rpc_pb2.AuthUserListRequest, READS
-    USER_DELETE = 55, AUTH, "UserDelete", rpc_pb2.AuthUserDeleteRequest, WRITES, UNARY, SINCE_0_2
-    USER_CHANGE_PASSWORD = (
-        56, AUTH, "UserChangePassword", rpc_pb2.AuthUserChangePasswordRequest, WRITES, UNARY, SINCE_0_2,
-    )  # fmt: skip
-    USER_GRANT_ROLE = 57, AUTH, "UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest, WRITES, UNARY, SINCE_0_2
-    USER_REVOKE_ROLE = 58, AUTH, "UserRevokeRole", rpc_pb2.AuthUserRevokeRoleRequest, WRITES, UNARY, SINCE_0_2
-    ROLE_ADD = 59, AUTH, "RoleAdd", rpc_pb2.AuthRoleAddRequest, WRITES, UNARY, SINCE_0_2
+    USER_DELETE = 55, AUTH, "UserDelete", rpc_pb2.AuthUserDeleteRequest, WRITES
+    USER_CHANGE_PASSWORD = 56, AUTH, "UserChangePassword", rpc_pb2.AuthUserChangePasswordRequest, WRITES
+    USER_GRANT_ROLE = 57, AUTH, "UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest, WRITES
+    USER_REVOKE_ROLE = 58, AUTH, "UserRevokeRole", rpc_pb2.AuthUserRevokeRoleRequest, WRITES
+    ROLE_ADD = 59, AUTH, "RoleAdd", rpc_pb2.AuthRoleAddRequest, WRITES
     ROLE_GET = 60, AUTH, "RoleGet", rpc_pb2.AuthRoleGetRequest, READS
     ROLE_LIST = 61, AUTH, "RoleList", rpc_pb2.AuthRoleListRequest, READS
-    ROLE_DELETE = 62, AUTH, "RoleDelete", rpc_pb2.AuthRoleDeleteRequest, WRITES, UNARY, SINCE_0_2
-    ROLE_GRANT_PERMISSION = (
-        63, AUTH, "RoleGrantPermission", rpc_pb2.AuthRoleGrantPermissionRequest, WRITES, UNARY, SINCE_0_2,
-    )  # fmt: skip
-    ROLE_REVOKE_PERMISSION = (
-        64, AUTH, "RoleRevokePermission", rpc_pb2.AuthRoleRevokePermissionRequest, WRITES, UNARY, SINCE_0_2,
-    )  # fmt: skip
-    FOLLOW = 70, ADMIN, "Follow", admin_pb2.FollowStep, WRITES, UNARY, SINCE_0_2
+    ROLE_DELETE = 62, AUTH, "RoleDelete", rpc_pb2.AuthRoleDeleteRequest, WRITES
+    ROLE_GRANT_PERMISSION = 63, AUTH, "RoleGrantPermission", rpc_pb2.AuthRoleGrantPermissionRequest, WRITES
+    ROLE_REVOKE_PERMISSION = 64, AUTH, "RoleRevokePermission", rpc_pb2.AuthRoleRevokePermissionRequest, WRITES
+    FOLLOW = 70, ADMIN, "Follow", admin_pb2.FollowStep, WRITES
     FOLLOWED_KEYS = 71, ADMIN, "FollowedKeys", admin_pb2.FollowedKeysRequest, READS
     FOLLOWED_RECORDS = 72, ADMIN, "FollowedRecords", admin_pb2.FollowedRecordsRequest, READS
     FOLLOWED_LEASES = 73, ADMIN, "FollowedLeases", admin_pb2.FollowedLeasesRequest, READS
-    READ_LOG = 80, ADMIN, "ReadLog", admin_pb2.ReadLogRequest, READS, UNARY, SINCE_0_2
+    READ_LOG = 80, ADMIN, "ReadLog", admin_pb2.ReadLogRequest, READS
     READ_SNAPSHOT = 81, ADMIN, "ReadSnapshot", admin_pb2.ReadSnapshotRequest, READS
     CONTENTS = 82, ADMIN, "Contents", admin_pb2.ContentsRequest, READS
-    SET_QUOTA = 90, ADMIN, "SetQuota", admin_pb2.Quota, WRITES, UNARY, SINCE_0_3
-    DELETE_QUOTA = 91, ADMIN, "DeleteQuota", admin_pb2.DeleteQuotaRequest, WRITES, UNARY, SINCE_0_3
+    SET_QUOTA = 90, ADMIN, "SetQuota", admin_pb2.Quota, WRITES
+    DELETE_QUOTA = 91, ADMIN, "DeleteQuota", admin_pb2.DeleteQuotaRequest, WRITES
     LIST_QUOTAS = 92, ADMIN, "ListQuotas", admin_pb2.ListQuotasRequest, READS
     RESOLVE_DISPUTE = 95, ADMIN, "ResolveDispute", admin_pb2.ResolveDisputeRequest, WRITES
 
@@ -132,9 +121,6 @@ class Method(IntEnum):
     writes: bool
     kind: str
     """The RPC type (unary or streaming), spelled as in metric labels."""
-    level: int
-    """The minimum feature level at which the RPC is served (L5). Older members do not support its effect or
-    response."""
 
     def __new__(
         cls,
@@ -144,12 +130,11 @@ class Method(IntEnum):
         request: type[Message],
         writes: bool,
         kind: str = UNARY,
-        level: int = 0,
     ) -> Method:
         method = int.__new__(cls, number)
         method._value_ = number
         method.service, method.rpc, method.request = service, rpc, request
-        method.writes, method.kind, method.level = writes, kind, level
+        method.writes, method.kind = writes, kind
         return method
 
     @property
@@ -163,8 +148,6 @@ ADMIN_METHODS: Final = frozenset(int(method) for method in Method if method.serv
 
 BY_NUMBER: Final[Mapping[int, Method]] = {int(method): method for method in Method}
 
-HIGHEST_LEVEL: Final = max(method.level for method in Method)
-"""The feature level at which a cluster serves all RPCs."""
 
 KEY_SPACE: Final = frozenset(
     (

@@ -253,7 +253,7 @@ def _lost_quorum(remote: Remote) -> bool:
             )
         )
     except grpc.RpcError as error:
-        # A learner rejects the call, and so does a 0.2.0 member for the admin token. Neither proves a lost quorum.
+        # A learner rejects the call, which does not prove a lost quorum.
         failed = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
         return failed and "learner" not in explain(error)
     return False

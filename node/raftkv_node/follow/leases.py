@@ -9,7 +9,7 @@ from raftkv_node.follow.comparison import ClustersDiffer
 from raftkv_node.follow.source import Source
 from raftkv_node.follow.target import FOLLOWING, Target
 from raftkv_node.pb import admin_pb2
-from raftkv_node.remote.client import Unsupported, in_pages
+from raftkv_node.remote.client import in_pages
 from raftkv_node.store.apply.replica_cluster import UNKNOWN_LEASE_SECONDS
 from raftkv_node.store.lease.missing import (
     MISSING_LEASE_SECONDS,
@@ -85,11 +85,8 @@ class LeaseCopier:
         A TTL that is not read again is only checked against the remembered TTL, and does not count as compared.
         Raises `ClustersDiffer` if the leases differ.
         """
-        try:
-            listed = self._target.leases()
-            in_replica = dict(zip(listed.ids, listed.granted_seconds, strict=True))
-        except Unsupported:
-            in_replica = dict(self._replica.granted_seconds(self._replica.leases()))
+        listed = self._target.leases()
+        in_replica = dict(zip(listed.ids, listed.granted_seconds, strict=True))
         in_source = set(self._source.leases())
         if in_source != in_replica.keys() - self._regrant(in_replica.keys() - in_source, log):
             raise ClustersDiffer(
@@ -122,11 +119,7 @@ class LeaseCopier:
 def report_unknown_ttls(target: Target, log: Callable[[str], None]) -> None:
     """Logs the leases of the replica cluster whose TTL may differ from the source's."""
     effect = f"They expire with their keys unless they are renewed every {UNKNOWN_LEASE_SECONDS} s"
-    try:
-        unknown = sorted(target.leases().unconfirmed)
-    except Unsupported:
-        log(f"warning: members older than 0.4.0 cannot list the leases whose TTL is unknown. {effect}")
-        return
+    unknown = sorted(target.leases().unconfirmed)
     if unknown:
         log(f"warning: the source has not confirmed the TTL of {len(unknown)} leases. {effect}")
     for page in in_pages(unknown, LEASES_PER_LINE):

@@ -8,7 +8,7 @@ from itertools import groupby
 from typing import Any, Final
 
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
-from raftkv_node.remote.client import Remote, RemoteError, Unreachable, Unsupported
+from raftkv_node.remote.client import Remote, RemoteError, Unreachable
 from raftkv_node.remote.failures import NO_SPACE
 from raftkv_node.store.apply.replica_cluster import PROMOTION_MARK, RecordDigests
 from raftkv_node.store.encoding import main_of, record, record_id, tombstone_record
@@ -134,20 +134,14 @@ class Target:
         position = self.state.position
         while start <= position:
             request = admin_pb2.FollowedRecordsRequest(start=start)
-            try:
-                page = self.remote.call(admin_pb2_grpc.AdminStub, "FollowedRecords", request, STEP_SECONDS).records
-            except Unsupported as error:
-                raise RemoteError(
-                    f"{self.remote.access.name} cannot compare its records with the source's: upgrade its members to "
-                    "0.4.0 or later, or use the raftkv follow of their release"
-                ) from error
+            page = self.remote.call(admin_pb2_grpc.AdminStub, "FollowedRecords", request, STEP_SECONDS).records
             if not page:
                 return
             yield from ((item.id, item.key_digest, item.digest) for item in page if item.id <= position)
             start = page[-1].id + b"\0"
 
     def leases(self) -> admin_pb2.FollowedLeasesResponse:
-        """Returns all leases with their TTLs. Raises `Unsupported` if the member is older than 0.4.0."""
+        """Returns all leases with their TTLs."""
         response: admin_pb2.FollowedLeasesResponse = self.remote.call(
             admin_pb2_grpc.AdminStub, "FollowedLeases", admin_pb2.FollowedLeasesRequest(), STEP_SECONDS
         )

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19raftkv_node/pb/peer.proto\x12\x0eraftkv.peer.v1\"?\n\x0eRecordsRequest\x12\x0b\n\x03ids\x18\x01 \x03(\x0c\x12\r\n\x05table\x18\x14 \x01(\x0c\x12\x11\n\tstart_key\x18\x15 \x01(\x0c\"\xdc\x01\n\x0fRecordsResponse\x12\x0f\n\x07records\x18\x01 \x03(\x0c\x12\x0f\n\x07\x64\x61maged\x18\x02 \x01(\x08\x12\x0f\n\x07offline\x18\x03 \x01(\x08\x12\x10\n\x08\x64isputed\x18\x04 \x01(\x08\x12\x15\n\rhas_checksums\x18\x05 \x01(\x08\x12\x16\n\x0esnapshot_index\x18\x06 \x01(\x04\x12\x11\n\titem_keys\x18\x14 \x03(\x0c\x12\x13\n\x0bitem_values\x18\x15 \x03(\x0c\x12\x12\n\ndependable\x18\x16 \x01(\x08\x12\x19\n\x11receives_snapshot\x18\x17 \x01(\x08\"8\n\rDigestRequest\x12\x15\n\rapplied_index\x18\x01 \x01(\x04\x12\x10\n\x08\x64isputed\x18\x02 \x01(\x08\"~\n\x0e\x44igestResponse\x12\r\n\x05items\x18\x01 \x01(\x06\x12\x0f\n\x07history\x18\x02 \x01(\x06\x12\x16\n\tcompacted\x18\x03 \x01(\x06H\x00\x88\x01\x01\x12\x15\n\rhas_checksums\x18\x04 \x01(\x08\x12\x0f\n\x07\x64\x61maged\x18\x05 \x01(\x08\x42\x0c\n\n_compacted\"\xdc\x01\n\rDisputeRecord\x12;\n\x07\x65ntries\x18\x01 \x03(\x0b\x32*.raftkv.peer.v1.DisputeRecord.EntriesEntry\x1a\x39\n\x05\x45ntry\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\r\n\x05group\x18\x02 \x01(\x06\x12\x10\n\x08rejected\x18\x03 \x01(\x08\x1aS\n\x0c\x45ntriesEntry\x12\x0b\n\x03key\x18\x01 \x01(\x04\x12\x32\n\x05value\x18\x02 \x01(\x0b\x32#.raftkv.peer.v1.DisputeRecord.Entry:\x02\x38\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19raftkv_node/pb/peer.proto\x12\x0eraftkv.peer.v1\"?\n\x0eRecordsRequest\x12\x0b\n\x03ids\x18\x01 \x03(\x0c\x12\r\n\x05table\x18\x14 \x01(\x0c\x12\x11\n\tstart_key\x18\x15 \x01(\x0c\"\xdc\x01\n\x0fRecordsResponse\x12\x0f\n\x07records\x18\x01 \x03(\x0c\x12\x0f\n\x07\x64\x61maged\x18\x02 \x01(\x08\x12\x0f\n\x07offline\x18\x03 \x01(\x08\x12\x10\n\x08\x64isputed\x18\x04 \x01(\x08\x12\x15\n\rhas_checksums\x18\x05 \x01(\x08\x12\x16\n\x0esnapshot_index\x18\x06 \x01(\x04\x12\x11\n\titem_keys\x18\x14 \x03(\x0c\x12\x13\n\x0bitem_values\x18\x15 \x03(\x0c\x12\x12\n\ndependable\x18\x16 \x01(\x08\x12\x19\n\x11receives_snapshot\x18\x17 \x01(\x08\",\n\rDigestRequest\x12\x15\n\rapplied_index\x18\x01 \x01(\x04J\x04\x08\x02\x10\x03\"~\n\x0e\x44igestResponse\x12\r\n\x05items\x18\x01 \x01(\x06\x12\x0f\n\x07history\x18\x02 \x01(\x06\x12\x16\n\tcompacted\x18\x03 \x01(\x06H\x00\x88\x01\x01\x12\x15\n\rhas_checksums\x18\x04 \x01(\x08\x12\x0f\n\x07\x64\x61maged\x18\x05 \x01(\x08\x42\x0c\n\n_compacted\"\xdc\x01\n\rDisputeRecord\x12;\n\x07\x65ntries\x18\x01 \x03(\x0b\x32*.raftkv.peer.v1.DisputeRecord.EntriesEntry\x1a\x39\n\x05\x45ntry\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\r\n\x05group\x18\x02 \x01(\x06\x12\x10\n\x08rejected\x18\x03 \x01(\x08\x1aS\n\x0c\x45ntriesEntry\x12\x0b\n\x03key\x18\x01 \x01(\x04\x12\x32\n\x05value\x18\x02 \x01(\x0b\x32#.raftkv.peer.v1.DisputeRecord.Entry:\x02\x38\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,13 +38,13 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RECORDSRESPONSE']._serialized_start=111
   _globals['_RECORDSRESPONSE']._serialized_end=331
   _globals['_DIGESTREQUEST']._serialized_start=333
-  _globals['_DIGESTREQUEST']._serialized_end=389
-  _globals['_DIGESTRESPONSE']._serialized_start=391
-  _globals['_DIGESTRESPONSE']._serialized_end=517
-  _globals['_DISPUTERECORD']._serialized_start=520
-  _globals['_DISPUTERECORD']._serialized_end=740
-  _globals['_DISPUTERECORD_ENTRY']._serialized_start=598
-  _globals['_DISPUTERECORD_ENTRY']._serialized_end=655
-  _globals['_DISPUTERECORD_ENTRIESENTRY']._serialized_start=657
-  _globals['_DISPUTERECORD_ENTRIESENTRY']._serialized_end=740
+  _globals['_DIGESTREQUEST']._serialized_end=377
+  _globals['_DIGESTRESPONSE']._serialized_start=379
+  _globals['_DIGESTRESPONSE']._serialized_end=505
+  _globals['_DISPUTERECORD']._serialized_start=508
+  _globals['_DISPUTERECORD']._serialized_end=728
+  _globals['_DISPUTERECORD_ENTRY']._serialized_start=586
+  _globals['_DISPUTERECORD_ENTRY']._serialized_end=643
+  _globals['_DISPUTERECORD_ENTRIESENTRY']._serialized_start=645
+  _globals['_DISPUTERECORD_ENTRIESENTRY']._serialized_end=728
 # @@protoc_insertion_point(module_scope)

@@ -41,12 +41,10 @@ class RecordsResponse(_message.Message):
     def __init__(self, records: _Optional[_Iterable[bytes]] = ..., damaged: _Optional[bool] = ..., offline: _Optional[bool] = ..., disputed: _Optional[bool] = ..., has_checksums: _Optional[bool] = ..., snapshot_index: _Optional[int] = ..., item_keys: _Optional[_Iterable[bytes]] = ..., item_values: _Optional[_Iterable[bytes]] = ..., dependable: _Optional[bool] = ..., receives_snapshot: _Optional[bool] = ...) -> None: ...
 
 class DigestRequest(_message.Message):
-    __slots__ = ("applied_index", "disputed")
+    __slots__ = ("applied_index",)
     APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
-    DISPUTED_FIELD_NUMBER: _ClassVar[int]
     applied_index: int
-    disputed: bool
-    def __init__(self, applied_index: _Optional[int] = ..., disputed: _Optional[bool] = ...) -> None: ...
+    def __init__(self, applied_index: _Optional[int] = ...) -> None: ...
 
 class DigestResponse(_message.Message):
     __slots__ = ("items", "history", "compacted", "has_checksums", "damaged")

@@ -67,10 +67,6 @@ class Unreachable(RemoteError):
     """No endpoint responded in time. A retry may succeed."""
 
 
-class Unsupported(RemoteError):
-    """The member's release does not have the RPC."""
-
-
 class Interrupted(BaseException):
     """SIGINT or SIGTERM has arrived. It is raised in the main thread, so that it also cancels a call in progress."""
 
@@ -271,8 +267,6 @@ class Remote:
             self._token = ""
         elif is_transient(error):
             self.use_next_endpoint()
-        elif error.code() == grpc.StatusCode.UNIMPLEMENTED:
-            raise Unsupported(text) from error
         else:
             raise RemoteError(text) from error
 

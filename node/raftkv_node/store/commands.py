@@ -27,8 +27,6 @@ from raftkv_node.store.errors import CommandError, UnknownCommand
 
 VERSION: Final = 1
 COMPRESSED_VERSION: Final = 2
-COMPRESSION_LEVEL: Final = 2
-"""The minimum feature level at which a batch of `COMPRESSED_VERSION` may be proposed (L5)."""
 COMPRESSED: Final = 1 << 31
 MAX_COMPRESSED_REQUEST_BYTES: Final = 2 << 20
 """The maximum original size of a compressed payload. A larger one would occupy the event loop for too long."""
@@ -106,15 +104,6 @@ LOG_COMMAND_DESCRIPTION: Final = "a command in the log"
 
 # Reserved kind numbers: up to 31 for leases, 32 to 63 for authentication, 64 to 79 for alarms and versions, 80 to 89
 # for replica clusters, 90 to 95 for time, 96 to 99 for quotas.
-LEVELS: Final[Mapping[int, int]] = {
-    **dict.fromkeys((PUT, DELETE_RANGE, TXN, COMPACT, MEMBER_ATTRIBUTES), 0),
-    **dict.fromkeys(LEASE_KINDS | AUTH_KINDS | ALARM_KINDS | {CALLER, FOLLOW, TIME}, 1),
-    **dict.fromkeys(QUOTA_KINDS, 2),
-    COPY_LIMIT: 3,
-}
-"""The minimum feature level at which each kind may be proposed (L5). A member stops at a kind that it does not know."""
-HIGHEST_LEVEL: Final = max(LEVELS.values())
-"""The feature level at which every kind may be proposed."""
 NAMES: Final[Mapping[int, str]] = {
     PUT: "Put",
     DELETE_RANGE: "DeleteRange",
@@ -147,8 +136,8 @@ NAMES: Final[Mapping[int, str]] = {
     QUOTA_DELETE: "QuotaDelete",
     COPY_LIMIT: "CopyLimit",
 }
-"""The name of each kind in messages."""
-_KNOWN: Final = bytes(sorted(LEVELS))
+"""The name of each kind in messages. A member stops at a kind that is missing here."""
+_KNOWN: Final = bytes(sorted(NAMES))
 
 _HEADER: Final = struct.Struct(">BQQI")
 _HEADER_BYTES: Final = _HEADER.size
@@ -286,14 +275,9 @@ def _decompress(payload: bytes) -> bytes:
         raise CommandError(f"a command batch has an invalid compressed request: {error}") from None
 
 
-def level_of(kinds: bytes) -> int:
-    """Returns the feature level that a batch with these kinds requires."""
-    return max([LEVELS[kind] for kind in set(kinds)], default=0)
-
-
 def check_known(kinds: bytes) -> None:
     """Raises `UnknownCommand` if any kind is from a newer release. Call it before the batch has any effect."""
-    if len(kinds) == 1 and kinds[0] in LEVELS:
+    if len(kinds) == 1 and kinds[0] in NAMES:
         return  # `translate` builds a table of 256 entries first.
     unknown = kinds.translate(None, _KNOWN)
     if unknown:

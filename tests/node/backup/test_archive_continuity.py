@@ -1,4 +1,4 @@
-"""An archive never mixes two histories, repairs itself, and stays compatible with release 0.2.0."""
+"""An archive never mixes two histories, repairs itself, and stays readable if release 0.2.0 wrote it."""
 
 from __future__ import annotations
 
@@ -69,10 +69,6 @@ def archive_with_0_2_0(released, world, cluster):
         upload.join()
 
 
-def restore_with_0_2_0(released, world, revision=0):
-    return world.restore(revision, released[1].restored, released[1].Point)
-
-
 def keys(prefix, count):
     return [f"{prefix}{number}" for number in range(count)]
 
@@ -135,7 +131,7 @@ def test_archiver_detects_a_divergent_raft_log_even_if_the_last_entry_matches_th
         world.archiver(second).step()
 
 
-def test_archiver_starts_from_a_new_snapshot_if_it_cannot_verify_that_the_log_continues_the_archive(world, released):
+def test_archiver_starts_from_a_new_snapshot_if_it_cannot_verify_that_the_log_continues_the_archive(world):
     first, _ = archived(world)
     second = world.cluster()
     second.put(*keys("second", 6))
@@ -144,9 +140,9 @@ def test_archiver_starts_from_a_new_snapshot_if_it_cannot_verify_that_the_log_co
     second.put("later")
     archiver.step()
     assert [(one.base.revision, one.revision) for one in catalogue.read(world.storage).chains()] == [(1, 6), (7, 8)]
-    assert world.restore() == restore_with_0_2_0(released, world) == (8, second.state)
+    assert world.restore() == (8, second.state)
     world.storage.delete(world.storage.names(".snapshot")[-1])
-    assert world.restore() == restore_with_0_2_0(released, world) == (6, first.state)
+    assert world.restore() == (6, first.state)
 
 
 def test_archiver_detects_a_different_cluster_by_its_data_hash_if_the_raft_log_is_truncated(world):
@@ -333,31 +329,12 @@ def test_restore_rejects_a_release_0_2_0_archive_that_mixes_two_clusters_until_t
     archive_with_0_2_0(released, world, first)
     second.put(*keys("second", 25))
     archive_with_0_2_0(released, world, second)
-    assert set(restore_with_0_2_0(released, world)[1]) == {*keys("first", 5), *keys("second", 25)[8:]}
     for revision in (0, 7, 20):
         with pytest.raises(MixedHistories, match="it ends at revision 26, but replaying it gives 23"):
             world.restore(revision)
     assert world.restore(6) == (6, first.state)
     settle(world.archiver(second))
     assert world.restore() == (26, second.state)
-
-
-def test_archive_written_alternately_by_this_release_and_release_0_2_0_is_restorable_by_both(
-    world, released, monkeypatch
-):
-    monkeypatch.setattr(segment_writer, "MERGE_SEGMENTS", 3)
-    monkeypatch.setattr(segment_writer, "REPLACED_GRACE_SECONDS", 0)
-    cluster = world.cluster()
-    for turn in range(2):
-        cluster.put(*keys(f"old{turn}-", 2))
-        archive_with_0_2_0(released, world, cluster)
-        archiver = settle(world.archiver(cluster))
-        for key in keys(f"new{turn}-", 4):
-            cluster.put(key, value="v" * 100)
-            archiver.step()
-    for revision in range(3, 14):
-        expected = revision, cluster.states[revision]
-        assert world.restore(revision) == restore_with_0_2_0(released, world, revision) == expected
 
 
 @pytest.mark.parametrize("suffix", ["", "archive.json", ".snapshot", ".entries"])

@@ -44,14 +44,6 @@ def test_built_backend_has_the_contents_of_the_backup(tmp_path: Path) -> None:
         store.close(commit=False)
 
 
-def test_built_backend_has_a_format_version_that_0_1_0_refuses(tmp_path: Path) -> None:
-    """Release 0.1.0 reads only format version 1. Even a backend without leases and users must have version 2."""
-    build(tmp_path / "built", Content([], 1, -1))
-    store = Store.open(tmp_path / "built", start_thread=False)
-    assert store.backend.contents.version == 2
-    store.close(commit=False)
-
-
 def test_digest_depends_on_contents_and_not_on_batch_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     held = example(tmp_path / "source")
     digest = build(tmp_path / "built", held)

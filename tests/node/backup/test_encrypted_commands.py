@@ -20,7 +20,6 @@ from tests.support.polling import wait_until
 from tests.support.server.etcd_process import etcd
 from tests.support.server.processes import RAFTKV, cluster
 from tools.debian import unpacked
-from tools.releases import program
 
 MARKER = b"a-marker-that-must-stay-secret"
 
@@ -100,18 +99,6 @@ def test_encrypted_backup_can_be_restored_with_only_the_age_zstd_and_etcdutl_too
         assert Client(restored.endpoint).range(key=b"secret", range_end=b"").kvs[0].value == MARKER
     subprocess.run(f"zstd -c {tmp_path}/plain.db | {age}/age --encrypt -i {key} > {file}", shell=True, check=True)
     assert verify_main([str(file), flag]) == 0
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("version", ["0.2.0", "0.4.0"])
-def test_earlier_releases_refuse_an_encrypted_archive_as_a_newer_format(member, tmp_path, version):
-    place = str(tmp_path / "archive")
-    archive(member, place, key_flag(tmp_path / "key"))
-    before = list(open_storage(place).list())
-    for command in (["snapshot", "verify", place], ["archive", place, f"--endpoints={member.endpoint}"]):
-        done = subprocess.run([*program(version), *command], capture_output=True, text=True, timeout=60, check=False)
-        assert done.returncode == 73, done.stderr
-    assert list(open_storage(place).list()) == before
 
 
 @pytest.fixture

@@ -5,18 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import grpc
 import pytest
-from raftkv_node.api.methods import Method
 from raftkv_node.cli import main
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server.runtime.calls import ClientCall
-from raftkv_node.server.services import prefix_quotas
-from raftkv_node.store.errors import FAILED_PRECONDITION, EtcdError
 
 from tests.support.polling import wait_until
 from tests.support.server.force_new_cluster import ACCEPT, FLAG, members
@@ -148,15 +142,3 @@ def test_a_quota_survives_a_forced_new_cluster_and_only_root_manages_it(tmp_path
             assert "user name is empty" in quota(member, *arguments)[1]
             assert "permission denied" in quota(member, *arguments, "--user=ann", password)[1]
             assert quota(member, *arguments, "--user=root", password)[0] == 0
-
-
-def test_l5_setting_a_quota_is_rejected_while_the_cluster_feature_level_is_below_2() -> None:
-    errors: list[EtcdError] = []
-    answers: Any = SimpleNamespace(error=lambda _call_id, error: errors.append(error))
-    member: Any = SimpleNamespace(
-        feature_level=1,
-        feature_level_error=lambda rpc, level: EtcdError(FAILED_PRECONDITION, f"{rpc} needs {level}"),
-    )
-    call = ClientCall(1, Method.SET_QUOTA, answers, "")
-    prefix_quotas.set_quota(member, call, admin_pb2.Quota(prefix=b"a", max_keys=1), 0.0)
-    assert errors == [EtcdError(FAILED_PRECONDITION, "SetQuota needs 2")]

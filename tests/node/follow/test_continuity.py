@@ -83,5 +83,5 @@ def test_an_incomplete_revision_must_match_the_source():
 
 def test_an_empty_replica_is_not_asked_for_its_records(tmp_path):
     target = replica("")
-    del target.records  # Releases before 0.4.0 lack this call.
+    del target.records
     check_snapshot_continues(snapshot("ab"), target, tmp_path)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from raftkv_node import __version__
 from raftkv_node.raft import Raft
 from raftkv_node.server.peers.hello import Hello, HelloKind, HelloValidator
 
@@ -71,7 +72,7 @@ def test_m1_reusing_a_member_id_after_a_wipe_loses_a_committed_entry() -> None:
     lines = output_of(WIPED)
     leader = next(line for line in lines if "LEADER" in line and not line.startswith("1 is") and "last" in line)
     assert "last 2" in leader, "x was entry 2 of term 1; this leader's second entry is its own empty one"
-    wiped = Hello(HelloKind.MEMBER, 0xC1, 2, 3, b"new disk" * 2, 1, 1, "http://b:2380")
+    wiped = Hello(HelloKind.MEMBER, 0xC1, 2, 3, b"new disk" * 2, 1, 1, f"http://b:2380#release={__version__}&level=4")
     known = HelloValidator(0xC1, 3, frozenset(), {2: b"old disk" * 2}, {})
     assert "bootstrapped" in str(known.refusal(wiped))
     planted = HelloValidator(0xC1, 3, frozenset(), {}, {})

@@ -296,7 +296,3 @@ def test_memory_and_disk_errors_never_count_as_a_bad_entry(tmp_path: Path, monke
         error.__cause__ = kind("failed")
     with pytest.raises(type(error)):
         _files_with_failing_entry(tmp_path, monkeypatch, error).salvage()
-
-
-def test_every_command_kind_has_a_name_for_the_report() -> None:
-    assert commands.NAMES.keys() == commands.LEVELS.keys()

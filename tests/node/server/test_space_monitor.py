@@ -72,7 +72,7 @@ class Leader:
         self.raft.commit_index += 1
         for number in self.members.keys() - set(lagging):
             self.members[number].match = self.raft.commit_index
-        self.monitor.tick(0.0, leader_level=4)
+        self.monitor.tick(0.0)
         gate = self.monitor.gate
         if gate is not None and not gate.may_propose:
             return "waits"

@@ -5,11 +5,12 @@ from __future__ import annotations
 import io
 from collections.abc import Sequence
 
-from raftkv_node import _engine
+from raftkv_node import __version__, _engine
+from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.peers.frames import FrameKind, members_body
 from raftkv_node.server.peers.generations import GenerationReport
-from raftkv_node.server.peers.hello import Hello, HelloKind
+from raftkv_node.server.peers.hello import Hello, HelloKind, with_fragment
 from raftkv_node.server.peers.links import Peers, PeerTls
 from raftkv_node.server.peers.resolver import Resolver
 from raftkv_node.server.runtime.log import Logger
@@ -27,7 +28,7 @@ def hello(sender: int, to: int = OWN, cluster: int = 0xC1, generation: int = 1) 
         bytes([sender]) * 16,
         generation,
         generation,
-        f"http://host-{sender}:2380",
+        with_fragment(f"http://host-{sender}:2380", ReleaseInfo(__version__, FEATURE_LEVEL)),
     )
 
 

@@ -62,15 +62,13 @@ class ClusterAlarms:
             alarm == rpc_pb2.CORRUPT and member_id not in FENCES for alarm, member_id in self._store.alarms.raised
         )
 
-    def tick(self, now: float, level: int, is_leader: bool, connected: Collection[int]) -> None:
-        """Logs alarm changes and proposes the automatic ones that are due. `level` is the cluster's feature level."""
+    def tick(self, now: float, is_leader: bool, connected: Collection[int]) -> None:
+        """Logs alarm changes and proposes the automatic ones that are due."""
         raised = frozenset(self._store.alarms.raised)
         if raised != self._logged:
             if (rpc_pb2.NOSPACE, self._own) in self._logged - raised:
                 self._quota.disarmed()
             self._log_changes(raised)
-        if level < commands.LEVELS[commands.AUTOMATIC_ALARM]:
-            return
         disconnected = self._disconnected(now, connected) if is_leader else ()
         if now < self._retry_at:
             return

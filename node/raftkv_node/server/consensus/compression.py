@@ -28,7 +28,7 @@ class Compressor:
         self._to_skip = 0
 
     def encode_batch(self, origin: int, first_seq: int, kinds: bytes, payloads: list[bytes]) -> bytes:
-        """Encodes a batch like `commands.encode_batch`. The result requires `commands.COMPRESSION_LEVEL`."""
+        """Encodes a batch like `commands.encode_batch`."""
         compressed: dict[int, bytes] | None = None
         for at, payload in enumerate(payloads):
             if len(payload) >= MIN_REQUEST_BYTES and (smaller := self._compress(kinds[at], payload)) is not None:

@@ -45,7 +45,7 @@ class CopyLimits:
         """The maximum that one entry copies. The backend holds and commits an entry as a whole (D13), which takes
         about five times its size together with the prefetched values and the previous entry."""
 
-    def take(self, now: float, small: bool, feature_level: int, fail: Callable[[Errors], None]) -> Proposal | None:
+    def take(self, now: float, small: bool, fail: Callable[[Errors], None]) -> Proposal | None:
         """Like `Writes.take`, but first rejects the writes that copy too much. Returns None if it accepts no write."""
         writes = self._writes
         room_bytes = max(self._quota.copy_room_bytes - writes.copied_bytes_in_flight(), 0)
@@ -78,7 +78,7 @@ class CopyLimits:
             return None
         proposal = writes.take(now, small, requests)
         proposal.copied_bytes = copied_bytes
-        if has_copies and feature_level >= commands.LEVELS[commands.COPY_LIMIT]:
+        if has_copies:
             limit_bytes = min(room_bytes, self._max_entry_bytes, copied_bytes + MAX_GROWTH_BYTES)
             writes.prepend_copy_limit(
                 proposal, commands.COPY_LIMIT_PAYLOAD.pack(limit_bytes, limit_bytes == room_bytes)

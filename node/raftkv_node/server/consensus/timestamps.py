@@ -35,13 +35,10 @@ class Timestamps:
         self._next = 0.0
         self._marked_index = self._last_timestamp = 0
 
-    def tick(self, now: float, level: int) -> None:
-        """Appends a timestamp entry if one is due. Must be called only on a leader that can append now.
-
-        `level` is the cluster's feature level (L5).
-        """
+    def tick(self, now: float) -> None:
+        """Appends a timestamp entry if one is due. Must be called only on a leader that can append now."""
         raft, store = self._raft, self._store
-        if now < self._next or raft.last_index <= self._marked_index or level < commands.LEVELS[commands.TIME]:
+        if now < self._next or raft.last_index <= self._marked_index:
             return
         if store.applied_term != raft.term:
             return  # timestamps from earlier leaders may not be applied yet

@@ -22,8 +22,6 @@ from raftkv_node.adr.files import Files, read_document, write_document
 FILE_NAME: Final = "dispute"
 REPLACE_FILE: Final = "replace-backend"
 """An empty file that sends the next start into repair mode, to copy the data that a person has chosen."""
-DISPUTES_LEVEL: Final = 4
-"""A release that supports this level answers `DISPUTE` at any level, because older data is compared during upgrades."""
 NO_GROUP: Final = 0
 COMPARISON_STEP: Final = 1 << 16
 COPY_STEP: Final = 1 << 32

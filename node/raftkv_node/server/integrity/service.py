@@ -16,7 +16,7 @@ from raftkv_node.server.integrity.deletions.deleted_files import DeletedFiles
 from raftkv_node.server.integrity.divergence.digests import DigestComparison
 from raftkv_node.server.integrity.divergence.disputes import Disputes
 from raftkv_node.server.integrity.report import Report
-from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DIGEST, DISPUTE, RECORDS, SNAPSHOT, Runner, Steps
+from raftkv_node.server.integrity.steps import DIGEST, DISPUTE, RECORDS, SNAPSHOT, Runner, Steps
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Values
 from raftkv_node.server.runtime.calls import Call
@@ -48,10 +48,9 @@ class Integrity:
         runner.start(OnlineRepair(member, runner, self._exchange, report, defragment, repair_obstacle).run())
 
     def _peers(self) -> list[int]:
-        """Returns the connected members whose release answers `PEER_METHODS`."""
+        """Returns the connected members of the configuration."""
         member = self._member
-        capable = {peer for peer, release in member.admission.runs.items() if release.level >= CHECKSUMS_LEVEL}
-        return sorted(capable.intersection(member.configuration.ids) - {member.identity.member_id})
+        return sorted(member.configuration.ids.intersection(member.admission.runs) - {member.identity.member_id})
 
     def _is_dependable(self) -> bool:
         member, conditions = self._member, self._member.current_conditions()
@@ -99,7 +98,7 @@ class Integrity:
             elif call.method == RECORDS:
                 request = peer_pb2.RecordsRequest.FromString(message)
                 state = peer_pb2.RecordsResponse(
-                    disputed=not self._digests.may_supply(sender),
+                    disputed=not self._member.dispute.may_send_to(sender),
                     dependable=self._is_dependable(),
                     receives_snapshot=self._member.snapshot_receiver.in_progress,
                 )
@@ -108,7 +107,7 @@ class Integrity:
                 self._runner.start(self._digests.serve(call, peer_pb2.DigestRequest.FromString(message)))
             elif call.method == DISPUTE:
                 self._disputes.exchange.serve(call, message)
-            elif call.method == SNAPSHOT and not self._digests.may_supply(sender):
+            elif call.method == SNAPSHOT and not self._member.dispute.may_send_to(sender):
                 call.error(PERMISSION)
             elif call.method == SNAPSHOT:
                 self._member.admin_reads.snapshot(call, admin_pb2.ReadSnapshotRequest.FromString(message), now)

@@ -45,8 +45,6 @@ MAX_WAITING: Final = 500_000
 """Maximum number of unanswered keep-alives. A further one closes its stream, unless that has few."""
 MAX_QUEUED_BYTES: Final = 1 << 20
 """Size of unread responses at which a client's stream is closed."""
-UNDECIDED_LEVEL: Final = 2
-"""The feature level from which all members understand `UNDECIDED` in the response to a forwarded round."""
 
 _is_plain: Final = re.compile(rb"\x08[\x80-\xff]{0,9}[\x01-\x7f]").fullmatch
 """Matches an already validated request whose encoded lease ID can be copied into the response unchanged."""
@@ -337,7 +335,7 @@ class KeepAlives(ClientStreams[_Stream]):
         def renewed(seconds: list[int] | Exception | None) -> None:
             if isinstance(seconds, Exception):
                 raise seconds
-            if seconds is None or (UNDECIDED in seconds and self._lessor.feature_level < UNDECIDED_LEVEL):
+            if seconds is None:
                 call.error(NOT_LEADER)
             else:
                 call.ok(pack_numbers(seconds))

@@ -32,7 +32,6 @@ from raftkv_node.raft.types import CONFIG
 from raftkv_node.server.consensus.reads import Reads, Resume
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.leases.rules import LeaseRuleViolation, Rule
-from raftkv_node.server.membership.members import settings
 from raftkv_node.server.runtime.faults import is_fatal
 from raftkv_node.server.runtime.responses import Responses, Result
 from raftkv_node.store import commands
@@ -239,11 +238,6 @@ class Lessor:
         pending, self._pending_renewals = self._pending_renewals, []
         for _, answer, _ in pending:
             answer(None)
-
-    @property
-    def feature_level(self) -> int:
-        """The feature level in the committed configuration."""
-        return int(settings(self._raft.committed_configuration[1].settings).feature_level)
 
     @property
     def knows_leader(self) -> bool:

@@ -13,8 +13,6 @@ from raftkv_node.raft import Raft
 from raftkv_node.server.consensus.storage_stall import timeout_ticks
 from raftkv_node.server.runtime.conditions import Ability, Condition, Conditions
 
-FIRST_ANNOUNCING_SERIES: Final = (0, 6)
-"""The first release whose heartbeats announce the leader's applied index."""
 GRACE_TIMEOUTS: Final = 2
 """Election timeouts of catching up during which calls wait, and none is rejected."""
 

@@ -12,12 +12,10 @@ from raftkv_node.server.consensus.compression import Compressor
 from raftkv_node.server.consensus.copy_limits import CopyLimits
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.consensus.writes import NO_CALL, Writes
-from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.membership.configuration_changes import refusal
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.space.gate import SpaceGate
-from raftkv_node.store import commands
 from raftkv_node.store.errors import EtcdError
 
 _CONTEXT: Final = struct.Struct("<Q")
@@ -51,8 +49,8 @@ class Proposer:
         self.leader_rejects = False
         """True if the leader recently rejected a proposal. Proposing resumes at the next tick or with the next
         leader."""
-        self.is_held = False
-        """Whether proposals wait for this member to catch up after its start."""
+        self.is_held = True
+        """Whether proposals wait for this member to catch up after its start, or for the base level (L5)."""
 
     @property
     def accepting(self) -> bool:
@@ -61,7 +59,7 @@ class Proposer:
             return False
         return not (self._raft.leader_id == 0 or self.leader_rejects or self._raft.transferee or self._replica.full)
 
-    def propose(self, now: float, feature_level: int) -> None:
+    def propose(self, now: float) -> None:
         """Batches queued writes into one entry, and appends it locally or forwards it to the leader."""
         writes = self._writes
         if self.gate is not None and writes.waiting:
@@ -70,17 +68,12 @@ class Proposer:
             return
         small = self._log.pressure() >= PRESSURE_SHRINK
         if writes.may_copy:
-            proposal = self._copy_limits.take(now, small, feature_level, self.fail)
+            proposal = self._copy_limits.take(now, small, self.fail)
             if proposal is None:
                 return
         else:
             proposal = writes.take(now, small=small)
-        if feature_level < commands.HIGHEST_LEVEL:
-            check_level(proposal.kinds, feature_level)
-        if feature_level >= commands.COMPRESSION_LEVEL:
-            data = self._compressor.encode_batch(self._own_id, proposal.first_seq, proposal.kinds, proposal.payloads)
-        else:
-            data = commands.encode_batch(self._own_id, proposal.first_seq, proposal.kinds, proposal.payloads)
+        data = self._compressor.encode_batch(self._own_id, proposal.first_seq, proposal.kinds, proposal.payloads)
         self._metrics.batch_requests.add(proposal.requests)
         proposal.proposed = self._clock()
         proposal.submitted_term = self._raft.term
@@ -111,15 +104,3 @@ class Proposer:
         """Counts failed proposals, and returns each error to its client if one is waiting."""
         self._metrics.proposals_failed += len(errors)
         self._answers.errors([failed for failed in errors if failed[0] != NO_CALL])
-
-
-def check_level(kinds: bytes, feature_level: int) -> None:
-    """Raises `Failure` if a command needs a higher feature level than the cluster has (L5_NOTHING_EARLY).
-
-    Older members would stop at a command that they do not know. `UnaryDispatcher` rejects such calls before this check.
-    """
-    level = commands.level_of(kinds)
-    if level > feature_level:
-        raise Failure(
-            f"L5_NOTHING_EARLY: a command requires feature level {level}, but the cluster is at {feature_level}"
-        )

@@ -7,6 +7,8 @@ The period is counted in this leader's ticks, because a paused leader has not ob
 
 A new cluster has no release to roll back to, so it does not wait. A cluster is new if every member's log was created by
 a release that supports the level, and no member, which might have had an older log, was ever removed.
+
+A level below `BASE_LEVEL` rises at once. Only releases that this one rejects as peers could need it (L5, L7).
 """
 
 from __future__ import annotations
@@ -18,15 +20,13 @@ from typing import NamedTuple
 
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, ConfigurationChange, Raft
-from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo, releases_supporting
+from raftkv_node.releases import BASE_LEVEL, ReleaseInfo
 from raftkv_node.server.membership.configuration_changes import ConfigurationChanges, ignore_outcome
 from raftkv_node.server.membership.members import encode_settings, settings
 from raftkv_node.server.membership.tickets import Tickets
-from raftkv_node.store.errors import FAILED_PRECONDITION, EtcdError
 
 HELD = "the upgrade is held: set spec.upgrade.finalizeAfter, or --finalize-upgrade-after for a standalone cluster"
 ROLLBACK_PERIOD = "all members support the new level, but the rollback period has not ended"
-NOT_FINALIZED = "all members support it, but the upgrade is not finalized yet"
 CHANGING = "a configuration change is in progress"
 RESTARTING = "a restarting member has not rejoined yet"
 
@@ -89,6 +89,8 @@ def _more(members: Collection[int]) -> str:
 
 def level_status(observed: ObservedState, ready_seconds: float) -> LevelStatus:
     """Decides whether the level can rise. ``ready_seconds`` is how long all members have been ready for it."""
+    if settings(observed.configuration.settings).feature_level < BASE_LEVEL:
+        return LevelStatus(BASE_LEVEL, CHANGING if observed.changing else "")
     level = next_level(observed)
     if not level:
         return LevelStatus()
@@ -140,7 +142,7 @@ class FeatureLevels:
 
     def tick(self, now: float) -> None:
         """Tracks how long all members have been ready, and raises the level when due. Called on each leader tick."""
-        if settings(self._raft.configuration.settings).feature_level >= FEATURE_LEVEL:
+        if not self._supports_higher_level():
             return
         observed = self._observe(now)
         level = next_level(observed)
@@ -154,8 +156,11 @@ class FeatureLevels:
 
     def check(self, now: float) -> None:
         """Raises the level immediately if nothing has to be waited for (L3). Must be called only on the leader."""
-        if settings(self._raft.configuration.settings).feature_level < FEATURE_LEVEL:
+        if self._supports_higher_level():
             self._decide(self._observe(now), now)
+
+    def _supports_higher_level(self) -> bool:
+        return settings(self._raft.configuration.settings).feature_level < self._runs()[self._raft.id].level
 
     def _decide(self, observed: ObservedState, now: float) -> None:
         found = level_status(observed, self._ready_seconds(next_level(observed)))
@@ -191,15 +196,3 @@ class FeatureLevels:
         desired.feature_level = level
         change = ConfigurationChange(settings=encode_settings(desired))
         self._changes.propose(change, self._raft.configuration_index, now, ignore_outcome)
-
-
-def feature_level_error(
-    feature: str, needed: int, level: int, configuration: Configuration, runs: Mapping[int, ReleaseInfo]
-) -> EtcdError:
-    """Returns the error for a call that requires a higher feature level than the cluster has (L5)."""
-    blocker = missing(configuration.ids, runs, runs.keys(), needed) or NOT_FINALIZED
-    return EtcdError(
-        FAILED_PRECONDITION,
-        f"raftkv: {feature} needs feature level {needed} ({releases_supporting(needed)}), "
-        f"and this cluster is at {level}: {blocker}",
-    )

@@ -1,7 +1,7 @@
 """The first stage of every call and stream: checks that the node's state allows serving it.
 
-Calls wait instead of failing while the member is about to start, and while the feature level is about to rise (L5).
-They also wait briefly before a member that is catching up refuses them (M20).
+Calls wait instead of failing while the member is about to start. They also wait briefly before a member that is
+catching up refuses them (M20).
 """
 
 from __future__ import annotations
@@ -13,12 +13,9 @@ from typing import Final
 from raftkv_node import _engine
 from raftkv_node.api.errors import AWAITS_AUTH, CROSS_ORIGIN_REQUEST, NO_LEADER, NOT_OPEN, learner_error
 from raftkv_node.api.methods import (
-    ADMIN_METHODS,
     ALWAYS_SERVED,
     AUTH,
     BY_NUMBER,
-    HIGHEST_LEVEL,
-    UNARY,
     Method,
 )
 from raftkv_node.raft import Configuration
@@ -59,25 +56,14 @@ class Availability:
         max_bytes = MemoryBudget.for_limit(node.config.memory_limit).inbox_bytes
         timeout = node.config.request_timeout_seconds
         self._for_start = FairQueue(node.queues, START, max_bytes, self._drop, timeout + STARTUP_WAIT_SECONDS)
-        self._for_level = FairQueue(node.queues, START, max_bytes, self._drop, timeout)
         self._for_catch_up = FairQueue(node.queues, START, max_bytes, self._drop, CATCH_UP_HOLD_SECONDS)
-        self._level = 0
-        """The feature level at the last `release`."""
         self._configuration = b""
         self._auth_is_required = False
         """The setting `awaits_auth` of `_configuration`. It is cached, because every batch of calls needs it."""
 
     def admit(self, calls: Calls) -> bool:
         """Removes the calls that must wait or are rejected. Returns True if any call remains."""
-        member, method = self._node.member, calls.method
-        if method not in ALWAYS_SERVED and not self._admit_clients(calls):
-            return False
-        if member is None or member.feature_level >= HIGHEST_LEVEL or member.feature_level >= BY_NUMBER[method].level:
-            return True
-        if not member.level_may_rise:
-            # The admin service rejects a call after it has authorized the caller.
-            return method in ADMIN_METHODS or self._reject(calls, _level_error(member, method))
-        return BY_NUMBER[method].kind != UNARY or self._wait(self._for_level, calls)
+        return calls.method in ALWAYS_SERVED or self._admit_clients(calls)
 
     def _admit_clients(self, calls: Calls) -> bool:
         node, member, method = self._node, self._node.member, calls.method
@@ -139,15 +125,6 @@ class Availability:
             resume(calls)
         while self._node.refusal() is not CATCH_UP_PENDING and (calls := self._for_catch_up.pop()) is not None:
             resume(calls)
-        member = self._node.member
-        if (
-            member is not None
-            and self._for_level.length
-            and (member.feature_level > self._level or not member.level_may_rise)
-        ):
-            self._level = member.feature_level
-            for waiting in list(iter(self._for_level.pop, None)):  # Some may be queued again.
-                resume(waiting)
 
     def _wait(self, queue: FairQueue[Calls], calls: Calls) -> bool:
         first = 0
@@ -159,11 +136,8 @@ class Availability:
 
     def _drop(self, calls: Calls, error: EtcdError) -> None:
         """Fails calls that cannot wait any longer with the reason for their wait."""
-        member, method = self._node.member, calls.method
-        if member is not None and member.feature_level < BY_NUMBER[method].level and method not in ADMIN_METHODS:
-            error = _level_error(member, method)
         self._redirect(calls)
-        self._reject(calls, self._node.conditions.error_without_effect(method, self._node.refusal() or error))
+        self._reject(calls, self._node.conditions.error_without_effect(calls.method, self._node.refusal() or error))
 
     def _reject(self, calls: Calls, error: EtcdError) -> bool:
         self._fail(calls.call_ids, error)
@@ -191,10 +165,6 @@ def _may_be_last_copy(member: Member) -> bool:
     """Whether a removed member serves backups. Its cluster may be lost if no peer has rejected it since its start."""
     is_only_remembered = member.removed_from_cluster and not member.is_removal_confirmed
     return is_only_remembered and member.conditions.can_despite(Condition.REMOVED, Ability.SERVE_LOCALLY)
-
-
-def _level_error(member: Member, method: int) -> EtcdError:
-    return member.feature_level_error(BY_NUMBER[method].rpc, BY_NUMBER[method].level)
 
 
 def _is_cross_origin(metadata: _engine.Metadata) -> bool:

@@ -131,9 +131,7 @@ class UnaryDispatcher:
                 call.error(MALFORMED_REQUEST)
                 continue
             method = BY_NUMBER[request.method]
-            if method.level > member.feature_level:
-                call.error(member.feature_level_error(method.rpc, method.level))
-            elif method == Method.LEASE_KEEP_ALIVE:
+            if method == Method.LEASE_KEEP_ALIVE:
                 frontend.keep_alives.renew_forwarded(call, request.message, now)
             else:
                 admitted = partial(_serve_forwarded, services.of_leader[method], call, request.message, now)

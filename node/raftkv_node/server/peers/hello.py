@@ -10,9 +10,8 @@ existing`` and needs to discover its own ID. It carries no cluster ID and no mem
 configuration. An ASKING hello with a sender's ID is a challenge (challenge.py), which only needs the hello in response.
 
 The URL's fragment states the sender's release and highest feature level (L1, docs/internals/releases.md), for example
-``#release=0.2.0&level=1``. It is followed by ``&new`` if the log was empty when the current process opened it, or was
-created by a release that supports this level. Later releases may append more fields. Release 0.1.0 sends no fragment,
-and ignores those of others.
+``#release=0.9.0&level=4``. It is followed by ``&new`` if the log was empty when the current process opened it, or was
+created by a release that supports this level. Later releases may append more fields. Release 0.1.0 sends no fragment.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-from raftkv_node.releases import ReleaseInfo, releases_supporting
+from raftkv_node.releases import OLDEST_PEER, ReleaseInfo, releases_supporting, series
 
 HELLO_VERSION = 2
 MAX_URL_BYTES = 4096
@@ -89,11 +88,7 @@ class Hello:
 
     @property
     def runs(self) -> ReleaseInfo:
-        """The sender's release and feature level, parsed from the URL's fragment.
-
-        A malformed fragment is treated as absent. That only holds back the feature level, whereas an error would lock
-        the member out.
-        """
+        """The sender's release and feature level, from the URL's fragment. A malformed fragment counts as absent."""
         found = _RUNS.fullmatch(self.url.partition("#")[2])
         return ReleaseInfo() if found is None else ReleaseInfo(found[1], int(found[2]), found[3] is not None)
 
@@ -182,12 +177,17 @@ class HelloValidator:
         return self._lost_acknowledged_entries(hello) or self._too_old(hello)
 
     def _too_old(self, hello: Hello) -> str | None:
-        """Returns a reason for rejection if the sender's release lacks the cluster's feature level (L4), or None.
+        """Returns a reason for rejection if the sender's release is too old (L7) or lacks the level (L4), or None.
 
         This check comes last. An upgrade resolves it, whereas a member that must stop permanently has to learn that
         first.
         """
         runs = hello.runs
+        if (series(runs.release) or OLDEST_PEER) < OLDEST_PEER:  # Only a development build has no series.
+            return (
+                f"member {hello.from_id:x} runs release {runs.release}, which is too old for a rolling upgrade: "
+                "stop all members, then start them with the new release"
+            )
         if runs.level >= self.level:
             return None
         return (

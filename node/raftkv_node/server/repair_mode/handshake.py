@@ -45,8 +45,6 @@ class RepairHandshake:
         self._leaving = configuration.removed
         disks = {**identity.bindings, **bindings(configuration)}
         self._validator = HelloValidator(identity.cluster_id, identity.member_id, (), disks, generations)
-        self.levels: dict[int, int] = {}
-        """The highest feature level of each accepted peer."""
         self.is_removed = False
 
     def hello(self, to_id: int) -> Hello:
@@ -71,8 +69,6 @@ class RepairHandshake:
         reason = self._validator.refusal(hello)
         if reason is None and hello.from_id in self._leaving:  # The usual text would stop the peer permanently.
             reason = f"member {hello.from_id:x} is not in the configuration of this member, which is in repair mode"
-        if reason is None:
-            self.levels[hello.from_id] = hello.runs.level
         return reason
 
     def rejected(self, by: int, reason: str) -> None:

@@ -20,13 +20,13 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.pb import admin_pb2, peer_pb2
 from raftkv_node.raft import Configuration
 from raftkv_node.server.datadir import damage
-from raftkv_node.server.datadir.dispute import DISPUTES_LEVEL, StoredDispute
+from raftkv_node.server.datadir.dispute import StoredDispute
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.integrity.damage.records import RecordExchange
 from raftkv_node.server.integrity.deletions.start_files import StartFiles
 from raftkv_node.server.integrity.divergence.dispute_exchange import DisputeExchange
 from raftkv_node.server.integrity.report import Report
-from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DISPUTE, RECORDS, Runner, Steps
+from raftkv_node.server.integrity.steps import DISPUTE, RECORDS, Runner, Steps
 from raftkv_node.server.member.configuration import urls_to_dial
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.metrics.counters import Metrics
@@ -113,13 +113,11 @@ class RepairMode:
             self._dispute,
             self._runner,
             logger,
-            self._dispute_peers,
+            self._connected,
             lambda: configuration.removed,
-            self._dispute_holders,
+            lambda: self._peers.known,
         )
-        self._exchange = RecordExchange(
-            self._runner, lambda: self._sources(self._peers.connected), self._dispute, is_offline=True
-        )
+        self._exchange = RecordExchange(self._runner, self._connected, self._dispute, is_offline=True)
         self._repair = OfflineRepair(
             config,
             identity.cluster_id,
@@ -127,22 +125,14 @@ class RepairMode:
             runner=self._runner,
             exchange=self._exchange,
             report=self._report,
-            may_have_source=lambda: bool(self._sources(self._peers.known)) and not self._handshake.is_removed,
+            may_have_source=lambda: bool(self._peers.known) and not self._handshake.is_removed,
         )
         self._is_finished = False
         engine.start()
         certificates.start(engine, logger, metrics)
 
-    def _sources(self, peers: frozenset[int]) -> list[int]:
-        """Returns the `peers` that are not known to run a release without repairs."""
-        return sorted(peer for peer in peers if self._handshake.levels.get(peer, CHECKSUMS_LEVEL) >= CHECKSUMS_LEVEL)
-
-    def _dispute_peers(self) -> list[int]:
-        return sorted(peer for peer in self._peers.connected if self._handshake.levels.get(peer, 0) >= DISPUTES_LEVEL)
-
-    def _dispute_holders(self) -> list[int]:
-        levels = self._handshake.levels
-        return [peer for peer in self._peers.known if levels.get(peer, DISPUTES_LEVEL) >= DISPUTES_LEVEL]
+    def _connected(self) -> list[int]:
+        return sorted(self._peers.connected)
 
     def run(self, marker: damage.DamageMarker | None, is_stopping: Callable[[], bool]) -> None:
         """Runs until the backend can be loaded, or until `is_stopping`. Raises `StoreCorrupt` if it never can be."""

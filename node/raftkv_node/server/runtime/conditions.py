@@ -32,6 +32,10 @@ SAVING_FILES: Final = EtcdError(
 )
 WRITE_NOT_ACCEPTED: Final = EtcdError(UNAVAILABLE, "there is no connection available")
 """etcd's client retries a write on another member only after an error with this text."""
+LEVEL_TOO_LOW: Final = (
+    "the cluster has not finalized an earlier upgrade, so this member's writes wait: "
+    "upgrade the leader, or move the leadership to this member"
+)
 RETRIED_LIKE_WRITES: Final = frozenset(
     {
         Method.AUTHENTICATE,
@@ -123,6 +127,9 @@ class Condition(Enum):
         (Ability.SERVE, Ability.KEEP_CLIENTS),
         IS_LEAVING,
         health="LEAVING",
+    )
+    BELOW_BASE_LEVEL = Row(
+        LEVEL_TOO_LOW, (Ability.READY,), health="UPGRADE NOT FINALIZED", status=f"raftkv: {LEVEL_TOO_LOW}"
     )
     LOG_MISSING = Row(
         "its deleted log is not saved yet",

@@ -12,11 +12,11 @@ from raftkv_node.adr import Environment, Log
 from raftkv_node.adr.local_disk_ring import rewrite_risk
 from raftkv_node.adr.os_errors import describe_error
 from raftkv_node.api.errors import NO_LEADER, NOT_LEADER
-from raftkv_node.api.methods import ADMIN, SINCE_0_2
+from raftkv_node.api.methods import ADMIN
 from raftkv_node.config import NodeConfig, parse_url
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, ConfigurationChange
-from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE, ReleaseInfo
+from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from raftkv_node.server.consensus.alarms import alarm_name
 from raftkv_node.server.consensus.quota import ALARM_NO_SPACE
 from raftkv_node.server.consensus.timestamps import unix_milliseconds
@@ -253,10 +253,6 @@ class AdminService(UnaryService):
         member, milliseconds = self._host.member, unix_milliseconds()
         if member is None:
             call.error(NO_LEADER)
-            return
-
-        if member.feature_level < SINCE_0_2:  # below this level, the log also has no timestamps
-            call.error(member.feature_level_error("ReadLog", SINCE_0_2))
             return
 
         def respond(error: EtcdError | None) -> None:
@@ -525,7 +521,7 @@ def configuration_response(member: Member, now: float) -> admin_pb2.GetConfigura
         identity.cluster_id = member.identity.cluster_id
         identity.zone = zone_of[member_id]
         entry = response.members.add(identity=identity, role=_role(member, committed, member_id))
-        if runs.get(member_id, ReleaseInfo()).level:  # a level of 0 means that the member has not reported its release
+        if member_id in runs:
             entry.release, entry.highest_feature_level = runs[member_id].release, runs[member_id].level
         state = states.get(member_id)
         if state is None:

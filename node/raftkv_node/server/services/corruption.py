@@ -212,9 +212,7 @@ class CorruptionChecks:
             return
         comparison = compare(round_.hashes, len(round_.members))
         self._member.metrics.corruption_checks += 1
-        # If the feature level does not allow an alarm yet, the next check finds the same difference and retries.
-        reportable = not comparison.differing or self._member.feature_level >= commands.LEVELS[commands.ALARM]
-        if comparison.compared == len(round_.members) and reportable:
+        if comparison.compared == len(round_.members):
             self._compared_at_compaction = max(member_hash.compacted for member_hash in round_.hashes.values())
         self._logger.info(
             "compared the data of the members",
@@ -237,11 +235,10 @@ class CorruptionChecks:
         )
         if (rpc_pb2.CORRUPT, member_id) in member.store.alarms.raised:
             return
-        if member.feature_level >= commands.LEVELS[commands.ALARM]:
-            request = rpc_pb2.AlarmRequest(
-                action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=member_id, alarm=rpc_pb2.CORRUPT
-            ).SerializeToString()
-            member.writes.accept(commands.ALARM, [NO_CALL], [request], monotonic(), member.as_root)
+        request = rpc_pb2.AlarmRequest(
+            action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=member_id, alarm=rpc_pb2.CORRUPT
+        ).SerializeToString()
+        member.writes.accept(commands.ALARM, [NO_CALL], [request], monotonic(), member.as_root)
 
     # -- check at startup ----------------------------------------------------------------------------------------------
 

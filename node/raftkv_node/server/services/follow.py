@@ -18,8 +18,6 @@ from raftkv_node.server.runtime.calls import Call, ClientCall
 from raftkv_node.server.runtime.faults import guarded
 from raftkv_node.store import commands
 from raftkv_node.store.apply.replica_cluster import (
-    CONFIRMED_TTLS_LEVEL,
-    MISSED_REVISIONS_LEVEL,
     record_digests,
     unconfirmed_leases,
 )
@@ -33,13 +31,9 @@ PAGE_BYTES: Final = 1 << 20
 
 def propose_step(member: Member, call: Call, step: admin_pb2.FollowStep, now: float) -> None:
     """Proposes a replication step. The call is answered when the step is applied."""
-    if member.feature_level < commands.LEVELS[commands.FOLLOW]:
-        call.error(member.feature_level_error("Follow", commands.LEVELS[commands.FOLLOW]))
-    elif isinstance(call, ClientCall):
+    if isinstance(call, ClientCall):
         step.DiscardUnknownFields()
-        step.confirms_ttls = member.feature_level >= CONFIRMED_TTLS_LEVEL
-        if member.feature_level < MISSED_REVISIONS_LEVEL:
-            step.first_missed_revision = step.last_missed_revision = 0
+        step.confirms_ttls = True
         if member.writes.accept(commands.FOLLOW, [call.call_id], [step.SerializeToString()], now):
             call.error(TOO_MANY_REQUESTS)
 

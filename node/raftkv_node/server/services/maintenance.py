@@ -6,7 +6,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from queue import Full
-from time import monotonic
 from typing import Final
 
 from google.protobuf.message import Message
@@ -23,7 +22,7 @@ from raftkv_node.api.errors import (
 from raftkv_node.api.methods import MAINTENANCE
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.releases import FIRST_RELEASE, series
+from raftkv_node.releases import FIRST_RELEASE, OLDEST_PEER, series
 from raftkv_node.server.consensus.alarms import alarm_name
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.members import settings
@@ -39,8 +38,6 @@ from raftkv_node.store.apply.alarms import alarm_response
 from raftkv_node.store.auth.checks import encode_caller
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
-MAX_DEFERRED_ALARMS: Final = 100
-"""Maximum number of Alarm calls that wait for the cluster's feature level to rise. Further ones are rejected."""
 _WITHOUT_HEADER: Final = b""
 """The empty response that etcd sends for MoveLeader. Some clients depend on it having no header."""
 
@@ -59,15 +56,11 @@ class MaintenanceService(MemberService):
         self._workers = workers
         self.defragmenter = Defragmenter(config.data_dir, member, logger)
         self._transfers: list[_Transfer] = []
-        self._deferred_alarms: list[tuple[Call, rpc_pb2.AlarmRequest, float]] = []
         super().__init__(config, member, (MAINTENANCE,))
 
     def tick(self, now: float) -> None:
-        """Advances defragmentation, Alarm calls that wait for the feature level, and leadership transfers."""
+        """Advances defragmentation and leadership transfers."""
         self.defragmenter.tick(now)
-        deferred, self._deferred_alarms = self._deferred_alarms, []
-        for call, request, received_at in deferred:
-            self._alarm(call, request, received_at)
         waiting, self._transfers = self._transfers, []
         for transfer in waiting:
             if self._member.leader_id == transfer.target:
@@ -142,8 +135,6 @@ class MaintenanceService(MemberService):
         member = self._member
         if request.action == rpc_pb2.AlarmRequest.GET:
             self.respond_after_read_index(call, partial(self._alarms, request.alarm), now)
-        elif member.feature_level < commands.LEVELS[commands.ALARM]:
-            self._change_below_level(call, request, now)
         elif not isinstance(call, ClientCall):
             call.error(NOT_LEADER)  # members forward only the calls that require the leader
         else:
@@ -157,24 +148,11 @@ class MaintenanceService(MemberService):
         active = self._member.alarms.active
         return alarm_response([alarm for alarm in active if alarm_type in (rpc_pb2.NONE, alarm[0])])
 
-    def _change_below_level(self, call: Call, request: rpc_pb2.AlarmRequest, received_at: float) -> None:
-        """Handles an alarm change below the required feature level (L5).
-
-        Like other such calls, an activation waits if the level may rise at any moment.
-        """
-        in_time = monotonic() < received_at + self._config.request_timeout_seconds
-        if request.action == rpc_pb2.AlarmRequest.DEACTIVATE:
-            call.ok(self.respond(rpc_pb2.AlarmResponse()))  # no alarm can have been raised manually yet
-        elif in_time and self._member.level_may_rise and len(self._deferred_alarms) < MAX_DEFERRED_ALARMS:
-            self._deferred_alarms.append((call, request, received_at))
-        else:
-            call.error(self._member.feature_level_error("Alarm", commands.LEVELS[commands.ALARM]))
-
     def _defragment(self, call: Call, _request: rpc_pb2.DefragmentRequest, now: float) -> None:
         self.defragmenter.request(call, now)
 
     def _downgrade(self, call: Call, request: rpc_pb2.DowngradeRequest, now: float) -> None:
-        """Checks whether members can currently be started with the requested older release.
+        """Checks whether members can currently be rolled back to the requested release.
 
         A downgrade does not have to be enabled. ENABLE is therefore the same as VALIDATE, and there is never anything
         to cancel.
@@ -186,7 +164,7 @@ class MaintenanceService(MemberService):
                 return WRONG_DOWNGRADE_FORMAT
             oldest = series(FIRST_RELEASE[settings(self._member.configuration.settings).feature_level])
             current = series(versions.RAFTKV_VERSION)
-            if oldest is None or current is None or not oldest <= target < current:
+            if oldest is None or current is None or not max(oldest, OLDEST_PEER) <= target < current:
                 return INVALID_DOWNGRADE_TARGET
             return rpc_pb2.DowngradeResponse(version=versions.RAFTKV_VERSION)
 

@@ -9,7 +9,6 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv_node.api.errors import NO_LEADER, NOT_LEADER
-from raftkv_node.api.methods import BY_NUMBER
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call, ClientCall
@@ -46,8 +45,6 @@ def _propose(
         call.error(NO_LEADER)
     elif not isinstance(call, ClientCall):
         call.error(NOT_LEADER)  # members forward only the calls that require the leader
-    elif member.feature_level < commands.LEVELS[kind]:
-        call.error(member.feature_level_error(BY_NUMBER[call.method].rpc, commands.LEVELS[kind]))
     else:
         request.DiscardUnknownFields()  # unknown fields could make the entry too large for the log buffer
         if member.writes.accept(kind, [call.call_id], [request.SerializeToString()], now):

@@ -5,7 +5,6 @@ An entry that a quorum has stored must also fit in their backends. Otherwise no 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from itertools import takewhile
 from typing import Final
 
@@ -50,11 +49,6 @@ class SpaceGate:
         self.refused_bytes = 0
         """The space that the next entries require, or 0 unless they were dropped for lack of it."""
         self.refuses_growth = False
-        self.awaits_commits = False
-        """Whether this follower accepts only committed entries, to learn whether the quorum depends on it."""
-        self.is_needed = False
-        """Whether such an entry has remained uncommitted for an election timeout."""
-        self._awaited_index = self._awaited_ticks = 0
 
     def unapplied_bytes(self) -> int:
         """Returns the data in the admitted entries that are not applied yet."""
@@ -64,11 +58,6 @@ class SpaceGate:
 
     def renew(self, budget: Budget) -> None:
         """Starts the next heartbeat interval."""
-        self._awaited_ticks += 1
-        if not self.awaits_commits:
-            self._awaited_index, self.is_needed = 0, False
-        elif (rpc_pb2.NOSPACE, self._raft.id) in self._store.alarms.raised:
-            self.is_needed = True  # A restart must not clear the alarm, because each new attempt costs space.
         # A follower accepts more than a leader with an equal volume sends, because a dropped append costs an interval.
         self._tick_bytes = budget.tick_bytes * (1 if self._raft.is_leader else 2)
         self._spare_bytes, self._deletion_bytes = max(budget.spare_bytes, 0), budget.deletion_bytes
@@ -91,21 +80,11 @@ class SpaceGate:
         if message.type == PROPOSE:
             return message if not self._raft.is_leader or self._admits_proposal(_decode(message.data)) else None
         # Entries are admitted singly, because one append can hold hundreds of megabytes in compressed form.
-        entries = tuple(takewhile(self._admits_entry, self._without_awaited(message)))
+        entries = tuple(takewhile(self._admits_entry, message.entries.items))
         if len(entries) == len(message.entries.items):
             return message
         header = (message.sender, message.to, message.term, message.index, message.log_term, message.commit)
         return Message(message.type, *header, match=message.match, entries=EntryBlock(entries)) if entries else None
-
-    def _without_awaited(self, message: Message) -> Sequence[Entry]:
-        entries = message.entries.items
-        if not self.awaits_commits or self.is_needed or self._store.alarms.is_active(rpc_pb2.NOSPACE):
-            return entries
-        if entries[-1].index > message.commit:
-            if self._awaited_index <= message.commit:
-                self._awaited_index, self._awaited_ticks = message.commit + 1, 0
-            self.is_needed = self._awaited_ticks > self._raft.config.election_ticks
-        return [entry for entry in entries if entry.index <= message.commit]
 
     def _admits_proposal(self, batch: commands.Batch) -> bool:
         awaits_alarm = self.refuses_growth and not self._store.alarms.is_active(rpc_pb2.NOSPACE)

@@ -1,8 +1,7 @@
 """Decides whether this member's volume is full, whether the member pauses, and whether a quorum lacks space (D26).
 
 Followers report a full volume in their heartbeat responses. Only the leader therefore knows whether a quorum has room,
-and it raises the NOSPACE alarm under its own ID. A leader of an earlier release does not. Its full followers
-withhold their acknowledgements instead, and raise the alarm themselves if the leader then cannot commit.
+and it raises the NOSPACE alarm under its own ID.
 
 A follower that lags may report room only because it lacks data. Writes therefore wait while their commits depend on a
 full voter. Otherwise the full voter would pause, the lagging follower would pause at the same entry, and no deletion
@@ -26,8 +25,6 @@ from raftkv_node.store.store import Store
 
 LOW_BYTES: Final = 512 << 20
 """With more spare space than this, writes bypass the gate."""
-ALARM_LEVEL: Final = 4
-"""A leader that supports this feature level raises the alarm for its followers."""
 SETTLE_TICKS: Final = 3
 """Heartbeat intervals in which the ballast is released, and in which the other members report their volumes."""
 RELEASE_TICKS: Final = 50
@@ -71,8 +68,8 @@ class SpaceMonitor:
         """Whether a leader should transfer leadership to a member that has room."""
         return self._full_ticks >= SETTLE_TICKS and not self._quota.volumes_full
 
-    def tick(self, now: float, leader_level: int) -> None:
-        """Updates the budget and all decisions that depend on it. The leader supports up to `leader_level`."""
+    def tick(self, now: float) -> None:
+        """Updates the budget and all decisions that depend on it."""
         log, reservation = self._replica.log, self._store.backend.reservation
         is_waiting = reservation.is_waiting or log.lacks_space
         self._meter.tick(now, is_waiting or self.gate is not None)
@@ -83,7 +80,6 @@ class SpaceMonitor:
             self.is_full = self.is_paused = self._quota.volumes_full = False
             self._full_ticks = 0
             return
-        gate.awaits_commits = self.is_full and leader_level < ALARM_LEVEL
         self._track_dependence()
         quorum_lacks_space = self._quorum_lacks_space()
         is_growth_refused = quorum_lacks_space or self._store.alarms.is_active(rpc_pb2.NOSPACE)
@@ -95,7 +91,7 @@ class SpaceMonitor:
         is_lasting = self.is_paused or budget.eventual_spare_bytes <= gate.refused_bytes
         is_paused = self._is_stranded() or self._blocked_ticks > (SETTLE_TICKS if is_lasting else RELEASE_TICKS)
         self._set_state(reading, is_paused or budget.growth_bytes <= (unit // 4 if self.is_full else 0), is_paused)
-        gate.refuses_growth = self._quota.volumes_full = quorum_lacks_space or gate.is_needed
+        gate.refuses_growth = self._quota.volumes_full = quorum_lacks_space
         is_low = self.is_full or gate.refuses_growth or awaits_quorum or budget.spare_bytes < LOW_BYTES
         self.gate, self._replica.admit = (gate, gate.admit) if is_low else (None, None)
         self._quota.max_copy_bytes = max(budget.growth_bytes // 2, unit // 2)

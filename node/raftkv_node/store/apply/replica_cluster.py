@@ -42,8 +42,6 @@ _STORED: Final = Struct(">BQ12sqQ")
 revision, and the number of claims made."""
 _MISSED: Final = Struct(">qq")
 """Follows the stored state if the source accepted writes after the takeover: their first and last revision."""
-MISSED_REVISIONS_LEVEL: Final = 4
-"""The feature level from which those revisions are recorded."""
 PROMOTION_MARK: Final = 1 << 62
 """Added to the source's revision when a promotion begins (`follow/promotion.py`). Applying a step ignores it."""
 UNKNOWN_LEASE_SECONDS: Final = 60
@@ -51,8 +49,6 @@ UNKNOWN_LEASE_SECONDS: Final = 60
 
 A lease whose real TTL has this value is *confirmed* by a checkpoint of its full TTL, which does not affect its expiry.
 """
-CONFIRMED_TTLS_LEVEL: Final = 3
-"""The feature level from which leases are confirmed."""
 NONE, LOADING, FOLLOWING, OPENED, TAKING_OVER = (
     admin_pb2.FOLLOW_PHASE_NONE,
     admin_pb2.FOLLOW_PHASE_LOADING,

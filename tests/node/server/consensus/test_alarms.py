@@ -218,18 +218,10 @@ def turns() -> AlarmHarness:
     return AlarmHarness()
 
 
-def test_no_alarm_is_proposed_below_feature_level_1(turns: AlarmHarness) -> None:
-    turns.quota.volumes_full = True
-    turns.alarms.tick(1, 0, True, ())
-    assert (turns.proposed, turns.alarms.names) == ([], {"NOSPACE"})
-    turns.alarms.tick(2, 1, True, ())
-    assert [one.action for one in turns.proposed] == [Alarm.ACTIVATE]
-
-
 def test_a_lost_alarm_proposal_is_retried_at_an_interval(turns: AlarmHarness) -> None:
     turns.quota.volumes_full = turns.lost = True
     for tenth in range(int(RETRY_SECONDS * 20) + 2):
-        turns.alarms.tick(1 + tenth / 10, 1, False, ())
+        turns.alarms.tick(1 + tenth / 10, False, ())
     assert len(turns.proposed) == 3
 
 
@@ -237,7 +229,7 @@ def test_an_alarm_activated_by_a_client_is_not_cleared_automatically(turns: Alar
     turns.raised(1)
     turns.raised(1, commands.ALARM)
     turns.raised(1)
-    turns.alarms.tick(1, 1, True, ())
+    turns.alarms.tick(1, True, ())
     assert turns.proposed == []
 
 
@@ -246,12 +238,12 @@ def test_a_disarmed_nospace_alarm_is_not_raised_again_while_small_writes_fit_the
     turns.store.quota_bytes, turns.store.db_size_in_use_bytes = 1 << 20, 0
     turns.store.exceeds_quota = lambda size_bytes: size_bytes > 500
     turns.quota.refused(50_000)
-    turns.alarms.tick(1, 1, True, ())
-    turns.alarms.tick(2, 1, True, ())
+    turns.alarms.tick(1, True, ())
+    turns.alarms.tick(2, True, ())
     assert turns.alarms.names == {"NOSPACE"}
     turns.apply(commands.ALARM, Alarm(action=Alarm.DEACTIVATE, memberID=1, alarm=NOSPACE).SerializeToString())
     for second in range(3, 10):
-        turns.alarms.tick(second, 1, True, ())
+        turns.alarms.tick(second, True, ())
     assert (turns.alarms.names, len(turns.proposed)) == (set(), 1)
 
 
@@ -261,7 +253,7 @@ def test_the_leader_clears_an_alarm_raised_automatically_by_a_member_that_stays_
     turns.raised(2)
     turns.raised(3)
     turns.raised(4, commands.ALARM)
-    look: Callable[[float, bool], None] = lambda now, leads: turns.alarms.tick(now, 1, leads, {2})  # noqa: E731
+    look: Callable[[float, bool], None] = lambda now, leads: turns.alarms.tick(now, leads, {2})  # noqa: E731
     look(1, True)
     look(1 + DISCONNECTED_SECONDS - 0.1, True)
     look(1 + DISCONNECTED_SECONDS, False)

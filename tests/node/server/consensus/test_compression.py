@@ -124,8 +124,7 @@ def test_the_documented_format_of_a_compressed_entry_is_decoded() -> None:
 
 
 @pytest.mark.interpreted("replaces the Raft core")
-@pytest.mark.parametrize(("feature_level", "version"), [(0, 1), (1, 1), (2, 2)])
-def test_l5_nothing_is_compressed_below_feature_level_2(feature_level: int, version: int) -> None:
+def test_a_forwarded_proposal_is_compressed() -> None:
     forwarded: list[bytes] = []
     raft = SimpleNamespace(leader_id=2, transferee=0, is_leader=False, term=1)
     raft.forward = lambda data, _context: forwarded.append(data)
@@ -133,5 +132,7 @@ def test_l5_nothing_is_compressed_below_feature_level_2(feature_level: int, vers
     unused: Any = None
     writes = Writes(1, WriteLimits(), 5.0)
     writes.accept(commands.PUT, [1], [put(TEXT)[1]], 0.0)
-    Proposer(1, replica, writes, unused, unused, Metrics(), lambda: 0.0).propose(0.0, feature_level)
-    assert [data[0] for data in forwarded] == [version]
+    proposer = Proposer(1, replica, writes, unused, unused, Metrics(), lambda: 0.0)
+    proposer.is_held = False
+    proposer.propose(0.0)
+    assert [data[0] for data in forwarded] == [commands.COMPRESSED_VERSION]

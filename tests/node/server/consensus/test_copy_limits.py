@@ -69,7 +69,6 @@ def logged_kinds(lone, after):
     return [commands.decode_batch(e.payload).kinds for e in log.read_entries(after + 1, log.last_index + 1, 1 << 30)]
 
 
-@pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.parametrize(
     ("method", "payload"),
     [
@@ -78,12 +77,12 @@ def logged_kinds(lone, after):
         pytest.param(Method.TXN, checked(copy_of(KEYS[:1]), 128), id="txn validated by a worker"),
     ],
 )
-def test_a_burst_of_ignore_value_puts_stops_at_the_quota(lone, method, payload, level):
+def test_a_burst_of_ignore_value_puts_stops_at_the_quota(lone, method, payload):
     write(lone, KEYS[:1])
     leave_room(lone, 5.5)
-    lone.member._tracker.feature_level, before = level, lone.member.log.last_index
+    before = lone.member.log.last_index
     assert results(lone, send(lone, method, [payload] * 80)) == [OK] * 5 + [NO_SPACE.message] * 75
-    assert (commands.level_of(b"".join(logged_kinds(lone, before))) == 3) == (level == 3)
+    assert commands.COPY_LIMIT in b"".join(logged_kinds(lone, before))
 
 
 def test_a_burst_of_transactions_with_ignore_value_puts_is_split_across_log_entries(lone):

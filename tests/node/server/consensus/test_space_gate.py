@@ -54,19 +54,6 @@ def test_d26_a_member_with_a_nearly_full_volume_accepts_only_a_limited_number_of
     assert admitted(gate, 1, 100) == 0
 
 
-@pytest.mark.parametrize("others_commit", [True, False])
-def test_d26_a_follower_with_a_full_volume_accepts_uncommitted_entries_only_if_commits_stall(
-    gate: SpaceGate, others_commit: bool
-) -> None:
-    gate.awaits_commits = True
-    for tick in range(ELECTION_TICKS + 2):
-        gate.renew(FULL)
-        commit = tick if others_commit else 0
-        assert admitted(gate, 20, 1, commit) == commit
-    assert gate.is_needed != others_commit
-    assert admitted(gate, 20, 1, commit) == (commit if others_commit else 20)
-
-
 def test_d26_the_space_estimate_of_a_transaction_includes_its_nested_deletions(tmp_path: Path) -> None:
     driver = Driver(tmp_path)
 

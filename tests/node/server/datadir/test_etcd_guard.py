@@ -20,20 +20,8 @@ from tests.support.polling import wait_until
 from tests.support.server.etcd_process import EtcdProcess, etcd_programs
 from tests.support.server.force_new_cluster import get, put
 from tests.support.server.processes import RAFTKV, NodeProcess, cluster
-from tools import releases
 
-WITHOUT_GUARD = "0.3.0"
-WITHOUT_RECORD = "0.7.0"
 RECREATED = "re-creating the file that keeps etcd out of the data directory"
-
-
-class Released(NodeProcess):
-    """A member of the last release that does not know the file."""
-
-    release = WITHOUT_GUARD
-
-    def command(self) -> list[str]:
-        return [*releases.program(self.release), *super().command()[1:]]
 
 
 @pytest.fixture
@@ -100,20 +88,6 @@ def test_etcd_refuses_to_start_if_the_raftkv_log_is_in_the_member_subdirectory(t
         assert not any(member.data_dir.iterdir())
 
 
-@pytest.mark.long
-def test_an_earlier_raftkv_release_restarts_with_the_etcd_guard_file_in_its_wal_directory(tmp_path: Path) -> None:
-    with cluster(tmp_path, 1, "disk", make=Released) as running:
-        (member,) = running.members
-        put(member, b"key", b"value")
-        member.kill()
-        (member.data_dir / "member").mkdir()
-        log = (member.data_dir / "wal").rename(member.data_dir / "member" / "wal")
-        member.arguments.append(f"--wal-dir={log}")
-        etcd_guard.create(member.data_dir)
-        assert_etcd_exits(member)
-        assert_serves_its_data(member)
-
-
 @pytest.mark.parametrize("name", ["snap/db", "wal/0.wal"])
 def test_the_cleanup_of_an_interrupted_restore_does_not_delete_etcd_files(tmp_path: Path, name: str) -> None:
     (tmp_path / identity.RESTORING).mkdir()
@@ -140,27 +114,6 @@ def test_a_member_warns_about_etcd_files_in_its_data_directory_and_never_deletes
     retire(stopped)
     assert [path.name for path in stopped.data_dir.iterdir()] == ["member"]
     assert database.read_bytes() == b"etcd"
-
-
-@pytest.mark.long
-def test_an_earlier_raftkv_release_can_start_wipe_and_restore_a_member_despite_the_etcd_guard_file(
-    tmp_path: Path,
-) -> None:
-    with cluster(tmp_path, 1, "disk", make=Released) as running:
-        (member,) = running.members
-        snapshot, file = [*releases.program(WITHOUT_GUARD), "snapshot"], str(tmp_path / "backup.db")
-        put(member, b"key", b"value")
-        subprocess.run([*snapshot, "save", file, f"--endpoints={member.endpoint}"], check=True)
-        member.kill()
-        etcd_guard.create(member.data_dir)
-        assert_serves_its_data(member)
-        assert member.stop() == 0
-        retire(member)
-        assert not any(member.data_dir.iterdir())
-        place = [f"--data-dir={member.data_dir}", "--name=n1", f"--initial-advertise-peer-urls={member.peer_url}"]
-        subprocess.run([*snapshot, "restore", file, *place, *member.arguments], check=True)
-        etcd_guard.create(member.data_dir)
-        assert_serves_its_data(member)
 
 
 @pytest.mark.slow
@@ -204,18 +157,6 @@ def test_a_member_refuses_to_start_after_the_wipe_for_etcd_and_both_remedies_wor
     stopped.start()
     wait_until("an empty member", stopped.healthy)
     assert get(stopped, b"key") == b"" and stopped.log_text().count(RECREATED) == 1
-
-
-@pytest.mark.long
-def test_a_rollback_drops_the_record_of_the_guard_file_and_its_advice_still_works(stopped: NodeProcess) -> None:
-    older = type("Older", (Released,), {"release": WITHOUT_RECORD})(**vars(stopped))
-    try:
-        assert_serves_its_data(older)
-    finally:
-        assert older.stop() == 0
-    (stopped.data_dir / "member").unlink()
-    assert_serves_its_data(stopped)
-    assert RECREATED in stopped.log_text()
 
 
 @pytest.mark.parametrize("is_nested", [False, True])

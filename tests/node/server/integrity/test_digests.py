@@ -11,7 +11,7 @@ from raftkv_node.server.datadir.dispute import MAX_ENTRIES, Dispute, Entry, Stor
 from raftkv_node.server.integrity.damage.records import snapshot_sources
 from raftkv_node.server.integrity.divergence.digests import DigestComparison, may_store_checksums
 from raftkv_node.server.integrity.divergence.dispute_groups import regroup
-from raftkv_node.server.integrity.divergence.disputes import DISPUTES_LEVEL, Disputes
+from raftkv_node.server.integrity.divergence.disputes import Disputes
 from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.integrity.steps import DIGEST, DISPUTE, PEER_METHODS, RECORDS, SNAPSHOT, STORE_CHECKSUMS
 from raftkv_node.server.member.member import Member
@@ -160,7 +160,7 @@ def test_d22_a_peer_with_other_data_may_call_every_method_except_snapshot(
 ) -> None:
     disputed.snapshot_receiver.in_progress = False
     service, call = MagicMock(_member=disputed, _is_dependable=bool), MagicMock(method=method)
-    service._digests.may_supply.return_value = False
+    disputed.dispute.may_send_to = lambda _peer: False
     Integrity.handle(service, call, 2, b"", 0.0)
     assert attrgetter(handler)(service).called and not call.error.called
 
@@ -177,18 +177,12 @@ def test_a_member_without_a_digest_responds_with_an_error(disputed: MagicMock, d
     assert (call.ok.called, call.error.called) == (digest is not None, digest is None)
 
 
-@pytest.mark.parametrize(
-    ("kept", "peer_level", "error"),
-    [(4, DISPUTES_LEVEL, "was not compared"), (1, DISPUTES_LEVEL - 1, "upgrade it first")],
-)
-def test_d31_a_dispute_cannot_be_resolved_for_an_uncompared_member_or_with_an_outdated_peer(
-    disputed: MagicMock, kept: int, peer_level: int, error: str
-) -> None:
-    disputed.admission.runs, call = {2: MagicMock(level=peer_level)}, MagicMock()
+def test_d31_a_dispute_cannot_be_resolved_for_an_uncompared_member(disputed: MagicMock) -> None:
+    call = MagicMock()
     disputes = Disputes(disputed, MagicMock(), MagicMock(), MagicMock(), MagicMock(), lambda: "")
-    next(disputes.resolve(call, ResolveDisputeRequest(dispute_id=disputed.dispute.id, member_id=kept)), None)
+    next(disputes.resolve(call, ResolveDisputeRequest(dispute_id=disputed.dispute.id, member_id=4)), None)
     assert not disputed.dispute.is_decided
-    assert error in call.error.call_args.args[0].message
+    assert "was not compared" in call.error.call_args.args[0].message
 
 
 def test_d31_a_leader_snapshot_replaces_only_data_that_is_undisputed_or_rejected() -> None:
@@ -202,26 +196,12 @@ def test_d31_a_leader_snapshot_replaces_only_data_that_is_undisputed_or_rejected
 
 
 @pytest.mark.interpreted
-@pytest.mark.parametrize(("level", "is_allowed"), [(DISPUTES_LEVEL - 1, True), (DISPUTES_LEVEL, False), (None, False)])
-def test_d31_a_snapshot_replaces_chosen_data_before_the_leaders_record_arrives_only_if_that_release_sends_none(
-    disputed: MagicMock, level: int | None, is_allowed: bool
-) -> None:
+def test_d31_a_snapshot_replaces_chosen_data_only_after_the_leaders_record_arrives(disputed: MagicMock) -> None:
     disputed.dispute.keep(1)
-    disputed.admission.runs = {} if level is None else dict.fromkeys((2, 3), MagicMock(level=level))
-    assert Member._may_install_from(disputed, 3) == is_allowed
+    assert not Member._may_install_from(disputed, 3)
+    disputed.dispute.fetched_from = (3, disputed.raft.term)
+    assert Member._may_install_from(disputed, 3)
     assert not Member._may_install_from(disputed, 2), "its data was rejected"
-
-
-@pytest.mark.parametrize("is_disputed", [True, False])
-@pytest.mark.parametrize("level", [DISPUTES_LEVEL - 1, DISPUTES_LEVEL, None])
-def test_d22_a_mismatch_reported_by_a_leader_that_records_no_groups_withholds_all_snapshots(
-    tmp_path: Path, level: int | None, is_disputed: bool
-) -> None:
-    member = MagicMock(dispute=StoredDispute(tmp_path, 1), leader_id=2)
-    member.admission.runs = {} if level is None else {2: MagicMock(level=level)}
-    comparison = DigestComparison(member, MagicMock(), list, MagicMock())
-    next(comparison.serve(MagicMock(), DigestRequest(disputed=is_disputed)), None)
-    assert comparison.may_supply(3) == ((level, is_disputed) != (DISPUTES_LEVEL - 1, True))
 
 
 def test_d22_a_stored_record_doubts_the_data_of_its_member_after_a_mismatch(tmp_path: Path) -> None:

@@ -250,16 +250,12 @@ def test_only_the_unanswered_keep_alives_of_a_forwarded_batch_are_retried(member
     assert (member.sent[1], member.closed) == ([(8, 60), (7, 0)], {1: (0, "")})
 
 
-@pytest.mark.parametrize(("level", "expected"), [(1, NOT_LEADER), (2, pack_numbers([module.UNDECIDED, 60]))])
-def test_the_leader_answers_part_of_a_forwarded_keep_alive_batch_only_from_feature_level_2(
-    member: Follower, level: int, expected: Any
-) -> None:
+def test_the_leader_answers_part_of_a_forwarded_keep_alive_batch(member: Follower) -> None:
     responses: list[Any] = []
     call: Any = SimpleNamespace(user="", ok=responses.append, error=responses.append)
-    member.lessor.feature_level = level
     member.streams.renew_forwarded(call, pack_numbers([7, 8]), 10.0)
     member.asked[0][1]([module.UNDECIDED, 60])
-    assert responses == [expected]
+    assert responses == [pack_numbers([module.UNDECIDED, 60])]
 
 
 @pytest.mark.parametrize("step", ["store.header", "streams._tail", "stream_send"])

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, ConfigurationChange, Message, MessageType
-from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE, ReleaseInfo
+from raftkv_node.releases import BASE_LEVEL, ReleaseInfo
 from raftkv_node.server.membership.feature_levels import (
     CHANGING,
     HELD,
@@ -18,7 +18,6 @@ from raftkv_node.server.membership.feature_levels import (
     FeatureLevels,
     LevelStatus,
     ObservedState,
-    feature_level_error,
     level_status,
 )
 from raftkv_node.server.membership.members import desired_settings, encode_settings, settings
@@ -27,11 +26,14 @@ from raftkv_node.server.membership.tickets import HOLD_SECONDS, Tickets
 from tests.support.server.fake_leader import ELECTION_TICKS, TICK_SECONDS, Leader
 
 DAY = 86400.0
-OLD, PRESENT, LATER = ReleaseInfo(), ReleaseInfo("0.2.0", 1), ReleaseInfo("0.3.0", 2)
-NEWEST = ReleaseInfo(FIRST_RELEASE[FEATURE_LEVEL], FEATURE_LEVEL)
+NEXT = BASE_LEVEL + 1
+"""A level that a future release adds."""
+OLD, PRESENT, LATER = ReleaseInfo("1.0.0", BASE_LEVEL), ReleaseInfo("1.1.0", NEXT), ReleaseInfo("1.2.0", NEXT + 1)
 
 
-def configuration(voters: int = 3, level: int = 0, standbys: tuple[int, ...] = (9,), removed: int = 0) -> Configuration:
+def configuration(
+    voters: int = 3, level: int = BASE_LEVEL, standbys: tuple[int, ...] = (9,), removed: int = 0
+) -> Configuration:
     ids = [*range(1, voters + 1), *standbys]
     return Configuration(
         voters=frozenset(range(1, voters + 1)),
@@ -46,65 +48,72 @@ STATE = ObservedState(configuration(), 1, dict.fromkeys((1, 2, 3, 9), PRESENT), 
 
 
 def test_l2_the_level_rises_once_all_members_support_it_for_the_rollback_period() -> None:
-    assert level_status(STATE, DAY) == LevelStatus(1)
-    assert level_status(STATE, DAY - 1.5) == LevelStatus(1, ROLLBACK_PERIOD, 2)
-    assert level_status(replace(STATE, configuration=configuration(level=1)), DAY) == LevelStatus()
+    assert level_status(STATE, DAY) == LevelStatus(NEXT)
+    assert level_status(STATE, DAY - 1.5) == LevelStatus(NEXT, ROLLBACK_PERIOD, 2)
+    assert level_status(replace(STATE, configuration=configuration(level=NEXT)), DAY) == LevelStatus()
 
 
 @pytest.mark.parametrize("member", [2, 9])
 def test_l2_a_voter_or_standby_on_an_older_release_blocks_upgrade_finalization(member: int) -> None:
     old = replace(STATE, runs={**STATE.runs, member: OLD})
-    assert level_status(old, DAY) == LevelStatus(1, f"member {member:x} runs release 0.1.0")
+    assert level_status(old, DAY) == LevelStatus(NEXT, f"member {member:x} runs release 1.0.0")
 
 
 def test_l2_an_unresponsive_member_blocks_upgrade_finalization() -> None:
     gone = replace(STATE, runs=dict.fromkeys((1, 2, 9), PRESENT))
-    assert level_status(gone, DAY) == LevelStatus(1, "member 3 does not respond")
+    assert level_status(gone, DAY) == LevelStatus(NEXT, "member 3 does not respond")
     assert level_status(replace(STATE, answering={1, 9}), DAY) == LevelStatus(
-        1, "member 2 does not respond, and 1 more"
+        NEXT, "member 2 does not respond, and 1 more"
     )
 
 
 def test_l2_a_membership_change_or_restart_delays_upgrade_finalization() -> None:
-    assert level_status(replace(STATE, changing=True), DAY) == LevelStatus(1, CHANGING)
-    assert level_status(replace(STATE, restarting=True), DAY) == LevelStatus(1, RESTARTING)
+    assert level_status(replace(STATE, changing=True), DAY) == LevelStatus(NEXT, CHANGING)
+    assert level_status(replace(STATE, restarting=True), DAY) == LevelStatus(NEXT, RESTARTING)
 
 
 def test_l2_upgrade_finalization_can_be_postponed_indefinitely() -> None:
-    assert level_status(replace(STATE, finalize_after_seconds=None), 1000 * DAY) == LevelStatus(1, HELD)
+    assert level_status(replace(STATE, finalize_after_seconds=None), 1000 * DAY) == LevelStatus(NEXT, HELD)
 
 
 def test_l2_the_level_rises_directly_to_the_highest_that_all_members_support() -> None:
-    assert level_status(replace(STATE, runs=dict.fromkeys((1, 2, 3, 9), LATER)), DAY) == LevelStatus(2)
+    assert level_status(replace(STATE, runs=dict.fromkeys((1, 2, 3, 9), LATER)), DAY) == LevelStatus(NEXT + 1)
     mixed = replace(STATE, runs={1: LATER, 2: PRESENT, 3: LATER, 9: LATER})
-    assert level_status(mixed, DAY) == LevelStatus(1)
-    there = replace(mixed, configuration=configuration(level=1))
-    assert level_status(there, DAY) == LevelStatus(2, "member 2 runs release 0.2.0")
+    assert level_status(mixed, DAY) == LevelStatus(NEXT)
+    there = replace(mixed, configuration=configuration(level=NEXT))
+    assert level_status(there, DAY) == LevelStatus(NEXT + 1, "member 2 runs release 1.1.0")
     assert level_status(replace(there, leader_id=2), DAY) == LevelStatus(), "a leader ignores levels above its own"
 
 
 def test_l2_a_non_member_on_an_older_release_does_not_block_upgrade_finalization() -> None:
-    assert level_status(replace(STATE, runs={**STATE.runs, 77: OLD}), DAY) == LevelStatus(1)
-    assert level_status(replace(STATE, runs={**dict.fromkeys(STATE.runs, LATER), 77: PRESENT}), DAY) == LevelStatus(2)
+    assert level_status(replace(STATE, runs={**STATE.runs, 77: OLD}), DAY) == LevelStatus(NEXT)
+    assert level_status(replace(STATE, runs={**dict.fromkeys(STATE.runs, LATER), 77: PRESENT}), DAY) == LevelStatus(
+        NEXT + 1
+    )
 
 
 def test_l3_a_new_cluster_skips_the_rollback_period() -> None:
-    new = replace(
-        STATE, runs=dict.fromkeys((1, 2, 3, 9), ReleaseInfo("0.2.0", 1, new=True)), finalize_after_seconds=None
-    )
-    assert level_status(new, 0.0) == LevelStatus(1)
-    assert level_status(replace(new, runs={**new.runs, 2: PRESENT}), 0.0) == LevelStatus(1, HELD)
+    new = replace(STATE, runs=dict.fromkeys((1, 2, 3, 9), PRESENT._replace(new=True)), finalize_after_seconds=None)
+    assert level_status(new, 0.0) == LevelStatus(NEXT)
+    assert level_status(replace(new, runs={**new.runs, 2: PRESENT}), 0.0) == LevelStatus(NEXT, HELD)
     replaced = replace(new, configuration=configuration(removed=4))
-    assert level_status(replaced, 0.0) == LevelStatus(1, HELD), "all members are new, but their data is not"
+    assert level_status(replaced, 0.0) == LevelStatus(NEXT, HELD), "all members are new, but their data is not"
 
 
-RUNS = st.builds(ReleaseInfo, st.sampled_from(("0.1.0", "0.2.0", "0.3.0")), st.integers(0, 3), st.booleans())
+@pytest.mark.parametrize("level", range(BASE_LEVEL))
+def test_l5_a_level_below_the_base_level_rises_at_once_and_no_further(level: int) -> None:
+    held = ObservedState(configuration(level=level), 1, {1: LATER}, {1}, None, restarting=True)
+    assert level_status(held, 0.0) == LevelStatus(BASE_LEVEL)
+    assert level_status(replace(held, changing=True), 0.0) == LevelStatus(BASE_LEVEL, CHANGING)
+
+
+RUNS = st.builds(ReleaseInfo, st.just("1.0.0"), st.integers(BASE_LEVEL, BASE_LEVEL + 3), st.booleans())
 STATES = st.builds(
     ObservedState,
     st.builds(
         configuration,
         st.integers(1, 4),
-        st.integers(0, 2),
+        st.integers(BASE_LEVEL, BASE_LEVEL + 2),
         st.sampled_from([(), (8,), (8, 9)]),
         st.sampled_from([0, 77]),
     ),
@@ -145,11 +154,11 @@ def test_l2_l3_the_feature_level_rises_only_if_all_members_respond_and_support_t
 
 
 class Upgraded(Leader):
-    """A leader and two followers on the current release, with a rollback period of 20 ticks."""
+    """A leader and two followers that support the next level, with a rollback period of 20 ticks."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.runs = dict.fromkeys((1, 2, 3), NEWEST)
+        self.runs = dict.fromkeys((1, 2, 3), PRESENT)
         self.finalize_after: float | None = 20 * TICK_SECONDS
         self.tickets = Tickets(self.raft, self.changes, dict)
         self.levels = FeatureLevels(
@@ -161,6 +170,9 @@ class Upgraded(Leader):
             finalize_after_seconds=lambda: self.finalize_after,
         )
         self.lead()
+        self.levels.check(self.now)
+        self.deliver()
+        assert self.level == BASE_LEVEL
 
     def rises(self, ticks: int) -> bool:
         """Runs `ticks` heartbeat intervals, and returns whether the level has risen."""
@@ -169,7 +181,7 @@ class Upgraded(Leader):
             if self.raft.is_leader:
                 self.levels.tick(self.now)
             self.deliver()
-        return self.level == FEATURE_LEVEL
+        return self.level == NEXT
 
     @property
     def level(self) -> int:
@@ -179,7 +191,7 @@ class Upgraded(Leader):
 def test_l2_the_leader_measures_the_rollback_period_in_ticks() -> None:
     leader = Upgraded()
     assert not leader.rises(20)
-    assert leader.levels.level_status(leader.now) == LevelStatus(FEATURE_LEVEL, ROLLBACK_PERIOD, 1)
+    assert leader.levels.level_status(leader.now) == LevelStatus(NEXT, ROLLBACK_PERIOD, 1)
     leader.now += 3600.0  # The process was suspended and saw no ticks.
     assert leader.rises(1)
     assert leader.levels.level_status(leader.now) == LevelStatus()
@@ -194,7 +206,7 @@ def test_l2_an_unresponsive_or_rolled_back_member_restarts_the_rollback_period()
     assert not leader.rises(19)
     leader.runs[2] = OLD
     assert not leader.rises(50)
-    leader.runs[2] = NEWEST
+    leader.runs[2] = PRESENT
     assert not leader.rises(20)
     assert leader.rises(1)
 
@@ -215,7 +227,7 @@ def test_l2_a_planned_restart_delays_upgrade_finalization_without_resetting_the_
     leader.tickets.grant(2, leader.raft.configuration_index, leader.now, leader.done)
     leader.deliver()
     assert not leader.rises(20)
-    assert leader.levels.level_status(leader.now) == LevelStatus(FEATURE_LEVEL, RESTARTING)
+    assert leader.levels.level_status(leader.now) == LevelStatus(NEXT, RESTARTING)
     leader.now += HOLD_SECONDS
     assert leader.rises(1)
 
@@ -227,16 +239,5 @@ def test_l4_a_cluster_settings_update_cannot_change_the_feature_level() -> None:
         kept = desired_settings(wanted, leader.raft.configuration.settings)
         leader.propose(ConfigurationChange(settings=encode_settings(kept)))
         leader.deliver()
-        assert leader.level == FEATURE_LEVEL
+        assert leader.level == NEXT
     assert desired_settings(admin_pb2.Settings(feature_level=7), b"").feature_level == 0
-
-
-def test_l5_a_feature_level_error_names_the_outdated_member_and_its_release() -> None:
-    runs = {1: LATER, 2: PRESENT, 3: LATER, 9: LATER}
-    error = feature_level_error("Lease/LeaseGrant", 2, 1, configuration(level=1), runs)
-    assert error.message == (
-        "raftkv: Lease/LeaseGrant needs feature level 2 (release 0.3.0 or later), and this cluster is at 1: "
-        "member 2 runs release 0.2.0"
-    )
-    waiting = feature_level_error("Lease/LeaseGrant", 2, 1, configuration(level=1), dict.fromkeys(runs, LATER))
-    assert waiting.message.endswith("all members support it, but the upgrade is not finalized yet")

@@ -27,7 +27,6 @@ from tests.support.server import managed_members, users
 from tests.support.server.force_new_cluster import ACCEPT, FLAG, get, put
 from tests.support.server.processes import RAFTKV, NodeProcess, cluster
 from tests.support.server.workers import Workers
-from tools import releases
 
 SERIALIZABLE = rpc_pb2.RangeRequest(key=b"k", serializable=True)
 
@@ -82,15 +81,6 @@ def test_m4_a_restarted_removed_member_serves_no_reads_but_its_data_can_be_recov
     wait_until("the new cluster", removed.healthy)
     assert get(removed, b"k") == b"old"
     put(removed, b"k", b"new")
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("removed", ["follower"], indirect=True)
-def test_m4_the_previous_release_starts_with_a_recorded_removal(removed: NodeProcess) -> None:
-    command = removed.command()
-    removed.command = lambda: [*releases.program("0.7.0"), *command[1:]]  # type: ignore[method-assign]
-    restart(removed)
-    assert users.Client(removed).kv.Range(SERIALIZABLE).kvs[0].value == b"old"
 
 
 @pytest.mark.slow

@@ -6,14 +6,15 @@ import errno
 import io
 import threading
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from raftkv_node import _engine
+from raftkv_node import __version__, _engine
 from raftkv_node.adr import Refused
 from raftkv_node.raft import Configuration
-from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
+from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.peers.generations import GenerationReport
 from raftkv_node.server.peers.hello import BOOTSTRAPPED, OLDER_DISK, REMOVED, RUNS_TWICE, Hello, HelloKind
@@ -43,7 +44,7 @@ class Contacted(SingleMember):
         self.engine.peer_reject = lambda connection, reason: self.decisions.update({connection: reason.decode()})
 
     def connect(self, connection: int, disk_uuid: bytes) -> None:
-        url = f"http://b:2380#release={FIRST_RELEASE[FEATURE_LEVEL]}&level={FEATURE_LEVEL}"
+        url = f"http://b:2380#release={__version__}&level={FEATURE_LEVEL}"
         hello = Hello(HelloKind.MEMBER, self.identity.cluster_id, PEER, self.identity.member_id, disk_uuid, 1, 7, url)
         self.member.peers.handle((_engine.EV_PEER_INBOUND, connection, hello.encode(), "address"))
 
@@ -163,4 +164,4 @@ def test_m4_a_member_in_repair_mode_accepts_only_current_peers_on_their_own_disk
     assert BOOTSTRAPPED in str(handshake.refusal(peer_links.hello(3)))
     assert "not in the configuration" in str(handshake.refusal(peer_links.hello(4)))
     assert "cluster ID mismatch" in str(handshake.refusal(peer_links.hello(4, cluster=0xC2)))
-    assert list(handshake.levels) == [2]
+    assert "stop all members" in str(handshake.refusal(replace(peer_links.hello(2), url="#release=0.7.0&level=4")))

@@ -7,7 +7,8 @@ from dataclasses import replace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from raftkv_node.releases import ReleaseInfo
+from raftkv_node import __version__
+from raftkv_node.releases import OLDEST_PEER, ReleaseInfo, series
 from raftkv_node.server.peers.hello import (
     BOOTSTRAPPED,
     OLDER_DISK,
@@ -20,7 +21,9 @@ from raftkv_node.server.peers.hello import (
     with_fragment,
 )
 
-HELLO = Hello(HelloKind.MEMBER, 0xC1, 2, 1, b"d" * 16, 7, 99, "http://b:2380")
+from tools.releases import PREVIOUS, RELEASES
+
+HELLO = Hello(HelloKind.MEMBER, 0xC1, 2, 1, b"d" * 16, 7, 99, f"http://b:2380#release={__version__}&level=4")
 VALIDATOR = HelloValidator(0xC1, 1, frozenset({5}), {2: b"d" * 16}, {2: (7, 99)})
 
 
@@ -118,10 +121,9 @@ def test_m5_only_an_unknown_process_of_the_same_cluster_is_a_newcomer(change, is
 
 def test_l1_a_handshake_carries_the_release_and_feature_level() -> None:
     runs = ReleaseInfo("0.2.0", 1, new=True)
-    said = replace(HELLO, url=with_fragment(HELLO.url, runs))
+    said = replace(HELLO, url=with_fragment("http://b:2380", runs))
     assert Hello.decode(said.encode()).runs == runs
     assert said.url == "http://b:2380#release=0.2.0&level=1&new"
-    assert HELLO.runs == ReleaseInfo("0.1.0", 0), "0.1.0 has no fragment"
 
 
 @pytest.mark.parametrize(
@@ -153,18 +155,28 @@ def test_l1_parsing_release_info_from_an_arbitrary_url_never_fails(url: str) -> 
 
 
 def test_l4_a_peer_below_the_feature_level_of_the_cluster_is_rejected_with_upgrade_advice() -> None:
-    """Release 0.1.0 stops permanently on certain rejection texts. The member must be able to rejoin once upgraded."""
-    validator = replace(VALIDATOR, level=1)
-    reason = validator.refusal(HELLO)
-    assert (
-        reason == "member 2 runs release 0.1.0, and this cluster is at feature level 1: "
-        "upgrade that member to release 0.2.0 or later"
+    assert replace(VALIDATOR, level=4).refusal(HELLO) is None
+    assert replace(VALIDATOR, level=9).refusal(HELLO) == (
+        f"member 2 runs release {__version__}, and this cluster is at feature level 9: "
+        "upgrade that member to a release of feature level 9"
     )
-    assert not any(words in reason for words in (OLDER_DISK, RUNS_TWICE, BOOTSTRAPPED, REMOVED))
-    assert validator.refusal(replace(HELLO, url=with_fragment(HELLO.url, ReleaseInfo("0.2.0", 1)))) is None
-    unknown = replace(validator, level=9).refusal(HELLO)
-    assert unknown is not None and "upgrade that member to a release of feature level 9" in unknown
+
+
+@pytest.mark.parametrize("fragment", ["", "#release=0.4.0&level=3", "#release=0.7.9&level=4"])
+def test_l7_a_peer_before_the_previous_release_is_rejected(fragment: str) -> None:
+    reason = VALIDATOR.refusal(replace(HELLO, url=f"http://b:2380{fragment}"))
+    assert reason is not None and "stop all members" in reason
+    assert not any(text in reason for text in (OLDER_DISK, RUNS_TWICE, BOOTSTRAPPED, REMOVED)), "it would exit for good"
+
+
+@pytest.mark.parametrize("release", [PREVIOUS, "1.0.0", f"{__version__}.dev1"])
+def test_l7_a_peer_of_the_previous_or_a_later_release_is_accepted(release: str) -> None:
+    assert VALIDATOR.refusal(replace(HELLO, url=f"http://b:2380#release={release}&level=4")) is None
+
+
+def test_l7_the_oldest_peer_is_the_previous_release() -> None:
+    assert series([version for version in RELEASES if version != __version__][-1]) == OLDEST_PEER
 
 
 def test_l4_a_stale_disk_is_reported_in_preference_to_an_outdated_release() -> None:
-    assert OLDER_DISK in str(replace(VALIDATOR, level=1).refusal(replace(HELLO, generation=6)))
+    assert OLDER_DISK in str(replace(VALIDATOR, level=9).refusal(replace(HELLO, generation=6)))

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from raftkv_node import __version__
 from raftkv_node.adr import (
     EXIT_ABSENT,
     EXIT_MISMATCH,
@@ -231,11 +232,12 @@ def check_new_cluster(old: Identity, new: Identity, core: Raft) -> None:
     assert former.ids <= now.removed
     assert new.member_id not in now.removed
     assert core.commit_index == core.last_index == 6, "all entries are kept, and one more is committed"
+    url = f"#release={__version__}&level=4"
     for one in former.ids - {old.member_id}:
-        comes_back = Hello(HelloKind.MEMBER, old.cluster_id, one, new.member_id, bytes(16), 9, 1, "")
+        comes_back = Hello(HelloKind.MEMBER, old.cluster_id, one, new.member_id, bytes(16), 9, 1, url)
         judge = HelloValidator(new.cluster_id, new.member_id, now.removed, {}, {})
         assert judge.refusal(comes_back) is not None, "the new cluster accepts an old member"
-        says = Hello(HelloKind.MEMBER, new.cluster_id, new.member_id, one, new.disk_uuid, 9, 1, "")
+        says = Hello(HelloKind.MEMBER, new.cluster_id, new.member_id, one, new.disk_uuid, 9, 1, url)
         assert HelloValidator(old.cluster_id, one, frozenset(), {}, {}).refusal(says) is not None, (
             "the old cluster accepts the new member"
         )

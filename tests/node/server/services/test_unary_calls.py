@@ -90,18 +90,17 @@ def test_a_service_receives_the_context_that_its_method_needs(node, method, meta
 
 
 @pytest.mark.parametrize(
-    ("method", "level", "handler"),
+    ("method", "handler"),
     [
-        (SNAPSHOT, 1, "services.integrity.handle"),
-        (Method.HASH_KV, 1, "services.corruption.handle_hash_request"),
-        (Method.LEASE_KEEP_ALIVE, 1, "frontend.keep_alives.renew_forwarded"),
-        (Method.MEMBER_PROMOTE, 1, "services.auth_gate.admit"),
-        (Method.LEASE_KEEP_ALIVE, 0, "member.peers.respond"),
-        (Method.PUT, 1, "member.peers.respond"),
+        (SNAPSHOT, "services.integrity.handle"),
+        (Method.HASH_KV, "services.corruption.handle_hash_request"),
+        (Method.LEASE_KEEP_ALIVE, "frontend.keep_alives.renew_forwarded"),
+        (Method.MEMBER_PROMOTE, "services.auth_gate.admit"),
+        (Method.PUT, "member.peers.respond"),
     ],
 )
-def test_a_peer_may_forward_only_certain_methods(node, method, level, handler) -> None:
+def test_a_peer_may_forward_only_certain_methods(node, method, handler) -> None:
     node.services.of_leader = {Method.MEMBER_PROMOTE: Mock()}
-    node.member.feature_level, node.member.peers.requests = level, [Mock(method=method)]
+    node.member.peers.requests = [Mock(method=method)]
     UnaryDispatcher(node, node.admin, None).dispatch_forwarded(node.member, 0.0)
     assert node.method_calls[-1][0] == handler

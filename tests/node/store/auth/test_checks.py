@@ -261,7 +261,7 @@ def test_member_updates_and_lease_expiry_require_no_authenticated_user(guarded: 
 
 def test_every_non_internal_command_requires_a_user(guarded: Driver) -> None:
     """A newly added command kind requires the root role until it has its own rule."""
-    for kind in sorted(commands.LEVELS.keys() - commands.INTERNAL_KINDS - {commands.CALLER}):
+    for kind in sorted(commands.NAMES.keys() - commands.INTERNAL_KINDS - {commands.CALLER}):
         batch = commands.decode_batch(commands.encode_batch(1, 1, bytes((kind,)), [b""]))
         results = guarded.store.apply(guarded.index + 1, guarded.store.applied_term, batch).results
         assert results == [e.USER_EMPTY], kind

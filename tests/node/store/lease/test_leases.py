@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -178,21 +177,6 @@ def test_snapshots_include_leases(make_driver: Callable[..., Driver], tmp_path: 
     other = make_driver("other")
     other.store.replace(taken.store).close()
     assert other.store.leases.keys(7) == [b"k"]
-
-
-def test_snapshot_without_leases_is_compatible_with_older_releases(driver: Driver) -> None:
-    """Older releases know only the databases `meta`, `members` and `revisions`."""
-    driver.put(b"k", b"v")
-    driver.grant(7)
-    driver.revoke(7)
-    driver.commit()
-    data = _stream(driver)
-    records, end = data[:-41], data[-41:]
-    assert end[:1] == b"\0" and hashlib.sha256(data[:-32]).digest() == data[-32:]
-    with driver.store.backend.env.begin() as txn:
-        backend = driver.store.backend
-        (last,) = txn.cursor(backend.database.revisions)
-    assert records.endswith(last[1]), "nothing follows the revisions"
 
 
 def test_first_lease_permanently_raises_the_backend_format_version(

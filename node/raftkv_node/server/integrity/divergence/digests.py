@@ -12,7 +12,6 @@ from typing import Final
 
 from raftkv_node.api.errors import TIMEOUT
 from raftkv_node.pb.peer_pb2 import DigestRequest, DigestResponse
-from raftkv_node.server.datadir.dispute import DISPUTES_LEVEL
 from raftkv_node.server.integrity.divergence.dispute_groups import regroup
 from raftkv_node.server.integrity.report import Report
 from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DIGEST, REQUEST_SECONDS, STORE_CHECKSUMS, Runner, Steps
@@ -44,7 +43,7 @@ def may_store_checksums(digests: Digests, member_id: int, members: frozenset[int
 
 
 class DigestComparison:
-    """The leader's comparisons, and each member's responses. `peers` returns the members that support them."""
+    """The leader's comparisons, and each member's responses. `peers` returns the connected members."""
 
     def __init__(self, member: Member, runner: Runner, peers: Callable[[], list[int]], report: Report) -> None:
         self._member = member
@@ -52,12 +51,6 @@ class DigestComparison:
         self._peers = peers
         self._report = report
         self._has_responded = False
-        self._older_leader_disputes = False
-        """Whether a leader of release 0.4.0, which records no groups, has found a mismatch."""
-
-    def may_supply(self, peer: int) -> bool:
-        """Returns whether this member's snapshot may replace the data of `peer`."""
-        return self._member.dispute.may_send_to(peer) and not self._older_leader_disputes
 
     def run(self) -> Steps[None]:
         """Runs forever."""
@@ -90,14 +83,13 @@ class DigestComparison:
         if members == {own_id}:
             self.store_checksums()
         dispute, entries_before = member.dispute, member.dispute.entries
-        request = DigestRequest(applied_index=member.raft.last_index, disputed=dispute.is_open)
+        request = DigestRequest(applied_index=member.raft.last_index)
         requested = member.store.request_digest(request.applied_index)
         digests = yield from self._runner.ask(self._peers(), DIGEST, request, DigestResponse)
         if (own := (yield from self._await_digest(requested))) is not None:
             digests[own_id] = own
         if len(digests) > 1:
             self._report.comparisons += 1
-            self._older_leader_disputes = False
         self._report.verified_ids = sorted(matching(digests, own_id))
         if dispute.entries == entries_before:  # Otherwise a member may have replaced its data since it responded.
             dispute.merge(regroup(dispute, digests), member.raft.committed_configuration[1].removed)
@@ -106,7 +98,7 @@ class DigestComparison:
                 continue
             if member_id == own_id:
                 self.store_checksums()
-            elif member.feature_level >= CHECKSUMS_LEVEL:
+            else:
                 self._runner.notify(member_id, STORE_CHECKSUMS)
 
     def _await_digest(self, requested: Future[Digest | None]) -> Steps[DigestResponse | None]:
@@ -124,8 +116,6 @@ class DigestComparison:
 
     def serve(self, call: Call, request: DigestRequest) -> Steps[None]:
         """Responds with this member's digest. A newer request cancels the previous one."""
-        leader = self._member.admission.runs.get(self._member.leader_id)
-        self._older_leader_disputes = request.disputed and leader is not None and leader.level < DISPUTES_LEVEL
         digest = yield from self._await_digest(self._member.store.request_digest(request.applied_index))
         self._has_responded = digest is not None
         respond_with(call, TIMEOUT if digest is None else digest.SerializeToString())

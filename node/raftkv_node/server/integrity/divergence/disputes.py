@@ -7,7 +7,7 @@ from typing import Final
 
 from raftkv_node.pb import admin_pb2
 from raftkv_node.pb.peer_pb2 import RecordsResponse
-from raftkv_node.server.datadir.dispute import DISPUTES_LEVEL, NO_GROUP, REPLACE_FILE
+from raftkv_node.server.datadir.dispute import NO_GROUP, REPLACE_FILE
 from raftkv_node.server.integrity.damage.records import RecordExchange, counts_toward_quorum, snapshot_sources
 from raftkv_node.server.integrity.divergence.dispute_exchange import DisputeExchange
 from raftkv_node.server.integrity.report import DISPUTE_GUIDE, Report
@@ -59,25 +59,18 @@ class Disputes:
             logger,
             self._peers,
             lambda: member.raft.committed_configuration[1].removed,
-            self._holders,
+            lambda: member.configuration.ids,
             lambda: (member.leader_id, member.raft.term),
         )
         runner.start(self._replace_rejected_data())
         runner.start(self._find_suppliers())
 
     def _peers(self) -> list[int]:
-        """Returns only the leader if it can relay the record, and otherwise all members that support it."""
+        """Returns only the leader if it can relay the record, and otherwise all connected members."""
         member = self._member
-        capable = {peer for peer, release in member.admission.runs.items() if release.level >= DISPUTES_LEVEL}
         known = {member.leader_id, *member.configuration.ids}  # A lagging member's configuration may lack the leader.
-        peers = sorted((capable & known) - {member.identity.member_id})
+        peers = sorted(known.intersection(member.admission.runs) - {member.identity.member_id})
         return [member.leader_id] if member.leader_id in peers and not self._dispute.read_error else peers
-
-    def _holders(self) -> set[int]:
-        return set(self._member.configuration.ids) - self._older_peers()
-
-    def _older_peers(self) -> set[int]:
-        return {peer for peer, release in self._member.admission.runs.items() if release.level < DISPUTES_LEVEL}
 
     def tick(self) -> None:
         self._report.diverged(self._summary())
@@ -122,8 +115,6 @@ class Disputes:
             return f"the choice names another dispute: {self._summary()}"
         if dispute.entry(request.member_id).group == NO_GROUP:
             return f"the data of {name} was not compared, so choose another member: {self._summary()}"
-        if old := self._older_peers():
-            return f"{self._name(min(old))} runs a release that ignores the choice: upgrade it first"
         return ""
 
     def _is_rejected(self) -> bool:
