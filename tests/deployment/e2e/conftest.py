@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.deployment.e2e.host_control import EXISTING, own_namespace
-from tests.deployment.e2e.kube import NAME, SAMPLE, START_SECONDS, Kubectl, playground, settled, wait_until
+from tests.deployment.e2e.kube import NAME, ROOT, SAMPLE, START_SECONDS, Kubectl, playground, settled, wait_until
 from tests.deployment.e2e.load import REPORT_PROPERTIES, Row, table
 from tests.deployment.e2e.trials import Trial
 
@@ -47,6 +47,8 @@ def _record_loads(request: pytest.FixtureRequest) -> Iterator[None]:
 def kubectl(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
     """kubectl against a cluster on which the operator runs."""
     with own_namespace(EXISTING) if EXISTING else playground(tmp_path_factory.mktemp("playground")) as found:
+        if not EXISTING:  # The chart installs this policy by default, and the playground does not.
+            found.run("apply", "-f", str(ROOT / "deploy" / "deletion-protection.yaml"))
         yield found
 
 
