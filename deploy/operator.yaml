@@ -8,8 +8,11 @@ metadata:
 spec:
   # The pod that holds the Lease is active. The other takes over when that pod exits or stops renewing the Lease.
   replicas: 2
-  # Older operator versions do not use the Lease, so during a rolling update both versions would be active.
-  strategy: {type: Recreate}
+  # Recreate would wait forever for a pod on a dead host. Both limits are set, because a server-side apply that returns
+  # to Recreate fails unless it owns them.
+  strategy:
+    type: RollingUpdate
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 50%}
   selector:
     matchLabels: {app.kubernetes.io/name: raftkv-operator}
   template:

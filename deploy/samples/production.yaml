@@ -59,6 +59,7 @@ spec:
     limits: {memory: 2Gi}
   scheduling:
     antiAffinity: Required
+    priorityClassName: raftkv-members
     nodeSelector:
       raftkv.dev/pmem: "true"
 ---
@@ -76,3 +77,12 @@ spec:
       region: eu-central-1
       secretName: orders-backup     # AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; docs/pods.md shows cloud identities
   archive: {}                       # also store the log, for point-in-time recovery
+---
+# Preemption can ignore the disruption budget, so a workload with a higher priority could stop all members at once.
+# This object is cluster-scoped. Several RaftKV clusters can share it.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: raftkv-members
+value: 1000000000                   # the maximum outside Kubernetes' own classes
+description: Members of RaftKV clusters

@@ -32,7 +32,7 @@ def test_the_notes_name_the_secret_of_the_default_user():
 
 
 def test_the_production_sample_passes_through_unchanged():
-    samples = list(yaml.safe_load_all((ROOT / "deploy/samples/production.yaml").read_text()))
+    *samples, _priority_class = yaml.safe_load_all((ROOT / "deploy/samples/production.yaml").read_text())
     cluster, schedule = (dict(sample["spec"]) for sample in samples)
     release = rendered(fullnameOverride=schedule.pop("cluster"), spec=cluster, backupSchedule=schedule)
     assert {one["kind"]: one["spec"] for one in release.objects} == {one["kind"]: one["spec"] for one in samples}

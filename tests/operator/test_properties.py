@@ -99,6 +99,29 @@ def test_only_members_with_lost_data_are_replaced(
     _live(operations, replicas, created=True, hosts=hosts, local_disks=local_disks)
 
 
+BESIDE_A_DEAD_HOST = st.one_of(
+    st.tuples(st.sampled_from(["pass", "wait"]), st.integers(1, 12)),
+    st.tuples(st.sampled_from(["crash_before", "crash_after", "request_fails", "edit"]), st.integers(1, 3)),
+    st.tuples(st.sampled_from(["kill_pod", "evict", "name_member"]), MEMBER),
+    st.tuples(st.sampled_from(["decide_and_suspend", "act_late", "lose_status"]), st.just(0)),
+)
+
+
+@_histories(20)
+@given(st.lists(BESIDE_A_DEAD_HOST, max_size=20), st.sampled_from([3, 5]), st.integers(1, 3), st.booleans())
+def test_a_cluster_converges_although_a_host_stays_dead_and_keeps_its_node(
+    operations: list[tuple[str, int]], replicas: int, number: int, local_disks: bool
+) -> None:
+    world = settled(replicas, local_disks)
+    world.dead_hosts.add(world.host_of(f"{NAME}-{number}"))
+    life = ClusterHistory(world, world.operator())
+    for operation in (*operations, ("act_late", 0)):
+        life.do(operation)
+    world.crash_at, world.fail_next = None, []
+    world.settle(life.loop)
+    world.check_settled()
+
+
 DELETIONS = st.tuples(st.sampled_from(["orphan", "delete_namespace", "protect"]), st.integers(0, 3))
 
 

@@ -7,9 +7,11 @@ metadata:
     {{- include "raftkv-operator.labels" . | nindent 4 }}
 spec:
   replicas: {{ include "raftkv-operator.replicas" . }}
-  # Older operator versions do not use the Lease, so during a rolling update both versions would be active.
+  # Recreate would wait forever for a pod on a dead host. Both limits are set, because a server-side apply that returns
+  # to Recreate fails unless it owns them.
   strategy:
-    type: Recreate
+    type: RollingUpdate
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 50%}
   selector:
     matchLabels:
       {{- include "raftkv-operator.selector" . | nindent 6 }}

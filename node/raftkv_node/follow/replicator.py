@@ -76,8 +76,6 @@ class Replicator:
         self._watched_revision = 0
         """The revision up to which this process has handled the events of its watch."""
         self._next: dict[Callable[[], None], float] = {}
-        self._auth_revision = 0
-        """The source's auth revision at which users and roles were last synchronized."""
         self._needs_snapshot = False
         """Whether a new snapshot must be loaded, because the watch cannot be resumed."""
         self._proven = False
@@ -200,7 +198,6 @@ class Replicator:
             # The file gets its name only after the proof, because `promote` may need the file that it replaces.
             snapshot.path = snapshot.path.replace(self._buffer / SNAPSHOT)
         self.leases.reset(load_snapshot(snapshot, self.target, self.progress, self._buffer), snapshot.revision)
-        self._auth_revision = 0
 
     @contextmanager
     def _proven_snapshot(self, revision: int) -> Iterator[SnapshotFile]:
@@ -324,13 +321,12 @@ class Replicator:
         self.leases.copy_all(self.progress.source_revision)
 
     def _follow_users(self) -> None:
-        """Copies users and roles if they have changed. That requires a snapshot, the only source of password hashes."""
-        in_source = self.source.auth_revision()
-        if in_source == self._auth_revision:
-            return
-        if in_source != self.replica.auth_revision():
+        """Copies users and roles if they differ. That requires a snapshot, the only source of password hashes.
+
+        The replica cluster is read each time, because a second process may have sent it older users.
+        """
+        if self.source.auth_revision() != self.replica.auth_revision():
             self._copy_users()
-        self._auth_revision = in_source
 
     def _copy_users(self) -> None:
         self.progress.log("users or roles have changed; reading them from a snapshot")

@@ -44,6 +44,7 @@ from raftkv_operator.decide.actions.objects import (
     DeleteClaim,
     DeleteShared,
     DeleteStatefulSet,
+    ForceDeletePod,
     GrowDisk,
     MakeLastBackup,
     NoteConfiguration,
@@ -318,6 +319,8 @@ class Executor:
             case DeleteStatefulSet(name=name, uid=uid):
                 await disruption_budget.prepare_deletion(self.kube, self.observed, name)
                 await self.kube.delete(STATEFUL_SETS, namespace, name, uid)
+            case ForceDeletePod(number=number, uid=uid):
+                await self.kube.force_delete_pod(namespace, self._names.pod(number), uid)
             case DeleteClaim(name=name, uid=uid):
                 await delete_protected(self.kube, CLAIMS, namespace, name, uid)
             case _:

@@ -382,6 +382,7 @@ ACTIONS: Final[Mapping[str, str]] = {
     "DeleteShared": "",
     "DeleteStatefulSet": "",
     "DeleteUnboundClaim": "",
+    "ForceDeletePod": "PodDeletionForced",
     "ForgetDeclined": "",
     "ForgetMember": "",
     "GrowDisk": "DiskGrows",
@@ -455,7 +456,7 @@ REMEDIES: Final[Mapping[str, str]] = {
     "CorrectSpec": "Correct the field that the message names.",
     "CreateClaims": "Create the claims for retained volumes, under their former names.",
     "CreateCluster": "Set `bootstrap.identity` to `New`, which leaves the existing claims unused.",
-    "DeletePod": "Force the deletion of a removed member's pod that is stuck on a lost host.",
+    "DeletePod": "Force the deletion of a removed member's stuck pod, which the operator has not deleted.",
     "FixBackup": "Make the final backup of a restore in place possible.",
     "FixCrash": "Make a crashed container run again in its current pod.",
     "FixError": "Fix the error that the message quotes.",
@@ -498,7 +499,10 @@ EVENTS: Final[Mapping[str, tuple[str, str]]] = {
         "DataDamaged DataRepaired RepairFailed RepeatedDamage MembersDiverged ScrubOverdue",
     ),
     "[Defragmentation](../defragment.md)": ("Defragmenting Defragmented", "DefragmentationFailed"),
-    "Members": ("MemberAdded MemberRemoved KeepingMember LeaderMoved MemberRestarted DiskGrows", "ReplacingMember"),
+    "Members": (
+        "MemberAdded MemberRemoved KeepingMember LeaderMoved MemberRestarted DiskGrows",
+        "ReplacingMember PodDeletionForced",
+    ),
     "Upgrades": ("Upgrading GoingBack VersionReached UpgradeFinal", ""),
     "Recovery": ("LastBackup WritesStopped WritesGoOn ClusterStays", "ClusterGivenUp ClusterRewinds RecoveryDeclined"),
     "Replica clusters": (

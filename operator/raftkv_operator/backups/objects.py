@@ -299,13 +299,7 @@ def archive(schedule: Object, to: BackupLocation, spec: ArchiveSpec, cluster: Cl
             "labels": labels,
             "ownerReferences": [_owner(schedule, SCHEDULES)],
         },
-        "spec": {
-            "replicas": 1,
-            # The claim may be mountable on only one host at a time.
-            "strategy": {"type": "Recreate"},
-            "selector": {"matchLabels": selector},
-            "template": helper_pods.customize(template, cluster.runs_as),
-        },
+        "spec": helper_pods.deployment_spec(selector, template, cluster.runs_as),
     }
 
 

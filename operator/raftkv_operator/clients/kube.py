@@ -142,15 +142,23 @@ class KubeClient:
 
         If ``version`` is given, raises ``KubeError`` 409 unless the object still has that resourceVersion.
         """
+        await self._delete(resource, _path(resource, namespace, name), uid, version)
+
+    async def force_delete_pod(self, namespace: str, name: str, uid: str) -> None:
+        """Like ``delete``, but does not wait for the kubelet to confirm that the pod's containers have stopped."""
+        await self._delete(PODS, _path(PODS, namespace, name), uid, gracePeriodSeconds=0)
+
+    async def _delete(self, resource: Resource, path: str, uid: str, version: str = "", **options: int) -> None:
         body = {
             "apiVersion": "v1",
             "kind": "DeleteOptions",
+            **options,
             # The disruption controller logs errors for a pod that outlives its StatefulSet.
             "propagationPolicy": "Foreground" if resource.kind == "StatefulSet" else "Background",
             "preconditions": {"uid": uid, **({"resourceVersion": version} if version else {})},
         }
         try:
-            await self._request("DELETE", resource, _path(resource, namespace, name), body)
+            await self._request("DELETE", resource, path, body)
         except KubeError as error:
             if error.code != 404 and (error.code != 409 or version):
                 raise

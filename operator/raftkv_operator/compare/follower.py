@@ -118,7 +118,7 @@ class FollowerReader:
         if self.deployment is None:
             return False
         desired = self.deployment(plan)
-        if plan.cutover and not pod_error and _is_upgrade(raw["spec"]["template"], desired["spec"]["template"]):
+        if plan.cutover and not pod_error and _is_upgrade(raw["spec"], desired["spec"]):
             return False
         return _annotation(raw, constants.ANNOTATION_POD) != _annotation(desired, constants.ANNOTATION_POD)
 
@@ -128,16 +128,17 @@ def _annotation(raw: Object, key: str) -> str:
 
 
 def _is_upgrade(actual: Object, desired: Object) -> bool:
-    """Returns whether the difference between two pod templates comes from an upgrade and not from changed flags.
+    """Returns whether the difference between two Deployments' specs comes from an upgrade, not from changed flags.
 
-    That is the case if the flags match, and ``actual`` either was written by operator 0.2.0 or has another image.
+    That is the case if the flags match, and ``actual`` was written by operator 0.2.0 or has another image or strategy.
     """
-    old, new = (container_spec(template["spec"], CONTAINER) for template in (actual, desired))
+    old, new = (container_spec(spec["template"]["spec"], CONTAINER) for spec in (actual, desired))
     old_flags, new_flags = (
         [flag for flag in container.get("args", ()) if "--listen=" not in flag] for container in (old, new)
     )
-    older_operator = constants.ANNOTATION_FOLLOWER not in (actual["metadata"].get("annotations") or {})
-    return old_flags == new_flags and (older_operator or old["image"] != new["image"])
+    older_operator = constants.ANNOTATION_FOLLOWER not in (actual["template"]["metadata"].get("annotations") or {})
+    other_strategy = actual.get("strategy") != desired["strategy"]
+    return old_flags == new_flags and (older_operator or other_strategy or old["image"] != new["image"])
 
 
 def _runs(member_pod: Object) -> bool:

@@ -22,6 +22,8 @@ RESTORE_BACKUP: Final = Remedy(
     "If no disk or retained volume can be brought back, restore from a backup",
     data_loss="All writes after the backup are lost",
 )
+_CLEANUP_TIME: Final = timedelta(minutes=5)
+"""Time after a member's removal within which the operator deletes its pod, by force if necessary."""
 
 
 def member_names(observed: Observed, numbers: Iterable[int]) -> str:
@@ -155,7 +157,9 @@ def delete_stuck_pod(observed: Observed) -> Remedy | None:
     """Returns the remedy for a removed member whose pod is stuck on a lost host. Its peers reject it for good (M4)."""
     for number in sorted(observed.history.removed_since):
         pod = observed.pods.get(number)
-        if pod is not None and pod.deletion_deadline is not None and observed.now > pod.deletion_deadline:
+        if pod is None or observed.removed_for(number) < _CLEANUP_TIME:
+            continue
+        if pod.deletion_deadline is not None and observed.now > pod.deletion_deadline:
             command = ("kubectl", "delete", "pod", pod.name, "-n", observed.namespace, "--force")
             return Remedy("DeletePod", f"Delete the removed member's pod, which is stuck on host {pod.host}", command)
     return None

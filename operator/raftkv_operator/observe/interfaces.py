@@ -130,6 +130,9 @@ class Kube(KubeReader, Protocol):
         If ``version`` is given, raises ``KubeError`` 409 unless the object still has that resourceVersion.
         """
 
+    async def force_delete_pod(self, namespace: str, name: str, uid: str) -> None:
+        """Like ``delete``, but does not wait for the kubelet to confirm that the pod's containers have stopped."""
+
     async def dry_run_delete(self, resource: Resource, namespace: str, name: str) -> None:
         """Raises ``KubeError`` if the API server would reject the deletion of an object. Deletes nothing."""
 

@@ -68,15 +68,8 @@ def follower(
         "containers": [container],
     }
     annotations = {constants.ANNOTATION_FOLLOWER: plan.encode(), ANNOTATION_CREDENTIALS: credentials}
-    body: Object = {
-        "replicas": 1,
-        # Two pods at once would be safe, but would add load on the source.
-        "strategy": {"type": "Recreate"},
-        "selector": {"matchLabels": labels},
-        "template": helper_pods.customize(
-            {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}, user
-        ),
-    }
+    template = {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}
+    body = helper_pods.deployment_spec(labels, template, user)
     return {
         "apiVersion": "apps/v1",
         "kind": "Deployment",

@@ -21,6 +21,8 @@ SETTINGS: Final = "helperPods"
 """Key of the user's settings in the result of ``runs_as``."""
 _DISPOSABLE_VOLUMES: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
 """The Cluster Autoscaler does not remove the node of a pod with an emptyDir, unless this annotation lists it."""
+_FAILED_HOST_SECONDS: Final = {"node.kubernetes.io/unreachable": 0, "node.kubernetes.io/not-ready": 30}
+"""How long a Deployment's pod tolerates each taint of a failed host. Kubernetes' default is five minutes."""
 
 
 def runs_as(spec: ClusterSpec) -> Object:
@@ -60,6 +62,30 @@ def customize(template: Object, user: Object) -> Object:
         if extra := [variable for variable in settings.get("env", ()) if variable["name"] not in own]:
             item["env"] = [*item.get("env", ()), *extra]
     return result
+
+
+def deployment_spec(selector: Object, template: Object, user: Object) -> Object:
+    """Builds the spec of a Deployment with one helper pod, which leaves a failed host within about a minute.
+
+    A new pod does not wait for the old pod to stop, because a pod on a dead host never does. The command must therefore
+    be safe to run twice at once. ``user`` is from ``runs_as``.
+    """
+    template = customize(template, user)
+    # The first matching toleration applies, so the user's take precedence.
+    template["spec"]["tolerations"] = [
+        *template["spec"].get("tolerations", ()),
+        *(
+            {"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}
+            for key, seconds in _FAILED_HOST_SECONDS.items()
+        ),
+    ]
+    return {
+        "replicas": 1,
+        # With a surge, the old pod would keep a ReadWriteOnce claim for which the new pod waits.
+        "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}},
+        "selector": {"matchLabels": selector},
+        "template": template,
+    }
 
 
 def phase(raw: Object, container_name: str) -> str:

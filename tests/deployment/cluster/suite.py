@@ -21,6 +21,7 @@ DISRUPTIVE = (
     "tests/deployment/cluster/test_blocked_operator.py",
     "tests/deployment/cluster/test_hidden_outages.py",
     "tests/deployment/cluster/test_deleted_namespace.py",
+    "tests/deployment/cluster/test_dead_host.py",
     "tests/deployment/cluster/test_host_faults.py",
     "tests/deployment/cluster/test_host_loss.py",
     "tests/deployment/cluster/test_media.py",

@@ -144,7 +144,7 @@ def _long_unless(is_selected):
     "path", [pytest.param(path, id=path.stem, marks=_long_unless(path.stem == "production")) for path in SAMPLES]
 )
 def test_a_sample_serves_and_is_backed_up_for_a_year(path):
-    specs = {item["kind"]: item["spec"] for item in yaml.safe_load_all(path.read_text())}
+    specs = {item["kind"]: item.get("spec") for item in yaml.safe_load_all(path.read_text())}
     world, spec = TlsWorld(), specs["RaftKVCluster"]
     if issuer := spec.get("tls", {}).get("issuerRef"):
         _install_ca(world, issuer["name"])

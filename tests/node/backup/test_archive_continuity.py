@@ -489,6 +489,38 @@ def test_revisions_reported_as_restorable_restore_correctly_after_random_rollbac
     assert outcomes == {"refused", "archived"}
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("runs", [5, pytest.param(100, marks=pytest.mark.long)])
+def test_an_old_archiver_that_runs_at_random_times_causes_no_gap(tmp_path, monkeypatch, runs):
+    """An archiver on a host that was cut off continues beside its successor, from the position that it remembers."""
+    monkeypatch.setattr(archiver_module, "PRUNE_SECONDS", 0)
+    monkeypatch.setattr(segment_writer, "MERGE_SEGMENTS", 3)
+    monkeypatch.setattr(segment_writer, "REPLACED_GRACE_SECONDS", 0)
+    first_seed = choose_seed()
+    for seed in range(first_seed, first_seed + runs):
+        print(f"seed {seed}")
+        rng = random.Random(seed)
+        with World(tmp_path) as world:
+            cluster = world.cluster()
+            plan = rng.choice([{}, {"base_every_seconds": 0, "keep_bases": 2}])
+            old, successor = (settle(world.archiver(cluster, **plan)) for _ in range(2))
+            for turn in range(20):
+                for archiver in [old] * rng.choice([0, 0, 1, 2]) + [successor]:
+                    cluster.put(*rng.sample("abcdef", rng.randint(1, 3)), value=str(turn))
+                    if rng.random() < 0.2:
+                        cluster.elect()
+                    if rng.random() < 0.3:
+                        finish_listing(archiver)
+                    settle(archiver)
+                if rng.random() < 0.2:
+                    cluster.forget_log(keep=3)  # The old archiver may have missed these entries.
+                (chain,) = catalogue.read(world.storage).chains()
+                assert chain.revision == successor.progress.restorable.revision == cluster.store.revision
+                assert plan or chain.base.revision == 1
+                revision = rng.randint(chain.base.revision, chain.revision)
+                assert world.restore(revision) == (revision, cluster.states[revision])
+
+
 @pytest.mark.parametrize("can_delete", [True, False])
 def test_failed_snapshot_upload_is_cleaned_up_reported_and_retried_after_a_delay(world, monkeypatch, can_delete):
     cluster, put, now = world.cluster(), world.storage.put, [1000.0]

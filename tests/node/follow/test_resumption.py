@@ -57,6 +57,14 @@ def test_a_matching_replica_is_compared_once_and_resumes_without_a_snapshot(repl
     assert not module.load_snapshot.called and not replicator._copy_users.called
 
 
+def test_older_users_that_a_second_process_has_sent_are_replaced(replicator):
+    replicator.source.auth_revision.return_value = 6
+    for in_replica, copies in ((6, 0), (5, 1), (6, 1)):
+        replicator.replica.auth_revision = MagicMock(return_value=in_replica)
+        replicator._follow_users()
+        assert replicator._copy_users.call_count == copies
+
+
 def test_a_source_that_is_behind_its_replica_is_rejected(replicator):
     replicator.target.state.revision += 1
     run(replicator, Diverged)

@@ -171,7 +171,7 @@ def test_scheduled_backups_continue_while_a_webhook_prevents_deleting_expired_ba
 
 def test_backup_schedule_status_reports_when_a_webhook_reverts_changes_to_the_archiver_deployment():
     world = BackupWorld()
-    world.webhooks[DEPLOYMENTS] = enforcing(spec={"strategy": {"type": "RollingUpdate"}})
+    world.webhooks[DEPLOYMENTS] = enforcing(spec={"strategy": {"type": "Recreate"}})
     world.schedule(archive={})
     world.run(300)
     assert NO_EFFECT in world.condition(SCHEDULES, "nightly", "Ready")[2] and world.writes < 30

@@ -79,6 +79,22 @@ def test_delete_sends_uid_and_resource_version_preconditions(tmp_path: Path) -> 
     assert asked == [{"uid": "uid"}, {"uid": "uid", "resourceVersion": "7"}]
 
 
+def test_only_a_forced_deletion_has_no_grace_period_and_it_names_the_uid(tmp_path: Path) -> None:
+    sent: list[object] = []
+
+    async def answer(request: web.Request) -> web.Response:
+        options = await request.json()
+        sent.append((request.path, options.get("gracePeriodSeconds"), options["preconditions"]))
+        return web.json_response({"reason": "Conflict", "message": "it has another uid"}, status=409)
+
+    async def use(kube: KubeClient) -> None:
+        await kube.delete(PODS, "default", "demo-1-0", "uid")
+        await kube.force_delete_pod("default", "demo-1-0", "uid")
+
+    _with_server(tmp_path, answer, use)
+    assert sent == [("/api/v1/namespaces/default/pods/demo-1-0", seconds, {"uid": "uid"}) for seconds in (None, 0)]
+
+
 def test_stateful_sets_are_deleted_with_foreground_propagation(tmp_path: Path) -> None:
     """The disruption controller reports an error for a pod whose controller is gone."""
     policies: list[str] = []

@@ -84,12 +84,15 @@ def test_changing_spec_helper_pods_restarts_no_member():
     assert [pod["metadata"]["uid"] for pod in world.of(PODS)] == pods
 
 
-def check_customized(pod):
+def check_customized(pod, more_tolerations=()):
     assert pod["metadata"]["labels"]["sidecar.istio.io/inject"] == "false"
     assert pod["metadata"]["labels"][constants.LABEL_MANAGED_BY] == constants.MANAGED_BY
     assert pod["metadata"]["labels"][constants.LABEL_INSTANCE] == "demo", "the NetworkPolicy admits it by this label"
     assert pod["metadata"]["annotations"]["linkerd.io/inject"] == "disabled"
-    assert (pod["spec"]["serviceAccountName"], pod["spec"]["tolerations"]) == ("backup", TOLERATIONS)
+    assert (pod["spec"]["serviceAccountName"], pod["spec"]["tolerations"]) == (
+        "backup",
+        [*TOLERATIONS, *more_tolerations],
+    )
     assert [one["resources"] for one in pod["spec"]["containers"]] == [HELPER_PODS["resources"]]
 
 
@@ -104,7 +107,27 @@ def test_spec_helper_pods_applies_to_the_log_archiver_deployment(backups):
     backups.schedule(archive={})
     backups.run(10)
     (archive,) = backups.of(DEPLOYMENTS).values()
-    check_customized(archive["spec"]["template"])
+    leaves_failed_host = [
+        {
+            "key": f"node.kubernetes.io/{taint}",
+            "operator": "Exists",
+            "effect": "NoExecute",
+            "tolerationSeconds": seconds,
+        }
+        for taint, seconds in (("unreachable", 0), ("not-ready", 30))
+    ]
+    check_customized(archive["spec"]["template"], leaves_failed_host)
+
+
+def test_an_archiver_that_waits_for_its_old_pod_is_updated(backups):
+    backups.schedule(archive={})
+    backups.run(10)
+    (archive,) = backups.of(DEPLOYMENTS).values()
+    archive["spec"]["strategy"] = {"type": "Recreate"}
+    backups.run(120)
+    (archive,) = backups.of(DEPLOYMENTS).values()
+    rolling = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}
+    assert archive["spec"]["strategy"] == rolling
 
 
 def test_spec_helper_pods_applies_to_backup_pods_and_to_backup_deletion_pods_after_the_cluster_is_deleted(backups):

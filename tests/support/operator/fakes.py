@@ -172,6 +172,15 @@ class FakeKube(ObjectApi):
         else:
             super()._delete(resource, current)
 
+    async def force_delete_pod(self, namespace: str, name: str, uid: str) -> None:
+        def run() -> None:
+            current = self.world.get(PODS, name)
+            if current is not None and current["metadata"]["uid"] == uid:
+                self.world.rules.deletion_forced(current)
+                self.world.remove_pod(current)
+
+        self.world.side_effect(f"force delete Pod {name}", run)
+
     async def dry_run_delete(self, resource: Resource, namespace: str, name: str) -> None:
         self.world.deletions.admit(self._current(resource, name))
 

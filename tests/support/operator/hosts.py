@@ -3,7 +3,7 @@
 The simulation is as strict as Kubernetes wherever a member's disk is at stake:
 
 - A terminating claim is deleted when the last pod that uses it stops.
-- A pod on a dead host stays terminating until the host returns or its Node object is deleted.
+- A pod on a dead host stays terminating until the host returns, its Node is deleted or the deletion is forced.
 - An undrained log buffer stays on its host, and the disk that belongs to it is unusable elsewhere.
 - With ``start_time`` and ``stop_time``, a pod takes time to start, and its member serves while the pod is Terminating.
 """
@@ -223,6 +223,10 @@ class Machines:
             return
         if clean:
             self._drain_buffer(pod)
+        self.remove_pod(pod)
+
+    def remove_pod(self, pod: Object) -> None:
+        """Removes a pod from the API without its kubelet, and with it the terminating claims that it has kept."""
         self.objects.pop((PODS.plural, pod["metadata"]["name"]), None)
         for claim in (self.claim_of(pod), self.buffer_claim_of(pod)):
             if claim is not None and "deletionTimestamp" in claim["metadata"]:

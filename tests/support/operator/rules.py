@@ -16,7 +16,8 @@ from raftkv_operator.api.template import Template
 from raftkv_operator.api.types import MIN_REPLACE_AFTER, Object
 from raftkv_operator.decide.membership.evidence import ELECTION_GRACE_PERIOD
 from raftkv_operator.observe.admin_types import Role, Settings
-from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, NODES, PODS
+from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, NODES, PODS, STATEFUL_SETS
+from raftkv_operator.observe.timestamps import parse_time
 from raftkv_operator.resources.member import template
 
 from tests.support.operator.hosts import Disk
@@ -293,6 +294,19 @@ class Rules:
             needed = disk.identity.member_id in _voters(raft) and not raft.leader
             if needed and not is_abandoned_by_user(world.cluster["spec"], raft):
                 raise ViolationError(f"J13: {NAME}-{number} loses its log buffer, and there is no quorum without it")
+
+    def deletion_forced(self, pod: Object) -> None:
+        """M10: checks that a pod may disappear although its member may still run, on a host that is only cut off."""
+        world, meta = self._world, pod["metadata"]
+        number = int(meta["labels"][constants.LABEL_NUMBER])
+        if any(one.number == number for raft in world.clusters.values() for one, _ in raft.members.values()):
+            raise ViolationError(f"M10: the deletion of {meta['name']} is forced before its member's removal")
+        deadline = parse_time(meta.get("deletionTimestamp"))
+        if deadline is None or world.now <= deadline:
+            raise ViolationError(f"M10: the deletion of {meta['name']} is forced within its grace period")
+        workload = world.get(STATEFUL_SETS, f"{NAME}-{number}")
+        if workload is not None and "deletionTimestamp" not in workload["metadata"]:
+            raise ViolationError(f"M10: a second {meta['name']} could start on the disk of the first")
 
     def started(self, number: int) -> None:
         """J4: checks that a member's StatefulSet may be scaled up again."""

@@ -306,6 +306,18 @@ class DeleteStatefulSet(MemberAction):
 
 
 @dataclass(frozen=True, slots=True)
+class ForceDeletePod(MemberAction):
+    """Deletes a removed member's pod without waiting for its kubelet, only if the pod still has the given uid."""
+
+    uid: str
+    host: str
+
+    def describe(self) -> str:
+        """Returns the description for logs, Events and the status."""
+        return f"forcing the deletion of the removed member {self.member}, whose pod is stuck on host {self.host}"
+
+
+@dataclass(frozen=True, slots=True)
 class DeleteClaim(MemberAction):
     """Deletes a member's claim, only if it still has the given uid."""
 

@@ -13,7 +13,7 @@ from typing import Final
 from raftkv_operator.api.types import MemberIdentity, hex_id
 from raftkv_operator.decide.actions.admin import AddMember, Join, MoveLeader, RemoveMember, Retire, SetSettings
 from raftkv_operator.decide.actions.identity import WriteIdentity
-from raftkv_operator.decide.actions.objects import DeleteClaim, DeleteStatefulSet
+from raftkv_operator.decide.actions.objects import DeleteClaim, DeleteStatefulSet, ForceDeletePod
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Wait
 from raftkv_operator.decide.member_view import MemberView, may_lead, votes
@@ -151,7 +151,7 @@ def _clean_up_one(view: ClusterView, member: MemberView) -> Action | Wait:
         wipe = _wipe(view, member) if destroy and member.set.replicas else None
         return wipe or DeleteStatefulSet(member.number, member.name, member.set.name, member.set.uid)
     if member.set is not None or member.pod is not None:
-        return Wait("Stop", f"waiting for {member.name} to stop", member.name)
+        return _force_deletion(view, member) or Wait("Stop", f"waiting for {member.name} to stop", member.name)
     if destroy and (member.claim is None or member.annotated):
         for deletion in buffer_claims.deletions(view.observed, member.number):
             return deletion
@@ -165,6 +165,19 @@ def _clean_up_one(view: ClusterView, member: MemberView) -> Action | Wait:
         f"deleting the removed member {member.name} from status.identity",
         member.name,
     )
+
+
+def _force_deletion(view: ClusterView, member: MemberView) -> Action | None:
+    """Deletes a removed member's pod that has outlived its grace period, which would block drains and restarts.
+
+    The member may still run on a host that is only cut off. That is harmless, because its peers reject it (M4) and its
+    number is never reused. During a recovery the pod stays, because only the user can declare its host powered off.
+    """
+    pod, request, identity = member.pod, view.spec.recovery, view.cluster_identity
+    if pod is None or pod.deletion_deadline is None or view.observed.now <= pod.deletion_deadline:
+        return None
+    recovers = request is not None and request.cluster_id == identity.cluster_id and request.origin != identity.declined
+    return None if recovers else ForceDeletePod(member.number, member.name, pod.uid, pod.host)
 
 
 def _wipe(view: ClusterView, member: MemberView) -> Action | Wait | None:

@@ -226,6 +226,20 @@ def test_an_upgrade_of_the_operator_does_not_interrupt_a_cutover():
     assert run(world) == "Done"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("cutover", [False, True])
+def test_the_replication_pod_of_0_8_0_learns_to_leave_a_dead_host_unless_it_runs_a_cutover(cutover):
+    world = _on_old_members(cutover=cutover)
+    deployment = world.get(DEPLOYMENTS, "demo-follow")
+    deployment["metadata"]["annotations"][ANNOTATION_POD] = "older"
+    deployment["spec"]["strategy"] = {"type": "Recreate"}
+    del template(world)["spec"]["tolerations"]
+    run(world)
+    strategy = world.get(DEPLOYMENTS, "demo-follow")["spec"]["strategy"]["type"]
+    seconds = [one["tolerationSeconds"] for one in template(world)["spec"].get("tolerations", ())]
+    assert (strategy, seconds) == (("Recreate", []) if cutover else ("RollingUpdate", [0, 30]))
+
+
 def test_spec_helper_pods_sets_the_service_account_and_annotations_of_the_replication_pod(world):
     settings = {"serviceAccountName": "mover", "annotations": {"sidecar.istio.io/inject": "false"}}
     world.apply({**replica(), "helperPods": settings})
