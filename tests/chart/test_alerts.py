@@ -228,6 +228,54 @@ def test_each_alert_fires_only_for_its_own_condition(tmp_path: Path, scrape_seco
     _check(cases, scrape_seconds, tmp_path)
 
 
+_ABOUT_THE_OPERATOR = {"RaftKVOperatorCannotAct", "RaftKVOperatorMissing", "RaftKVNamespaceUnwatched"}
+_TRIGGERED_ON_STANDALONE_MEMBERS = {"RaftKVMemberDown", "RaftKVPeerUnreachable"}
+_OPERATOR_TARGETS = {
+    "scrape-config.yaml": ("raftkv-operator", ""),
+    "PodMonitor": ("raftkv-system/raftkv", ', container="operator", endpoint="http"'),
+}
+"""The job and the further target labels of an operator pod, for each way of scraping."""
+
+
+@pytest.mark.slow
+def test_every_alert_about_a_cluster_has_its_namespace_and_name(tmp_path: Path) -> None:
+    expression = 'count by (namespace, cluster) (ALERTS{alertstate="firing"})'
+    samples = [{"labels": '{namespace="shop", cluster="demo"}', "value": 1}]
+    checks = [{"expr": expression, "eval_time": "60m", "exp_samples": samples}]
+    names = sorted(_TRIGGERS.keys() - _ABOUT_THE_OPERATOR - _TRIGGERED_ON_STANDALONE_MEMBERS)
+    _check([{**_case(_TRIGGERS[name], name), "promql_expr_test": checks} for name in names], 60, tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scraping", _OPERATOR_TARGETS)
+def test_an_alert_from_the_operators_metrics_keeps_firing_through_a_takeover(tmp_path: Path, scraping: str) -> None:
+    """The first pod dies after 64 minutes. The second is scraped two minutes later, until the cluster is deleted."""
+    job, more_labels = _OPERATOR_TARGETS[scraping]
+    triggers = {**_TRIGGERS, "RaftKVCertificateExpires": {"raftkv_operator_certificate": "86400+0x60"}}
+    names = [name for name, changes in triggers.items() if all("raftkv_operator" in series for series in changes)]
+    names = [name for name in names if name not in _ABOUT_THE_OPERATOR]
+    assert len(names) == 10
+    cases = []
+    for name in names:
+        inputs = []
+        for series in _case(triggers[name], name)["input_series"]:
+            if _CLUSTER not in series["series"] or series["values"].startswith("_"):
+                continue
+            value = series["values"].partition("+")[0]
+            for pod, values in (("a", f"{value}+0x64 stale"), ("b", f"_x67 {value}+0x8 stale")):
+                target = f'job="{job}", instance="{pod}:8080", pod="raftkv-{pod}"{more_labels}'
+                inputs.append({"series": series["series"].replace('job="raftkv-operator"', target), "values": values})
+        firing = f'ALERTS{{alertname="{name}", alertstate="firing", namespace="shop", cluster="demo", pod=""}}'
+        always = [{"labels": "{}", "value": 1}]
+        checks = [
+            # A gap, or a change of any label, would leave no series with all twelve samples.
+            {"expr": f"count(count_over_time({firing}[11m30s]) == 12)", "eval_time": "75m", "exp_samples": always},
+            {"expr": "ALERTS", "eval_time": "80m", "exp_samples": []},
+        ]
+        cases.append({"input_series": inputs, "promql_expr_test": checks})
+    _check(cases, 60, tmp_path)
+
+
 def test_the_certificate_alert_names_a_ca_that_expires_first_and_fires_once_per_secret(tmp_path: Path) -> None:
     (rule,) = (rule for rule in _rules() if rule["alert"] == "RaftKVCertificateExpires")
     secret, other = ({"cluster": "demo", "secret": name} for name in ("demo-tls", "demo-tls-client"))

@@ -68,6 +68,32 @@ def test_alerting_rules_fire_only_for_clusters_in_their_own_namespace(release: R
     subprocess.run([unpacked(("promtool",)) / "promtool", "test", "rules", tmp_path / "test.yaml"], check=True)
 
 
+@pytest.mark.parametrize(
+    ("namespace", "count"), [("raftkv-system", 2), ("shop", 0)], ids=["operator's rules", "other rules"]
+)
+def test_alerts_from_the_operators_metrics_fire_only_in_the_operators_rules(
+    release: Release, tmp_path: Path, namespace: str, count: int
+) -> None:
+    (rules,) = (rules for rules in release.of("PrometheusRule") if rules["metadata"]["namespace"] == namespace)
+    (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules["spec"]))
+    teams = ("shop", "unlisted")
+    series = [
+        f'raftkv_operator_cluster_deleted_claims{{namespace="raftkv-system", exported_namespace="{team}", rkv="demo"}}'
+        for team in teams
+    ]
+    series.append('raftkv_alarm{Alarm="CORRUPT", namespace="bank", rkv="demo"}')
+    expected = [{"labels": f'{{namespace="{team}", rkv="demo"}}', "value": 1} for team in teams[:count]]
+    case = {
+        "interval": "1m",
+        "input_series": [{"series": one, "values": "1 1"} for one in series],
+        "promql_expr_test": [
+            {"expr": "count by (namespace, rkv) (ALERTS)", "eval_time": "1m", "exp_samples": expected}
+        ],
+    }
+    (tmp_path / "test.yaml").write_text(yaml.safe_dump({"rule_files": ["rules.yaml"], "tests": [case]}))
+    subprocess.run([unpacked(("promtool",)) / "promtool", "test", "rules", tmp_path / "test.yaml"], check=True)
+
+
 @pytest.mark.parametrize("label", ["raftkv-cluster", "namespace"])
 def test_an_invalid_cluster_label_name_is_rejected(label: str) -> None:
     with pytest.raises(RenderError, match="clusterLabel"):

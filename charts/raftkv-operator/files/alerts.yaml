@@ -1,5 +1,9 @@
 # Alerting rules for RaftKV. Add this file to `rule_files:` of a Prometheus that uses scrape-config.yaml, or install the
 # rules with the chart (prometheusRule.enabled). docs/alerts.md has a runbook for each alert.
+#
+# The operator's series carry its own namespace and pod, and the cluster's namespace as exported_namespace. Each alert
+# about a cluster therefore replaces the namespace and drops the pod. It keeps exported_namespace, because OpenShift
+# overwrites the namespace. keep_firing_for bridges the time in which one operator replica takes over from another.
 groups:
   - name: raftkv
     rules:
@@ -20,13 +24,16 @@ groups:
 
       - alert: RaftKVQuorumLost
         expr: >-
+          max by (job, namespace, exported_namespace, cluster) (label_replace(
           raftkv_operator_cluster_quorum_margin < 0 and raftkv_operator_cluster_spec_replicas > 0
-          unless raftkv_operator_cluster_quorum_expected == 0
+          unless raftkv_operator_cluster_quorum_expected == 0,
+          "namespace", "$1", "exported_namespace", "(.+)"))
         for: 1m
+        keep_firing_for: 3m
         labels: {severity: critical}
         annotations:
           summary: >-
-            {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
+            {{ $labels.namespace }}/{{ $labels.cluster }}
             has lost its quorum or has no leader.
           runbook: docs/alerts.md#raftkvquorumlost
 
@@ -41,13 +48,17 @@ groups:
           runbook: docs/alerts.md#raftkvcommitsstalled
 
       - alert: RaftKVNoReadyMembers
-        expr: raftkv_operator_cluster_unavailable{reason="NoReadyMembers"} == 1
+        expr: >-
+          max by (job, namespace, exported_namespace, cluster) (label_replace(
+          raftkv_operator_cluster_unavailable{reason="NoReadyMembers"} == 1,
+          "namespace", "$1", "exported_namespace", "(.+)"))
         for: 1m
+        keep_firing_for: 3m
         labels: {severity: critical}
         annotations:
           summary: >-
             Injected containers keep all pods of
-            {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
+            {{ $labels.namespace }}/{{ $labels.cluster }}
             unready, so its Service has no endpoints.
           runbook: docs/alerts.md#raftkvnoreadymembers
 
@@ -65,55 +76,75 @@ groups:
           runbook: docs/alerts.md#raftkvwritesfailing
 
       - alert: RaftKVQuorumUnknown
-        expr: raftkv_operator_cluster_condition{type="Available", status="Unknown"} == 1
+        expr: >-
+          max by (job, namespace, exported_namespace, cluster) (label_replace(
+          raftkv_operator_cluster_condition{type="Available", status="Unknown"} == 1,
+          "namespace", "$1", "exported_namespace", "(.+)"))
         for: 5m
+        keep_firing_for: 3m
         labels: {severity: warning}
         annotations:
           summary: >-
             The operator cannot observe
-            {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }},
+            {{ $labels.namespace }}/{{ $labels.cluster }},
             which may still serve clients. The condition Available has the error.
           runbook: docs/alerts.md#raftkvquorumunknown
 
       - alert: RaftKVQuorumAtRisk
-        expr: raftkv_operator_cluster_quorum_margin == 0 and raftkv_operator_cluster_spec_replicas > 2
+        expr: >-
+          max by (job, namespace, exported_namespace, cluster) (label_replace(
+          raftkv_operator_cluster_quorum_margin == 0 and raftkv_operator_cluster_spec_replicas > 2,
+          "namespace", "$1", "exported_namespace", "(.+)"))
         for: 5m
+        keep_firing_for: 3m
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
+            {{ $labels.namespace }}/{{ $labels.cluster }}
             will lose its quorum if one more voter fails.
           runbook: docs/alerts.md#raftkvquorumatrisk
 
       - alert: RaftKVMembersNotReady
-        expr: raftkv_operator_cluster_ready_replicas < raftkv_operator_cluster_spec_replicas
+        expr: >-
+          max by (job, namespace, exported_namespace, cluster) (label_replace(
+          raftkv_operator_cluster_ready_replicas < raftkv_operator_cluster_spec_replicas,
+          "namespace", "$1", "exported_namespace", "(.+)"))
         for: 15m
+        keep_firing_for: 3m
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
+            {{ $labels.namespace }}/{{ $labels.cluster }}
             has {{ $value }} ready members, fewer than spec.replicas.
           runbook: docs/alerts.md#raftkvmembersnotready
 
       - alert: RaftKVClaimsDeleted
-        expr: raftkv_operator_cluster_deleted_claims > 0
+        expr: >-
+          max by (job, namespace, exported_namespace, cluster) (label_replace(
+          raftkv_operator_cluster_deleted_claims > 0,
+          "namespace", "$1", "exported_namespace", "(.+)"))
         for: 1m
+        keep_firing_for: 3m
         labels: {severity: critical}
         annotations:
           summary: >-
             Claims of
-            {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
+            {{ $labels.namespace }}/{{ $labels.cluster }}
             are being deleted. Their data can be lost as soon as a pod stops. Do not delete pods or drain nodes.
           runbook: docs/alerts.md#raftkvclaimsdeleted
 
       - alert: RaftKVStalled
-        expr: raftkv_operator_cluster_condition{type="Stalled", status="True"} == 1
+        expr: >-
+          max by (job, namespace, exported_namespace, cluster) (label_replace(
+          raftkv_operator_cluster_condition{type="Stalled", status="True"} == 1,
+          "namespace", "$1", "exported_namespace", "(.+)"))
         for: 5m
+        keep_firing_for: 3m
         labels: {severity: warning}
         annotations:
           summary: >-
             The operator cannot reconcile
-            {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
+            {{ $labels.namespace }}/{{ $labels.cluster }}
             without manual action. The condition Stalled has the cause.
           runbook: docs/alerts.md#raftkvstalled
 
@@ -146,14 +177,17 @@ groups:
       - alert: RaftKVDurabilityTooWeak
         # Covers every reason of the condition. The metric has no label for the reason, and each reason stops a member.
         expr: >-
+          max by (job, namespace, exported_namespace, cluster) (label_replace(
           raftkv_operator_cluster_condition{type="LogBufferReady", status="False"} == 1
-          unless ignoring (type, status) raftkv_operator_cluster_quorum_expected == 0
+          unless ignoring (type, status) raftkv_operator_cluster_quorum_expected == 0,
+          "namespace", "$1", "exported_namespace", "(.+)"))
         for: 5m
+        keep_firing_for: 3m
         labels: {severity: critical}
         annotations:
           summary: >-
             A member of
-            {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
+            {{ $labels.namespace }}/{{ $labels.cluster }}
             refuses to start. Its storage is less durable than required, or its log buffer is missing, lost, corrupt or
             from another disk. The condition LogBufferReady has the cause.
           runbook: docs/alerts.md#raftkvdurabilitytooweak
@@ -329,9 +363,12 @@ groups:
         # If a CA expires first, its series replaces that of the Secret, so that the alert can name the CA.
         expr: >-
           (raftkv_certificate_expiration_timestamp_seconds - time()) < 8 * 86400
-          or (raftkv_operator_certificate_ca_expiration_timestamp_seconds - time()) < 8 * 86400
-          or ignoring (ca) (raftkv_operator_certificate_expiration_timestamp_seconds - time()) < 8 * 86400
+          or max by (job, namespace, exported_namespace, cluster, secret, ca) (label_replace(
+          (raftkv_operator_certificate_ca_expiration_timestamp_seconds - time()) < 8 * 86400
+          or ignoring (ca) (raftkv_operator_certificate_expiration_timestamp_seconds - time()) < 8 * 86400,
+          "namespace", "$1", "exported_namespace", "(.+)"))
         for: 1h
+        keep_firing_for: 3m
         labels: {severity: warning}
         annotations:
           summary: >-
@@ -374,12 +411,16 @@ groups:
           runbook: docs/alerts.md#raftkvnamespaceunwatched
 
       - alert: RaftKVBackupMissing
-        expr: time() - raftkv_operator_backup_due_timestamp_seconds > 3600
+        expr: >-
+          max by (job, namespace, exported_namespace, cluster, schedule) (label_replace(
+          time() - raftkv_operator_backup_due_timestamp_seconds > 3600,
+          "namespace", "$1", "exported_namespace", "(.+)"))
         for: 5m
+        keep_firing_for: 3m
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
+            {{ $labels.namespace }}/{{ $labels.cluster }}
             has no successful backup from the schedule {{ $labels.schedule }}, although one was due
             {{ $value | humanizeDuration }} ago.
           runbook: docs/alerts.md#raftkvbackupmissing

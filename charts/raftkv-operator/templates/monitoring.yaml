@@ -129,13 +129,24 @@ metadata:
     {{- toYaml (merge (include "raftkv-operator.labels" $ | fromYaml) ($.Values.prometheusRule).labels) | nindent 4 }}
 spec:
   {{- $alerts := $.Files.Get "files/alerts.yaml" | fromYaml }}
+  {{- /*
+  Without a filter, a Prometheus that does not confine rules to their namespace would fire every copy. Alerts from the
+  operator's metrics have exported_namespace. They belong to the operator's copy, which alone may read those metrics.
+  */}}
+  {{- $only := `on (namespace, exported_namespace) label_replace(vector(1), "namespace", %q, "", "")` }}
+  {{- $filter := print "and " (printf $only $namespace) }}
+  {{- if eq $namespace $.Release.Namespace }}
+  {{- $filter = "" }}
+  {{- range without $separate $namespace }}
+  {{- $filter = print $filter " unless " (printf $only .) }}
+  {{- end }}
+  {{- end }}
   {{- range $alerts.groups }}
   {{- range $rule := .rules }}
   {{- $_ := set . "expr" (regexReplaceAll `\bcluster\b` .expr $label) }}
   {{- $_ := set .annotations "summary" (replace "$labels.cluster" (print "$labels." $label) .annotations.summary) }}
   {{- if $separate }}
-  {{- /* Without this filter, a Prometheus that does not confine rules to their namespace would fire every copy. */}}
-  {{- $_ := set . "expr" (printf `(%s) and on (namespace) label_replace(vector(1), "namespace", %q, "", "")` .expr $namespace) }}
+  {{- $_ := set . "expr" (printf "(%s) %s" .expr $filter) }}
   {{- end }}
   {{- with ($.Values.prometheusRule).runbookBaseURL }}
   {{- $_ := set $rule.annotations "runbook_url" (printf "%s/%s" (trimSuffix "/" .) $rule.annotations.runbook) }}

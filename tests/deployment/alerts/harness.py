@@ -42,10 +42,10 @@ def shortened(rule: Rule) -> Rule:
         return f"{max(1, int(number) * _SECONDS[unit] // factor)}s"
 
     expression = re.sub(r"\[(\d+)([smh])\]", lambda found: f"[{shorter(*found.groups())}]", rule["expr"])
-    expression = re.sub(r"> (\d{4,})$", lambda found: f"> {int(found[1]) // factor}", expression)
+    expression = re.sub(r"> (\d{4,})(?=,|$)", lambda found: f"> {int(found[1]) // factor}", expression)
     changed = {**rule, "expr": expression}
-    if "for" in rule:
-        changed["for"] = shorter(rule["for"][:-1], rule["for"][-1])
+    for field in rule.keys() & {"for", "keep_firing_for"}:
+        changed[field] = shorter(rule[field][:-1], rule[field][-1])
     return changed
 
 
