@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
+import ipaddress
 import json
 import os
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 from typing import Final
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, urlencode, urlsplit
 
 import aiohttp
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.clients import api_connection, kube
-from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, KubeError
+from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, PODS, KubeError
 
 MANAGER: Final = "kubectl-raftkv"
 METRICS_TIMEOUT_SECONDS: Final = 4.0
 """Timeout for a member's metrics. A member that does not respond in time is omitted."""
 LOG_SECONDS: Final = 120.0
+_LOOPBACK_REFUSAL: Final = "address not allowed"
+"""The API server's message when it is asked to proxy to a loopback address."""
 
 
 class ApiClient(kube.KubeClient):
@@ -52,8 +55,20 @@ class ApiClient(kube.KubeClient):
         """Returns a member's metrics through the API server's pod proxy, because users can rarely reach pods
         directly."""
         path = f"{_pod(namespace, f'{pod}:{constants.METRICS_PORT}')}/proxy/metrics"
-        response = await self._open(path, aiohttp.ClientTimeout(total=METRICS_TIMEOUT_SECONDS))
-        return (await _read(response)).decode(errors="replace")
+        timeout = aiohttp.ClientTimeout(total=METRICS_TIMEOUT_SECONDS)
+        try:
+            return (await _read(await self._open(path, timeout))).decode(errors="replace")
+        except KubeError as error:
+            if _LOOPBACK_REFUSAL in str(error) and (address := await self._local_address(namespace, pod)):
+                return await _get_directly(f"http://{address}:{constants.METRICS_PORT}/metrics", timeout)
+            raise
+
+    async def _local_address(self, namespace: str, pod: str) -> str | None:
+        """Returns the pod's address if both the API server and the pod run on this machine, as in the playground."""
+        if not _is_loopback(urlsplit(self.connection.server).hostname):
+            return None
+        address = ((await self.get(PODS, namespace, pod) or {}).get("status") or {}).get("podIP")
+        return str(address) if _is_loopback(address) else None
 
     async def log(
         self, namespace: str, pod: str, query: Mapping[str, str], *, follow: bool = False
@@ -77,6 +92,22 @@ class ApiClient(kube.KubeClient):
         if response.status >= 300:
             raise KubeError(response.status, response.reason or "", _error_message(await _read(response)))
         return response
+
+
+def _is_loopback(address: str | None) -> bool:
+    try:
+        return ipaddress.IPv4Address(address).is_loopback
+    except ValueError:
+        return False
+
+
+async def _get_directly(url: str, timeout: aiohttp.ClientTimeout) -> str:
+    """Fetches a page without the API server's credentials."""
+    try:
+        async with aiohttp.request("GET", url, timeout=timeout, allow_redirects=False, raise_for_status=True) as page:
+            return (await page.read()).decode(errors="replace")
+    except (aiohttp.ClientError, TimeoutError, OSError) as error:
+        raise KubeError(0, "Unreachable", f"GET {url}: {str(error) or type(error).__name__}") from error
 
 
 async def _read(response: aiohttp.ClientResponse) -> bytes:
