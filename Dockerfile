@@ -83,7 +83,7 @@ RUN sh packaging/application.sh
 # --- Shared by all images.
 FROM python AS run
 # A new Docker volume takes the owner of the directory on which it is mounted.
-RUN install --directory --owner=65532 --group=65532 /var/lib/raftkv
+RUN install --directory --owner=65532 --group=65532 /var/lib/raftkv /var/cache/raftkv
 COPY LICENSE /usr/share/doc/raftkv/LICENSE
 COPY --from=dependencies /layers/node /
 ENV PATH=/opt/raftkv/bin:$PATH PYTHONUNBUFFERED=1
@@ -112,6 +112,8 @@ COPY --from=build /application/operator /
 
 # --- The last stage is the default target.
 FROM run-operator
+# The playground downloads Kubernetes into /var/cache/raftkv. No image contains it, because members also run this one.
+ENV XDG_CACHE_HOME=/var/cache
 COPY --from=dependencies /layers/all /
 COPY --from=dependencies /sbom/all.json /opt/raftkv/sbom.cdx.json
 COPY --from=build /application/all /

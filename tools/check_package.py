@@ -21,7 +21,7 @@ import time
 import zipfile
 from pathlib import Path
 
-from tools import EXIT_UNAVAILABLE, ROOT, UNOPTIMIZED_ENGINE
+from tools import EXIT_UNAVAILABLE, ROOT, UNOPTIMIZED_ENGINE, PackageUnavailable, binaries
 from tools.isolation import isolate
 
 INSTALL_SECONDS = 1800
@@ -112,6 +112,11 @@ def main(wheel: str = "") -> int:
     elif not (ROOT / ".git").exists():
         print("the package test requires a git clone", file=sys.stderr)
         return EXIT_UNAVAILABLE
+    try:
+        binaries.control_plane()
+    except PackageUnavailable as error:
+        print(error, file=sys.stderr)
+        return EXIT_UNAVAILABLE
     with tempfile.TemporaryDirectory(prefix="raftkv-package-") as scratch:
         directory = Path(scratch)
         sources = {"wheel": str(Path(wheel).resolve())} if wheel else {"sdist": str(archive(directory))}
@@ -129,6 +134,8 @@ def main(wheel: str = "") -> int:
             took = time.monotonic() - begin
             version = run(environment / "bin" / "raftkv", "--version", directory=elsewhere)
             check_notices(environment)
+            # The cache is already filled, so the playground itself does not import its downloader.
+            run(environment / "bin" / "python", "-c", "import rattler", directory=elsewhere)
             kept = main_job(environment, elsewhere)
             print(f"{name}: {version}, installed in {took:.0f} s, first key written {kept:.0f} s after startup")
     return 0

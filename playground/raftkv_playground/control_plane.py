@@ -149,6 +149,7 @@ class ControlPlane:
             str(self._programs.controller_manager),
             *self._client_flags(),
             f"--controllers=*,{','.join(f'-{name}-controller' for name in _ENDPOINT_CONTROLLERS)}",
+            "--use-service-account-credentials",  # Admission policies recognize controllers by these accounts.
             f"--root-ca-file={self.ca_file}",
             f"--service-account-private-key-file={self._signing.key}",
             f"--node-monitor-grace-period={node_grace_seconds:f}s",

@@ -5,21 +5,14 @@ None of the functions has side effects. Fields have the meaning defined in the K
 
 from __future__ import annotations
 
-import copy
 import datetime
-import hashlib
-import json
-import re
-from collections.abc import Iterable, Mapping, Sequence
-from decimal import Decimal, InvalidOperation
+from collections.abc import Mapping, Sequence
+from decimal import Decimal
 from typing import Any
 
 Object = dict[str, Any]
 Key = tuple[str, str]
 """Identifies an object as (namespace, name). The namespace is empty for cluster-scoped objects."""
-
-_SAFE_ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
-"""The alphabet that Kubernetes uses for generated names. It has no vowels, so it cannot form words."""
 
 
 def now() -> str:
@@ -34,13 +27,6 @@ def format_time(moment: datetime.datetime) -> str:
 def parse_time(text: str) -> datetime.datetime:
     """Parses a ``metav1.Time`` or ``MicroTime`` into a timezone-aware datetime. Raises ValueError."""
     return datetime.datetime.fromisoformat(text)
-
-
-def age_seconds(text: str | None, at: datetime.datetime | None = None) -> float:
-    """Returns the seconds elapsed since the timestamp ``text``, or 0 if it is empty."""
-    if not text:
-        return 0.0
-    return ((at or datetime.datetime.now(datetime.UTC)) - parse_time(text)).total_seconds()
 
 
 def key_of(item: Mapping[str, Any]) -> Key:
@@ -68,34 +54,6 @@ def status_of(item: Mapping[str, Any]) -> Object:
     return item.get("status") or {}
 
 
-def controller_of(item: Mapping[str, Any]) -> Object | None:
-    """Returns the owner reference with ``controller`` set, or None if there is none."""
-    for reference in item["metadata"].get("ownerReferences") or []:
-        if reference.get("controller"):
-            return dict(reference)
-    return None
-
-
-def controlled_by(item: Mapping[str, Any], owner: Mapping[str, Any]) -> bool:
-    """Returns True if ``owner`` is the item's controller. Compares uids, so a re-created owner does not match."""
-    reference = controller_of(item)
-    return reference is not None and reference["uid"] == owner["metadata"]["uid"]
-
-
-def owner_reference(owner: Mapping[str, Any], *, controller: bool = True, block: bool = True) -> Object:
-    reference: Object = {
-        "apiVersion": owner["apiVersion"],
-        "kind": owner["kind"],
-        "name": owner["metadata"]["name"],
-        "uid": owner["metadata"]["uid"],
-    }
-    if controller:
-        reference["controller"] = True
-    if block:
-        reference["blockOwnerDeletion"] = True
-    return reference
-
-
 def object_reference(item: Mapping[str, Any]) -> Object:
     """Returns an ObjectReference to the item, as used in Events and endpoints."""
     metadata = item["metadata"]
@@ -108,41 +66,6 @@ def object_reference(item: Mapping[str, Any]) -> Object:
         "resourceVersion": metadata.get("resourceVersion"),
     }
     return {name: value for name, value in reference.items() if value}
-
-
-def _requirement_matches(requirement: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
-    key, operator = requirement["key"], requirement["operator"]
-    values = requirement.get("values") or []
-    if operator == "In":
-        return key in labels and labels[key] in values
-    if operator == "NotIn":
-        return key not in labels or labels[key] not in values
-    if operator == "Exists":
-        return key in labels
-    if operator == "DoesNotExist":
-        return key not in labels
-    if operator in ("Gt", "Lt"):
-        try:
-            have, want = int(labels[key]), int(values[0])
-        except (KeyError, ValueError, IndexError):
-            return False
-        return have > want if operator == "Gt" else have < want
-    return False
-
-
-def requirements_match(requirements: Iterable[Mapping[str, Any]], labels: Mapping[str, str]) -> bool:
-    """Returns True if the labels meet every ``{key, operator, values}`` entry. Unknown operators never match."""
-    return all(_requirement_matches(requirement, labels) for requirement in requirements)
-
-
-def selector_matches(selector: Mapping[str, Any] | None, labels: Mapping[str, str]) -> bool:
-    """Returns True if the labels match a ``metav1.LabelSelector``. None never matches, and ``{}`` always does."""
-    if selector is None:
-        return False
-    wanted = selector.get("matchLabels") or {}
-    if any(labels.get(key) != value for key, value in wanted.items()):
-        return False
-    return requirements_match(selector.get("matchExpressions") or [], labels)
 
 
 def condition(item: Mapping[str, Any], type: str) -> Object | None:
@@ -187,73 +110,8 @@ def pod_finished(pod: Mapping[str, Any]) -> bool:
     return status_of(pod).get("phase") in ("Succeeded", "Failed")
 
 
-def pod_available(pod: Mapping[str, Any], minimum_ready_seconds: float = 0) -> bool:
-    """Returns True if the pod has been ready for at least ``minimum_ready_seconds``."""
-    found = condition(pod, "Ready")
-    if found is None or found.get("status") != "True":
-        return False
-    return minimum_ready_seconds <= 0 or age_seconds(found.get("lastTransitionTime")) >= minimum_ready_seconds
-
-
-def canonical(value: Any) -> str:
-    """Serializes a value as canonical JSON, so that equal values produce the same string."""
-    return json.dumps(value, sort_keys=True, separators=(",", ":"))
-
-
-def name_hash(value: Any, length: int = 10) -> str:
-    """Returns a hash of a JSON value, using only characters that are valid in names and labels."""
-    number = int.from_bytes(hashlib.sha256(canonical(value).encode()).digest()[:16], "big")
-    letters = []
-    for _ in range(length):
-        number, digit = divmod(number, len(_SAFE_ALPHABET))
-        letters.append(_SAFE_ALPHABET[digit])
-    return "".join(letters)
-
-
-_SUFFIX = {
-    "": Decimal(1),
-    "n": Decimal("1e-9"),
-    "u": Decimal("1e-6"),
-    "m": Decimal("1e-3"),
-    "k": Decimal(10) ** 3,
-    "M": Decimal(10) ** 6,
-    "G": Decimal(10) ** 9,
-    "T": Decimal(10) ** 12,
-    "P": Decimal(10) ** 15,
-    "E": Decimal(10) ** 18,
-    "Ki": Decimal(1 << 10),
-    "Mi": Decimal(1 << 20),
-    "Gi": Decimal(1 << 30),
-    "Ti": Decimal(1 << 40),
-    "Pi": Decimal(1 << 50),
-    "Ei": Decimal(1 << 60),
-}
-_QUANTITY = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))(?:([eE][+-]?\d+)|([numkMGTPE]|[KMGTPE]i)?)")
-
-
 def quantity(text: str | int | float) -> Decimal:
     """Parses a ``resource.Quantity`` into a number. Raises ValueError if it is invalid."""
-    match = _QUANTITY.fullmatch(str(text))
-    if not match:
-        raise ValueError(f"not a quantity: {text!r}")
-    try:
-        return Decimal(match[1] + (match[2] or "")) * _SUFFIX[match[3] or ""]
-    except InvalidOperation as error:
-        raise ValueError(f"not a quantity: {text!r}") from error
+    from kubernetes.utils import parse_quantity  # The import is slow, and most playgrounds never need it.
 
-
-def percent_of(value: int | str | None, total: int, *, round_up: bool, default: int) -> int:
-    """Resolves an ``IntOrString``, which is a number or a percentage of ``total``. Returns ``default`` for None."""
-    if value is None:
-        return default
-    if isinstance(value, str):
-        if value.endswith("%"):
-            share = int(value[:-1]) * total
-            return -(-share // 100) if round_up else share // 100
-        return int(value)
-    return value
-
-
-def edited(item: Mapping[str, Any]) -> Object:
-    """Returns a deep copy for modification. Objects in an informer's cache must never be modified in place."""
-    return copy.deepcopy(dict(item))
+    return Decimal(parse_quantity(text))

@@ -164,7 +164,7 @@ class Provisioner:
         volume = self._volumes.get(claim["spec"].get("volumeName") or "")
         size = (status_of(claim).get("capacity") or {}).get("storage")
         is_ours = volume is not None and (volume["spec"].get("csi") or {}).get("driver") == PROVISIONER
-        if not is_ours or size is None or quantity(requested(claim)) <= quantity(size):
+        if not is_ours or size in (None, requested(claim)) or quantity(requested(claim)) <= quantity(size):
             return
         capacity = {"capacity": {"storage": requested(claim)}}
         await self._client.patch(api.PERSISTENT_VOLUMES, claim["spec"]["volumeName"], None, {"spec": capacity})

@@ -1,20 +1,25 @@
-"""The directories that the playground chooses on this host have space for its sample."""
+"""The sample runs in the directories that the playground chooses on this host, and the plugin reaches its members."""
 
 from __future__ import annotations
 
+import json
 import subprocess
 from pathlib import Path
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import RAFTKV
+from tools import binaries
 
 
 def test_the_sample_becomes_ready_without_a_state_directory(tmp_path: Path) -> None:
+    binaries.control_plane()
     ready = tmp_path / "ready"
     command = [RAFTKV, "playground", "up", "--sample=three-nodes", "--timeout=180", f"--ready-file={ready}"]
     with subprocess.Popen(command) as playground:
         try:
             wait_until("the end of the startup", lambda: ready.exists() or playground.poll() is not None, 300)
+            top = [RAFTKV, "top", "demo", "--interval=0.1", "--output=json", "--kubeconfig", ready.read_text().strip()]
+            assert len(json.loads(subprocess.check_output(top))["members"]) == 3
         finally:
             playground.terminate()
-    assert ready.exists() and playground.returncode == 0
+    assert playground.returncode == 0

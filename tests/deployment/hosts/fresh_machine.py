@@ -125,7 +125,8 @@ def arm64() -> None:
 def python() -> None:
     """The newest Python. It replaces the shared environment, so it runs last."""
     with _machine() as machine:
-        machine.run(f"make binaries; .venv/bin/python -m tools.conda {_NEWEST_PYTHON} ~/python; rm -r .venv")
+        download = f".venv/bin/python -P playground/raftkv_playground/conda.py {_NEWEST_PYTHON} ~/python"
+        machine.run(f"make binaries; {download}; rm -r .venv")
         # A distribution's Python trusts the system's CAs, which a package mirror may require.
         machine.run("ln -sf /etc/ssl/certs/ca-certificates.crt ~/python/ssl/cert.pem")
         machine.run('make lint PYTHON="$HOME/python/bin/python3"')

@@ -10,6 +10,7 @@ from raftkv_node.cli.summaries import ON_KUBERNETES
 
 from tests.support.commands import Command
 from tests.support.server.processes import free_ports
+from tools import binaries
 
 pytestmark = pytest.mark.slow
 SECRET = "s3cr3t"
@@ -62,6 +63,8 @@ def kubeconfig(port):
 def test_invalid_arguments_are_reported_without_printing_secrets_or_tracebacks_or_leaving_files(
     words, mistake, message, tmp_path
 ):
+    if words == PLAYGROUND:
+        binaries.control_plane()
     with socket.create_server(("127.0.0.1", 0)) as busy, socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
         values = {"root": tmp_path, "busy": busy.getsockname()[1], "refusing": refusing.getsockname()[1]}
@@ -71,9 +74,9 @@ def test_invalid_arguments_are_reported_without_printing_secrets_or_tracebacks_o
             "broken": f'token: "{SECRET}\n'.encode(),
             "binary": b"\xff\x00",
             "text": SECRET.encode(),
-            "apiserver/mine": b"mine",
+            "control-plane/mine": b"mine",
         }
-        (tmp_path / "apiserver").mkdir()
+        (tmp_path / "control-plane").mkdir()
         for name, data in files.items():
             (tmp_path / name).write_bytes(data)
         environment = {"KUBECONFIG": str(tmp_path / "kubeconfig")}

@@ -8,32 +8,24 @@ from pathlib import Path
 import pytest
 
 from tests.playground.e2e.harness import Playground
-from tools import binaries
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="package")
 def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]:
-    if binaries.KUBECTL.find() is None:
-        pytest.skip(binaries.KUBECTL.skip_reason)
+    """A shared playground. Each test deletes its objects from the namespace `default`."""
     running = Playground(tmp_path_factory.mktemp("playground"))
     try:
         yield running
         running.stop()
     finally:
-        if running.process.poll() is None:
-            running.process.kill()
-            running.process.wait()
+        running.kill()
 
 
 @pytest.fixture
 def fresh(tmp_path: Path) -> Iterator[Playground]:
     """A dedicated playground for a test that breaks it."""
-    if binaries.KUBECTL.find() is None:
-        pytest.skip(binaries.KUBECTL.skip_reason)
     running = Playground(tmp_path)
     try:
         yield running
     finally:
-        if running.process.poll() is None:
-            running.process.kill()
-            running.process.wait()
+        running.kill()

@@ -18,6 +18,7 @@ import pytest
 import yaml
 
 from tests.support.polling import wait_until
+from tools import PackageUnavailable, binaries
 
 APP = Path(__file__).with_name("app.py")
 TIMEOUT_SECONDS = 60.0
@@ -42,6 +43,9 @@ class Playground:
     """One ``raftkv playground up`` in a process of its own."""
 
     def __init__(self, directory: Path, *options: str) -> None:
+        if binaries.KUBECTL.find() is None:
+            raise PackageUnavailable(binaries.KUBECTL.skip_reason)
+        binaries.control_plane()
         self.directory = directory
         self.output = directory / "up.log"
         self.kubeconfig = directory / "kubeconfig"
@@ -88,6 +92,10 @@ class Playground:
         marker = next(v for v in variables if v.startswith(f"{MARKER}=".encode())).decode().partition("=")[2]
         self.marker = marker
         return marked_pids(marker)
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
 
     def stop(self) -> None:
         if self.process.poll() is None:

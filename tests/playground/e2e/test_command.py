@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.playground.e2e.harness import Playground, eventually
+from tools import binaries
 
 
 def up(*args: str) -> subprocess.CompletedProcess[str]:
@@ -43,6 +44,7 @@ def test_state_directory_in_use_is_refused(playground: Playground) -> None:
 
 
 def test_failure_to_create_the_state_directory_is_reported(tmp_path: Path) -> None:
+    binaries.control_plane()
     (tmp_path / "file").write_text("")
     done = up(f"--state-dir={tmp_path / 'file' / 'state'}")
     assert done.returncode == 1 and done.stderr.startswith("cannot start: ") and "Traceback" not in done.stderr
@@ -51,10 +53,14 @@ def test_failure_to_create_the_state_directory_is_reported(tmp_path: Path) -> No
 def test_port_in_use_is_reported(playground: Playground, tmp_path: Path) -> None:
     port = playground.kubectl("config", "view", "-o", "jsonpath={.clusters[0].cluster.server}").rsplit(":", 1)[1]
     done = up(f"--port={port}", f"--state-dir={tmp_path}")
-    assert (
-        done.returncode == 1 and "cannot start: the apiserver exited (exit code 1). See its log below." in done.stdout
-    )
-    assert "address already in use" in done.stdout
+    assert done.returncode == 1 and f"127.0.0.1:{port}: Address already in use. Set another --port." in done.stdout
+
+
+def test_an_api_server_that_exits_fails_the_start_with_its_log() -> None:
+    binaries.control_plane()
+    done = up("--apiserver-arg=--no-such-flag")
+    assert done.returncode == 1 and "cannot start: the apiserver exited (exit code 1)" in done.stdout
+    assert "unknown flag: --no-such-flag" in done.stdout
 
 
 def test_force_deleting_a_pod_stops_its_process(playground: Playground) -> None:

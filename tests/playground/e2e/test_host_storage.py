@@ -12,10 +12,12 @@ import yaml
 
 from tests.deployment.e2e.kube import START_SECONDS, cluster, playground, settled, wait_until
 from tests.support.server.processes import RAFTKV
+from tools import binaries
 
 
 @pytest.fixture
 def tmpfs() -> Iterator[Path]:
+    binaries.control_plane()
     with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
         yield Path(directory)
 

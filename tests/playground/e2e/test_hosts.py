@@ -9,7 +9,6 @@ import pytest
 
 from tests.playground.e2e.harness import Playground, eventually, fetch
 from tests.playground.e2e.manifests import app_stateful_set
-from tools import binaries
 
 NODE_GRACE_SECONDS = 21
 """A kubelet reports every ten seconds."""
@@ -17,16 +16,12 @@ NODE_GRACE_SECONDS = 21
 
 @pytest.fixture(scope="module")
 def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]:
-    if binaries.KUBECTL.find() is None:
-        pytest.skip(binaries.KUBECTL.skip_reason)
     running = Playground(tmp_path_factory.mktemp("playground"), f"--node-grace={NODE_GRACE_SECONDS}")
     try:
         yield running
         running.stop()
     finally:
-        if running.process.poll() is None:
-            running.process.kill()
-            running.process.wait()
+        running.kill()
 
 
 def _condition(play: Playground, kind: str, name: str, condition: str) -> dict[str, str]:
@@ -59,7 +54,7 @@ def test_pod_with_a_local_volume_runs_again_after_its_node_is_powered_off_and_on
     assert play.get("pod", "homely-0")["metadata"]["deletionTimestamp"]
     play.kubectl("delete", "pod", "homely-0", "--force", "--grace-period=0")
     homeless = eventually("where it belongs", lambda: _unscheduled(play, "homely-0"))
-    assert "untolerated taint {node.kubernetes.io/unreachable: }" in homeless
+    assert "1 node(s) had untolerated taint" in homeless
     assert "2 node(s) didn't match PersistentVolume's node affinity" in homeless
 
     switch.unlink()

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 from raftkv_playground.janitor import marked_pids
-from raftkv_playground.objects import owner_reference
 
 from tests.playground.e2e.harness import Playground, eventually, fetch
 from tests.playground.e2e.manifests import Object, app_container, app_stateful_set
@@ -68,9 +67,7 @@ def test_statefulset_is_created_updated_scaled_and_deleted(playground: Playgroun
     play.kubectl("delete", "pod", "web-0")
     eventually("web-0 is new", lambda: _is_new(play, "web-0", uid, "app:2"))
     assert play.get("pod", "web-1")["spec"]["containers"][0]["image"] == "app:1"
-    eventually("it kept its disk", lambda: "web-0 2" in play.kubectl("get", "--raw", _proxy("web-0")))
-    status = play.get("sts", "web")["status"]
-    assert status["updatedReplicas"] == 1 and status["currentRevision"] != status["updateRevision"]
+    assert "web-0 2" in fetch(f"http://{play.get('pod', 'web-0')['status']['podIP']}:8080/"), "it kept its disk"
 
     # Claims survive scaling up and down.
     play.kubectl("scale", "sts/web", "--replicas=3")
@@ -94,17 +91,13 @@ def test_statefulset_is_created_updated_scaled_and_deleted(playground: Playgroun
     play.kubectl("delete", "pvc", "--all", "--timeout=60s")
     eventually("no volumes", lambda: not play.get("pv")["items"] and not list(disks.iterdir()))
     play.kubectl("delete", "svc", "web", "front")
-    eventually("no endpoints", lambda: not play.get("endpointslices")["items"] and not play.get("endpoints")["items"])
+    eventually("no names", lambda: "web" not in (play.state / "names" / "default.hosts").read_text())
 
 
 def _is_new(play: Playground, name: str, old_uid: str, image: str) -> bool:
     pod = play.get("pod", name)
     ready = any(c["type"] == "Ready" and c["status"] == "True" for c in pod["status"]["conditions"])
     return pod["metadata"]["uid"] != old_uid and pod["spec"]["containers"][0]["image"] == image and ready
-
-
-def _proxy(pod: str) -> str:
-    return f"/api/v1/namespaces/default/pods/{pod}:8080/proxy/"
 
 
 def test_exited_containers_report_restarts_exit_codes_and_previous_logs(playground: Playground) -> None:
@@ -253,7 +246,7 @@ def test_no_process_or_file_remains_after_the_main_playground_process_is_killed(
     play = fresh
     play.apply(a_pod("p", app_container("--child")))
     play.kubectl("wait", "pod/p", "--for=condition=Ready", "--timeout=60s")
-    assert len(play.marked_pids()) >= 5, "API server, controllers, kubelet, the pod and its child"
+    assert len(play.marked_pids()) >= 7, "the control plane, its store, the kubelet, the pod and its child"
     address, state = play.get("pod", "p")["status"]["podIP"], play.state
     assert state is not None
     memory = (state / "nodes/node-1/rootfs/mnt/pmem0").resolve()
@@ -326,41 +319,3 @@ def test_kubelet_overwrites_an_external_change_to_pod_readiness(playground: Play
     play.kubectl("patch", "pod", "steady", "--subresource=status", "--type=strategic", "-p", patch)
     play.kubectl("wait", "pod/steady", "--for=condition=Ready", "--timeout=60s")
     play.kubectl("delete", "pod", "steady", "--timeout=60s")
-
-
-def test_background_foreground_and_orphan_deletion_handle_dependents(playground: Playground) -> None:
-    """Background, foreground and orphan deletion."""
-    play = playground
-
-    def config(name: str, *owners: Object, **more: Any) -> Object:
-        references = [owner_reference(owner, controller=False) for owner in owners]
-        metadata = {"name": name, "ownerReferences": references, **more}
-        return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}
-
-    def names() -> set[str]:
-        return {c["metadata"]["name"] for c in play.get("configmaps")["items"]} - {"kube-root-ca.crt"}
-
-    play.apply(config("a"), config("b"))
-    a, b = play.get("cm", "a"), play.get("cm", "b")
-    play.apply(
-        config("of-a", a), config("of-both", a, b), config("stray", {**a, "metadata": {"name": "a", "uid": "x"}})
-    )
-    eventually("an owner that never was", lambda: "stray" not in names())
-    play.kubectl("delete", "cm", "a")
-    eventually("only what has no owner left goes", lambda: names() == {"b", "of-both"})
-    eventually(
-        "the lost owner is forgotten", lambda: len(play.get("cm", "of-both")["metadata"]["ownerReferences"]) == 1
-    )
-
-    play.kubectl("delete", "cm", "b", "--cascade=orphan")
-    eventually("b went alone", lambda: names() == {"of-both"})
-    assert not play.get("cm", "of-both")["metadata"].get("ownerReferences")
-
-    play.apply(config("top"))
-    play.apply(config("below", play.get("cm", "top"), finalizers=["example.com/hold"]))
-    play.kubectl("delete", "cm", "top", "--cascade=foreground", "--wait=false")
-    eventually("the dependent is going", lambda: play.get("cm", "below")["metadata"].get("deletionTimestamp"))
-    assert "top" in names(), "the owner waits for its blocking dependent"
-    play.kubectl("patch", "cm", "below", "--type=merge", "-p", '{"metadata":{"finalizers":null}}')
-    eventually("then both go", lambda: names() == {"of-both"})
-    play.kubectl("delete", "cm", "of-both")
