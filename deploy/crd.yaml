@@ -1,6 +1,9 @@
 # The RaftKVCluster custom resource. docs/reference/custom-resource.md explains each field.
 # The API server enforces the CEL validation rules, so no webhook is needed. Every value that a rule reads has a maximum
 # size, which keeps the rules within the API server's cost limit.
+# The rules whose messages read "cannot be removed" keep an incomplete manifest from weakening a cluster. A rule runs
+# only if its object is in both the old and the new spec, and it cannot distinguish an omitted field from the field's
+# default. The fields that these rules protect therefore get their defaults from the operator.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -54,6 +57,22 @@ spec:
                 spec.auth would cut off the applications that use the default user app. Add
                 users: [{name: app, roles: [app]}] and roles: [{name: app, permissions: [{prefix: ""}]}] to it. A later
                 edit can remove them
+            - rule: >-
+                !has(self.spec.version) || !has(self.spec.image.digest) || !has(oldSelf.spec.image.digest) ||
+                self.spec.image.digest != oldSelf.spec.image.digest ||
+                (has(oldSelf.spec.version) ? self.spec.version == oldSelf.spec.version :
+                !has(oldSelf.status) || !has(oldSelf.status.identity) || !has(oldSelf.status.identity.defaults) ||
+                !has(oldSelf.status.identity.defaults.version) || self.spec.version == oldSelf.status.identity.defaults.version)
+              message: "image.digest still pins the previous version: change it together with spec.version, or remove it"
+            # A cluster with an unset version runs 0.9.0 or later. Until it has an identity, it runs no version.
+            - rule: >-
+                !has(self.spec.version) || has(self.spec.auth) && has(self.spec.tls) && has(self.spec.tls.clients) ||
+                (has(oldSelf.spec.version) ?
+                self.spec.version.matches('^0[.][0-8][.]') == oldSelf.spec.version.matches('^0[.][0-8][.]') :
+                !self.spec.version.matches('^0[.][0-8][.]') || !has(oldSelf.status) || !has(oldSelf.status.identity))
+              message: >-
+                version 0.9.0 changed the defaults for TLS and logins, so this edit must state spec.auth and
+                spec.tls.clients. To keep the present access, add the fields in status.keepAccess to the spec
           properties:
             apiVersion: {type: string}
             kind: {type: string}
@@ -64,15 +83,67 @@ spec:
               required: [replicas]
               x-kubernetes-validations:
                 - rule: >-
-                    self.version == oldSelf.version || !has(self.image.digest) || !has(oldSelf.image.digest) ||
-                    self.image.digest != oldSelf.image.digest
-                  message: "image.digest still pins the previous version: change it together with spec.version, or remove it"
-                - rule: >-
-                    self.version.matches('^0[.][0-8][.]') == oldSelf.version.matches('^0[.][0-8][.]') ||
-                    has(self.auth) && has(self.tls) && has(self.tls.clients)
+                    !has(oldSelf.version) || has(self.version)
                   message: >-
-                    version 0.9.0 changed the defaults for TLS and logins, so this edit must state spec.auth and
-                    spec.tls.clients. To keep the present access, add the fields in status.keepAccess to the spec
+                    version cannot be removed, because only an edit that names a version may upgrade the members. Set it
+                    to the version in status.version
+                - rule: >-
+                    !has(oldSelf.deletionProtection) || !oldSelf.deletionProtection || has(self.deletionProtection)
+                  message: >-
+                    deletionProtection cannot be removed, because the cluster could then be deleted. Keep it, or set
+                    deletionProtection: false
+                - rule: >-
+                    !has(oldSelf.auth) || has(self.auth) || has(self.version) && self.version.matches('^0[.][0-8][.]')
+                    && (!oldSelf.auth.enabled || has(oldSelf.auth.managed) && !oldSelf.auth.managed)
+                  message: >-
+                    auth cannot be removed, because removed users would keep their access, or anonymous clients would
+                    lose theirs. Server-side apply also removes an auth that has only empty lists. Keep it, or set
+                    auth.enabled: true
+                - rule: >-
+                    !has(oldSelf.tls) || has(self.tls) || !(has(self.version) && self.version.matches('^0[.][0-8][.]'))
+                    || has(oldSelf.tls.clients) && oldSelf.tls.clients == 'Both'
+                  message: >-
+                    tls cannot be removed, because versions before 0.9.0 would turn TLS off. Keep it, or first set
+                    tls.clients: Both
+                - rule: >-
+                    !has(oldSelf.tls) || has(self.tls) || !has(oldSelf.tls.issuerRef) && !has(oldSelf.tls.secretName)
+                  message: >-
+                    tls cannot be removed, because clients would not trust the new certificate. Keep it, or set
+                    tls.clients: Required to switch to the operator's CA
+                - rule: >-
+                    !has(oldSelf.tls) || !has(oldSelf.tls.clients) || oldSelf.tls.clients != 'Both' || has(self.tls) &&
+                    has(self.tls.clients) || has(self.version) && self.version.matches('^0[.][0-8][.]')
+                  message: >-
+                    tls.clients cannot be removed, because plaintext clients would be rejected. Keep it, or set
+                    tls.clients: Required
+                - rule: >-
+                    !has(oldSelf.tls) || !has(oldSelf.tls.clientCertAuth) || !oldSelf.tls.clientCertAuth ||
+                    has(self.tls) && has(self.tls.clientCertAuth)
+                  message: >-
+                    tls.clientCertAuth cannot be removed, because clients would need no certificate. Keep it, or set
+                    tls.clientCertAuth: false
+                - rule: >-
+                    !has(oldSelf.tls) || !has(oldSelf.tls.names) || size(oldSelf.tls.names) == 0 || has(self.tls) &&
+                    has(self.tls.names)
+                  message: >-
+                    tls.names cannot be removed, because clients that use these names would reject the certificate. Keep
+                    it, or set tls.names: []
+                - rule: >-
+                    !has(oldSelf.audit) || has(self.audit) || has(oldSelf.audit.enabled) && !oldSelf.audit.enabled
+                  message: >-
+                    audit cannot be removed, because the audit log would stop. Keep it, or set audit.enabled: false
+                - rule: >-
+                    !has(oldSelf.networkPolicy) || has(self.networkPolicy) || has(oldSelf.networkPolicy.enabled) &&
+                    !oldSelf.networkPolicy.enabled
+                  message: >-
+                    networkPolicy cannot be removed, because every pod could then connect. Keep it, or set
+                    networkPolicy: {enabled: false, clients: []}
+                - rule: >-
+                    !has(oldSelf.service) || !has(oldSelf.service.type) || oldSelf.service.type == 'ClusterIP' ||
+                    has(self.service) && has(self.service.type)
+                  message: >-
+                    service.type cannot be removed, because external clients would lose their address. Keep it, or set
+                    service.type: ClusterIP
               properties:
                 replicas:
                   description: >-
@@ -87,11 +158,11 @@ spec:
                   description: >-
                     RaftKV version that the members run. It is also the image tag. Changing it starts a rolling upgrade.
                     You can roll back by setting the previous version until the upgrade is finalized (see
-                    upgrade.finalizeAfter).
+                    upgrade.finalizeAfter). If unset, a new cluster uses the operator's version and keeps it, and retained
+                    claims keep the version that last used them. Once set, it cannot be removed.
                   type: string
                   maxLength: 64
                   pattern: ^[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.-]+)?$
-                  default: 0.9.0
                 image:
                   description: Container image of the members.
                   type: object
@@ -807,7 +878,7 @@ spec:
                 storage:
                   description: Persistent volume of each member.
                   type: object
-                  default: {retentionPolicy: {whenDeleted: Retain, whenScaled: Delete}}
+                  default: {retentionPolicy: {whenDeleted: Retain}}
                   properties:
                     size:
                       description: >-
@@ -861,6 +932,12 @@ spec:
                         found to be corrupt is always kept.
                       type: object
                       default: {}
+                      x-kubernetes-validations:
+                        - rule: >-
+                            !has(oldSelf.whenScaled) || oldSelf.whenScaled != 'Retain' || has(self.whenScaled)
+                          message: >-
+                            storage.retentionPolicy.whenScaled cannot be removed, because the retained volumes of
+                            removed members would be deleted. Keep it, or set storage.retentionPolicy.whenScaled: Delete
                       properties:
                         whenDeleted:
                           description: >-
@@ -875,7 +952,6 @@ spec:
                             member is removed. Defaults to Delete.
                           type: string
                           enum: [Retain, Delete]
-                          default: Delete
                 defragmentation:
                   description: >-
                     Shrinks the members' database files, one member at a time, when enough space can be reclaimed. The
@@ -938,6 +1014,18 @@ spec:
                   description: Server settings of each member. Changing any of them restarts the members one at a time.
                   type: object
                   default: {}
+                  x-kubernetes-validations:
+                    - rule: >-
+                        !has(oldSelf.quotaBackendBytes) || has(self.quotaBackendBytes) ||
+                        quantity(string(oldSelf.quotaBackendBytes)).compareTo(quantity('2Gi')) <= 0
+                      message: >-
+                        options.quotaBackendBytes cannot be removed, because a larger database would reject writes. Keep
+                        it, or set options.quotaBackendBytes: 2Gi
+                    - rule: >-
+                        !has(oldSelf.extraArgs) || size(oldSelf.extraArgs) == 0 || has(self.extraArgs)
+                      message: >-
+                        options.extraArgs cannot be removed, because its flags can be protections. Keep it, or set
+                        options.extraArgs: []
                   properties:
                     autoCompaction:
                       description: Automatic compaction, which discards old revisions of keys.
@@ -946,6 +1034,12 @@ spec:
                       x-kubernetes-validations:
                         - rule: "!has(self.mode) || !has(self.retention) || self.mode != 'Revision' || string(self.retention).matches('^[0-9]+$')"
                           message: options.autoCompaction.retention must be a whole number with mode Revision
+                        - rule: >-
+                            !has(oldSelf.retention) || has(self.retention) ||
+                            string(oldSelf.retention).matches('^(1h|[1-9]m|[1-5][0-9]m)$')
+                          message: >-
+                            options.autoCompaction.retention cannot be removed, because compacted history cannot be
+                            recovered. Keep it, or set options.autoCompaction: {mode: Periodic, retention: 1h}
                       properties:
                         mode:
                           description: >-
@@ -1058,7 +1152,25 @@ spec:
                     tokens. If unset, there is no audit log. Requires version 0.3.0 or later. Changing it restarts the
                     members one at a time.
                   type: object
+                  x-kubernetes-validations:
+                    - rule: >-
+                        !has(oldSelf.writePrefixes) || size(oldSelf.writePrefixes) == 0 || has(self.writePrefixes) ||
+                        has(self.enabled) && !self.enabled
+                      message: >-
+                        audit.writePrefixes cannot be removed, because those writes would not be recorded. Keep it, or
+                        set audit.writePrefixes: []
+                    - rule: >-
+                        !has(oldSelf.readPrefixes) || size(oldSelf.readPrefixes) == 0 || has(self.readPrefixes) ||
+                        has(self.enabled) && !self.enabled
+                      message: >-
+                        audit.readPrefixes cannot be removed, because those reads would not be recorded. Keep it, or set
+                        audit.readPrefixes: []
                   properties:
+                    enabled:
+                      description: >-
+                        If false, there is no audit log, and a later edit can remove audit. Defaults to true. Changing it
+                        restarts the members one at a time.
+                      type: boolean
                     writePrefixes:
                       description: Key prefixes under which writes are also recorded, for example /registry/secrets/.
                       type: array
@@ -1076,6 +1188,13 @@ spec:
                   description: Controls how long an upgrade can be rolled back.
                   type: object
                   default: {}
+                  x-kubernetes-validations:
+                    - rule: >-
+                        !has(oldSelf.finalizeAfter) || has(self.finalizeAfter) || oldSelf.finalizeAfter != 'Never' &&
+                        duration(oldSelf.finalizeAfter) <= duration('24h')
+                      message: >-
+                        upgrade.finalizeAfter cannot be removed, because a finalized upgrade cannot be rolled back. Keep
+                        it, or set upgrade.finalizeAfter: 24h
                   properties:
                     finalizeAfter:
                       description: >-
@@ -1085,7 +1204,6 @@ spec:
                       type: string
                       maxLength: 12
                       pattern: ^(Never|([0-9]{1,5}(s|m|h))+)$
-                      default: 24h
                 tls:
                   description: >-
                     TLS on the client port. If unset, clients must use TLS, and the operator issues and renews the
@@ -1112,9 +1230,6 @@ spec:
                         If true, clients that use TLS must present a certificate signed by the cluster's CA. Defaults to
                         false. Changing it restarts the members one at a time.
                       type: boolean
-                      # Server-side apply turns an object into null when it removes the object's last field, and the API
-                      # server rejects that. This default keeps a field in tls when a manifest returns to tls: {}.
-                      default: false
                     names:
                       description: >-
                         Additional hostnames and IP addresses by which clients reach the members. They are added to the
@@ -1212,7 +1327,12 @@ spec:
                   type: object
                   x-kubernetes-validations:
                     - rule: "!has(self.managed) || self.managed || !has(self.users) && !has(self.roles) && !has(self.rootPasswordSecretName)"
-                      message: auth.users, auth.roles and auth.rootPasswordSecretName have no effect while auth.managed is false. Remove auth.managed
+                      message: auth.users, auth.roles and auth.rootPasswordSecretName have no effect while auth.managed is false. Set auth.managed to true
+                    - rule: >-
+                        !has(oldSelf.managed) || oldSelf.managed || has(self.managed)
+                      message: >-
+                        auth.managed cannot be removed, because the operator would replace root's password. Keep it, or
+                        set auth.managed: true
                   properties:
                     enabled:
                       description: >-
@@ -1276,6 +1396,12 @@ spec:
                         x-kubernetes-validations:
                           - rule: self.name != 'root'
                             message: "auth.users must not include root, which is created automatically"
+                          - rule: >-
+                              !has(oldSelf.clientCertificate) || !oldSelf.clientCertificate ||
+                              has(self.clientCertificate)
+                            message: >-
+                              auth.users[].clientCertificate cannot be removed, because the user could no longer log in
+                              with a certificate. Keep it, or set auth.users[].clientCertificate: false
                         properties:
                           name: {description: Name of the user. It cannot be root., type: string, maxLength: 63, pattern: '^[a-z0-9]+((-+|_)[a-z0-9]+)*$'}
                           roles:
@@ -1332,8 +1458,8 @@ spec:
                 quotas:
                   description: >-
                     Limits on the live keys under key prefixes. A write that would exceed a limit is rejected. History
-                    does not count. Removing an entry deletes its quota and keeps its keys. If unset, the operator does
-                    not modify quotas. Changing it restarts no member. Requires version 0.3.0 or later.
+                    does not count. Removing an entry, or the whole field, deletes those quotas and keeps their keys.
+                    Quotas that were set by command stay. Changing it restarts no member. Requires version 0.3.0 or later.
                   type: array
                   maxItems: 500
                   x-kubernetes-list-type: map
@@ -1572,6 +1698,12 @@ spec:
                       message: "service.loadBalancerSourceRanges requires the type LoadBalancer"
                     - rule: "!has(self.loadBalancerClass) || (has(self.type) && self.type == 'LoadBalancer')"
                       message: "service.loadBalancerClass requires the type LoadBalancer"
+                    - rule: >-
+                        !has(oldSelf.loadBalancerSourceRanges) || has(self.loadBalancerSourceRanges) || !has(self.type)
+                        || self.type != 'LoadBalancer' || '0.0.0.0/0' in oldSelf.loadBalancerSourceRanges
+                      message: >-
+                        service.loadBalancerSourceRanges cannot be removed, because every address could then connect.
+                        Keep it, or set service.loadBalancerSourceRanges: [0.0.0.0/0]
                   properties:
                     type:
                       description: >-
@@ -1627,7 +1759,23 @@ spec:
                     Requires a network plugin that enforces policies.
                   type: object
                   required: [clients]
+                  x-kubernetes-validations:
+                    - rule: >-
+                        !has(oldSelf.enabled) || oldSelf.enabled || has(self.enabled)
+                      message: >-
+                        networkPolicy.enabled cannot be removed, because unlisted clients would be blocked. Keep it, or
+                        set networkPolicy.enabled: true
+                    - rule: >-
+                        !has(oldSelf.metrics) || has(self.metrics) || has(self.enabled) && !self.enabled ||
+                        oldSelf.metrics.exists(source, has(source.namespaceSelector) && !has(source.podSelector) &&
+                        !has(source.namespaceSelector.matchLabels) && !has(source.namespaceSelector.matchExpressions))
+                      message: >-
+                        networkPolicy.metrics cannot be removed, because every pod could then read the metrics. Keep it,
+                        or set networkPolicy.metrics: [{namespaceSelector: {}}]
                   properties:
+                    enabled:
+                      description: If false, the operator deletes the NetworkPolicy, and a later edit can remove networkPolicy. Defaults to true.
+                      type: boolean
                     clients:
                       description: >-
                         Sources that may connect to the client port, as in a NetworkPolicy's from list. The operator, the members
@@ -1940,6 +2088,7 @@ spec:
                         the spec.
                       type: object
                       properties:
+                        version: {type: string, maxLength: 64}
                         image: {type: string}
                         storageSize: {type: string}
                         retentionTime: {type: string}

@@ -31,6 +31,8 @@ def _sample(schema: Schema, changed: str, path: str = "") -> Any:
     second = path == changed or path.startswith((f"{changed}.", f"{changed}[]"))
     if path == "logBuffer.size":
         return f"{64 + second}Mi"  # large enough for the sample of options.maxRequestBytes
+    if path == "audit.enabled":
+        return not second  # false would hide the other fields of audit
     if "properties" in schema:
         # The parser rejects a backup location that has both a volume and a bucket.
         fields = [(name, field) for name, field in schema["properties"].items() if name != "s3"]

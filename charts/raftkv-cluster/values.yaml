@@ -10,7 +10,8 @@ annotations: {}
 spec:
   # Required. The version has no default, so that an upgrade of this chart never upgrades the members.
   version: ""
-  replicas: 3
+  # Required. Without a default, `helm upgrade --set` fails if it would discard your other values.
+  # replicas: 3
 
 # The spec of a RaftKVBackupSchedule, without `cluster`. If empty, no schedule is created. See `kubectl explain rkvbs.spec`.
 backupSchedule: {}

@@ -10,7 +10,7 @@ spec:
   replicas: 5
   version: 0.9.0
   auth:                             # the Secret orders-user-shop holds the application's credentials
-    enabled: true                   # without it, server-side apply of empty lists removes auth and keeps the users
+    enabled: true                   # without it, server-side apply cannot remove the last user and role
     roles:
       - name: shop
         permissions:

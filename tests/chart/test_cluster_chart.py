@@ -10,7 +10,7 @@ from tools import ROOT
 
 pytestmark = pytest.mark.skipif(missing_prerequisite() is not None, reason=missing_prerequisite() or "")
 
-PINNED = {"version": "0.6.0"}
+PINNED = {"version": "0.6.0", "replicas": 3}
 
 
 def rendered(**values):
@@ -21,13 +21,13 @@ def test_the_default_is_one_cluster_that_keeps_its_data():
     release = rendered()
     (cluster,) = release.objects
     assert (cluster["kind"], cluster["metadata"]["name"]) == ("RaftKVCluster", "demo")
-    assert cluster["spec"] == {"replicas": 3, **PINNED}
+    assert cluster["spec"] == PINNED
     assert "keeps the data" in release.notes and "http://demo.shop.svc:2379" in release.notes
     assert not release.hooks and not (CLUSTER_CHART / "crds").exists()
 
 
 def test_the_notes_name_the_secret_of_the_default_user():
-    notes = rendered(spec={"version": RELEASE}).notes
+    notes = rendered(spec={**PINNED, "version": RELEASE}).notes
     assert "https://demo.shop.svc:2379\nApplications mount the Secret demo-user-app" in notes
 
 
@@ -55,6 +55,7 @@ def test_the_notes_warn_if_uninstalling_deletes_the_data():
     ("values", "message"),
     [
         ({"spec": {}}, "spec.version is required"),
+        ({"spec": {"version": RELEASE}}, "spec.replicas is required"),
         ({"tls": {}}, "tls"),
         ({"fullnameOverride": "a" * 41}, "at most 40 characters"),
         ({"backupSchedule": {"cluster": "other"}}, "remove the value"),
@@ -84,7 +85,7 @@ def test_an_application_depends_on_the_chart_as_documented(tmp_path, monkeypatch
 
 
 def test_the_chart_passes_lint_and_has_the_version_of_the_operators_chart():
-    helm("lint", "--strict", str(CLUSTER_CHART), "--set=spec.version=0.6.0")
+    helm("lint", "--strict", str(CLUSTER_CHART), "--set=spec.version=0.6.0,spec.replicas=3")
     own, operators = (yaml.safe_load((chart / "Chart.yaml").read_text()) for chart in (CLUSTER_CHART, CHART))
     assert own["version"] == operators["version"]
 

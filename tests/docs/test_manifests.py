@@ -49,7 +49,7 @@ def _manifest_errors(manifest: dict[str, Any]) -> list[str]:
     errors = [error.message for error in jsonschema_rs.validator_for(checked).iter_errors(defaulted)]
     errors = errors or list(_broken_rules(schema, defaulted, None))
     if manifest["kind"] == "RaftKVCluster" and manifest["spec"].get("version") != RELEASE:
-        errors.append(f"pin spec.version to {RELEASE}, or replacing the resource can upgrade its members")
+        errors.append(f"pin spec.version to {RELEASE}, so that the manifest states what the members run")
     return errors
 
 

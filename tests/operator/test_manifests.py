@@ -31,6 +31,7 @@ from raftkv_operator.resources.shared import in_place, read_token, shared_object
 from tests.support.operator import crd_messages
 from tests.support.operator.cel_functions import FUNCTIONS
 from tests.support.operator.member_config import member_config
+from tests.support.operator.omissions import REFUSAL, REFUSED
 from tests.support.operator.schema import (
     CRD,
     OWNER,
@@ -51,6 +52,7 @@ from tests.support.operator.spec_cases import (
     SPREAD,
     VALID_SPECS,
 )
+from tests.support.procedures import Procedure
 
 
 def _rules() -> list[tuple[str, dict[str, Any], dict[str, Any]]]:
@@ -97,7 +99,17 @@ def test_cel_rules_compile_and_avoid_functions_that_older_api_servers_lack() -> 
 def test_cel_rule_messages_in_the_crd_match_the_message_constants_in_the_operator_code() -> None:
     modules = (crd_messages, location)
     published = {value for one in modules for name, value in vars(one).items() if name.startswith("MESSAGE_")}
-    assert {rule["message"] for _, _, rule in _rules()} == published
+    assert {rule["message"] for _, _, rule in _rules() if REFUSAL not in rule["message"]} == published
+
+
+def test_every_field_that_cannot_be_removed_has_a_test_case_and_is_in_the_manual() -> None:
+    crds = [crd for path in (ROOT / "deploy").glob("crd*.yaml") for crd in yaml.safe_load_all(path.read_text())]
+    nodes = [node for crd in crds for _, node in _nodes(crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"])]
+    messages = [rule["message"] for node in nodes for rule in node.get("x-kubernetes-validations", ())]
+    fields = {message.partition(REFUSAL)[0] for message in messages if REFUSAL in message}
+    assert fields == {case.field for case in REFUSED}
+    section = Procedure("reference/custom-resource.md", "### Fields that cannot be removed").text()
+    assert {field for field in fields if f"`{field}`" not in section} == set()
 
 
 def test_every_crd_default_value_passes_the_schema_and_cel_rules_of_its_field() -> None:

@@ -47,6 +47,12 @@ spec:
               description: Cluster to back up and destination of the backup.
               type: object
               required: [cluster, to]
+              x-kubernetes-validations:
+                - rule: >-
+                    !has(oldSelf.pinned) || !oldSelf.pinned || has(self.pinned)
+                  message: >-
+                    pinned cannot be removed, because the schedule's retention could delete the backup. Keep it, or set
+                    pinned: false
               properties:
                 cluster:
                   description: Name of the RaftKVCluster to back up, in the same namespace. Cannot be changed.
@@ -332,6 +338,35 @@ spec:
                     !has(self.archive) || !has(self.to.encryption) || !has(self.to.encryption.encryptTo)
                     || self.to.encryption.encryptTo != 'Recipients'
                   message: "an archive reads its own files, which requires a private key: set encryptTo to KeyAndRecipients"
+                # No value turns these fields off, so suspend confirms their removal.
+                - rule: >-
+                    !has(oldSelf.schedule) || has(self.schedule) || self.suspend
+                  message: >-
+                    schedule cannot be removed, because no backup would be taken. Keep it, or set suspend: true in the
+                    same edit
+                - rule: >-
+                    !has(oldSelf.archive) || has(self.archive) || self.suspend
+                  message: >-
+                    archive cannot be removed, because the archive would stop. Keep it, or set suspend: true in the same
+                    edit
+                - rule: >-
+                    !has(oldSelf.archive) || !has(oldSelf.archive.drillEvery) || !has(self.archive) ||
+                    has(self.archive.drillEvery) || self.suspend
+                  message: >-
+                    archive.drillEvery cannot be removed, because restores would no longer be tested. Keep it, or set
+                    suspend: true in the same edit
+                - rule: >-
+                    !has(oldSelf.to.encryption) || has(self.to.encryption) || self.suspend
+                  message: >-
+                    to.encryption cannot be removed, because new files would be plaintext. Keep it, or set suspend: true
+                    in the same edit
+                - rule: >-
+                    !has(oldSelf.to.encryption) || !has(oldSelf.to.encryption.encryptTo) ||
+                    oldSelf.to.encryption.encryptTo == 'Key' || !has(self.to.encryption) ||
+                    has(self.to.encryption.encryptTo)
+                  message: >-
+                    to.encryption.encryptTo cannot be removed, because the recipients could not decrypt new files. Keep
+                    it, or set to.encryption.encryptTo: Key
               properties:
                 cluster:
                   description: Name of the RaftKVCluster to back up, in the same namespace. Cannot be changed.
@@ -475,7 +510,13 @@ spec:
                     each cluster ID, pinned backups, and backups that a cluster in this namespace is waiting to restore
                     are always kept.
                   type: object
-                  default: {maxCount: 14}
+                  default: {}
+                  x-kubernetes-validations:
+                    - rule: >-
+                        !has(oldSelf.maxCount) || oldSelf.maxCount <= 14 || has(self.maxCount)
+                      message: >-
+                        retention.maxCount cannot be removed, because older backups would be deleted. Keep it, or set
+                        retention.maxCount: 14
                   properties:
                     maxCount:
                       description: Maximum number of completed backups to keep. Defaults to 14.
@@ -483,7 +524,6 @@ spec:
                       format: int32
                       minimum: 1
                       maximum: 1000
-                      default: 14
                     maxAge:
                       description: Age at which backups are deleted, for example 30d. If unset, there is no age limit.
                       type: string
@@ -523,6 +563,13 @@ spec:
                     Enables a continuous archive of the log, stored next to the backups, for point-in-time recovery. An
                     empty object uses the defaults. See docs/point-in-time.md.
                   type: object
+                  x-kubernetes-validations:
+                    - rule: >-
+                        !has(oldSelf.keep) || has(self.keep) ||
+                        oldSelf.keep.matches('^([1-7]d|[0-9]{1,2}h|[0-9]{1,4}m|[0-9]+s)$')
+                      message: >-
+                        archive.keep cannot be removed, because older restore points would be deleted. Keep it, or set
+                        archive.keep: 7d
                   properties:
                     every:
                       description: Interval at which new log entries are written to the archive. Defaults to 5s.
@@ -545,7 +592,6 @@ spec:
                       type: string
                       maxLength: 8
                       pattern: ^[1-9][0-9]{0,4}[smhd]$
-                      default: 7d
                     drillEvery:
                       description: >-
                         Interval between restore drills, for example 1d. A drill restores the newest point of the archive into

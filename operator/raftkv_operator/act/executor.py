@@ -219,6 +219,7 @@ class Executor:
                     constants.ANNOTATION_USED_BUFFERS: action.used_buffers.encode(action.claim_uid),
                     constants.ANNOTATION_REVISION_STEPS: str(action.revision_steps),
                     constants.ANNOTATION_LOGIN: action.login or None,
+                    constants.ANNOTATION_VERSION: action.version,
                 }
                 optional = {constants.ANNOTATION_OLDEST: oldest, constants.ANNOTATION_CLIENTS: action.clients}
             case NoteRecovery():

@@ -16,7 +16,7 @@ _ESCAPED: Final = b"\\,$"
 
 def audit_flags(spec: Mapping[str, Any]) -> dict[str, str]:
     """Returns the flags for ``spec.audit``. Members write to standard output, which the kubelet rotates."""
-    audit = spec.get("audit")
+    audit = _enabled_audit(spec)
     if audit is None:
         return {}
     prefixes = {flag: ",".join(map(_escaped, audit[name])) for name, flag in _PREFIX_FLAGS.items() if audit.get(name)}
@@ -25,15 +25,20 @@ def audit_flags(spec: Mapping[str, Any]) -> dict[str, str]:
 
 def audit_error(spec: Mapping[str, Any], version: str) -> str:
     """Returns why members of ``version`` cannot apply ``spec.audit``, or an empty string if they can."""
-    audit = spec.get("audit")
+    audit = _enabled_audit(spec)
     if audit is None:
         return ""
     if older(version, SINCE):  # such a member would ignore the variables and run without an audit log
-        return f"audit: version {version} has no audit log. Set version to {SINCE} or later, or remove audit"
+        return f"audit: version {version} has no audit log. Set version to {SINCE} or later, or audit.enabled to false"
     for name in _PREFIX_FLAGS:
         if any(len(prefix.encode()) > MAX_PREFIX_BYTES for prefix in audit.get(name, ())):
             return f"audit.{name}: a prefix is longer than {MAX_PREFIX_BYTES} bytes in UTF-8. Shorten it"
     return ""
+
+
+def _enabled_audit(spec: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    audit: Mapping[str, Any] | None = spec.get("audit")
+    return audit if audit is not None and audit.get("enabled", True) else None
 
 
 def _escaped(prefix: str) -> str:

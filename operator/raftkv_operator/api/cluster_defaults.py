@@ -16,6 +16,7 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
+from raftkv_operator.api.options import RELEASE
 from raftkv_operator.api.quantities import whole_bytes
 
 IMAGE: Final = "raftkv"
@@ -29,6 +30,9 @@ UNREGISTERED_IMAGE: Final = "ghcr.io/raftkv/raftkv"
 
 ASSUMED: Final = "assumed"
 """Key that marks defaults which an adoption chose, because the claims recorded none."""
+
+VERSION: Final = "version"
+"""Key of the members' version. It is present only if the cluster was created or adopted without ``spec.version``."""
 
 Defaults = Mapping[str, str]
 """The per-cluster defaults, as stored in ``status.identity.defaults``."""
@@ -51,6 +55,7 @@ def initial_defaults(spec: Mapping[str, Any], image: str) -> Defaults:
         "retentionTime": "1h",
         "retentionRevisions": "10000",
         "image": image,
+        **({} if "version" in spec else {VERSION: RELEASE}),
     }
 
 
@@ -86,6 +91,7 @@ def complete(spec: Mapping[str, Any], defaults: Defaults) -> Mapping[str, Any]:
     retention = defaults["retentionRevisions" if compaction.get("mode") == "Revision" else "retentionTime"]
     image = {"repository": defaults["image"]} if "image" in defaults else {}
     return {
+        **({"version": defaults[VERSION]} if VERSION in defaults else {}),
         **spec,
         "image": {**image, **spec.get("image", {})},
         "storage": {"size": defaults["storageSize"], **spec.get("storage", {})},

@@ -43,6 +43,8 @@ ANNOTATION_SUPERSEDES: Final = f"{GROUP}/supersedes"
 ANNOTATION_CONFIGURATION: Final = f"{GROUP}/configuration"
 # Claim annotation: the oldest version that can still start on the data that the cluster has written.
 ANNOTATION_OLDEST: Final = f"{GROUP}/oldest-version"
+# Claim annotation: the version that the members were last configured to run.
+ANNOTATION_VERSION: Final = f"{GROUP}/last-version"
 # Claim annotation: the TLS mode of the members' client ports, which is "Off", "Both" or "Required".
 ANNOTATION_CLIENTS: Final = f"{GROUP}/clients"
 # Claim annotation: whether clients must log in, as Required or Off. Only versions since 0.9.0 have it.

@@ -12,6 +12,7 @@ from typing import Any, Literal, TypedDict
 class IdentityDefaultsStatus(TypedDict, total=False):
     """The fields of ``status.identity.defaults``."""
 
+    version: str
     image: str
     storageSize: str
     retentionTime: str

@@ -160,6 +160,6 @@ class NetworkPolicySpec:
     def parse(cls, spec: Mapping[str, Any]) -> Self | None:
         """Reads a whole validated ``spec``. Returns None if it asks for no policy."""
         policy = spec.get("networkPolicy")
-        if policy is None:
+        if policy is None or not policy.get("enabled", True):
             return None
         return cls(tuple(policy["clients"]), tuple(policy["metrics"]) if "metrics" in policy else None)

@@ -26,13 +26,11 @@ class Quota:
         return self.prefix.decode(errors="backslashreplace")
 
 
-def parse_quotas(spec: Mapping[str, Any]) -> tuple[Quota, ...] | None:
-    """Parses ``quotas`` from a validated ``spec``. Returns None if it is unset."""
-    if "quotas" not in spec:
-        return None
+def parse_quotas(spec: Mapping[str, Any]) -> tuple[Quota, ...]:
+    """Parses ``quotas`` from a validated ``spec``. Unset means empty, because server-side apply drops an empty list."""
     return tuple(
         Quota(entry["prefix"].encode(), whole_bytes(entry.get("maxBytes", 0)), int(entry.get("maxKeys", 0)))
-        for entry in spec["quotas"]
+        for entry in spec.get("quotas", ())
     )
 
 

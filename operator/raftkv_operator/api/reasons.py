@@ -122,11 +122,10 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
         "Issued BeingMade NotIssued NotRenewed Expired",
     ),
     "QuotasApplied": ConditionType(
-        "The [quotas](../tenants.md#quotas) in `quotas` are in force. Present only if quotas are declared.",
+        "The [quotas](../tenants.md#quotas) in `quotas` are in force. Present once a quota is declared.",
         "Applied NotObserved",
         {
             "Pending UpgradeNotFinal": "A quota is not in force yet. Quotas require a finalized upgrade to 0.3.0.",
-            "QuotasNotInSpec": "Quotas that were declared are still in force, but `quotas` is unset.",
         },
     ),
     "UpgradeFinal": ConditionType(
@@ -340,6 +339,10 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "[Undo the edit](../troubleshoot.md#statefulsetedited).",
     ),
     "UnknownRole": ("A user in `auth` has a role that does not exist.", "Correct its name, or declare it."),
+    "VersionNotStated": (
+        "`version` is unset, and the retained claims were last used by an unknown version or one before 0.9.0.",
+        "Set `version` to the version that the members last ran.",
+    ),
     "VersionTooOld": ("`version` is older than `status.oldestVersion`.", "Set that version or a newer one."),
     "VersionWithoutTLS": (
         "`tls` is set, but this `version` cannot migrate to TLS. The members keep running without TLS.",

@@ -12,7 +12,6 @@ from datetime import timedelta
 from enum import IntEnum
 from typing import Any, Final, Literal, Self
 
-from raftkv_operator.api import crd_defaults
 from raftkv_operator.api.access import is_closed_by_default
 
 EXPIRY_WARNING: Final = timedelta(days=8)
@@ -73,7 +72,7 @@ class Tls:
         issuer: Mapping[str, str] | None = group.get("issuerRef")
         return cls(
             clients=group.get("clients", ""),
-            client_cert_auth=bool(group.get("clientCertAuth", crd_defaults.TLS_CLIENT_CERT_AUTH)),
+            client_cert_auth=bool(group.get("clientCertAuth", False)),
             names=tuple(group.get("names", ())),
             issuer=Issuer(**issuer) if issuer is not None else None,
             secret=group.get("secretName", ""),

@@ -31,7 +31,7 @@ from raftkv_operator.api.crd_status import (
 from raftkv_operator.api.defragmentation import DefragmentationPolicy
 from raftkv_operator.api.follow import Follow
 from raftkv_operator.api.log_buffer import DISK, ClaimTemplate, LogBuffer
-from raftkv_operator.api.options import NodeOptions
+from raftkv_operator.api.options import RELEASE, NodeOptions
 from raftkv_operator.api.pods import NetworkPolicySpec, PodSettings, ServiceSettings
 from raftkv_operator.api.quantities import mebibytes, whole_bytes
 from raftkv_operator.api.quotas import Quota, parse_quotas
@@ -46,6 +46,8 @@ ReplacementReason = Literal["", "Absent", "ProvenLost", "Corrupt", "Gone", "Othe
 FINAL: Final = ("ProvenLost", "Corrupt")
 
 MIN_REPLACE_AFTER: Final = timedelta(minutes=1)
+
+_FINALIZE_AFTER: Final = "24h"
 
 
 def milliseconds(text: str) -> int:
@@ -112,7 +114,7 @@ class ClusterSpec:
 
     replicas: int = 3
     """Desired number of members. 0 hibernates the cluster: no member runs and nothing is removed (M17)."""
-    version: str = crd_defaults.VERSION
+    version: str = RELEASE
     image_repository: str = UNREGISTERED_IMAGE
     image_pull_policy: str = crd_defaults.IMAGE_PULL_POLICY
     paused: bool = crd_defaults.PAUSED
@@ -148,7 +150,7 @@ class ClusterSpec:
     access_mode: str = ""
     """Access mode of new claims. If empty, the operator chooses it."""
     when_deleted: str = crd_defaults.STORAGE_RETENTION_POLICY_WHEN_DELETED
-    when_scaled: str = crd_defaults.STORAGE_RETENTION_POLICY_WHEN_SCALED
+    when_scaled: str = "Delete"
     replace_after_milliseconds: int = milliseconds(crd_defaults.NODE_LOSS_POLICY_REPLACE_AFTER)
     replace_members: frozenset[int] = frozenset()
     """IDs of the members that the user wants replaced. Names are not used because a re-created cluster reuses them."""
@@ -163,15 +165,15 @@ class ClusterSpec:
     """All other member flags."""
     auth: Auth | None = None
     """Desired users and roles. If None, the operator does not manage them."""
-    quotas: tuple[Quota, ...] | None = None
-    """Desired quotas per key prefix. If None, the operator does not manage them."""
+    quotas: tuple[Quota, ...] = ()
+    """Desired quotas per key prefix."""
     common_metadata: CommonMetadata = field(default_factory=dict)
     pod: PodSettings = field(default_factory=PodSettings)
     helper_pods: Object = field(default_factory=dict)
     """``spec.helperPods`` as written. ``resources.helpers.customize`` applies it."""
     service: ServiceSettings = field(default_factory=ServiceSettings)
     network_policy: NetworkPolicySpec | None = None
-    finalize_after_seconds: int = _finalize_after(crd_defaults.UPGRADE_FINALIZE_AFTER)
+    finalize_after_seconds: int = _finalize_after(_FINALIZE_AFTER)
     """How long every member must have supported a higher feature level before the cluster's level is raised. If 0, the
     level is never raised."""
     security_context: Mapping[str, int] | None = None
@@ -258,9 +260,7 @@ class ClusterSpec:
             helper_pods=dict(spec.get("helperPods", {})),
             service=ServiceSettings.parse(spec),
             network_policy=NetworkPolicySpec.parse(spec),
-            finalize_after_seconds=_finalize_after(
-                spec.get("upgrade", {}).get("finalizeAfter", crd_defaults.UPGRADE_FINALIZE_AFTER)
-            ),
+            finalize_after_seconds=_finalize_after(spec.get("upgrade", {}).get("finalizeAfter", _FINALIZE_AFTER)),
             security_context=_ids(spec["securityContext"]) if "securityContext" in spec else None,
             resources=dict(spec.get("resources", {})),
             anti_affinity=scheduling.get("antiAffinity", cls.anti_affinity),

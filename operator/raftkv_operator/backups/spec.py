@@ -52,7 +52,7 @@ class ArchiveSpec:
 
     every: str = crd_defaults.SCHEDULE_ARCHIVE_EVERY
     snapshot_every: str = crd_defaults.SCHEDULE_ARCHIVE_SNAPSHOT_EVERY
-    keep: str = crd_defaults.SCHEDULE_ARCHIVE_KEEP
+    keep: str = "7d"
     drill_every: str = ""
     """Interval between restore drills; empty if there are none."""
     resources: Object = field(default_factory=dict)
@@ -82,7 +82,7 @@ class ScheduleSpec:
     immediate: bool = crd_defaults.SCHEDULE_IMMEDIATE
     starting_deadline: timedelta | None = None
     """Maximum delay before a due run is skipped. If None, a missed run starts however late it is."""
-    max_count: int = crd_defaults.SCHEDULE_RETENTION_MAX_COUNT
+    max_count: int = 14
     max_age: timedelta | None = None
     archive: ArchiveSpec | None = None
     backup: Object = field(default_factory=dict)

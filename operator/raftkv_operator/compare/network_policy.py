@@ -37,7 +37,7 @@ async def policy_correction(kube: Kube, spec: ClusterSpec, owner: Owner) -> Writ
     if actual is None:
         return Create(NETWORK_POLICIES, desired)
     if not owned:
-        message = f"NetworkPolicy {name} belongs to another owner; delete it or remove spec.networkPolicy"
+        message = f"NetworkPolicy {name} belongs to another owner; delete it or set spec.networkPolicy.enabled to false"
         return KubeError(403, "Forbidden", message)
     # Exact comparison, because any additional rule or source admits more traffic.
     return Replace(NETWORK_POLICIES, {**actual, "spec": desired["spec"]}) if actual["spec"] != desired["spec"] else None

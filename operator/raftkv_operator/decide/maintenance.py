@@ -85,8 +85,8 @@ def record_configuration(view: ClusterView) -> Action | None:
     """Records on each member's claim the state that is needed if only the claims remain (M3).
 
     That state is the next member number, the members and voters, the oldest version that can be started, the TLS mode
-    of the client port, the member's log buffers, whether clients must log in, and the revision steps. The
-    next number is recorded before any object of a newly reserved number is created.
+    of the client port, the member's log buffers, whether clients must log in, the revision steps, and the members'
+    version. The next number is recorded before any object of a newly reserved number is created.
 
     A configuration change that affects only the settings causes no write.
     """
@@ -108,13 +108,14 @@ def record_configuration(view: ClusterView) -> Action | None:
         if desired is not None and desired.next_number != cluster_identity.next_number:
             desired = replace(desired, next_number=cluster_identity.next_number)
         buffers = used_buffers(member, claim.used_buffers)
-        state = (oldest, clients, buffers, login, cluster_identity.revision_steps)
+        state = (oldest, clients, buffers, login, cluster_identity.revision_steps, view.spec.version)
         before = (
             claim.oldest_version,
             claim.clients,
             claim.used_buffers,
             claim.login,
             claim.revision_steps,
+            claim.version,
         )
         if desired is not None and (desired, state) != (recorded, before):
             return NoteConfiguration(member.number, member.name, claim.uid, desired, *state)

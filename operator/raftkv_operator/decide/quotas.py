@@ -43,7 +43,7 @@ class DeleteQuota(_QuotaAction):
 def sync(view: ClusterView) -> Iterator[Action]:
     """Yields the pending changes to quotas. Deletions come last, so that a replaced quota leaves no gap."""
     desired, conf, leader = view.spec.quotas, view.configuration, view.leader
-    if desired is None or conf is None or leader is None or not conf.settings.opened:
+    if conf is None or leader is None or not conf.settings.opened:
         return
     if conf.feature_level >= QUOTAS_LEVEL:
         to_set, to_delete = quota_changes(desired, conf.quotas)

@@ -34,6 +34,7 @@ from raftkv_operator.decide import (
     quotas,
 )
 from raftkv_operator.decide.bootstrap import (
+    adopted_version,
     disk_preparation,
     empty_start,
     from_backup,
@@ -198,7 +199,8 @@ def decide(spec: ClusterSpec, seen: Observed) -> Decision:
         return Stall(constants.REASON_LOG_BUFFER, seen.rejected.log_buffer, restarts.CORRECT_LOG_BUFFER)
     if seen.cluster_identity is None:
         results = () if spec.hibernates else surviving_disks.establish(spec, seen)
-        return select_decision(seen, (stated_access.check_adoption(spec, seen, result) for result in results))
+        versioned = (adopted_version.keep_version(seen, result) for result in results)
+        return select_decision(seen, (stated_access.check_adoption(spec, seen, result) for result in versioned))
     if seen.objects.orphans:
         return select_decision(seen, map(AdoptObject, seen.objects.orphans))
     view = ClusterView(spec, seen, seen.cluster_identity)

@@ -130,8 +130,7 @@ def unmanaged_auth(case: Case) -> list[Finding]:
         return [_unmanaged("AuthNotInSpec", problem, "Set spec.auth.enabled to true, or run 'etcdctl auth disable'")]
     root = observed.security.secrets.get(Names(observed.namespace, observed.name).user_secret(ROOT))
     if root is not None and root.controlled:
-        # Server-side apply of `auth: {users: []}` stores the same object as a deliberate removal of `auth`, after which
-        # the users must keep working. So the operator cannot delete them.
+        # A rollback removes an unmanaged `auth`, after which the users must keep working.
         problem = "spec.auth was removed, but authentication stays enabled and all users can still log in"
         remedy = (
             "Set spec.auth.enabled to true, which deletes the formerly declared users that spec.auth omits, or to "

@@ -6,9 +6,10 @@ from collections.abc import Iterator
 from datetime import datetime
 from typing import Any, Final
 
-from raftkv_operator.api import constants, crd_defaults
+from raftkv_operator.api import constants
 from raftkv_operator.api.crd_status import ConditionStatus
 from raftkv_operator.api.objects import cluster_status
+from raftkv_operator.api.options import RELEASE
 from raftkv_operator.api.tls import EXPIRY_WARNING, Tls
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.kubectl.edits import Edit, EditRejectedError, address
@@ -82,7 +83,7 @@ def _colour(expires: str, now: datetime) -> Colour:
 
 def renew(cluster: Object, now: datetime, *, authority: bool) -> Edit:
     """Returns the edit that makes the operator renew the certificates and, with ``authority``, also rotate the CA."""
-    tls = Tls.parse(cluster["spec"], cluster["spec"].get("version", crd_defaults.VERSION))
+    tls = Tls.parse(cluster["spec"], cluster["spec"].get("version", RELEASE))
     if tls is None:
         raise EditRejectedError("the cluster does not use TLS: spec.tls is not set")
     is_external = bool(tls.secret or tls.issuer)

@@ -104,6 +104,8 @@ class ClaimView:
     configuration: RecordedConfiguration | None = None
     oldest_version: str = ""
     """The oldest version that could start on this disk, as last recorded."""
+    version: str = ""
+    """The version that the members were last configured to run. Empty if it was not recorded."""
     clients: str = ""
     """The cluster's client TLS mode (``Stage.clients``), as last recorded. Empty if it was not recorded."""
     login: str = ""
@@ -222,6 +224,7 @@ class ClaimView:
             configuration=RecordedConfiguration.parse(annotations.get(constants.ANNOTATION_CONFIGURATION, "")),
             oldest_version=annotations.get(constants.ANNOTATION_OLDEST, ""),
             clients=annotations.get(constants.ANNOTATION_CLIENTS, ""),
+            version=annotations.get(constants.ANNOTATION_VERSION, ""),
             login=annotations.get(constants.ANNOTATION_LOGIN, ""),
             used_buffers=UsedBuffers.parse(annotations.get(constants.ANNOTATION_USED_BUFFERS, ""), meta["uid"]),
             path_missing=constants.ANNOTATION_PATH_MISSING in annotations,

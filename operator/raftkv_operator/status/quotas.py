@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import ClusterStatus
 from raftkv_operator.api.quotas import quota_changes
 from raftkv_operator.api.types import ClusterSpec
@@ -21,24 +22,20 @@ def quota_conditions(spec: ClusterSpec | None, observed: Observed, old: ClusterS
     """
     conf = observed.configuration
     if spec is not None and conf is not None:
-        return _compared(spec, conf)
+        # The condition outlives the last quota, so that `kubectl wait` also works for that edit.
+        is_in_use = spec.quotas or any(quota.declared for quota in conf.quotas) or find_condition(old, QUOTAS_APPLIED)
+        return _compared(spec, conf) if is_in_use else []
     if old.get("observedGeneration") == observed.resource.generation:
         return [
             Condition(QUOTAS_APPLIED, entry["status"], entry["reason"], entry.get("message", ""))
             for entry in old.get("conditions", ())
             if entry["type"] == QUOTAS_APPLIED
         ]
-    return [] if spec is None or spec.quotas is None else [Condition(QUOTAS_APPLIED, "Unknown", "NotObserved", "")]
+    return [] if spec is None or not spec.quotas else [Condition(QUOTAS_APPLIED, "Unknown", "NotObserved", "")]
 
 
 def _compared(spec: ClusterSpec, conf: Configuration) -> list[Condition]:
-    to_set, to_delete = quota_changes(spec.quotas or (), conf.quotas)
-    if spec.quotas is None:
-        text = (
-            f"spec.quotas is unset, but declared quotas are still in force: {len(to_delete)}. List them in "
-            "spec.quotas, or set it to [] to delete them"
-        )
-        return [Condition(QUOTAS_APPLIED, "False", "QuotasNotInSpec", text)] if to_delete else []
+    to_set, to_delete = quota_changes(spec.quotas, conf.quotas)
     if to_set and conf.feature_level < QUOTAS_LEVEL:
         text = "Quotas require a finalized upgrade to version 0.3.0 or later. See the condition UpgradeFinal"
         return [Condition(QUOTAS_APPLIED, "False", "UpgradeNotFinal", text)]

@@ -63,7 +63,7 @@ def test_plaintext_is_accepted_only_while_the_spec_allows_it(
         _wait_for_mode(trial, "Both")
         for address in member_pods(kubectl, trial.name).values():
             _serves(address, plaintext)
-        trial.patch({"tls": None})
+        trial.patch({"tls": {"clients": "Required"}})
         _wait_for_mode(trial, "Required")
         for address in member_pods(kubectl, trial.name).values():
             with pytest.raises(grpc.RpcError, match="failed to connect"):

@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from raftkv_operator.api.options import RELEASE
+
 from tests.deployment.e2e.host_control import pod_processes
 from tests.deployment.e2e.kube import START_SECONDS, Kubectl, ScenarioError, cluster, member_pods, settled, wait_until
 from tests.deployment.e2e.load import Load, under_load
@@ -50,6 +52,7 @@ class Trial:
             "metadata": {"name": name},
             "spec": {
                 "replicas": replicas,
+                "version": RELEASE,
                 # Long timeouts, because many members share the machine.
                 "consensus": {"heartbeatInterval": "300ms", "electionTimeout": "3s", "promoteAfter": "15s"},
                 "logBuffer": PMEM_BUFFER,

@@ -17,7 +17,7 @@ from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.resources import member, network_policy, shared
 from raftkv_operator.resources.common import Owner
 
-from tests.chart.helm import CLUSTER_CHART, helm, missing_prerequisite, render
+from tests.chart.helm import CLUSTER_CHART, RenderError, helm, missing_prerequisite, render
 from tests.chart.values import EVERYTHING
 from tests.deployment.e2e.kube import ROOT, wait_until
 from tests.interop.control_plane.control_plane import ApiServer
@@ -234,7 +234,7 @@ def test_the_cluster_charts_documented_upgrade_changes_only_the_version(served: 
 def test_helm_4_can_remove_the_last_entry_of_a_field_as_the_manual_describes(served: ApiServer, tmp_path: Path) -> None:
     def apply(fields: dict[str, Any]) -> dict[str, Any]:
         """Returns the stored values of the fields."""
-        spec = {"version": RELEASE, **fields}
+        spec = {"version": RELEASE, "replicas": 3, **fields}
         schedule = {"to": {"volume": {"claimName": "backups"}}, "archive": spec.pop("archive")}
         file = tmp_path / "values.yaml"
         file.write_text(yaml.safe_dump({"spec": spec, "backupSchedule": schedule}))
@@ -245,7 +245,7 @@ def test_helm_4_can_remove_the_last_entry_of_a_field_as_the_manual_describes(ser
 
     forms = documented_forms()
     entries: dict[str, Any] = {
-        "tls": {"clients": "Both"},
+        "tls": {"clients": "Required"},
         "auth": {"rootPasswordSecretName": "root"},
         "audit": {"readPrefixes": ["/secrets/"]},
         "defragmentation": {"minReclaimablePercent": 10},
@@ -255,7 +255,7 @@ def test_helm_4_can_remove_the_last_entry_of_a_field_as_the_manual_describes(ser
     expected = apply(forms)
     apply(entries)
     # A default of another field keeps these objects from becoming empty.
-    assert apply(forms | {name: {} for name in ("tls", "auth", "defragmentation", "archive")}) == expected
+    assert apply(forms | {name: {} for name in ("auth", "defragmentation", "archive")}) == expected
     # No default helps if the removed entry is the defaulted field itself.
     apply(entries | {"tls": {"clientCertAuth": True}, "auth": {"enabled": False}})
     assert apply(forms) == expected
@@ -270,7 +270,7 @@ def test_helm_4_keeps_auth_when_the_last_user_or_role_is_removed(served: ApiServ
 
     def apply(**fields: Any) -> Any:
         file = tmp_path / "values.yaml"
-        file.write_text(yaml.safe_dump({"spec": {"version": RELEASE, **fields}}))
+        file.write_text(yaml.safe_dump({"spec": {"version": RELEASE, "replicas": 3, **fields}}))
         _helm(served, "helm upgrade --install revoked charts/raftkv-cluster --values demo-values.yaml", file)
         return served.call("GET", f"{CLUSTERS}/revoked")[1]["spec"].get("auth")
 
@@ -279,4 +279,5 @@ def test_helm_4_keeps_auth_when_the_last_user_or_role_is_removed(served: ApiServ
         apply(auth=before)
         assert Auth.parse({"auth": apply(auth=after)}, RELEASE) == Auth.parse({"auth": {}}, RELEASE)
     assert apply(auth={"enabled": False, "users": []})["enabled"] is False
-    assert apply() is None
+    with pytest.raises(RenderError, match="auth cannot be removed"):
+        apply()

@@ -42,6 +42,10 @@ def test_the_default_spec_disables_the_audit_log_and_adds_no_member_options() ->
     assert "options" not in settings(spec_with())
 
 
+def test_a_disabled_audit_field_equals_an_unset_one() -> None:
+    assert spec_with(audit={"enabled": False, "writePrefixes": ["/a/"]}) == spec_with()
+
+
 def test_an_empty_audit_field_enables_the_log_and_requires_a_restart() -> None:
     spec = spec_with(audit={})
     config = member_config(spec)

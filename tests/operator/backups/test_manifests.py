@@ -67,7 +67,7 @@ def test_crd_defaults_match_the_parser_defaults() -> None:
     whole = _defaulted(_schema(BACKUPS)["properties"]["spec"], dict(backup))
     assert whole.keys() > backup.keys() and BackupSpec.parse(whole) == BackupSpec.parse(backup)
     whole = _defaulted(_schema(SCHEDULES)["properties"]["spec"], {**schedule, "archive": {}})
-    assert whole["retention"] == {"maxCount": 14} and whole["archive"]["every"] == "5s"
+    assert ScheduleSpec.parse(whole).max_count == 14 and whole["archive"]["every"] == "5s"
     found, plain = ScheduleSpec.parse(whole), ScheduleSpec.parse({**schedule, "archive": {}})
     assert (found.archive, found.max_count, found.time_zone) == (plain.archive, plain.max_count, plain.time_zone)
 

@@ -9,7 +9,7 @@ from datetime import timedelta
 from functools import cache
 
 import pytest
-from raftkv_operator.api.crd_defaults import VERSION
+from raftkv_operator.api.options import RELEASE
 from raftkv_operator.certificates import pem
 from raftkv_operator.kubectl import certificates as plugin
 from raftkv_operator.kubectl.table import Screen
@@ -47,7 +47,7 @@ def _with_default_ca(replicas, version):
     return world
 
 
-def on_day(day, replicas=3, version=VERSION):
+def on_day(day, replicas=3, version=RELEASE):
     """Returns a cluster and its operator. cert-manager renews its 90-day CA on day 60, and its certificates on 105."""
     world = _with_default_ca(replicas, version).fork()
     loop = world.settle()
@@ -94,7 +94,7 @@ def test_the_status_and_the_alert_name_the_ca_a_week_ahead_and_no_renewal_is_for
     assert world.status["remedy"]["command"] == "cmctl renew -n default demo-tls demo-tls-client"
     assert "CN=demo-root" in [labels.get("ca") for labels in world.firing_expiry_alerts()]
     assert world.condition("Ready")["status"] == "True"
-    assert world.files(f"{MEMBERS}-issued") == _with_default_ca(3, VERSION).files(f"{MEMBERS}-issued")
+    assert world.files(f"{MEMBERS}-issued") == _with_default_ca(3, RELEASE).files(f"{MEMBERS}-issued")
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
@@ -111,7 +111,7 @@ def test_a_cluster_with_an_expired_ca_is_not_ready(replicas, restarts_operator):
 
 @pytest.mark.parametrize(
     ("day", "restarted", "version"),
-    [(83, (), VERSION), (91, (), VERSION), (91, (1, 2), VERSION), (91, (1, 2, 3), VERSION), (91, (1, 2), "0.8.0")],
+    [(83, (), RELEASE), (91, (), RELEASE), (91, (1, 2), RELEASE), (91, (1, 2, 3), RELEASE), (91, (1, 2), "0.8.0")],
 )
 def test_the_runbook_repairs_the_cluster_and_no_status_offers_a_recovery_or_blames_the_issuer(day, restarted, version):
     world, loop = on_day(day, version=version)

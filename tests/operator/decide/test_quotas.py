@@ -59,18 +59,14 @@ def test_a_quota_from_the_spec_is_restored_after_a_manual_change_or_deletion() -
     assert quotas(world) == declared
 
 
-def test_unsetting_spec_quotas_keeps_the_quotas_and_an_empty_list_deletes_them() -> None:
+@pytest.mark.parametrize("fields", [{}, {"quotas": []}], ids=["unset", "empty"])
+def test_without_quotas_in_the_spec_only_the_declared_quotas_are_deleted(fields: dict[str, list[object]]) -> None:
     world = World({**sample(1), "quotas": [A]})
     loop = world.settle()
-    world.apply(sample(1))
+    manual = quotas(world)[b"/c/"] = Quota(b"/c/", max_keys=1, declared=False)
+    world.apply({**sample(1), **fields})
     world.settle(loop)
-    assert (list(quotas(world)), condition(world)) == ([b"/a/"], ("False", "QuotasNotInSpec"))
-    world.apply({**sample(1), "quotas": []})
-    world.settle(loop)
-    assert (quotas(world), condition(world)) == ({}, ("True", "Applied"))
-    world.apply(sample(1))
-    world.settle(loop)
-    assert condition(world) is None
+    assert (quotas(world), condition(world)) == ({b"/c/": manual}, ("True", "Applied"))
 
 
 @pytest.mark.slow

@@ -48,8 +48,8 @@ MESSAGE_APP_CUT_OFF: Final = (
     'and roles: [{name: app, permissions: [{prefix: ""}]}] to it. A later edit can remove them'
 )
 MESSAGE_UNMANAGED: Final = (
-    "auth.users, auth.roles and auth.rootPasswordSecretName have no effect while auth.managed is false. Remove "
-    "auth.managed"
+    "auth.users, auth.roles and auth.rootPasswordSecretName have no effect while auth.managed is false. Set "
+    "auth.managed to true"
 )
 MESSAGE_REPOSITORY: Final = (
     "image.repository must be a name such as registry.example.com/team/raftkv: no scheme, no tag (that is spec.version)"

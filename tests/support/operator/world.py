@@ -26,6 +26,7 @@ from raftkv_operator.act.executor import Executor
 from raftkv_operator.api import constants
 from raftkv_operator.api.access import DEFAULT_AUTH
 from raftkv_operator.api.deletion_protection import is_disposable
+from raftkv_operator.api.options import RELEASE
 from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.quotas import Quota
 from raftkv_operator.api.types import ClusterSpec, Object
@@ -668,9 +669,10 @@ def settled(replicas: int, local_disks: bool = False) -> World:
 
 
 def sample(replicas: int = 3, **storage: str) -> Object:
-    """A spec as the API server would default it."""
+    """A spec with a log buffer, whose volumes are deleted by default."""
     return {
         "replicas": replicas,
+        "version": RELEASE,
         "logBuffer": {
             "medium": "PersistentMemory",
             "minimumDurability": "process",

@@ -184,7 +184,7 @@ class NoteConfiguration(MemberAction):
     """Records cluster state on a claim, so that it survives the loss of the status (M3).
 
     The state consists of the members and voters, the oldest version that can be started, the TLS mode of the client
-    port, the member's log buffers, whether clients must log in, and the revision steps.
+    port, the member's log buffers, whether clients must log in, the revision steps, and the members' version.
     """
 
     founding: ClassVar[bool] = True
@@ -195,6 +195,7 @@ class NoteConfiguration(MemberAction):
     used_buffers: UsedBuffers
     login: str
     revision_steps: int
+    version: str
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""

@@ -85,6 +85,7 @@ def test_opting_out_admits_plaintext_clients_but_no_plaintext_peers():
     world = running({**sample(1), "tls": {"clients": "Both"}, "auth": {"enabled": False}})
     assert (world.status["tls"]["clients"], world.status["tls"]["peers"]) == ("Both", "Required")
     assert not world.accounts.enabled and not world.status.get("keepAccess")
+    edit(world, tls={"clients": "Required"})
     edit(world, tls={"clientCertAuth": True})
     assert world.status["tls"]["clients"] == "Required", "the cluster's history does not matter"
 

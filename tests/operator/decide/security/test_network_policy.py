@@ -84,8 +84,7 @@ def test_the_policy_follows_the_spec_and_restarts_no_member():
     world.of(NETWORK_POLICIES)[0]["spec"]["ingress"][0].pop("from")
     world.settle()
     assert open_ports(world, {}) == set()
-    world.apply(sample())
-    world.settle()
+    with_policy(world, enabled=False, clients=[SHOP])
     assert not world.of(NETWORK_POLICIES)
     assert [pod["metadata"]["uid"] for pod in world.of(PODS)] == pods
 
