@@ -77,7 +77,7 @@ def _raftkv(*arguments: str) -> str:
 
 def _check_archive(trial: Trial, first_revision: int, last_revision: int) -> None:
     """Checks that one chain has all these revisions, and that it can be replayed."""
-    volume = hosts.STATE / "volumes" / trial.kubectl.get("pvc", CLAIM)["spec"]["volumeName"]
+    volume = hosts.VOLUMES / trial.kubectl.get("pvc", CLAIM)["spec"]["volumeName"]
     (archive,) = map(str, volume.glob(f"prod/{trial.name}/archive-*"))
 
     def ranges() -> list[dict[str, int]]:
