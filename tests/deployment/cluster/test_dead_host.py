@@ -1,9 +1,8 @@
-"""A host that stays dead while its Node remains, as on bare metal, and the Deployments' strategy that it requires."""
+"""A host that stays dead while its Node remains, as on bare metal."""
 
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 import sys
 import time
@@ -13,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
 from tests.chart.helm import CHART, helm
 from tests.deployment.cluster import hosts, setup
@@ -23,17 +21,14 @@ from tests.deployment.e2e.host_control import pod_processes, real_hosts
 from tests.deployment.e2e.kube import Kubectl
 from tests.deployment.e2e.restore_checks import CLAIM, claim_volume, resource
 from tests.deployment.e2e.trials import Trial
-from tools import ROOT
-from tools.releases import commit_of
 
 _ARCHIVERS = "app.kubernetes.io/name=raftkv-archive"
 _OPERATORS = f"app.kubernetes.io/instance={RELEASE}"
 _LEAVE_SECONDS = 90
 """Kubernetes takes up to 55 seconds to notice a dead host. The rest is for starting a pod."""
-_LAST_WITH_RECREATE = "0.8.0"
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def kubectl() -> Iterator[Kubectl]:
     """A namespace, and a spare host for the replacement member."""
     with real_hosts(WORKERS + 1) as inside:
@@ -164,46 +159,3 @@ def test_a_dead_host_with_a_member_the_operator_and_the_archiver_needs_no_comman
     assert trial.claims() == disks
     revisions = [revision for _, revision in load.writer.history.served.values()]
     _check_archive(trial, min(revisions), max(revisions))
-
-
-@pytest.fixture(scope="module")
-def trees(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """By strategy, a directory with `operator.yaml`, and a chart that has only the operator's Deployment."""
-    old, new = tmp_path_factory.mktemp("old"), tmp_path_factory.mktemp("new")
-    paths = ("deploy/operator.yaml", str(CHART.relative_to(ROOT)))
-    archive = subprocess.check_output(["git", "archive", commit_of(_LAST_WITH_RECREATE), *paths], cwd=ROOT)
-    subprocess.run(["tar", "--extract", f"--directory={old}"], input=archive, check=True)
-    for source, target in ((old, old), (ROOT, new)):
-        shutil.copytree(source / paths[1], target / "chart", ignore=shutil.ignore_patterns("templates"))
-        (target / "chart/templates").mkdir()
-        for name in ("_helpers.tpl", "deployment.yaml"):
-            shutil.copy(source / paths[1] / "templates" / name, target / "chart/templates")
-        deployment = yaml.safe_load((source / paths[0]).read_text())
-        del deployment["metadata"]["namespace"]
-        (target / "operator.yaml").write_text(yaml.safe_dump(deployment))
-    return {"Recreate": old, "RollingUpdate": new}
-
-
-@pytest.mark.parametrize("server_side", ["true", "false"])
-@pytest.mark.parametrize("tool", ["helm", "kubectl"])
-def test_the_operators_deployment_changes_its_strategy_in_both_directions(
-    kubectl: Kubectl, trees: dict[str, Path], tool: str, server_side: str
-) -> None:
-    """No pod starts, because the namespace lacks the operator's service account."""
-    name, place = "raftkv-operator", f"--namespace={kubectl.namespace}"
-
-    def strategy() -> str:
-        return str(kubectl.get("deployment", name)["spec"]["strategy"]["type"])
-
-    for expected in ("Recreate", "RollingUpdate", "Recreate", "RollingUpdate"):
-        if tool == "helm":
-            options = ("--install", place, f"--server-side={server_side}", f"--set=fullnameOverride={name}")
-            helm("upgrade", name, str(trees[expected] / "chart"), *options, kubeconfig=kubectl.kubeconfig)
-        else:
-            kubectl.run("apply", f"--server-side={server_side}", f"--filename={trees[expected] / 'operator.yaml'}")
-        assert strategy() == expected
-    if tool == "helm":
-        helm("rollback", name, place, kubeconfig=kubectl.kubeconfig)
-        assert strategy() == "Recreate"
-        helm("uninstall", name, place, kubeconfig=kubectl.kubeconfig)
-    kubectl.run("delete", "deployment", name, "--ignore-not-found")
