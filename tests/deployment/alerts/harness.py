@@ -44,8 +44,8 @@ def shortened(rule: Rule) -> Rule:
     expression = re.sub(r"\[(\d+)([smh])\]", lambda found: f"[{shorter(*found.groups())}]", rule["expr"])
     expression = re.sub(r"> (\d{4,})(?=,|$)", lambda found: f"> {int(found[1]) // factor}", expression)
     changed = {**rule, "expr": expression}
-    for field in rule.keys() & {"for", "keep_firing_for"}:
-        changed[field] = shorter(rule[field][:-1], rule[field][-1])
+    for key in rule.keys() & {"for", "keep_firing_for"}:
+        changed[key] = shorter(rule[key][:-1], rule[key][-1])
     return changed
 
 
