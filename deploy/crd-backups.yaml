@@ -76,21 +76,20 @@ spec:
                         secretName:
                           description: >-
                             Name of a Secret whose keys.txt key holds age private keys, one per line. The first
-                            key encrypts, and all keys decrypt. Requires members of 0.5.0 or later.
+                            key encrypts, and all keys decrypt.
                           type: string
                           minLength: 1
                           maxLength: 253
                         encryptTo:
                           description: >-
                             Key uses the Secret's keys.txt, and applies if unset. Recipients uses only the age public
-                            keys in its recipients.txt. KeyAndRecipients uses both. Recipients require members of
-                            0.6.0 or later. A restore ignores this field.
+                            keys in its recipients.txt. KeyAndRecipients uses both. A restore ignores this field.
                           type: string
                           enum: [Key, Recipients, KeyAndRecipients]
                     compress:
                       description: >-
                         If true, new snapshots are compressed with zstd. A restore detects compression
-                        without this field. Requires members of 0.5.0 or later.
+                        without this field.
                       type: boolean
                     volume:
                       description: Directory on a PersistentVolumeClaim in the same namespace.
@@ -386,21 +385,20 @@ spec:
                         secretName:
                           description: >-
                             Name of a Secret whose keys.txt key holds age private keys, one per line. The first
-                            key encrypts, and all keys decrypt. Requires members of 0.5.0 or later.
+                            key encrypts, and all keys decrypt.
                           type: string
                           minLength: 1
                           maxLength: 253
                         encryptTo:
                           description: >-
                             Key uses the Secret's keys.txt, and applies if unset. Recipients uses only the age public
-                            keys in its recipients.txt. KeyAndRecipients uses both. Recipients require members of
-                            0.6.0 or later. A restore ignores this field.
+                            keys in its recipients.txt. KeyAndRecipients uses both. A restore ignores this field.
                           type: string
                           enum: [Key, Recipients, KeyAndRecipients]
                     compress:
                       description: >-
                         If true, new snapshots are compressed with zstd. A restore detects compression
-                        without this field. Requires members of 0.5.0 or later.
+                        without this field.
                       type: boolean
                     volume:
                       description: Directory on a PersistentVolumeClaim in the same namespace.

@@ -283,21 +283,20 @@ spec:
                                 secretName:
                                   description: >-
                                     Name of a Secret whose keys.txt key holds age private keys, one per line. The first
-                                    key encrypts, and all keys decrypt. Requires members of 0.5.0 or later.
+                                    key encrypts, and all keys decrypt.
                                   type: string
                                   minLength: 1
                                   maxLength: 253
                                 encryptTo:
                                   description: >-
                                     Key uses the Secret's keys.txt, and applies if unset. Recipients uses only the age public
-                                    keys in its recipients.txt. KeyAndRecipients uses both. Recipients require members of
-                                    0.6.0 or later. A restore ignores this field.
+                                    keys in its recipients.txt. KeyAndRecipients uses both. A restore ignores this field.
                                   type: string
                                   enum: [Key, Recipients, KeyAndRecipients]
                             compress:
                               description: >-
                                 If true, new snapshots are compressed with zstd. A restore detects compression
-                                without this field. Requires members of 0.5.0 or later.
+                                without this field.
                               type: boolean
                             volume:
                               description: Directory on a PersistentVolumeClaim in the same namespace.
@@ -507,21 +506,20 @@ spec:
                                 secretName:
                                   description: >-
                                     Name of a Secret whose keys.txt key holds age private keys, one per line. The first
-                                    key encrypts, and all keys decrypt. Requires members of 0.5.0 or later.
+                                    key encrypts, and all keys decrypt.
                                   type: string
                                   minLength: 1
                                   maxLength: 253
                                 encryptTo:
                                   description: >-
                                     Key uses the Secret's keys.txt, and applies if unset. Recipients uses only the age public
-                                    keys in its recipients.txt. KeyAndRecipients uses both. Recipients require members of
-                                    0.6.0 or later. A restore ignores this field.
+                                    keys in its recipients.txt. KeyAndRecipients uses both. A restore ignores this field.
                                   type: string
                                   enum: [Key, Recipients, KeyAndRecipients]
                             compress:
                               description: >-
                                 If true, new snapshots are compressed with zstd. A restore detects compression
-                                without this field. Requires members of 0.5.0 or later.
+                                without this field.
                               type: boolean
                             volume:
                               description: Directory on a PersistentVolumeClaim in the same namespace.
@@ -725,7 +723,7 @@ spec:
                         Where log entries are stored before they are acknowledged. PersistentMemory and LocalDisk use a
                         log buffer in source. Memory uses a log buffer in the pod's memory, which counts toward its
                         memory limit and is lost with the host. Disk uses no log buffer and flushes each batch to the
-                        member's volume. LocalDisk and Memory require version 0.3.0 and a finalized upgrade. Changing it
+                        member's volume. Changing it
                         drains and restarts the members one at a time.
                       type: string
                       enum: [PersistentMemory, LocalDisk, Memory, Disk]
@@ -812,8 +810,7 @@ spec:
                         volumeClaimTemplate:
                           description: >-
                             Template of a PersistentVolumeClaim for each member's log buffer, for example on a local
-                            PersistentVolume. The claims outlive their pods and follow storage.retentionPolicy. Requires
-                            version 0.3.0 and a finalized upgrade.
+                            PersistentVolume. The claims outlive their pods and follow storage.retentionPolicy.
                           type: object
                           required: [spec]
                           properties:
@@ -954,7 +951,7 @@ spec:
                   description: >-
                     Shrinks the members' database files, one member at a time, when enough space can be reclaimed. The
                     members keep serving meanwhile. Set it to {} for the defaults. If unset, the operator never
-                    defragments. It has no effect before version 0.3.0. Changing it restarts no member.
+                    defragments. Changing it restarts no member.
                   type: object
                   properties:
                     minReclaimable:
@@ -1081,7 +1078,7 @@ spec:
                     maxRequestBytes:
                       description: >-
                         Maximum size of a client request. This field accepts up to 36Mi. With a log buffer, the limit is
-                        three eighths of logBuffer.size. Without one, members older than 0.3.0 accept up to 24Mi.
+                        three eighths of logBuffer.size.
                         Defaults to 1.5Mi. Changing it restarts the members one at a time.
                       anyOf: [{type: integer}, {type: string}]
                       x-kubernetes-int-or-string: true
@@ -1147,7 +1144,7 @@ spec:
                   description: >-
                     Enables the audit log, which each member writes to its standard output as JSON lines. It records
                     logins and all changes to users, roles, membership and settings, and never values, passwords or
-                    tokens. If unset, there is no audit log. Requires version 0.3.0 or later. Changing it restarts the
+                    tokens. If unset, there is no audit log. Changing it restarts the
                     members one at a time.
                   type: object
                   x-kubernetes-validations:
@@ -1425,7 +1422,7 @@ spec:
                           writeBytesPerSecond:
                             description: >-
                               Maximum bytes per second that the user writes through each member, for example 1Mi. If unset,
-                              the rate is not limited. Requires version 0.4.0. A change restarts the members one at a time.
+                              the rate is not limited. A change restarts the members one at a time.
                             anyOf: [{type: integer}, {type: string}]
                             x-kubernetes-int-or-string: true
                             minimum: 1
@@ -1457,7 +1454,7 @@ spec:
                   description: >-
                     Limits on the live keys under key prefixes. A write that would exceed a limit is rejected. History
                     does not count. Removing an entry, or the whole field, deletes those quotas and keeps their keys.
-                    Quotas that were set by command stay. Changing it restarts no member. Requires version 0.3.0 or later.
+                    Quotas that were set by command stay. Changing it restarts no member.
                   type: array
                   maxItems: 500
                   x-kubernetes-list-type: map
@@ -2113,7 +2110,7 @@ spec:
                   type: object
                   properties:
                     clusterID: {description: ID of the cluster whose members differ., type: string}
-                    id: {description: ID of the dispute. Members of 0.4.0 report none., type: string}
+                    id: {description: ID of the dispute., type: string}
                     message: {description: The last report of a member., type: string}
                     members: {description: Names of the members that were compared., type: array, items: {type: string}}
                     kept: {description: Names of the members whose data was chosen., type: array, items: {type: string}}
