@@ -215,10 +215,9 @@ pure-wheels: $(TOOLS_VENV)/.deps
 image:
 	PUSH="$(PUSH)" PLATFORMS="$(PLATFORMS)" BASE="$(BASE)" packaging/build.sh
 
-## Build the released versions from the git history into build/releases.
-## SHORT=1 builds only the previous release.
+## Build the previous release from the git history into build/releases.
 releases: venv
-	$(BIN)/python -m tools.releases $(if $(SHORT),--previous) $(OR_SKIP)
+	$(BIN)/python -m tools.releases $(OR_SKIP)
 
 ## Record this release's data and public interface for later compatibility tests.
 freeze-release: venv
@@ -291,8 +290,8 @@ charts: venv
 e2e: venv
 	LONG=1 AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(BIN)/python -m pytest -q tests/deployment/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)
 
-## Upgrade, roll back and finalize clusters of released versions under load.
-## SEED=N. SHORT=1 tests only the previous release.
+## Upgrade, roll back and finalize clusters of the previous release under load.
+## SEED=N. SHORT=1 tests fewer kinds of clusters.
 test-upgrade: compiled releases
 	$(if $(SHORT),SHORT=1,LONG=1) $(if $(SEED),SEED=$(SEED)) TEST_COMPILED=all $(WITH_COMPILED) \
 	  $(PYTEST) $(if $(SHORT),-n 3,-s) tests/releases/upgrade/standalone_scenarios.py tests/releases/upgrade/operator_scenarios.py

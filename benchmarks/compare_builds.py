@@ -1,10 +1,10 @@
 """Compares puts on clusters that run at the same time: etcd without fsync, interpreted RaftKV and compiled RaftKV.
 
     make compiled && python benchmarks/compare_builds.py [--rounds 20]
-    python -m benchmarks.compare_builds --kinds 0.1.0,interpreted,0.1.0 [--in-flight 1000]
+    python -m benchmarks.compare_builds --kinds previous,interpreted,previous [--in-flight 1000]
     python -m benchmarks.compare_builds --kinds /tmp/before,compiled,/tmp/before --renewals --in-flight 1000
 
-An earlier release is built from git history without compilation, so compare it with the current interpreted modules. A
+The previous release is built from git history without compilation, so compare it with the interpreted modules. A
 directory must be a copy of `build/compiled`. `--renewals` sends compare-and-put requests, as Kubernetes does.
 
 A machine's speed can change from minute to minute, which distorts consecutive measurements. Here all clusters stay up
@@ -28,7 +28,7 @@ from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, interrupt_o
 from benchmarks.etcd_binary import etcd_directory
 from benchmarks.load_generator import run_plan
 from benchmarks.stages import record_idle_cpus, wait_until_idle
-from tools.releases import RELEASES, release
+from tools.releases import PREVIOUS, release
 
 KEYS = 50_000
 BURST = 1_000
@@ -44,8 +44,8 @@ def started(kind: str, stack: ExitStack) -> Cluster:
     if kind == "etcd":
         binaries = etcd_directory()
         made = EtcdCluster(5, binaries, TMPFS, ("--unsafe-no-fsync",))
-    elif kind in RELEASES:
-        made = RaftKVCluster(5, TMPFS, TMPFS, binary=release(kind).raftkv)
+    elif kind == "previous":
+        made = RaftKVCluster(5, TMPFS, TMPFS, binary=release(PREVIOUS).raftkv)
     else:
         made = RaftKVCluster(5, TMPFS, TMPFS)
     if kind == "compiled" or "/" in kind:

@@ -1,9 +1,7 @@
-"""Builds released versions from the repository's history into ``build/releases/COMMIT``.
+"""Builds the previous release from the repository's history into ``build/releases/COMMIT``: python -m tools.releases.
 
-    python -m tools.releases [--previous | VERSION ...]
-
-Each release has its own environment with the requirements that were locked at the time. Existing builds are reused.
-Each also has its own cargo directory. In the checkout's directory, its engine would replace the current one and end up
+The release has its own environment with the requirements that were locked at the time. An existing build is reused.
+It also has its own cargo directory. In the checkout's directory, its engine would replace the current one and end up
 in the next build.
 """
 
@@ -33,6 +31,7 @@ RELEASES = {
 }
 """Maps versions to commits, oldest first. Add a release here once it is published."""
 PREVIOUS = list(RELEASES)[-1]
+"""The only release that runs beside this checkout. The tests know the others by their frozen data."""
 
 
 @dataclass(frozen=True)
@@ -93,7 +92,9 @@ def _run(*command: str | Path) -> None:
 
 
 def release(version: str) -> Release:
-    """Returns a released version, and builds it if necessary."""
+    """Returns the previous release, and builds it if necessary."""
+    if version != PREVIOUS:
+        raise ValueError(f"{version} is not built, because only {PREVIOUS} can run beside this version")
     found = Release(version, RELEASES[version])
     found.build()
     return found
@@ -115,7 +116,7 @@ def commit_of(version: str) -> str:
 
 
 def program(version: str) -> list[str]:
-    """Returns the command that runs a release. Any other version runs this checkout.
+    """Returns the command that runs the previous release. A version that is not released runs this checkout.
 
     Only this checkout inherits the tests' PYTHONPATH.
     """
@@ -125,13 +126,12 @@ def program(version: str) -> list[str]:
 
 
 def main() -> int:
-    for version in [PREVIOUS] if sys.argv[1:] == ["--previous"] else sys.argv[1:] or RELEASES:
-        begin = time.monotonic()
-        try:
-            print(f"{version}: {release(version).raftkv}, after {time.monotonic() - begin:.0f} s")
-        except PackageUnavailable as error:
-            print(error, file=sys.stderr)
-            return EXIT_UNAVAILABLE
+    begin = time.monotonic()
+    try:
+        print(f"{PREVIOUS}: {release(PREVIOUS).raftkv}, after {time.monotonic() - begin:.0f} s")
+    except PackageUnavailable as error:
+        print(error, file=sys.stderr)
+        return EXIT_UNAVAILABLE
     return 0
 
 
