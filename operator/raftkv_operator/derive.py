@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from raftkv_operator.api.types import ClusterSpec
-from raftkv_operator.decide.rollout.versions import startable_version, usable_options
+from raftkv_operator.decide.rollout.versions import is_rejected, startable_version, usable_options
 from raftkv_operator.decide.security.tls_modes import current_stage
 from raftkv_operator.decide.storage.buffer_change import runnable
 from raftkv_operator.decide.storage.resize import effective_size
@@ -34,7 +34,7 @@ def derive(requested: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, Obs
     )
     spec, rejected_log_buffer = runnable(spec, observed)  # last, because it depends on the version and the options
     rejected = RejectedSettings(
-        version=requested.version if observed.too_old(requested.version) else "",
+        version=requested.version if is_rejected(requested.version, observed) else "",
         size=rejected_size,
         options=requested.options.validation_error,
         log_buffer=rejected_log_buffer,

@@ -520,7 +520,6 @@ _RESIZE_REJECTIONS = ((403, "must support resize"), (422, "can not be less than"
 """API errors, as (HTTP status, part of the message), that justify replacing a member: the storage class does not allow
 expansion, or a claim may not lower its request. Other errors, such as an exceeded quota, may be temporary."""
 _OWN_ANNOTATIONS = (
-    constants.ANNOTATION_TEMPLATE,
     constants.ANNOTATION_HOST,
     constants.ANNOTATION_HALTED,
     constants.ANNOTATION_BUFFER_CHANGE,

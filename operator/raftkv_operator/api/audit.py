@@ -5,9 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from raftkv_operator.api.versions import older
-
-SINCE: Final = "0.3.0"
 MAX_PREFIX_BYTES: Final = 256
 _PREFIX_FLAGS: Final = {"writePrefixes": "audit-write-prefixes", "readPrefixes": "audit-read-prefixes"}
 _ESCAPED: Final = b"\\,$"
@@ -23,13 +20,11 @@ def audit_flags(spec: Mapping[str, Any]) -> dict[str, str]:
     return {"audit-log-path": "stdout", **prefixes}
 
 
-def audit_error(spec: Mapping[str, Any], version: str) -> str:
-    """Returns why members of ``version`` cannot apply ``spec.audit``, or an empty string if they can."""
+def audit_error(spec: Mapping[str, Any]) -> str:
+    """Returns why members cannot apply ``spec.audit``, or an empty string if they can."""
     audit = _enabled_audit(spec)
     if audit is None:
         return ""
-    if older(version, SINCE):  # such a member would ignore the variables and run without an audit log
-        return f"audit: version {version} has no audit log. Set version to {SINCE} or later, or audit.enabled to false"
     for name in _PREFIX_FLAGS:
         if any(len(prefix.encode()) > MAX_PREFIX_BYTES for prefix in audit.get(name, ())):
             return f"audit.{name}: a prefix is longer than {MAX_PREFIX_BYTES} bytes in UTF-8. Shorten it"

@@ -10,9 +10,6 @@ from raftkv_operator.api import crd_defaults
 from raftkv_operator.api.access import DEFAULT_AUTH, is_closed_by_default
 
 ROOT: Final = "root"
-CLOSED_SETUP_LEVEL: Final = 3
-"""Members that support this feature level accept the operator's Auth calls before the cluster is open."""
-CLOSED_SETUP_RELEASE: Final = "0.4.0"
 ACCESSES: Final = ("Read", "Write", "ReadWrite")
 """Permission types. The index of each is its value in etcd's ``Permission.Type`` enum."""
 

@@ -70,9 +70,7 @@ ANNOTATION_ABANDONED: Final = f"{GROUP}/given-up"
 ANNOTATION_BOOTSTRAP_REQUESTS: Final = f"{GROUP}/bootstrap-requests"
 # Claim annotation: a copy of ``status.identity.revisionSteps``, from which a later restore counts its revision bump.
 ANNOTATION_REVISION_STEPS: Final = f"{GROUP}/revision-steps"
-# Pod annotations: the template that the pod was created from (``api.template``). Release 0.1.0 knows only the first
-# annotation, and also reads it from StatefulSets.
-ANNOTATION_TEMPLATE: Final = f"{GROUP}/template-hash"
+# Pod annotations: the template that the pod was created from (``api.template``).
 ANNOTATION_SETTINGS: Final = f"{GROUP}/settings"
 ANNOTATION_POD: Final = f"{GROUP}/pod-hash"
 # StatefulSet annotation: why the operator scaled it to 0, as "REASON: sentence". It is set when restarting the member

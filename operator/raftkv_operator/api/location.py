@@ -13,18 +13,13 @@ from typing import Any, Final, Self
 from urllib.parse import urlencode
 
 from raftkv_operator.api.objects import Object
-from raftkv_operator.api.versions import older
 
 VOLUME_DIR: Final = "/backups"
 CA_DIR: Final = "/etc/raftkv/storage"
 CA_KEY: Final = "ca.crt"
 KEYS_DIR: Final = "/etc/raftkv/backup-keys"
 KEYS_FILE: Final = "keys.txt"
-PACKING_RELEASE: Final = "0.5.0"
-"""The first release that can encrypt and compress backups."""
 RECIPIENTS_FILE: Final = "recipients.txt"
-RECIPIENTS_RELEASE: Final = "0.6.0"
-"""The first release that can encrypt to public keys."""
 TO_KEY, TO_RECIPIENTS, TO_BOTH = "Key", "Recipients", "KeyAndRecipients"
 """The values of ``encryption.encryptTo``."""
 
@@ -172,22 +167,8 @@ class BackupLocation:
             return [{"name": "storage-ca", "mountPath": CA_DIR, "readOnly": True}]
         return []
 
-    def unsupported_by(self, version: str) -> str:
-        """Returns why an image of this version cannot use the location. Empty if it can."""
-        if self.encrypt_to != TO_KEY and older(version, f"{RECIPIENTS_RELEASE}-0"):
-            return (
-                f"encryption to recipients requires members of {RECIPIENTS_RELEASE} or later, not {version}: "
-                "raise spec.version of the cluster"
-            )
-        if not (self.key_secret_name or self.compress) or not older(version, f"{PACKING_RELEASE}-0"):
-            return ""
-        return (
-            f"encrypted or compressed backups require members of {PACKING_RELEASE} or later, not {version}: "
-            "raise spec.version of the cluster"
-        )
-
     def flags(self, *, writes: bool = False) -> list[str]:
-        """Returns the flags for encryption and compression. An older image rejects them, so it writes no plaintext."""
+        """Returns the flags for encryption and compression."""
         names = {KEYS_FILE: "--encryption-key-file", RECIPIENTS_FILE: "--recipients-file"}
         return [
             *(f"{names[file]}={KEYS_DIR}/{file}" for file in self._key_files(writes)),

@@ -23,8 +23,6 @@ DISK: Final = "Disk"
 PERSISTENT_MEMORY: Final = "PersistentMemory"
 LOCAL_DISK: Final = "LocalDisk"
 MEMORY: Final = "Memory"
-MEDIA_RELEASE: Final = "0.3.0"
-"""The release that introduced ``LocalDisk``, ``Memory`` and buffers on claims."""
 DURABILITY_LEVELS: Final = ("process", "kernel", "power")
 """Durability levels, weakest first."""
 VOLUME: Final = "ring"
@@ -61,11 +59,6 @@ class LogBuffer:
     def volatile(self) -> bool:
         """Whether the buffer is deleted with the member's pod."""
         return self.medium == MEMORY
-
-    @property
-    def requires_media_release(self) -> bool:
-        """Whether only members of ``MEDIA_RELEASE`` or later can use this buffer."""
-        return self.medium in _MEDIUM_FLAGS or bool(self.claim_suffix)
 
     @property
     def peak_bytes(self) -> int:

@@ -20,11 +20,10 @@ from raftkv_operator.api.versions import older
 
 RELEASE: Final = "0.9.0"
 """The release that the flag tables below describe. Unknown flags are passed through to members of a later release."""
-_WHEN_FULL_SINCE: Final = "0.8.0"
 _LARGEST_SHARE: Final = (3, 8)
 """Maximum fraction of the log buffer that one request may occupy, as (numerator, denominator)."""
 MAX_REQUEST_BYTES: Final = 48 << 20
-"""Maximum request size without a log buffer, from 0.3.0 on. Older members apply the limit of a 64Mi buffer."""
+"""Maximum request size without a log buffer."""
 
 _POSITIVE_INTEGER: Final = r"0*[1-9][0-9]*"
 _DURATION: Final = r"([0-9]+(\.[0-9]+)?(us|ms|s|m|h))+"
@@ -95,8 +94,6 @@ _WITHOUT_EFFECT_NAMES: Final = """
 """
 WITHOUT_EFFECT: Final = frozenset(_WITHOUT_EFFECT_NAMES.split())
 """etcd's flags that a member ignores, without the prefix ``experimental-``. They restart no member."""
-_IGNORED_BY_OLDER: Final = ("metrics", "warning-unary-request-duration")
-"""etcd's flags that have no effect on older members. Like the flags above, they neither stall nor restart them."""
 FIELDS: Final[Mapping[str, str]] = {
     "adr-drain-interval": "logBuffer.drain.interval",
     "adr-drain-size": "logBuffer.drain.size",
@@ -155,13 +152,14 @@ class NodeOptions:
             given = (retention if group else options).get(name)
             if given is not None:
                 flags[flag] = format_value(given)
-        validation_error = _request_size_error(flags, spec, version) or audit_error(spec, version)
-        validation_error = _add_compaction_when_full(flags, options, version) or validation_error
+        validation_error = _request_size_error(flags, spec) or audit_error(spec)
+        if options.get("autoCompaction", {}).get("whenFull"):
+            flags["auto-compaction-when-full"] = "true"
         ignored = []
         for argument in options.get("extraArgs", ()):
             written_name, _, value = argument.removeprefix("--").partition("=")
             name = _current_name(written_name)
-            if name in WITHOUT_EFFECT or (name in _IGNORED_BY_OLDER and older(version, EXTRA[name][2])):
+            if name in WITHOUT_EFFECT:
                 ignored.append(written_name)
                 continue
             if "=" not in argument and name in SWITCHES:
@@ -172,12 +170,12 @@ class NodeOptions:
             validation_error = (
                 validation_error or "options.extraArgs: --tls-min-version is higher than --tls-max-version"
             )
-        validation_error = validation_error or _add_user_limits(flags, spec, version)
+        validation_error = validation_error or _add_user_limits(flags, spec)
         return cls(flags, validation_error, tuple(ignored))
 
-    def fitted_to(self, buffer: LogBuffer, version: str) -> Self:
+    def fitted_to(self, buffer: LogBuffer) -> Self:
         """Returns the options with the largest request size, up to their own, that a member can start with."""
-        limit = request_limit_bytes(buffer, version)
+        limit = request_limit_bytes(buffer)
         if int(self.flags.get("max-request-bytes", 0)) <= limit:
             return self
         return replace(self, flags={**self.flags, "max-request-bytes": str(limit)})
@@ -201,39 +199,24 @@ _FIELD_FLAGS: Final[tuple[tuple[str, bool, str, Callable[[Any], str]], ...]] = (
 ``options.logRetention``, the field's name, and a function that formats its value."""
 
 
-_USER_FLAGS: Final = (
-    ("weight", "user-weights", "0.3.0"),
-    ("requestsPerSecond", "user-rate-limits", "0.3.0"),
-    ("writeBytesPerSecond", "user-write-limits", "0.4.0"),
-)
-"""Fields of ``auth.users``, each with its flag and the release that introduced the flag."""
+_USER_FLAGS: Final = {
+    "weight": "user-weights",
+    "requestsPerSecond": "user-rate-limits",
+    "writeBytesPerSecond": "user-write-limits",
+}
+"""The flag for each field of ``auth.users``."""
 
 
-def _add_user_limits(flags: dict[str, str], spec: Mapping[str, Any], version: str) -> str:
+def _add_user_limits(flags: dict[str, str], spec: Mapping[str, Any]) -> str:
     """Appends the weights and limits of ``auth.users`` to ``flags``. Returns the first error, or an empty string."""
     for user in sorted(spec.get("auth", {}).get("users", ()), key=lambda user: user["name"]):
-        for name, flag, since in _USER_FLAGS:
+        for name, flag in _USER_FLAGS.items():
             if name not in user:
                 continue
-            if older(version, since):
-                return f"auth.users: version {version} does not support {name}, which requires {since}"
             pairs = flags[flag].split(",") if flag in flags else []
             if any(pair.rpartition("=")[0] == user["name"] for pair in pairs):
                 return f"auth.users: user {user['name']} has both {name} and --{flag} in options.extraArgs. Remove one"
             flags[flag] = ",".join([*pairs, f"{user['name']}={whole_bytes(user[name])}"])
-    return ""
-
-
-def _add_compaction_when_full(flags: dict[str, str], options: Mapping[str, Any], version: str) -> str:
-    """Adds the flag of ``autoCompaction.whenFull`` to ``flags``. Returns an error if the members do not have it."""
-    if not options.get("autoCompaction", {}).get("whenFull"):
-        return ""
-    if older(version, _WHEN_FULL_SINCE):
-        return (
-            f"options.autoCompaction: version {version} does not support whenFull. "
-            f"Set version to {_WHEN_FULL_SINCE} or later, or remove whenFull"
-        )
-    flags["auto-compaction-when-full"] = "true"
     return ""
 
 
@@ -243,27 +226,18 @@ def _current_name(name: str) -> str:
     return short if short in EXTRA or short in WITHOUT_EFFECT or RESERVED.fullmatch(short) else name
 
 
-def request_limit_bytes(buffer: LogBuffer, version: str) -> int:
-    """Returns the largest ``--max-request-bytes`` that a member of ``version`` accepts with a log buffer."""
+def request_limit_bytes(buffer: LogBuffer) -> int:
+    """Returns the largest ``--max-request-bytes`` that a member accepts with a log buffer."""
     part, of = _LARGEST_SHARE
-    size = _limiting_size(buffer, version)
-    return whole_bytes(size) * part // of if size else MAX_REQUEST_BYTES
+    return MAX_REQUEST_BYTES if buffer.medium == DISK else whole_bytes(buffer.size) * part // of
 
 
-def _limiting_size(buffer: LogBuffer, version: str) -> str:
-    """Returns the buffer size from which a member derives its request limit. Empty if the limit is fixed."""
-    if buffer.medium != DISK:
-        return buffer.size
-    return "64Mi" if older(version, "0.3.0") else ""
-
-
-def _request_size_error(flags: Mapping[str, str], spec: Mapping[str, Any], version: str) -> str:
+def _request_size_error(flags: Mapping[str, str], spec: Mapping[str, Any]) -> str:
     raw: Mapping[str, Any] = spec.get("logBuffer", {})
     buffer = LogBuffer(raw.get("medium", DISK), size=mebibytes(raw.get("size", crd_defaults.LOG_BUFFER_SIZE)))
-    if int(flags.get("max-request-bytes", 0)) <= request_limit_bytes(buffer, version):
+    if int(flags.get("max-request-bytes", 0)) <= request_limit_bytes(buffer):
         return ""
-    size = _limiting_size(buffer, version)
-    limit = f"three eighths of the log buffer ({size})" if size else "the maximum of 48Mi"
+    limit = "the maximum of 48Mi" if buffer.medium == DISK else f"three eighths of the log buffer ({buffer.size})"
     return f"options.maxRequestBytes is more than {limit}"
 
 

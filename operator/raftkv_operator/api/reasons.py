@@ -125,7 +125,7 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
         "The [quotas](../tenants.md#quotas) in `quotas` are in force. Present once a quota is declared.",
         "Applied NotObserved",
         {
-            "Pending UpgradeNotFinal": "A quota is not in force yet. Quotas require a finalized upgrade to 0.3.0.",
+            "Pending": "A quota is not in force yet.",
         },
     ),
     "UpgradeFinal": ConditionType(
@@ -215,11 +215,6 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
     "AccessNotStated": (
         "The defaults for TLS and logins would change the access to the data on the retained claims.",
         "State `auth` and `tls.clients`. The command in `status.remedy` keeps the former access.",
-    ),
-    "AuthRequiresUpgrade": (
-        "Members older than 0.4.0 cannot [enforce `spec.auth`](../auth.md#on-kubernetes) before a new or "
-        "restored cluster admits clients.",
-        "Raise `spec.version`.",
     ),
     "Blocked": (
         "An error, or a stuck pod or volume, has blocked the cluster for ten minutes. The message quotes the cause.",
@@ -343,10 +338,11 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "`version` is unset, and the retained claims were last used by an unknown version or one before 0.9.0.",
         "Set `version` to the version that the members last ran.",
     ),
-    "VersionTooOld": ("`version` is older than `status.oldestVersion`.", "Set that version or a newer one."),
-    "VersionWithoutTLS": (
-        "`tls` is set, but this `version` cannot migrate to TLS. The members keep running without TLS.",
-        "Set a newer version.",
+    "VersionTooOld": (
+        "`version` is older than 0.8.0 or than `status.oldestVersion`, or a member runs a release before 0.8.0. "
+        "The operator restarts no member.",
+        "Set a newer version. If members still run the old release, "
+        "[hibernate the cluster first](../upgrade.md#from-an-older-release).",
     ),
     "VolumeFull": (
         "A member's volume is full, which can block writes.",
@@ -481,6 +477,7 @@ REMEDIES: Final[Mapping[str, str]] = {
     "RetryTakeover": "Fix the cause of a failed cutover or promotion.",
     "ReturnToHosts": "Let members run on the hosts that have their data.",
     "Salvage": "[Copy the readable data to new volumes](../salvage.md#on-kubernetes).",
+    "Hibernate": "Set `replicas` to 0.",
     "SetVersion": "Change `version`.",
     "StartMembers": "Bring back stopped members. `members[].message` gives the cause for each.",
     "UndoEdit": "Undo a direct edit of a StatefulSet.",
@@ -545,7 +542,7 @@ SCHEDULE_CONDITIONS: Final[Mapping[str, ConditionType]] = {
     ),
     "RestoreVerified": ConditionType(
         "The latest drill succeeded, at most one hour plus twice `archive.drillEvery` ago.",
-        "HashMatches DrillPending DrillFailed DrillOverdue NotRunning VersionTooOld",
+        "HashMatches DrillPending DrillFailed DrillOverdue NotRunning",
     ),
 }
 

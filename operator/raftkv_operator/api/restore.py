@@ -89,7 +89,7 @@ class Restore:
                 f"an empty start requires members of {DIRECTORY_RELEASE} or later, not {version}: "
                 "raise spec.version of the cluster"
             )
-        return self.location.unsupported_by(version) if self.location is not None else ""
+        return ""
 
     def located(self, backup: Object | None) -> Self:
         """Returns a copy with ``location`` taken from the RaftKVBackup object ``backup``.
@@ -118,5 +118,5 @@ class Restore:
 
 
 def _source(group: Mapping[str, Any]) -> BackupLocation:
-    """Parses a location without its recipients. A reader needs only private keys, which older members support too."""
+    """Parses a location without its recipients. A reader needs only private keys."""
     return replace(BackupLocation.parse(group), encrypt_to=TO_KEY)

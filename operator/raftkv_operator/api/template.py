@@ -2,11 +2,8 @@
 
 The pod spec that the operator builds changes between operator releases, for example in a probe, a flag or a label. Such
 a change is applied to the StatefulSet immediately. The member gets it at its next restart, whatever causes that
-restart. Each pod therefore carries three values:
+restart. Each pod therefore carries two values:
 
-- ``first``: the hash that release 0.1.0 computes for this spec. The operator can be rolled back to that release at any
-  time, and it restarts pods that have any other hash. A pod that carries only this value was created by release 0.1.0,
-  and is compared by this hash.
 - ``settings``: the values of all user settings that require a restart. An operator compares only the settings that it
   knows, so it tolerates pods that a later release created.
 - ``pod_hash``: a hash of the whole pod, which shows whether the StatefulSet is up to date.
@@ -73,31 +70,20 @@ A field that a later release adds must yield None while it is unset. Existing po
 would restart every member.
 """
 
-UNKNOWN_TO_FIRST_RELEASE: Final = frozenset(
-    {"options", "pod", "options.autoCompaction", "options.quotaBackendBytes", "securityContext", "tls"}
-    | {"pod.serviceAccountName", "pod.env", "scheduling.nodeAffinity", PEER_TRUST_SETTING}
-    | {"logBuffer.medium", "logBuffer.source.volumeClaimTemplate", "logBuffer.survivesPowerLoss"}
-)
-"""Settings that release 0.1.0 does not know. Its hash does not cover them, and its pods do not have them."""
-
 
 @dataclass(frozen=True, slots=True)
 class Template:
-    """The hashes and settings that describe an existing or a desired pod."""
+    """The settings and the hash that describe an existing or a desired pod."""
 
-    first: str = ""
     settings: Mapping[str, Any] = field(default_factory=dict)
     pod_hash: str = ""
-    defaulted_settings: frozenset[str] = field(default=frozenset(), compare=False)
-    """Settings whose values come from the per-cluster defaults. They do not outdate a pod of release 0.1.0."""
     fields: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
     """The fields of the pod spec (``pod_fields``). They are known only for the desired template."""
 
     def outdates(self, existing: Template) -> bool:
         """Returns whether a pod created from ``existing`` must restart because the user has changed a setting since."""
-        if not existing.settings:
-            later = UNKNOWN_TO_FIRST_RELEASE - self.defaulted_settings
-            return existing.first != self.first or any(_value(self, name) is not None for name in later)
+        if existing.is_spoiled:  # Only a new pod records its TLS modes again.
+            return existing.pod_hash != self.pod_hash or "tls" in self.settings
         return any(_value(existing, name) != _value(self, name) for name in SETTINGS)
 
     @property
@@ -114,7 +100,6 @@ class Template:
     def annotations(self) -> dict[str, str]:
         """Encodes the template as pod annotations."""
         return {
-            constants.ANNOTATION_TEMPLATE: self.first,
             constants.ANNOTATION_SETTINGS: json.dumps(self.settings, sort_keys=True),
             constants.ANNOTATION_POD: self.pod_hash,
         }
@@ -126,11 +111,7 @@ class Template:
             found = json.loads(annotations.get(constants.ANNOTATION_SETTINGS, "{}"))
         except ValueError:
             found = {}
-        return cls(
-            annotations.get(constants.ANNOTATION_TEMPLATE, ""),
-            found if isinstance(found, dict) else {},
-            annotations.get(constants.ANNOTATION_POD, ""),
-        )
+        return cls(found if isinstance(found, dict) else {}, annotations.get(constants.ANNOTATION_POD, ""))
 
 
 def _value(template: Template, name: str) -> Any:

@@ -193,7 +193,7 @@ class ClusterSpec:
     unstated_access: frozenset[str] = frozenset()
     """Those of the fields ``auth`` and ``tls.clients`` that are unset."""
     defaulted_settings: frozenset[str] = frozenset()
-    """Names of the ``api.template`` settings that come from per-cluster defaults, which release 0.1.0 does not have."""
+    """Names of the ``api.template`` settings that come from per-cluster defaults."""
 
     @classmethod
     def completed(cls, spec: Mapping[str, Any], defaults: Defaults) -> Self:
@@ -303,7 +303,7 @@ class ClusterSpec:
             log_buffer_path=buffer.host_path or None,
             buffer_claim_suffix=buffer.claim_suffix,
             buffer_claim_template=claim_template,
-            options=self.options.fitted_to(buffer, self.version),
+            options=self.options.fitted_to(buffer),
             ring_size=buffer.size,
             minimum_durability=buffer.minimum_durability,
             survives_power_loss=buffer.survives_power_loss,

@@ -22,11 +22,9 @@ from raftkv_operator.backups import objects
 from raftkv_operator.backups.objects import ARCHIVE_CONTAINER, LABEL_SCHEDULE, Cluster
 from raftkv_operator.backups.spec import ArchiveSpec, ScheduleSpec
 from raftkv_operator.observe.containers import container_spec, container_status, current_termination, exit_message
-from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS
 from raftkv_operator.observe.interfaces import DEPLOYMENTS
 from raftkv_operator.observe.object_views import blocked_reason, controller_uid, one_line
 from raftkv_operator.observe.timestamps import format_time, parse_time
-from raftkv_operator.resources import images
 from raftkv_operator.resources.common import covers, includes
 from raftkv_operator.resources.common_metadata import with_common_metadata
 from raftkv_operator.resources.writes import Create, Delete, Replace
@@ -64,8 +62,6 @@ class Archive:
     progress: Progress | None = None
     probe_error: str = ""
     """Why a running pod did not report its progress."""
-    credentials: str | None = None
-    """Digest of the Secrets for an image that cannot reload them; None if it is unknown or not needed."""
 
 
 def current_pod(pods: Sequence[Object], spec: ScheduleSpec, cluster: Cluster) -> Object | None:
@@ -108,10 +104,6 @@ def reconcile(
     annotations[constants.ANNOTATION_POD] = hashlib.sha256(json.dumps(template, sort_keys=True).encode()).hexdigest()[
         :16
     ]
-    previous = actual["spec"]["template"]["metadata"].get("annotations") or {} if actual is not None else {}
-    credentials = observed.credentials or previous.get(ANNOTATION_CREDENTIALS)
-    if credentials:
-        annotations[ANNOTATION_CREDENTIALS] = credentials
     if actual is None:
         return Create(DEPLOYMENTS, body)
     if controller_uid(actual) and _up_to_date(actual, body):
@@ -209,9 +201,6 @@ def restore_verified(
 
     ``previous`` is the condition as last written. Its transition time shows how long the first drill has been pending.
     """
-    if not images.supports(cluster.runs_as, objects.FILE_CHECKS_VERSION):
-        message = f"archive.drillEvery requires that all members run {objects.FILE_CHECKS_VERSION} or later"
-        return Condition(RESTORE_VERIFIED, "False", "VersionTooOld", message)
     limit = DRILL_ALLOWANCE + 2 * durationpy.from_str(every)
     text = "the first restore drill is overdue: see the log of the archive's pod"
     first_overdue = Condition(RESTORE_VERIFIED, "False", "DrillOverdue", text)

@@ -46,7 +46,6 @@ from raftkv_operator.backups.spec import BackupSpec
 from raftkv_operator.observe.interfaces import PODS
 from raftkv_operator.observe.object_views import blocked_reason
 from raftkv_operator.observe.timestamps import format_time, parse_time
-from raftkv_operator.resources.images import version_of
 from raftkv_operator.resources.writes import Create
 
 MAX_FAILURES: Final = 6
@@ -210,8 +209,6 @@ def _unavailable(observed: ObservedBackup, spec: BackupSpec) -> str:
         return f"RaftKVCluster {name} does not exist in this namespace"
     if cluster.spec.hibernates:
         return f"cluster {name} is hibernated"
-    if unsupported := spec.to.unsupported_by(version_of(cluster.runs_as["image"])):
-        return unsupported
     if any(item.get("ready") for item in cluster.members) or (cluster.opened and spec.allow_incomplete):
         return ""
     remedy = ": to back up a surviving member without a quorum, set spec.allowIncomplete" if cluster.opened else ""

@@ -48,7 +48,7 @@ OPEN_CONTAINER: Final = "open"
 ARCHIVE_CONTAINER: Final = "archive"
 METRICS_PORT: Final = 9180
 FILE_CHECKS_VERSION: Final = "0.3.0"
-"""The first release that can list and report existing files, run restore drills and reload credentials."""
+"""The first release that can list and report existing files. A backup's status may record an older image."""
 _CREDENTIALS_DIR: Final = "/etc/raftkv/storage-keys"
 
 Task = Literal["save", "verify", "search", "delete"]
@@ -168,7 +168,7 @@ def save_pod(
         f"--result-file={helper_pods.RESULT_FILE}",
         *connection.arguments,
     ]
-    if unless_exists and images.supports(user, FILE_CHECKS_VERSION):
+    if unless_exists:
         arguments.append(f"--unless-exists={unless_exists}")
     pod = _pod(backup, "save", arguments, to, user, connection, resources)
     pod["metadata"]["annotations"] = {ANNOTATION_CLUSTER_ID: cluster.cluster_id}
@@ -321,13 +321,12 @@ def archive_pod_spec(to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) ->
     env = [{"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}, *to.env(), *connection.env]
     volumes = [*to.volumes(), *to.key_volumes(writes=True), *connection.volumes]
     mounts = [*to.mounts(), *to.key_mounts(), *connection.mounts]
-    if images.supports(user, FILE_CHECKS_VERSION):
-        arguments += [f"--drill-every={spec.drill_every}"] if spec.drill_every else []
-        if to.secret_name:
-            # The kubelet updates mounted Secrets but never variables, and a restart would abort a running snapshot.
-            env.append({"name": "RAFTKV_S3_CREDENTIALS_DIR", "value": _CREDENTIALS_DIR})
-            volumes.append(helper_pods.secret_volume("storage-keys", to.secret_name))
-            mounts.append(helper_pods.secret_mount("storage-keys", _CREDENTIALS_DIR))
+    arguments += [f"--drill-every={spec.drill_every}"] if spec.drill_every else []
+    if to.secret_name:
+        # The kubelet updates mounted Secrets but never variables, and a restart would abort a running snapshot.
+        env.append({"name": "RAFTKV_S3_CREDENTIALS_DIR", "value": _CREDENTIALS_DIR})
+        volumes.append(helper_pods.secret_volume("storage-keys", to.secret_name))
+        mounts.append(helper_pods.secret_mount("storage-keys", _CREDENTIALS_DIR))
     container = helper_pods.container(ARCHIVE_CONTAINER, arguments, user, env, mounts, spec.resources)
     container["ports"] = [helper_pods.metrics_port(METRICS_PORT)]
     return {**helper_pods.pod(user, volumes), **helper_pods.where(cluster.spec), "containers": [container]}

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import json
-import math
 from typing import Final
 
 import aiohttp
-from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv_operator.backups.archiving import Progress
 from raftkv_operator.observe.object_views import one_line
@@ -35,8 +33,7 @@ async def probe(host: str, port: int) -> Progress:
     except (aiohttp.ClientError, TimeoutError) as error:
         raise ProbeError(f"GET {url}: {str(error) or 'timed out'}") from error
     try:
-        text = body.decode()
-        return _from_json(text) if text.lstrip().startswith("{") else _from_metrics(text)
+        return _from_json(body.decode())
     except (ArithmeticError, AttributeError, KeyError, TypeError, ValueError) as error:
         raise ProbeError(f"GET {url}: the response is not an archiver's status") from error
 
@@ -53,10 +50,3 @@ def _from_json(text: str) -> Progress:
         drill_revision=int(success.get("revision", 0)),
         drill_error=one_line((drill.get("last_failure") or {}).get("message", "")),
     )
-
-
-def _from_metrics(text: str) -> Progress:
-    """Parses the progress from Prometheus metrics, with which release 0.2.0 answers every path."""
-    values = {sample.name: sample.value for family in text_string_to_metric_families(text) for sample in family.samples}
-    age = values["raftkv_archive_newest_age_seconds"]
-    return Progress(int(values["raftkv_archive_revision"]), age if math.isfinite(age) else None)

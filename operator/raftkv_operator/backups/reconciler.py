@@ -30,21 +30,18 @@ from raftkv_operator.backups.archiving import Archive, Progress
 from raftkv_operator.backups.attempt import TERMINAL_PHASES, ObservedBackup
 from raftkv_operator.backups.decision import POLL_SECONDS, Decision
 from raftkv_operator.backups.objects import (
-    FILE_CHECKS_VERSION,
     LABEL_BACKUP,
     LABEL_SCHEDULE,
     LABEL_TASK,
     METRICS_PORT,
     Cluster,
     archive_name,
-    archive_pod_spec,
     earlier_files_pod_name,
     file_left_event,
     pod_name,
 )
 from raftkv_operator.backups.probe import ProbeError, probe
 from raftkv_operator.backups.spec import BackupSpec, ScheduleSpec
-from raftkv_operator.observe import credentials
 from raftkv_operator.observe.interfaces import (
     BACKUPS,
     CLUSTERS,
@@ -58,7 +55,6 @@ from raftkv_operator.observe.interfaces import (
 )
 from raftkv_operator.observe.object_views import one_line
 from raftkv_operator.observe.timestamps import parse_time
-from raftkv_operator.resources import images
 from raftkv_operator.resources.common import selector_text
 from raftkv_operator.resources.writes import Patch, Write
 from raftkv_operator.status.builder import changes
@@ -238,9 +234,6 @@ class BackupReconciler:
             return observed
         pods = await self._kube.select(PODS, namespace, f"{LABEL_SCHEDULE}={name}")
         observed = replace(observed, pod=archiving.current_pod(pods, spec, cluster))
-        if not images.supports(cluster.runs_as, FILE_CHECKS_VERSION):
-            pod_spec = archive_pod_spec(spec.to, spec.archive, cluster)
-            observed = replace(observed, credentials=await credentials.digest(self._kube, namespace, pod_spec))
         host = archiving.address(observed.pod)
         try:
             return replace(observed, progress=await self._probe(host, METRICS_PORT)) if host else observed

@@ -35,7 +35,6 @@ from raftkv_operator.backups.spec import ScheduleSpec
 from raftkv_operator.observe.interfaces import BACKUPS
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.resources.common_metadata import with_common_metadata
-from raftkv_operator.resources.images import version_of
 from raftkv_operator.resources.writes import Create, Patch, Write
 from raftkv_operator.status.condition import Condition
 
@@ -187,9 +186,8 @@ def _archive_conditions(
     if spec.archive is None:
         return [], None
     every, previous = spec.archive.drill_every, observed.status.get("restoreDrill")
-    unsupported = spec.to.unsupported_by(version_of(observed.cluster.runs_as["image"])) if observed.cluster else ""
-    if observed.cluster is None or state not in _ACTIVE or unsupported:
-        stopped = "archiving is stopped while spec.suspend is true" if state == "Suspended" else unsupported or message
+    if observed.cluster is None or state not in _ACTIVE:
+        stopped = "archiving is stopped while spec.suspend is true" if state == "Suspended" else message
         unverified = [Condition(RESTORE_VERIFIED, "Unknown", "NotRunning", stopped)] if every else []
         return [Condition(ARCHIVING, "False", "NotRunning", stopped), *unverified], previous if every else None
     progress = archiving.archiving(observed.raw, spec.archive, observed.archive)

@@ -130,15 +130,11 @@ def _annotation(raw: Object, key: str) -> str:
 def _is_upgrade(actual: Object, desired: Object) -> bool:
     """Returns whether the difference between two Deployments' specs comes from an upgrade, not from changed flags.
 
-    That is the case if the flags match, and ``actual`` was written by operator 0.2.0 or has another image or strategy.
+    That is the case if the flags match, and ``actual`` has another image or strategy.
     """
     old, new = (container_spec(spec["template"]["spec"], CONTAINER) for spec in (actual, desired))
-    old_flags, new_flags = (
-        [flag for flag in container.get("args", ()) if "--listen=" not in flag] for container in (old, new)
-    )
-    older_operator = constants.ANNOTATION_FOLLOWER not in (actual["template"]["metadata"].get("annotations") or {})
-    other_strategy = actual.get("strategy") != desired["strategy"]
-    return old_flags == new_flags and (older_operator or other_strategy or old["image"] != new["image"])
+    is_other_release = old["image"] != new["image"] or actual.get("strategy") != desired["strategy"]
+    return bool(old.get("args") == new.get("args") and is_other_release)
 
 
 def _runs(member_pod: Object) -> bool:

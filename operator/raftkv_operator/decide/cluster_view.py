@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.auth import CLOSED_SETUP_LEVEL
+from raftkv_operator.api.options import RELEASE
+from raftkv_operator.api.supported import BASE_LEVEL
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names
 from raftkv_operator.api.versions import older
 from raftkv_operator.decide.member_view import MemberView, configuration_of, is_caught_up, member_views, votes
@@ -256,9 +257,7 @@ class ClusterView:
         if any(map(self.is_held_by_dispute, self.unneeded)):
             replicas = max(replicas, conf.settings.replicas)
         # An adopted identity is Opened even if its members have never served a client (M3).
-        stays_closed = self.auth_requires_upgrade or (
-            self.sets_up_auth_while_closed and not self.observed.security.auth.enforced
-        )
+        stays_closed = self.sets_up_auth_while_closed and not self.observed.security.auth.enforced
         opened = self.cluster_identity.phase == "Opened" and not stays_closed
         return Settings(
             replicas=replicas,
@@ -278,11 +277,6 @@ class ClusterView:
         return self.configuration is not None and not self.configuration.settings.opened
 
     @property
-    def auth_requires_upgrade(self) -> bool:
-        """Whether the cluster stays closed, because its members could enable authentication only after opening (M2)."""
-        return self.spec.requires_auth and self.is_closed and not self._supports_closed_setup
-
-    @property
     def sets_up_auth_while_closed(self) -> bool:
         """Whether the members still reject clients, and must do so until authentication is enabled (M2).
 
@@ -290,9 +284,7 @@ class ClusterView:
         """
         if not self.spec.requires_auth or not self.is_closed:
             return False
-        if self.spec.follow is not None and not self.cluster_identity.restoring_in_place:
-            return False
-        return self._supports_closed_setup
+        return self.spec.follow is None or self.cluster_identity.restoring_in_place
 
     def _awaits_auth(self, conf: Configuration) -> bool:
         """Returns whether a new replica cluster must admit only the admin token while authentication is disabled."""
@@ -300,14 +292,10 @@ class ClusterView:
         if not self.spec.requires_auth:
             return False
         if not conf.settings.opened:
-            return self.spec.follow is not None and self._supports_closed_setup
+            return self.spec.follow is not None
         # The setting also makes spec.auth apply during the takeover, which lasts until the source is stopped.
         takes_over = following is not None and following.is_in(FollowPhase.TAKING_OVER)
         return conf.settings.awaits_auth and (takes_over or not self.observed.security.auth.enabled)
-
-    @property
-    def _supports_closed_setup(self) -> bool:
-        return all(node.highest_feature_level >= CLOSED_SETUP_LEVEL for node in self.observed.nodes.values())
 
     def _zones(self, conf: Configuration) -> tuple[tuple[int, str], ...]:
         """Returns sorted pairs of member ID and zone.
@@ -328,13 +316,10 @@ class ClusterView:
         """Returns the delay after which the leader may finalize an upgrade, where 0 means never.
 
         The delay is 0 while members are waiting to be rolled back, so that the rollback stays possible.
-
-        A leader of release 0.1.0 does not store this setting, so its current value is returned. Sending another value
-        would change the configuration in every pass, indefinitely.
+        Members of this release need ``BASE_LEVEL`` to become ready, so a lower level is not kept for a rollback (L5).
         """
-        node = self.leader.node if self.leader is not None else None
-        if node is None or not node.highest_feature_level:
-            return conf.settings.finalize_after_seconds
+        if conf.feature_level < BASE_LEVEL and not older(self.spec.version, f"{RELEASE}-0"):
+            return 1
         rolling_back = any(older(self.spec.version, pod.version) for pod in self.observed.pods.values())
         return 0 if rolling_back else self.spec.finalize_after_seconds
 

@@ -7,8 +7,7 @@ from dataclasses import dataclass
 
 from raftkv_operator.api.quotas import Quota, quota_changes
 from raftkv_operator.decide.cluster_view import ClusterView
-from raftkv_operator.decide.decisions import Action, Wait
-from raftkv_operator.observe.admin_types import QUOTAS_LEVEL
+from raftkv_operator.decide.decisions import Action
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,15 +44,6 @@ def sync(view: ClusterView) -> Iterator[Action]:
     desired, conf, leader = view.spec.quotas, view.configuration, view.leader
     if conf is None or leader is None or not conf.settings.opened:
         return
-    if conf.feature_level >= QUOTAS_LEVEL:
-        to_set, to_delete = quota_changes(desired, conf.quotas)
-        yield from (SetQuota(leader.address, quota) for quota in to_set)
-        yield from (DeleteQuota(leader.address, quota) for quota in to_delete)
-
-
-def unsupported(view: ClusterView) -> Wait | None:
-    """Keeps the cluster from being reported as reconciled while it cannot enforce the desired quotas."""
-    conf = view.configuration
-    if not view.spec.quotas or conf is None or conf.feature_level >= QUOTAS_LEVEL:
-        return None
-    return Wait("Quotas", "waiting for a finalized upgrade to version 0.3.0 or later to enforce spec.quotas")
+    to_set, to_delete = quota_changes(desired, conf.quotas)
+    yield from (SetQuota(leader.address, quota) for quota in to_set)
+    yield from (DeleteQuota(leader.address, quota) for quota in to_delete)

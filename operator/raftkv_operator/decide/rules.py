@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.supported import is_unsupported
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.decide import (
     common_metadata,
@@ -50,7 +51,7 @@ from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Decision, Rest, RuleResult, Stall, Wait
 from raftkv_operator.decide.membership import node_requests, reconfiguration, relocation, replacement, scale_up
 from raftkv_operator.decide.recovery import quorum_loss, restore_in_place
-from raftkv_operator.decide.rollout import disruption_budget, restarts
+from raftkv_operator.decide.rollout import disruption_budget, old_cluster, restarts
 from raftkv_operator.decide.security import network_policy, secret_owners, stated_access, tls_modes, users
 from raftkv_operator.decide.selection import select_decision
 from raftkv_operator.decide.storage import buffer_claims, claims, defragmentation, resize
@@ -163,7 +164,6 @@ _COMPLETION: Final[Rules] = (
     reconfiguration.roles_reached,
     maintenance.all_ready,
     resize.growing,
-    quotas.unsupported,
     claims.label,
 )
 """The remaining waits, and steps on which nothing depends. The first wait is reported, so causes precede symptoms."""
@@ -197,7 +197,10 @@ def decide(spec: ClusterSpec, seen: Observed) -> Decision:
         return stalled
     if seen.rejected.log_buffer and not seen.sets:  # there is no earlier buffer to keep
         return Stall(constants.REASON_LOG_BUFFER, seen.rejected.log_buffer, restarts.CORRECT_LOG_BUFFER)
+    too_old = old_cluster.stall(spec, seen) if is_unsupported(spec.version) and not spec.hibernates else None
     if seen.cluster_identity is None:
+        if too_old is not None and not seen.sets:  # Running members need their identity to hibernate.
+            return too_old
         results = () if spec.hibernates else surviving_disks.establish(spec, seen)
         versioned = (adopted_version.keep_version(seen, result) for result in results)
         return select_decision(seen, (stated_access.check_adoption(spec, seen, result) for result in versioned))
@@ -211,6 +214,8 @@ def decide(spec: ClusterSpec, seen: Observed) -> Decision:
                 view, (secret_owners.adopt, node_requests.maintain, *hibernation.HIBERNATED_RULES, secret_owners.retain)
             ),
         )
+    if too_old is not None:
+        return select_decision(seen, (too_old, *rule_results(view, old_cluster.RULES)))
     if quorum_loss.is_requested(view):
         return select_decision(seen, rule_results(view, quorum_loss.RULES))
     decision = select_decision(

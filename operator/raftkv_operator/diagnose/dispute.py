@@ -8,7 +8,6 @@ from raftkv_operator.api.constants import ANNOTATION_RESOLVE_DISPUTE
 from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.diagnose.remedies import absent_members, member_names, replace_members, start_members
-from raftkv_operator.observe.disputes import DISPUTES_LEVEL
 from raftkv_operator.observe.state import Observed
 
 
@@ -22,7 +21,7 @@ def describe_dispute(spec: ClusterSpec, observed: Observed) -> tuple[str, Remedy
         text, remedy = _choose_by_annotation(observed)
     else:
         text = f"members hold different data, and none is overwritten automatically: {text}"
-        remedy = _choose_by_replacement(spec, observed)
+        remedy = None
     if absent := absent_members(observed):
         return text, start_members(observed, absent)
     # A member that is about to return may have the correct data.
@@ -30,16 +29,6 @@ def describe_dispute(spec: ClusterSpec, observed: Observed) -> tuple[str, Remedy
         e.number in observed.health.integrity or observed.obstacle(e.number) for e in observed.current_members
     )
     return text, remedy if settled else None
-
-
-def _choose_by_replacement(spec: ClusterSpec, observed: Observed) -> Remedy | None:
-    """Returns the remedy for release 0.4.0, where a replacement receives the leader's data."""
-    if all(node.highest_feature_level >= DISPUTES_LEVEL for node in observed.nodes.values()):
-        return None
-    if any(entry.member_id in spec.replace_members for entry in observed.current_members):
-        return _discard_lost(spec, observed)
-    instruction = "Compare their keys, move the leadership to a correct member, and then replace those that differ"
-    return Remedy("ChooseData", instruction, data_loss="The replaced members' data is discarded")
 
 
 def _choose_by_annotation(observed: Observed) -> tuple[str, Remedy | None]:

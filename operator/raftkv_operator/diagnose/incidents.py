@@ -30,8 +30,6 @@ from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import DISK_FULL, Observed
 
 _GIBIBYTE: Final = 1 << 30
-SAFE_OVERWRITE_LEVEL: Final = 4
-"""The feature level from which a damaged key can be overwritten. On release 0.4.0, that can stop the cluster."""
 
 
 def deleted_claims(case: Case) -> Finding | None:
@@ -164,15 +162,11 @@ def cannot_restart(case: Case) -> Finding | None:
         return replace(incident, remedy=_replace_stuck(spec, observed, stuck))
     if stuck != risks.keys() or any(observed.may_return(member.number) for member in conf.voters):
         return incident
-    return _without_intact_copy(observed, incident, conf.feature_level)
+    return _without_intact_copy(incident)
 
 
-def _without_intact_copy(observed: Observed, incident: Finding, feature_level: int) -> Finding:
+def _without_intact_copy(incident: Finding) -> Finding:
     cause = f"{incident.evidence}. No member has an intact copy"
-    if feature_level < SAFE_OVERWRITE_LEVEL:
-        return Finding(
-            incident.reason, f"{cause}. Overwriting or compacting it can stop this release", salvage(observed)
-        )
     instruction = "Overwrite the damaged keys and compact (docs/troubleshoot.md#a-member-is-damaged)"
     return Finding(
         incident.reason,

@@ -85,8 +85,7 @@ def restart(cluster: Object, now: datetime) -> Edit:
     """
     stalled = _condition(cluster, "Stalled")
     remedy = cluster_status(cluster).get("remedy") or {}
-    # Operators up to 0.4.0 give the command only in the message.
-    command = remedy["command"] if remedy.get("action") == "ApproveRestart" else stalled.get("message", "")
+    command = remedy["command"] if remedy.get("action") == "ApproveRestart" else ""
     approval = _APPROVAL.search(command) if stalled.get("reason") == "RestartBlocked" else None
     if stalled.get("status") != "True" or approval is None:
         return Edit(

@@ -5,12 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
-from typing import Final
 
 from raftkv_operator.api.quotas import Quota
-
-QUOTAS_LEVEL: Final = 2
-"""The feature level that quotas require."""
 
 
 class NodePhase(Enum):
@@ -60,7 +56,7 @@ class Settings:
     """Sorted pairs of member ID and zone."""
     finalize_after_seconds: int = 0
     """How long every member must have supported a higher feature level before the level is raised. If 0, it is never
-    raised. Release 0.1.0 drops this setting."""
+    raised."""
     awaits_auth: bool = False
     """Whether the members require the admin token from clients while authentication is disabled (M2)."""
 

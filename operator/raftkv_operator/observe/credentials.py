@@ -1,7 +1,7 @@
 """Detects changes in the Secrets of a long-running helper pod.
 
-A process never sees a new value in an environment variable, and 0.2.0 reads most credential files only at startup. A
-digest of the Secrets in the pod template makes the Deployment replace its pod when one of them changes.
+A process never sees a new value in an environment variable. A digest of the Secrets in the pod template makes the
+Deployment replace its pod when one of them changes.
 """
 
 from __future__ import annotations

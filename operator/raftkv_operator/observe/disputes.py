@@ -1,20 +1,14 @@
 """Remembers in ``status.dispute`` that members hold different data (J19).
 
-The absence of a report proves nothing. All members may be down or in repair mode, a member may have missed the
-dispute, and on release 0.4.0 only the leader that compared the digests knows of it. The claims carry a copy for a
-custom resource that is re-created.
+The absence of a report proves nothing. All members may be down or in repair mode, and a member may have missed the
+dispute. The claims carry a copy for a custom resource that is re-created.
 """
 
 from __future__ import annotations
 
-from typing import Final
-
 from raftkv_operator.api.crd_status import ClusterStatus, DisputeStatus
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.observe.state import Observed
-
-DISPUTES_LEVEL: Final = 4
-"""Members whose release supports this feature level store a dispute, and accept a choice."""
 
 
 def find_dispute(observed: Observed, status: ClusterStatus) -> DisputeStatus:
@@ -73,9 +67,8 @@ def _has_ended(observed: Observed, stored: DisputeStatus) -> bool:
     """Returns whether all remaining parties have the leader's digest, or would report the dispute and do not."""
     parties = [e for e in observed.current_members if f"{observed.name}-{e.number}" in stored.get("members", ())]
     nodes = {node.member_id: node for node in observed.nodes.values()}
-    storing = {member_id for member_id, node in nodes.items() if node.highest_feature_level >= DISPUTES_LEVEL}
     ids, conf = {entry.member_id for entry in parties}, observed.configuration
-    if "id" in stored and ids <= storing:
+    if "id" in stored and ids <= nodes.keys():
         return True
     if conf is None or conf.leader_id not in nodes:
         return False

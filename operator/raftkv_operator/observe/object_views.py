@@ -297,9 +297,7 @@ class StatefulSetView:
             return None
         annotations: Mapping[str, str] = meta.get("annotations") or {}
         pod: Mapping[str, Any] = raw["spec"].get("template") or {}
-        # Release 0.1.0 preserves unknown annotations on a StatefulSet, but replaces those of its pod template.
-        pod_annotations = {**((pod.get("metadata") or {}).get("annotations") or {})}
-        pod_annotations[constants.ANNOTATION_TEMPLATE] = annotations.get(constants.ANNOTATION_TEMPLATE, "")
+        pod_annotations: Mapping[str, str] = (pod.get("metadata") or {}).get("annotations") or {}
         return cls(
             name=meta["name"],
             uid=meta["uid"],

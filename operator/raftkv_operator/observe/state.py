@@ -16,9 +16,10 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.cluster_defaults import Defaults
 from raftkv_operator.api.last_backup import LastBackup
 from raftkv_operator.api.log_buffer import LogBuffer, split_suffix
+from raftkv_operator.api.supported import is_unsupported
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.types import ClusterIdentity, MemberIdentity
-from raftkv_operator.api.versions import leads_to, older
+from raftkv_operator.api.versions import latest, leads_to, older
 from raftkv_operator.certificates.expiry import CertificateExpiry
 from raftkv_operator.observe.admin_types import Configuration, NodeView
 from raftkv_operator.observe.buffer_claims import BufferClaimView
@@ -267,6 +268,13 @@ class Observed:
     def moving_volumes(self, number: int) -> list[str]:
         """Returns the ``volumes`` that a member takes to another host, where it gets a new local buffer claim."""
         return [self.claims[number].volume] if number in self.placement.buffer_hosts else self.volumes(number)
+
+    @property
+    def unsupported_version(self) -> str:
+        """A version before the previous release that a member runs or would restart with. Empty if there is none."""
+        versions = [pod.version for pod in self.pods.values() if not pod.deleting]
+        versions += [workload.version for workload in self.sets.values() if workload.replicas]
+        return latest([version for version in versions if is_unsupported(version)])
 
     def too_old(self, version: str) -> bool:
         """Returns whether ``version`` can no longer start in this cluster.

@@ -6,27 +6,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
 
+from raftkv_operator.api.supported import PREVIOUS_RELEASE
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.api.versions import older
 from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_spec, container_status
 from raftkv_operator.resources import helper_pods
 
-OLDEST_HELPER_VERSION: Final = "0.2.0"
-"""The first release with the commands that helper pods run."""
-
 
 def runs_as(spec: ClusterSpec, member_pods: Iterable[Object]) -> Object:
     """Returns ``helpers.runs_as`` with the oldest image that a member runs, so helper pods are upgraded last.
 
-    Ready members take precedence over members that have only started. If no member runs, the spec decides.
+    Ready members take precedence over members that have only started. If no member runs, the spec decides. An image
+    before the previous release lacks flags that helper pods use, so the operator's own release replaces it.
     """
     requested = helper_pods.runs_as(spec)
     running = [pod for pod in member_pods if "running" in (container_status(pod, MEMBER_CONTAINER).get("state") or {})]
     candidates = [pod for pod in running if container_status(pod, MEMBER_CONTAINER).get("ready")] or running
     if not candidates:
-        return at_least({**requested, "image": spec.image}, OLDEST_HELPER_VERSION)
+        return at_least({**requested, "image": spec.image}, PREVIOUS_RELEASE)
     chosen = min(candidates, key=_image)
     for pod in candidates:
         if older(version_of(_image(pod)), version_of(_image(chosen))):
@@ -36,7 +34,7 @@ def runs_as(spec: ClusterSpec, member_pods: Iterable[Object]) -> Object:
     secrets = [*requested.get("imagePullSecrets", ())]
     if found["image"] != spec.image:
         secrets += [secret for secret in chosen["spec"].get("imagePullSecrets") or () if secret not in secrets]
-    return at_least({**found, **({"imagePullSecrets": secrets} if secrets else {})}, OLDEST_HELPER_VERSION)
+    return at_least({**found, **({"imagePullSecrets": secrets} if secrets else {})}, PREVIOUS_RELEASE)
 
 
 def supports(user: Object, version: str) -> bool:

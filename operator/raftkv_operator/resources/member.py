@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-from dataclasses import replace
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.claims import READ_WRITE_ONCE, missing_protection
@@ -22,14 +21,11 @@ from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.template import DEFAULT_SECURITY_CONTEXT, Template, settings
 from raftkv_operator.api.tls import PeerTrust, Stage
 from raftkv_operator.api.types import ClusterSpec, Names, Object
-from raftkv_operator.api.versions import older
 from raftkv_operator.certificates.secret_format import BOTH_CAS
-from raftkv_operator.resources import common, first_release
+from raftkv_operator.resources import common
 from raftkv_operator.resources.preparation import prepared
 
 _PROBE_PERIOD_SECONDS = 1
-_FIRST_VERSION_WITH_PRE_STOP = "0.8.0-0"
-"""Includes the pre-releases of 0.8.0."""
 _PEER_FILES = {
     PeerTrust.SHARED: (constants.TLS_DIR, f"{constants.TLS_DIR}/ca.crt"),
     PeerTrust.BOTH_CAS: (constants.TLS_DIR, f"{constants.PEER_TLS_DIR}/{BOTH_CAS}"),
@@ -132,7 +128,7 @@ def stateful_set(
     pod["metadata"]["annotations"].update(pod_template.annotations())
     if preparation is not None:
         pod = prepared(pod, preparation, spec.pod.env)
-    annotations = {constants.ANNOTATION_TEMPLATE: pod_template.first, **buffers.annotations()}
+    annotations = buffers.annotations()
     if host:
         annotations[constants.ANNOTATION_HOST] = host
     if halted:
@@ -165,20 +161,16 @@ def stateful_set(
 
 
 def template(spec: ClusterSpec) -> Template:
-    """Returns the hashes and settings of the member pod that this spec currently requires."""
+    """Returns the settings and the hash of the member pod that this spec currently requires."""
     pod = _pod_template(spec, _PATTERN, 0, "")
     text = json.dumps(pod, sort_keys=True, separators=(",", ":"))
     pod_hash = hashlib.sha256(text.encode()).hexdigest()[:16]
-    own_image = replace(spec, image_repository=ClusterSpec.image_repository)
-    first = first_release.template_hash(own_image if "image.repository" in spec.defaulted_settings else spec)
-    return Template(first, settings(spec), pod_hash, spec.defaulted_settings, frozenset(present_fields(pod["spec"])))
+    return Template(settings(spec), pod_hash, frozenset(present_fields(pod["spec"])))
 
 
 def arguments(spec: ClusterSpec, names: Names, number: int) -> list[str]:
     """Returns the member's command-line arguments. The kubelet expands the ``$(NAME)`` references."""
     host = names.host(number)
-    # An older member ignores the TLS variables from _later_flags and goes by the URL schemes. With https, it cannot
-    # listen in plaintext where TLS is required.
     clients, peers = ("https" if mode == "Required" else "http" for mode in (spec.stage.clients, spec.stage.peers))
     found = [
         "node",
@@ -252,7 +244,7 @@ def _pod(spec: ClusterSpec, names: Names, number: int, host: str) -> Object:
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
         # The kubelet counts the hook against the grace period. M11 limits the sum.
-        "terminationGracePeriodSeconds": _pre_stop_seconds(spec) + constants.TERMINATION_GRACE_SECONDS,
+        "terminationGracePeriodSeconds": constants.PRE_STOP_SECONDS + constants.TERMINATION_GRACE_SECONDS,
         "securityContext": {
             "runAsNonRoot": True,
             **(DEFAULT_SECURITY_CONTEXT if spec.security_context is None else spec.security_context),
@@ -294,7 +286,7 @@ def _container(spec: ClusterSpec, names: Names, number: int, mounts: list[Object
         "startupProbe": _probe("/livez", period=_PROBE_PERIOD_SECONDS, failures=600),
         "livenessProbe": _probe("/livez", period=10, failures=6),
         "readinessProbe": _probe("/readyz", period=_PROBE_PERIOD_SECONDS, failures=2),
-        **_lifecycle(spec),
+        "lifecycle": _lifecycle(),
         "resources": dict(spec.resources),
         "securityContext": {
             "allowPrivilegeEscalation": False,
@@ -306,24 +298,18 @@ def _container(spec: ClusterSpec, names: Names, number: int, mounts: list[Object
     }
 
 
-def _pre_stop_seconds(spec: ClusterSpec) -> int:
-    """Returns the pause before SIGTERM. Members of older releases keep the pod that their operator created."""
-    return 0 if older(spec.version, _FIRST_VERSION_WITH_PRE_STOP) else constants.PRE_STOP_SECONDS
-
-
-def _lifecycle(spec: ClusterSpec) -> Object:
+def _lifecycle() -> Object:
     """Returns the hook that keeps a member's port open until the Service has dropped its pod.
 
     Most gRPC clients fail their calls if a connection is refused. The native ``sleep`` action requires Kubernetes 1.30.
     The command needs no shell, and comes from the same package as the image's entry point. If an image lacks it, the
     kubelet records an Event and sends SIGTERM at once.
     """
-    seconds = _pre_stop_seconds(spec)
-    return {"lifecycle": {"preStop": {"exec": {"command": ["sleep", str(seconds)]}}}} if seconds else {}
+    return {"preStop": {"exec": {"command": ["sleep", str(constants.PRE_STOP_SECONDS)]}}}
 
 
 def _later_flags(spec: ClusterSpec) -> list[Object]:
-    """Returns the flags that operator release 0.1.0 did not pass, as environment variables.
+    """Returns the optional flags as environment variables.
 
     A member ignores an unknown variable, whereas it exits on an unknown flag.
     """

@@ -45,8 +45,6 @@ class Event:
 RECONCILE_ERROR: Final = "ReconcileError"
 """Reason of the ``Ready`` condition while one of the operator's steps is failing."""
 
-_BOOTSTRAP_IGNORED_TEXTS: Final = (BOOTSTRAP_IGNORED, "spec.bootstrap.restore is without effect")
-"""The current text and that of release 0.2.0, so that an operator upgrade does not repeat the Event."""
 
 _CONDITION_EVENTS: Final[dict[tuple[str, str], str]] = {
     ("Available", "True"): "Available",
@@ -79,7 +77,7 @@ def transitions(report: Report, old: ClusterStatus) -> Iterator[Event]:
     yield from _conditions(status, before)
     yield from _errors(report, before)
     yield from _upgrade(report, old, before)
-    already_reported = any(text in old.get("message", "") for text in _BOOTSTRAP_IGNORED_TEXTS)
+    already_reported = BOOTSTRAP_IGNORED in old.get("message", "")
     if report.restore_ignored and not already_reported:
         yield Event("BootstrapIgnored", status["message"])
     yield from _follow(status, old)

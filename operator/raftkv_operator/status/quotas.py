@@ -8,7 +8,7 @@ from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import ClusterStatus
 from raftkv_operator.api.quotas import quota_changes
 from raftkv_operator.api.types import ClusterSpec
-from raftkv_operator.observe.admin_types import QUOTAS_LEVEL, Configuration
+from raftkv_operator.observe.admin_types import Configuration
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.condition import Condition
 
@@ -36,9 +36,6 @@ def quota_conditions(spec: ClusterSpec | None, observed: Observed, old: ClusterS
 
 def _compared(spec: ClusterSpec, conf: Configuration) -> list[Condition]:
     to_set, to_delete = quota_changes(spec.quotas, conf.quotas)
-    if to_set and conf.feature_level < QUOTAS_LEVEL:
-        text = "Quotas require a finalized upgrade to version 0.3.0 or later. See the condition UpgradeFinal"
-        return [Condition(QUOTAS_APPLIED, "False", "UpgradeNotFinal", text)]
     if pending := [*to_set, *to_delete]:
         return [
             Condition(QUOTAS_APPLIED, "False", "Pending", f"The quota of prefix {pending[0].name!r} is out of date")

@@ -12,6 +12,7 @@ from typing import Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import ClusterStatus, ConditionStatus
+from raftkv_operator.api.supported import required_version
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import older
 from raftkv_operator.api.wording import count
@@ -28,11 +29,9 @@ MOVING: Final[Mapping[str, str]] = {"Upgrading": "Upgrading", "GoingBack": "Roll
 
 def updated(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> Condition:
     """Returns the ``MembersUpdated`` condition: whether all members run with the current configuration."""
-    if observed.rejected.version:
-        text = (
-            f"Version {observed.rejected.version} is too old for this cluster, which requires at least version "
-            f"{observed.oldest_version}"
-        )
+    if too_old := observed.unsupported_version or observed.rejected.version:
+        required = required_version(observed.oldest_version)
+        text = f"Version {too_old} is too old for this cluster, which requires at least version {required}"
         return Condition(UPDATED, "False", constants.REASON_TOO_OLD, text)
     pods = _pods(observed)
     waiting = [pod.name for _, pod in sorted(observed.pods.items()) if observed.template.outdates(pod.template)]
@@ -109,8 +108,8 @@ def final(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> C
 
 
 def requirement(oldest_version: str) -> str:
-    """Returns the sentence that names the oldest version that can start."""
-    return f"The cluster requires at least version {oldest_version}"
+    """Returns the sentence that names the oldest version to which the cluster can roll back."""
+    return f"The cluster requires at least version {required_version(oldest_version)}"
 
 
 def _whole_hours(seconds: int) -> str:

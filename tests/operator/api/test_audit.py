@@ -31,10 +31,9 @@ def test_per_user_rate_limits_and_weights_from_spec_auth_and_extra_args_are_merg
     assert "options" not in settings(spec_with(auth={"users": [{"name": "a"}]}))
 
 
-def test_per_user_limits_are_rejected_if_also_set_in_extra_args_or_unsupported_by_the_version() -> None:
-    auth = {"users": [{"name": "a", "weight": 2, "writeBytesPerSecond": 1000}]}
+def test_per_user_limits_are_rejected_if_also_set_in_extra_args() -> None:
+    auth = {"users": [{"name": "a", "weight": 2}]}
     assert "Remove one" in spec_with(auth=auth, options={"extraArgs": ["--user-weights=a=3"]}).options.validation_error
-    assert "requires 0.4.0" in spec_with(auth=auth, version="0.3.0").options.validation_error
 
 
 def test_the_default_spec_disables_the_audit_log_and_adds_no_member_options() -> None:
@@ -62,17 +61,9 @@ def test_audited_key_prefixes_with_special_characters_reach_the_member_config_un
     assert config.audit_read_prefixes == (b"/secrets/",)
 
 
-def test_invalid_or_unsupported_audit_settings_are_rejected() -> None:
-    assert "version 0.2.0 has no audit log" in spec_with(audit={}, version="0.2.0").options.validation_error
+def test_invalid_audit_settings_are_rejected() -> None:
     assert "longer than 256 bytes" in spec_with(audit={"readPrefixes": ["\u00e4" * 129]}).options.validation_error
     assert "Set audit instead" in spec_with(options={"extraArgs": ["--audit-log-path=/a"]}).options.validation_error
-
-
-def test_the_slow_request_threshold_is_passed_only_to_member_versions_that_support_it() -> None:
-    options = {"extraArgs": ["--warning-unary-request-duration=1s"]}
-    assert member_config(spec_with(options=options)).slow_request_seconds == 1.0
-    old = spec_with(options=options, version="0.2.0").options
-    assert (old.flags, old.validation_error, old.ignored) == ({}, "", ("warning-unary-request-duration",))
 
 
 def test_a_bug_report_contains_no_audit_records() -> None:

@@ -150,7 +150,6 @@ def test_invalid_extra_args_are_reported_with_the_reason(given: list[str], versi
 
 
 def test_max_request_bytes_must_fit_in_the_log_buffer() -> None:
-    assert "three eighths of the log buffer (64Mi)" in parsed({"maxRequestBytes": "25Mi"}, "0.2.0").validation_error
     assert options.MAX_REQUEST_BYTES == MAX_REQUEST_BYTES
     assert parsed({"maxRequestBytes": "48Mi"}).validation_error == ""
     assert "maximum of 48Mi" in parsed({"maxRequestBytes": "49Mi"}).validation_error
@@ -217,20 +216,6 @@ def test_when_full_restarts_the_members_only_if_it_is_true() -> None:
     world.check_settled()
 
 
-def test_a_rollback_to_a_release_without_when_full_waits_until_the_field_is_removed() -> None:
-    world = World({"replicas": 3, "options": {"autoCompaction": {"whenFull": True}}})
-    loop = world.settle()
-    before, spec = pods(world), {**world.cluster["spec"], "version": "0.7.0"}
-    world.apply(spec)
-    for _ in range(30):
-        world.step(loop)
-    assert pods(world) == before
-    assert "version 0.7.0 does not support whenFull" in world.condition("Stalled")["message"]
-    world.apply({**spec, "options": {}})
-    world.settle(loop)
-    assert not pods(world) & before and compact_when_full(world) == [False] * 3
-
-
 # --- what a new cluster gets ---
 
 
@@ -282,9 +267,3 @@ def test_auto_compaction_stays_off_for_a_cluster_created_before_defaults_were_st
     world.settle(loop)
     (pod,) = world.of(PODS)
     assert not any("COMPACTION" in one["name"] for one in pod["spec"]["containers"][0]["env"])
-
-
-def test_extensive_metrics_are_passed_only_to_members_that_support_them() -> None:
-    given = {"extraArgs": ["--metrics=extensive"]}
-    assert parsed(given, "0.4.0") == NodeOptions()
-    assert parsed(given, "0.5.0") == NodeOptions({"metrics": "extensive"})

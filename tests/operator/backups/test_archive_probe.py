@@ -1,4 +1,4 @@
-"""The operator reads an archiver's progress over HTTP, from this release and from 0.2.0."""
+"""The operator reads an archiver's progress over HTTP."""
 
 from __future__ import annotations
 
@@ -30,11 +30,6 @@ def test_the_archiver_status_response_is_parsed_into_progress_errors_and_restore
     found = _probe(json.dumps({"restorable": True, "revision": 7, "age_seconds": 3, "error": error, "drill": drill}))
     assert found == Progress(7, 3.0, "storage: denied", datetime(2026, 12, 22, 10, tzinfo=UTC), 5, "differs")
     assert _probe(json.dumps({"restorable": False, "revision": 0, "age_seconds": None})) == Progress()
-
-
-@pytest.mark.parametrize(("age", "expected"), [("4.5", 4.5), ("+Inf", None)])
-def test_archiver_progress_is_parsed_from_the_metrics_of_release_0_2_0(age, expected):
-    assert _probe(f"raftkv_archive_newest_age_seconds {age}\nraftkv_archive_revision 7.0\n") == Progress(7, expected)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.backups.objects import LABEL_TASK
 from raftkv_operator.observe.containers import exit_message
-from raftkv_operator.observe.interfaces import BACKUPS, DEPLOYMENTS, SCHEDULES
+from raftkv_operator.observe.interfaces import BACKUPS, DEPLOYMENTS
 
 from tests.support.operator.backup_world import TO, BackupWorld
 
@@ -47,21 +47,6 @@ def test_save_verify_and_archiver_pods_get_the_encryption_keys_but_delete_pods_d
     assert all("--compress" in spec["containers"][0]["args"] for spec in (archiver, world.executed[0]["spec"]))
 
 
-def test_an_encrypted_backup_waits_until_all_members_support_encryption():
-    world = BackupWorld()
-    world.run_members("raftkv:0.4.0", "raftkv:0.5.0")
-    world.backup(to=ENCRYPTED)
-    world.schedule(to=ENCRYPTED, archive={})
-    world.run(60)
-    assert not world.executed
-    assert has_keys(world.of(DEPLOYMENTS)["nightly-archive"]["spec"]["template"]["spec"])
-    for condition in (world.condition(BACKUPS, "one", "Complete"), world.condition(SCHEDULES, "nightly", "Archiving")):
-        assert condition[0] == "False" and "raise spec.version" in condition[2]
-    world.run_members("raftkv:0.5.0", "raftkv:0.5.0")
-    world.run(60)
-    assert world.condition(BACKUPS, "one", "Complete")[0] == "True"
-
-
 def test_a_pod_that_exits_on_a_wrong_encryption_key_has_its_error_message_reported():
     terminated = {"exitCode": WrongKey.exit_code, "message": "a.db is encrypted"}
     assert exit_message({}, "open", terminated) == "a.db is encrypted"
@@ -78,13 +63,9 @@ def key_secret(pod):
 @pytest.mark.parametrize(
     ("mode", "files"), [("Recipients", ["recipients.txt"]), ("KeyAndRecipients", ["keys.txt", "recipients.txt"])]
 )
-def test_a_backup_to_recipients_waits_for_capable_members_and_gets_only_the_keys_that_it_uses(mode, files):
+def test_a_backup_to_recipients_gets_only_the_keys_that_it_uses(mode, files):
     world = BackupWorld()
-    world.run_members("raftkv:0.5.0")
     world.backup(to=encrypted_to(mode))
-    world.run(60)
-    assert not world.executed and "0.6.0 or later" in world.condition(BACKUPS, "one", "Complete")[2]
-    world.run_members("raftkv:0.6.0")
     world.run(60)
     (pod,) = world.executed
     flags = save_parser().parse_args(pod["spec"]["containers"][0]["args"][2:])
@@ -105,7 +86,7 @@ def test_a_reapplied_backup_that_cannot_be_decrypted_stays_restorable_and_keeps_
     assert key_secret(world.executed[1])["optional"]
     assert world.condition(BACKUPS, name, "Complete")[:2] == ("True", "Unverified") and len(world.files) == 2
     location = Restore(backup=name).located(world.of(BACKUPS)[name]).location
-    assert location.place() == file and not location.unsupported_by("0.5.0")
+    assert location.place() == file
     world.remove(BACKUPS, name)
     world.run(60)
     assert name not in world.of(BACKUPS) and file in world.files

@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import pytest
 from raftkv_operator import metrics
+from raftkv_operator.api.options import RELEASE
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, LABEL_TASK
 from raftkv_operator.backups.removal import TIME_LIMIT
 from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, DEPLOYMENTS, EVENTS, PODS, SCHEDULES, SECRETS
@@ -155,8 +156,8 @@ def test_a_recreated_schedule_ignores_old_backups_of_another_cluster():
 # --- images and pods ---
 
 
-@pytest.mark.parametrize("running", ["0.2.0", "0.3.0"])
-def test_backup_and_archiver_pods_use_the_image_of_running_members_during_a_failed_upgrade(running):
+@pytest.mark.parametrize(("running", "used"), [("0.8.0", "0.8.0"), ("0.7.0", RELEASE)])
+def test_backup_and_archiver_pods_use_the_image_of_running_members_during_a_failed_upgrade(running, used):
     world = BackupWorld()
     world.of(CLUSTERS)["demo"]["spec"] |= {"version": "0.9.9", "image": {"repository": "typo"}}
     world.unpullable = {"typo:0.9.9"}
@@ -168,7 +169,7 @@ def test_backup_and_archiver_pods_use_the_image_of_running_members_during_a_fail
     world.remove(BACKUPS, "one")
     world.run(60)
     assert not world.files
-    assert {one["spec"]["containers"][0]["image"] for one in (*world.executed, _archive_pod(world))} == {f"r:{running}"}
+    assert {one["spec"]["containers"][0]["image"] for one in (*world.executed, _archive_pod(world))} == {f"r:{used}"}
 
 
 def test_a_backup_pod_with_an_image_pull_failure_is_recreated_with_the_image_that_members_run():
@@ -177,7 +178,7 @@ def test_a_backup_pod_with_an_image_pull_failure_is_recreated_with_the_image_tha
     world.unpullable = {"r:0.9.9"}
     world.backup()
     world.run(60)
-    world.run_members("r:0.3.0")
+    world.run_members("r:0.8.0")
     world.run(60)
     assert world.of(BACKUPS)["one"]["status"]["phase"] == "Completed"
 
@@ -326,20 +327,18 @@ def test_the_archive_status_is_reset_when_the_cluster_id_changes():
     assert "restoreDrill" not in world.of(SCHEDULES)["nightly"]["status"]
 
 
-@pytest.mark.parametrize(("version", "starts"), [("0.2.0", 2), ("0.3.0", 1)])
-def test_the_archiver_picks_up_rotated_s3_credentials(version, starts):
+def test_the_archiver_picks_up_rotated_s3_credentials():
     world = BackupWorld()
-    world.run_members(f"r:{version}")
     world.put(SECRETS, "demo-admin", {"data": {"token": "t"}})
     world.archivers.rotate_key("first")
     world.schedule(to=S3, archive={})
     world.run(60)
     world.archivers.rotate_key("second")
     world.run(300)
-    assert _condition(world, "Archiving")[0] == "True" and world.archivers.starts == starts
+    assert _condition(world, "Archiving")[0] == "True" and world.archivers.starts == 1
     del world.objects[SECRETS.plural, "keys"]
     world.run(300)
-    assert world.archivers.starts == starts, "a new pod could not start without the Secret"
+    assert world.archivers.starts == 1, "a new pod could not start without the Secret"
 
 
 @pytest.mark.parametrize("owners", [[], [{"uid": "other", "controller": True}]])
@@ -408,15 +407,6 @@ def test_a_first_restore_drill_that_never_finishes_is_reported_as_overdue():
     world.archivers.drills_hang = False
     world.run(60)
     assert _condition(world, "RestoreVerified")[0] == _condition(world, "Ready")[0] == "True"
-
-
-def test_a_restore_drill_is_reported_as_unsupported_if_a_member_version_is_too_old():
-    world = BackupWorld()
-    world.run_members("r:0.3.0", "r:0.2.0")
-    world.schedule(archive={"drillEvery": "1d"})
-    world.run(60)
-    assert not any("drill" in one for one in _args(_archive_pod(world)))
-    assert _condition(world, "Archiving")[0] == "True" and _condition(world, "RestoreVerified")[1] == "VersionTooOld"
 
 
 @pytest.mark.slow

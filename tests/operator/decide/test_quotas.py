@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
-from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -67,22 +65,6 @@ def test_without_quotas_in_the_spec_only_the_declared_quotas_are_deleted(fields:
     world.apply({**sample(1), **fields})
     world.settle(loop)
     assert (quotas(world), condition(world)) == ({b"/c/": manual}, ("True", "Applied"))
-
-
-@pytest.mark.slow
-def test_quotas_wait_until_the_upgrade_is_finalized_and_do_not_delay_it() -> None:
-    world = World({**sample(1), "version": "0.2.0"})
-    loop = world.settle()
-    world.apply({**sample(1), **json.loads(world.status["keepAccess"]), "quotas": [A]})
-    for _ in range(45):
-        world.step(loop)
-    assert world.condition("MembersUpdated")["status"] == "True"
-    assert (quotas(world), condition(world)) == ({}, ("False", "UpgradeNotFinal"))
-    assert world.condition("Ready")["status"] == "False"
-    assert "enforce spec.quotas" in world.status["message"]
-    world.now += timedelta(hours=25)
-    world.settle(loop)
-    assert (list(quotas(world)), condition(world)) == ([b"/a/"], ("True", "Applied"))
 
 
 @pytest.mark.slow

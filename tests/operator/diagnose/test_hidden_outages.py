@@ -16,8 +16,6 @@ from tests.support.operator.outages import DIAL_ERROR, INJECTED, INJECTIONS, Out
 from tests.support.operator.state_machine import ClusterHistory
 from tests.support.operator.world import sample
 
-RELEASES = ("0.7.0", "0.6.0")
-
 
 def _run(world: OutageWorld, minutes: int, passes: int = 3) -> str:
     """Runs a new operator process, and returns the status message."""
@@ -47,9 +45,8 @@ def _check_repair(world: OutageWorld) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("version", "cause"), [("0.7.0", DIAL_ERROR), ("0.6.0", "a majority of the voters responds")])
-def test_j23_blocked_peers_are_advised_to_allow_traffic_and_never_to_recover(version: str, cause: str) -> None:
-    world = running(3, version)
+def test_j23_blocked_peers_are_advised_to_allow_traffic_and_never_to_recover() -> None:
+    world, cause = running(3), DIAL_ERROR
     world.isolated = {1, 2, 3}
     assert cause in _run(world, 2) and _state(world) == ("Recovering", "Unknown", "AllowTraffic")
     _check_stall(world, cause)
@@ -59,9 +56,8 @@ def test_j23_blocked_peers_are_advised_to_allow_traffic_and_never_to_recover(ver
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("version", "cause"), [("0.7.0", DIAL_ERROR), ("0.6.0", "but not to the leader")])
-def test_j23_one_isolated_member_stalls_the_cluster(version: str, cause: str) -> None:
-    world = running(3, version)
+def test_j23_one_isolated_member_stalls_the_cluster() -> None:
+    world, cause = running(3), DIAL_ERROR
     world.isolated = {2}
     _run(world, 2)
     _check_stall(world, cause)
@@ -96,12 +92,11 @@ def test_j23_survivors_that_withhold_their_votes_are_offered_a_recovery_once_the
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", RELEASES)
 @pytest.mark.parametrize(
     ("replicas", "stalled", "cause"), [(1, {1}, "disk of demo-1 is"), (3, {2, 3}, "disks of demo-2, demo-3 are")]
 )
-def test_j23_stalled_disks_that_block_writes_are_named(version: str, replicas: int, stalled: set, cause: str) -> None:
-    world = running(replicas, version)
+def test_j23_stalled_disks_that_block_writes_are_named(replicas: int, stalled: set, cause: str) -> None:
+    world = running(replicas)
     world.stalled = stalled
     assert _run(world, 0).startswith(f"Writes are blocked: the {cause} stalled. Check")
     assert _state(world) == ("Recovering", "Lost", "FixStorage") and "recovery" not in world.status
@@ -204,7 +199,7 @@ FAULTS = ("isolated", "stalled", "silence", *INJECTIONS)
 def test_j23_no_outage_looks_healthy_in_a_random_history(number: int) -> None:
     """``StatusClaims`` checks the property after each pass."""
     chance = random.Random(choose_seed() + number)
-    world = running(chance.choice((1, 3, 3)), chance.choice(RELEASES))
+    world = running(chance.choice((1, 3, 3)))
     history, cluster_id = ClusterHistory(world, world.operator()), world.status["clusterID"]
     for fault in (FAULTS[number % len(FAULTS)], chance.choice(FAULTS)):
         routine = [(name, chance.randint(1, 3)) for name in chance.choices(ROUTINE, k=chance.randint(0, 2))]

@@ -38,11 +38,8 @@ def _reason(world: IncidentWorld, condition: str) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
-@pytest.mark.parametrize(("version", "step"), [("0.4.0", "Salvage"), ("0.5.0", "OverwriteKeys")])
-def test_pods_of_damaged_members_that_would_fail_to_restart_are_neither_evicted_nor_deleted(
-    replicas: int, version: str, step: str
-) -> None:
-    world = running(replicas, version)
+def test_pods_of_damaged_members_that_would_fail_to_restart_are_neither_evicted_nor_deleted(replicas: int) -> None:
+    world = running(replicas)
     user, pods = AdvisedUser(world), _pods(world)
     world.damage_record()
     world.edit_annotation()
@@ -52,7 +49,7 @@ def test_pods_of_damaged_members_that_would_fail_to_restart_are_neither_evicted_
     world.scale(0)
     user.watch(4)
     assert _pods(world) == pods and _reason(world, "Degraded") == "CannotRestart"
-    assert user.reach_ready() == ["CancelHibernation", step]
+    assert user.reach_ready() == ["CancelHibernation", "OverwriteKeys"]
 
 
 def test_a_member_with_corrupt_data_stays_protected_from_eviction_when_the_describe_rpc_times_out(
@@ -123,27 +120,27 @@ def test_the_pod_of_a_member_with_corrupt_data_is_deleted_on_an_approved_restart
 @pytest.mark.sample
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("version", "expandable", "fault", "numbers", "steps"),
+    ("exits_when_full", "expandable", "fault", "numbers", "steps"),
     [
-        ("0.5.0", True, "fill_volumes", (), "GrowVolumes"),
-        ("0.4.0", True, "fill_volumes", (), "GrowVolumes"),
-        ("0.5.0", False, "fill_volumes", (), "GrowVolumes AddNode"),
-        ("0.4.0", False, "fill_volumes", (2,), "GrowVolumes AddNode"),
-        ("0.4.0", False, "fill_volumes", (), "GrowVolumes Salvage"),
-        ("0.5.0", True, "damage_log", (2,), "ReplaceMembers AddNode"),
-        ("0.5.0", True, "stop_hosts", (1, 2), "StartMembers"),
+        (False, True, "fill_volumes", (), "GrowVolumes"),
+        (True, True, "fill_volumes", (), "GrowVolumes"),
+        (False, False, "fill_volumes", (), "GrowVolumes AddNode"),
+        (True, False, "fill_volumes", (2,), "GrowVolumes AddNode"),
+        (True, False, "fill_volumes", (), "GrowVolumes Salvage"),
+        (False, True, "damage_log", (2,), "ReplaceMembers AddNode"),
+        (False, True, "stop_hosts", (1, 2), "StartMembers"),
     ],
 )
 def test_following_the_suggested_remedies_makes_the_cluster_ready(
-    version: str, expandable: bool, fault: str, numbers: tuple, steps: str
+    exits_when_full: bool, expandable: bool, fault: str, numbers: tuple, steps: str
 ) -> None:
-    world = running(3, version, expandable=expandable)
+    world = running(3, exits_when_full=exits_when_full, expandable=expandable)
     getattr(world, fault)(*numbers)
     assert AdvisedUser(world).reach_ready() == steps.split()
 
 
 def test_no_remedy_that_loses_data_is_offered_while_the_quorum_can_still_return() -> None:
-    world = running(3, "0.4.0")
+    world = running(3, exits_when_full=True)
     user = AdvisedUser(world)
     world.fill_volumes()
     user.watch(8)
@@ -176,7 +173,7 @@ def test_the_plugin_prints_the_command_of_a_remedy_on_one_line() -> None:
 
 
 def test_the_status_suggests_no_second_volume_expansion_while_the_crashed_member_waits_to_restart() -> None:
-    world = running(1, "0.4.0")
+    world = running(1, exits_when_full=True)
     user = AdvisedUser(world)
     world.refusals[claim_uid(world, 1)] = (72, "mdb_txn_commit: Input/output error (its disk has 0 bytes free)")
     user.watch(2)
@@ -190,7 +187,7 @@ def test_the_status_suggests_no_second_volume_expansion_while_the_crashed_member
 def test_quorum_recovery_from_a_member_with_an_unusable_disk_is_refused_and_the_cluster_id_is_unchanged(
     fault: str, step: str
 ) -> None:
-    world = running(3, "0.4.0")
+    world = running(3, exits_when_full=True)
     user, cluster_id = AdvisedUser(world), world.status["clusterID"]
     getattr(world, fault)()
     world.delete_pods()
@@ -312,7 +309,9 @@ QUICK = (*range(8), 10, 34, 36, 61, 71, 85)
 @pytest.mark.parametrize("history", [pytest.param(n, marks=() if n in QUICK else pytest.mark.long) for n in range(300)])
 def test_following_the_suggested_remedies_makes_the_cluster_ready_after_random_user_mistakes(history: int) -> None:
     chance = random.Random(choose_seed() + history)
-    world = running(chance.choice((1, 3, 3)), chance.choice(("0.4.0", "0.5.0")), expandable=chance.random() < 0.6)
+    world = running(
+        chance.choice((1, 3, 3)), exits_when_full=chance.choice((True, False)), expandable=chance.random() < 0.6
+    )
     user = AdvisedUser(world)
     for mistake in chance.choices(MISTAKES, k=3):
         numbers = chance.sample((1, 2, 3), chance.randint(1, 3))

@@ -213,15 +213,9 @@ def test_hibernate_rejects_a_hibernated_cluster_and_wake_restores_its_replica_co
         edits.wake(world.cluster)
 
 
-@pytest.mark.parametrize("released_operator", [False, True])
-def test_the_restart_command_sets_the_annotation_that_approves_a_blocked_member_restart(
-    released_operator: bool,
-) -> None:
+def test_the_restart_command_sets_the_annotation_that_approves_a_blocked_member_restart() -> None:
     world = blocked().fork()
-    if released_operator:
-        del world.status["remedy"]
-    else:
-        world.condition("Stalled")["message"] = "Another wording"
+    world.condition("Stalled")["message"] = "Another wording"
     edit = edits.restart(world.cluster, world.now)
     assert edit.effect.startswith("demo-2 now restarts")
     world.cluster["metadata"].setdefault("annotations", {}).update(edit.patch["metadata"]["annotations"])

@@ -25,8 +25,8 @@ def _member(image, state="ready", secrets=()):
         ([("r:0.10.0", "pulling"), ("r:0.9.0", "ready")], "r:0.9.0"),
         ([("r:0.10.0", "ready"), ("r:0.9.0", "ready")], "r:0.9.0"),
         ([("r:0.10.0", "ready"), ("r:0.9.0", "running")], "r:0.10.0"),
-        ([("r:0.10.0", "pulling"), ("r:0.2.0@sha256:ab", "running")], "r:0.2.0@sha256:ab"),
-        ([("r:0.10.0", "pulling"), ("old:5000/r:0.1.0@sha256:ab", "ready")], f"old:5000/r:{ClusterSpec.version}"),
+        ([("r:0.10.0", "pulling"), ("r:0.8.0@sha256:ab", "running")], "r:0.8.0@sha256:ab"),
+        ([("r:0.10.0", "pulling"), ("old:5000/r:0.7.0@sha256:ab", "ready")], f"old:5000/r:{ClusterSpec.version}"),
         ([("r:0.9.0", "pulling")], "r:0.10.0"),
     ],
 )
@@ -37,7 +37,7 @@ def test_backup_and_archiver_pods_use_the_oldest_image_that_a_member_runs(member
 
 def test_backup_and_archiver_pods_get_the_old_pull_secrets_while_members_run_the_old_image():
     spec = ClusterSpec.parse({"replicas": 3, "image": {"repository": "new", "pullSecrets": [{"name": "new"}]}})
-    user = images.runs_as(spec, [_member("old:0.2.0", secrets=["old"])])
+    user = images.runs_as(spec, [_member("old:0.8.0", secrets=["old"])])
     assert user["imagePullSecrets"] == [{"name": "new"}, {"name": "old"}]
 
 

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 from raftkv_operator.api.log_buffer import BufferState, LogBuffer
-from raftkv_operator.api.template import Template
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.resources import member
@@ -91,12 +90,6 @@ def test_log_buffer_settings_round_trip_through_a_stateful_set(name: str) -> Non
     assert _view(member.stateful_set(spec, OWNER, 1)).buffers == BufferState(spec.log_buffer)
     state = BufferState(spec.log_buffer, (LogBuffer("LocalDisk", "/old"),), recovering=True)
     assert _view(member.stateful_set(_spec(on_claim(volumeName="x")), OWNER, 1, buffers=state)).buffers == state
-
-
-@pytest.mark.parametrize("name", ["claim", "memory"])
-def test_changing_the_log_buffer_medium_requires_a_restart_of_pods_created_by_operator_0_1_0(name: str) -> None:
-    desired = member.template(_spec(BUFFERS[name]))
-    assert desired.outdates(Template(first=desired.first))
 
 
 def test_a_request_size_limit_too_large_for_an_in_memory_log_buffer_is_rejected() -> None:

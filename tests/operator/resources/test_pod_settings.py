@@ -64,18 +64,6 @@ def test_the_operator_adds_pinned_or_excluded_hosts_to_every_required_node_affin
     assert StatefulSetView.read(body).pinned_to == host
 
 
-@pytest.mark.parametrize(
-    "edit",
-    [{"pod": {"serviceAccountName": "store"}}, {"pod": {"env": ENV}}, {"scheduling": {"nodeAffinity": AFFINITY}}],
-)
-def test_pod_settings_added_after_0_2_0_require_a_restart_but_are_ignored_by_operator_0_2_0(edit):
-    before, after = member.template(parsed()), member.template(parsed(**edit))
-    assert after.outdates(before) and before.outdates(after)
-    # Release 0.2.0 ignores these fields and compares the settings that it knows.
-    assert after.first == before.first
-    assert "pod" not in after.settings and before.settings.items() < after.settings.items()
-
-
 def test_changing_spec_helper_pods_restarts_no_member():
     world = settled(3)
     pods = [pod["metadata"]["uid"] for pod in world.of(PODS)]

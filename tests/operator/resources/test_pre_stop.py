@@ -8,7 +8,6 @@ from raftkv_operator.observe.interfaces import PODS
 from raftkv_operator.resources import member
 
 from tests.support.operator.schema import OWNER
-from tests.support.operator.world import World, sample
 
 PAUSE = {"preStop": {"exec": {"command": ["sleep", "3"]}}}
 
@@ -29,24 +28,7 @@ def test_m11_the_pause_leaves_a_minute_to_drain_the_log_buffer_before_the_ticket
     assert pod["terminationGracePeriodSeconds"] == 63 < HOLD_SECONDS - VALID_SECONDS
 
 
-@pytest.mark.parametrize("version", ["0.1.0", "0.7.0", "0.7.1"])
-def test_members_of_older_releases_have_no_pause(version):
-    pod = pod_spec(version)
-    assert "lifecycle" not in pod["containers"][0]
-    assert pod["terminationGracePeriodSeconds"] == 60
-
-
 def test_an_init_container_has_no_hook_because_kubernetes_rejects_it():
     restore = Preparation(title="a backup", remedy="", arguments=("snapshot", "restore"))
     (container,) = pod_spec("0.8.0", preparation=restore)["initContainers"]
     assert "lifecycle" not in container
-
-
-def test_an_upgrade_of_the_members_adds_the_pause_and_a_rollback_removes_it():
-    world = World({**sample(3), "version": "0.7.0"})
-    loop = world.settle()
-    for version, expected in (("0.8.0", PAUSE), ("0.7.0", None)):
-        world.apply({**sample(3), "version": version})
-        world.settle(loop)
-        world.check_settled()
-        assert hooks(world) == [expected] * 3

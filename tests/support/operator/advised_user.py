@@ -18,7 +18,7 @@ from tests.support.operator.hosts import Disk
 from tests.support.operator.incidents import IncidentWorld
 from tests.support.operator.ledger import DAMAGED_WRITE, DISPUTED_WRITE
 from tests.support.operator.object_api import merge_patch
-from tests.support.operator.world import NAME, NAMESPACE, copy_of, highest_level, quorum, raft_voters
+from tests.support.operator.world import NAME, NAMESPACE, copy_of, quorum, raft_voters
 
 MAX_MESSAGE_CHARACTERS = 600
 MAX_PASSES = 300
@@ -192,7 +192,6 @@ class AdvisedUser:
     def _overwrite_keys(self, remedy: Object) -> None:
         assert remedy["dataLoss"]
         self._excused.add(DAMAGED_WRITE)
-        assert all(highest_level(pod) >= 4 for pod in self.world.of(PODS)), "this can stop release 0.4.0"
         for _pod, disk in self.world.members():
             self.world.heal(disk)
 

@@ -118,7 +118,7 @@ class FakeKube(ObjectApi):
             self._check_growth(current, patch)
             self.world.expand(current, patch["spec"]["resources"]["requests"]["storage"])
         super()._patch(resource, current, patch, subresource)
-        if subresource == "status" and self.world.expects_remedies:
+        if subresource == "status":
             _check_remedy(current["status"])
 
     def _check_growth(self, claim: Object, patch: Object) -> None:
@@ -298,9 +298,7 @@ class FakeMembers:
         return raft
 
     async def auth(self, address: str, rpc: str, request: Any, token: str) -> Any:
-        node = await self._node_view(address)
-        if node.phase is not NodePhase.OPENED and node.highest_feature_level < 3:
-            raise MemberError("UNAVAILABLE", "raftkv: the cluster is not open to clients yet")
+        await self._node_view(address)
         if rpc in (*READS, "Authenticate"):
             return self.world.accounts.call(rpc, request, token, version_of(self._disk(address)[0]))
         return self.world.side_effect(f"auth {rpc}", lambda: self.world.accounts.call(rpc, request, token))
@@ -323,13 +321,8 @@ class FakeMembers:
         integrity = disk.integrity
         if raft.leader == disk.identity.member_id and raft.verified[0] == raft.term:
             integrity = replace(integrity, verified_ids=raft.verified[1])
-        if (dispute := self._dispute()) is not None and level >= 4:
+        if (dispute := self._dispute()) is not None:
             integrity = replace(integrity, dispute=dispute, divergence="the members hold different data")
-        elif dispute is not None and raft.leader == disk.identity.member_id:
-            # A leader of 0.4.0 knows only the digests of the members that it has compared itself.
-            groups = {other.diverged for other in self.world.running().values() if other.identity}
-            if len(groups) > 1:
-                integrity = replace(integrity, divergence="the digests differ")
         return NodeView(
             phase=phase,
             number=number,
@@ -476,18 +469,13 @@ class FakeMembers:
             if raft.settings.opened and not settings.opened:
                 raise ViolationError("an opened cluster was closed")
             self.world.rules.check_leaving(raft, settings)
-            kept = replace(settings, leaving=tuple(sorted(settings.leaving)))
-            if not highest_level(self._disk(address)[0]):
-                kept = replace(kept, finalize_after_seconds=0)  # release 0.1.0 drops this field
-            raft.settings = kept
+            raft.settings = replace(settings, leaving=tuple(sorted(settings.leaving)))
             raft.index, raft.busy = raft.index + 1, 1
 
         self.world.side_effect(f"settings {settings}", run)
 
     async def set_quota(self, address: str, quota: Quota) -> None:
         raft = self._leader(address)
-        if raft.feature_level < 2:
-            raise ViolationError("a quota was set below feature level 2")
         self.world.side_effect(f"set quota {quota.name}", lambda: raft.quotas.update({quota.prefix: quota}))
 
     async def delete_quota(self, address: str, prefix: bytes) -> None:

@@ -21,7 +21,7 @@ from raftkv_operator.observe.interfaces import (
 
 from tests.support.operator.hosts import HOSTS, Disk
 from tests.support.operator.ledger import DAMAGED_WRITE, DISPUTED_WRITE, Ledger
-from tests.support.operator.world import Raft, World, highest_level, sample
+from tests.support.operator.world import Raft, World, sample
 
 NO_SPACE = (72, 'exiting after a fatal error reason="mdb_txn_commit: No space left on device"')
 NO_COPY = (constants.EXIT_CORRUPT, "raftkv node: the database is damaged, and no other member can supply revision 7")
@@ -31,6 +31,9 @@ DENIAL = "admission webhook denied the request: StatefulSet has 1 replica(s) but
 
 class IncidentWorld(World):
     """A world in which members react to full and damaged disks as their releases do."""
+
+    exits_when_full = False
+    """Whether a member exits on a full volume, as after another process took its reserve, instead of pausing."""
 
     def __init__(self, spec: Object) -> None:
         super().__init__(spec)
@@ -63,9 +66,8 @@ class IncidentWorld(World):
 
     def damage_log(self, *numbers: int) -> None:
         for pod, disk in self.members(*numbers):
-            if highest_level(pod) >= 4:
-                disk.integrity = replace(disk.integrity, cannot_restart="a log segment is damaged")
-                self.damaged_in[self.claim_uid(pod)] = pod["metadata"]["uid"]
+            disk.integrity = replace(disk.integrity, cannot_restart="a log segment is damaged")
+            self.damaged_in[self.claim_uid(pod)] = pod["metadata"]["uid"]
 
     def delete_claims(self, *numbers: int) -> None:
         for pod, _ in self.members(*numbers):
@@ -184,7 +186,7 @@ class IncidentWorld(World):
         capacity = self.claim_of(pod).get("status", {}).get("capacity", {}).get("storage", "0")
         full = uid in self.filled and quantity(capacity) <= quantity(self.filled[uid])
         self.disks[uid].volume_full = full
-        if full and highest_level(pod) < 4:
+        if full and self.exits_when_full:
             self.refusals.setdefault(uid, NO_SPACE)
         elif self.refusals.get(uid) == NO_SPACE:
             del self.refusals[uid]
@@ -213,8 +215,9 @@ def _running(replicas: int, version: str) -> IncidentWorld:
     return world
 
 
-def running(replicas: int = 3, version: str = "0.5.0", *, expandable: bool = True) -> IncidentWorld:
+def running(replicas: int = 3, *, expandable: bool = True, exits_when_full: bool = False) -> IncidentWorld:
     """Returns a reconciled cluster on local disks, without a spare host."""
-    world = _running(replicas, version).fork()
+    world = _running(replicas, "0.8.0").fork()
+    world.exits_when_full = exits_when_full
     world.fixed_classes = set() if expandable else {"standard"}
     return world

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftkv_operator.observe.interfaces import CLAIMS
 
 from tests.support.operator.hosts import Disk
-from tests.support.operator.world import Raft, World, highest_level, quorum
+from tests.support.operator.world import Raft, World, quorum
 
 DAMAGED_WRITE = 1
 """The write whose record fails its checksum on a damaged disk."""
@@ -55,9 +55,9 @@ class Ledger:
                 disk.last_write = self.last_write
 
     def _snapshot_source(self, raft: Raft, disks: list[Disk]) -> Disk | None:
-        """Returns the leader, or a member to which it hands over. Release 0.4.0 sends snapshots despite a dispute."""
+        """Returns the leader, or a member to which it hands over."""
         sources = [disk for disk in disks if disk.last_write and not disk.integrity.damage]
         dispute = self._world.disputes.current()
-        if dispute is not None and highest_level(self._world.pod_of(disks[0].identity.number)) >= 4:
+        if dispute is not None:
             sources = [disk for disk in sources if disk.identity.name in dispute.kept]
         return max(sources, key=lambda disk: disk.identity.member_id == raft.leader, default=None)

@@ -7,7 +7,6 @@ from functools import cache
 from typing import Any
 
 from raftkv_operator.api.types import Object
-from raftkv_operator.api.versions import older
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.admin_types import Configuration, NodeView
 from raftkv_operator.observe.interfaces import PODS, MemberError
@@ -30,8 +29,6 @@ class _Members(FakeMembers):
         raft, is_stalled = world.clusters[node.cluster_id], node.number in world.stalled
         alarms = node.alarms | {("ADR_DRAIN_STALLED", node.member_id)} if is_stalled else node.alarms
         node = replace(node, alarms=alarms, medium="file" if world.absorbs_stalls else "disk")
-        if older(node.version, "0.7.0"):
-            return node
         reachable = set() if node.number in world.isolated else world.live_ids(raft)
         return replace(
             node,
@@ -181,6 +178,6 @@ def _running(replicas: int, version: str) -> OutageWorld:
     return world
 
 
-def running(replicas: int = 3, version: str = "0.7.0") -> OutageWorld:
+def running(replicas: int = 3, version: str = "0.8.0") -> OutageWorld:
     """Returns a reconciled cluster whose members have run for a while."""
     return _running(replicas, version).fork()

@@ -116,10 +116,10 @@ class ClusterHistory:
         self.world.apply({**self.world.cluster["spec"], "deletionProtection": bool(enabled)})
 
     def _edit(self, patch: int) -> None:
-        self.world.apply({**self.world.cluster["spec"], "version": f"0.5.{patch}"})
+        self.world.apply({**self.world.cluster["spec"], "version": f"0.8.{patch}"})
 
     def _roll_back(self, _: int) -> None:
-        """Rolls back to release 0.1.0, which cannot start once the cluster's upgrade is finalized."""
+        """Rolls back to release 0.1.0, which the operator must never start."""
         self.world.apply({**self.world.cluster["spec"], "version": "0.1.0"})
 
     def _kill_pod(self, which: int) -> None:

@@ -60,8 +60,8 @@ from tests.support.operator.replica_cluster import Move
 from tests.support.operator.rules import NAME, Rules, ViolationError
 
 NAMESPACE = "default"
-FIRST_OF_LEVEL = ("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
-"""The release that introduced each feature level."""
+FIRST_OF_LEVEL = ("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "2.0.0")
+"""The release that introduced each feature level. The last one stands for a future release."""
 UNMOUNTED = "raftkv: the log buffer is missing: mount it and start again"
 SIDECAR = "istio-proxy"
 _MODELLED_OWNERS = (CLUSTERS.kind, CLAIMS.kind)
@@ -122,8 +122,6 @@ class World(Machines):
         """Side effects that fail for as long as they are listed here, by the prefix of their description."""
         self.webhooks: dict[Resource, Callable[[Object], object]] = {}
         """Mutating admission webhooks, which change each object of a kind before it is stored."""
-        self.expects_remedies = True
-        """False during a request of a released operator, which does not maintain ``status.remedy``."""
         self.sidecar = False
         """Whether a service mesh injects its proxy into new pods, before the member's container."""
         self.out_of_memory: set[str] = set()
@@ -506,7 +504,7 @@ class World(Machines):
             return {"exitCode": code, "message": message}
         disk = self.disks.get(uid)
         if disk is not None and self.too_old(pod, disk):
-            # Release 0.1.0 reports an unknown file format as corruption.
+            # A release may report an unknown file format as corruption.
             return {"exitCode": constants.EXIT_CORRUPT, "message": "raftkv: /var/lib/raftkv/manifest is damaged"}
         if disk is not None and disk.dirty_on not in ("", self.buffer_of(pod)):
             if DISK_MODE in (disk.dirty_on, self.buffer_of(pod)):

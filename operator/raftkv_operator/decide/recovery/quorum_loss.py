@@ -256,7 +256,7 @@ def _missing_backup(restore: Restore | None) -> str:
 def _unusable_source(view: ClusterView, request: Recovery) -> str:
     """Returns the reason why the requested member or backup cannot be used for the recovery. Empty if it can."""
     if request.back_to is not None:
-        return restore_in_place.unavailable_reason(request.back_to, view.spec.version)
+        return restore_in_place.unavailable_reason(request.back_to)
     if not request.member:
         return _missing_backup(view.spec.restore)
     claim = _chosen(view)

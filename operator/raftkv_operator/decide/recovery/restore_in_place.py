@@ -24,14 +24,12 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from raftkv_operator.api.auth import CLOSED_SETUP_RELEASE
 from raftkv_operator.api.last_backup import LastBackup, goal, name_of
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterIdentity, hex_id
-from raftkv_operator.api.versions import leads_to, older
 from raftkv_operator.decide.actions.admin import LetWrite, StopWrites
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import MakeLastBackup
@@ -39,7 +37,6 @@ from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.recovery.stuck_pods import stuck_message
-from raftkv_operator.decide.security.users import upgrade_required
 from raftkv_operator.observe.timestamps import parse_time
 
 MAX_BACKUPS: Final = 10
@@ -83,11 +80,11 @@ def source(view: ClusterView) -> Restore | None:
     return request.back_to if request is not None and request.cluster_id == cluster_identity.abandoned else None
 
 
-def unavailable_reason(back_to: Restore, version: str) -> str:
+def unavailable_reason(back_to: Restore) -> str:
     """Returns the reason why the restore target is unavailable. Empty if no problem is known in advance."""
     if back_to.location is None:
         return back_to.problem or f"this namespace has no completed RaftKVBackup named {back_to.backup}"
-    return back_to.location.unsupported_by(version)
+    return ""
 
 
 def prepare(view: ClusterView) -> RuleResult | None:
@@ -103,14 +100,11 @@ def prepare(view: ClusterView) -> RuleResult | None:
             if view.leaderless
             else None
         )
-    unavailable = unavailable_reason(request.back_to, view.spec.version)
+    unavailable = unavailable_reason(request.back_to)
     if unavailable:
         return _resume_writes(leader) or Stall(
             "RecoveryImpossible", f"the restore in place has not started: {unavailable}", CORRECT_REQUEST
         )
-    version = view.spec.version
-    if view.spec.requires_auth and older(version, CLOSED_SETUP_RELEASE) and not leads_to(version, CLOSED_SETUP_RELEASE):
-        return _resume_writes(leader) or upgrade_required("the restore in place has not started")
     stuck = stuck_message(view, request)
     if stuck:
         return _resume_writes(leader) or Wait(
@@ -223,9 +217,9 @@ def cancellation(view: ClusterView, request: Recovery) -> Action | None:
     someone has re-enabled writes, because the final backup may then be incomplete.
     """
     cluster_identity, leader = view.cluster_identity, view.leader
-    obstacle = (
-        unavailable_reason(request.back_to, view.spec.version) if request.back_to is not None else ""
-    ) or stuck_message(view, request)
+    obstacle = (unavailable_reason(request.back_to) if request.back_to is not None else "") or stuck_message(
+        view, request
+    )
     if obstacle:
         return _cancel(cluster_identity, f"canceling the restore in place: {obstacle}")
     if leader is None or leader.node is None:

@@ -20,7 +20,6 @@ from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.api.pods import EvictionBudget
-from raftkv_operator.api.versions import older
 from raftkv_operator.decide.actions.objects import AllowEvictions, ApplyShared, CreateStatefulSet, UpdateStatefulSet
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult
@@ -79,8 +78,6 @@ def _desired(view: ClusterView) -> EvictionBudget:
     denied = current is not None and current.min_available_denied
     if budget == BLOCKED or denied or view.cluster_identity.phase != "Opened":
         return budget
-    if older(view.spec.version, "0.2.0"):
-        return budget  # the operator of release 0.1.0 may return, and it cannot remove minAvailable
     return replace(budget, min_available=max(0, len(_expected_pods(view)) - 1))
 
 

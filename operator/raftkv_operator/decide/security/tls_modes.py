@@ -14,18 +14,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from dataclasses import replace
-from typing import Final
 
-from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.tls import Mode, PeerTrust, Stage, Tls
-from raftkv_operator.api.versions import older
 from raftkv_operator.decide.actions.objects import AskForCertificate, WriteCertificate
 from raftkv_operator.decide.cluster_view import ClusterView
-from raftkv_operator.decide.decisions import RuleResult, Stall, Wait
+from raftkv_operator.decide.decisions import RuleResult, Wait
 from raftkv_operator.observe.state import Observed
-
-FIRST_VERSION: Final = "0.2.0"
-"""The first version whose members accept connections with and without TLS on the same port."""
 
 
 def current_stage(tls: Tls | None, version: str, observed: Observed) -> Stage:
@@ -33,8 +27,8 @@ def current_stage(tls: Tls | None, version: str, observed: Observed) -> Stage:
     running, known = _stages(observed)
     found = observed.security.certificates
     ready = found is not None and found.ready and observed.expired_certificate is None
-    if tls is not None and not any(known) and ((known and not ready) or older(version, FIRST_VERSION)):
-        return Stage()  # stay without TLS until certificates and version allow it
+    if tls is not None and not any(known) and known and not ready:
+        return Stage()  # stay without TLS until the certificates are ready
     desired = _final_stage(tls, known, observed) if tls is not None else Stage()
     stage = replace(
         desired,
@@ -106,9 +100,3 @@ def certificates(view: ClusterView) -> Iterator[RuleResult]:
         yield AskForCertificate(role)
     if found.problem and not found.ready:
         yield Wait("Certificates", f"waiting for certificates: {found.problem}", is_error=True)
-    if older(view.spec.version, FIRST_VERSION):
-        text = (
-            f"members of version {view.spec.version} run without TLS: spec.tls requires version {FIRST_VERSION} or "
-            "later"
-        )
-        yield Stall("VersionWithoutTLS", text, Remedy("SetVersion", "Raise spec.version"))

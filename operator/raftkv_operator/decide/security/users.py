@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from raftkv_operator.api.access import APP
-from raftkv_operator.api.auth import CLOSED_SETUP_RELEASE, ROOT, Auth, Permission, Step, StepKind, User
+from raftkv_operator.api.auth import ROOT, Auth, Permission, Step, StepKind, User
 from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Stall, Wait
@@ -214,20 +214,8 @@ def revocations(view: ClusterView) -> Iterator[Action]:
         yield from map(ChangeAccounts, due)
 
 
-def upgrade_required(effect: str) -> Stall:
-    """Returns the stall for members that cannot enforce ``spec.auth`` on new or restored data."""
-    return Stall(
-        "AuthRequiresUpgrade",
-        f"{effect}: members older than {CLOSED_SETUP_RELEASE} would admit clients before spec.auth is enforced",
-        Remedy("SetVersion", f"Set spec.version to {CLOSED_SETUP_RELEASE} or later"),
-    )
-
-
 def accounts(view: ClusterView) -> Iterator[Action | Wait | Stall]:
     """Yields the pending changes to users and roles. A step that is backing off does not delay the later ones."""
-    updating = any(view.observed.template.outdates(pod.template) for pod in view.observed.pods.values())
-    if view.auth_requires_upgrade and not updating:
-        yield upgrade_required("the cluster stays closed")
     if view.observed.security.auth.problem:
         yield Wait("Users", view.observed.security.auth.problem, is_error=True)
     for step in view.observed.security.auth.due:
@@ -244,4 +232,4 @@ def allows_opening(view: ClusterView) -> bool:
         # A backup may enable authentication with users and passwords that have since been revoked.
         attempted = all(ChangeAccounts(step).task in view.observed.actions.deferred for step in progress.due)
         return progress.enforced and attempted
-    return not view.auth_requires_upgrade
+    return True

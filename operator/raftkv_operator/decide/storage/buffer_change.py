@@ -28,11 +28,10 @@ from dataclasses import replace
 from typing import Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.log_buffer import DURABILITY_LEVELS, MEDIA_RELEASE, BufferState, LogBuffer, UsedBuffers
+from raftkv_operator.api.log_buffer import DURABILITY_LEVELS, BufferState, LogBuffer, UsedBuffers
 from raftkv_operator.api.options import request_limit_bytes
 from raftkv_operator.api.quantities import mebibytes, whole_bytes
 from raftkv_operator.api.types import ClusterSpec
-from raftkv_operator.api.versions import leads_to, older
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.recovery.quorum_loss import recovery_preparation
@@ -125,53 +124,25 @@ def runnable(spec: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, str]:
 
     In place of a rejected buffer, the members keep the one that they have.
     """
-    problem = _release_problem(spec, observed) or _memory_problem(spec) or _request_size_problem(spec)
+    problem = _memory_problem(spec) or _request_size_problem(spec)
     if not problem or not observed.sets:
         return spec, problem
     kept = max(observed.sets.values(), key=lambda workload: (not workload.buffers.recovering, workload.number))
-    if kept.buffers.current.requires_media_release and _predates_media(spec.version):
-        spec = replace(spec, version=kept.version)
     buffer = kept.buffers.current.after_moves(0)
     templates = (c.template for c in observed.buffer_claims if c.template_suffix == buffer.claim_suffix)
     in_spec = spec.buffer_claim_template if spec.buffer_claim_suffix == buffer.claim_suffix else None
     effective = spec.with_log_buffer(buffer, in_spec or next(filter(None, templates), None))
     if effective.options != spec.options:
-        limit_mebibytes = request_limit_bytes(buffer, spec.version) / (1 << 20)
+        limit_mebibytes = request_limit_bytes(buffer) / (1 << 20)
         problem += f". Until then, options.maxRequestBytes is limited to {limit_mebibytes:g}Mi"
     return effective, problem
 
 
 def _request_size_problem(spec: ClusterSpec) -> str:
     """Returns why the buffer cannot hold a request of the size that the members keep while options are rejected."""
-    if spec.options.fitted_to(spec.log_buffer, spec.version) == spec.options:
+    if spec.options.fitted_to(spec.log_buffer) == spec.options:
         return ""
     return "logBuffer is too small for the members' current options.maxRequestBytes. Lower that option too"
-
-
-def _predates_media(version: str) -> bool:
-    return older(version, MEDIA_RELEASE) and not leads_to(version, MEDIA_RELEASE)
-
-
-def _release_problem(spec: ClusterSpec, observed: Observed) -> str:
-    """Returns why the members' release, or a release that they may be rolled back to, cannot use the buffer."""
-    if not spec.log_buffer.requires_media_release:
-        return ""
-    setting = "logBuffer.source.volumeClaimTemplate" if spec.buffer_claim_suffix else f"logBuffer.medium {spec.medium}"
-    if _predates_media(spec.version):
-        return (
-            f"{setting} requires version {MEDIA_RELEASE} or later, but spec.version is {spec.version}. "
-            "Upgrade the cluster first, or undo the change"
-        )
-    cluster_identity = observed.cluster_identity
-    is_new = cluster_identity is None or cluster_identity.phase != "Opened"
-    in_use = any(workload.buffers.current.requires_media_release for workload in observed.sets.values())
-    finalized = bool(observed.oldest_version) and not older(observed.oldest_version, MEDIA_RELEASE)
-    if is_new or in_use or finalized:
-        return ""
-    return (
-        f"{setting} would prevent a rollback, because the upgrade to {MEDIA_RELEASE} is not finalized. "
-        "The change is applied after upgrade.finalizeAfter"
-    )
 
 
 def _memory_problem(spec: ClusterSpec) -> str:

@@ -104,7 +104,7 @@ def test_a_restore_skips_the_revisions_that_may_have_been_served(changes, expect
 @cases(
     {
         "supported": ({}, "Correct spec.bootstrap.restore"),
-        "release too old": ({"spec.version": "0.2.0", "spec.restore.location.key_secret_name": "keys"}, "version"),
+        "release too old": ({"spec.version": "0.8.0", "spec.restore.allow_empty": True}, "version"),
     }
 )
 def test_the_remedy_for_a_failed_restore_names_the_setting_to_correct(changes, expected):

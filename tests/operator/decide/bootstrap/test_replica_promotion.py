@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-from copy import deepcopy
 from functools import cache
 from unittest.mock import AsyncMock, Mock
 
@@ -168,10 +167,10 @@ def test_the_replication_pod_keeps_its_image_if_the_image_of_a_new_version_canno
 
 
 def _on_old_members(**follow):
-    world = World({**replica(), "version": "0.2.0"})
+    world = World({**replica(), "version": "0.8.0"})
     set_password(world, b"first")
     world.settle()
-    world.apply({**replica(**follow), "version": "0.2.0"})
+    world.apply({**replica(**follow), "version": "0.8.0"})
     run(world)
     return world
 
@@ -182,10 +181,10 @@ def _version(world):
 
 def test_the_replication_pod_is_upgraded_with_the_members_and_not_with_the_operator():
     world = _on_old_members()
-    assert _version(world) == "0.2.0"
-    world.apply({**replica(), "version": "0.3.0"})
+    assert _version(world) == "0.8.0"
+    world.apply({**replica(), "version": "0.8.1"})
     world.settle()
-    assert _version(world) == "0.3.0"
+    assert _version(world) == "0.8.1"
 
 
 @pytest.mark.parametrize("requested", ["0.8.0", "0.9.0"])
@@ -207,23 +206,9 @@ def test_members_of_an_earlier_release_are_promoted_by_a_release_that_raises_the
 def test_an_upgrade_of_the_members_does_not_interrupt_a_cutover():
     world = _on_old_members(cutover=True)
     before = template(world)
-    world.apply({**replica(cutover=True), "version": "0.3.0"})
+    world.apply({**replica(cutover=True), "version": "0.8.1"})
     run(world, passes=25)
-    assert world.status["version"] == "0.3.0" and template(world) == before
-
-
-@pytest.mark.slow
-def test_an_upgrade_of_the_operator_does_not_interrupt_a_cutover():
-    world = _on_old_members(cutover=True)
-    # Release 0.2.0 wrote the same flags but for --listen, and no pod annotations.
-    world.get(DEPLOYMENTS, "demo-follow")["metadata"]["annotations"][ANNOTATION_POD] = "older"
-    del template(world)["metadata"]["annotations"]
-    (container,) = template(world)["spec"]["containers"]
-    container["args"] = [one.replace("$(POD_IP)", "") for one in container["args"]]
-    before = deepcopy(template(world))
-    assert run(world) == "TakingOver" and template(world) == before
-    world.apply({**replica(cutover=True, sourceIsClosed=True), "version": "0.2.0"})
-    assert run(world) == "Done"
+    assert world.status["version"] == "0.8.1" and template(world) == before
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ from unittest.mock import ANY
 import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import hex_id
-from raftkv_operator.observe.admin_types import Dispute, Integrity
+from raftkv_operator.observe.admin_types import Dispute
 from raftkv_operator.observe.interfaces import CLAIMS
 
 from tests.support.operator.advised_user import AdvisedUser
@@ -96,18 +96,6 @@ def test_j19_a_member_is_not_removed_while_it_has_the_only_copy_of_the_data_the_
     assert (3 in members(world)) == stays
 
 
-def test_j19_diverged_0_4_0_members_are_removed_only_if_listed_for_replacement() -> None:
-    world = settled(3)
-    world.running()[1].integrity = Integrity(divergence="the digests differ")
-    member_id = world.running()[3].identity.member_id
-    lose_log_buffer(world)
-    run(world, 30)
-    assert 3 in members(world)
-    edit(world, replaceMembers=[hex_id(member_id)])
-    run(world, 30)
-    assert members(world) == [1, 2, 4]
-
-
 @pytest.mark.parametrize("kept", [set(), {"demo-3"}])
 def test_recovery_advice_warns_that_members_hold_different_data(
     monkeypatch: pytest.MonkeyPatch, kept: set[str]
@@ -140,7 +128,7 @@ def test_j19_recovery_advice_warns_of_diverged_data_while_all_members_are_down(
 
 
 def test_j19_data_divergence_stays_unresolved_until_the_failed_member_is_listed_for_replacement() -> None:
-    world = running(3, "0.4.0")
+    world = running(3)
     disk = world.running()[3]
     disk.diverged = True
     run(world, 6)
@@ -166,9 +154,8 @@ def test_j19_data_divergence_stays_in_the_cluster_status_if_the_only_live_member
     assert "dispute" not in world.status
 
 
-@pytest.mark.parametrize("version", ["0.4.0", "0.5.0"])
-def test_j19_data_divergence_is_still_reported_if_the_cr_is_recreated_while_all_members_are_down(version: str) -> None:
-    world = running(3, version)
+def test_j19_data_divergence_is_still_reported_if_the_cr_is_recreated_while_all_members_are_down() -> None:
+    world = running(3)
     user = AdvisedUser(world)
     user.commit("diverge", 3)
     user.watch(6)

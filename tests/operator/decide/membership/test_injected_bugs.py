@@ -25,7 +25,7 @@ from raftkv_operator.resources.member import stateful_set
 
 from tests.support.operator.hosts import HOSTS
 from tests.support.operator.member_faults import claim_uid, world_with_start_failures, world_with_unschedulable_member
-from tests.support.operator.world import NAME, ViolationError, World, sample, settled
+from tests.support.operator.world import FIRST_OF_LEVEL, NAME, ViolationError, World, sample, settled
 
 pytestmark = pytest.mark.slow
 
@@ -63,7 +63,7 @@ def disk_being_deleted(replicas: int) -> World:
     world = settled(replicas)
     for claim in world.of(CLAIMS):
         world.end_claim(claim)
-    world.apply({**sample(replicas), "version": "0.5.1"})
+    world.apply({**sample(replicas), "version": "0.8.1"})
     return world
 
 
@@ -83,11 +83,12 @@ def scaled_with_deleted_claims() -> World:
 
 def rolled_back_too_far() -> World:
     """An older operator has started a member with a release that cannot read the cluster's files any more."""
-    world = settled(3)
+    world = World({**sample(3), "version": FIRST_OF_LEVEL[-1]})
+    world.settle()
     workload = world.get(STATEFUL_SETS, f"{NAME}-2")
     assert workload is not None
     owner = Owner(Names("default", NAME), world.cluster["metadata"]["uid"], next(iter(world.clusters)))
-    old = stateful_set(replace(world.spec, version="0.1.0"), owner, 2)
+    old = stateful_set(replace(world.spec, version="0.9.0"), owner, 2)
     workload["metadata"]["annotations"].update(old["metadata"]["annotations"])
     workload["spec"]["template"] = old["spec"]["template"]
     world.end_pod(world.pod_of(2))

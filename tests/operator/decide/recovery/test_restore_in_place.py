@@ -478,15 +478,6 @@ def test_the_pre_restore_backup_is_encrypted_if_the_requested_backup_or_schedule
     assert bool(source.location.flags()) == source_has_keys, "the check uses only the keys that the restore has"
 
 
-def test_a_restore_stops_no_member_if_the_cluster_version_is_too_old_to_decrypt_the_backup() -> None:
-    world = World({"replicas": 1, "version": "0.4.0"})
-    world.settle()
-    request_restore(world, to={"from": ENCRYPTED})
-    run_until_stalled(world)
-    assert "raise spec.version" in world.status["message"]
-    check_still_serving(world, int(world.status["clusterID"], 16))
-
-
 TARGET = Restore(BackupLocation(claim_name="backups", path="demo/old.db"))
 SAVED = {
     "spec.recovery": Recovery(CLUSTER_ID, back_to=TARGET),

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from raftkv_operator.api.template import Template
-from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.interfaces import PODS, STATEFUL_SETS
-from raftkv_operator.resources.member import template
 
 from tests.support.operator.world import World, sample, settled
 
@@ -46,12 +44,3 @@ def test_a_pod_that_cannot_pull_its_image_is_recreated_once_with_new_secrets() -
     world.bad_versions.clear()
     world.settle(loop)
     assert pods(world)[:2] == before[:2]
-
-
-def test_changing_only_pull_secrets_does_not_restart_a_pod_created_by_operator_0_1_0() -> None:
-    def wished(**groups: Object) -> Template:
-        return template(ClusterSpec.parse({"replicas": 3, "version": "0.1.0", **groups}))
-
-    made = Template(wished().first)
-    assert not wished(image={"pullSecrets": SECRETS}).outdates(made)
-    assert wished(image={"pullSecrets": SECRETS}, pod={"labels": {"team": "shop"}}).outdates(made)

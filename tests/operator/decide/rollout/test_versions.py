@@ -8,17 +8,19 @@ from typing import Any
 
 import pytest
 from raftkv_operator.api import constants
+from raftkv_operator.api.supported import BASE_LEVEL
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.api.versions import latest, older
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 
-from tests.support.operator.first_release import first_operator
 from tests.support.operator.world import NAME, STATED_DEFAULTS, World, sample, settled, version_of
 
 pytestmark = pytest.mark.slow
 
-FIRST = {**sample(3), "version": "0.1.0"}
+CURRENT = {**sample(3), "version": "0.9.0"}
+FUTURE = {**sample(3), "version": "2.0.0"}
+"""A release that adds a feature level."""
 
 
 def run_passes(world: World, loop: Any, passes: int = 40) -> None:
@@ -40,9 +42,9 @@ def level(world: World) -> int:
     return raft.feature_level
 
 
-def cluster_of_0_1_0() -> tuple[World, ClusterLoop]:
-    """Returns a reconciled cluster of version 0.1.0."""
-    world = World(FIRST)
+def current_cluster() -> tuple[World, ClusterLoop]:
+    """Returns a reconciled cluster of the current version."""
+    world = World(CURRENT)
     return world, world.settle()
 
 
@@ -50,73 +52,54 @@ def cluster_of_0_1_0() -> tuple[World, ClusterLoop]:
 
 
 def test_an_upgrade_reports_its_progress_and_replaces_no_member() -> None:
-    world, loop = cluster_of_0_1_0()
-    assert (level(world), world.status["featureLevel"], "oldestVersion" in world.status) == (0, 0, False)
-    world.apply({**FIRST, "version": "0.2.0"})
+    world, loop = current_cluster()
+    assert (level(world), world.status["featureLevel"], world.status["oldestVersion"]) == (4, 4, "0.5.0")
+    world.apply(FUTURE)
     told = set()
     while world.condition("Ready")["status"] != "True" or not told:
         world.step(loop)
         told.add(world.status["message"].partition(";")[0])
         assert world.condition("Reconciling")["message"] in ("", world.status["message"])
-    assert {f"Upgrading to 0.2.0: {done} of 3 members" for done in range(3)} <= told
+    assert {f"Upgrading to 2.0.0: {done} of 3 members" for done in range(3)} <= told
     world.check_settled()
-    assert set(pods(world).values()) == {"0.2.0"}
+    assert set(pods(world).values()) == {"2.0.0"}
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 2, 3]
     assert events(world, "Upgrading", "VersionReached", "ReplacingMember") == [
-        "Upgrading: Upgrading to 0.2.0: 0 of 3 members",
-        "VersionReached: All members run version 0.2.0",
+        "Upgrading: Upgrading to 2.0.0: 0 of 3 members",
+        "VersionReached: All members run version 2.0.0",
     ]
 
 
 def test_an_upgrade_can_be_rolled_back_until_it_is_finalized() -> None:
-    world, loop = cluster_of_0_1_0()
-    world.apply({**FIRST, "version": "0.2.0"})
+    world, loop = current_cluster()
+    world.apply(FUTURE)
     world.settle(loop)
     final = world.condition("UpgradeFinal")
     assert (final["status"], final["reason"]) == ("False", "Waiting")
     assert re.search(f": {NAME}-[123] has words", final["message"]), "the leader's message has a name instead of an ID"
-    assert world.status["oldestVersion"] == "0.1.0"
-    world.apply(FIRST)
+    assert world.status["oldestVersion"] == "0.5.0"
+    world.apply(CURRENT)
     world.settle(loop)
-    assert set(pods(world).values()) == {"0.1.0"}
+    assert set(pods(world).values()) == {"0.9.0"}
     assert len(events(world, "GoingBack")) == 1
-    world.apply({**FIRST, "version": "0.2.0"})
+    world.apply(FUTURE)
     world.settle(loop)
     world.now += timedelta(hours=25)
     world.settle(loop)
     run_passes(world, loop, 5)
-    assert (world.status["featureLevel"], world.status["oldestVersion"]) == (1, "0.2.0")
+    assert (world.status["featureLevel"], world.status["oldestVersion"]) == (5, "2.0.0")
     assert world.condition("UpgradeFinal")["status"] == "True"
     assert events(world, "UpgradeFinal") == [
-        "UpgradeFinal: The upgrade is finalized. The cluster requires at least version 0.2.0"
+        "UpgradeFinal: The upgrade is finalized. The cluster requires at least version 2.0.0"
     ]
-
-
-def test_an_upgrade_from_0_2_0_can_be_rolled_back_until_the_feature_level_is_raised() -> None:
-    previous = {**sample(3), "version": "0.2.0"}
-    world = World(previous)
-    loop = world.settle()
-    for spec in (sample(3), previous, sample(3)):
-        world.apply(spec)
-        world.settle(loop)
-        assert set(pods(world).values()) == {world.spec.version}
-        assert (world.status["featureLevel"], world.status["oldestVersion"]) == (1, "0.2.0")
-    assert world.condition("UpgradeFinal")["status"] == "False"
-    world.now += timedelta(hours=25)
-    run_passes(world, loop)
-    assert (world.status["featureLevel"], world.status["oldestVersion"]) == (4, "0.5.0")
-    world.apply(previous)
-    run_passes(world, loop)
-    assert set(pods(world).values()) == {"0.9.0"}
-    assert_refused(world)
 
 
 @pytest.mark.parametrize(
     ("period", "left"), [("24h", "about 23 hours"), ("90m", "about 1 hour"), ("30m", "less than an hour")]
 )
 def test_the_status_reports_the_time_left_to_roll_back_an_upgrade(period: str, left: str) -> None:
-    world, loop = cluster_of_0_1_0()
-    world.apply({**FIRST, "version": "0.2.0", "upgrade": {"finalizeAfter": period}})
+    world, loop = current_cluster()
+    world.apply({**FUTURE, "upgrade": {"finalizeAfter": period}})
     world.settle(loop)
     run_passes(world, loop, 5)
     assert world.condition("UpgradeFinal")["message"].endswith(f". The period ends in {left}")
@@ -126,48 +109,55 @@ def test_the_status_reports_the_time_left_to_roll_back_an_upgrade(period: str, l
 
 
 def test_a_rollback_is_not_reported_as_a_finalized_upgrade() -> None:
-    previous = {**sample(3), "version": "0.2.0"}
-    world = World(previous)
-    loop = world.settle()
-    for spec in (sample(3), previous):
+    world, loop = current_cluster()
+    for spec in (FUTURE, CURRENT):
         world.apply(spec)
         world.settle(loop)
     assert world.condition("UpgradeFinal")["message"] == (
-        "No upgrade is waiting to be finalized. The cluster requires at least version 0.2.0"
+        "No upgrade is waiting to be finalized. The cluster requires at least version 0.8.0"
     )
     assert events(world, "UpgradeFinal") == []
 
 
 def test_an_upgrade_is_not_finalized_during_a_rollback() -> None:
-    world, loop = cluster_of_0_1_0()
-    world.apply({**FIRST, "version": "0.2.0"})
+    world, loop = current_cluster()
+    world.apply(FUTURE)
     world.settle(loop)
     (raft,) = world.clusters.values()
     assert raft.settings.finalize_after_seconds == 86_400
-    world.apply(FIRST)
-    while set(pods(world).values()) == {"0.2.0"}:
+    world.apply(CURRENT)
+    while set(pods(world).values()) == {"2.0.0"}:
         world.step(loop)
     assert raft.settings.finalize_after_seconds == 0
     world.settle(loop)
-    world.apply({**FIRST, "version": "0.2.0"})
+    world.apply(FUTURE)
     world.settle(loop)
     assert raft.settings.finalize_after_seconds == 86_400
 
 
 def test_an_upgrade_is_not_finalized_if_finalize_after_is_set_to_never() -> None:
-    world, loop = cluster_of_0_1_0()
-    world.apply({**FIRST, "version": "0.2.0", "upgrade": {"finalizeAfter": "Never"}})
+    world, loop = current_cluster()
+    world.apply({**FUTURE, "upgrade": {"finalizeAfter": "Never"}})
     world.settle(loop)
     world.now += timedelta(days=365)
     world.settle(loop)
-    assert (level(world), world.condition("UpgradeFinal")["reason"]) == (0, "Held")
+    assert (level(world), world.condition("UpgradeFinal")["reason"]) == (4, "Held")
 
 
-def test_settings_that_a_0_1_0_leader_ignores_are_not_resent_on_every_reconcile() -> None:
-    world, loop = cluster_of_0_1_0()
-    world.writes.clear()
+def test_l5_a_level_below_the_base_level_is_not_held_once_the_current_version_is_requested() -> None:
+    """The upgraded members would stay unready under the old leader, so the rollout would never reach that leader."""
+    held = {**sample(3), **STATED_DEFAULTS, "upgrade": {"finalizeAfter": "Never"}}
+    world = World({**held, "version": "0.8.0"})
+    loop = world.settle()
+    (raft,) = world.clusters.values()
+    raft.feature_level = BASE_LEVEL - 1
+    for disk in world.disks.values():
+        disk.made_by = ""
     run_passes(world, loop)
-    assert world.writes == []
+    assert level(world) == BASE_LEVEL - 1
+    world.apply(held)
+    world.settle(loop)
+    assert (level(world), raft.settings.finalize_after_seconds) == (BASE_LEVEL, 0)
 
 
 @pytest.mark.parametrize(
@@ -181,7 +171,7 @@ def test_the_upgrade_finalization_delay_is_parsed_into_seconds(upgrade: Object, 
 # --- too far back ---
 
 
-def assert_refused(world: World, oldest: str = "0.5.0") -> None:
+def assert_refused(world: World, oldest: str = "0.8.0") -> None:
     stalled = world.condition("Stalled")
     assert (stalled["status"], stalled["reason"]) == ("True", "VersionTooOld")
     assert f"this cluster requires {oldest} or later" in stalled["message"]
@@ -193,7 +183,7 @@ def test_a_too_old_version_is_rejected_without_changing_pods_or_blocking_scaling
     world = settled(3)
     assert (level(world), world.status["oldestVersion"]) == (4, "0.5.0")
     loop, before, workloads = world.operator(), pods(world), str(world.of(STATEFUL_SETS))
-    world.apply({**sample(3), **STATED_DEFAULTS, "version": "0.2.9"})
+    world.apply({**sample(3), **STATED_DEFAULTS, "version": "0.7.9"})
     run_passes(world, loop)
     assert (pods(world), str(world.of(STATEFUL_SETS))) == (before, workloads)
     assert_refused(world)
@@ -222,16 +212,16 @@ def test_a_too_old_version_set_during_hibernation_is_rejected() -> None:
 
 def test_a_version_too_old_for_the_retained_disks_is_rejected() -> None:
     """Only the claims record the upgrade, as when an old manifest is applied again."""
-    world = World(sample(3, whenDeleted="Retain"))
+    world = World({**sample(3, whenDeleted="Retain"), "version": "2.0.0"})
     world.settle()
     world.delete_cluster()
     world.settle()
     world.objects.pop(("raftkvclusters", NAME))
-    world.apply({**sample(3), **STATED_DEFAULTS, "version": "0.1.0"})
+    world.apply({**sample(3), "version": "0.9.0"})
     run_passes(world, world.operator(), 60)
-    assert set(pods(world).values()) == {"0.5.0"}
+    assert set(pods(world).values()) == {"2.0.0"}
     assert world.status["readyReplicas"] == 3
-    assert_refused(world)
+    assert_refused(world, "2.0.0")
 
 
 def test_a_rejected_version_halts_the_rollout_in_progress() -> None:
@@ -247,18 +237,18 @@ def test_a_rejected_version_halts_the_rollout_in_progress() -> None:
 
 
 def test_a_pre_release_version_is_rejected_only_if_older_than_the_running_version() -> None:
-    spec = {**sample(3), "version": "0.2.0-ours.1"}
+    spec = {**sample(3), "version": "2.0.0-ours.1"}
     world = World(spec)
     loop = world.settle()
-    assert level(world) == 1
+    assert level(world) == 5
     assert world.condition("MembersUpdated")["status"] == "True"
-    world.apply({**spec, "version": "0.2.0-ours.2"})
+    world.apply({**spec, "version": "2.0.0-ours.2"})
     world.settle(loop)
-    assert set(pods(world).values()) == {"0.2.0-ours.2"}
-    world.apply({**spec, "version": "0.2.0-alpha"})
+    assert set(pods(world).values()) == {"2.0.0-ours.2"}
+    world.apply({**spec, "version": "2.0.0-alpha"})
     run_passes(world, loop)
-    assert set(pods(world).values()) == {"0.2.0-ours.2"}
-    assert_refused(world, "0.2.0")
+    assert set(pods(world).values()) == {"2.0.0-ours.2"}
+    assert_refused(world, "2.0.0")
 
 
 # --- what a release says of files that it cannot read ---
@@ -287,20 +277,6 @@ def test_data_files_written_by_a_newer_release_stall_the_rollout_and_cause_no_me
     world.apply({**sample(3), "version": "0.10.0"})
     world.settle(loop)
     world.check_settled()
-
-
-def test_an_unsupported_rollback_started_by_operator_0_1_0_is_reverted() -> None:
-    """Operator 0.1.0 has no minimum version. It starts a 0.1.0 member, which treats the newer files as damaged."""
-    world = settled(3)
-    world.apply({**sample(3), "version": "0.1.0"})
-    first = first_operator(world)
-    while "0.1.0" not in pods(world).values():
-        world.step(first)
-    run_passes(world, world.operator(), 60)
-    assert [m["number"] for m in world.status["identity"]["members"]] == [1, 2, 3]
-    assert sorted(pods(world).values()) == ["0.5.0", "0.9.0", "0.9.0"], "the oldest startable version replaces it"
-    assert world.status["readyReplicas"] == 3
-    assert_refused(world)
 
 
 # --- versions ---

@@ -77,9 +77,3 @@ def test_a_replica_cluster_permanently_stops_rejecting_clients_once_the_spec_dis
         world.settle()
         assert not _awaits_auth(world)
     assert world.condition("AuthEnforced")["reason"] == "AuthNotEnforced"
-
-
-def test_a_replica_cluster_with_auth_stalls_if_its_version_is_too_old() -> None:
-    world = World({**sample(1), "version": "0.3.0", "bootstrap": _follow(), "auth": AUTH})
-    _run(world)
-    assert world.condition("Stalled")["reason"] == "AuthRequiresUpgrade"

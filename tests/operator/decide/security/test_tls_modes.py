@@ -100,17 +100,6 @@ def test_no_member_restarts_if_spec_tls_is_unset() -> None:
     assert "tls" not in world.pod_of(1)["metadata"]["annotations"][constants.ANNOTATION_SETTINGS]
 
 
-def test_the_cluster_is_reported_as_stalled_if_tls_is_requested_on_a_version_without_tls_support() -> None:
-    world = World({**previous(3), "version": "0.1.0"})
-    world.settle()
-    world.apply({**secure(), "version": "0.1.0"})
-    loop = world.operator()
-    for _ in range(30):
-        world.step(loop)
-    assert not any(stages(world))
-    assert "spec.tls requires version 0.2.0" in world.condition("Stalled")["message"]
-
-
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(n, marks=pytest.mark.long) for n in range(3, 5))])
 def test_members_converge_to_the_last_tls_spec_after_random_edits_and_faults(seed: int) -> None:
     """TLS changes overlap with each other, hibernation, deleted pods and operator crashes."""

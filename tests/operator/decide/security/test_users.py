@@ -106,35 +106,6 @@ def test_a_cluster_rejects_clients_while_the_root_password_secret_is_missing(ado
     world.check_settled()
 
 
-@pytest.mark.parametrize(("replicas", "adopted"), [(1, True), (3, False)])
-def test_a_new_0_3_0_cluster_with_auth_rejects_clients_until_it_is_upgraded(replicas: int, adopted: bool) -> None:
-    world = World({**sample(replicas), "version": "0.3.0", "auth": AUTH})
-    _run(world, 60)
-    if adopted:
-        del world.cluster["status"]
-        _run(world, 20)
-    assert not _is_open(world) and world.condition("Stalled")["reason"] == "AuthRequiresUpgrade"
-    _edit(world, version="0.4.0")
-    _run(world, 60)
-    world.check_settled()
-
-
-def test_auth_can_be_enabled_on_a_running_0_3_0_cluster() -> None:
-    world = World({**sample(1), "version": "0.3.0", "auth": AUTH})
-    _run(world, 30)
-    world.apply({**sample(1), "version": "0.3.0"})
-    world.settle()
-    _edit(world, auth=AUTH)
-    world.settle()
-    assert world.accounts.enabled
-
-    backup = {"from": {"s3": {"bucket": "backups", "path": "old.db"}}}
-    _edit(world, recovery={"clusterID": world.status["clusterID"], "backTo": backup})
-    _run(world, 5)
-    assert world.condition("Stalled")["reason"] == "AuthRequiresUpgrade", "the restored cluster could not open"
-    assert world.condition("Available")["status"] == "True"
-
-
 def test_a_cluster_with_authentication_disabled_accepts_clients() -> None:
     world = _running({**AUTH, "enabled": False})
     assert _is_open(world) and not world.accounts.enabled

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
 from itertools import permutations
 
 import pytest
@@ -234,42 +233,6 @@ def _rejection(world: World) -> str:
     stalled = world.condition("Stalled")
     assert (stalled["status"], stalled["reason"]) == ("True", "LogBufferRejected")
     return str(stalled["message"])
-
-
-@pytest.mark.parametrize("new", ["local-disk", "claim", "memory"])
-def test_a_new_log_buffer_medium_is_rejected_until_the_upgrade_is_finalized(new: str) -> None:
-    world = World({**sample(3), "version": "0.2.0"})
-    world.settle()
-    edit(world, logBuffer=BUFFERS[new])
-    before = pod_uids(world)
-    run(world, 5)
-    assert "requires version 0.3.0 or later, but spec.version is 0.2.0" in _rejection(world)
-    assert pod_uids(world) == before
-    edit(world, version="0.3.0")
-    run(world, 30)
-    assert "the upgrade to 0.3.0 is not finalized" in _rejection(world)
-    assert (world.status["version"], {buffer.medium for buffer in pod_buffers(world)}) == (
-        "0.3.0",
-        {"PersistentMemory"},
-    )
-    world.now += timedelta(hours=25)
-    world.settle()
-    check_changed(world)
-
-
-def test_a_0_2_0_cluster_can_switch_its_log_buffer_medium_to_disk_without_an_upgrade() -> None:
-    world = World({**sample(3), "version": "0.2.0"})
-    world.settle()
-    edit(world, logBuffer=BUFFERS["disk"])
-    world.settle()
-    check_changed(world)
-
-
-def test_no_pvc_is_created_for_a_new_cluster_whose_version_lacks_the_log_buffer_medium() -> None:
-    world = World({**sample(3), "version": "0.2.0", "logBuffer": MEMORY})
-    run(world, 5)
-    assert "requires version 0.3.0" in _rejection(world)
-    assert not world.of(CLAIMS)
 
 
 def test_an_in_memory_log_buffer_too_large_for_the_memory_limit_is_rejected() -> None:
