@@ -125,7 +125,7 @@ prerequisites:
 $(VENV)/.runtime: requirements-runtime.lock | prerequisites
 	@echo "Installing the Python packages into $(VENV)"
 	@$(PYTHON) -m venv $(VENV)
-	@$(PIP_INSTALL) --quiet --requirement requirements-runtime.lock --constraint requirements.lock py-rattler setuptools setuptools-rust
+	@$(PIP_INSTALL) --quiet --requirement requirements-runtime.lock --constraint requirements.lock setuptools setuptools-rust
 	@touch $@
 
 $(VENV)/.deps: requirements.lock | $(VENV)/.built
