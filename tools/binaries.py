@@ -1,7 +1,8 @@
 """Decides which external binaries on PATH are usable, and downloads pinned versions of the others.
 
 Rust, kubectl and etcdctl are linked into `build/bin`, which precedes the user's own versions on PATH. The tests
-download Helm when they first need it. They never use the machine's etcd, Go or promtool.
+download Helm when they first need it. They never use the machine's etcd, Go or promtool. The playground
+finds Kubernetes' control plane itself, and `control_plane` lets a test skip if that fails.
 """
 
 from __future__ import annotations

@@ -114,4 +114,4 @@ def quantity(text: str | int | float) -> Decimal:
     """Parses a ``resource.Quantity`` into a number. Raises ValueError if it is invalid."""
     from kubernetes.utils import parse_quantity  # The import is slow, and most playgrounds never need it.
 
-    return Decimal(parse_quantity(text))
+    return Decimal(parse_quantity(text))  # type: ignore[no-untyped-call]

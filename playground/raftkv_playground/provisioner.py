@@ -12,13 +12,13 @@ import asyncio
 import contextlib
 import logging
 import shutil
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any
 
 from raftkv_playground import client as api
 from raftkv_playground.client import ApiClient, ApiError, Backoff, Informer
-from raftkv_playground.objects import Object, annotations_of, deleting, key_of, quantity, status_of, uid_of
+from raftkv_playground.objects import Object, annotations_of, deleting, quantity, status_of, uid_of
 
 log = logging.getLogger(__name__)
 
@@ -130,6 +130,7 @@ class Provisioner:
 
     async def _reconcile(self) -> bool:
         """Visits every claim and volume. Returns False if a step must be retried."""
+        steps: list[tuple[Callable[[Object], Awaitable[None]], Object]]
         steps = [(self._provision, claim) for claim in self._claims.store.values()]
         steps += [(self._expand, claim) for claim in self._claims.store.values()]
         steps += [(self._reclaim, volume) for volume in self._volumes.store.values()]
@@ -138,7 +139,9 @@ class Provisioner:
             try:
                 await step(item)
             except (ApiError, OSError) as error:
-                log.info("%s: %s", "/".join(key_of(item)), error)
+                # Conflicts and restarts of the API server are routine, but only the user can repair the disk.
+                level = logging.INFO if isinstance(error, ApiError) else logging.WARNING
+                log.log(level, "cannot provide the volume of %s: %s", item["metadata"]["name"], error)
                 complete = False
         return complete
 

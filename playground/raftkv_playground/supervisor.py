@@ -526,7 +526,8 @@ class Supervisor:
         plane.write_kubeconfig(path, "operator", secret, namespace)
         argv = [str(RAFTKV), "operator", f"--kubeconfig={path}", *self.options.operator_args]
         names = f"hosts-file:{self.state / 'names' / 'default.hosts'}"
-        self.start("operator", argv, env={"KUBECONFIG": str(path), "RAFTKV_RESOLVER": names})
+        # Shutdown kills the operator, so its Kubernetes client cannot delete its temporary copy of the CA.
+        self.start("operator", argv, env={"KUBECONFIG": str(path), "RAFTKV_RESOLVER": names, "TMPDIR": str(self.state)})
         self.progress.print_line(f"the operator runs as ServiceAccount {namespace}/{name}")
 
     async def _write_environment(self) -> None:

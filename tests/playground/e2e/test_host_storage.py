@@ -28,11 +28,15 @@ def sample(directory: Path, **spec: object) -> str:
     return f"--sample={directory / 'demo.yaml'}"
 
 
-def test_a_default_cluster_starts_on_a_tmpfs_at_level_process(tmpfs: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_default_cluster_starts_on_a_tmpfs_at_level_process_and_leaves_no_temporary_file(
+    tmpfs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
     with playground(tmpfs, sample(tmpfs)) as kubectl:
         wait_until("a ready member", lambda: settled(kubectl, 1), START_SECONDS)
         assert "Durability level: process" in str(cluster(kubectl)["status"]["conditions"])
     assert "minimumDurability therefore defaults to process" in capfd.readouterr().out
+    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.long
