@@ -240,8 +240,8 @@ def drain(
 ) -> int:
     """Copies a stopped member's undrained records to disk, marks its log clean, and returns the exit code.
 
-    The member then no longer needs its log buffer, and can be moved. Nothing is changed if the entire log is already on
-    disk.
+    The member then no longer needs its log buffer, and can be moved. The buffer's records are zeroed. Nothing is
+    changed if the entire log is already on disk.
     """
     found = _examine(data_dir, adr_path, output, drain_dir, environment, drain_to_disk=True)
     if not isinstance(found, ExaminedLog):

@@ -103,6 +103,10 @@ class Log(ABC):
         self.level: Level = opened.level
         self.medium: Medium = opened.medium
         self.failed: Exception | None = None
+        #: Whether a clean close leaves the records in the log buffer, where a salvage can read them.
+        self.keeps_buffered_records = False
+        #: Why a clean close could not zero the records in the log buffer, or empty.
+        self.zeroing_error = ""
         #: Called from the thread that syncs, with the new durable LSN. It is never called with a log buffer in memory,
         #: where a batch is durable when `append` returns.
         self.on_durable: Callable[[int], None] | None = None
@@ -452,9 +456,9 @@ class Log(ABC):
     def close(self, clean: bool = True) -> None:
         """Closes the log.
 
-        If `clean` is true, the log is drained and marked clean, with the manifest written last (D9). Otherwise its
-        files are left in the same state as after a crash. Raises `LogFailed` if the log could not be marked clean. It
-        is then still closed, and left as after a crash.
+        If `clean` is true, the log is drained and marked clean, and the records in its buffer are then zeroed (D9).
+        Otherwise its files are left in the same state as after a crash. Raises `LogFailed` if the log could not be
+        marked clean. It is then still closed, and left as after a crash.
         """
         if not self._locks:
             return

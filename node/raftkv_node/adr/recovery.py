@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable
 
+from raftkv_node.adr.errors import Unusable
 from raftkv_node.adr.files import make_directory, sync_file
 from raftkv_node.adr.manifest import (
     MANIFEST_FILE,
@@ -17,6 +18,7 @@ from raftkv_node.adr.open_state import OpenState, ScanResult
 from raftkv_node.adr.ring_file import (
     DAMAGED_SUFFIX,
     HEADER_COPIES,
+    zero_records,
 )
 from raftkv_node.adr.scan import (
     continues_segment,
@@ -65,7 +67,7 @@ def _free_space(state: OpenState, scan: ScanResult, proven_lsn: int, committed_i
 def mark_clean(state: OpenState, scan: ScanResult, previous: Manifest) -> None:
     """Marks a log that is not open as clean (D9). All its records must already be in synced segments.
 
-    The writes follow the same order as in a drain (D6), and the manifest is marked clean last.
+    The writes follow the same order as in a drain (D6), and the buffer is zeroed once the manifest is clean.
     """
     files, data_dir = state.options.files, state.options.data_dir
     drained = previous.replace(drained_lsn=scan.end_lsn)
@@ -73,15 +75,24 @@ def mark_clean(state: OpenState, scan: ScanResult, previous: Manifest) -> None:
     if observed is not None:
         write_manifest(files, data_dir, drained)
         use_manifest(state, drained)
-        header = dataclasses.replace(
-            observed.header, sequence=observed.header.sequence + 1, reclaimed_lsn=scan.end_lsn, clean=True
-        )
         ring = open_ring(state, scan, observed.path, observed.header.size_bytes)
         try:
-            ring.store_header(header.sequence % HEADER_COPIES, header.encode())
+            # With only one new copy, damage to it would let an old disk take the zeroed buffer for a drained one.
+            for sequence in range(observed.header.sequence + 1, observed.header.sequence + 1 + HEADER_COPIES):
+                header = dataclasses.replace(observed.header, sequence=sequence, reclaimed_lsn=scan.end_lsn, clean=True)
+                ring.store_header(sequence % HEADER_COPIES, header.encode())
         finally:
             ring.close()
     write_manifest(files, data_dir, drained.replace(state=State.CLEAN))
+    if observed is not None:
+        size_bytes = observed.header.size_bytes
+        try:
+            zero_records(files, observed.path, size_bytes, 0, size_bytes)  # A torn batch may follow the last record.
+        except OSError as error:
+            raise Unusable(
+                f"the log is drained and marked clean, but its buffer {observed.path} cannot be zeroed "
+                f"({error.strerror}): delete that file to remove the values in it"
+            ) from error
 
 
 def _replay(state: OpenState, scan: ScanResult) -> None:

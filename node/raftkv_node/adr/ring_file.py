@@ -11,7 +11,7 @@ from pathlib import Path
 
 from raftkv_node._engine import RingImage, crc32c
 from raftkv_node.adr.errors import Newer
-from raftkv_node.adr.files import is_directory
+from raftkv_node.adr.files import ZERO_CHUNK_BYTES, Files, is_directory
 from raftkv_node.adr.os_errors import with_path
 
 HEADER_PAGE_BYTES = 4096
@@ -171,6 +171,26 @@ def read_headers(path: Path) -> list[RingHeader]:
                 if header is not None:
                     found.append(header)
     return sorted(found, key=lambda header: -header.sequence)
+
+
+def zero_records(files: Files, path: Path, size_bytes: int, start_lsn: int, end_lsn: int) -> None:
+    """Durably overwrites an LSN range of a log buffer with zeros. Raises OSError.
+
+    The manifest must durably say `clean`, and both header copies must have reclaimed the range (D9).
+    """
+    data_bytes = size_bytes - DATA_OFFSET_BYTES
+    zeros = memoryview(bytes(min(data_bytes, ZERO_CHUNK_BYTES)))
+    fd = files.open(path)
+    try:
+        lsn = max(start_lsn, end_lsn - data_bytes)
+        while lsn < end_lsn:
+            offset = lsn % data_bytes
+            chunk = zeros[: min(end_lsn - lsn, data_bytes - offset)]
+            files.pwrite(fd, chunk, DATA_OFFSET_BYTES + offset)
+            lsn += len(chunk)
+        files.fdatasync(fd)
+    finally:
+        files.close(fd)
 
 
 def ring_directory(adr_path: Path, cluster_id: int, number: int) -> Path:

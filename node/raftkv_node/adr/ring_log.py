@@ -29,7 +29,7 @@ from raftkv_node.adr.manifest import State
 from raftkv_node.adr.open_state import OpenState
 from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES, Record, StoredEntry, record_bytes
-from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_COPIES, RingHeader
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_COPIES, RingHeader, zero_records
 from raftkv_node.util.threads import lower_priority
 
 #: Kept small, because the drain holds the GIL while it copies a chunk, which blocks the event loop's thread.
@@ -253,6 +253,16 @@ class DrainedLog(Log, Generic[_RingT]):
         self.drain()
         self._write_next_header(reclaimed_lsn=self._drained, clean=True)
         self._write_manifest(self._manifest.replace(state=State.CLEAN, drained_lsn=self._drained))
+        if not self.keeps_buffered_records:
+            self._zero_records()
+
+    def _zero_records(self) -> None:
+        """Removes the values from the buffer, which can outlive the data volume. The log is clean either way (D9)."""
+        try:
+            if leads_to(self._path, self._file):
+                zero_records(self._files, self._path, self._header.size_bytes, self._header.start_lsn, self._drained)
+        except OSError as error:
+            self.zeroing_error = f"{self._path}: {error.strerror}"
 
     def _close_files(self) -> None:
         super()._close_files()

@@ -1,7 +1,8 @@
 """Finds every valid record in a member's segments and log buffer, including the records after a damaged one.
 
 Records are aligned and carry their LSN, and a client cannot forge their checksum (D1). A scan can therefore resume
-after damage. The log buffer is scanned as a whole, because it also has a second copy of recently drained records.
+after damage. The log buffer is scanned as a whole, because it has a second copy of drained records until a
+clean shutdown.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from raftkv_node._engine import crc32c
 from raftkv_node.adr import records
 from raftkv_node.adr.errors import Newer, Unusable
 from raftkv_node.adr.manifest import Manifest, Mode, State, seed_of
-from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, ring_directory
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, read_headers, ring_directory
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX, decode_header
 from raftkv_node.raft import Configuration, Entry
 from raftkv_node.store.backend.pages import BLOCK_BYTES, MAX_VALUE_BYTES, read_blocks
@@ -111,12 +112,16 @@ class SalvagedLog:
         self.member_id = int(manifest.member_id, 16) if manifest is not None else 0
         self._manifest = manifest
         self._files: list[_File] = []
+        self._reclaimed_lsn = 0
+        """The log reached at least this LSN, according to the log buffer's header."""
         buffered = self._scan_buffer(adr_path)
         end_lsn = self._load(heapq.merge(self._scan_segments(segments), buffered, key=lambda record: record.lsn))
         if manifest is not None:
             is_dirty = manifest.state == State.DIRTY
             if end_lsn < manifest.drained_lsn + (is_dirty and manifest.mode == Mode.DISK):
                 self.open_end = f"the end of the log in {segments} is missing or damaged (see --adr-drain-dir)"
+            elif end_lsn < self._reclaimed_lsn:
+                self.open_end = "the log buffer has drained records that this disk lacks, so the disk is an old copy"
             elif is_dirty and any(file.has_remains(end_lsn) for file in self._files):
                 self.open_end = "the last write to the log is damaged, or was never completed"
 
@@ -133,6 +138,7 @@ class SalvagedLog:
         file = _File(path, manifest.generation, {manifest.seed}, lambda lsn: DATA_OFFSET_BYTES + lsn % data_bytes)
         try:
             found = sorted(file.scan(DATA_OFFSET_BYTES), key=lambda record: record.lsn)
+            self._reclaimed_lsn = max((header.reclaimed_lsn for header in read_headers(path)), default=0)
         except OSError as error:
             if manifest.state == State.DIRTY:  # Otherwise the segments have all records.
                 self.open_end = f"the log buffer {file.path} cannot be read: {error.strerror} (see --adr-path)"

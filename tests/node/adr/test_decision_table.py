@@ -4,55 +4,27 @@ from __future__ import annotations
 
 import errno
 import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from raftkv_node.adr import (
-    EXIT_ABSENT,
-    EXIT_CORRUPT,
     EXIT_DURABILITY,
-    EXIT_MISMATCH,
-    EXIT_PROVEN_LOST,
     DurabilityTooLow,
     Files,
     Identity,
     Level,
     Refusal,
-    Refused,
     Unusable,
 )
 from raftkv_node.adr.files import DIRECTORY_MODE
-from raftkv_node.adr.manifest import MANIFEST_FILE, State, read_manifest
-from raftkv_node.adr.options import LogOptions
+from raftkv_node.adr.manifest import MANIFEST_FILE, State
 from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, decode_header, encode_header, segment_name
 
 from tests.support.adr.harness import MEMBER, Member, append_durably, contents, entries
+from tests.support.adr.refusals import EXITS, CopyAtPrepared, assert_refused, old_disk
 from tests.support.adr.sysfs import Sysfs
-
-EXITS = {
-    Refusal.ABSENT: EXIT_ABSENT,
-    Refusal.PROVEN_LOST: EXIT_PROVEN_LOST,
-    Refusal.CORRUPT: EXIT_CORRUPT,
-    Refusal.MISMATCH: EXIT_MISMATCH,
-}
-
-
-def assert_refused(member: Member, row: int, kind: Refusal, says: str = "", options: LogOptions | None = None) -> str:
-    """Asserts that the given row rejects the start with a one-line error and changes no file."""
-    before = contents(member.folder)
-    with pytest.raises(Refused) as caught:
-        member.open() if options is None else RingLog.open(options)
-    error = caught.value
-    assert (error.row, error.kind) == (row, kind), str(error)
-    assert error.exit_code == EXITS[kind]
-    assert says in str(error)
-    assert "\n" not in str(error)
-    assert contents(member.folder) == before, "a refusal changes nothing"
-    return str(error)
 
 
 def write_and_close(member: Member, count: int = 3, *, clean: bool, drain: bool = False) -> None:
@@ -63,29 +35,6 @@ def write_and_close(member: Member, count: int = 3, *, clean: bool, drain: bool 
         assert isinstance(log, RingLog)
         log.drain()
     log.close(clean=clean)
-
-
-@contextmanager
-def old_disk(member: Member) -> Iterator[None]:
-    """Rolls the data directory back on exit, like a restored volume. The log buffer keeps the changes."""
-    copy = member.folder / "copy"
-    shutil.copytree(member.data, copy)
-    yield
-    shutil.rmtree(member.data)
-    copy.rename(member.data)
-
-
-class CopyAtPrepared(Files):
-    """Copies the data directory when the manifest becomes `prepared`."""
-
-    def __init__(self, data: Path, copy: Path) -> None:
-        self.data, self.copy = data, copy
-
-    def sync_folder(self, path: Path) -> None:
-        super().sync_folder(path)
-        manifest = read_manifest(self.data)
-        if manifest is not None and manifest.state == State.PREPARED and not self.copy.exists():
-            shutil.copytree(self.data, self.copy)
 
 
 def test_row_1_log_buffer_of_another_member_is_rejected_unchanged(member: Member) -> None:

@@ -17,6 +17,7 @@ from raftkv_node.store import commands
 from raftkv_node.store.errors import IndexBroken
 
 from tests.support.adr.harness import append_durably
+from tests.support.adr.refusals import old_disk
 from tests.support.salvage.files import MemberFiles, put
 from tests.support.store import auth
 from tests.support.store.driver import TERM, AsUser, Request
@@ -41,6 +42,18 @@ def test_salvage_replays_entries_from_the_log_buffer_and_reports_possible_loss_i
     files.member.rewrite_manifest(boot_id="an earlier boot")
     assert (files.salvage(), files.losses) == ({b"a": b"1", b"b": b"2"}, {LATER_WRITES})
     files.member.rings()[0].path.unlink()
+    assert (files.salvage(), files.losses) == ({b"a": b"1"}, {LATER_WRITES})
+
+
+def test_salvage_of_an_old_disk_reports_the_writes_that_a_clean_shutdown_zeroed_in_the_buffer(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path, ring=True)
+    files.store(put(b"a", b"1"))
+    files.log.drain()
+    with old_disk(files.member):
+        files.append(put(b"b", b"2"))
+        files.log.close()
+        files.kill()
+        assert (files.salvage(), files.losses) == ({b"a": b"1", b"b": b"2"}, set())
     assert (files.salvage(), files.losses) == ({b"a": b"1"}, {LATER_WRITES})
 
 

@@ -62,6 +62,8 @@ class Inode:
     #: Offsets of the blocks of a log buffer that were overwritten since the last sync. A power cut may destroy each of
     #: them entirely, including the bytes that the write did not change (D18).
     in_flight: frozenset[int] = frozenset()
+    #: Whether this is a mapped ring that is now written as a file, so that its recording no longer describes it.
+    left_recording: bool = False
 
     def sync_failed(self) -> None:
         """Records a failed sync: the dirty sectors are not durable, and no later sync will write them."""
@@ -244,6 +246,10 @@ class Traced(Files):
         self._open[fd] = number
         if path.suffix == RING_SUFFIX:
             self._buffers.add(fd)
+        if self._name(path) == self._trace.ring_name:
+            inode = self._disk.inodes[number]
+            inode.certain = inode.current = path.read_bytes()
+            inode.left_recording = True
         return fd
 
     def close(self, fd: int) -> None:
@@ -421,6 +427,9 @@ class Lab:
         disk = trace.disks[operations][0]
         state = disk.after_power_cut(choose) if power else disk.now()
         for name, (recording, at) in self._uncertain(world, trace, events).items():
+            number = disk.current.get(name)
+            if number is not None and disk.inodes[number].left_recording:
+                continue
             if state.get(name) is not None and (name != trace.ring_name or events or at):
                 # Before the first event, the recorder's base image is the file as it was created.
                 state[name] = ring_image(recording, at, choose if power else newest, without)

@@ -19,6 +19,8 @@ from typing import Any, cast
 import pytest
 from raftkv_node.adr import MARK_USER, DurableLog, Log, Record, configuration, entry, hard_state, mark, snapshot
 from raftkv_node.adr.files import SyncFailed
+from raftkv_node.adr.local_disk_log import LocalDiskLog
+from raftkv_node.adr.ring_file import RING_SUFFIX
 from raftkv_node.adr.ring_log import DrainedLog
 
 from tests.support.adr.crash import Lab, Trace, Traced, append, at_random, enqueue, laboratory, oldest
@@ -145,6 +147,16 @@ def closes(log: Log, trace: Trace) -> None:
     drain(log)
     append(log, trace, [hard_state(4, 0, 2), *entries(4, 3, 1)])
     log.close()
+
+
+def zeroes(log: Log, trace: Trace) -> None:
+    """A clean shutdown of a ring that has wrapped. No power cut after it brings a record back (D9)."""
+    wraps = group_commits if isinstance(log, LocalDiskLog) else drains
+    wraps(log, trace)
+    append(log, trace, [hard_state(2, 0xA2, 8), *entries(2, log.last_index + 1, 2)])
+    log.close()
+    (ring,) = (data for name, data in trace.disks[-1][0].after_power_cut(oldest).items() if name.endswith(RING_SUFFIX))
+    assert ring is not None and not any(ring[HEADERS_BYTES:])
 
 
 def retires(log: Log, trace: Trace) -> None:
@@ -312,6 +324,7 @@ SCENARIOS = (
     Scenario("snapshot installed", snapshots),
     Scenario("segment made anew", rewrites_a_segment, traced=OneSyncFails),
     Scenario("clean shutdown", closes),
+    Scenario("buffer zeroed", zeroes),
     Scenario("retire", retires),
     Scenario("switch after a clean shutdown", after_recovery, lead=closes, cut="clean"),
     Scenario("recovery after a power cut", after_recovery, lead=batches, cut="power", worlds=4),
@@ -367,6 +380,7 @@ SCENARIOS = (
     Scenario("local disk, segments released", releases, options=LOCAL),
     Scenario("local disk, snapshot installed", snapshots, options=LOCAL),
     Scenario("local disk, clean shutdown", closes, options=LOCAL),
+    Scenario("local disk, buffer zeroed", zeroes, options=LOCAL),
     Scenario("local disk, power cut", after_recovery, lead=group_commits, cut="power", worlds=4, options=LOCAL),
     Scenario("local disk, kill", after_recovery, lead=group_commits, cut="kill", worlds=4, options=LOCAL),
     Scenario(

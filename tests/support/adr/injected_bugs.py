@@ -17,7 +17,7 @@ from raftkv_node.adr import log as log_module
 from raftkv_node.adr.local_disk_ring import LocalDiskRing
 from raftkv_node.adr.manifest import State
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES
-from raftkv_node.adr.ring_file import HEADER_PAGE_BYTES, RingFile, ring_files
+from raftkv_node.adr.ring_file import HEADER_PAGE_BYTES, RingFile, ring_files, zero_records
 from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, Segments
 
@@ -136,6 +136,16 @@ def clean_before_drained(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RingLog, "_mark_clean", wrong)
 
 
+def zeroed_before_the_manifest(patch: pytest.MonkeyPatch) -> None:
+    def wrong(self: Any, manifest: Any) -> None:
+        if self._closing:
+            zero_records(self._files, self._path, self._header.size_bytes, 0, manifest.drained_lsn)
+        write(self, manifest)
+
+    write = RingLog._write_manifest
+    patch.setattr(RingLog, "_write_manifest", wrong)
+
+
 def acknowledged_before_the_flush_of_the_disk(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Traced, "fdatasync", lambda self, fd: None)
 
@@ -194,6 +204,7 @@ BUGS = (
     InjectedBug("generation not in the checksum", ""),
     InjectedBug("old ring unlinked before the new one", "recovery after a kill", old_ring_unlinked_first),
     InjectedBug("marked clean before all is drained", "clean shutdown", clean_before_drained),
+    InjectedBug("zeroed before the manifest", "clean shutdown", zeroed_before_the_manifest),
     InjectedBug(
         "disk mode: acknowledged before the sync", "disk mode, batches", acknowledged_before_the_flush_of_the_disk
     ),

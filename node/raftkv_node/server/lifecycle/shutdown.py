@@ -69,7 +69,11 @@ def shut_down(node: Node, logger: Logger) -> int:
         retire(node, node.retiring, logger)
         return 0
     if member is not None:
+        member.log.keeps_buffered_records = Condition.LOG_DAMAGED in member.conditions
         member.close()
+        if member.log.zeroing_error:
+            remedy = "delete the file to remove the values in it"
+            logger.warn("cannot zero the drained log buffer", reason=member.log.zeroing_error, remedy=remedy)
     logger.info("stopped")
     return 0
 

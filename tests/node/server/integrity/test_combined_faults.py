@@ -8,6 +8,7 @@ from unittest.mock import MagicMock
 import pytest
 from raftkv_node import cli
 from raftkv_node.adr.errors import EXIT_CORRUPT
+from raftkv_node.adr.manifest import State, read_manifest
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.pb.peer_pb2 import RecordsResponse
 from raftkv_node.server.datadir.dispute import REPLACE_FILE, Entry, StoredDispute
@@ -60,6 +61,28 @@ def test_d30_a_member_with_a_damaged_log_keeps_running_during_a_digest_mismatch_
         other.start()
         wait_until("exit", lambda: not alone.running)
         assert alone.wait() == EXIT_CORRUPT
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_log_damaged", [False, True])
+def test_d9_a_stopping_member_zeroes_its_log_buffer_unless_a_salvage_may_need_it(
+    tmp_path: Path, is_log_damaged: bool
+) -> None:
+    with cluster(tmp_path, 1, "adr", ("--scrub-interval=1s",)) as running:
+        (member,) = running.members
+        put(member, b"logged value")
+        if is_log_damaged:
+
+            def damage() -> int:
+                return sum(replace_bytes(path, b"logged v", b"broken v") for path in member.data_dir.rglob("*.seg"))
+
+            wait_until("the drain", damage)
+            wait_until("the scrub", lambda: "the log is damaged, but" in member.log_text())
+        member.stop()
+        manifest = read_manifest(member.data_dir)
+        assert manifest is not None and manifest.state == State.CLEAN
+        (ring,) = Path(manifest.adr_path).rglob(manifest.ring_file)
+        assert (b"logged value" in ring.read_bytes()) == is_log_damaged
 
 
 def test_d32_a_member_postpones_the_restart_for_a_database_repair_while_its_data_files_are_missing(
