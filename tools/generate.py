@@ -59,7 +59,7 @@ def chart_template(crd_file: Path) -> str:
     text = re.sub(r"\A(?:#.*\n)+", "", crd_file.read_text())
     if "{{" in text:
         raise ValueError(f"{crd_file} contains '{{{{', which Helm would read as a template action")
-    text = re.sub(r"(?m)^metadata:\n  name: .*\n", r"\g<0>  annotations:\n    helm.sh/resource-policy: keep\n", text)
+    text = re.sub(r"(?m)^metadata:\n  name: .*\n  annotations:\n", r"\g<0>    helm.sh/resource-policy: keep\n", text)
     notice = f"Generated from deploy/{crd_file.name} by `make generate`. Do not edit."
     return "{{- /* " + notice + " */}}\n{{- if .Values.crds.install }}\n" + text + "{{- end }}\n"
 

@@ -44,7 +44,12 @@ def test_the_default_chart_matches_the_plain_manifests() -> None:
     assert len(crds) == 3
     crd = crds[plain["metadata"]["name"]]
     assert crd["spec"] == plain["spec"]
-    assert crd["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep", "or every cluster would go with it"
+    never_deleted = {
+        "helm.sh/resource-policy": "keep",
+        "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+        "kustomize.toolkit.fluxcd.io/prune": "disabled",
+    }
+    assert all(one["metadata"]["annotations"] == never_deleted for one in crds.values())
     role = next(one for one in release.of("ClusterRole") if one["metadata"]["name"] == "raftkv-system-raftkv")
     roles = [
         one for one in yaml.safe_load_all((ROOT / "deploy" / "rbac.yaml").read_text()) if one["kind"] == "ClusterRole"
@@ -224,3 +229,21 @@ def test_the_helm_test_pod_does_not_match_the_operators_selector() -> None:
 def test_invalid_values_are_rejected_by_the_schema(wrong: dict[str, Any]) -> None:
     with pytest.raises(RenderError, match="values don't meet the specifications of the schema"):
         _render(**wrong)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "is_installed"),
+    [
+        (["--kube-version=1.30.0-eks-1"], True),
+        (["--kube-version=1.29.9"], False),
+        (["--set=namespaces={a}"], False),
+        (["--set=namespaces={a}", "--set=deletionProtection.enabled=true"], True),
+        (["--set=deletionProtection.enabled=false"], False),
+    ],
+)
+def test_the_deletion_policy_is_the_default_where_the_chart_can_install_it(
+    arguments: list[str], is_installed: bool
+) -> None:
+    rendered = helm("template", "raftkv", str(CHART), *arguments)
+    assert ("kind: ValidatingAdmissionPolicy" in rendered) == is_installed
+    assert rendered.count("helm.sh/resource-policy: keep") == 3 + 2 * is_installed, "the CRDs and the inert policy"

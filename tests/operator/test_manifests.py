@@ -252,8 +252,7 @@ def test_no_custom_resource_can_name_another_namespace() -> None:
 def test_the_chart_and_plain_manifests_have_the_same_crd_and_rbac() -> None:
     template = (ROOT / "charts/raftkv-operator/templates/crd.yaml").read_text()
     inner = yaml.safe_load("\n".join(line for line in template.splitlines() if not line.startswith("{{")))
-    annotations = inner["metadata"].pop("annotations")
-    assert annotations == {"helm.sh/resource-policy": "keep"}
+    assert inner["metadata"]["annotations"].pop("helm.sh/resource-policy") == "keep"
     assert inner == CRD
     helpers = (ROOT / "charts/raftkv-operator/templates/_helpers.tpl").read_text()
     found = re.search(r'define "raftkv-operator.rules" -}}\n(.*?)\n{{- end', helpers, re.S)

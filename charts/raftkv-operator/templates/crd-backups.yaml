@@ -6,6 +6,8 @@ metadata:
   name: raftkvbackups.raftkv.dev
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: raftkv.dev
   scope: Namespaced
@@ -285,6 +287,8 @@ metadata:
   name: raftkvbackupschedules.raftkv.dev
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: raftkv.dev
   scope: Namespaced

@@ -6,6 +6,8 @@ metadata:
   name: raftkvclusters.raftkv.dev
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: raftkv.dev
   scope: Namespaced
@@ -213,7 +215,7 @@ spec:
                 deletionProtection:
                   description: >-
                     If true, the API server rejects the deletion of this object, its claims and its generated Secrets.
-                    Requires the admission policy from the chart's value deletionProtection.enabled. Defaults to false.
+                    Requires the admission policy, which the operator's chart installs by default. Defaults to false.
                     A change restarts no member.
                   type: boolean
                 bootstrap:

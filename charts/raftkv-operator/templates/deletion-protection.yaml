@@ -16,7 +16,7 @@ The alternative is a lookup, which fails for installers without cluster-wide per
 {{- $annotations := dict "helm.sh/resource-policy" "Keep" "argocd.argoproj.io/sync-options" "Delete=false" }}
 {{- if hasSuffix "-cache" $object.metadata.name }}
 {{- /* This pair survives such an upgrade too. The file explains why. */}}
-{{- $annotations = dict "helm.sh/resource-policy" "keep" "argocd.argoproj.io/sync-options" "Prune=false,Delete=false" "argocd.argoproj.io/compare-options" "IgnoreExtraneous" }}
+{{- $annotations = set $object.metadata.annotations "helm.sh/resource-policy" "keep" }}
 {{- end }}
 {{- $_ := set $object.metadata "annotations" $annotations }}
 ---

@@ -155,7 +155,7 @@ def test_backup_crds_in_the_helm_chart_match_the_plain_manifests() -> None:
     template = (ROOT / "charts/raftkv-operator/templates/crd-backups.yaml").read_text()
     documents = yaml.safe_load_all("\n".join(line for line in template.splitlines() if not line.startswith("{{")))
     for one in documents:
-        assert one["metadata"].pop("annotations") == {"helm.sh/resource-policy": "keep"}
+        assert one["metadata"]["annotations"].pop("helm.sh/resource-policy") == "keep"
         assert one == CRDS[one["spec"]["names"]["plural"]]
 
 
