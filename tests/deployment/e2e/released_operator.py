@@ -28,6 +28,7 @@ class ReleasedOperator:
         self._version = version
         deploy = (release(version).sources if version in RELEASES else ROOT) / "deploy"
         self._kubectl.run("apply", "-f", str(deploy / "crd.yaml"))
+        self._kubectl.run("wait", "--for=condition=Established", "-f", str(deploy / "crd.yaml"))
         names = self._kubectl.folder / "state" / "names" / "default.hosts"
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
