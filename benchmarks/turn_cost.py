@@ -17,7 +17,7 @@ from typing import Any
 
 from raftkv_node import _engine
 from raftkv_node.api.methods import Method
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.lifecycle.start import identity_of

@@ -13,7 +13,7 @@ from typing import Any
 
 import yaml
 from raftkv_node.api.methods import Method
-from raftkv_node.config import flags_markdown
+from raftkv_node.config.reference import flags_markdown
 from raftkv_node.pb import election_pb2, lock_pb2, rpc_pb2
 from raftkv_node.server.metrics.table import SECTIONS
 from raftkv_node.server.runtime.conditions import Ability, Condition

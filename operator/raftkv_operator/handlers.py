@@ -22,7 +22,7 @@ import kopf
 from raftkv_operator import metrics
 from raftkv_operator.api import constants
 from raftkv_operator.clients.api_connection import ApiConnection
-from raftkv_operator.decide import Rest
+from raftkv_operator.decide.decisions import Rest
 from raftkv_operator.internal_errors import contained
 from raftkv_operator.loop import RESYNC_SECONDS, ClusterLoop
 from raftkv_operator.observe.cache import CHILDREN, Cache, Key

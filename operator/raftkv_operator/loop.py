@@ -40,9 +40,10 @@ from raftkv_operator.api.crd_status import (
 from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.wording import sentence
-from raftkv_operator.decide import Action, Decision, Rest, Stall, Wait, decide
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import RestartMember
+from raftkv_operator.decide.decisions import Action, Decision, Rest, Stall, Wait
+from raftkv_operator.decide.rules import decide
 from raftkv_operator.derive import derive
 from raftkv_operator.diagnose.checks import diagnose
 from raftkv_operator.diagnose.diagnosis import Diagnosis

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import EXIT_CORRUPT
+from raftkv_node.adr.errors import EXIT_CORRUPT
 
 from tests.support import procedures
 from tests.support.machine import free_ports

@@ -6,7 +6,7 @@ import math
 
 import pytest
 from raftkv_operator import metrics
-from raftkv_operator.decide import Rest
+from raftkv_operator.decide.decisions import Rest
 from raftkv_operator.observe.interfaces import KubeError
 
 from tests.support.operator.world import NAME, NAMESPACE, World, sample, settled

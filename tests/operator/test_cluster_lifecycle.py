@@ -13,8 +13,8 @@ from raftkv_operator import loop as loop_module
 from raftkv_operator.act.executor import NameTakenError
 from raftkv_operator.api import constants
 from raftkv_operator.api.pods import LABEL_ZONE
-from raftkv_operator.decide import Wait
 from raftkv_operator.decide.actions.objects import CreateClaim, CreateStatefulSet, UpdateStatefulSet
+from raftkv_operator.decide.decisions import Wait
 from raftkv_operator.observe.cache import CHILDREN, Cache
 from raftkv_operator.observe.interfaces import (
     CLAIMS,

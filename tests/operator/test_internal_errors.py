@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 import pytest
 from raftkv_operator import loop, metrics
-from raftkv_operator.decide import Rest
+from raftkv_operator.decide.decisions import Rest
 from raftkv_operator.handlers import Clusters
 from raftkv_operator.internal_errors import contained
 from raftkv_operator.observe import cache

@@ -14,7 +14,7 @@ import pytest
 import yaml
 from raftkv_node import adr
 from raftkv_node.backup import newest
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.store.apply import alarms
 from raftkv_operator.act import executor
 from raftkv_operator.api import constants, location
@@ -302,7 +302,7 @@ def test_the_member_pod_has_the_expected_volumes_flags_and_image() -> None:
 
 @pytest.mark.parametrize("address", ["10.0.0.1", "fd00::1"])
 def test_the_member_parses_the_generated_command_line(address: str) -> None:
-    from raftkv_node.config import parse_arguments
+    from raftkv_node.config.loading import parse_arguments
 
     for spec in (ClusterSpec(), ClusterSpec(medium="PersistentMemory", log_buffer_path="/mnt/pmem0")):
         words = [w.replace("$(POD_IP)", address) for w in member_objects.arguments(spec, OWNER.names, 3)]
@@ -338,7 +338,7 @@ def test_tls_settings_reach_the_member_config(tmp_path: Path, peers: Any, client
 def test_the_size_for_draining_the_log_buffer_to_disk_is_passed_from_the_spec_to_the_member(
     drain: dict[str, Any], wished: int
 ) -> None:
-    from raftkv_node.config import parse_arguments
+    from raftkv_node.config.loading import parse_arguments
 
     given = {"replicas": 3, "logBuffer": {**PMEM, "drain": drain}}
     for spec in (given, _defaulted(SCHEMA["properties"]["spec"], deepcopy(given))):

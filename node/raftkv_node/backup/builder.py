@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 from pathlib import Path
 
-from raftkv_node.adr import Files
+from raftkv_node.adr.files import Files
 from raftkv_node.backup.databases import create_database
 from raftkv_node.store.backend.schema import (
     APPLIED,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from pkgutil import resolve_name
 
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.util.suggestions import did_you_mean
 from raftkv_node.util.usage import print_error, table
 

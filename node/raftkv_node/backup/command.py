@@ -9,15 +9,16 @@ from typing import Final
 import grpc
 import lmdb
 
-from raftkv_node.adr import EXIT_UNUSABLE, LogError, os_errors
+from raftkv_node.adr import os_errors
+from raftkv_node.adr.errors import EXIT_UNUSABLE, LogError
 from raftkv_node.backup.errors import Kind, SnapshotFileError
 from raftkv_node.backup.keys import KeyFile
-from raftkv_node.backup.storage import StorageError
-from raftkv_node.config import EXIT_USAGE, ConfigError
+from raftkv_node.backup.storage.storage import StorageError
+from raftkv_node.config.errors import EXIT_USAGE, ConfigError
 from raftkv_node.remote.client import RemoteError
 from raftkv_node.remote.failures import explain
 from raftkv_node.server.datadir.identity import IdentityError
-from raftkv_node.store import StoreCorrupt, StoreError
+from raftkv_node.store.errors import StoreCorrupt, StoreError
 from raftkv_node.util import signals
 from raftkv_node.util.scratch import falls_back_to_working_directory
 from raftkv_node.util.usage import print_error

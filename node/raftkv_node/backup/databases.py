@@ -14,10 +14,10 @@ from typing import Final
 
 import lmdb
 
-from raftkv_node.store import Store
 from raftkv_node.store.backend.database import UNLIMITED_QUOTA_BYTES
 from raftkv_node.store.backend.defragment import LOCK_FILE
 from raftkv_node.store.backend.schema import LMDB_LIB_VERSION
+from raftkv_node.store.store import Store
 from raftkv_node.util.scratch import scratch_directory
 
 _MIN_MAP_MIB: Final = 64

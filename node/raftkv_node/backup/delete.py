@@ -6,11 +6,12 @@ import argparse
 from collections.abc import Sequence
 
 from raftkv_node.backup.parsers import delete_parser
+from raftkv_node.backup.storage.locations import is_remote, local_path, open_storage, split_file
+from raftkv_node.backup.storage.storage import StorageError
 from raftkv_node.util.scratch import delete_abandoned
 
 from .command import run_command
 from .owners import RECORD_SUFFIX
-from .storage import StorageError, is_remote, local_path, open_storage, split_file
 from .stored import INCOMPLETE, SUFFIXES
 
 PART = ".part"

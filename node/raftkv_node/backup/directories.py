@@ -7,8 +7,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from time import time
 
-from raftkv_node.config import ConfigError
-from raftkv_node.store import StoreCorrupt
+from raftkv_node.backup.storage.locations import is_remote, join_place, local_path, open_storage, split_file
+from raftkv_node.backup.storage.storage import Denied
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.store.errors import StoreCorrupt
 from raftkv_node.util.usage import print_error
 
 from . import inventory
@@ -22,7 +24,6 @@ from .newest import NothingToRestore, choose, unreadable
 from .owners import Owner
 from .packing import Undecodable
 from .sources import Digest, holds_archive, open_source
-from .storage import Denied, is_remote, join_place, local_path, open_storage, split_file
 from .stored import SUFFIXES
 
 _ARCHIVE_NAME = re.compile(rf"{inventory.ARCHIVE_PREFIX}-[0-9a-f]{{16}}")

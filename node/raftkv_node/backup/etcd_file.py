@@ -21,7 +21,8 @@ from google.protobuf.message import DecodeError
 
 from raftkv_node._engine import BoltError, BoltReader, BoltWriter
 from raftkv_node.pb import auth_pb2, kv_pb2
-from raftkv_node.raft import Configuration, ConfigurationError
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.errors import ConfigurationError
 from raftkv_node.store.auth.state import ENABLED_KEY, ROLE_TAG, STATE, STATE_KEY, USER_TAG
 from raftkv_node.store.backend.defragment import stable_files
 from raftkv_node.store.backend.environment import Commit, read_commit

@@ -7,10 +7,12 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
+from raftkv_node.backup.storage.locations import join_place, open_storage
+from raftkv_node.backup.storage.storage import NotStored, Storage, StorageError, Stored
+
 from .archive import catalogue
 from .archive.segments import Damaged, Newer
 from .owners import ARCHIVE_RECORD, RECORD_SUFFIX, Owner, Record, read_record
-from .storage import NotStored, Storage, StorageError, Stored, join_place, open_storage
 from .stored import INCOMPLETE, SUFFIXES
 
 ARCHIVE_PREFIX: Final = "archive"

@@ -10,7 +10,7 @@ from typing import Any, Final
 import pyrage
 
 from raftkv_node.backup.parsers import FLAG, RECIPIENTS_FLAG
-from raftkv_node.backup.storage import StorageError
+from raftkv_node.backup.storage.storage import StorageError
 
 MAX_FILE_BYTES: Final = 64 << 10
 MAX_RECIPIENTS: Final = 32

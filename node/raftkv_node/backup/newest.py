@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from raftkv_node.backup.storage.storage import StorageError
 from raftkv_node.server.recovery.recreate import REVISION_STEP
 
 from .archive.archiver import COMPLETE_SECONDS
@@ -20,7 +21,6 @@ from .archive.catalogue import format_time
 from .archive.segments import Damaged
 from .inventory import Backup
 from .owners import Owner
-from .storage import StorageError
 
 MAX_CHOICES: Final = 6
 """Maximum number of backups in a message, which must fit in a Kubernetes status."""

@@ -11,9 +11,8 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from raftkv_node.adr.files import decode_document, encode_document
-from raftkv_node.config import ConfigError
-
-from .storage import NotStored, Storage
+from raftkv_node.backup.storage.storage import NotStored, Storage
+from raftkv_node.config.errors import ConfigError
 
 FORMAT: Final = 1
 ARCHIVE_RECORD: Final = "owner.json"

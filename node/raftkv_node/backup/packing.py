@@ -24,7 +24,7 @@ import pyrage
 from raftkv_node.backup.errors import Kind, writing_to
 from raftkv_node.backup.keys import KeyFile, WrongKey
 from raftkv_node.backup.parsers import FLAG
-from raftkv_node.backup.storage import StorageError
+from raftkv_node.backup.storage.storage import StorageError
 from raftkv_node.util.scratch import scratch_directory
 
 if sys.version_info >= (3, 14):

@@ -6,7 +6,7 @@ import argparse
 from pathlib import Path
 from typing import Final
 
-from raftkv_node.config import FLAGS
+from raftkv_node.config.table import FLAGS
 from raftkv_node.remote import flags
 from raftkv_node.util.units import parse_time
 from raftkv_node.util.usage import add_json

@@ -34,15 +34,21 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Protocol
 
-from raftkv_node.adr import Files, Level, Log, LogError, LogOptions, records
-from raftkv_node.adr import Identity as LogIdentity
+from raftkv_node.adr import records
+from raftkv_node.adr.errors import LogError
 from raftkv_node.adr.feature_level import LEVEL_FILE, write_feature_level
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import MANIFEST_FILE
-from raftkv_node.adr.options import SEGMENT_DIRECTORY, is_unrelated
+from raftkv_node.adr.options import SEGMENT_DIRECTORY, LogOptions, is_unrelated
+from raftkv_node.adr.options import Identity as LogIdentity
 from raftkv_node.adr.ring_directories import lock
 from raftkv_node.backup.builder import BackendBuilder
-from raftkv_node.backup.storage import make_folder
-from raftkv_node.config import EXIT_USAGE, Address, check_founders
+from raftkv_node.backup.storage.directory import make_folder
+from raftkv_node.config.checks import check_founders
+from raftkv_node.config.errors import EXIT_USAGE
+from raftkv_node.config.urls import Address
 from raftkv_node.pb import admin_pb2
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir import etcd_guard, unfinished_restore

@@ -30,10 +30,10 @@ from raftkv_node.backup.restore import (
     restore_issued,
 )
 from raftkv_node.backup.sources import Digest, holds_archive, open_source
-from raftkv_node.backup.storage import NotStored
+from raftkv_node.backup.storage.storage import NotStored
 from raftkv_node.backup.stored import describe, write_result
 from raftkv_node.backup.verify import verify
-from raftkv_node.config import ConfigError
+from raftkv_node.config.errors import ConfigError
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.recovery.recreate import REVISION_STEP
 from raftkv_node.util.progress import Progress, shown_progress

@@ -18,6 +18,8 @@ import grpc
 from raftkv_node.backup.command import run_command
 from raftkv_node.backup.errors import writing_to
 from raftkv_node.backup.parsers import MAX_RESULT_FILES, save_parser
+from raftkv_node.backup.storage.locations import is_remote, local_path, open_storage, split_file
+from raftkv_node.backup.storage.storage import Storage, StorageError
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import CALL_SECONDS, Access, Metadata, Remote, RemoteError, stub
 from raftkv_node.remote.connection import access_from
@@ -33,14 +35,6 @@ from raftkv_node.util.usage import print_error
 from .etcd_file import SnapshotFile
 from .owners import RECORD_SUFFIX, Record, owner_from, write_record
 from .packing import packing_meanwhile
-from .storage import (
-    Storage,
-    StorageError,
-    is_remote,
-    local_path,
-    open_storage,
-    split_file,
-)
 from .stored import (
     DISPUTED,
     mark_incomplete,

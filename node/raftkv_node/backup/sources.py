@@ -15,9 +15,10 @@ from raftkv_node.backup.archive.replay import PastState, Point, restored
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.backup.keys import KeyFile
 from raftkv_node.backup.packing import unpacked
-from raftkv_node.backup.storage import Storage, downloaded, is_remote, local_path, open_storage
+from raftkv_node.backup.storage.locations import downloaded, is_remote, local_path, open_storage
+from raftkv_node.backup.storage.storage import Storage
 from raftkv_node.backup.stored import warn_if_disputed, warn_if_incomplete
-from raftkv_node.config import ConfigError
+from raftkv_node.config.errors import ConfigError
 from raftkv_node.util.usage import print_error
 
 _ETCD_DATA_DIR = (

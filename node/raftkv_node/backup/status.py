@@ -6,11 +6,12 @@ import argparse
 import json
 from collections.abc import Sequence
 
+from raftkv_node.backup.storage.locations import downloaded, is_remote
+
 from .command import run_command
 from .packing import is_encrypted
 from .parsers import status_parser
 from .sources import Digest, holds_archive, open_snapshot
-from .storage import downloaded, is_remote
 
 
 def status_main(arguments: Sequence[str]) -> int:

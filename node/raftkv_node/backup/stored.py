@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftkv_node.backup.errors import writing_to
-
-from .storage import NotStored, StorageError, open_storage, split_file
+from raftkv_node.backup.storage.locations import open_storage, split_file
+from raftkv_node.backup.storage.storage import NotStored, StorageError
 
 SUFFIXES: Final = (".db", ".db.zst", ".db.age", ".db.zst.age")
 """The endings of the names that count as snapshots."""

@@ -14,11 +14,11 @@ from raftkv_node.bench.parsers import make_parser
 from raftkv_node.bench.runner import Progress, Size, fill, grant, run
 from raftkv_node.bench.target import Target
 from raftkv_node.bench.workloads import LoadPlan, Watchers
+from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.remote.client import Access, RemoteError
 from raftkv_node.remote.connection import access_from
 from raftkv_node.remote.flags import parse_endpoints
 
-from ..config import EXIT_USAGE
 from .templates import Shape
 
 EXIT_ERRORS = 1

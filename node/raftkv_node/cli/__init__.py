@@ -21,7 +21,7 @@ from raftkv_node import version_line
 from raftkv_node.cli.help import help_page
 from raftkv_node.cli.parsers import adr_parser, salvage_parser, verify_parser
 from raftkv_node.cli.summaries import ON_KUBERNETES, SUMMARIES
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.util.suggestions import did_you_mean
 from raftkv_node.util.usage import print_error, redirect_to_devnull, short_usage_errors, table
 

@@ -15,7 +15,9 @@ from pkgutil import resolve_name
 from typing import Final
 
 from raftkv_node.cli.summaries import ON_KUBERNETES
-from raftkv_node.config import ACTIONS, EXIT_USAGE, FLAGS
+from raftkv_node.config.errors import EXIT_USAGE
+from raftkv_node.config.sources import ACTIONS
+from raftkv_node.config.table import FLAGS
 from raftkv_node.util.usage import flags, subcommands
 
 PARSERS: Final[Mapping[str, str]] = {

@@ -9,7 +9,7 @@ from typing import Final
 
 from raftkv_node.backup.cli import usage as snapshot_usage
 from raftkv_node.cli.completion import PARSERS
-from raftkv_node.config import flags_help
+from raftkv_node.config.reference import flags_help
 from raftkv_node.util.usage import subcommands
 
 EXAMPLES: Final = (

@@ -14,7 +14,7 @@ from raftkv_node.adr.errors import Newer, Refused
 from raftkv_node.adr.feature_level import read_feature_level
 from raftkv_node.adr.manifest import ManifestInvalid, Mode, State, read_manifest
 from raftkv_node.cli.parsers import identity_parser
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.releases import FIRST_RELEASE
 from raftkv_node.server.datadir.identity import FILE_NAME, Identity, IdentityError
 from raftkv_node.util.usage import print_error

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from raftkv_node.adr.errors import EXIT_CORRUPT
 from raftkv_node.backup.errors import writing_to
-from raftkv_node.config import ConfigError
+from raftkv_node.config.errors import ConfigError
 from raftkv_node.salvage.procedure import password_path, salvage
 from raftkv_node.salvage.report import Kind, Report
 from raftkv_node.util.key_text import key_text

@@ -12,7 +12,7 @@ from tempfile import gettempdir
 from raftkv_node.backup.archive.replay import Point
 from raftkv_node.backup.command import run_command
 from raftkv_node.backup.sources import Digest
-from raftkv_node.backup.storage import StorageError
+from raftkv_node.backup.storage.storage import StorageError
 from raftkv_node.history.cluster import Cluster
 from raftkv_node.history.selection import EXACT, Selection
 from raftkv_node.history.states import State, backup_state, cluster_state

@@ -9,7 +9,7 @@ from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.replay import PointNotCovered, opened_chain, time_of
 from raftkv_node.backup.archive.segments import Entry
 from raftkv_node.backup.restore import Source
-from raftkv_node.backup.storage import NotStored, Storage
+from raftkv_node.backup.storage.storage import NotStored, Storage
 from raftkv_node.history.cluster import Cluster
 from raftkv_node.history.selection import Selection
 from raftkv_node.pb.kv_pb2 import KeyValue

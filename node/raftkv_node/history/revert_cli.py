@@ -11,10 +11,10 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from raftkv_node.adr import Files
+from raftkv_node.adr.files import Files
 from raftkv_node.backup.archive.replay import Point
 from raftkv_node.backup.command import EXIT_FAILED
-from raftkv_node.backup.storage import local_path
+from raftkv_node.backup.storage.locations import local_path
 from raftkv_node.history.arguments import Inputs, run
 from raftkv_node.history.checks import ALLOW_RECREATED, CREATE_ONLY, plan_warnings, planned_write, recheck
 from raftkv_node.history.cluster import Cluster

@@ -12,13 +12,14 @@ from raftkv_node.salvage.losses import Losses
 from raftkv_node.salvage.records import Records
 from raftkv_node.salvage.report import Finding, Kind, Report
 from raftkv_node.salvage.requests import operations_of, puts_of
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.backend import schema
 from raftkv_node.store.encoding import LEASE, LEASE_ID, MASK64, is_tombstone, main_of, record_key, record_lease
 from raftkv_node.store.lease.missing import (
     MISSING_LEASE_SECONDS,
     regrant_message,
 )
+from raftkv_node.store.store import Store
 
 _INDEPENDENT_KINDS = frozenset(
     (commands.CALLER, commands.TIME, commands.COPY_LIMIT, commands.MEMBER_ATTRIBUTES, commands.AUTOMATIC_ALARM)

@@ -23,7 +23,8 @@ from raftkv_node.adr.errors import Newer, Unusable
 from raftkv_node.adr.manifest import Manifest, Mode, State, seed_of
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, read_headers, ring_directory
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX, decode_header
-from raftkv_node.raft import Configuration, Entry
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.types import Entry
 from raftkv_node.store.backend.pages import BLOCK_BYTES, MAX_VALUE_BYTES, read_blocks
 
 _HEADER = struct.Struct("<IIBBB5xQQ8xQQ8x")

@@ -10,15 +10,16 @@ from collections.abc import Iterable
 from itertools import takewhile
 
 from raftkv_node.pb.rpc_pb2 import Compare, DeleteRangeRequest
-from raftkv_node.raft import Entry
+from raftkv_node.raft.types import Entry
 from raftkv_node.salvage.base import Base
 from raftkv_node.salvage.log import SalvagedLog
 from raftkv_node.salvage.report import Finding, Kind, Report
 from raftkv_node.salvage.requests import commands_of, decode, operations_of
 from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.server.consensus.failed_entry import EntryFailed, raise_for
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.lease.apply import named_leases
+from raftkv_node.store.store import Store
 
 _SUBJECTS = {
     **dict.fromkeys(commands.LEASE_KINDS - {commands.LEASE_CHECKPOINT}, "leases"),

@@ -8,7 +8,7 @@ from contextlib import suppress
 from google.protobuf.message import DecodeError
 
 from raftkv_node.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, TxnRequest
-from raftkv_node.raft import Entry, EntryType
+from raftkv_node.raft.types import Entry, EntryType
 from raftkv_node.store import commands
 from raftkv_node.store.errors import UnknownCommand
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from raftkv_node.config import ConfigError, Settings, Treatment, check_founding
+from raftkv_node.config.checks import check_founding
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.flag import Treatment
+from raftkv_node.config.loading import Settings
 from raftkv_node.server.datadir import wal_dir
 from raftkv_node.server.datadir.identity import has_member
 

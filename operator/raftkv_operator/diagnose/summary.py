@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from raftkv_operator.api.remedy import Remedy
-from raftkv_operator.decide import Decision, Rest, Stall, Wait
 from raftkv_operator.decide.actions.admin import Defragment
+from raftkv_operator.decide.decisions import Decision, Rest, Stall, Wait
 
 
 @dataclass(frozen=True, slots=True)

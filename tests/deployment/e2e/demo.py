@@ -19,6 +19,8 @@ import tempfile
 import time
 from pathlib import Path
 
+from raftkv_playground.supervisor import CONTROL_PLANE
+
 from tests.deployment.e2e.host_control import own_namespace
 from tests.deployment.e2e.kube import (
     NAME,
@@ -136,7 +138,9 @@ def delete_and_check_cleanup(kubectl: Kubectl, state: Path) -> None:
 
     def remains() -> list[Path]:
         rings = [p for root in (state / "state").glob("nodes/*/rootfs") for p in root.rglob("*.ring")]
-        return rings + list((state / "state").rglob("*.mdb")) + list((state / "state").rglob("*.seg"))
+        files = [*(state / "state").rglob("*.mdb"), *(state / "state").rglob("*.seg")]
+        # Kubernetes' own store is also a member.
+        return rings + [file for file in files if CONTROL_PLANE not in file.relative_to(state).parts]
 
     wait_until("no ring and no data file", lambda: not remains(), 60)
     print_progress("deleted: no pod, no process, no claim, no ring, no data file is left")

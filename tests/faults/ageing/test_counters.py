@@ -6,7 +6,8 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import hard_state, scan, snapshot
+from raftkv_node.adr import scan
+from raftkv_node.adr.records import hard_state, snapshot
 from raftkv_node.adr.ring_log import DrainedLog
 from raftkv_node.pb import rpc_pb2
 

@@ -13,8 +13,8 @@ import lmdb
 from raftkv_node.pb import admin_pb2
 from raftkv_node.pb.admin_pb2_grpc import AdminStub
 from raftkv_node.server.integrity.deletions.deleted_files import CHECK_SECONDS
-from raftkv_node.store import StoreError
 from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.errors import StoreError
 
 from tests.faults.chaos.members import CALL_SECONDS, ChaosCluster, ChaosMember, log_in
 from tests.support.store.divergence import set_mark, stored_mark

@@ -27,7 +27,7 @@ from itertools import permutations
 from pathlib import Path
 
 import grpc
-from raftkv_node.adr import EXIT_ABSENT, EXIT_UNUSABLE
+from raftkv_node.adr.errors import EXIT_ABSENT, EXIT_UNUSABLE
 from raftkv_node.adr.manifest import State, read_manifest
 from raftkv_node.pb.rpc_pb2 import DefragmentRequest
 from raftkv_node.pb.rpc_pb2_grpc import MaintenanceStub

@@ -27,7 +27,7 @@ import grpc
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 from raftkv_node.pb import admin_pb2, lock_pb2, rpc_pb2, rpc_pb2_grpc
-from raftkv_node.store import EtcdError
+from raftkv_node.store.errors import EtcdError
 
 from tests.faults.chaos.errors import LOGIN_REQUIRED, NEVER_SENT, REFUSALS, Failure, received_status
 from tests.faults.chaos.members import ChaosCluster, ChaosMember, Metadata, NotHealed, log_in, retry_until

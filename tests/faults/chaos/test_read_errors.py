@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from raftkv_node import cli
-from raftkv_node.adr import EXIT_CORRUPT
+from raftkv_node.adr.errors import EXIT_CORRUPT
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.faults.chaos import disks

@@ -19,9 +19,14 @@ from typing import Any
 from unittest import mock
 
 from raftkv_node._engine import RingImage, crc32c
-from raftkv_node.adr import Files, Log, LogError, Record, Recovered, commands, configuration, entry, hard_state, mark
+from raftkv_node.adr import commands
 from raftkv_node.adr import ring_file as ringfile_module
+from raftkv_node.adr.errors import LogError
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import Manifest, State, write_manifest
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.records import Record, configuration, entry, hard_state, mark
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, decode_header
 

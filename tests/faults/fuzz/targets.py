@@ -19,18 +19,20 @@ from dataclasses import dataclass
 import lmdb
 from google.protobuf.message import DecodeError
 from raftkv_node._engine import LogCorrupt, LogIndex, crc32c, log_encode, lz4_compress
-from raftkv_node.adr import Files, LogError, configuration, entry, hard_state
 from raftkv_node.adr import commands as tools
-from raftkv_node.adr.files import decode_document, encode_document, write_document
+from raftkv_node.adr.errors import LogError
+from raftkv_node.adr.files import Files, decode_document, encode_document, write_document
 from raftkv_node.adr.manifest import MANIFEST_FILE, ManifestInvalid, read_manifest
 from raftkv_node.adr.options import Identity
+from raftkv_node.adr.records import configuration, entry, hard_state
 from raftkv_node.adr.ring_file import decode_header as decode_ring_header
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, Generation, Segments, encode_header, segment_name
 from raftkv_node.adr.segments import decode_header as decode_segment_header
 from raftkv_node.api import http
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Message, MessageError, MessageType, decode_message, encode_message
 from raftkv_node.raft.configuration import Configuration, ConfigurationError, initial_configuration
+from raftkv_node.raft.errors import MessageError
+from raftkv_node.raft.messages import Message, MessageType, decode_message, encode_message
 from raftkv_node.server.datadir.identity import Identity as NodeIdentity
 from raftkv_node.server.datadir.identity import IdentityError
 from raftkv_node.server.peers.frames import parse_members_frame, take_messages

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store import EtcdError
+from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.validate import check_txn
 
 from tests.support.combined.requests import STATE_ERRORS, Requests

@@ -9,8 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from raftkv_node.raft import Configuration, Entry, EntryType, Message, MessageType, Ready, Role
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.messages import Message, MessageType
 from raftkv_node.raft.quorum import has_majority
+from raftkv_node.raft.ready import Ready
+from raftkv_node.raft.types import Entry, EntryType, Role
 from raftkv_node.server.runtime.faults import Fatal
 
 from tests.faults.simulation.node import SimNode

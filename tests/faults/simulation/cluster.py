@@ -19,13 +19,9 @@ from typing import Any
 from raftkv_node.adr import LogError
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.raft import (
-    Configuration,
-    ConfigurationChange,
-    Raft,
-    decode_message,
-    initial_configuration,
-)
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange, initial_configuration
+from raftkv_node.raft.messages import decode_message
+from raftkv_node.raft.raft import Raft
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.membership.members import encode_attributes, encode_settings

@@ -8,10 +8,10 @@ from functools import partial
 from typing import Any
 
 import pytest
-from raftkv_node.adr import Refusal, Refused
+from raftkv_node.adr.errors import Refusal, Refused
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Configuration, ConfigurationChange
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange
 
 from tests.faults.simulation.checks import Violation
 from tests.faults.simulation.restorable import RestorableNode

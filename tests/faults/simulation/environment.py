@@ -9,12 +9,15 @@ from typing import TYPE_CHECKING, Any, cast
 
 from raftkv_node import adr, compiled
 from raftkv_node.adr.volume import Volume
-from raftkv_node.config import NodeConfig
-from raftkv_node.raft import Config, InitialState, Raft, Ready
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.raft.core import InitialState
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.ready import Ready
+from raftkv_node.raft.types import Config
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.consensus.writes import WriteLimits
 from raftkv_node.server.member.environment import MemberEnvironment
-from raftkv_node.store import Store
+from raftkv_node.store.store import Store
 
 from tests.faults.simulation.fakes import SimPeers
 

@@ -7,9 +7,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Executor, Future
 from typing import TYPE_CHECKING, Any
 
-from raftkv_node.raft import Message, MessageType, Snapshot
-from raftkv_node.store import ApplyResult, Batch, Store
+from raftkv_node.raft.messages import Message, MessageType
+from raftkv_node.raft.ready import Snapshot
+from raftkv_node.store.apply.state_machine import ApplyResult
 from raftkv_node.store.backend.snapshot import SnapshotSink
+from raftkv_node.store.commands import Batch
+from raftkv_node.store.store import Store
 
 if TYPE_CHECKING:
     from tests.faults.simulation.member import MemberNode

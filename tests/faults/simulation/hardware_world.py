@@ -20,9 +20,8 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from raftkv_node.adr import Refusal, Refused
-from raftkv_node.adr.errors import LogError
-from raftkv_node.raft import Configuration, ConfigurationChange
+from raftkv_node.adr.errors import LogError, Refusal, Refused
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange
 from raftkv_node.server.member.failure import Failure
 
 from tests.faults.simulation.checks import Violation

@@ -9,18 +9,11 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
-from raftkv_node.raft import (
-    Configuration,
-    ConfigurationChange,
-    Entry,
-    EntryType,
-    HardState,
-    Message,
-    MessageType,
-    ProposalRef,
-    Raft,
-    Ready,
-)
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange
+from raftkv_node.raft.messages import Message, MessageType
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.ready import Ready
+from raftkv_node.raft.types import Entry, EntryType, HardState, ProposalRef
 
 from tests.faults.simulation.node import SimNode
 from tests.faults.simulation.setup import Setup, changes, churn, crashes, freezes, mixed, resets

@@ -12,7 +12,9 @@ from typing import Any
 
 from raftkv_node import adr
 from raftkv_node.adr.segments import Segments
-from raftkv_node.raft import Message, Raft, Ready, Snapshot
+from raftkv_node.raft.messages import Message
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.ready import Ready, Snapshot
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.member.storage import LogRetention

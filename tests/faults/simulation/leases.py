@@ -15,12 +15,13 @@ from typing import Any
 
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Entry
+from raftkv_node.raft.types import Entry
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.leases import lessor as lessor_module
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.peers.frames import ForwardedResponse
-from raftkv_node.store import EtcdError, commands
+from raftkv_node.store import commands
+from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP, SIGNED_LEASE_ID
 
 from tests.faults.simulation.clients import KEYS

@@ -20,9 +20,13 @@ from raftkv_node.adr.disk_log import DiskLog
 from raftkv_node.adr.local_disk_log import LocalDiskLog
 from raftkv_node.adr.records import MARK_SNAPSHOT
 from raftkv_node.adr.ring_log import DrainedLog
-from raftkv_node.config import NodeConfig, parse_arguments
+from raftkv_node.config.loading import parse_arguments
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Configuration, Message, Raft, Ready
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.messages import Message
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.ready import Ready
 from raftkv_node.server.consensus.replica import EntriesUnavailable, Replica
 from raftkv_node.server.consensus.writes import WriteLimits
 from raftkv_node.server.datadir import identity as identities
@@ -36,8 +40,8 @@ from raftkv_node.server.peers.hello import Hello
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.frontend import Frontend
-from raftkv_node.store import Store
 from raftkv_node.store.backend.snapshot import SnapshotSink
+from raftkv_node.store.store import Store
 
 from tests.faults.simulation.disk import MemberDirectory, SimFiles
 from tests.faults.simulation.environment import SimEnvironment

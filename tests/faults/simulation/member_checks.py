@@ -12,8 +12,14 @@ from typing import Any
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
-from raftkv_node.raft import Configuration, Entry, EntryType, Message, MessageType, Ready
-from raftkv_node.store import ApplyResult, Batch, EtcdError, commands
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.messages import Message, MessageType
+from raftkv_node.raft.ready import Ready
+from raftkv_node.raft.types import Entry, EntryType
+from raftkv_node.store import commands
+from raftkv_node.store.apply.state_machine import ApplyResult
+from raftkv_node.store.commands import Batch
+from raftkv_node.store.errors import EtcdError
 
 from tests.faults.simulation.checks import Checks, Violation
 from tests.faults.simulation.member import MemberNode

@@ -13,18 +13,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from raftkv_node.raft import (
-    Config,
-    FetchRequest,
-    HardState,
-    Message,
-    MessageType,
-    ProposalError,
-    Raft,
-    ReadFailure,
-    Ready,
-    RejectedProposal,
-)
+from raftkv_node.raft.errors import ProposalError
+from raftkv_node.raft.messages import Message, MessageType
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.reads import ReadFailure
+from raftkv_node.raft.ready import FetchRequest, Ready, RejectedProposal
+from raftkv_node.raft.types import Config, HardState
 
 from tests.faults.simulation.storage import LogStore, StateStore
 

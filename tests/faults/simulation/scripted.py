@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from raftkv_node.raft import Configuration
+from raftkv_node.raft.configuration import Configuration
 
 from tests.faults.simulation.cluster import MemberWorld
 from tests.faults.simulation.setup import Faults

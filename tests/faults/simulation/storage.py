@@ -11,7 +11,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
-from raftkv_node.raft import Configuration, Entry, HardState, InitialState
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.core import InitialState
+from raftkv_node.raft.types import Entry, HardState
 
 
 class LogStore(Protocol):

@@ -15,7 +15,11 @@ from raftkv_node import _engine
 from raftkv_node.api.errors import TIMEOUT_WAITING_FOR_APPLIED_INDEX
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import admin_pb2, health_pb2, lock_pb2, rpc_pb2
-from raftkv_node.raft import Config, ConfigurationChange, InitialState, Message, MessageType, Raft
+from raftkv_node.raft.configuration import ConfigurationChange
+from raftkv_node.raft.core import InitialState
+from raftkv_node.raft.messages import Message, MessageType
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.types import Config
 from raftkv_node.server.member.left_behind import LeftBehindDetector
 from raftkv_node.server.runtime.conditions import (
     CANNOT_FOLLOW,

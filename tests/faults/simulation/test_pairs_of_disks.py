@@ -11,7 +11,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from raftkv_node.raft import ConfigurationChange
+from raftkv_node.raft.configuration import ConfigurationChange
 from raftkv_node.raft.forks import Forks
 from raftkv_node.server.peers.admission import Admission
 

@@ -13,8 +13,8 @@ from types import MappingProxyType
 from typing import Any
 
 import pytest
-from raftkv_node.adr import Refusal, Refused
-from raftkv_node.config import NodeConfig
+from raftkv_node.adr.errors import Refusal, Refused
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.peers import admission as admission_module
 from raftkv_node.server.peers import hello as hello_module
 from raftkv_node.server.peers.vote_gate import Gate

@@ -14,20 +14,12 @@ import random
 from collections.abc import Callable
 from typing import Any
 
-from raftkv_node.raft import (
-    Configuration,
-    ConfigurationChange,
-    FetchRequest,
-    InvariantViolation,
-    LostLogError,
-    Message,
-    ProposalError,
-    Raft,
-    Ready,
-    decode_message,
-    encode_message,
-    initial_configuration,
-)
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange, initial_configuration
+from raftkv_node.raft.errors import LostLogError, ProposalError
+from raftkv_node.raft.invariants import InvariantViolation
+from raftkv_node.raft.messages import Message, decode_message, encode_message
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.ready import FetchRequest, Ready
 
 from tests.faults.simulation.checks import Checks, Violation
 from tests.faults.simulation.node import CrashError, SimNode

@@ -4,8 +4,9 @@ from contextlib import closing
 from dataclasses import replace
 
 import pytest
-from raftkv_node.adr import Identity, Owned, Refused
 from raftkv_node.adr.adopt import adopt_log
+from raftkv_node.adr.errors import Owned, Refused
+from raftkv_node.adr.options import Identity
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, decode_header, encode_header
 
 from tests.support.adr.harness import CLUSTER, DISK, MEMBER, NUMBER, Member, append_durably, contents, entries

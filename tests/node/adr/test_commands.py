@@ -9,28 +9,19 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_node.adr import (
-    EXIT_ABSENT,
-    EXIT_CORRUPT,
-    EXIT_MISMATCH,
-    EXIT_OWNED,
-    EXIT_PROVEN_LOST,
-    EXIT_UNUSABLE,
-    Environment,
-    Files,
-    Level,
-    Medium,
-    Probe,
-    commands,
-    hard_state,
-)
+from raftkv_node.adr import commands
+from raftkv_node.adr.environment import Environment, Medium, Probe
+from raftkv_node.adr.errors import EXIT_ABSENT, EXIT_CORRUPT, EXIT_MISMATCH, EXIT_OWNED, EXIT_PROVEN_LOST, EXIT_UNUSABLE
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.level import Level
 from raftkv_node.adr.manifest import State
 from raftkv_node.adr.probe_command import probe, ring_reason
+from raftkv_node.adr.records import hard_state
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, read_headers
 from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
 from raftkv_node.cli import main
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.config.errors import EXIT_USAGE
 
 from tests.support.adr.harness import CLUSTER, NUMBER, Machine, Member, append_durably, contents, entries
 from tests.support.adr.sysfs import Sysfs

@@ -7,7 +7,7 @@ The real log runs on a simulated disk and memory that lose all data that is not 
 from __future__ import annotations
 
 import pytest
-from raftkv_node.adr import entry, hard_state, snapshot
+from raftkv_node.adr.records import entry, hard_state, snapshot
 
 from tests.support.adr.crash import Disk, Inode
 from tests.support.adr.crash_generations import explore as explore_generations

@@ -7,8 +7,10 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import DurabilityTooLow, Environment, Level, environment
-from raftkv_node.adr.environment import Probe
+from raftkv_node.adr import environment
+from raftkv_node.adr.environment import Environment, Probe
+from raftkv_node.adr.errors import DurabilityTooLow
+from raftkv_node.adr.level import Level
 from raftkv_node.adr.probe_command import probe
 
 from tests.support.adr.harness import Machine, Member, append_durably, entries

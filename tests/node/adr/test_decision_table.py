@@ -8,17 +8,11 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import (
-    EXIT_DURABILITY,
-    DurabilityTooLow,
-    Files,
-    Identity,
-    Level,
-    Refusal,
-    Unusable,
-)
-from raftkv_node.adr.files import DIRECTORY_MODE
+from raftkv_node.adr.errors import EXIT_DURABILITY, DurabilityTooLow, Refusal, Unusable
+from raftkv_node.adr.files import DIRECTORY_MODE, Files
+from raftkv_node.adr.level import Level
 from raftkv_node.adr.manifest import MANIFEST_FILE, State
+from raftkv_node.adr.options import Identity
 from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, decode_header, encode_header, segment_name
 

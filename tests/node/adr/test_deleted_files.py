@@ -10,8 +10,11 @@ from pathlib import Path
 from unittest.mock import Mock, patch
 
 import pytest
-from raftkv_node.adr import Files, Log, Owned, RingFull
+from raftkv_node._engine import RingFull
+from raftkv_node.adr.errors import Owned
+from raftkv_node.adr.files import Files
 from raftkv_node.adr.held_files import MIN_HELD_SEGMENTS, HeldDirectory
+from raftkv_node.adr.log import Log
 
 from tests.support.adr.harness import LOCAL_DISK, Member, append_durably, entries
 

@@ -3,8 +3,8 @@
 from contextlib import closing
 
 import pytest
-from raftkv_node.adr import Files
 from raftkv_node.adr.directory_guard import DirectoryGone, DirectoryGuard
+from raftkv_node.adr.files import Files
 
 
 def test_d32_only_the_paths_of_a_replaced_data_directory_are_protected(tmp_path):

@@ -10,8 +10,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import DurabilityTooLow, Environment, Level, Probe
 from raftkv_node.adr.disk_durability import Disks
+from raftkv_node.adr.environment import Environment, Probe
+from raftkv_node.adr.errors import DurabilityTooLow
+from raftkv_node.adr.level import Level
 from raftkv_node.cli import main
 
 from tests.support.adr.harness import Machine, Member

@@ -13,21 +13,19 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from raftkv_node.adr import (
+from raftkv_node._engine import RingFull
+from raftkv_node.adr.errors import LogFailed, Refused
+from raftkv_node.adr.files import DirectorySyncFailed, Files, SyncFailed
+from raftkv_node.adr.log import (
     ALARM_FAILING,
     ALARM_FULL,
     ALARM_NO_SPACE,
     ALARM_STALLED,
     PRESSURE_FULL,
     PRESSURE_SHRINK,
-    Files,
     Log,
-    LogFailed,
-    Refused,
-    RingFull,
-    entry,
 )
-from raftkv_node.adr.files import DirectorySyncFailed, SyncFailed
+from raftkv_node.adr.records import entry
 from raftkv_node.adr.ring_log import DRAIN_TRIES, RingLog
 from raftkv_node.adr.segments import (
     LARGE_WRITE_BYTES,

@@ -16,8 +16,11 @@ from typing import Any
 
 import pytest
 from raftkv_node._engine import LogCorrupt, LogIndex, Ring, RingFull, RingImage, log_encode, log_scan
-from raftkv_node.adr import Files, Log, Refusal, Refused, entry, hard_state, record_bytes
+from raftkv_node.adr.errors import Refusal, Refused
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import State
+from raftkv_node.adr.records import entry, hard_state, record_bytes
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES, decode_header, read_headers
 from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES

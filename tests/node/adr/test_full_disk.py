@@ -8,8 +8,11 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
-from raftkv_node.adr import ALARM_NO_SPACE, Files, Unusable, hard_state
+from raftkv_node.adr.errors import Unusable
+from raftkv_node.adr.files import Files
 from raftkv_node.adr.free_space import Usage
+from raftkv_node.adr.log import ALARM_NO_SPACE
+from raftkv_node.adr.records import hard_state
 from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.volume import BALLAST_FILE, Volume
 

@@ -10,7 +10,9 @@ from typing import Any
 
 import pytest
 from raftkv_node._engine import LogCorrupt
-from raftkv_node.adr import Refused, entry, next_generation
+from raftkv_node.adr import next_generation
+from raftkv_node.adr.errors import Refused
+from raftkv_node.adr.records import entry
 from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import Member, append_durably, entries

@@ -9,7 +9,9 @@ import subprocess
 import sys
 
 import pytest
-from raftkv_node.adr import Identity, Level, Log, LogOptions
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.options import Identity, LogOptions
 
 from tests.support.adr.crash import laboratory
 

@@ -12,27 +12,16 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from raftkv_node._engine import LogCorrupt
-from raftkv_node.adr import (
-    ALARM_STALLED,
-    DurabilityTooLow,
-    Files,
-    Level,
-    LogFailed,
-    Medium,
-    Newer,
-    Refusal,
-    Refused,
-    RingFull,
-    Unusable,
-    entry,
-    hard_state,
-    read_document,
-)
+from raftkv_node._engine import LogCorrupt, RingFull
 from raftkv_node.adr.commands import drain
-from raftkv_node.adr.files import check_format
+from raftkv_node.adr.environment import Medium
+from raftkv_node.adr.errors import DurabilityTooLow, LogFailed, Newer, Refusal, Refused, Unusable
+from raftkv_node.adr.files import Files, check_format, read_document
+from raftkv_node.adr.level import Level
 from raftkv_node.adr.local_disk_ring import BLOCK_BYTES, LocalDiskRing
+from raftkv_node.adr.log import ALARM_STALLED
 from raftkv_node.adr.manifest import MANIFEST_FILE, State
+from raftkv_node.adr.records import entry, hard_state
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES
 from raftkv_node.adr.ring_log import DrainedLog
 

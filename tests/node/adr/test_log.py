@@ -11,26 +11,13 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from raftkv_node._engine import Ring
-from raftkv_node.adr import (
-    Environment,
-    Files,
-    HardState,
-    Level,
-    LogFailed,
-    LogOptions,
-    Medium,
-    Owned,
-    RingFull,
-    Unusable,
-    configuration,
-    entry,
-    hard_state,
-    mark,
-    record_bytes,
-    snapshot,
-)
-from raftkv_node.adr.records import MARK_USER
+from raftkv_node._engine import Ring, RingFull
+from raftkv_node.adr.environment import Environment, Medium
+from raftkv_node.adr.errors import LogFailed, Owned, Unusable
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.options import LogOptions
+from raftkv_node.adr.records import MARK_USER, HardState, configuration, entry, hard_state, mark, record_bytes, snapshot
 from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import KIB, SMALL_RING_BYTES, Machine, Member, append_durably, entries, until

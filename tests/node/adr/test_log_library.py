@@ -17,22 +17,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_node.adr import (
-    DurabilityTooLow,
-    DurableLog,
-    Files,
-    Level,
-    LogFailed,
-    Newer,
-    Owned,
-    Refusal,
-    Refused,
-    Released,
-    Unusable,
-    durable_log,
-    read_document,
-    write_document,
-)
+from raftkv_node.adr import durable_log
+from raftkv_node.adr.durable_log import DurableLog, Released
+from raftkv_node.adr.errors import DurabilityTooLow, LogFailed, Newer, Owned, Refusal, Refused, Unusable
+from raftkv_node.adr.files import Files, read_document, write_document
+from raftkv_node.adr.level import Level
 from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import Segments
 

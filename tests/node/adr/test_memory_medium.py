@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from raftkv_node.adr import Level, Medium
+from raftkv_node.adr.environment import Medium
+from raftkv_node.adr.level import Level
 
 from tests.support.adr.harness import Member, append_durably, entries, until
 

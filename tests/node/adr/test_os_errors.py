@@ -12,9 +12,10 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from raftkv_node.adr import EXIT_CORRUPT, Refused, Unusable, os_errors, segments
+from raftkv_node.adr import os_errors, segments
 from raftkv_node.adr.commands import verify
 from raftkv_node.adr.device_reads import read_device
+from raftkv_node.adr.errors import EXIT_CORRUPT, Refused, Unusable
 
 from tests.support.adr.harness import Machine, Member, append_durably, contents, entries
 

@@ -11,9 +11,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node._engine import LogCorrupt, LogIndex, RingImage, log_encode, log_extract, log_scan
-from raftkv_node.adr import LogError, commands, configuration, entry, hard_state, mark
+from raftkv_node.adr import commands
+from raftkv_node.adr.errors import LogError
 from raftkv_node.adr.files import decode_document, encode_document
 from raftkv_node.adr.manifest import ManifestInvalid, read_manifest
+from raftkv_node.adr.records import configuration, entry, hard_state, mark
 from raftkv_node.adr.ring_file import decode_header as decode_ring_header
 from raftkv_node.adr.segments import decode_header as decode_segment_header
 

@@ -12,10 +12,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import Environment, Level, Refused
 from raftkv_node.adr import environment as levels
 from raftkv_node.adr.disk_durability import Disks
-from raftkv_node.adr.environment import file_system_identity
+from raftkv_node.adr.environment import Environment, file_system_identity
+from raftkv_node.adr.errors import Refused
+from raftkv_node.adr.level import Level
 from raftkv_node.adr.ring_directories import wipe
 from raftkv_node.adr.ring_log import RingLog
 

@@ -7,7 +7,7 @@ import os
 from unittest.mock import patch
 
 import pytest
-from raftkv_node.adr import Files
+from raftkv_node.adr.files import Files
 from raftkv_node.adr.ring_cleanup import RETENTION_SECONDS, clean_up_removed_rings, keep_rings
 from raftkv_node.adr.ring_directories import leave_rings, lock, wipe
 from raftkv_node.adr.ring_file import ring_directory

@@ -10,11 +10,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_node.adr import Environment, Files, Identity, Level, Log, Owned, Refusal, Refused, Unusable, startup, wipe
-from raftkv_node.adr.files import DIRECTORY_MODE
+from raftkv_node.adr import startup
+from raftkv_node.adr.environment import Environment
+from raftkv_node.adr.errors import Owned, Refusal, Refused, Unusable
+from raftkv_node.adr.files import DIRECTORY_MODE, Files
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import State, write_manifest
+from raftkv_node.adr.options import Identity
 from raftkv_node.adr.pmem_devices import BadBlocks, Media, file_extents
-from raftkv_node.adr.ring_directories import MAX_FORMER_DIRECTORIES, leave_rings, remove_older
+from raftkv_node.adr.ring_directories import MAX_FORMER_DIRECTORIES, leave_rings, remove_older, wipe
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, find_rings, ring_directory
 from raftkv_node.adr.ring_log import RingLog
 

@@ -11,20 +11,10 @@ from typing import Any
 
 import pytest
 from raftkv_node._engine import RingImage, crc32c
-from raftkv_node.adr import (
-    EXIT_CORRUPT,
-    LogError,
-    Refusal,
-    Refused,
-    Unusable,
-    commands,
-    entry,
-    hard_state,
-    mark,
-    ring_file,
-)
+from raftkv_node.adr import commands, ring_file
+from raftkv_node.adr.errors import EXIT_CORRUPT, LogError, Refusal, Refused, Unusable
 from raftkv_node.adr.manifest import ManifestInvalid, State, read_manifest
-from raftkv_node.adr.records import MARK_USER
+from raftkv_node.adr.records import MARK_USER, entry, hard_state, mark
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES, decode_header
 
 from tests.support.adr.harness import KIB, SMALL_RING_BYTES, Member, contents, entries

@@ -17,9 +17,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import Files, Level, Log, Refused, entry, scan
+from raftkv_node.adr import scan
 from raftkv_node.adr.decision_table import Action, Observed, Verdict, decide
+from raftkv_node.adr.errors import Refused
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import Manifest, State
+from raftkv_node.adr.records import entry
 from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.crash import laboratory

@@ -18,8 +18,9 @@ from typing import Any, cast
 
 import pytest
 from raftkv_node._engine import Ring, RingFull
-from raftkv_node.adr import Files, Log, Record, configuration, entry, hard_state
-from raftkv_node.adr.files import SyncFailed
+from raftkv_node.adr.files import Files, SyncFailed
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.records import Record, configuration, entry, hard_state
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES
 from raftkv_node.adr.ring_log import RingLog
 

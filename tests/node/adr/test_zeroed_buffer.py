@@ -8,8 +8,13 @@ import shutil
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import Files, Level, Log, Medium, Refusal, Unusable, entry
+from raftkv_node.adr.environment import Medium
+from raftkv_node.adr.errors import Refusal, Unusable
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import State
+from raftkv_node.adr.records import entry
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_COPIES, HEADER_PAGE_BYTES, RING_SUFFIX, read_headers
 from raftkv_node.adr.ring_log import DrainedLog
 from raftkv_node.adr.startup import examine

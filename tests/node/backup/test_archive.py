@@ -19,7 +19,7 @@ import pytest
 from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.replay import PastState, Point, PointNotCovered, restored
 from raftkv_node.backup.archive.segments import Damaged
-from raftkv_node.backup.storage import open_storage
+from raftkv_node.backup.storage.locations import open_storage
 from raftkv_node.pb import kv_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.util.units import parse_time
 

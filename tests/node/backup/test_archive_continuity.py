@@ -21,7 +21,8 @@ from raftkv_node.backup.archive.continuity import LiveLog, OtherHistory
 from raftkv_node.backup.archive.replay import MixedHistories
 from raftkv_node.backup.archive.segments import ENTRY, Damaged
 from raftkv_node.backup.restore_cli import verify_main
-from raftkv_node.backup.storage import StorageError, open_storage
+from raftkv_node.backup.storage.locations import open_storage
+from raftkv_node.backup.storage.storage import StorageError
 
 from tests.support.backup.archive_world import CLUSTER_ID, Endpoints, World, settle
 from tests.support.fixed_seeds import choose_seed

@@ -15,7 +15,8 @@ from raftkv_node.backup.archive.catalogue import Base, Catalogue, Segment
 from raftkv_node.backup.archive.packed_storage import PackedStorage
 from raftkv_node.backup.archive.segments import Damaged, Entry, Newer, decode, encode
 from raftkv_node.backup.keys import KeyFile, WrongKey
-from raftkv_node.backup.storage import StorageError, open_storage
+from raftkv_node.backup.storage.locations import open_storage
+from raftkv_node.backup.storage.storage import StorageError
 
 _ENTRIES = st.lists(
     st.tuples(st.integers(1, 1 << 63), st.integers(0, 255), st.binary(max_size=50)), min_size=1, max_size=9

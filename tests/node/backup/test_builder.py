@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 from raftkv_node.backup import builder as builders
 from raftkv_node.backup.builder import BackendBuilder
-from raftkv_node.store import Store, StoreCorrupt
 from raftkv_node.store.encoding import record, record_id
+from raftkv_node.store.errors import StoreCorrupt
+from raftkv_node.store.store import Store
 
 from tests.support.backup.records import LEASE, Content, content, example
 

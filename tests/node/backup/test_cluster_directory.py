@@ -17,7 +17,8 @@ from raftkv_node.backup.archive.segments import Damaged
 from raftkv_node.backup.inventory import Backup
 from raftkv_node.backup.newest import Ambiguous, NothingToRestore, StillWritten, choose
 from raftkv_node.backup.owners import Owner, Record, read_record, write_record
-from raftkv_node.backup.storage import Denied, StorageError, join_place, open_storage
+from raftkv_node.backup.storage.locations import join_place, open_storage
+from raftkv_node.backup.storage.storage import Denied, StorageError
 from raftkv_node.pb import admin_pb2, rpc_pb2
 
 from tests.support.backup.archive_world import World, settle

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 from raftkv_node.backup import delete
-from raftkv_node.backup.storage import open_storage
+from raftkv_node.backup.storage.locations import open_storage
 from raftkv_node.util.scratch import scratch_directory
 
 

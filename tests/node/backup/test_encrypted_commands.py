@@ -12,7 +12,7 @@ from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.keys import MAX_RECIPIENTS
 from raftkv_node.backup.restore_cli import restore_main, verify_main
 from raftkv_node.backup.status import status_main
-from raftkv_node.backup.storage import open_storage
+from raftkv_node.backup.storage.locations import open_storage
 
 from tests.interop.moves.harness import Client
 from tests.support.backup.keys import key_file, new_key

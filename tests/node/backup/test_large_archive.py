@@ -6,7 +6,7 @@ from concurrent.futures import wait
 import pytest
 from raftkv_node.backup.archive import archiver as archiving
 from raftkv_node.backup.archive import catalogue, segment_writer
-from raftkv_node.backup.storage import StorageError
+from raftkv_node.backup.storage.storage import StorageError
 
 from tests.support.backup.archive_world import Endpoints, MemoryStorage, World, settle
 

@@ -11,7 +11,8 @@ from raftkv_node.backup.archive import archiver as archiving
 from raftkv_node.backup.archive import segment_writer
 from raftkv_node.backup.archive.drill import Drill
 from raftkv_node.backup.restore_cli import verify_main
-from raftkv_node.backup.storage import Denied, StorageError, open_storage
+from raftkv_node.backup.storage.locations import open_storage
+from raftkv_node.backup.storage.storage import Denied, StorageError
 
 from tests.support.backup.archive_world import Endpoints, MemoryStorage, World, settle
 from tests.support.backup.s3_server import KEY, SECRET

@@ -15,7 +15,7 @@ from raftkv_node.backup.archive.drill import compare
 from raftkv_node.backup.archive.packed_storage import PackedStorage
 from raftkv_node.backup.keys import KeyFile, WrongKey
 from raftkv_node.backup.packing import AGE_MAGIC, BLOCK_BYTES, Undecodable, pack, unpack
-from raftkv_node.backup.storage import open_storage
+from raftkv_node.backup.storage.locations import open_storage
 
 from tests.support.backup.archive_world import Endpoints, World, settle
 from tests.support.backup.keys import key_file, new_key

@@ -11,15 +11,17 @@ from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.catalogue import Base, Segment
 from raftkv_node.backup.archive.replay import Point, restored
 from raftkv_node.backup.archive.segments import Damaged, Entry, Newer, encode
-from raftkv_node.backup.storage import Storage, StorageError, open_storage
+from raftkv_node.backup.storage.locations import open_storage
+from raftkv_node.backup.storage.storage import Storage, StorageError
 from raftkv_node.pb import admin_pb2, kv_pb2, rpc_pb2
-from raftkv_node.raft import Configuration
-from raftkv_node.store import Store, commands
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.store import commands
 from raftkv_node.store.apply.replica_cluster import FOLLOWING, LOADING
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.snapshot import SnapshotSource
 from raftkv_node.store.encoding import record, record_id
 from raftkv_node.store.mvcc.compaction import MAX_QUEUED_DELETES
+from raftkv_node.store.store import Store
 
 _CLUSTER = 7
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import grpc
 import pytest
 from raftkv_node.backup.restore import NewMember, restore
-from raftkv_node.config import FLAGS
+from raftkv_node.config.table import FLAGS
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.encoding import main_of
 

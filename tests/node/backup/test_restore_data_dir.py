@@ -8,16 +8,21 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import Identity as LogIdentity
-from raftkv_node.adr import Level, Log, LogOptions, Owned, Refused
+from raftkv_node.adr.errors import Owned, Refused
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.options import Identity as LogIdentity
+from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.ring_directories import lock
 from raftkv_node.backup.restore import NewMember, NotEmpty, restore
 from raftkv_node.backup.verify import verify
-from raftkv_node.config import ConfigError, parse_url
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.urls import parse_url
 from raftkv_node.server.datadir.identity import RESTORING, ForeignDirectory, load_or_format
 from raftkv_node.server.membership.members import initial_cluster_of
-from raftkv_node.store import Store, StoreCorrupt
 from raftkv_node.store.backend import install
+from raftkv_node.store.errors import StoreCorrupt
+from raftkv_node.store.store import Store
 
 from tests.support.backup.crashes import killed_at
 from tests.support.backup.records import Content, content, example

@@ -13,7 +13,7 @@ from raftkv_node.backup.archive import drill as drill_module
 from raftkv_node.backup.archive.cluster_client import ClusterError
 from raftkv_node.backup.archive.drill import Drill
 from raftkv_node.backup.archive.progress import Progress
-from raftkv_node.backup.storage import StorageError
+from raftkv_node.backup.storage.storage import StorageError
 from raftkv_node.util.scratch import MARKER
 
 from tests.support.backup.archive_world import Endpoints, World, settle

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from google.protobuf import json_format
 from raftkv_node.backup.etcd_file import write_snapshot
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.pb import admin_pb2, rpc_pb2
 
 from tests.support.server.etcd_process import etcd

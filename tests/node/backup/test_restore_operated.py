@@ -14,7 +14,7 @@ from raftkv_node.backup.restore import IssuedMember, NotEmpty, is_restored, rest
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.server.datadir import unfinished_restore
 from raftkv_node.server.datadir.identity import RESTORING, ForeignDirectory, Identity, load_or_format, save
-from raftkv_node.store import StoreCorrupt
+from raftkv_node.store.errors import StoreCorrupt
 from raftkv_operator.api import constants
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import Restore

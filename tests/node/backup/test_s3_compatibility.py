@@ -13,7 +13,9 @@ from pathlib import Path
 import pytest
 from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.delete import delete_main
-from raftkv_node.backup.storage import Denied, StorageError, open_storage, s3, upload
+from raftkv_node.backup.storage import s3
+from raftkv_node.backup.storage.locations import open_storage, upload
+from raftkv_node.backup.storage.storage import Denied, StorageError
 
 from tests.support.engine.certificates import CertificateAuthority
 

@@ -14,11 +14,11 @@ import pytest
 from raftkv_node.backup import save
 from raftkv_node.backup.delete import delete_main
 from raftkv_node.backup.errors import Kind
-from raftkv_node.backup.storage import StorageError
 from raftkv_node.backup.storage.directory import DirectoryStorage
 from raftkv_node.backup.storage.s3 import S3Storage
+from raftkv_node.backup.storage.storage import StorageError
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store import StoreCorrupt
+from raftkv_node.store.errors import StoreCorrupt
 
 from tests.support.backup.keys import key_file, new_key
 from tests.support.polling import wait_until

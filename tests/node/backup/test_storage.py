@@ -15,14 +15,8 @@ from unittest.mock import patch
 
 import boto3
 import pytest
-from raftkv_node.backup.storage import (
-    NotStored,
-    Storage,
-    StorageError,
-    downloaded,
-    open_storage,
-    upload,
-)
+from raftkv_node.backup.storage.locations import downloaded, open_storage, upload
+from raftkv_node.backup.storage.storage import NotStored, Storage, StorageError
 
 from tests.support.backup.s3_server import S3Server
 from tests.support.machine import free_ports

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from raftkv_node.bench import cli
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.remote.flags import Endpoint, parse_endpoints
 
 

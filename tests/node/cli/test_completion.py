@@ -15,7 +15,7 @@ from pkgutil import resolve_name
 import pytest
 from raftkv_node.backup.cli import COMMANDS
 from raftkv_node.cli import OWN_COMMANDS, completion
-from raftkv_node.config import flags_help
+from raftkv_node.config.reference import flags_help
 from raftkv_node.util.usage import subcommands
 
 from tests.support.scripts import shebang

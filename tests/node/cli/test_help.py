@@ -10,7 +10,7 @@ from pkgutil import resolve_name
 import pytest
 from raftkv_node import cli
 from raftkv_node.cli.completion import PARSERS
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.util.usage import subcommands
 
 PAGES = ["", "node", "snapshot", *PARSERS] + [

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 from raftkv_node import cli
-from raftkv_node.config import EXIT_USAGE, flags_help
+from raftkv_node.config.errors import EXIT_USAGE
+from raftkv_node.config.reference import flags_help
 
 from tests.support.server.processes import RAFTKV
 

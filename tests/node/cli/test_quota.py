@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc
 import pytest
 from raftkv_node.cli import main
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
 from tests.support.polling import wait_until

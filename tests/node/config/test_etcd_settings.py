@@ -3,8 +3,11 @@
 from pathlib import Path
 
 import pytest
-from raftkv_node.config import SETTINGS, ConfigError, Settings, Treatment, check_founding, parse_arguments, unheeded
-from raftkv_node.config.table import BY_NAME
+from raftkv_node.config.checks import check_founding
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.flag import Treatment
+from raftkv_node.config.loading import Settings, parse_arguments, unheeded
+from raftkv_node.config.table import BY_NAME, SETTINGS
 from raftkv_node.server.datadir.identity import Identity, save
 from raftkv_node.server.lifecycle import main
 

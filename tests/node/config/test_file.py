@@ -5,7 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from raftkv_node.config import ConfigError, NodeConfig, parse_arguments, unheeded
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.loading import parse_arguments, unheeded
+from raftkv_node.config.node_config import NodeConfig
 
 # The settings of etcd's own sample, some of them filled in.
 _SAMPLE = """

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import grpc
 import pytest
-from raftkv_node.config import Settings, Treatment
+from raftkv_node.config.flag import Treatment
+from raftkv_node.config.loading import Settings
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.engine.certificates import CertificateAuthority

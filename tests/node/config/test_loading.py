@@ -6,7 +6,12 @@ from dataclasses import fields
 from pathlib import Path
 
 import pytest
-from raftkv_node.config import FLAGS, ConfigError, NodeConfig, check_founding, flags_markdown, parse_arguments, unheeded
+from raftkv_node.config.checks import check_founding
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.loading import parse_arguments, unheeded
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.config.reference import flags_markdown
+from raftkv_node.config.table import FLAGS
 
 DOCS = Path(__file__).parents[3] / "docs" / "reference" / "flags.md"
 

@@ -13,8 +13,8 @@ from raftkv_node.follow.target import FOLLOWING, LOADING, OPENED, TAKING_OVER, O
 from raftkv_node.pb import admin_pb2
 from raftkv_node.remote.client import RemoteError
 from raftkv_node.server.recovery.recreate import REVISION_STEP
-from raftkv_node.store import EtcdError
 from raftkv_node.store.encoding import record, record_id
+from raftkv_node.store.errors import EtcdError
 
 from tests.support.store.driver import Driver
 

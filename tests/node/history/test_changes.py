@@ -3,7 +3,7 @@
 import time
 
 from raftkv_node.backup.archive import catalogue
-from raftkv_node.backup.storage import NotStored
+from raftkv_node.backup.storage.storage import NotStored
 from raftkv_node.history.changes import History
 from raftkv_node.history.selection import Selection
 from raftkv_node.pb import rpc_pb2

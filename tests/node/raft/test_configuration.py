@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from raftkv_node.raft import Configuration, ConfigurationChange, ConfigurationError, initial_configuration
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange, initial_configuration
+from raftkv_node.raft.errors import ConfigurationError
 
 ROLES = ("voter", "learner", "standby", "removed", "absent")
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from raftkv_node.raft import InvariantViolation, Message, MessageType
+from raftkv_node.raft.invariants import InvariantViolation
+from raftkv_node.raft.messages import Message, MessageType
 
 from tests.support.raft.script import World
 

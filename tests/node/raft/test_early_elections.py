@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 
 import pytest
-from raftkv_node.raft import Role
+from raftkv_node.raft.types import Role
 
 from tests.support.raft.script import World
 

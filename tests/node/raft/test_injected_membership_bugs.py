@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from raftkv_node import __version__
-from raftkv_node.raft import Raft
+from raftkv_node.raft.raft import Raft
 from raftkv_node.server.peers.hello import Hello, HelloKind, HelloValidator
 
 from tests.support.raft.script import run_script

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from raftkv_node.raft import Entry, Invariant, InvariantViolation
+from raftkv_node.raft.invariants import Invariant, InvariantViolation
 from raftkv_node.raft.log import UNKNOWN_TERM, EntryLog
+from raftkv_node.raft.types import Entry
 
 
 def make(terms: list[int], base: int = 0, base_term: int = 0) -> EntryLog:

@@ -5,16 +5,19 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from raftkv_node.raft import (
-    Entry,
+from raftkv_node.raft.errors import MessageError
+from raftkv_node.raft.messages import (
+    _LENGTH,
+    LENGTH_BYTES,
     EntryBlock,
     Message,
-    MessageError,
     MessageType,
     decode_message,
     encode_message,
+    frame_message,
+    messages_of_frame,
 )
-from raftkv_node.raft.messages import _LENGTH, LENGTH_BYTES, frame_message, messages_of_frame
+from raftkv_node.raft.types import Entry
 
 u64 = st.integers(0, (1 << 64) - 1)
 ids = st.integers(1, (1 << 64) - 1)

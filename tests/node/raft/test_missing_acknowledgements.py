@@ -8,7 +8,8 @@ from __future__ import annotations
 import random
 
 import pytest
-from raftkv_node.raft import Message, MessageType, Raft
+from raftkv_node.raft.messages import Message, MessageType
+from raftkv_node.raft.raft import Raft
 
 from tests.support.raft.script import World
 

@@ -7,7 +7,7 @@ import pytest
 from raftkv_node.adr.errors import EXIT_CORRUPT, EXIT_NEWER, EXIT_OWNED, EXIT_UNUSABLE
 from raftkv_node.adr.files import Files, write_document
 from raftkv_node.cli import main
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.salvage import procedure
 
 from tests.support.salvage.files import MemberFiles, put

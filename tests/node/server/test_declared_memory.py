@@ -6,8 +6,9 @@ import io
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import Environment, Level, Medium, scan
-from raftkv_node.adr.environment import Probe
+from raftkv_node.adr import scan
+from raftkv_node.adr.environment import Environment, Medium, Probe
+from raftkv_node.adr.level import Level
 
 from tests.support.adr.faults import FaultyDisk
 from tests.support.server.cluster_steps import keys, put, roll_back

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 from raftkv_node.adr.disk_durability import Disks
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.lifecycle import start

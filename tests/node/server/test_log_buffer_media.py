@@ -9,7 +9,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import EXIT_ABSENT
+from raftkv_node.adr.errors import EXIT_ABSENT
 from raftkv_node.adr.manifest import State, read_manifest
 
 from tests.support.polling import wait_until

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import EXIT_DURABILITY
 from raftkv_node.adr.disk_durability import Disks
+from raftkv_node.adr.errors import EXIT_DURABILITY
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 
 from tests.support.polling import wait_until

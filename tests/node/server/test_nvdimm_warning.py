@@ -6,8 +6,8 @@ import io
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import Environment
-from raftkv_node.config import parse_arguments
+from raftkv_node.adr.environment import Environment
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.server.lifecycle import start
 from raftkv_node.server.runtime.log import Logger
 

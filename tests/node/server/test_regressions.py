@@ -14,10 +14,12 @@ from typing import Any, cast
 import grpc
 import lmdb
 import pytest
-from raftkv_node.adr import EXIT_DURABILITY, EXIT_MISMATCH, EXIT_PROVEN_LOST, Log
+from raftkv_node.adr.errors import EXIT_DURABILITY, EXIT_MISMATCH, EXIT_PROVEN_LOST
+from raftkv_node.adr.log import Log
 from raftkv_node.api.kv import Admitted, within_quota
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
-from raftkv_node.raft import FetchRequest, Raft
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.ready import FetchRequest
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.datadir.identity import IdentityError, load_or_format
 from raftkv_node.server.lifecycle.exits import EXIT_FAILED

@@ -11,16 +11,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import (
-    EXIT_ABSENT,
-    EXIT_CORRUPT,
-    EXIT_DURABILITY,
-    EXIT_MISMATCH,
-    EXIT_UNUSABLE,
-    Files,
-)
+from raftkv_node.adr.errors import EXIT_ABSENT, EXIT_CORRUPT, EXIT_DURABILITY, EXIT_MISMATCH, EXIT_UNUSABLE
+from raftkv_node.adr.files import Files
 from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import initial_cluster_of

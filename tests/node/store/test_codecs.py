@@ -12,9 +12,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
-from raftkv_node.store import CommandError, UnknownCommand, commands, sorted_keys, validate
+from raftkv_node.store import commands, sorted_keys, validate
 from raftkv_node.store import encoding as enc
 from raftkv_node.store import errors as e
+from raftkv_node.store.errors import CommandError, UnknownCommand
 from raftkv_node.store.ranges import without_value
 from raftkv_node.store.sorted_keys import SortedKeys
 

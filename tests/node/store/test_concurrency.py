@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store import ColdRead, Store
+from raftkv_node.store.reads.cold import ColdRead
+from raftkv_node.store.store import Store
 from raftkv_node.store.watch.hub import WatchHub
 
 from tests.support.store.driver import TERM, batch_of

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store import PendingCompaction
 from raftkv_node.store.backend.schema import VERSION_KEY
+from raftkv_node.store.mvcc.compaction import PendingCompaction
 from raftkv_node.store.operations import Txn
 from raftkv_node.store.reads.cold import ColdRead
 

@@ -13,25 +13,17 @@ from typing import Any
 import lmdb
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store import (
-    ColdRead,
-    PendingCompaction,
-    Store,
-    StoreCorrupt,
-    StoreError,
-    StoreNewer,
-    StoreUnusable,
-    UnknownCommand,
-    commands,
-    recovery,
-    sorted_keys,
-)
+from raftkv_node.store import commands, recovery, sorted_keys
 from raftkv_node.store import errors as e
 from raftkv_node.store.backend import contents, install, writer
 from raftkv_node.store.backend import database as backend
 from raftkv_node.store.encoding import record_id
+from raftkv_node.store.errors import StoreCorrupt, StoreError, StoreNewer, StoreUnusable, UnknownCommand
 from raftkv_node.store.mvcc import compaction, range_counts
 from raftkv_node.store.mvcc import cursor as cursor_module
+from raftkv_node.store.mvcc.compaction import PendingCompaction
+from raftkv_node.store.reads.cold import ColdRead
+from raftkv_node.store.store import Store
 from raftkv_node.util.threads import NICE
 
 from tests.support.store.driver import CLUSTER, MEMBER, TERM, Driver, batch_of

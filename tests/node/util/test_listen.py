@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 from raftkv_node.backup.archive import cli as archive
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.follow import cli as follow
 from raftkv_node.util.listen import listen_address
 

@@ -9,7 +9,7 @@ import cel
 import jsonschema_rs
 import pytest
 import yaml
-from raftkv_node.backup.storage import check_file
+from raftkv_node.backup.storage.locations import check_file
 from raftkv_operator.api.location import MESSAGE_ONE_PLACE, BackupLocation
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import ClusterSpec, Names

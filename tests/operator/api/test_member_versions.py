@@ -6,7 +6,7 @@ An older member ignores the variable of an unknown flag, so the setting would si
 import json
 
 import pytest
-from raftkv_node.config import FLAGS
+from raftkv_node.config.table import FLAGS
 from raftkv_operator.api import options
 from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.api.versions import older

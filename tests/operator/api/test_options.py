@@ -8,7 +8,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_node.config import FLAGS, MAX_REQUEST_BYTES, SETTINGS, ConfigError, Treatment, parse_arguments
+from raftkv_node.config.checks import MAX_REQUEST_BYTES
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.flag import Treatment
+from raftkv_node.config.loading import parse_arguments
+from raftkv_node.config.table import FLAGS, SETTINGS
 from raftkv_operator.api import options
 from raftkv_operator.api.cluster_defaults import complete, initial_defaults
 from raftkv_operator.api.options import NodeOptions

@@ -9,8 +9,8 @@ from typing import get_args
 import pytest
 from raftkv_operator import loop
 from raftkv_operator.api import reasons
-from raftkv_operator.decide import Action
 from raftkv_operator.decide.actions.identity import Step, WriteIdentity
+from raftkv_operator.decide.decisions import Action
 
 SOURCES = [path for path in Path(loop.__file__).parent.rglob("*.py") if path.name != "reasons.py"]
 

@@ -8,8 +8,8 @@ from datetime import timedelta
 import pytest
 from raftkv_operator.act import adoption
 from raftkv_operator.api.deletion_protection import ENABLED, LABEL, is_disposable, protection_label
-from raftkv_operator.decide import Rest
 from raftkv_operator.decide.bootstrap.orphans import AdoptObject
+from raftkv_operator.decide.decisions import Rest
 from raftkv_operator.decide.deletion import WIPE_TIMEOUT, decide_deletion
 from raftkv_operator.decide.deletion_protection import retention_changes
 from raftkv_operator.observe import deletion_protection

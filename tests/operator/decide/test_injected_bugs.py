@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from raftkv_operator.act.executor import Executor
 from raftkv_operator.api.types import ClusterIdentity
-from raftkv_operator.decide import decide, rules
+from raftkv_operator.decide import rules
 from raftkv_operator.decide.actions.admin import RemoveMember, Retire
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import DeleteStatefulSet
@@ -22,6 +22,7 @@ from raftkv_operator.decide.decisions import Action
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership import reconfiguration, scale_up
 from raftkv_operator.decide.rollout import restarts
+from raftkv_operator.decide.rules import decide
 from raftkv_operator.observe.admin_types import Retirement
 from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS
 

@@ -6,7 +6,11 @@ import sys
 import time
 from pathlib import Path
 
-from raftkv_node.adr import Identity, Level, Log, LogOptions, RingFull, entry, hard_state
+from raftkv_node._engine import RingFull
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.options import Identity, LogOptions
+from raftkv_node.adr.records import entry, hard_state
 
 
 def main() -> None:

@@ -23,11 +23,14 @@ from typing import Any
 
 import pytest
 from raftkv_node._engine import Ring
-from raftkv_node.adr import CONFIGURATION, ENTRY, HARD_STATE, Files, Log, Record, Recovered, next_generation
+from raftkv_node.adr import next_generation
 from raftkv_node.adr.disk_log import DiskLog
-from raftkv_node.adr.files import decode_document, encode_document
+from raftkv_node.adr.files import Files, decode_document, encode_document
 from raftkv_node.adr.local_disk_log import LocalDiskLog
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import MANIFEST_FILE
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.records import CONFIGURATION, ENTRY, HARD_STATE, Record
 from raftkv_node.adr.ring_file import RING_SUFFIX
 
 from tests.support.adr.harness import Machine, Member

@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 
 from raftkv_node._engine import LogIndex, Ring, RingImage, crc32c, log_extract
-from raftkv_node.adr import entry
+from raftkv_node.adr.records import entry
 
 from tests.support.adr.crash import laboratory
 from tests.support.adr.crash_states import Tally, Tree, Violation

@@ -17,9 +17,11 @@ from dataclasses import dataclass, field
 from typing import Any, cast
 
 import pytest
-from raftkv_node.adr import MARK_USER, DurableLog, Log, Record, configuration, entry, hard_state, mark, snapshot
+from raftkv_node.adr.durable_log import DurableLog
 from raftkv_node.adr.files import SyncFailed
 from raftkv_node.adr.local_disk_log import LocalDiskLog
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.records import MARK_USER, Record, configuration, entry, hard_state, mark, snapshot
 from raftkv_node.adr.ring_file import RING_SUFFIX
 from raftkv_node.adr.ring_log import DrainedLog
 

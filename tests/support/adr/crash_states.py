@@ -22,9 +22,12 @@ from itertools import groupby, pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from raftkv_node.adr import CONFIGURATION, ENTRY, HARD_STATE, MARK_SNAPSHOT, Log, LogError, Record, Recovered
+from raftkv_node.adr.errors import LogError
 from raftkv_node.adr.files import decode_document
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import MANIFEST_FILE, ManifestInvalid, read_manifest
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.records import CONFIGURATION, ENTRY, HARD_STATE, MARK_SNAPSHOT, Record
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
 
 from tests.support.adr.crash import Choice, Disk, Lab, Trace, World, at_random, newest, oldest

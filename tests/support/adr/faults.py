@@ -11,8 +11,7 @@ import os
 import threading
 from pathlib import Path
 
-from raftkv_node.adr import Files
-from raftkv_node.adr.files import DirectorySyncFailed, SyncFailed
+from raftkv_node.adr.files import DirectorySyncFailed, Files, SyncFailed
 
 SECTOR_BYTES = 512
 STALL_SECONDS = 30.0

@@ -8,11 +8,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from raftkv_node.adr import Environment, Identity, Level, Log, LogOptions, Medium, Probe, Record, Recovered, entry
-from raftkv_node.adr.environment import FileSystemInfo
+from raftkv_node.adr.environment import Environment, FileSystemInfo, Medium, Probe
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import Manifest, read_manifest, write_manifest
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.options import Identity, LogOptions
 from raftkv_node.adr.pmem_devices import BadBlocks
-from raftkv_node.adr.records import RECORD_ALIGN_BYTES
+from raftkv_node.adr.records import RECORD_ALIGN_BYTES, Record, entry
 from raftkv_node.adr.ring_file import RingFile, find_rings, ring_directory
 from raftkv_node.adr.ring_log import DrainedLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES

@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_node.adr import Files, hard_state, local_disk_ring, next_generation
+from raftkv_node.adr import local_disk_ring, next_generation
 from raftkv_node.adr import log as log_module
+from raftkv_node.adr.files import Files
 from raftkv_node.adr.local_disk_ring import LocalDiskRing
 from raftkv_node.adr.manifest import State
-from raftkv_node.adr.records import RECORD_ALIGN_BYTES
+from raftkv_node.adr.records import RECORD_ALIGN_BYTES, hard_state
 from raftkv_node.adr.ring_file import HEADER_PAGE_BYTES, RingFile, ring_files, zero_records
 from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, Segments

@@ -8,15 +8,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import (
-    EXIT_ABSENT,
-    EXIT_CORRUPT,
-    EXIT_MISMATCH,
-    EXIT_PROVEN_LOST,
-    Files,
-    Refusal,
-    Refused,
-)
+from raftkv_node.adr.errors import EXIT_ABSENT, EXIT_CORRUPT, EXIT_MISMATCH, EXIT_PROVEN_LOST, Refusal, Refused
+from raftkv_node.adr.files import Files
 from raftkv_node.adr.manifest import State, read_manifest
 from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.ring_log import RingLog

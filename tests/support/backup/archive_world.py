@@ -13,12 +13,13 @@ from raftkv_node import raft
 from raftkv_node.backup.archive.archiver import Archiver, Plan
 from raftkv_node.backup.archive.cluster_client import ClusterError
 from raftkv_node.backup.archive.replay import Point, restored
-from raftkv_node.backup.storage import NotStored, Storage, Stored
+from raftkv_node.backup.storage.storage import NotStored, Storage, Stored
 from raftkv_node.pb import admin_pb2, kv_pb2, rpc_pb2
 from raftkv_node.server.consensus.applier import apply_offline
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.backend.snapshot import SnapshotSource
 from raftkv_node.store.errors import EtcdError
+from raftkv_node.store.store import Store
 
 CLUSTER_ID = 7
 _INITIAL_CONFIGURATION = raft.Configuration(voters=frozenset({1}), members={1: b""}).encode()

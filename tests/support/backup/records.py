@@ -7,8 +7,10 @@ from pathlib import Path
 
 import bcrypt
 from raftkv_node.pb import auth_pb2, rpc_pb2
-from raftkv_node.store import Batch, Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.backend.schema import QUOTAS_KEY
+from raftkv_node.store.commands import Batch
+from raftkv_node.store.store import Store
 
 LEASE, LEASE_SECONDS = 77, 600
 

@@ -36,7 +36,7 @@ from itertools import accumulate
 from google.protobuf.message import Message
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
-from raftkv_node.store import EtcdError
+from raftkv_node.store.errors import EtcdError
 
 from tests.support.histories.leases import LEASE_REQUESTS, Lifetime, lifetimes
 from tests.support.histories.records import History, Operation, Outcome, Watch

@@ -13,7 +13,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store import EtcdError
+from raftkv_node.store.errors import EtcdError
 
 from tests.support.histories.checker import COMPACTED, FUTURE, _serializable
 from tests.support.histories.records import History, Operation, Outcome, Watch

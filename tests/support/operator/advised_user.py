@@ -9,8 +9,8 @@ import shlex
 from raftkv_operator.api import reasons
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.types import Object, hex_id
-from raftkv_operator.decide import Action, Rest
 from raftkv_operator.decide.actions.objects import GrowDisk
+from raftkv_operator.decide.decisions import Action, Rest
 from raftkv_operator.observe.interfaces import CLAIMS, NODES, PERSISTENT_VOLUMES, PODS, STATEFUL_SETS
 
 from tests.support.operator.deletions import INSPECTIONS

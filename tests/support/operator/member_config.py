@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from raftkv_node.config import NodeConfig, parse_arguments
+from raftkv_node.config.loading import parse_arguments
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_operator.api.tls import Stage
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.resources import member

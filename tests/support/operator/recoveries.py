@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.admin_types import NodeIdentity

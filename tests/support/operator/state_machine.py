@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 from raftkv_operator.act.executor import ActionDeniedError, Executor, NameTakenError
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
-from raftkv_operator.decide import Action, decide
+from raftkv_operator.decide.decisions import Action
+from raftkv_operator.decide.rules import decide
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import CLAIMS, NODES, PODS, STATEFUL_SETS, KubeError, MemberError
 

@@ -31,7 +31,7 @@ from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.quotas import Quota
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.api.versions import older
-from raftkv_operator.decide import Rest, Wait
+from raftkv_operator.decide.decisions import Rest, Wait
 from raftkv_operator.derive import derive
 from raftkv_operator.loop import ClusterLoop, Pass
 from raftkv_operator.observe import reader

@@ -17,29 +17,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-from raftkv_node.raft import (
-    Config,
-    Configuration,
-    ConfigurationChange,
-    Entry,
-    EntryBlock,
-    EntryType,
-    FetchRequest,
-    Flag,
-    HardState,
-    InitialState,
-    InvariantViolation,
-    LostLogError,
-    Message,
-    MessageType,
-    ProposalError,
-    Raft,
-    Ready,
-    Role,
-    Snapshot,
-    decode_message,
-    encode_message,
-)
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange
+from raftkv_node.raft.core import InitialState
+from raftkv_node.raft.errors import LostLogError, ProposalError
+from raftkv_node.raft.invariants import InvariantViolation
+from raftkv_node.raft.messages import EntryBlock, Flag, Message, MessageType, decode_message, encode_message
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.ready import FetchRequest, Ready, Snapshot
+from raftkv_node.raft.types import Config, Entry, EntryType, HardState, Role
 
 
 def ids_of(text: str) -> frozenset[int]:

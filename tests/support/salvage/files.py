@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from raftkv_node.adr import Level, records
+from raftkv_node.adr import records
 from raftkv_node.adr.environment import Environment, Medium
+from raftkv_node.adr.level import Level
 from raftkv_node.pb.rpc_pb2 import PutRequest
-from raftkv_node.raft import Configuration
+from raftkv_node.raft.configuration import Configuration
 from raftkv_node.salvage.procedure import salvage
 from raftkv_node.salvage.report import Kind, Report
 from raftkv_node.store import commands

@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 from raftkv_node.pb import admin_pb2
-from raftkv_node.raft import Config as RaftConfig
-from raftkv_node.raft import (
-    Configuration,
-    ConfigurationChange,
-    InitialState,
-    Message,
-    MessageType,
-    Raft,
-)
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange
+from raftkv_node.raft.core import InitialState
+from raftkv_node.raft.messages import Message, MessageType
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.types import Config as RaftConfig
 from raftkv_node.server.membership.configuration_changes import (
     ConfigurationChanges,
 )

@@ -19,7 +19,8 @@ from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.reads import ReadService
 from raftkv_node.server.services.worker_reads import WorkerReads
 from raftkv_node.server.streams.chunked_ranges import ChunkedRanges
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
+from raftkv_node.store.store import Store
 
 from tests.support.server.connections import Connections
 from tests.support.server.workers import Workers

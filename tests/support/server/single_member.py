@@ -12,7 +12,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from raftkv_node.api.methods import Method
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.fairness.batch import Calls

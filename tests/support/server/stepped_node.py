@@ -10,7 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.fairness.batch import Calls

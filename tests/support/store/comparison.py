@@ -9,8 +9,9 @@ from typing import Any
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store import EtcdError, PendingCompaction
 from raftkv_node.store.encoding import main_of, record_key
+from raftkv_node.store.errors import EtcdError
+from raftkv_node.store.mvcc.compaction import PendingCompaction
 
 from tests.support.store.driver import TERM, Driver, Expiry, TtlCheckpoint
 from tests.support.store.model import Model, usage

@@ -4,12 +4,14 @@ from pathlib import Path
 
 import lmdb
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store import Batch, Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import encode_caller
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.defragment import stable_files
 from raftkv_node.store.backend.environment import read_commit
 from raftkv_node.store.backend.schema import CHECKSUMS_TABLE, CHECKSUMS_VERSION, META_TABLE, VERSION, VERSION_KEY
+from raftkv_node.store.commands import Batch
+from raftkv_node.store.store import Store
 
 MARK_KEY = b"mark"
 """An item that digests and snapshots include, but that no client can read. An empty one counts as absent."""

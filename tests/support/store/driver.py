@@ -9,11 +9,16 @@ from typing import Any, NamedTuple, TypeVar
 
 from google.protobuf.message import Message
 from raftkv_node.pb import admin_pb2, auth_pb2, rpc_pb2
-from raftkv_node.store import Batch, ColdRead, EtcdError, PendingCompaction, Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.auth.apply import encode_login
 from raftkv_node.store.auth.sessions import hash_token
+from raftkv_node.store.commands import Batch
+from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP, SIGNED_LEASE_ID
+from raftkv_node.store.mvcc.compaction import PendingCompaction
 from raftkv_node.store.mvcc.entry import Entry
+from raftkv_node.store.reads.cold import ColdRead
+from raftkv_node.store.store import Store
 
 from tests.support.storage import fast_directory
 

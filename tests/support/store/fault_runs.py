@@ -18,7 +18,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
 
-from raftkv_node.adr import Files
+from raftkv_node.adr.files import Files
 from raftkv_node.backup.etcd_file import open_snapshot
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.backend import defragment

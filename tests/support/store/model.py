@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
-from raftkv_node.store import EtcdError
 from raftkv_node.store import errors as e
+from raftkv_node.store.errors import EtcdError
 from raftkv_node.util.key_text import key_text
 
 State = dict[bytes, KeyValue]

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from raftkv_node.store import ColdRead, Store
 from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange
 from raftkv_node.store.apply.state_machine import ApplyResult
+from raftkv_node.store.reads.cold import ColdRead
+from raftkv_node.store.store import Store
 
 from tests.support.store.driver import TERM, batch_of
 

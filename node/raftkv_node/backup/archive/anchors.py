@@ -21,7 +21,7 @@ from struct import Struct
 from typing import Final
 
 from raftkv_node.adr.files import decode_document, encode_document
-from raftkv_node.backup.storage import NotStored, Storage
+from raftkv_node.backup.storage.storage import NotStored, Storage
 from raftkv_node.raft.types import CONFIG
 
 from .catalogue import FORMAT, Base

@@ -32,7 +32,7 @@ from typing import Any, Final, TypeVar
 
 from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError, Snapshot
 from raftkv_node.backup.owners import ARCHIVE_RECORD, Owner, Record, read_record, write_record
-from raftkv_node.backup.storage import Deleted, Denied, NotStored, Storage, StorageError
+from raftkv_node.backup.storage.storage import Deleted, Denied, NotStored, Storage, StorageError
 from raftkv_node.backup.stored import DISPUTED_WARNING
 from raftkv_node.pb import admin_pb2
 from raftkv_node.util.threads import daemon, run_or_report

@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from time import monotonic, time_ns
 from typing import Final
 
-from raftkv_node.backup.storage import Denied, Storage
+from raftkv_node.backup.storage.storage import Denied, Storage
 
 RECHECK_SECONDS: Final = 86400.0
 """How long a detected lock is assumed to last. Each detection leaves a small file until the lock expires."""

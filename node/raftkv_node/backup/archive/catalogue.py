@@ -10,7 +10,7 @@ from typing import Final
 
 from raftkv_node.adr.files import decode_document, encode_document
 from raftkv_node.backup.packing import missing_key
-from raftkv_node.backup.storage import Denied, NotStored, Storage, StorageError
+from raftkv_node.backup.storage.storage import Denied, NotStored, Storage, StorageError
 
 from .packed_storage import PackedStorage
 from .segments import Damaged, Newer

@@ -15,7 +15,8 @@ from time import time
 from raftkv_node.backup.archive.cluster_client import ClusterClient
 from raftkv_node.backup.command import EXIT_FAILED, run_command
 from raftkv_node.backup.owners import owner_from
-from raftkv_node.backup.storage import Deleted, NotStored, open_storage
+from raftkv_node.backup.storage.locations import open_storage
+from raftkv_node.backup.storage.storage import Deleted, NotStored
 from raftkv_node.remote.connection import access_from
 from raftkv_node.util import signals
 from raftkv_node.util.threads import side_job

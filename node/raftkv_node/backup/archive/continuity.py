@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError
-from raftkv_node.backup.storage import Storage, StorageError
+from raftkv_node.backup.storage.storage import Storage, StorageError
 from raftkv_node.pb import admin_pb2
 
 from .anchors import Anchor, Position, base_position, decode_segment

@@ -12,9 +12,9 @@ import lmdb
 
 from raftkv_node.adr.files import decode_document, encode_document
 from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError
-from raftkv_node.backup.storage import NotStored, Storage, StorageError
+from raftkv_node.backup.storage.storage import NotStored, Storage, StorageError
 from raftkv_node.backup.verify import verify
-from raftkv_node.store import StoreCorrupt, StoreError
+from raftkv_node.store.errors import StoreCorrupt, StoreError
 from raftkv_node.util.scratch import scratch_directory
 
 from . import catalogue

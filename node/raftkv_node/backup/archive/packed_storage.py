@@ -16,7 +16,7 @@ from typing import BinaryIO
 
 from raftkv_node.backup.keys import KeyFile
 from raftkv_node.backup.packing import BLOCK_BYTES, BlockReader, Undecodable, decrypt, pack, read_blocks, unpack
-from raftkv_node.backup.storage import Storage, Stored
+from raftkv_node.backup.storage.storage import Storage, Stored
 from raftkv_node.util.threads import daemon
 
 from .segments import Damaged

@@ -26,16 +26,18 @@ from raftkv_node import raft
 from raftkv_node.adr.errors import Newer as NewerRelease
 from raftkv_node.backup.databases import map_bytes, open_store
 from raftkv_node.backup.errors import writing_to
-from raftkv_node.backup.storage import NotStored, Storage, StorageError
+from raftkv_node.backup.storage.storage import NotStored, Storage, StorageError
 from raftkv_node.raft.types import CONFIG
 from raftkv_node.server.consensus.applier import apply_offline
-from raftkv_node.store import Store, StoreError, StoreUnusable, commands
+from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import decode_caller
 from raftkv_node.store.backend.environment import read_commit
 from raftkv_node.store.backend.schema import QUOTAS_KEY
 from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.encoding import LEASE, LEASE_ID, main_of, signed
+from raftkv_node.store.errors import StoreError, StoreUnusable
 from raftkv_node.store.mvcc.state import RevisionEvents
+from raftkv_node.store.store import Store
 from raftkv_node.util.scratch import scratch_directory
 
 from . import catalogue

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import Final
 
-from raftkv_node.backup.storage import Storage
+from raftkv_node.backup.storage.storage import Storage
 
 from .anchors import Position, encode_segment
 from .catalogue import Segment

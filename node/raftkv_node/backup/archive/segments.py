@@ -9,7 +9,7 @@ from struct import Struct
 from struct import error as StructError
 from typing import Final
 
-from raftkv_node.backup.storage import StorageError
+from raftkv_node.backup.storage.storage import StorageError
 
 MAGIC: Final = b"RAFTKVAR"
 VERSION: Final = 1

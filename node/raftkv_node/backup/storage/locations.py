@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl, urlsplit
 from raftkv_node.backup.errors import writing_to
 from raftkv_node.backup.storage.directory import DirectoryStorage
 from raftkv_node.backup.storage.storage import Storage, StorageError
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.util.scratch import scratch_directory
 
 S3 = "s3://"

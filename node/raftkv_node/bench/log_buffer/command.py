@@ -17,7 +17,7 @@ from raftkv_node.bench.log_buffer.measure import LOADS_BY_CLUSTER, local_cluster
 from raftkv_node.bench.log_buffer.options import LogBuffer
 from raftkv_node.bench.log_buffer.report import ModeResult, as_json, as_text
 from raftkv_node.bench.members import MemberError
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.util.usage import print_error
 
 

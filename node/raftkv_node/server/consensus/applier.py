@@ -10,8 +10,8 @@ from typing import Final
 from mypy_extensions import mypyc_attr
 
 from raftkv_node.api.methods import Method
-from raftkv_node.raft import Configuration, Entry
-from raftkv_node.raft.types import CONFIG
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.types import CONFIG, Entry
 from raftkv_node.server.consensus.failed_entry import raise_for
 from raftkv_node.server.consensus.prefetch import MAX_PREFETCH_ENTRIES, Prefetcher
 from raftkv_node.server.consensus.replica import Replica

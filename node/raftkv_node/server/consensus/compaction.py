@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, Protocol
 
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 
 MAX_INTERVAL_SECONDS: Final = 3600.0
 """Maximum interval between periodic compactions. Below it, the interval equals the retention time."""

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv_node.api.checked_txn import CheckedWrite
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.consensus.writes import Errors, Proposal, Writes
 from raftkv_node.server.runtime.memory_limit import MemoryBudget

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final, NoReturn
 
-from raftkv_node.raft import Entry, EntryType
+from raftkv_node.raft.types import Entry, EntryType
 from raftkv_node.server.runtime.faults import Fatal, is_fatal
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import decode_caller

@@ -6,10 +6,11 @@ from pathlib import Path
 from time import sleep
 from typing import Final
 
-from raftkv_node.adr import Log, Refusal, Refused
+from raftkv_node.adr.errors import Refusal, Refused
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.segments import READ_CHUNK_BYTES
-from raftkv_node.config import NodeConfig
-from raftkv_node.raft import Entry
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.raft.types import Entry
 from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.server.consensus.failed_entry import raise_for
 from raftkv_node.server.runtime.memory_limit import MemoryBudget

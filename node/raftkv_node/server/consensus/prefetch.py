@@ -19,7 +19,7 @@ from queue import Full
 from time import monotonic
 from typing import Final
 
-from raftkv_node.raft import Entry, EntryType
+from raftkv_node.raft.types import Entry, EntryType
 from raftkv_node.server.consensus.failed_entry import raise_for
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.runtime.workers import Workers

@@ -20,7 +20,7 @@ from heapq import heapify, heappop, heappush
 from typing import Final
 
 from raftkv_node.api.errors import TIMEOUT, TIMEOUT_WAITING_FOR_APPLIED_INDEX
-from raftkv_node.raft import ReadFailureReason
+from raftkv_node.raft.reads import ReadFailureReason
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
 Resume = Callable[[EtcdError | None], None]

@@ -17,21 +17,19 @@ from time import monotonic
 from typing import Final, NamedTuple
 
 from raftkv_node._engine import RingFull
-from raftkv_node.adr import PRESSURE_FULL, Log, Record, Recovered, Refusal, Refused, records
+from raftkv_node.adr import records
+from raftkv_node.adr.errors import Refusal, Refused
+from raftkv_node.adr.log import PRESSURE_FULL, Log
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.records import Record
 from raftkv_node.adr.segments import READ_CHUNK_BYTES
-from raftkv_node.raft import (
-    Config,
-    Configuration,
-    Entry,
-    FetchRequest,
-    InitialState,
-    Message,
-    Raft,
-    Ready,
-    Snapshot,
-)
-from raftkv_node.raft import HardState as RaftHardState
-from raftkv_node.raft.messages import APPEND_RESPONSE, PROPOSE, VOTE_RESPONSE
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.core import InitialState
+from raftkv_node.raft.messages import APPEND_RESPONSE, PROPOSE, VOTE_RESPONSE, Message
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.ready import FetchRequest, Ready, Snapshot
+from raftkv_node.raft.types import Config, Entry
+from raftkv_node.raft.types import HardState as RaftHardState
 from raftkv_node.server.consensus.latency import WriteLatency
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.descriptors import OUT_OF_DESCRIPTORS

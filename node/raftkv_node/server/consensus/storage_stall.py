@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv_node.adr import PRESSURE_SHRINK
+from raftkv_node.adr.log import PRESSURE_SHRINK
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.runtime.conditions import Ability, Condition, Conditions
 from raftkv_node.store.store import Store

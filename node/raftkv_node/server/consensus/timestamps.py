@@ -11,7 +11,8 @@ from collections.abc import Callable
 from time import time
 from typing import Final
 
-from raftkv_node.raft import ProposalError, Raft
+from raftkv_node.raft.errors import ProposalError
+from raftkv_node.raft.raft import Raft
 from raftkv_node.store import commands
 from raftkv_node.store.store import Store
 

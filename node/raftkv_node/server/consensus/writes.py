@@ -30,7 +30,7 @@ from typing import Final, final
 from mypy_extensions import mypyc_attr
 
 from raftkv_node.api.errors import LEADER_CHANGED, TIMEOUT, TIMEOUT_CONNECTION_LOST, TIMEOUT_LEADER_FAILURE
-from raftkv_node.raft import Message
+from raftkv_node.raft.messages import Message
 from raftkv_node.store import commands
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import contextlib
 
-from raftkv_node.adr import Files, LogError, Refusal, Refused, note_loss, noted_loss
-from raftkv_node.adr.errors import REPLACE
+from raftkv_node.adr.errors import REPLACE, LogError, Refusal, Refused
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.loss import note_loss, noted_loss
 from raftkv_node.adr.manifest import MANIFEST_FILE, ManifestInvalid, read_manifest
 from raftkv_node.adr.ring_cleanup import keep_rings
-from raftkv_node.config import NodeConfig
-from raftkv_node.raft import Configuration
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.raft.configuration import Configuration
 from raftkv_node.server.datadir.identity import FILE_NAME, Identity, IdentityError
 from raftkv_node.store.backend import install
 from raftkv_node.store.recovery import read_last_commit

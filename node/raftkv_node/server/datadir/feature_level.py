@@ -6,8 +6,8 @@ from functools import partial
 from pathlib import Path
 from queue import Full
 
-from raftkv_node.adr import Files
 from raftkv_node.adr.feature_level import read_feature_level, write_feature_level
+from raftkv_node.adr.files import Files
 from raftkv_node.adr.os_errors import describe_error
 from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.log import Logger

@@ -22,12 +22,12 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
-from raftkv_node.adr import EXIT_CORRUPT, Newer
+from raftkv_node.adr.errors import EXIT_CORRUPT, Newer
 from raftkv_node.adr.files import Files, replace_file
 from raftkv_node.adr.manifest import MANIFEST_FILE
 from raftkv_node.adr.options import SEGMENT_DIRECTORY, is_unrelated
 from raftkv_node.adr.volume import BALLAST_FILE
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.store.backend import install
 
 FILE_NAME = "identity"

@@ -11,10 +11,10 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
-from raftkv_node.adr import Newer, Refusal, Refused
-from raftkv_node.adr.errors import REPLACE
+from raftkv_node.adr.errors import REPLACE, Newer, Refusal, Refused
 from raftkv_node.pb import admin_pb2
-from raftkv_node.raft import Configuration, ConfigurationError, ConfigurationTooNew
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.errors import ConfigurationError, ConfigurationTooNew
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.store.backend import install
 from raftkv_node.store.recovery import read_last_commit

@@ -14,7 +14,8 @@ from pathlib import Path
 from raftkv_node.adr.files import Files, make_directory
 from raftkv_node.adr.options import SEGMENT_DIRECTORY, is_unrelated
 from raftkv_node.adr.segments import has_segments
-from raftkv_node.config import NodeConfig, Settings
+from raftkv_node.config.loading import Settings
+from raftkv_node.config.node_config import NodeConfig
 
 
 def resolve(settings: Settings, config: NodeConfig) -> NodeConfig:

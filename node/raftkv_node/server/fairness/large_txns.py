@@ -16,7 +16,7 @@ from typing import Final
 
 from raftkv_node.api.checked_txn import checked, is_slow_to_check
 from raftkv_node.api.methods import Method
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.jobs import ClientJobs

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from raftkv_node.api.methods import BY_NUMBER, UNARY, Method
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.clients import RATE_LIMIT
 from raftkv_node.server.fairness.queues import FairQueue, Queues, Waiting

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.large_txns import LargeTxns

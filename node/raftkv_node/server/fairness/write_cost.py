@@ -11,7 +11,7 @@ from typing import Final, final
 from raftkv_node.api.checked_txn import CheckedWrite
 from raftkv_node.api.kv import Txns, admit_puts, admit_txns
 from raftkv_node.api.methods import BY_NUMBER, Method
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.copy_limits import max_copied_bytes
 from raftkv_node.server.fairness.batch import Calls

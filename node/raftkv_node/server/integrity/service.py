@@ -6,7 +6,7 @@ from functools import partial
 
 from google.protobuf.message import DecodeError
 
-from raftkv_node.adr import Refused
+from raftkv_node.adr.errors import Refused
 from raftkv_node.pb import admin_pb2, peer_pb2
 from raftkv_node.raft.quorum import has_majority
 from raftkv_node.server.integrity.damage.online_repair import Defragment, OnlineRepair

@@ -27,8 +27,8 @@ from math import ceil
 from typing import Final, final
 
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Entry, Raft
-from raftkv_node.raft.types import CONFIG
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.types import CONFIG, Entry
 from raftkv_node.server.consensus.reads import Reads, Resume
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.leases.rules import LeaseRuleViolation, Rule

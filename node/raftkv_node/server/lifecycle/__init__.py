@@ -19,23 +19,15 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from raftkv_node import __version__, compiled, version_line
-from raftkv_node.adr import (
-    EXIT_CORRUPT,
-    EXIT_NEWER,
-    EXIT_UNUSABLE,
-    LogError,
-    LogFailed,
-    os_errors,
-)
-from raftkv_node.config import (
-    EXIT_USAGE,
-    ConfigError,
-    NodeConfig,
-    Settings,
-    flags_help,
-    requested_actions,
-)
-from raftkv_node.raft import ConfigurationTooNew, InvariantViolation, LostLogError
+from raftkv_node.adr import os_errors
+from raftkv_node.adr.errors import EXIT_CORRUPT, EXIT_NEWER, EXIT_UNUSABLE, LogError, LogFailed
+from raftkv_node.config.errors import EXIT_USAGE, ConfigError
+from raftkv_node.config.loading import Settings
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.config.reference import flags_help
+from raftkv_node.config.sources import requested_actions
+from raftkv_node.raft.errors import ConfigurationTooNew, LostLogError
+from raftkv_node.raft.invariants import InvariantViolation
 from raftkv_node.server.check_config import check_config
 from raftkv_node.server.datadir import data_loss, wal_dir
 from raftkv_node.server.datadir.identity import (

@@ -7,14 +7,10 @@ import os
 import sys
 import traceback
 
-from raftkv_node.adr import (
-    Newer,
-    os_errors,
-)
-from raftkv_node.config import (
-    NodeConfig,
-)
-from raftkv_node.raft import ConfigurationTooNew
+from raftkv_node.adr import os_errors
+from raftkv_node.adr.errors import Newer
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.raft.errors import ConfigurationTooNew
 from raftkv_node.server.consensus.failed_entry import EntryFailed
 from raftkv_node.server.datadir import data_loss
 from raftkv_node.server.datadir.identity import (

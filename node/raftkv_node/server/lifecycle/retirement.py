@@ -5,19 +5,15 @@ from __future__ import annotations
 import shutil
 from dataclasses import replace
 
-from raftkv_node.adr import (
-    Environment,
-    Files,
-)
-from raftkv_node.adr import wipe as wipe_log
 from raftkv_node.adr.directory_guard import DirectoryGone
+from raftkv_node.adr.environment import Environment
+from raftkv_node.adr.files import Files
 from raftkv_node.adr.options import SEGMENT_DIRECTORY, is_unrelated
+from raftkv_node.adr.ring_directories import wipe as wipe_log
 from raftkv_node.adr.ring_directories import wipe_rings
 from raftkv_node.adr.ring_file import ring_directory
 from raftkv_node.adr.volume import BALLAST_FILE
-from raftkv_node.config import (
-    NodeConfig,
-)
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.datadir import etcd_guard
 from raftkv_node.server.datadir.identity import (
     FILE_NAME,

@@ -8,14 +8,9 @@ import threading
 from collections.abc import Iterator, Sequence
 from time import monotonic
 
-from raftkv_node.adr import (
-    EXIT_NEWER,
-    EXIT_PROVEN_LOST,
-    LogError,
-    LogFailed,
-)
+from raftkv_node.adr.errors import EXIT_NEWER, EXIT_PROVEN_LOST, LogError, LogFailed
 from raftkv_node.pb import admin_pb2
-from raftkv_node.raft import ConfigurationTooNew, LostLogError
+from raftkv_node.raft.errors import ConfigurationTooNew, LostLogError
 from raftkv_node.server.datadir import damage
 from raftkv_node.server.integrity.deletions.deleted_files import DeletedFiles
 from raftkv_node.server.integrity.divergence.disputes import DataRejected

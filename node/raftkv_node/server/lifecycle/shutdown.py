@@ -10,8 +10,8 @@ from threading import Event
 from time import monotonic
 
 from raftkv_node.api.errors import STOPPED
-from raftkv_node.config import NodeConfig
-from raftkv_node.raft import Role
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.raft.types import Role
 from raftkv_node.server.lifecycle.retirement import retire
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.member.member import Member

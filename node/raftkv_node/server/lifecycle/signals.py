@@ -9,15 +9,11 @@ import signal
 import sys
 from collections.abc import Iterator, Sequence
 
-from raftkv_node.adr import (
-    Log,
-    LogError,
-    LogOptions,
-    Recovered,
-)
-from raftkv_node.config import (
-    NodeConfig,
-)
+from raftkv_node.adr.errors import LogError
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.options import LogOptions
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.integrity.deletions.start_files import StartFiles
 from raftkv_node.server.lifecycle.exits import exit_after
 from raftkv_node.server.member.environment import MemberEnvironment

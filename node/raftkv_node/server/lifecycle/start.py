@@ -12,25 +12,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftkv_node import _engine
-from raftkv_node.adr import (
-    EXIT_MISMATCH,
-    EXIT_UNUSABLE,
-    Environment,
-    Files,
-    Refusal,
-    Refused,
-    os_errors,
-)
+from raftkv_node.adr import os_errors
+from raftkv_node.adr.environment import Environment
+from raftkv_node.adr.errors import EXIT_MISMATCH, EXIT_UNUSABLE, Refusal, Refused
 from raftkv_node.adr.feature_level import read_feature_level
+from raftkv_node.adr.files import Files
 from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
 from raftkv_node.api import gateway
 from raftkv_node.api.methods import registrations
-from raftkv_node.config import (
-    EXIT_USAGE,
-    NodeConfig,
-    check_founding,
-)
-from raftkv_node.raft import Configuration
+from raftkv_node.config.checks import check_founding
+from raftkv_node.config.errors import EXIT_USAGE
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.raft.configuration import Configuration
 from raftkv_node.server.datadir import damage, data_loss, etcd_guard, newer_data, unfinished_restore, wal_dir
 from raftkv_node.server.datadir.dispute import REPLACE_FILE
 from raftkv_node.server.datadir.identity import (

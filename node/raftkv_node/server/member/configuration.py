@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftkv_node.config import NodeConfig
-from raftkv_node.raft import (
-    Configuration,
-    Raft,
-)
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.raft import Raft
 from raftkv_node.releases import FIRST_RELEASE
 from raftkv_node.server.datadir import newer_data
 from raftkv_node.server.datadir.feature_level import FeatureLevelFile

@@ -10,15 +10,15 @@ from pathlib import Path
 from time import monotonic
 from typing import Any
 
-from raftkv_node.adr import Log, LogOptions, Recovered
 from raftkv_node.adr.files import Files
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.volume import Volume
-from raftkv_node.config import NodeConfig
-from raftkv_node.raft import (
-    Config,
-    InitialState,
-    Raft,
-)
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.raft.core import InitialState
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.types import Config
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.consensus.timestamps import unix_milliseconds
 from raftkv_node.server.consensus.writes import WriteLimits

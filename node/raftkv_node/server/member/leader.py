@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv_node.raft import Raft, SoftState
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.ready import SoftState
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as format_id
 

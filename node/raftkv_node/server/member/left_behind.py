@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv_node.raft import Raft
+from raftkv_node.raft.raft import Raft
 from raftkv_node.server.consensus.storage_stall import timeout_ticks
 from raftkv_node.server.runtime.conditions import Ability, Condition, Conditions
 

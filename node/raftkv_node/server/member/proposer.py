@@ -6,8 +6,8 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from raftkv_node.adr import PRESSURE_SHRINK
-from raftkv_node.raft import ProposalError, ProposalReason
+from raftkv_node.adr.log import PRESSURE_SHRINK
+from raftkv_node.raft.errors import ProposalError, ProposalReason
 from raftkv_node.server.consensus.compression import Compressor
 from raftkv_node.server.consensus.copy_limits import CopyLimits
 from raftkv_node.server.consensus.replica import Replica

@@ -7,13 +7,17 @@ from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Final
 
-from raftkv_node.adr import Identity as LogIdentity
-from raftkv_node.adr import Level, Log, LogOptions, Medium, Recovered
 from raftkv_node.adr.directory_guard import require_directory
+from raftkv_node.adr.environment import Medium
 from raftkv_node.adr.files import Files
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.options import Identity as LogIdentity
+from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.volume import BALLAST_FILE
-from raftkv_node.config import NodeConfig
-from raftkv_node.raft import Raft
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.raft.raft import Raft
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.datadir import etcd_guard, newer_data
 from raftkv_node.server.datadir import identity as identities

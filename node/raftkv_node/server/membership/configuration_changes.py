@@ -11,18 +11,16 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftkv_node.api.errors import LEADER_CHANGED, NO_LEADER, NOT_ENOUGH_STARTED_MEMBERS, TIMEOUT, UNHEALTHY
-from raftkv_node.raft import (
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange
+from raftkv_node.raft.errors import (
     ChangeRefusedError,
-    Configuration,
-    ConfigurationChange,
     ConfigurationError,
-    MemberStatus,
     NotLeaderError,
     ProposalError,
     ProposalReason,
-    ProposalRef,
-    Raft,
 )
+from raftkv_node.raft.raft import MemberStatus, Raft
+from raftkv_node.raft.types import ProposalRef
 from raftkv_node.server.membership.members import attributes, role_settings, zones
 from raftkv_node.server.membership.roles import (
     Candidate,

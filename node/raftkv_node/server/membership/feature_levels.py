@@ -19,7 +19,8 @@ from math import ceil
 from typing import NamedTuple
 
 from raftkv_node.pb import admin_pb2
-from raftkv_node.raft import Configuration, ConfigurationChange, Raft
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange
+from raftkv_node.raft.raft import Raft
 from raftkv_node.releases import BASE_LEVEL, ReleaseInfo
 from raftkv_node.server.membership.configuration_changes import ConfigurationChanges, ignore_outcome
 from raftkv_node.server.membership.members import encode_settings, settings

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from raftkv_node.raft import NO_MEMBER, Raft
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.types import NO_MEMBER
 from raftkv_node.server.membership.configuration_changes import is_caught_up
 from raftkv_node.server.membership.members import attributes, leader_preference, role_settings, zones
 from raftkv_node.server.membership.preference import (

@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.raft import Configuration, initial_configuration
+from raftkv_node.raft.configuration import Configuration, initial_configuration
 from raftkv_node.server.datadir.identity import Identity, Peer, cluster_id, member_id
 from raftkv_node.server.membership.preference import LeaderPreference
 from raftkv_node.server.membership.roles import RoleSettings

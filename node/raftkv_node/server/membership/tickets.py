@@ -21,8 +21,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from raftkv_node.pb import admin_pb2
-from raftkv_node.raft import NO_MEMBER, Configuration, ConfigurationChange, MemberStatus, Raft
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange
 from raftkv_node.raft.quorum import has_majority
+from raftkv_node.raft.raft import MemberStatus, Raft
+from raftkv_node.raft.types import NO_MEMBER
 from raftkv_node.server.membership.configuration_changes import ConfigurationChanges, Done, is_caught_up
 from raftkv_node.server.membership.members import encode_settings, settings
 

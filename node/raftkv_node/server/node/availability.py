@@ -18,7 +18,7 @@ from raftkv_node.api.methods import (
     BY_NUMBER,
     Method,
 )
-from raftkv_node.raft import Configuration
+from raftkv_node.raft.configuration import Configuration
 from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.clients import START

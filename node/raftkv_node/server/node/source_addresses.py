@@ -14,7 +14,7 @@ from functools import partial
 from queue import Full
 
 from raftkv_node import _engine
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.peers.hello import Hello, HelloError

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftkv_node import _engine
 from raftkv_node.api.errors import NOT_OPEN
 from raftkv_node.api.methods import BY_NUMBER
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.fairness.clients import Clients
 from raftkv_node.server.fairness.queues import Queues
 from raftkv_node.server.integrity.service import Integrity

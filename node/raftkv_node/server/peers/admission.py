@@ -20,8 +20,11 @@ from queue import Full
 from types import MappingProxyType
 from typing import Final, Protocol
 
-from raftkv_node.adr import Log, Recovered, Refusal, Refused
-from raftkv_node.raft import Configuration, Raft
+from raftkv_node.adr.errors import Refusal, Refused
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.raft import Raft
 from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity

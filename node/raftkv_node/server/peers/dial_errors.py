@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
-from raftkv_node.config import parse_url
+from raftkv_node.config.urls import parse_url
 from raftkv_node.server.peers.links import Peers
 from raftkv_node.server.peers.resolver import Resolver
 from raftkv_node.server.runtime.log import Logger, member

@@ -12,8 +12,10 @@ from dataclasses import replace
 from typing import Any
 
 from raftkv_node import _engine
-from raftkv_node.config import NodeConfig, parse_url
-from raftkv_node.raft import Configuration, RaftError
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.config.urls import parse_url
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.errors import RaftError
 from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
 from raftkv_node.server.datadir.identity import Identity, Peer
 from raftkv_node.server.membership.members import attributes

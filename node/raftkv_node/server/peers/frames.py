@@ -21,8 +21,8 @@ import struct
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from raftkv_node.raft import Message, MessageError
-from raftkv_node.raft.messages import messages_of_frame
+from raftkv_node.raft.errors import MessageError
+from raftkv_node.raft.messages import Message, messages_of_frame
 from raftkv_node.server.peers.hello import HelloError
 
 _REQUEST: Final = struct.Struct("<QH")

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 from raftkv_node import _engine
-from raftkv_node.config import Address, parse_url
-from raftkv_node.raft import Message, MessageError
-from raftkv_node.raft.messages import APPEND_RESPONSE, REJECT, frame_message
+from raftkv_node.config.urls import Address, parse_url
+from raftkv_node.raft.errors import MessageError
+from raftkv_node.raft.messages import APPEND_RESPONSE, REJECT, Message, frame_message
 from raftkv_node.server.metrics.counters import ROUND_TRIP_BUCKETS, Metrics
 from raftkv_node.server.peers.challenge import MAX_CHALLENGES, Challenge
 from raftkv_node.server.peers.frames import (

@@ -28,20 +28,16 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from types import MappingProxyType
 
-from raftkv_node.adr import (
-    Files,
-    Log,
-    LogError,
-    Refused,
-    adopt_log,
-    adoption_begun,
-    leave_rings,
-    noted_loss,
-)
-from raftkv_node.adr.loss import LOSS_FILE
+from raftkv_node.adr.adopt import adopt_log, adoption_begun
+from raftkv_node.adr.errors import LogError, Refused
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.loss import LOSS_FILE, noted_loss
+from raftkv_node.adr.ring_directories import leave_rings
 from raftkv_node.adr.ring_file import DAMAGED_SUFFIX
-from raftkv_node.config import EXIT_USAGE, NodeConfig
-from raftkv_node.raft import Configuration
+from raftkv_node.config.errors import EXIT_USAGE
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.raft.configuration import Configuration
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.damage import read_marker
 from raftkv_node.server.datadir.identity import Identity

@@ -35,24 +35,20 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Final
 
-from raftkv_node.adr import (
-    EXIT_MISMATCH,
-    Files,
-    Level,
-    Log,
-    LogError,
-    LogOptions,
-    Recovered,
-    adopt_log,
-    adoption_begun,
-    records,
-)
-from raftkv_node.adr.adopt import forget_ring, recorded_owner
+from raftkv_node.adr import records
+from raftkv_node.adr.adopt import adopt_log, adoption_begun, forget_ring, recorded_owner
+from raftkv_node.adr.errors import EXIT_MISMATCH, LogError
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.loss import LOSS_FILE
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.ring_directories import leave_rings
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb import admin_pb2
-from raftkv_node.raft import Configuration, EntryType
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.types import EntryType
 from raftkv_node.server.consensus.log_replay import open_for_replay, replay_log
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import identity as identities

@@ -11,8 +11,9 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from raftkv_node.adr import Recovered, Refusal, Refused
-from raftkv_node.raft import Configuration
+from raftkv_node.adr.errors import Refusal, Refused
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.raft.configuration import Configuration
 from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.membership.members import bindings

@@ -15,10 +15,11 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from raftkv_node import _engine
-from raftkv_node.adr import Log, Recovered
-from raftkv_node.config import NodeConfig
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb import admin_pb2, peer_pb2
-from raftkv_node.raft import Configuration
+from raftkv_node.raft.configuration import Configuration
 from raftkv_node.server.datadir import damage
 from raftkv_node.server.datadir.dispute import StoredDispute
 from raftkv_node.server.datadir.identity import Identity

@@ -13,10 +13,14 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
-from raftkv_node.adr import Files, Log, Newer, Recovered, records
-from raftkv_node.config import NodeConfig
+from raftkv_node.adr import records
+from raftkv_node.adr.errors import Newer
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb.admin_pb2 import ReadSnapshotRequest, ReadSnapshotResponse
-from raftkv_node.raft import Snapshot
+from raftkv_node.raft.ready import Snapshot
 from raftkv_node.server.consensus.log_replay import open_for_replay, replay_log
 from raftkv_node.server.datadir import damage
 from raftkv_node.server.datadir.damage import DamageMarker

@@ -11,7 +11,7 @@ from google.protobuf.message import DecodeError
 from raftkv_node import _engine
 from raftkv_node.api import http
 from raftkv_node.api.methods import Method
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import to_proto

@@ -24,7 +24,8 @@ from typing import Any, Final, Protocol
 from raftkv_node import _engine
 from raftkv_node.api.errors import STOPPED
 from raftkv_node.api.methods import ADMIN_METHODS, BY_NUMBER, Method
-from raftkv_node.config import LogRotation, NodeConfig
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.config.values import LogRotation
 from raftkv_node.server.auth.clients import split_client
 from raftkv_node.server.fairness.rate_limits import TokenBucket
 from raftkv_node.server.metrics.counters import GRPC_CODES

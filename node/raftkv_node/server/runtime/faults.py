@@ -16,8 +16,9 @@ from typing import Protocol
 import lmdb
 
 from raftkv_node._engine import LogCorrupt
-from raftkv_node.adr import LogError
-from raftkv_node.raft import ConfigurationTooNew, InvariantViolation, LostLogError
+from raftkv_node.adr.errors import LogError
+from raftkv_node.raft.errors import ConfigurationTooNew, LostLogError
+from raftkv_node.raft.invariants import InvariantViolation
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.interrupted_changes import has_interrupted_change
 from raftkv_node.server.runtime.workers import ShuttingDown

@@ -10,7 +10,7 @@ from __future__ import annotations
 from traceback import walk_tb
 from typing import Final
 
-from raftkv_node.raft import ProposalError
+from raftkv_node.raft.errors import ProposalError
 
 _CORE_PACKAGE: Final = "raftkv_node.raft."
 _CORE_VALUE_MODULES: Final = frozenset(_CORE_PACKAGE + name for name in ("configuration", "messages", "types"))

@@ -15,7 +15,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TextIO
 
-from raftkv_node.config import LogRotation, NodeConfig
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.config.values import LogRotation
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.output import MAX_WAITING_BYTES, Output, drain_at_exit
 

@@ -8,14 +8,16 @@ from time import monotonic
 
 from google.protobuf.message import Message
 
-from raftkv_node.adr import Environment, Log
+from raftkv_node.adr.environment import Environment
 from raftkv_node.adr.local_disk_ring import rewrite_risk
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.os_errors import describe_error
 from raftkv_node.api.errors import NO_LEADER, NOT_LEADER
 from raftkv_node.api.methods import ADMIN
-from raftkv_node.config import NodeConfig, parse_url
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.config.urls import parse_url
 from raftkv_node.pb import admin_pb2
-from raftkv_node.raft import Configuration, ConfigurationChange
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from raftkv_node.server.consensus.alarms import alarm_name
 from raftkv_node.server.consensus.quota import ALARM_NO_SPACE

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from google.protobuf.message import Message
 
 from raftkv_node.api.methods import AUTH
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb import auth_pb2, rpc_pb2
 from raftkv_node.server.auth.password_queue import Job, PasswordQueue
 from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, PASSWORD_TOO_LONG, PasswordChecker, hash_password

@@ -24,9 +24,10 @@ from raftkv_node.api.errors import (
     TOO_MANY_LEARNERS,
 )
 from raftkv_node.api.methods import CLUSTER
-from raftkv_node.config import NodeConfig, parse_url
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.config.urls import parse_url
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.raft import ConfigurationChange
+from raftkv_node.raft.configuration import ConfigurationChange
 from raftkv_node.server.datadir.identity import member_id
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.configuration_changes import is_caught_up

@@ -19,10 +19,10 @@ from typing import Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from raftkv_node.adr import Refusal, Refused
+from raftkv_node.adr.errors import Refusal, Refused
 from raftkv_node.api.errors import TIMEOUT
 from raftkv_node.api.methods import Method
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import NO_CALL
 from raftkv_node.server.member.member import Member

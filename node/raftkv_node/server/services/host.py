@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from raftkv_node import _engine
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.member.member import Member

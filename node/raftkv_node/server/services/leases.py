@@ -15,7 +15,7 @@ from typing import Any
 
 from raftkv_node.api.errors import NO_LEADER, NOT_LEADER, TIMEOUT
 from raftkv_node.api.methods import LEASE
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call

@@ -20,7 +20,7 @@ from raftkv_node.api.errors import (
     WRONG_DOWNGRADE_FORMAT,
 )
 from raftkv_node.api.methods import MAINTENANCE
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.releases import FIRST_RELEASE, OLDEST_PEER, series
 from raftkv_node.server.consensus.alarms import alarm_name

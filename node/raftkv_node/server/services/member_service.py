@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 
 from google.protobuf.message import Message
 
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.faults import guarded

@@ -11,7 +11,8 @@ from operator import attrgetter
 from time import monotonic
 from typing import NamedTuple
 
-from raftkv_node.adr import ALARM_STALLED, Medium
+from raftkv_node.adr.environment import Medium
+from raftkv_node.adr.log import ALARM_STALLED
 from raftkv_node.api.methods import BY_NUMBER
 from raftkv_node.pb import admin_pb2
 from raftkv_node.releases import FEATURE_LEVEL

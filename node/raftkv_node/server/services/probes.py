@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from raftkv_node.adr import ALARM_FULL, ALARM_NO_SPACE
+from raftkv_node.adr.log import ALARM_FULL, ALARM_NO_SPACE
 from raftkv_node.api.http import (
     HealthQuery,
     HttpReply,

@@ -20,7 +20,7 @@ from typing import Final
 
 from raftkv_node import _engine
 from raftkv_node.api.http import TEXT
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.schema import DATA_FILE
 from raftkv_node.util.threads import side_job

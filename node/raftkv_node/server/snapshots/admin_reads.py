@@ -13,7 +13,7 @@ from queue import Full
 from time import time
 from typing import Final
 
-from raftkv_node.adr import Log
+from raftkv_node.adr.log import Log
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.faults import contain, guarded, is_fatal

@@ -21,8 +21,10 @@ from typing import NamedTuple, Protocol
 import lmdb
 
 from raftkv_node._engine import crc32c
-from raftkv_node.adr import Newer
-from raftkv_node.raft import Message, Raft, Snapshot
+from raftkv_node.adr.errors import Newer
+from raftkv_node.raft.messages import Message
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.ready import Snapshot
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.log import Logger, member

@@ -5,8 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from raftkv_node.adr import Files
-from raftkv_node.adr.files import sync_file
+from raftkv_node.adr.files import Files, sync_file
 from raftkv_node.store.backend import defragment, install
 from raftkv_node.store.recovery import read_last_commit
 

@@ -20,7 +20,8 @@ from queue import Full
 from typing import NamedTuple
 
 from raftkv_node._engine import crc32c
-from raftkv_node.raft import Message, Raft
+from raftkv_node.raft.messages import Message
+from raftkv_node.raft.raft import Raft
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger, member
 from raftkv_node.server.runtime.workers import Workers

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from time import monotonic
 from typing import Final
 
-from raftkv_node.adr import Log
+from raftkv_node.adr.log import Log
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft.types import CONFIG
 from raftkv_node.store import commands

@@ -9,8 +9,9 @@ from itertools import takewhile
 from typing import Final
 
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Entry, Message, Raft
-from raftkv_node.raft.messages import PROPOSE, EntryBlock
+from raftkv_node.raft.messages import PROPOSE, EntryBlock, Message
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.types import Entry
 from raftkv_node.server.consensus.writes import NO_CALL, Errors, Writes
 from raftkv_node.server.space.budget import Budget
 from raftkv_node.store import commands

@@ -6,11 +6,11 @@ import contextlib
 from queue import Full
 from typing import Final, NamedTuple
 
-from raftkv_node.adr import Log
 from raftkv_node.adr.free_space import Usage
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.options import SEGMENT_DIRECTORY
 from raftkv_node.adr.volume import BALLAST_UNITS, Volume
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.space.budget import Space

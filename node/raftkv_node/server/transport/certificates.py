@@ -18,7 +18,7 @@ from time import monotonic, sleep, time
 from typing import Final
 
 from raftkv_node import _engine
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.transport.failures import FailureLog

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Final, Protocol, TypedDict
 
 from raftkv_node import _engine
-from raftkv_node.config import Address, NodeConfig
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.config.urls import Address
 from raftkv_node.server.transport.certificates import Certificates
 
 ADDRESS_UNAVAILABLE: Final = frozenset({errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL})

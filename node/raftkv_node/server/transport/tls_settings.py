@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from raftkv_node import _engine
-from raftkv_node.config import Address, NodeConfig
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.config.urls import Address
 
 AUTO_TLS_DIRECTORY: Final = "fixtures"
 """Holds generated certificates, below the data directory. etcd uses the same name."""

@@ -29,7 +29,9 @@ import lmdb
 from raftkv_node._engine import KeyOrderError, crc32c
 from raftkv_node.adr.free_space import usage_of
 from raftkv_node.adr.volume import Volume
-from raftkv_node.raft import Configuration, ConfigurationError, ConfigurationTooNew, Snapshot
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.errors import ConfigurationError, ConfigurationTooNew
+from raftkv_node.raft.ready import Snapshot
 from raftkv_node.store.backend.checksums import Checksums
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.environment import Commit

@@ -6,7 +6,8 @@ import dataclasses
 import random
 from pathlib import Path
 
-from raftkv_node.config import NodeConfig, parse_arguments
+from raftkv_node.config.loading import parse_arguments
+from raftkv_node.config.node_config import NodeConfig
 
 from tests.faults.simulation.combined.scale import MIB
 from tests.faults.simulation.node import Timing

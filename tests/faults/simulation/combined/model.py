@@ -13,9 +13,11 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.raft import Entry, EntryType
+from raftkv_node.raft.types import Entry, EntryType
 from raftkv_node.server.consensus.applier import apply_offline
-from raftkv_node.store import EtcdError, Store, commands, errors
+from raftkv_node.store import commands, errors
+from raftkv_node.store.errors import EtcdError
+from raftkv_node.store.store import Store
 
 from tests.faults.simulation.checks import Violation
 from tests.faults.simulation.combined.configuration import MAX_REQUEST_BYTES

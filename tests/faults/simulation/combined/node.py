@@ -16,8 +16,9 @@ from raftkv_node.adr.disk_log import DiskLog
 from raftkv_node.adr.ring_log import DrainedLog
 from raftkv_node.adr.segments import SEGMENT_SUFFIX
 from raftkv_node.api.methods import Method
-from raftkv_node.config import NodeConfig, parse_arguments
-from raftkv_node.raft import Message
+from raftkv_node.config.loading import parse_arguments
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.raft.messages import Message
 from raftkv_node.server.datadir.damage import DamageMarker, read_marker, write_marker
 from raftkv_node.server.datadir.dispute import REPLACE_FILE
 from raftkv_node.server.integrity.divergence.disputes import DataRejected

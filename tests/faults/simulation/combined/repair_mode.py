@@ -15,7 +15,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
-from raftkv_node.config import NodeConfig
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb.peer_pb2 import RecordsRequest, RecordsResponse
 from raftkv_node.server.datadir.damage import DamageMarker
 from raftkv_node.server.datadir.dispute import StoredDispute
@@ -30,8 +30,8 @@ from raftkv_node.server.peers.frames import ForwardedResponse
 from raftkv_node.server.peers.pending_requests import PendingRequests
 from raftkv_node.server.repair_mode import offline_repair
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.store import Store
 from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.store import Store
 
 from tests.faults.simulation.combined.calls import SECOND
 from tests.faults.simulation.combined.damage import REPAIR_MODE

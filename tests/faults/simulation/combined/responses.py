@@ -24,7 +24,8 @@ from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.services.locks import SESSION_EXPIRED
 from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
 from raftkv_node.server.streams.watches import AUTH_REQUIRED
-from raftkv_node.store import EtcdError, errors
+from raftkv_node.store import errors
+from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.validate import is_read_only
 
 from tests.faults.simulation.checks import Violation

@@ -34,9 +34,9 @@ from raftkv_node.server.runtime.gil import GilSwitching
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.snapshots import admin_reads, receiver, sender
-from raftkv_node.store import Store
 from raftkv_node.store.backend import snapshot
 from raftkv_node.store.backend.scrub import find_damage
+from raftkv_node.store.store import Store
 
 from tests.faults.simulation.combined.calls import CONNECTION_LOST, DEADLINE_EXCEEDED, SECOND, Call
 from tests.faults.simulation.combined.configuration import MEDIA, Features

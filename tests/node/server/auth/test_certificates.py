@@ -8,7 +8,7 @@ from pathlib import Path
 from unittest.mock import MagicMock, Mock, patch
 
 import pytest
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.transport.certificates import GRACE_SECONDS, Certificates, PortCertificates

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import bcrypt
 import pytest
 from raftkv_node.api.methods import Method
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.auth import passwords
 from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, PasswordChecker, hash_password

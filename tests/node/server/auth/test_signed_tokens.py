@@ -19,8 +19,9 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from raftkv_node.config import ConfigError, parse_arguments, unheeded
 from raftkv_node.config.auth_token import METHODS, AuthToken
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.loading import parse_arguments, unheeded
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.auth import signed_tokens
 from raftkv_node.server.auth.signed_tokens import SignedTokens

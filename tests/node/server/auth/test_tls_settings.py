@@ -6,7 +6,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from raftkv_node.config import ConfigError, NodeConfig, parse_arguments
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.loading import parse_arguments
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.transport.tls_settings import TlsSettings, peer_settings
 
 PAIR, CA = "--peer-cert-file={pem} --peer-key-file={pem}", "--peer-trusted-ca-file={pem}"

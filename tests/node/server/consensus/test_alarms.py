@@ -14,7 +14,8 @@ from typing import Any
 import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.raft import ConfigurationChange, Entry, EntryType, initial_configuration
+from raftkv_node.raft.configuration import ConfigurationChange, initial_configuration
+from raftkv_node.raft.types import Entry, EntryType
 from raftkv_node.server.consensus.alarms import DISCONNECTED_SECONDS, RETRY_SECONDS, ClusterAlarms
 from raftkv_node.server.consensus.applier import Applier, Listener
 from raftkv_node.server.consensus.latency import WriteLatency

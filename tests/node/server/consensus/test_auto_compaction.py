@@ -9,7 +9,8 @@ from typing import Any
 
 import grpc
 import pytest
-from raftkv_node.config import ConfigError, parse_arguments
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.consensus.compaction import AutoCompaction, auto_compaction
 

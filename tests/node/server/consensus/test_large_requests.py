@@ -4,7 +4,7 @@ import random
 
 import grpc
 import pytest
-from raftkv_node.config import MAX_REQUEST_BYTES
+from raftkv_node.config.checks import MAX_REQUEST_BYTES
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.polling import wait_until

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import ALARM_FULL, ALARM_STALLED, PRESSURE_FULL, PRESSURE_SHRINK
+from raftkv_node.adr.log import ALARM_FULL, ALARM_STALLED, PRESSURE_FULL, PRESSURE_SHRINK
 from raftkv_node.server.member import environment, storage
 from raftkv_node.server.services.metric_values import metric_values
 

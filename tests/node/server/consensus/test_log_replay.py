@@ -3,9 +3,9 @@
 from unittest.mock import Mock
 
 import pytest
-from raftkv_node.adr import Refusal, Refused
+from raftkv_node.adr.errors import Refusal, Refused
 from raftkv_node.server.consensus import log_replay
-from raftkv_node.store import StoreError
+from raftkv_node.store.errors import StoreError
 
 
 def test_a_missing_log_entry_is_reported_as_corruption() -> None:

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Entry, EntryType
+from raftkv_node.raft.types import Entry, EntryType
 from raftkv_node.server.consensus import prefetch as server_ahead
 from raftkv_node.server.consensus.applier import Applier, Listener
 from raftkv_node.server.consensus.compression import Compressor
@@ -22,9 +22,10 @@ from raftkv_node.server.consensus.latency import WriteLatency
 from raftkv_node.server.consensus.prefetch import Prefetcher
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.metrics.counters import Metrics
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.apply import prefetch as store_ahead
 from raftkv_node.store.mvcc.state import RevisionEvents
+from raftkv_node.store.store import Store
 
 pytestmark = pytest.mark.interpreted("a stand-in for the replica")
 

@@ -14,7 +14,7 @@ from raftkv_node.api.errors import (
     TIMEOUT_LEADER_FAILURE,
     TIMEOUT_WAITING_FOR_APPLIED_INDEX,
 )
-from raftkv_node.raft import ReadFailureReason
+from raftkv_node.raft.reads import ReadFailureReason
 from raftkv_node.server.consensus.reads import MAX_ATTEMPTS_IN_FLIGHT, Reads
 from raftkv_node.server.consensus.writes import NO_CALL, WriteLimits, Writes
 from raftkv_node.store.commands import CALLER, DELETE_RANGE, PUT

@@ -11,19 +11,12 @@ from unittest.mock import Mock
 import pytest
 from raftkv_node import adr
 from raftkv_node.adr.ring_log import RingLog
-from raftkv_node.raft import (
-    Config,
-    Entry,
-    FetchRequest,
-    HardState,
-    InitialState,
-    Message,
-    MessageType,
-    Raft,
-    Snapshot,
-    initial_configuration,
-)
-from raftkv_node.raft.messages import EntryBlock
+from raftkv_node.raft.configuration import initial_configuration
+from raftkv_node.raft.core import InitialState
+from raftkv_node.raft.messages import EntryBlock, Message, MessageType
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.ready import FetchRequest, Snapshot
+from raftkv_node.raft.types import Config, Entry, HardState
 from raftkv_node.server.consensus.replica import FOLLOWER_WINDOW_BYTES, EntriesUnavailable, Replica
 from raftkv_node.server.metrics.counters import Metrics
 

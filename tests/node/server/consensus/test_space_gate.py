@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Entry, Message
-from raftkv_node.raft.messages import APPEND, EntryBlock
+from raftkv_node.raft.messages import APPEND, EntryBlock, Message
+from raftkv_node.raft.types import Entry
 from raftkv_node.server.consensus.compression import Compressor
 from raftkv_node.server.space.budget import Space, budget_of
 from raftkv_node.server.space.gate import MAX_COUNTED_RANGES, SpaceGate, tombstone_bytes

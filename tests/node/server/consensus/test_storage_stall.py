@@ -11,7 +11,7 @@ from pathlib import Path
 import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.raft import Message, MessageType
+from raftkv_node.raft.messages import Message, MessageType
 from raftkv_node.server.membership.leader_transfers import LeaderTransfers
 
 from tests.support.polling import wait_until

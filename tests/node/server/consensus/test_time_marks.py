@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from raftkv_node.raft import NotLeaderError
+from raftkv_node.raft.errors import NotLeaderError
 from raftkv_node.server.consensus.timestamps import Timestamps
 from raftkv_node.store import commands
 

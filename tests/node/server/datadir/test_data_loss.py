@@ -8,9 +8,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import EXIT_ABSENT, EXIT_CORRUPT, EXIT_PROVEN_LOST, Files, read_document, write_document
 from raftkv_node.adr.commands import drain, verify
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.adr.errors import EXIT_ABSENT, EXIT_CORRUPT, EXIT_PROVEN_LOST
+from raftkv_node.adr.files import Files, read_document, write_document
+from raftkv_node.config.errors import EXIT_USAGE
 
 from tests.support.polling import wait_until
 from tests.support.server.force_new_cluster import ACCEPT, FLAG, get, members, put, run

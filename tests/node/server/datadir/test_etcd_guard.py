@@ -11,8 +11,10 @@ from pathlib import Path
 from unittest.mock import Mock, call
 
 import pytest
-from raftkv_node.adr import Files
-from raftkv_node.config import ConfigError, check_founding, parse_arguments
+from raftkv_node.adr.files import Files
+from raftkv_node.config.checks import check_founding
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.server.datadir import etcd_guard, identity, unfinished_restore
 from raftkv_node.server.lifecycle.retirement import wipe
 

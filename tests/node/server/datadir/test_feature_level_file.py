@@ -6,9 +6,10 @@ import io
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import Refused, read_document
 from raftkv_node.adr import feature_level as levels
+from raftkv_node.adr.errors import Refused
 from raftkv_node.adr.feature_level import LEVEL_FILE, read_feature_level
+from raftkv_node.adr.files import read_document
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir.feature_level import FeatureLevelFile
 from raftkv_node.server.runtime.log import Logger

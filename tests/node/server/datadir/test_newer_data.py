@@ -4,9 +4,9 @@ from contextlib import closing, nullcontext
 from dataclasses import replace
 
 import pytest
-from raftkv_node.adr import Newer
+from raftkv_node.adr.errors import Newer
 from raftkv_node.pb.admin_pb2 import Settings
-from raftkv_node.raft import initial_configuration
+from raftkv_node.raft.configuration import initial_configuration
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir.newer_data import check_store
 from raftkv_node.store.backend.install import BACKEND, COMPLETE

@@ -4,9 +4,13 @@ import shutil
 from dataclasses import replace
 
 import pytest
-from raftkv_node.adr import EXIT_ABSENT, DurabilityTooLow, Environment, Identity, Level, Log, LogOptions
+from raftkv_node.adr.environment import Environment
+from raftkv_node.adr.errors import EXIT_ABSENT, DurabilityTooLow
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.options import Identity, LogOptions
 from raftkv_node.adr.segments import has_segments
-from raftkv_node.config import Settings
+from raftkv_node.config.loading import Settings
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.datadir import wal_dir
 from raftkv_node.server.datadir.identity import ForeignDirectory, load_or_format

@@ -14,7 +14,7 @@ from raftkv_node.api import kv
 from raftkv_node.api.checked_txn import MAX_INLINE_BYTES
 from raftkv_node.api.errors import STOPPED, TIMEOUT
 from raftkv_node.api.methods import Method
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.fairness import large_txns

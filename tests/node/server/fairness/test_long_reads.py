@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.runtime.gil import GilSwitching
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.mvcc.cursor import MIN_LOOKUP_KEYS, YIELDING_SLICE_KEYS, Cursor
 from raftkv_node.store.reads.cold import ColdRead
+from raftkv_node.store.store import Store
 from raftkv_node.store.yielding import LONG_READS
 
 KEYS = [b"k%04d" % number for number in range(3 * YIELDING_SLICE_KEYS + 1)]

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from raftkv_node.api.errors import STOPPED, TIMEOUT
 from raftkv_node.api.methods import Method
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.fairness.batch import Calls

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 from raftkv_node.api.methods import Method
-from raftkv_node.config import ConfigError, parse_arguments
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import election_pb2, rpc_pb2
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.rate_limits import (

@@ -13,11 +13,12 @@ from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.services.worker_reads import EXCEEDS_MEMORY, MAX_WAIT_SECONDS
 from raftkv_node.server.streams.chunked_ranges import MAX_CHUNKED_RESPONSES
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.apply.replica_cluster import FOLLOWING, LOADING
 from raftkv_node.store.errors import REPLICA_LOADING, REQUEST_CANCELED, TOO_MANY_REQUESTS
 from raftkv_node.store.mvcc import cursor
 from raftkv_node.store.reads import cold
+from raftkv_node.store.store import Store
 
 from tests.support.server.connections import CALLS_PER_CONNECTION
 from tests.support.server.read_path import Server

@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
+from raftkv_node.store.store import Store
 from raftkv_node.store.watch.hub import WatchHub
 from raftkv_node.store.watch.resync_job import JOB_RECORDS
 

@@ -16,8 +16,9 @@ from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.streams import range_streams
 from raftkv_node.server.streams.range_streams import MAX_OPEN_STREAMS, MAX_RANGE_STREAMS, RangeStreams
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.errors import TOO_MANY_REQUESTS
+from raftkv_node.store.store import Store
 
 from tests.support.server.connections import CALLS_PER_CONNECTION, connection_of
 from tests.support.server.workers import Workers

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from raftkv_node.api.methods import Method
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.fairness.batch import Calls
@@ -21,7 +21,8 @@ from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET, MemoryBudget
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.kv import KVService
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
+from raftkv_node.store.store import Store
 
 from tests.support.server.connections import Connections, new_queues
 from tests.support.server.workers import Workers

@@ -10,7 +10,7 @@ from unittest.mock import Mock, patch
 
 import grpc
 import pytest
-from raftkv_node.adr import EXIT_UNUSABLE
+from raftkv_node.adr.errors import EXIT_UNUSABLE
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.integrity.deletions.last_copies import LastCopies
 from raftkv_node.server.lifecycle.exits import EXIT_FAILED

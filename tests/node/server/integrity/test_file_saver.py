@@ -8,7 +8,7 @@ from pathlib import Path
 from unittest.mock import Mock, call
 
 import pytest
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.server.integrity.deletions import file_saver
 from raftkv_node.server.integrity.deletions.file_saver import COPY_BYTES, copy_open_file
 

@@ -12,16 +12,16 @@ from types import SimpleNamespace
 
 import pytest
 from raftkv_node import cli
-from raftkv_node.adr import Log
 from raftkv_node.adr.commands import _options
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import read_manifest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.integrity.damage import scrubber
 from raftkv_node.server.runtime.conditions import Ability, Conditions
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.store import Store
 from raftkv_node.store.backend import scrub
 from raftkv_node.store.encoding import record_id
+from raftkv_node.store.store import Store
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import channel, cluster

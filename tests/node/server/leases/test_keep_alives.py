@@ -16,7 +16,8 @@ from raftkv_node.server.leases import keep_alives as module
 from raftkv_node.server.leases.keep_alives import KeepAlives, pack_numbers, unpack_numbers
 from raftkv_node.server.leases.lessor import UNDECIDED
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT
-from raftkv_node.store import Batch, Store, commands
+from raftkv_node.store import commands
+from raftkv_node.store.commands import Batch
 from raftkv_node.store.errors import (
     AUTH_OLD_REVISION,
     INVALID_AUTH_TOKEN,
@@ -24,6 +25,7 @@ from raftkv_node.store.errors import (
     TOO_MANY_REQUESTS,
     EtcdError,
 )
+from raftkv_node.store.store import Store
 
 from tests.support.server.connections import new_queues
 from tests.support.server.workers import Workers

@@ -12,14 +12,16 @@ from typing import Any
 import pytest
 from raftkv_node.api.errors import TIMEOUT
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Entry, EntryType
+from raftkv_node.raft.types import Entry, EntryType
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.leases import lessor as lessor_module
 from raftkv_node.server.leases.lessor import CHECKPOINT_SECONDS, EXPIRIES_PER_SECOND, Lessor
 from raftkv_node.server.runtime.responses import Responses
-from raftkv_node.store import Batch, Store, commands
+from raftkv_node.store import commands
+from raftkv_node.store.commands import Batch
 from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP, SIGNED_LEASE_ID
+from raftkv_node.store.store import Store
 
 pytestmark = pytest.mark.interpreted("stands in for the consensus core")
 

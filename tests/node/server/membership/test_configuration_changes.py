@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import pytest
 from raftkv_node.api.errors import NOT_ENOUGH_STARTED_MEMBERS, UNHEALTHY
-from raftkv_node.raft import (
-    ConfigurationChange,
-    MemberStatus,
-    Message,
-    MessageType,
-    ProgressState,
-)
+from raftkv_node.raft.configuration import ConfigurationChange
+from raftkv_node.raft.messages import Message, MessageType
+from raftkv_node.raft.progress import ProgressState
+from raftkv_node.raft.raft import MemberStatus
 from raftkv_node.server.membership.configuration_changes import (
     MAX_LAG_ENTRIES,
     STANDBY_AFTER_TIMEOUTS,

@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from raftkv_node.pb import admin_pb2
-from raftkv_node.raft import Configuration, ConfigurationChange, Message, MessageType
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange
+from raftkv_node.raft.messages import Message, MessageType
 from raftkv_node.releases import BASE_LEVEL, ReleaseInfo
 from raftkv_node.server.membership.feature_levels import (
     CHANGING,

@@ -11,7 +11,7 @@ from unittest.mock import Mock, patch
 
 import grpc
 import pytest
-from raftkv_node.adr import EXIT_MISMATCH, EXIT_PROVEN_LOST
+from raftkv_node.adr.errors import EXIT_MISMATCH, EXIT_PROVEN_LOST
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.services.cluster import ClusterService

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.raft import Configuration
+from raftkv_node.raft.configuration import Configuration
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.member.removal import RETRY_SECONDS, Removal

@@ -7,8 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 from raftkv_node.pb import admin_pb2
-from raftkv_node.raft import Configuration, MemberStatus
+from raftkv_node.raft.configuration import Configuration
 from raftkv_node.raft.progress import ProgressState
+from raftkv_node.raft.raft import MemberStatus
 from raftkv_node.server.membership.members import desired_settings, encode_settings, settings
 from raftkv_node.server.membership.tickets import HOLD_SECONDS, VALID_SECONDS, ObservedState, Tickets, denial
 

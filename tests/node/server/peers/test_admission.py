@@ -13,7 +13,7 @@ from unittest.mock import Mock
 import pytest
 from raftkv_node import __version__, _engine
 from raftkv_node.adr import Refused
-from raftkv_node.raft import Configuration
+from raftkv_node.raft.configuration import Configuration
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.peers.generations import GenerationReport

@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from raftkv_node import _engine
-from raftkv_node.raft import Entry, EntryBlock, Message, MessageType, encode_message
+from raftkv_node.raft.messages import EntryBlock, Message, MessageType, encode_message
+from raftkv_node.raft.types import Entry
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.peers.discovery import Discovery
@@ -343,7 +344,7 @@ def test_a_joining_member_receives_the_member_list(fixture: Fixture) -> None:
 
 
 def test_a_joining_member_finds_its_id_by_its_peer_url() -> None:
-    from raftkv_node.config import parse_arguments
+    from raftkv_node.config.loading import parse_arguments
 
     config = parse_arguments(
         [

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.raft import Config
+from raftkv_node.raft.types import Config
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import NodeProcess, channel, cluster

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 from raftkv_node.adr import Refused
-from raftkv_node.raft import Configuration, initial_configuration
+from raftkv_node.raft.configuration import Configuration, initial_configuration
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.peers.admission import FIRST_CONTACT_SECONDS, Admission

@@ -9,22 +9,20 @@ from typing import Any
 
 import pytest
 from raftkv_node import __version__
-from raftkv_node.adr import (
-    EXIT_ABSENT,
-    EXIT_MISMATCH,
-    Files,
-    Log,
-    LogOptions,
-    Refusal,
-    Refused,
-    entry,
-    hard_state,
-    records,
-)
+from raftkv_node.adr import records
+from raftkv_node.adr.errors import EXIT_ABSENT, EXIT_MISMATCH, Refusal, Refused
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.loss import note_loss
-from raftkv_node.config import EXIT_USAGE, NodeConfig, parse_arguments
+from raftkv_node.adr.options import LogOptions
+from raftkv_node.adr.records import entry, hard_state
+from raftkv_node.config.errors import EXIT_USAGE
+from raftkv_node.config.loading import parse_arguments
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.raft import Configuration, ConfigurationChange, EntryType, Raft
+from raftkv_node.raft.configuration import Configuration, ConfigurationChange
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.types import EntryType
 from raftkv_node.server.consensus.replica import initial_state, raft_config
 from raftkv_node.server.datadir import damage
 from raftkv_node.server.datadir.identity import Identity, load_or_format, save
@@ -34,10 +32,11 @@ from raftkv_node.server.peers.hello import Hello, HelloKind, HelloValidator
 from raftkv_node.server.recovery import force_new_cluster as forcing
 from raftkv_node.server.recovery.force_new_cluster import ForceError, finish, force
 from raftkv_node.server.recovery.recreate import REVISION_STEP, single_member_configuration
-from raftkv_node.store import Batch, commands
+from raftkv_node.store import commands
 from raftkv_node.store.apply.replica_cluster import FOLLOWING, LOADING
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
+from raftkv_node.store.commands import Batch
 from raftkv_node.store.store import Store
 
 from tests.support.polling import wait_until

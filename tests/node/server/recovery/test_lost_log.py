@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import EXIT_PROVEN_LOST
+from raftkv_node.adr.errors import EXIT_PROVEN_LOST
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.polling import wait_until

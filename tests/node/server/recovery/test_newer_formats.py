@@ -19,33 +19,27 @@ from typing import cast
 
 import pytest
 from raftkv_node._engine import crc32c
-from raftkv_node.adr import (
-    EXIT_CORRUPT,
-    EXIT_NEWER,
-    Files,
-    Log,
-    Newer,
-    Recovered,
-    configuration,
-    entry,
-    hard_state,
-    read_document,
-    write_document,
-)
 from raftkv_node.adr.commands import inspect, verify
+from raftkv_node.adr.errors import EXIT_CORRUPT, EXIT_NEWER, Newer
 from raftkv_node.adr.feature_level import LEVEL_FILE
+from raftkv_node.adr.files import Files, read_document, write_document
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import read_manifest
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.records import configuration, entry, hard_state
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import admin_pb2
-from raftkv_node.raft import Configuration, EntryType
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.types import EntryType
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.member.configuration import ConfigurationTracker
 from raftkv_node.server.member.storage import log_options
 from raftkv_node.server.node.node import Node
-from raftkv_node.store import StoreNewer, commands
+from raftkv_node.store import commands
+from raftkv_node.store.errors import StoreNewer
 
 from tests.support.polling import wait_until
 from tests.support.server.force_new_cluster import get, put

@@ -10,18 +10,26 @@ from typing import Any
 
 import grpc
 import pytest
-from raftkv_node.adr import EXIT_MISMATCH, Files, Log, LogOptions, Refused, entry, hard_state
-from raftkv_node.config import NodeConfig, parse_arguments
+from raftkv_node.adr.errors import EXIT_MISMATCH, Refused
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.options import LogOptions
+from raftkv_node.adr.records import entry, hard_state
+from raftkv_node.config.loading import parse_arguments
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
-from raftkv_node.raft import Configuration, EntryType, Raft
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.raft import Raft
+from raftkv_node.raft.types import EntryType
 from raftkv_node.server.consensus.replica import initial_state, raft_config
 from raftkv_node.server.datadir import damage
 from raftkv_node.server.datadir.identity import Identity, load_or_format, save
 from raftkv_node.server.member.storage import log_options
 from raftkv_node.server.membership.members import bootstrap_configuration
 from raftkv_node.server.recovery.recreate import REVISION_STEP, RecreateError, found_anew
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.backend import install
+from raftkv_node.store.store import Store
 
 from tests.support.polling import wait_until
 from tests.support.server.managed_members import CLUSTER_ID, Cluster, ManagedMember, form, settings

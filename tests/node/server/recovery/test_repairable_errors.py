@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import EXIT_UNUSABLE
+from raftkv_node.adr.errors import EXIT_UNUSABLE
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import NodeProcess, free_ports

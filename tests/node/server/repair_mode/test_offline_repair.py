@@ -5,8 +5,12 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
-from raftkv_node.adr import Identity, Level, Log, LogOptions, records
-from raftkv_node.raft import Snapshot, initial_configuration
+from raftkv_node.adr import records
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.options import Identity, LogOptions
+from raftkv_node.raft.configuration import initial_configuration
+from raftkv_node.raft.ready import Snapshot
 from raftkv_node.server.repair_mode.offline_repair import continues_log, replace_log
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import grpc
 import pytest
 from h2.events import ConnectionTerminated, StreamEnded
-from raftkv_node.adr import EXIT_CORRUPT
+from raftkv_node.adr.errors import EXIT_CORRUPT
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.runtime.conditions import WRITE_NOT_ACCEPTED
 from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE

@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 from raftkv_node import _engine
 from raftkv_node.api.methods import Method
-from raftkv_node.config import ConfigError, parse_arguments
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.request_logs import audit_log
 from raftkv_node.server.request_logs.audit_log import AuditLog, open_audit_output

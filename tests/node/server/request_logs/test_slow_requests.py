@@ -12,7 +12,7 @@ import grpc
 import pytest
 from raftkv_node import _engine
 from raftkv_node.api.methods import Method
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.metrics import counters
 from raftkv_node.server.metrics.counters import READ_STAGES, StageTimes

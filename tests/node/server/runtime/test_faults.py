@@ -15,7 +15,8 @@ import pytest
 from raftkv_node import _engine
 from raftkv_node.api.methods import ADMIN, Method
 from raftkv_node.pb.rpc_pb2 import LeaseGrantRequest, RangeRequest
-from raftkv_node.raft import Configuration, Invariant, InvariantViolation
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.invariants import Invariant, InvariantViolation
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT
 from raftkv_node.server.runtime.internal_errors import LOG_INTERVAL_SECONDS, InternalErrors

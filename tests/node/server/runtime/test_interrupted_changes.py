@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from raftkv_node.raft import NotLeaderError
+from raftkv_node.raft.errors import NotLeaderError
 from raftkv_node.server.leases.lessor import Lessor
 from raftkv_node.server.runtime.faults import is_fatal
 from raftkv_node.server.runtime.interrupted_changes import LESSOR_CHANGES, LESSOR_MODULE

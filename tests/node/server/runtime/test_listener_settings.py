@@ -14,7 +14,7 @@ import grpc
 import pytest
 from cryptography.x509 import IPAddress
 from raftkv_node import _engine
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.transport.auto_tls import ensure_certificate

@@ -10,7 +10,9 @@ from pathlib import Path
 
 import pytest
 from raftkv_node import _engine
-from raftkv_node.config import NodeConfig, parse_arguments, parse_url
+from raftkv_node.config.loading import parse_arguments
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.config.urls import parse_url
 from raftkv_node.server.lifecycle import start
 from raftkv_node.server.transport.certificates import Certificates
 from raftkv_node.server.transport.listeners import listen_on_all_addresses

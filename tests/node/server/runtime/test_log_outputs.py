@@ -5,7 +5,9 @@ import json
 import os
 
 import pytest
-from raftkv_node.config import ConfigError, LogRotation, parse_arguments
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.loading import parse_arguments
+from raftkv_node.config.values import LogRotation
 from raftkv_node.server.runtime.log_outputs import LogFile, open_logger
 
 DRAIN_TIMEOUT_SECONDS = 60

@@ -15,7 +15,7 @@ from unittest.mock import Mock
 import grpc
 import pytest
 from raftkv_node.api.methods import Method
-from raftkv_node.config import parse_arguments
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from raftkv_node.server.datadir import identity as identities

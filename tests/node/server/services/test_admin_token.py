@@ -9,9 +9,10 @@ from unittest.mock import Mock
 import grpc
 import pytest
 from raftkv_node.api.methods import Method
-from raftkv_node.config import NodeConfig, parse_arguments
+from raftkv_node.config.loading import parse_arguments
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, auth_pb2
-from raftkv_node.raft import Configuration
+from raftkv_node.raft.configuration import Configuration
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.member.member import Member

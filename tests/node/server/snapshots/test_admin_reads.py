@@ -11,9 +11,10 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.snapshots.admin_reads import IDLE_SECONDS, MAX_READS, MAX_SNAPSHOTS, AdminReads
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.errors import TOO_MANY_REQUESTS
+from raftkv_node.store.store import Store
 
 from tests.support.server.processes import cluster
 from tests.support.server.workers import Workers

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from raftkv_node.raft import MemberStatus
 from raftkv_node.raft.progress import REPLICATE
+from raftkv_node.raft.raft import MemberStatus
 from raftkv_node.server.member.storage import MIN_FREE_BYTES, LogRetention
 from raftkv_node.server.snapshots import reclaim
 from raftkv_node.store.backend import install

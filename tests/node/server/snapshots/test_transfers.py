@@ -16,9 +16,11 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from raftkv_node.adr import Files
+from raftkv_node.adr.files import Files
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Configuration, Flag, Message, MessageType, Snapshot
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.messages import Flag, Message, MessageType
+from raftkv_node.raft.ready import Snapshot
 from raftkv_node.server.member.storage import MemberStorage
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
@@ -26,10 +28,13 @@ from raftkv_node.server.snapshots import receiver as receiving_module
 from raftkv_node.server.snapshots import sender as sending_module
 from raftkv_node.server.snapshots.receiver import Prepared, SnapshotReceiver
 from raftkv_node.server.snapshots.sender import SnapshotSender
-from raftkv_node.store import Batch, Store, StoreNewer, commands
+from raftkv_node.store import commands
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend import snapshot as snapshot_module
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
+from raftkv_node.store.commands import Batch
+from raftkv_node.store.errors import StoreNewer
+from raftkv_node.store.store import Store
 
 from tests.support.adr.faults import FaultyDisk
 from tests.support.server.single_member import SingleMember

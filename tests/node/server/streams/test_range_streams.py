@@ -18,9 +18,10 @@ from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams import range_streams
 from raftkv_node.server.streams.range_streams import RangeStreams
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.errors import COMPACTED, MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.mvcc.cursor import Cursor
+from raftkv_node.store.store import Store
 
 from tests.support.machine import memory_bytes
 from tests.support.polling import wait_until

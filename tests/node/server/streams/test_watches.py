@@ -18,8 +18,9 @@ from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams import watches
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES, Watches
-from raftkv_node.store import Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.errors import HISTORY_COMPACTED
+from raftkv_node.store.store import Store
 from raftkv_node.store.watch.large_revision import PieceJob
 from raftkv_node.store.watch.resync_job import ResyncJob
 

@@ -7,12 +7,11 @@ from pathlib import Path
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import initial_configuration
-from raftkv_node.store import StoreCorrupt
+from raftkv_node.raft.configuration import initial_configuration
 from raftkv_node.store.apply.alarms import MAX_ACTIVE_ALARMS
 from raftkv_node.store.backend.schema import ALARMS_KEY, SECOND_VERSION
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
-from raftkv_node.store.errors import CORRUPT, NO_SPACE, TOO_MANY_REQUESTS
+from raftkv_node.store.errors import CORRUPT, NO_SPACE, TOO_MANY_REQUESTS, StoreCorrupt
 
 from tests.support.store.driver import CLUSTER, TERM, Driver
 

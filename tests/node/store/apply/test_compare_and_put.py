@@ -12,13 +12,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.api.kv import admit_txns
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store import Batch, Store, commands
+from raftkv_node.store import commands
 from raftkv_node.store.apply.compare_and_put import is_permitted, match_compare_and_put
 from raftkv_node.store.apply.prefetch import is_plain
 from raftkv_node.store.auth.checks import Caller
+from raftkv_node.store.commands import Batch
 from raftkv_node.store.encoding import field, varint
 from raftkv_node.store.errors import LEASE_NOT_FOUND, REQUEST_TOO_LARGE, TOO_MANY_OPERATIONS, EtcdError
 from raftkv_node.store.operations import Txn
+from raftkv_node.store.store import Store
 from raftkv_node.store.validate import check_txn, is_read_only
 
 from tests.support.store.auth import READ, WRITE, add_role, add_user, grant, grant_role

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from raftkv_node.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest
-from raftkv_node.store import Batch, EtcdError, commands
-from raftkv_node.store.errors import MALFORMED_REQUEST, NO_SPACE
+from raftkv_node.store import commands
+from raftkv_node.store.commands import Batch
+from raftkv_node.store.errors import MALFORMED_REQUEST, NO_SPACE, EtcdError
 
 from tests.support.store.driver import TERM, batch_of
 

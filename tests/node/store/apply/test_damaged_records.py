@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 from raftkv_node.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
-from raftkv_node.store import StoreCorrupt
 from raftkv_node.store.apply.value_dependencies import requires_damaged_value
 from raftkv_node.store.encoding import record_id
+from raftkv_node.store.errors import StoreCorrupt
 
 from tests.support.store.driver import TERM, batch_of
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.store import EtcdError
+from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.lease import state as lease_state
 from raftkv_node.store.validate import check_txn
 

@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.store import StoreError, ranges
+from raftkv_node.store import ranges
 from raftkv_node.store.apply import deferred, prefetch, state_machine
 from raftkv_node.store.budget import SLICE_KEYS
 from raftkv_node.store.encoding import main_of
-from raftkv_node.store.errors import LEASE_NOT_FOUND
+from raftkv_node.store.errors import LEASE_NOT_FOUND, StoreError
 from raftkv_node.store.interval_set import IntervalSet
 from raftkv_node.store.lease import state as lease_state
 from raftkv_node.store.mvcc import cursor as cursor_module

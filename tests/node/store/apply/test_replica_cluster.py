@@ -9,13 +9,12 @@ from typing import Any
 
 import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.raft import initial_configuration
-from raftkv_node.store import EtcdError
+from raftkv_node.raft.configuration import initial_configuration
 from raftkv_node.store.apply.replica_cluster import UNKNOWN_LEASE_SECONDS, unconfirmed_leases
 from raftkv_node.store.backend.schema import SECOND_VERSION
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.encoding import main_of, record, record_id
-from raftkv_node.store.errors import REPLICA_READ_ONLY
+from raftkv_node.store.errors import REPLICA_READ_ONLY, EtcdError
 
 from tests.support.store.driver import CLUSTER, TERM, Driver, batch_of
 

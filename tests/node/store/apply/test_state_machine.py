@@ -3,8 +3,9 @@
 import pytest
 from raftkv_node.follow.target import LOADING
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.store import Batch, commands
+from raftkv_node.store import commands
 from raftkv_node.store.budget import BYTES_PER_KEY
+from raftkv_node.store.commands import Batch
 from raftkv_node.store.errors import KEY_NOT_FOUND
 from raftkv_node.store.mvcc.compaction import PendingCompaction
 from raftkv_node.store.operations import Txn

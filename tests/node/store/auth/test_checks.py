@@ -11,7 +11,7 @@ import pytest
 from raftkv_node.api.access import authorize_call
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import initial_configuration
+from raftkv_node.raft.configuration import initial_configuration
 from raftkv_node.store import commands
 from raftkv_node.store import errors as e
 from raftkv_node.store.auth import checks

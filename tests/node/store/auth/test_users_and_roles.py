@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import initial_configuration
-from raftkv_node.store import StoreCorrupt
+from raftkv_node.raft.configuration import initial_configuration
 from raftkv_node.store import errors as e
 from raftkv_node.store.auth.apply import MAX_NAME_BYTES
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
+from raftkv_node.store.errors import StoreCorrupt
 
 from tests.support.store.auth import (
     READ,

@@ -9,9 +9,9 @@ from collections.abc import Callable
 
 import pytest
 from raftkv_node._engine import ChecksumList, KeyOrderError, item_sum
-from raftkv_node.adr import Files
+from raftkv_node.adr.files import Files
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.raft import Configuration
+from raftkv_node.raft.configuration import Configuration
 from raftkv_node.store.backend import checksums
 from raftkv_node.store.backend.defragment import rewrite
 from raftkv_node.store.backend.schema import CHECKSUMS_TABLE, FIRST_VERSION

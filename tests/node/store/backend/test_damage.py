@@ -11,7 +11,7 @@ from unittest.mock import patch
 
 import lmdb
 import pytest
-from raftkv_node.adr import Files
+from raftkv_node.adr.files import Files
 from raftkv_node.backup.etcd_file import write_snapshot
 from raftkv_node.store.backend import damage
 from raftkv_node.store.backend.database import Backend

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import lmdb
 import pytest
-from raftkv_node.adr import Files
+from raftkv_node.adr.files import Files
 from raftkv_node.pb.peer_pb2 import RecordsRequest
 from raftkv_node.server.integrity.damage.records import _read_requested
 from raftkv_node.store.backend.checksums import Checksums

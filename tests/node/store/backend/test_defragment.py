@@ -19,12 +19,12 @@ from pathlib import Path
 import pytest
 from raftkv_node.adr.files import Files, SyncFailed
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Configuration
-from raftkv_node.store import Store
+from raftkv_node.raft.configuration import Configuration
 from raftkv_node.store.backend import defragment, install
 from raftkv_node.store.backend.defragment import DATA_FILE, LOCK_FILE, Defragmentation, NotEnoughSpace
 from raftkv_node.store.backend.schema import FIRST_VERSION
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
+from raftkv_node.store.store import Store
 
 from tests.support.polling import wait_until
 from tests.support.storage import reports_deleted_files

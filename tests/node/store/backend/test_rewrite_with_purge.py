@@ -7,7 +7,7 @@ import shutil
 from contextlib import closing
 
 import pytest
-from raftkv_node.adr import Files
+from raftkv_node.adr.files import Files
 from raftkv_node.store.backend.defragment import Defragmentation, rewrite
 from raftkv_node.store.backend.scrub import find_damage
 from raftkv_node.store.errors import StoreError

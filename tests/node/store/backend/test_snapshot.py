@@ -20,17 +20,22 @@ from unittest.mock import Mock, call
 
 import pytest
 from raftkv_node._engine import crc32c
-from raftkv_node.adr import Files, directory_guard
+from raftkv_node.adr import directory_guard
+from raftkv_node.adr.files import Files
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Configuration, Snapshot, initial_configuration
-from raftkv_node.store import Batch, Store, StoreCorrupt, StoreError, StoreNewer, commands
+from raftkv_node.raft.configuration import Configuration, initial_configuration
+from raftkv_node.raft.ready import Snapshot
+from raftkv_node.store import commands
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend import snapshot as snapshot_module
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.schema import APPLIED, CHECKSUMS_VERSION, VERSION
 from raftkv_node.store.backend.snapshot import CHECK, HEADER, SnapshotInvalid, SnapshotSink, SnapshotSource
+from raftkv_node.store.commands import Batch
+from raftkv_node.store.errors import StoreCorrupt, StoreError, StoreNewer
 from raftkv_node.store.mvcc import state as mvcc_module
 from raftkv_node.store.mvcc.state import Mvcc
+from raftkv_node.store.store import Store
 from raftkv_node.store.watch.hub import WatchHub, WatchStream
 
 CLUSTER = 7

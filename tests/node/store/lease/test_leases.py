@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import initial_configuration
+from raftkv_node.raft.configuration import initial_configuration
 from raftkv_node.store import errors as e
 from raftkv_node.store.backend.schema import VERSION, VERSION_KEY
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource

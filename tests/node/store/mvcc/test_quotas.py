@@ -8,12 +8,18 @@ from typing import Any
 
 import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.raft import initial_configuration
-from raftkv_node.store import EtcdError, StoreCorrupt
+from raftkv_node.raft.configuration import initial_configuration
 from raftkv_node.store.backend.schema import FIRST_VERSION, QUOTAS_KEY, QUOTAS_VERSION
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.budget import SLICE_KEYS
-from raftkv_node.store.errors import FAILED_PRECONDITION, INVALID_ARGUMENT, LEASE_NOT_FOUND, PERMISSION
+from raftkv_node.store.errors import (
+    FAILED_PRECONDITION,
+    INVALID_ARGUMENT,
+    LEASE_NOT_FOUND,
+    PERMISSION,
+    EtcdError,
+    StoreCorrupt,
+)
 from raftkv_node.store.mvcc.entry import LARGE_VALUE_BYTES
 from raftkv_node.store.mvcc.quotas import MAX_PREFIX_BYTES, MAX_QUOTAS
 from raftkv_node.store.validate import check_txn

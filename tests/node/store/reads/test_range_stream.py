@@ -11,12 +11,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store import EtcdError, Store
-from raftkv_node.store.errors import COMPACTED, EMPTY_KEY, FUTURE_REVISION, INVALID_SORT_OPTION
+from raftkv_node.store.errors import COMPACTED, EMPTY_KEY, FUTURE_REVISION, INVALID_SORT_OPTION, EtcdError
 from raftkv_node.store.mvcc.cursor import SLICE_KEYS
 from raftkv_node.store.reads import range_stream
 from raftkv_node.store.reads.range_stream import RangePieces
 from raftkv_node.store.sorted_keys import SortedKeys
+from raftkv_node.store.store import Store
 from raftkv_node.store.validate import check_range_stream
 
 from tests.support.store.comparison import Pair, moments, plain

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import hex_id
-from raftkv_operator.decide import decide
 from raftkv_operator.decide.decisions import Stall
+from raftkv_operator.decide.rules import decide
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 from raftkv_operator.observe.object_views import ClaimView, RecordedConfiguration
 

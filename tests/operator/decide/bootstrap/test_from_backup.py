@@ -12,8 +12,8 @@ from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import Object
 from raftkv_operator.clients import members
-from raftkv_operator.decide import Stall
 from raftkv_operator.decide.bootstrap.from_backup import bootstrap_request
+from raftkv_operator.decide.decisions import Stall
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.admin_types import NodeIdentity, Settings
 from raftkv_operator.observe.interfaces import BACKUPS, PODS, STATEFUL_SETS, KubeError

@@ -4,8 +4,8 @@ from raftkv_operator.api.bootstrap_requests import adopt_key, restore_key
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import hex_id
-from raftkv_operator.decide import Stall
 from raftkv_operator.decide.bootstrap import identity, repeated_requests
+from raftkv_operator.decide.decisions import Stall
 
 from tests.support.operator.states import CLUSTER_ID, OTHER_ID, STOPPED, UID, UNUSED_CLAIM, cases, state, view_of
 

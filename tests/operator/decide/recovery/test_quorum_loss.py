@@ -11,7 +11,7 @@ from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import hex_id
-from raftkv_operator.decide import Stall
+from raftkv_operator.decide.decisions import Stall
 from raftkv_operator.decide.recovery import quorum_loss as recovery
 from raftkv_operator.kubectl import status_text as text
 from raftkv_operator.kubectl.status_document import build_document

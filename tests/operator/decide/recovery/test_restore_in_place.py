@@ -13,8 +13,8 @@ from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import hex_id
-from raftkv_operator.decide import Rest, Stall
 from raftkv_operator.decide.actions.identity import WriteIdentity
+from raftkv_operator.decide.decisions import Rest, Stall
 from raftkv_operator.decide.recovery import restore_in_place
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.admin_types import Integrity

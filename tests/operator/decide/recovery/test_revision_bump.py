@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from raftkv_operator.api.types import hex_id
-from raftkv_operator.decide import Stall
+from raftkv_operator.decide.decisions import Stall
 
 from tests.support.operator.world import World, settled
 

@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 from raftkv_operator.act.executor import ActionDeniedError, Executor
-from raftkv_operator.decide import decide
 from raftkv_operator.decide.actions.objects import RestartMember
+from raftkv_operator.decide.rules import decide
 from raftkv_operator.observe.admin_types import RestartTicket
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, KubeError
 from raftkv_operator.observe.node_requests import NodeRequestView

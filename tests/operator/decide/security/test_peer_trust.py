@@ -8,7 +8,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.tls import Stage
 from raftkv_operator.certificates import pem
 from raftkv_operator.certificates.rotation import OLD_CA_TRUSTED_FOR
-from raftkv_operator.decide import Rest
+from raftkv_operator.decide.decisions import Rest
 from raftkv_operator.observe.interfaces import PODS, SECRETS
 
 from tests.support.operator.certificates import CA_SECRET, HOSTS, MEMBERS, PEERS, provide_certificate, secret_value

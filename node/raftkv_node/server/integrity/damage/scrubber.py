@@ -13,9 +13,9 @@ from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import Final
 
-from raftkv_node.adr import Files, Refused
-from raftkv_node.adr.files import read_document, write_document
-from raftkv_node.config import NodeConfig
+from raftkv_node.adr.errors import Refused
+from raftkv_node.adr.files import Files, read_document, write_document
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.conditions import Condition
 from raftkv_node.server.runtime.faults import contain

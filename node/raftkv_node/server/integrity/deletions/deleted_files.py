@@ -13,10 +13,10 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from raftkv_node.adr import Files, LogError
 from raftkv_node.adr.directory_guard import leads_to
+from raftkv_node.adr.errors import LogError
 from raftkv_node.adr.feature_level import LEVEL_FILE, write_feature_level
-from raftkv_node.adr.files import make_directory
+from raftkv_node.adr.files import Files, make_directory
 from raftkv_node.adr.held_files import name_taken
 from raftkv_node.server.datadir import identity
 from raftkv_node.server.integrity.damage.online_repair import Defragment, DefragmentCall

@@ -14,9 +14,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from raftkv_node.adr import Files, Log, LogError
-from raftkv_node.adr.files import make_directory, may_retry, replace_file
-from raftkv_node.config import NodeConfig
+from raftkv_node.adr.errors import LogError
+from raftkv_node.adr.files import Files, make_directory, may_retry, replace_file
+from raftkv_node.adr.log import Log
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.datadir import etcd_guard, identity, wal_dir
 from raftkv_node.server.metrics.collector import Values
 from raftkv_node.server.runtime.log import Logger

@@ -9,10 +9,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from raftkv_node.adr import Log
 from raftkv_node.adr.errors import Unusable
 from raftkv_node.adr.feature_level import LEVEL_FILE
-from raftkv_node.config import NodeConfig
+from raftkv_node.adr.log import Log
+from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.server.datadir import dispute, identity
 from raftkv_node.server.integrity.deletions.file_saver import FileSaver, copy_open_file
 from raftkv_node.server.peers import generations
