@@ -18,7 +18,7 @@ def test_the_sample_becomes_ready_without_a_state_directory(tmp_path: Path) -> N
     with subprocess.Popen(command) as playground:
         try:
             wait_until("the end of the startup", lambda: ready.exists() or playground.poll() is not None, 300)
-            top = [RAFTKV, "top", "demo", "--interval=0.1", "--output=json", "--kubeconfig", ready.read_text().strip()]
+            top = [RAFTKV, "top", "demo", "--interval=1", "--output=json", "--kubeconfig", ready.read_text().strip()]
             assert len(json.loads(subprocess.check_output(top))["members"]) == 3
         finally:
             playground.terminate()
