@@ -14,6 +14,7 @@ from raftkv_operator.arguments import LEASE_VARIABLE
 
 from tests.chart.helm import CHART, Release, RenderError, helm, missing_prerequisite, render
 from tests.chart.values import EVERYTHING
+from tools.releases import PREVIOUS, commit_of
 
 ROOT = Path(__file__).parents[2]
 pytestmark = [
@@ -121,12 +122,12 @@ def test_an_image_repository_that_includes_a_tag_or_digest_is_rejected(more: str
         _render(nodeImage=f"here:5000/raftkv{more}")
 
 
-def test_an_upgrade_may_reuse_the_values_of_release_0_1_0() -> None:
+def test_an_upgrade_may_reuse_the_values_of_the_previous_release() -> None:
     """`helm upgrade --reuse-values` omits the values that were added after that release."""
-    then = "image imagePullSecrets namespaces crds serviceAccount logLevel logFormat port podAnnotations resources"
-    then += " nodeSelector tolerations affinity"
+    show = ["git", "show", f"{commit_of(PREVIOUS)}:{CHART.relative_to(ROOT)}/values.yaml"]
+    previous = yaml.safe_load(subprocess.run(show, cwd=ROOT, capture_output=True, check=True).stdout)
     values = yaml.safe_load((CHART / "values.yaml").read_text())
-    release = _render(**dict.fromkeys(values.keys() - set(then.split())))
+    release = _render(**dict.fromkeys(values) | previous)
     assert _pod(release)["spec"]["containers"] == _pod(_render())["spec"]["containers"]
 
 
