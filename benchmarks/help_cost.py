@@ -9,12 +9,14 @@ import sys
 from pathlib import Path
 
 from raftkv_node.cli.completion import PARSERS
+from raftkv_operator.kubectl.main import COMMANDS
 
 TARGET_SECONDS = 0.2
 RUNS = 3
 LINES = (
     *("raftkv --help", "raftkv completion bash", "kubectl_complete-raftkv status --"),
     *(f"raftkv {name} --help" for name in ("node", *PARSERS)),
+    *(f"kubectl-raftkv {name} --help" for name in COMMANDS),
 )
 
 

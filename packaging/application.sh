@@ -17,4 +17,4 @@ install --mode=644 packaging/own-packages-first.pth "/application/all$site"
 cp -a /application/all /application/operator
 rm -r "/application/operator$site/raftkv_playground"
 cp -a /application/operator /application/node
-rm -r "/application/node$site/raftkv_operator"
+rm -r "/application/node$site/raftkv_operator" /application/node/opt/raftkv/bin/kubectl*-raftkv

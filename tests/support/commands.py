@@ -13,6 +13,7 @@ from pathlib import Path
 from raftkv_node import cli
 from raftkv_node.cli.completion import PARSERS
 from raftkv_node.remote import flags
+from raftkv_operator.kubectl import main as plugin
 
 from tests.support.polling import wait_until
 
@@ -62,7 +63,7 @@ class Command:
             resource.setrlimit(resource.RLIMIT_AS, (address_space_bytes, address_space_bytes))
         if self._max_file_bytes:
             resource.setrlimit(resource.RLIMIT_FSIZE, (self._max_file_bytes, self._max_file_bytes))
-        sys.exit(cli.main(self.words))
+        sys.exit((plugin if self.words[0] in plugin.COMMANDS else cli).main(self.words))
 
     @property
     def output(self) -> str:

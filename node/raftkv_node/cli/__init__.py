@@ -1,4 +1,4 @@
-"""The ``raftkv`` command, which dispatches to subcommands. ``kubectl raftkv`` runs the same code.
+"""The ``raftkv`` command, which dispatches to subcommands.
 
 The subcommands in `OWN_COMMANDS` belong to this package. All others are discovered in the entry-point group
 ``raftkv.commands`` and are loaded only when invoked, so that starting a member never imports the operator. An entry
@@ -14,13 +14,12 @@ from collections.abc import Callable, Sequence
 from importlib.metadata import EntryPoint, entry_points
 from importlib.util import find_spec
 from itertools import takewhile
-from pathlib import Path
 from typing import TextIO
 
 from raftkv_node import version_line
 from raftkv_node.cli.help import help_page
 from raftkv_node.cli.parsers import adr_parser, salvage_parser, verify_parser
-from raftkv_node.cli.summaries import ON_KUBERNETES, SUMMARIES
+from raftkv_node.cli.summaries import SUMMARIES
 from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.util.suggestions import did_you_mean
 from raftkv_node.util.usage import print_error, redirect_to_devnull, short_usage_errors, table
@@ -176,21 +175,9 @@ def _installed() -> dict[str, EntryPoint]:
     return {point.name: point for point in entry_points(group=GROUP) if find_spec(point.module.partition(".")[0])}
 
 
-def _program() -> str:
-    """Returns the command name that the user typed: ``raftkv`` or ``kubectl raftkv``."""
-    return "kubectl raftkv" if Path(sys.argv[0]).name == "kubectl-raftkv" else "raftkv"
-
-
 def _usage() -> str:
     available = {*OWN_COMMANDS, *_installed()}
     width = max(map(len, available))
-    if _program() != "raftkv":
-        rows = [(name, text) for name, text in ON_KUBERNETES.items() if name in available]
-        return (
-            f"usage: kubectl raftkv COMMAND [ARGUMENT ...]\n\nClusters on Kubernetes:\n{table(rows, width)}\n\n"
-            "Run kubectl raftkv COMMAND --help for details. The commands listed by raftkv --help are also accepted."
-            "\n\nExample: kubectl raftkv status"
-        )
     parts = ["usage: raftkv COMMAND [ARGUMENT ...]"]
     for title, summaries in SUMMARIES.items():
         if rows := [(name, text) for name, text in summaries.items() if name in available]:
@@ -199,6 +186,7 @@ def _usage() -> str:
     if available:
         parts.append(f"From other packages:\n{table([(name, '') for name in sorted(available)], width)}")
     parts.append("Run raftkv COMMAND --help for details, or raftkv --version to print the release.")
+    parts.append("Run kubectl raftkv --help for the commands that manage clusters on Kubernetes.")
     parts.append("Example: raftkv snapshot save backup.db --endpoints=localhost:2379")
     return "\n\n".join(parts)
 
@@ -270,13 +258,13 @@ def _asks_for_version(words: Sequence[str]) -> bool:
 
 def _unknown(name: str) -> int:
     if _is_raftkv_command(name):
-        print_error(f"{_program()}: {name!r} is not part of this installation; use the full raftkv image or package")
+        print_error(f"raftkv: {name!r} is not part of this installation; use the full raftkv image or package")
         return EXIT_USAGE
     is_flag = name.startswith("-")
     name = name.partition("=")[0] if is_flag else name  # The value may be a password.
     known = ("--help", "--version") if is_flag else {*OWN_COMMANDS, *_installed()}
-    suggestion = did_you_mean(name, known) or f"; see {_program()} --help"
+    suggestion = did_you_mean(name, known) or "; see raftkv --help"
     if name in ("save", "restore"):
         suggestion = f"; did you mean snapshot {name}?"
-    print_error(f"{_program()}: {name!r} is not a {'flag' if is_flag else 'command'}{suggestion}")
+    print_error(f"raftkv: {name!r} is not a {'flag' if is_flag else 'command'}{suggestion}")
     return EXIT_USAGE

@@ -8,13 +8,11 @@ from __future__ import annotations
 import argparse
 import contextlib
 import re
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from importlib.metadata import entry_points
 from pkgutil import resolve_name
 from typing import Final
 
-from raftkv_node.cli.summaries import ON_KUBERNETES
 from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.config.sources import ACTIONS
 from raftkv_node.config.table import FLAGS
@@ -44,7 +42,6 @@ PARSERS: Final[Mapping[str, str]] = {
     "snapshot verify": "raftkv_node.backup.parsers:verify_parser",
     "salvage": "raftkv_node.cli.parsers:salvage_parser",
     "verify": "raftkv_node.cli.parsers:verify_parser",
-    **{name: f"raftkv_operator.kubectl.arguments:{name.replace('-', '_')}" for name in ON_KUBERNETES},
 }
 """The function that builds each command's parser. For commands of other packages, only the name is completed."""
 
@@ -90,10 +87,6 @@ _raftkv() {
 compdef _raftkv raftkv
 """
 
-_NO_FILES: Final = ":4"
-_FILES: Final = ":0"
-"""The directives that kubectl expects as the last output line. They disable or enable completion of file names."""
-
 
 def make_parser() -> argparse.ArgumentParser:
     """Builds the argument parser of ``raftkv completion``."""
@@ -124,34 +117,6 @@ def script(shell: str) -> str:
     return _WORDS.format(cases=cases) + (_BASH if shell == "bash" else _ZSH)
 
 
-def for_kubectl() -> int:
-    """Prints the completions for ``kubectl_complete-raftkv WORD ... PARTIAL_WORD``.
-
-    kubectl runs this command when the user presses Tab after ``kubectl raftkv``.
-    """
-    *words, partial_word = sys.argv[1:] or [""]
-    print(*completions(words, partial_word), _FILES if words[-1:] == ["--kubeconfig"] else _NO_FILES, sep="\n")
-    return 0
-
-
-def completions(words: Sequence[str], partial_word: str) -> list[str]:
-    """Returns the completions of the partial word `partial_word` after ``kubectl raftkv`` and `words`.
-
-    The lookup is the same as in the shell scripts.
-    """
-    if words:
-        found, at = completion_table(words[0]), f" {words[0]}"
-        for word in words[1:]:
-            at = f"{at} {word}" if f"{at} {word}" in found and not word.startswith("-") else at
-        choices = found.get(f"{at} {words[-1]}") if words[-1].startswith("-") else None
-        after = choices or found.get(at, [])
-    else:
-        after = [*(name for name in ON_KUBERNETES if name in _names()), "--help", "--version"]
-    return [
-        choice for choice in after if choice.startswith(partial_word) and (partial_word or not choice.startswith("-"))
-    ]
-
-
 def _names() -> list[str]:
     from raftkv_node.cli import GROUP, OWN_COMMANDS
 
@@ -159,21 +124,20 @@ def _names() -> list[str]:
     return sorted({*OWN_COMMANDS, *installed})
 
 
-def completion_table(command: str | None = None) -> dict[str, list[str]]:
+def completion_table() -> dict[str, list[str]]:
     """Returns a map from each command path to the words that may follow it.
 
     A path is a sequence of words, each preceded by a space. A command is followed by its subcommands and flags, and a
-    flag by its allowed values. Passing `command` loads only that command's parsers, which is faster.
+    flag by its allowed values.
     """
     names = _names()
-    wanted = {*names} if command is None else {*names} & {command}
     found = {
         "": [*names, "help", "--help", "--version"],
         " help": names,
         " node": [*(f"--{flag.name}" for flag in FLAGS), *(f"--{action}" for action in ACTIONS)],
     }
     for path, factory in PARSERS.items():
-        if path.partition(" ")[0] not in wanted:
+        if path.partition(" ")[0] not in names:
             continue
         above, _, name = f" {path}".rpartition(" ")
         if above:

@@ -54,7 +54,7 @@ EXAMPLES: Final = (
     "snapshot delete s3://backups/demo/old.db",
     "verify /var/lib/raftkv",
 )
-"""A page shows the first example that starts with its command. The plugin's parsers have their own examples."""
+"""A page shows the first example that starts with its command."""
 
 
 def help_page(words: Sequence[str]) -> str:

@@ -5,24 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-ON_KUBERNETES: Final[Mapping[str, str]] = {
-    "status": "show a cluster's members, health and current operation",
-    "top": "show each member's request rates, latency and resource usage",
-    "logs": "print the logs of a cluster's members",
-    "report": "write a diagnostic bundle for a bug report",
-    "etcdctl-env": "print shell commands that give etcdctl the CA and a user's login",
-    "backup": "back up a cluster to a volume or to S3-compatible storage",
-    "hibernate": "stop all members, so that clients cannot connect until wake",
-    "wake": "start a hibernated cluster",
-    "restart": "restart all members one at a time, or approve a blocked restart",
-    "certificates": "show or renew certificates, or rotate the CA",
-    "move-leader": "transfer leadership to a member, or set its preferred zones",
-    "leave-hosts": "restart or replace members to move them off the given nodes",
-    "replace": "replace members with new ones, or replace lost members sooner",
-    "salvage-manifest": "print a claim and a pod that salvage a stopped member's data",
-    "toolbox-manifest": "print a pod in which you can run raftkv commands",
-}
-"""The first sentence of each command's description in ``raftkv_operator.kubectl.arguments``."""
 SUMMARIES: Final[Mapping[str, Mapping[str, str]]] = {
     "Get started with raftkv playground up --sample three-nodes": {
         "playground": "run a trial cluster on this machine, without Kubernetes or root"
@@ -33,7 +15,6 @@ SUMMARIES: Final[Mapping[str, Mapping[str, str]]] = {
         "quota": "limit the keys and bytes under a prefix",
         "dispute": "keep one member's data when members differ, and discard the rest",
     },
-    "On Kubernetes, as kubectl raftkv": ON_KUBERNETES,
     "Back up and migrate data": {
         "snapshot": "save, verify, restore and delete snapshots",
         "archive": "archive a cluster continuously for point-in-time restore",

@@ -1,7 +1,4 @@
-"""The executables of the distribution ``kubectl-raftkv``, which contains no code of the member.
-
-The full distribution reaches the same commands through the ``raftkv`` command.
-"""
+"""The executables ``kubectl-raftkv`` and ``kubectl_complete-raftkv``. They import no code of the member."""
 
 from __future__ import annotations
 
@@ -13,26 +10,28 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.options import RELEASE
-from raftkv_operator.kubectl import arguments, cli
+from raftkv_operator.kubectl import arguments
 
 COMMANDS: Final = {
-    "status": (arguments.status, cli.status),
-    "top": (arguments.top, cli.top),
-    "logs": (arguments.logs, cli.logs),
-    "report": (arguments.report, cli.report),
-    "etcdctl-env": (arguments.etcdctl_env, cli.etcdctl_env),
-    "backup": (arguments.backup, cli.backup),
-    "hibernate": (arguments.hibernate, cli.hibernate),
-    "wake": (arguments.wake, cli.wake),
-    "restart": (arguments.restart, cli.restart),
-    "certificates": (arguments.certificates, cli.certificates),
-    "move-leader": (arguments.move_leader, cli.move_leader),
-    "leave-hosts": (arguments.leave_hosts, cli.leave_hosts),
-    "replace": (arguments.replace, cli.replace),
-    "salvage-manifest": (arguments.salvage_manifest, cli.salvage_manifest),
-    "toolbox-manifest": (arguments.toolbox_manifest, cli.toolbox_manifest),
+    "status": arguments.status,
+    "top": arguments.top,
+    "logs": arguments.logs,
+    "report": arguments.report,
+    "etcdctl-env": arguments.etcdctl_env,
+    "backup": arguments.backup,
+    "hibernate": arguments.hibernate,
+    "wake": arguments.wake,
+    "restart": arguments.restart,
+    "certificates": arguments.certificates,
+    "move-leader": arguments.move_leader,
+    "leave-hosts": arguments.leave_hosts,
+    "replace": arguments.replace,
+    "salvage-manifest": arguments.salvage_manifest,
+    "toolbox-manifest": arguments.toolbox_manifest,
 }
-"""The functions that build each command's parser and run the command."""
+"""The function that builds each command's parser."""
+EXIT_FAILED: Final = 1
+EXIT_INTERRUPTED: Final = 130
 EXIT_PIPE: Final = 141
 """The exit code that a shell reports for a process killed by SIGPIPE."""
 
@@ -45,6 +44,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # the interpreter flushes again at exit
         return EXIT_PIPE
+    except KeyboardInterrupt:
+        return EXIT_INTERRUPTED
     return code
 
 
@@ -56,27 +57,47 @@ def _run(words: list[str]) -> int:
         description="Run kubectl raftkv COMMAND --help for details.",
         epilog="Example: kubectl raftkv status",
     )
-    parser.add_argument("--version", action="version", version=f"raftkv {RELEASE} (plugin only)")
+    parser.add_argument("--version", action="version", version=f"raftkv {RELEASE}")
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
-    for name, (build, _) in COMMANDS.items():
+    for name, build in COMMANDS.items():
         commands.add_parser(name, help=(build().description or "").partition(".")[0])
     if not words:
         parser.print_help()
         return constants.EXIT_USAGE
     try:
-        _, run = COMMANDS[parser.parse_args(words[:1]).command]
+        parser = COMMANDS[parser.parse_args(words[:1]).command]()
+        options, unknown = parser.parse_known_args(words[1:])
+        if unknown:  # The value of a misspelled flag may be a password.
+            parser.error(f"unrecognized argument: {unknown[0].partition('=')[0]}")
     except SystemExit as end:
         return constants.EXIT_USAGE if end.code else 0
-    return run(words[1:])
+    return _execute(parser.prog, options)
+
+
+def _execute(command: str, options: argparse.Namespace) -> int:
+    # These imports are slow, and help and completion do not need them.
+    import asyncio
+
+    from raftkv_operator.kubectl import commands
+
+    try:
+        asyncio.run(commands.run(options))
+    except commands.FAILURES as error:
+        print(f"{command}: {error}", file=sys.stderr)
+        return EXIT_FAILED
+    return 0
 
 
 def complete() -> int:
-    """Prints the commands or flags that begin with the last argument, in the format of kubectl's completion."""
+    """Prints the commands, flags or values that begin with the last argument, in the format of kubectl's completion."""
     *words, partial = sys.argv[1:] or [""]
     choices = [] if words else list(COMMANDS)
-    if words and words[0] in COMMANDS and partial.startswith("-"):
-        build, _ = COMMANDS[words[0]]
-        choices = [flag for action in build()._actions for flag in action.option_strings]
+    if words and words[0] in COMMANDS:
+        flags = COMMANDS[words[0]]()._option_string_actions
+        if partial.startswith("-"):
+            choices = list(flags)
+        elif words[-1] in flags:
+            choices = list(flags[words[-1]].choices or ())
     directive = ":0" if words[-1:] == ["--kubeconfig"] else ":4"  # 4 disables the completion of file names
     print(*(choice for choice in choices if choice.startswith(partial)), directive, sep="\n")
     return 0

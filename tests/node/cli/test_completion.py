@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import os
 import shutil
 import subprocess
 import sys
@@ -17,9 +16,6 @@ from raftkv_node.backup.cli import COMMANDS
 from raftkv_node.cli import OWN_COMMANDS, completion
 from raftkv_node.config.reference import flags_help
 from raftkv_node.util.usage import subcommands
-
-from tests.support.scripts import shebang
-from tools import binaries
 
 BASH = """
 read -ra COMP_WORDS <<< "$1"; [[ $1 == *" " ]] && COMP_WORDS+=("")
@@ -57,8 +53,6 @@ def shell(request: pytest.FixtureRequest) -> tuple[str, ...]:
         ("raftkv operator --log-format json --log-level ", "debug info warn warning error"),
         ("raftkv playground up --no-", "--no-kubelet --no-operator"),
         ("raftkv help fo", "follow"),
-        ("raftkv status -o ", "text json"),
-        ("raftkv logs demo --t", "--tail --timestamps"),
         ("raftkv no-such-command ", ""),
         ("raftkv no-such-command --", ""),
     ],
@@ -68,46 +62,9 @@ def test_shell_completes_commands_flags_and_values(shell: tuple[str, ...], typed
     assert (done.stdout.strip(), done.stderr) == (offered, "")
 
 
-@pytest.mark.parametrize(
-    ("typed", "offered"),
-    [
-        (["to"], "top toolbox-manifest :4"),
-        (["status", ""], ":4"),
-        (["status", "-o", ""], "text json :4"),
-        (["logs", "demo", "--t"], "--tail --timestamps :4"),
-        (["snapshot", "sa"], "save :4"),
-        (["status", "--kubeconfig", ""], ":0"),
-        (["no-such-command", ""], ":4"),
-        (["no-such-command", "-"], ":4"),
-    ],
-)
-def test_kubectl_plugin_completion_offers_commands_flags_and_values(
-    typed: list[str], offered: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr("sys.argv", ["kubectl_complete-raftkv", *typed])
-    assert completion.for_kubectl() == 0
-    assert capsys.readouterr().out.split() == offered.split()
-
-
-@pytest.mark.slow
-def test_real_kubectl_invokes_the_plugin_completion(tmp_path: Path) -> None:
-    if (kubectl := binaries.KUBECTL.find()) is None:
-        pytest.skip(binaries.KUBECTL.skip_reason)
-    for name, call in (("kubectl-raftkv", "cli:main"), ("kubectl_complete-raftkv", "completion:for_kubectl")):
-        module, _, function = call.partition(":")
-        program = tmp_path / name
-        program.write_text(f"{shebang()}\nfrom raftkv_node.{module} import {function}\nexit({function}())\n")
-        program.chmod(0o755)
-    environment = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}", "KUBECONFIG": os.devnull}
-    asked = [kubectl, "__complete", "raftkv", "status", "--output", ""]
-    done = subprocess.run(asked, capture_output=True, text=True, timeout=60, check=False, env=environment)
-    assert done.stdout.split() == ["text", "json", ":4"], done.stderr
-
-
 def test_every_command_has_completion() -> None:
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
     assert completion.PARSERS.keys() >= project["entry-points"]["raftkv.commands"].keys()
-    assert project["scripts"]["kubectl_complete-raftkv"] == "raftkv_node.completion:for_kubectl"
     assert {path.partition(" ")[0] for path in completion.PARSERS} >= OWN_COMMANDS.keys() - {"node", "version"}
     assert completion.PARSERS.keys() >= {f"snapshot {name}" for name in COMMANDS}
 

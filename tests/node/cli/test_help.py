@@ -26,7 +26,7 @@ def test_a_help_page_has_an_example_that_parses(page, capsys, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     assert cli.main([*page.split(), "--help"]) == 0
     (example,) = capsys.readouterr().out.partition("\nExample: ")[2].splitlines()
-    line = example.removeprefix("kubectl ").removeprefix("raftkv ")
+    line = example.removeprefix("raftkv ")
     assert line.startswith(page)
     name = max((name for name in ("node", *PARSERS) if line.startswith(f"{name} ")), key=len)
     parse = parse_arguments if name == "node" else resolve_name(PARSERS[name])().parse_args

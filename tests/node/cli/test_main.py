@@ -77,18 +77,6 @@ def test_usage_error_is_one_line(words: str, sentence: str, capsys: pytest.Captu
     assert capsys.readouterr() == ("", f"{sentence}\n")
 
 
-def test_kubectl_plugin_help_lists_only_kubernetes_commands(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr("sys.argv", ["/usr/bin/kubectl-raftkv"])
-    assert cli.main(["--help"]) == 0
-    shown = capsys.readouterr().out
-    assert shown.startswith("usage: kubectl raftkv COMMAND") and "  status " in shown
-    assert "playground" not in shown and "  node " not in shown
-    assert cli.main(["xyz"]) == EXIT_USAGE
-    assert capsys.readouterr().err == "kubectl raftkv: 'xyz' is not a command; see kubectl raftkv --help\n"
-
-
 def test_subcommand_from_another_package_reports_usage_errors_with_its_own_exit_code(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

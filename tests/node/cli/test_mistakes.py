@@ -21,6 +21,7 @@ from raftkv_node.cli.completion import PARSERS
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.util import progress
 from raftkv_node.util.usage import flags, subcommands
+from raftkv_operator.kubectl import main as plugin
 
 from tests.support.commands import OWN_PARSERS, Command
 from tests.support.engine.certificates import CertificateAuthority
@@ -191,7 +192,7 @@ def test_a_misspelled_flag_is_reported_without_its_value(name, start):
     assert command.finish() == 64 and "--pasword is not a flag" in command.output
 
 
-@pytest.mark.parametrize("name", ["node", *sorted(PARSERS.keys() - OWN_PARSERS.keys())])
+@pytest.mark.parametrize("name", ["node", *sorted(PARSERS.keys() - OWN_PARSERS.keys()), *plugin.COMMANDS])
 def test_server_and_kubectl_plugin_commands_report_a_misspelled_flag_without_its_value(name, tmp_path):
     command = Command(tmp_path, [name, f"--pasword={SECRET}"], "", {"KUBECONFIG": str(tmp_path / "absent")})
     assert command.finish() == (2 if name in ("operator", "playground") else 64)

@@ -6,7 +6,7 @@ import json
 import socket
 
 import pytest
-from raftkv_node.cli.summaries import ON_KUBERNETES
+from raftkv_operator.kubectl.main import COMMANDS
 
 from tests.support.commands import Command
 from tests.support.server.processes import free_ports
@@ -21,7 +21,7 @@ REQUIRED = {
     "salvage-manifest": "demo demo-0",
 }
 """The arguments of the plugin's commands that require more than a cluster's name."""
-PLUGIN = [f"{name} {REQUIRED.get(name, 'demo')}" for name in ON_KUBERNETES]
+PLUGIN = [f"{name} {REQUIRED.get(name, 'demo')}" for name in COMMANDS]
 NODE = (
     "node --data-dir={root}/data --listen-client-urls=http://{client} --advertise-client-urls=http://{client} "
     "--listen-peer-urls=http://{peer} --initial-advertise-peer-urls=http://{peer}"

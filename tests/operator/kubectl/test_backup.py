@@ -7,7 +7,7 @@ from typing import Self
 
 import pytest
 from raftkv_operator.backups.spec import BackupSpec
-from raftkv_operator.kubectl import backups, cli, commands
+from raftkv_operator.kubectl import backups, commands, main
 from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, SCHEDULES
 
 from tests.support.operator.backup_world import BackupWorld
@@ -68,11 +68,11 @@ def world(monkeypatch: pytest.MonkeyPatch) -> _Access:
 def test_the_destination_defaults_to_the_destination_of_the_clusters_backup_schedule(
     world: _Access, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert cli.backup(["demo"]) == 1
+    assert main.main(["backup", "demo"]) == 1
     assert "Specify one with --to" in capsys.readouterr().err
     world.schedule(to={"volume": {"claimName": "backups"}})
     del world.objects[SCHEDULES.plural, "nightly"]["spec"]["schedule"]
-    assert cli.backup(["demo", "--wait"]) == 0
+    assert main.main(["backup", "demo", "--wait"]) == 0
     said = capsys.readouterr().out.splitlines()
     assert said[0] == "Pending: the operator has not processed the backup yet"
     assert said[-1].startswith("backups:demo/demo-") and said[-1].endswith("at revision 51847, 12034 keys, verified")
@@ -80,9 +80,9 @@ def test_the_destination_defaults_to_the_destination_of_the_clusters_backup_sche
 
 def test_a_failed_backup_exits_with_code_1(world: _Access, capsys: pytest.CaptureFixture[str]) -> None:
     world.pod_outcome = lambda _pod: "the storage is full"
-    assert cli.backup(["demo", "--to=backups", "--wait"]) == 1
+    assert main.main(["backup", "demo", "--to=backups", "--wait"]) == 1
     assert "the storage is full (attempt 6 of 6)" in capsys.readouterr().err
-    assert cli.backup(["nobody", "--to=backups"]) == 1 and len(world.of(BACKUPS)) == 1
+    assert main.main(["backup", "nobody", "--to=backups"]) == 1 and len(world.of(BACKUPS)) == 1
 
 
 @pytest.mark.parametrize(("flags", "phase"), [([], None), (["--wait"], "Completed"), (["--wait"], "Failed")])
@@ -91,7 +91,7 @@ def test_json_output_is_one_object_with_the_backup_name_and_status(
 ) -> None:
     if phase == "Failed":
         world.pod_outcome = lambda _pod: "the storage is full"
-    assert cli.backup(["demo", "--to=backups", "-o", "json", *flags]) == (1 if phase == "Failed" else 0)
+    assert main.main(["backup", "demo", "--to=backups", "-o", "json", *flags]) == (1 if phase == "Failed" else 0)
     told = json.loads(capsys.readouterr().out)
     assert [told["backup"]] == list(world.of(BACKUPS)) and told["status"].get("phase") == phase
 
@@ -100,5 +100,5 @@ def test_allow_incomplete_backs_up_a_cluster_without_a_quorum(world, capsys):
     for member in world.of(CLUSTERS)["demo"]["status"]["members"]:
         member["ready"] = False
     world.result = {**world.result, "quorum": False}
-    assert cli.backup(["demo", "--to=backups", "--allow-incomplete", "--wait"]) == 0
+    assert main.main(["backup", "demo", "--to=backups", "--allow-incomplete", "--wait"]) == 0
     assert "possibly incomplete" in capsys.readouterr().out.splitlines()[-1]

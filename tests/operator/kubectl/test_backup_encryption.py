@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Self
 
 import pytest
-from raftkv_operator.kubectl import cli, commands
+from raftkv_operator.kubectl import commands, main
 from raftkv_operator.observe.interfaces import BACKUPS, SCHEDULES, KubeError
 
 from tests.support.operator.backup_world import BackupWorld
@@ -53,7 +53,7 @@ def test_a_manual_backup_uses_the_encryption_keys_of_the_backup_schedule_unless_
 ) -> None:
     for index, secret in enumerate(schedules):
         client.add_schedule(f"schedule-{index}", "demo", secret)
-    assert cli.backup(["demo", *flags]) == 0
+    assert main.main(["backup", "demo", *flags]) == 0
     (backup,) = client.of(BACKUPS).values()
     assert backup["spec"]["to"].get("encryption") == ({"secretName": keys} if keys else None)
     assert (f"Secret {keys}" in capsys.readouterr().err) == bool(keys)
@@ -66,13 +66,13 @@ def test_a_backup_requires_an_explicit_encryption_choice_if_listing_schedules_is
         raise KubeError(403, "Forbidden", "cannot list raftkvbackupschedules")
 
     monkeypatch.setattr(client, "select", forbid)
-    assert cli.backup(["demo", "--to=backups"]) == 1
+    assert main.main(["backup", "demo", "--to=backups"]) == 1
     assert "--no-encryption" in capsys.readouterr().err and not client.of(BACKUPS)
-    assert cli.backup(["demo", "--to=backups", "--no-encryption"]) == 0
+    assert main.main(["backup", "demo", "--to=backups", "--no-encryption"]) == 0
 
 
 def test_an_empty_encryption_secret_flag_is_rejected(client: Client) -> None:
-    assert cli.backup(["demo", "--to=backups", "--encryption-secret="]) == 1
+    assert main.main(["backup", "demo", "--to=backups", "--encryption-secret="]) == 1
     assert not client.of(BACKUPS)
 
 
@@ -83,7 +83,7 @@ def test_an_empty_encryption_secret_flag_is_rejected(client: Client) -> None:
 def test_a_manual_backup_defaults_to_the_schedules_recipients(client: Client, flags: list[str], mode: str) -> None:
     client.add_schedule("nightly", "demo", "keys")
     client.of(SCHEDULES)["nightly"]["spec"]["to"]["encryption"]["encryptTo"] = "Recipients"
-    assert cli.backup(["demo", "--no-encryption", "--encrypt-to=Recipients"]) == 1
-    assert cli.backup(["demo", *flags]) == 0
+    assert main.main(["backup", "demo", "--no-encryption", "--encrypt-to=Recipients"]) == 1
+    assert main.main(["backup", "demo", *flags]) == 0
     (backup,) = client.of(BACKUPS).values()
     assert backup["spec"]["to"]["encryption"] == {"secretName": "keys", "encryptTo": mode}

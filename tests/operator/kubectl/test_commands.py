@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import errno
 import gc
-import inspect
-import io
 import json
+import os
 import tarfile
-import tomllib
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
-from raftkv_operator.kubectl import bug_report, cli, commands
+from raftkv_operator.kubectl import bug_report, commands, main
 from raftkv_operator.kubectl.table import Screen
 
 from tests.support.operator.kubectl_server import Server, server
@@ -26,13 +23,13 @@ __all__ = ["server"]  # fixtures
 
 
 def test_status_shows_a_named_cluster_or_lists_all_clusters(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
-    assert cli.status(["demo"]) == 0
+    assert main.main(["status", "demo"]) == 0
     assert "demo in shop: Recovering" in (shown := capsys.readouterr().out) and "0% of 64.0 MiB" in shown
-    assert cli.status(["demo", "-o", "json"]) == 0
+    assert main.main(["status", "demo", "-o", "json"]) == 0
     assert json.loads(capsys.readouterr().out)["members"][0]["lagEntries"] == 0
-    assert cli.status(["-o", "json"]) == 0
+    assert main.main(["status", "-o", "json"]) == 0
     assert [one["name"] for one in json.loads(capsys.readouterr().out)["clusters"]] == ["demo"]
-    assert cli.status(["other"]) == cli.EXIT_FAILED
+    assert main.main(["status", "other"]) == main.EXIT_FAILED
     assert "RaftKVCluster other not found in namespace shop" in capsys.readouterr().err
 
 
@@ -45,7 +42,7 @@ def test_status_shows_failing_backups_until_they_succeed(
         return {"metadata": metadata, "spec": {"cluster": cluster}, "status": status}
 
     def shown() -> set[str]:
-        assert cli.status(arguments) == 0
+        assert main.main(["status", *arguments]) == 0
         text = capsys.readouterr().out
         return {word for word in ("AccessDenied", "NoSuchBucket") if word in text}
 
@@ -68,7 +65,7 @@ def test_the_status_command_reports_rbac_errors_and_still_shows_the_readable_res
     server: Server, capsys: pytest.CaptureFixture[str], forbidden: str
 ) -> None:
     server.forbidden = forbidden
-    assert cli.status(["demo"]) == 0
+    assert main.main(["status", "demo"]) == 0
     shown = capsys.readouterr().out
     assert "demo-3   Voter    no" in shown and "Could not read" in shown and "no right to it" in shown
 
@@ -76,25 +73,25 @@ def test_the_status_command_reports_rbac_errors_and_still_shows_the_readable_res
 @pytest.mark.parametrize(
     ("command", "arguments", "patch"),
     [
-        (cli.hibernate, [], {"spec": {"replicas": 0}}),
-        (cli.move_leader, ["zone-c"], {"spec": {"consensus": {"leaderPreference": ["zone-c"]}}}),
-        (cli.leave_hosts, ["node-9"], {"spec": {"scheduling": {"leaveHosts": ["node-9"]}}}),
-        (cli.leave_hosts, ["node-9", "node-8"], {"spec": {"scheduling": {"leaveHosts": ["node-8", "node-9"]}}}),
-        (cli.replace, ["--after=5m"], {"spec": {"nodeLossPolicy": {"replaceAfter": "5m"}}}),
+        ("hibernate", [], {"spec": {"replicas": 0}}),
+        ("move-leader", ["zone-c"], {"spec": {"consensus": {"leaderPreference": ["zone-c"]}}}),
+        ("leave-hosts", ["node-9"], {"spec": {"scheduling": {"leaveHosts": ["node-9"]}}}),
+        ("leave-hosts", ["node-9", "node-8"], {"spec": {"scheduling": {"leaveHosts": ["node-8", "node-9"]}}}),
+        ("replace", ["--after=5m"], {"spec": {"nodeLossPolicy": {"replaceAfter": "5m"}}}),
     ],
 )
 def test_commands_that_modify_a_cluster_send_the_same_patch_with_and_without_dry_run(
     server: Server,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
-    command: Callable[[list[str]], int],
+    command: str,
     arguments: list[str],
     patch: Object,
 ) -> None:
     monkeypatch.setattr(commands, "screen", lambda: Screen(40))  # commands must not be wrapped
-    assert command(["demo", *arguments, "--dry-run"]) == 0
+    assert main.main([command, "demo", *arguments, "--dry-run"]) == 0
     assert "nothing was changed" in (said := capsys.readouterr().out) and json.dumps(patch) in said
-    assert command(["demo", *arguments]) == 0
+    assert main.main([command, "demo", *arguments]) == 0
     (tried, first), (made, second) = server.edits
     assert tried["dryRun"] == ["All"] and "dryRun" not in made
     assert first == second == {**patch, "metadata": {"uid": server.record["cluster"]["metadata"]["uid"]}}
@@ -107,8 +104,8 @@ def test_commands_that_modify_a_cluster_send_the_same_patch_with_and_without_dry
         "hibernate",
         "wake",
         "restart",
-        "move_leader zone-c",
-        "leave_hosts node-9",
+        "move-leader zone-c",
+        "leave-hosts node-9",
         "replace --after=5m",
         "certificates --renew",
     ],
@@ -118,7 +115,7 @@ def test_commands_that_modify_a_cluster_support_json_output(
 ) -> None:
     command, *more = words.split()
     server.record["cluster"]["spec"] |= {"tls": {}, "paused": True, "replicas": 0 if command == "wake" else 3}
-    assert getattr(cli, command)(["demo", *more, "-o", "json", *["--dry-run"] * dry_run]) == 0
+    assert main.main([command, "demo", *more, "-o", "json", *["--dry-run"] * dry_run]) == 0
     told, ((_, sent),) = json.loads(capsys.readouterr().out), server.edits
     assert (told["name"], told["namespace"], told["dryRun"]) == ("demo", "shop", dry_run)
     del sent["metadata"]["uid"]
@@ -127,10 +124,10 @@ def test_commands_that_modify_a_cluster_support_json_output(
 
 
 def test_the_logs_and_report_commands_support_json_output(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
-    assert cli.logs(["demo", "-o", "json"]) == 0
+    assert main.main(["logs", "demo", "-o", "json"]) == 0
     lines = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     assert len(lines) == 4 and lines[2] == {"member": "demo-2", "line": "demo-2 has begun"}
-    assert cli.report(["demo", "bug.tar.gz", "-o", "json"]) == 0
+    assert main.main(["report", "demo", "bug.tar.gz", "-o", "json"]) == 0
     told = json.loads(capsys.readouterr().out)
     assert Path(told["file"]).is_file() and any("the log of demo-3-0" in one for one in told["missing"])
 
@@ -138,10 +135,10 @@ def test_the_logs_and_report_commands_support_json_output(server: Server, capsys
 def test_the_replace_and_move_leader_commands_resolve_member_names_to_ids(server: Server) -> None:
     cluster = server.record["cluster"]
     first = cluster["status"]["members"][0]["id"]
-    assert cli.replace(["demo", "1"]) == cli.move_leader(["demo", "demo-1"]) == 0
+    assert main.main(["replace", "demo", "1"]) == main.main(["move-leader", "demo", "demo-1"]) == 0
     cluster["spec"]["replaceMembers"] = [first]
-    assert cli.replace(["demo", "--keep=demo-1"]) == 0
-    assert cli.replace(["demo", "2", "--after=5m"]) == constants.EXIT_USAGE
+    assert main.main(["replace", "demo", "--keep=demo-1"]) == 0
+    assert main.main(["replace", "demo", "2", "--after=5m"]) == constants.EXIT_USAGE
     assert [sent["spec"] for _, sent in server.edits] == [
         {"replaceMembers": [first]},
         {"consensus": {"moveLeader": {"memberID": first, "term": cluster["status"]["term"]}}},
@@ -152,56 +149,54 @@ def test_the_replace_and_move_leader_commands_resolve_member_names_to_ids(server
 def test_a_command_with_nothing_to_change_fails_and_sends_no_patch(
     server: Server, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for command in (cli.wake, cli.replace):
-        assert command(["demo"]) == cli.EXIT_FAILED
+    for command in ("wake", "replace"):
+        assert main.main([command, "demo"]) == main.EXIT_FAILED
         assert capsys.readouterr().err.startswith("kubectl raftkv ")
     assert not server.edits
 
 
 def test_the_certificates_command_lists_renews_and_rotates(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = server.record["cluster"]
-    assert cli.certificates(["demo"]) == 0
+    assert main.main(["certificates", "demo"]) == 0
     assert "kubectl patch -n shop rkv/demo" in capsys.readouterr().out, "how to switch TLS on"
-    assert cli.certificates(["demo", "--renew"]) == cli.EXIT_FAILED
+    assert main.main(["certificates", "demo", "--renew"]) == main.EXIT_FAILED
     assert "does not use TLS" in capsys.readouterr().err
     cluster["spec"]["tls"] = {}
     listed = [{"secret": "demo-tls", "expires": "2027-03-01T00:00:00Z"}]
     cluster["status"]["tls"] = {"clients": "Both", "peers": "Required", "certificates": listed}
-    assert cli.certificates(["demo"]) == 0
+    assert main.main(["certificates", "demo"]) == 0
     shown = capsys.readouterr().out
     assert "demo-tls   members   2027-03-01T00:00:00Z" in shown and "with or without TLS" in shown
-    assert cli.certificates(["demo", "-o", "json"]) == 0
+    assert main.main(["certificates", "demo", "-o", "json"]) == 0
     assert json.loads(capsys.readouterr().out)["tls"]["certificates"] == listed
     for flag, name in (("--renew", constants.ANNOTATION_RENEW), ("--rotate-ca", constants.ANNOTATION_ROTATE)):
-        assert cli.certificates(["demo", flag]) == 0
+        assert main.main(["certificates", "demo", flag]) == 0
         assert list(server.edits[-1][1]["metadata"]["annotations"]) == [name]
     capsys.readouterr()
     cluster["spec"]["tls"] = {"issuerRef": {"name": "company"}}
-    assert cli.certificates(["demo", "--renew"]) == cli.EXIT_FAILED
+    assert main.main(["certificates", "demo", "--renew"]) == main.EXIT_FAILED
     assert "managed by cert-manager" in capsys.readouterr().err
 
 
 def test_log_lines_of_several_members_are_prefixed_with_the_member_name(
     server: Server, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert cli.logs(["demo"]) == 0
+    assert main.main(["logs", "demo"]) == 0
     said = capsys.readouterr()
     assert said.out.splitlines()[:3] == ["demo-1: demo-1 has begun", "demo-1: and serves", "demo-2: demo-2 has begun"]
     assert said.err.startswith("demo-3: "), "its pod has no log yet"
-    assert cli.logs(["demo", "2"]) == 0 and capsys.readouterr().out == "demo-2 has begun\nand serves\n"
-    assert cli.logs(["demo", "3"]) == cli.logs(["demo", "x"]) == cli.EXIT_FAILED
+    assert main.main(["logs", "demo", "2"]) == 0 and capsys.readouterr().out == "demo-2 has begun\nand serves\n"
+    assert main.main(["logs", "demo", "3"]) == main.main(["logs", "demo", "x"]) == main.EXIT_FAILED
 
 
 def test_the_logs_command_stops_without_warnings_on_a_broken_pipe(
     server: Server, monkeypatch: pytest.MonkeyPatch, recwarn: pytest.WarningsRecorder
 ) -> None:
-    class Closed(io.StringIO):
-        def write(self, _: str) -> int:
-            raise BrokenPipeError
-
-    monkeypatch.setattr("sys.stdout", Closed())
-    with pytest.raises(BrokenPipeError):
-        cli.logs(["demo"])
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "w", buffering=1) as closed:
+        monkeypatch.setattr("sys.stdout", closed)
+        assert main.main(["logs", "demo"]) == main.EXIT_PIPE
     gc.collect()
     assert not [str(one.message) for one in recwarn]
 
@@ -209,7 +204,7 @@ def test_the_logs_command_stops_without_warnings_on_a_broken_pipe(
 def test_a_bug_report_archive_is_complete_has_mode_0600_and_overwrites_no_file(
     server: Server, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert cli.report(["demo", "bug.tar.gz"]) == 0
+    assert main.main(["report", "demo", "bug.tar.gz"]) == 0
     path = Path("bug.tar.gz")
     assert path.stat().st_mode & 0o777 == 0o600
     with tarfile.open(path) as found:
@@ -218,39 +213,26 @@ def test_a_bug_report_archive_is_complete_has_mode_0600_and_overwrites_no_file(
         assert log is not None and log.read() == b"demo-1 has begun\nand serves\n"
     assert {"status.txt", "status.json", "cluster.yaml", "pods.yaml", "events.yaml", "versions.json"} <= names
     assert "the log of demo-3-0" in capsys.readouterr().err
-    assert cli.report(["demo", "bug.tar.gz"]) == cli.EXIT_FAILED, "an existing file is not overwritten"
-    assert cli.report(["demo", "no/such/folder.tar.gz"]) == cli.EXIT_FAILED
+    assert main.main(["report", "demo", "bug.tar.gz"]) == main.EXIT_FAILED, "an existing file is not overwritten"
+    assert main.main(["report", "demo", "no/such/folder.tar.gz"]) == main.EXIT_FAILED
 
 
 def test_a_bug_report_keeps_the_newest_lines_of_a_large_pod_log(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bug_report, "LOG_BYTES", 20)
-    assert cli.report(["demo", "bug.tar.gz"]) == 0
+    assert main.main(["report", "demo", "bug.tar.gz"]) == 0
     with tarfile.open("bug.tar.gz") as found:
         log = found.extractfile("bug/logs/demo-1-0.log")
         assert log is not None and log.read() == b"and serves\n"
 
 
-def test_each_plugin_command_is_registered_as_an_entry_point_in_pyproject_toml() -> None:
-    """Reads pyproject.toml, because the installed metadata may be outdated."""
-    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())
-    points = project["project"]["entry-points"]["raftkv.commands"]
-    ours = {name: place.partition(":")[2] for name, place in points.items() if place.startswith(f"{cli.__name__}:")}
-    functions = {
-        name for name, value in vars(cli).items() if inspect.isfunction(value) and value.__module__ == cli.__name__
-    }
-    assert {*ours.values()} == {name for name in functions if not name.startswith("_")}
-    for name, function in ours.items():
-        assert name.replace("-", "_") == function and callable(getattr(cli, function))
-
-
 def test_usage_errors_send_no_api_request(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
-    assert cli.hibernate([]) == cli.move_leader(["demo"]) == constants.EXIT_USAGE
-    assert cli.wake(["demo", "--replicas=0"]) == cli.status(["-x"]) == constants.EXIT_USAGE
-    assert cli.status(["--help"]) == 0
+    assert main.main(["hibernate"]) == main.main(["move-leader", "demo"]) == constants.EXIT_USAGE
+    assert main.main(["wake", "demo", "--replicas=0"]) == main.main(["status", "-x"]) == constants.EXIT_USAGE
+    assert main.main(["status", "--help"]) == 0
     assert not server.requested
-    assert cli.status(["--kubeconfig=none"]) == cli.status(["--context=none"]) == cli.EXIT_FAILED
+    assert main.main(["status", "--kubeconfig=none"]) == main.main(["status", "--context=none"]) == main.EXIT_FAILED
     assert "Traceback" not in capsys.readouterr().err
 
 
@@ -277,7 +259,7 @@ def test_a_partial_bug_report_is_deleted_if_the_disk_is_full(
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(tarfile.TarFile, method, fail)
-    assert cli.report(["demo", "bug.tar.gz"]) == cli.EXIT_FAILED
+    assert main.main(["report", "demo", "bug.tar.gz"]) == main.EXIT_FAILED
     assert "bug.tar.gz: No space left on device" in capsys.readouterr().err
     assert not Path("bug.tar.gz").exists()
 
@@ -287,7 +269,7 @@ def test_a_partial_bug_report_is_deleted_if_the_disk_is_full(
 )
 def test_a_bug_report_lists_forbidden_resources_as_missing(server: Server, path: str, item: str) -> None:
     server.forbidden = path
-    assert cli.report(["demo", "bug.tar.gz"]) == 0
+    assert main.main(["report", "demo", "bug.tar.gz"]) == 0
     with tarfile.open("bug.tar.gz") as archive:
         missing = archive.extractfile("bug/missing.txt")
         assert missing is not None and "bug/pods.yaml" in archive.getnames()

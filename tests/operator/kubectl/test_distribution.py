@@ -25,8 +25,7 @@ sys.exit(main())
 def test_the_plugin_package_matches_the_main_package_in_version_dependencies_and_commands():
     assert PLUGIN["version"] == FULL["version"]
     assert set(PLUGIN["dependencies"]) <= set(FULL["dependencies"])
-    points = {name: target for name, target in FULL["entry-points"]["raftkv.commands"].items() if ".kubectl." in target}
-    assert {name: f"{run.__module__}:{run.__name__}" for name, (_, run) in main.COMMANDS.items()} == points
+    assert PLUGIN["scripts"].items() <= FULL["scripts"].items()
 
 
 @pytest.mark.slow
@@ -47,10 +46,3 @@ def test_the_report_command_runs_without_the_python_dependencies_of_the_member_o
 def test_help_version_and_unknown_commands_have_the_expected_output_and_exit_code(words, code, text, capsys):
     assert main.main(words) == code
     assert text in "".join(capsys.readouterr())
-
-
-@pytest.mark.parametrize(("words", "choice"), [(["st"], "status"), (["top", "--int"], "--interval")])
-def test_shell_completion_suggests_commands_and_flags(words, choice, monkeypatch, capsys):
-    monkeypatch.setattr("sys.argv", ["kubectl_complete-raftkv", *words])
-    main.complete()
-    assert capsys.readouterr().out.split() == [choice, ":4"]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from raftkv_operator.api.options import RELEASE
-from raftkv_operator.kubectl import cli
+from raftkv_operator.kubectl import main
 
 from tests.support.operator.kubectl_server import server
 
@@ -51,7 +51,7 @@ def evaluated(script):
 def test_the_variables_come_from_one_secret_and_replace_earlier_ones(server, capsys, spec, flags, name, expected):
     server.record["cluster"]["spec"] |= spec
     server.secrets[name] = secret({**TLS, "password": PASSWORD})
-    assert cli.etcdctl_env(["demo", *flags]) == 0
+    assert main.main(["etcdctl-env", "demo", *flags]) == 0
     assert evaluated(capsys.readouterr().out) == expected
 
 
@@ -59,7 +59,7 @@ def test_an_open_cluster_of_an_earlier_version_needs_no_secret(server, capsys):
     server.record["cluster"]["spec"]["version"] = "0.8.0"
     for member in server.record["cluster"]["status"]["members"]:
         member["tls"] = False
-    assert cli.etcdctl_env(["demo"]) == 0
+    assert main.main(["etcdctl-env", "demo"]) == 0
     assert evaluated(capsys.readouterr().out) == {}
 
 
@@ -69,7 +69,7 @@ def test_only_the_owner_can_read_the_files_and_none_holds_the_password(server, t
     directory = tmp_path / "files"
     directory.mkdir()
     (directory / "tls.key").touch(0o644)
-    assert cli.etcdctl_env(["demo", "--directory=files"]) == 0
+    assert main.main(["etcdctl-env", "demo", "--directory=files"]) == 0
     assert {path.name: path.read_text() for path in directory.iterdir()} == TLS
     assert {path.stat().st_mode & 0o777 for path in directory.iterdir()} == {0o600}
 
@@ -84,12 +84,12 @@ def test_only_the_owner_can_read_the_files_and_none_holds_the_password(server, t
 def test_a_missing_secret_is_reported_and_the_shell_gets_nothing(server, capsys, spec, remedy):
     server.record["cluster"]["spec"] |= spec
     server.secrets["demo-user-app"] = None
-    assert cli.etcdctl_env(["demo"]) == cli.EXIT_FAILED
+    assert main.main(["etcdctl-env", "demo"]) == main.EXIT_FAILED
     output, error = capsys.readouterr()
     assert not output and f"Secret demo-user-app not found in namespace shop. {remedy}" in error
 
 
 def test_a_directory_that_cannot_be_created_is_reported(server, capsys):
     server.secrets["demo-user-app"] = secret(TLS)
-    assert cli.etcdctl_env(["demo", "--directory=config/files"]) == cli.EXIT_FAILED
+    assert main.main(["etcdctl-env", "demo", "--directory=config/files"]) == main.EXIT_FAILED
     assert "Specify another --directory" in capsys.readouterr().err

@@ -1,30 +1,16 @@
-"""The plugin's list of commands describes each command as its own help page does, in both distributions."""
+"""The plugin's help pages and shell completion."""
 
+import os
 import re
+import shlex
+import subprocess
+import sys
 
 import pytest
-from raftkv_node import cli
 from raftkv_operator.kubectl import main
 
-
-def _summaries(run, capsys):
-    assert run(["--help"]) == 0
-    rows = re.findall(r"^ {2,4}([a-z][a-z-]+)\s{2,}(\S.*)$", capsys.readouterr().out, re.MULTILINE)
-    return {name: text[0].lower() + text[1:] for name, text in rows}
-
-
-@pytest.fixture
-def summaries(capsys, monkeypatch):
-    """The summaries of the full distribution, and those that the plugin takes from its commands' descriptions."""
-    monkeypatch.setenv("COLUMNS", "200")
-    monkeypatch.setattr("sys.argv", ["/usr/bin/kubectl-raftkv"])
-    return _summaries(cli.main, capsys), _summaries(main.main, capsys)
-
-
-def test_each_summary_is_the_first_sentence_of_the_commands_description(summaries):
-    full, plugin_only = summaries
-    assert full.keys() == main.COMMANDS.keys()
-    assert full == plugin_only
+from tests.support.scripts import shebang
+from tools import binaries
 
 
 @pytest.mark.parametrize(
@@ -34,8 +20,62 @@ def test_each_summary_is_the_first_sentence_of_the_commands_description(summarie
         ("hibernate", "clients cannot connect"),
         ("replace", "replace members"),
         ("leave-hosts", "restart or replace members"),
-        ("certificates", "rotate the CA"),
+        ("certificates", "rotate the ca"),
     ],
 )
-def test_the_summary_of_a_disruptive_command_names_the_disruption(summaries, command, disruption):
-    assert all(disruption in found[command] for found in summaries)
+def test_the_summary_of_a_disruptive_command_names_the_disruption(command, disruption, capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "200")
+    assert main.main(["--help"]) == 0
+    assert re.search(rf"^ +{command}\s{{2,}}.*{disruption}", capsys.readouterr().out.lower(), re.MULTILINE)
+
+
+@pytest.mark.parametrize("command", main.COMMANDS)
+def test_a_help_page_has_an_example_that_parses(command, capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    assert main.main([command, "--help"]) == 0
+    page = capsys.readouterr().out
+    assert not any(markup in page for markup in ("`", "**", "]("))
+    (example,) = page.partition(f"\nExample: kubectl raftkv {command} ")[2].splitlines()
+    main.COMMANDS[command]().parse_args(shlex.split(example))
+
+
+@pytest.mark.slow
+def test_help_imports_no_command_code():
+    code = "import sys; from raftkv_operator.kubectl.main import main; main(['status', '--help'])\n"
+    code += "sys.exit(str({'aiohttp', 'asyncio', 'kubernetes'} & sys.modules.keys() or ''))"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)
+    assert done.stderr.strip() == ""
+
+
+@pytest.mark.parametrize(
+    ("typed", "offered"),
+    [
+        (["to"], "top toolbox-manifest :4"),
+        (["status", ""], ":4"),
+        (["status", "-o", ""], "text json :4"),
+        (["logs", "demo", "--t"], "--tail --timestamps :4"),
+        (["status", "--kubeconfig", ""], ":0"),
+        (["no-such-command", ""], ":4"),
+        (["no-such-command", "-"], ":4"),
+    ],
+)
+def test_kubectl_plugin_completion_offers_commands_flags_and_values(
+    typed: list[str], offered: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("sys.argv", ["kubectl_complete-raftkv", *typed])
+    assert main.complete() == 0
+    assert capsys.readouterr().out.split() == offered.split()
+
+
+@pytest.mark.slow
+def test_real_kubectl_invokes_the_plugin_completion(tmp_path) -> None:
+    if (kubectl := binaries.KUBECTL.find()) is None:
+        pytest.skip(binaries.KUBECTL.skip_reason)
+    for name, function in (("kubectl-raftkv", "main"), ("kubectl_complete-raftkv", "complete")):
+        program = tmp_path / name
+        program.write_text(f"{shebang()}\nfrom {main.__name__} import {function}\nexit({function}())\n")
+        program.chmod(0o755)
+    environment = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}", "KUBECONFIG": os.devnull}
+    asked = [kubectl, "__complete", "raftkv", "status", "--output", ""]
+    done = subprocess.run(asked, capture_output=True, text=True, timeout=60, check=False, env=environment)
+    assert done.stdout.split() == ["text", "json", ":4"], done.stderr

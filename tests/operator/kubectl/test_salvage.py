@@ -8,7 +8,7 @@ import pytest
 from raftkv_node.cli.parsers import salvage_parser
 from raftkv_operator.api.log_buffer import BufferState, LogBuffer
 from raftkv_operator.api.types import ClusterSpec, Names, Object
-from raftkv_operator.kubectl import cli, salvage
+from raftkv_operator.kubectl import main, salvage
 from raftkv_operator.resources import common, member
 
 from tests.support.operator.kubectl_server import Server, server
@@ -50,13 +50,13 @@ def test_the_command_requires_a_stopped_member_and_applies_its_flags(
     monkeypatch.setattr(server, "answer", lambda path: objects.get(path.rpartition("/")[2]) or answer(path))
 
     def refusal(name: str) -> str:
-        assert cli.salvage_manifest(["demo", name]) == cli.EXIT_FAILED
+        assert main.main(["salvage-manifest", "demo", name]) == main.EXIT_FAILED
         return capsys.readouterr().err
 
     assert "not a member" in refusal("other") and "not found" in refusal("7") and "has not stopped" in refusal("1")
     del objects["demo-1-0"]
     flags = ["--size=3Gi", "--storage-class=fast", "--image=newer", "--without-log-buffer"]
-    assert cli.salvage_manifest(["demo", "demo-1", *flags]) == 0
+    assert main.main(["salvage-manifest", "demo", "demo-1", *flags]) == 0
     claim, pod = (item["spec"] for item in json.loads(capsys.readouterr().out)["items"])
     assert (claim["resources"]["requests"]["storage"], claim["storageClassName"]) == ("3Gi", "fast")
     assert [item["persistentVolumeClaim"]["claimName"] for item in pod["volumes"]] == ["data-demo-1", "salvage-demo-1"]

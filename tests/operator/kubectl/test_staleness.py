@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from raftkv_operator.kubectl import cli, staleness
+from raftkv_operator.kubectl import main, staleness
 from raftkv_operator.observe.interfaces import PODS
 
 from tests.support.operator.kubectl_server import CLUSTERS, server
@@ -45,7 +45,7 @@ def api(server, monkeypatch):
 
 
 def _status(capsys, *words):
-    assert cli.status(list(words)) == 0
+    assert main.main(["status", *words]) == 0
     return " ".join(capsys.readouterr().out.split())
 
 

@@ -5,7 +5,7 @@ import re
 
 import pytest
 from raftkv_operator.api.types import ClusterSpec, Names
-from raftkv_operator.kubectl import cli
+from raftkv_operator.kubectl import main
 from raftkv_operator.resources import common
 from raftkv_operator.resources.network_policy import network_policy
 
@@ -23,7 +23,7 @@ def running_image(server):
 @pytest.fixture
 def toolbox(server, capsys):
     def build(*flags):
-        assert cli.toolbox_manifest(["demo", *flags]) == 0
+        assert main.main(["toolbox-manifest", "demo", *flags]) == 0
         return json.loads(capsys.readouterr().out)
 
     return build
@@ -108,6 +108,6 @@ def test_the_scratch_directory_can_be_a_volume(toolbox):
 )
 def test_an_unknown_user_or_schedule_is_rejected(server, capsys, flag, message):
     add_schedule(server, cluster="other")
-    assert cli.toolbox_manifest(["demo", flag]) == cli.EXIT_FAILED
+    assert main.main(["toolbox-manifest", "demo", flag]) == main.EXIT_FAILED
     output = capsys.readouterr()
     assert not output.out and message in output.err

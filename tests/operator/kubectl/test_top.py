@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from raftkv_operator.kubectl import cli, rates
+from raftkv_operator.kubectl import main, rates
 from raftkv_operator.kubectl.table import Screen
 
 from tests.support.operator.kubectl_server import Server, server
@@ -87,14 +87,14 @@ def test_top_prints_once_if_stdout_is_not_a_terminal(
     server: Server,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assert cli.top(["demo", "--interval", "1"]) == 0
+    assert main.main(["top", "demo", "--interval", "1"]) == 0
     shown = capsys.readouterr().out
     assert "demo in shop: Recovering" in shown
     assert "demo-2" in shown
     assert "\x1b" not in shown
-    assert cli.top(["demo", "--interval", "1", "-o", "json"]) == 0
+    assert main.main(["top", "demo", "--interval", "1", "-o", "json"]) == 0
     assert {"demo-1", "demo-2"} <= {one["name"] for one in json.loads(capsys.readouterr().out)["members"]}
-    assert cli.top(["other"]) == cli.EXIT_FAILED
+    assert main.main(["top", "other"]) == main.EXIT_FAILED
 
 
 @pytest.mark.parametrize("metric", ["adr_drain_stalled", "raftkv_blocked_by_disk"])

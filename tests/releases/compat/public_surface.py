@@ -32,6 +32,7 @@ from raftkv_node.config.table import FLAGS
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.lifecycle import exits
 from raftkv_operator.api.reasons import all_names
+from raftkv_operator.kubectl import main as plugin
 
 from tests.support.server.processes import cluster
 
@@ -90,6 +91,8 @@ class _CapturedParser(Exception):
 
 def command(name: str) -> Surface:
     """Returns a command's options with their defaults, and its subcommands."""
+    if name in plugin.COMMANDS:
+        return options(plugin.COMMANDS[name]())
 
     def take(parser: argparse.ArgumentParser, *_: object) -> None:
         raise _CapturedParser(parser)
