@@ -381,10 +381,5 @@ def main(arguments: list[str]) -> int:
     return 2 if "not measured" in verdicts else 0 if verdicts <= {"met", "no target"} else 1
 
 
-def run_alias(*defaults: str) -> None:
-    """Runs `main` with other defaults. Unlike `make bench`, an alias exits with 0 if a target is missed."""
-    sys.exit(2 if main([*defaults, *sys.argv[1:]]) == 2 else 0)
-
-
 if __name__ == "__main__":
     sys.exit(main(sys.argv[1:]))

@@ -1,4 +1,4 @@
-"""The rows for large deletions, defragmentation, checksums and a million leases, and their stages."""
+"""The rows for large deletions, defragmentation, scrubs and a million leases, and their stages."""
 
 from __future__ import annotations
 
@@ -21,18 +21,16 @@ from raftkv_node.server.integrity.damage import scrubber
 
 from benchmarks.clusters import Cluster, RaftKVCluster
 from benchmarks.load_generator import KEY_BYTES, PREFIX, run_plan
-from benchmarks.stages import TICK_SECONDS, Figures, Wanted
+from benchmarks.stages import Figures, Wanted
 from benchmarks.target_types import Row, Setup, Stage, StageRows, plain
 from tests.support.polling import wait_until
 from tests.support.server.processes import RAFTKV, NodeProcess
-from tools.releases import release
 
 TMPFS = Path("/dev/shm")
 VALUE = bytes(256)
 LARGE_VALUE_BYTES = 12_000
 PUTS_IN_TXN = 128
 SETTLE_SECONDS = 1.0
-COMMIT_SECONDS = 0.5
 TIMEOUT_SECONDS = 120.0
 DEFRAGMENT_SECONDS = 3600.0
 KEEP_ALIVES_IN_FLIGHT = (100, 1000, 10_000)
@@ -152,27 +150,6 @@ def defragment(kept_percent: int, cluster: Cluster, wanted: Wanted) -> Figures:
     return found | {"before": before, "after": _status(cluster.leader()).dbSize, "live": live}
 
 
-def _costs(cluster: Cluster, keys: int) -> Figures:
-    """Returns the file size and CPU times of a member. Other processes affect CPU time less than elapsed time."""
-    (member,) = cluster.members
-    load = partial(run_plan, cluster.target(), in_flight=200)
-
-    def cpu_seconds(plan: workloads.LoadPlan, requests: int, existing_keys: int = keys) -> float:
-        before = member.cpu_seconds()
-        load(plan, requests=requests, existing_keys=existing_keys, new_per_mille=0 if existing_keys else 1000)
-        time.sleep(COMMIT_SECONDS)
-        return max(member.cpu_seconds() - before, TICK_SECONDS)
-
-    found = {"put": cpu_seconds(workloads.put(), keys, 0), "file": cluster.database_bytes()}
-    member.stop()
-    cluster.start()
-    return found | {
-        "restart": member.cpu_seconds(),
-        "read": cpu_seconds(workloads.read(serializable=False, limit=1), keys // 4),
-        "renewal": cpu_seconds(workloads.cas(), keys // 2),
-    }
-
-
 def _put_p99(cluster: Cluster, keys: int, wanted: Wanted, *, scrubs: bool) -> float:
     """Restarts the member with or without a due scrub, and returns the p99 of puts at a fixed rate."""
     (member,) = cluster.members
@@ -188,17 +165,15 @@ def _put_p99(cluster: Cluster, keys: int, wanted: Wanted, *, scrubs: bool) -> fl
     return result.p99_us
 
 
-def checksum_cost(setup: Setup, column: str, wanted: Wanted) -> Figures:
-    """Returns one round's ratios to 0.3.0, which has no checksums. Both members are interpreted and run on tmpfs."""
+def scrub_cost(setup: Setup, column: str, wanted: Wanted) -> Figures:
+    """Returns the ratio of the p99 of puts with and without a scrub. The member runs on tmpfs."""
     keys = wanted.calls(100_000)
-    with RaftKVCluster(1, TMPFS, TMPFS, binary=release("0.3.0").raftkv) as cluster:
-        old = _costs(cluster, keys)
-    # With an explicit binary, the member ignores the compiled modules on the PYTHONPATH of `make bench`.
+    # With an explicit binary, the member is interpreted, whatever the PYTHONPATH of `make bench`.
     with RaftKVCluster(1, TMPFS, TMPFS, binary=Path(RAFTKV)) as cluster:
         wait_until("stored checksums", lambda: cluster.members[0].metric("raftkv_checksums_stored"))
-        new = _costs(cluster, keys)
-        old["scrub"], new["scrub"] = (_put_p99(cluster, keys, wanted, scrubs=scrubs) for scrubs in (False, True))
-    return {name: new[name] / old[name] for name in old}
+        run_plan(cluster.target(), workloads.put(), in_flight=200, requests=keys, existing_keys=0, new_per_mille=1000)
+        without, during = (_put_p99(cluster, keys, wanted, scrubs=scrubs) for scrubs in (False, True))
+    return {"p99": during / without}
 
 
 def _is_kept_alive(member: NodeProcess, lease: int) -> bool:
@@ -242,7 +217,7 @@ def many_leases(cluster: Cluster, wanted: Wanted) -> Figures:
 STORE_STAGES: dict[str, Stage] = {
     "large-delete": plain(large_delete),
     "defragment": Stage(lambda setup: partial(defragment, setup.kept_percent)),
-    "checksums": Stage(alone=checksum_cost),
+    "scrub": Stage(alone=scrub_cost),
     "many-leases": plain(many_leases),
 }
 
@@ -253,7 +228,6 @@ def _wait_rows(row: StageRows, title: str) -> list[Row]:
 
 
 _defragment = StageRows("defragment", "disk-1", "etcd-1")
-_checksums = StageRows("checksums")
 _leases = StageRows("many-leases", "adr-small")
 
 STORE_GROUPS: dict[str, list[Row]] = {
@@ -263,14 +237,7 @@ STORE_GROUPS: dict[str, list[Row]] = {
         *(_defragment(when, f"the same: database size {when}", "MB") for when in ("before", "after")),
         _defragment("live", "the same: live data", "MB"),
     ],
-    "checksums": [
-        _checksums("put", "CPU time per put of a new key, relative to 0.3.0", "x"),
-        _checksums("renewal", "CPU time per renewal, relative to 0.3.0", "x"),
-        _checksums("read", "CPU time per uncached read, relative to 0.3.0", "x"),
-        _checksums("restart", "CPU time of a restart, relative to 0.3.0", "x"),
-        _checksums("file", "file size, relative to 0.3.0", "x"),
-        _checksums("scrub", "p99 of 1,000 puts/s during a scrub, relative to no scrub", "x"),
-    ],
+    "scrub": [StageRows("scrub")("p99", "p99 of 1,000 puts/s during a scrub, relative to no scrub", "x")],
     "many-leases": [
         *(_leases(role, f"1,000,000 leases: added memory of a {role}", "MiB") for role in ("leader", "follower")),
         *(_leases(f"rate-{n}", f"the same: keep-alives/s, {n:,} in flight", "/s") for n in KEEP_ALIVES_IN_FLIGHT),

@@ -22,7 +22,6 @@ from typing import ClassVar, Final
 from raftkv_node._engine import LogCorrupt, LogIndex, RingFull
 from raftkv_node.adr import records
 from raftkv_node.adr.directory_guard import DirectoryGone, DirectoryGuard, require_directory
-from raftkv_node.adr.durations import Durations
 from raftkv_node.adr.environment import Medium
 from raftkv_node.adr.errors import LogFailed
 from raftkv_node.adr.files import SyncFailed, may_retry
@@ -35,6 +34,7 @@ from raftkv_node.adr.records import Record, StoredEntry
 from raftkv_node.adr.ring_directories import RingDirectory, lock, wipe
 from raftkv_node.adr.ring_file import LSN_LIMIT
 from raftkv_node.adr.segments import Generation, Segments
+from raftkv_node.util.histogram import ETCD_BUCKETS, Histogram
 from raftkv_node.util.threads import Wakeup, daemon, run_or_report
 
 #: Fill ratio of the log buffer at which the member starts to propose smaller entries (D6).
@@ -112,9 +112,9 @@ class Log(ABC):
         self.on_durable: Callable[[int], None] | None = None
         #: Called once when the log fails permanently, from the thread that encountered the error.
         self.on_failed: Callable[[Exception], None] | None = None
-        self.drain_durations = Durations()
+        self.drain_durations = Histogram(ETCD_BUCKETS)
         self.sync_durations = opened.segments.sync_durations
-        self.buffer_sync_durations = Durations()
+        self.buffer_sync_durations = Histogram(ETCD_BUCKETS)
         #: Time at which the oldest record that is not yet on disk was appended, or None if all records are on disk.
         self._lag_since: float | None = None
         #: Start of the current period in which proposals wait for buffer space, or None. `_backpressure_seconds` is the
@@ -608,18 +608,6 @@ class Log(ABC):
             "drain_lag_milliseconds": round(self.lag_seconds() * 1000),
             "last_drain_unix_milliseconds": round(self._last_success_seconds * 1000),
         }
-
-    def take_durations_seconds(self) -> list[float]:
-        """Returns the durations of the drains (ring mode) or flushes (disk mode) since the last call."""
-        return self.drain_durations.take_recent()
-
-    def take_sync_durations_seconds(self) -> list[float]:
-        """Returns the durations of the segment syncs since the last call."""
-        return self.sync_durations.take_recent()
-
-    def take_buffer_sync_durations_seconds(self) -> list[float]:
-        """Returns the durations of the log buffer's syncs since the last call. Only a local disk is synced."""
-        return self.buffer_sync_durations.take_recent()
 
     @property
     def nonce(self) -> bytes:

@@ -33,7 +33,6 @@ from typing import BinaryIO
 from raftkv_node._engine import LogCorrupt, LogIndex, crc32c, log_extract, log_scan
 from raftkv_node.adr.decision_table import Owner
 from raftkv_node.adr.device_reads import DeviceFile
-from raftkv_node.adr.durations import Durations
 from raftkv_node.adr.errors import REPLACE, LogFailed, Newer, Refusal, Refused, Unusable, check_record_format
 from raftkv_node.adr.files import Files, is_directory, may_retry
 from raftkv_node.adr.held_files import MIN_HELD_SEGMENTS, HeldSegments, name_taken
@@ -41,6 +40,7 @@ from raftkv_node.adr.manifest import seed_of
 from raftkv_node.adr.os_errors import is_repairable, with_path
 from raftkv_node.adr.records import StoredEntry, declared_bytes
 from raftkv_node.adr.ring_file import LSN_LIMIT
+from raftkv_node.util.histogram import ETCD_BUCKETS, Histogram
 
 SEGMENT_VERSION = 1
 SEGMENT_SUFFIX = ".seg"
@@ -232,7 +232,7 @@ class Segments:
         self.held = HeldSegments()
         self._written_lsn = 0
         self.rebuilds = 0
-        self.sync_durations = Durations()
+        self.sync_durations = Histogram(ETCD_BUCKETS)
 
     # --- opening ---
 

@@ -18,7 +18,7 @@ settings is implemented, accepted without effect and logged, or refused. A secur
 from raftkv_node.config.checks import MAX_REQUEST_BYTES, check_founders, check_founding
 from raftkv_node.config.errors import EXIT_USAGE, ConfigError
 from raftkv_node.config.flag import Flag, Treatment
-from raftkv_node.config.loading import Settings, parse_arguments, settings_given, unheeded
+from raftkv_node.config.loading import Settings, parse_arguments
 from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.config.reference import flags_help, flags_markdown
 from raftkv_node.config.sources import ACTIONS, Finding, requested_actions
@@ -52,6 +52,4 @@ __all__ = [
     "parse_client_url",
     "parse_url",
     "requested_actions",
-    "settings_given",
-    "unheeded",
 ]

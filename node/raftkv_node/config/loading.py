@@ -8,7 +8,7 @@ import socket
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from raftkv_node.config import values
 from raftkv_node.config.checks import check
@@ -130,23 +130,3 @@ def _build(given: Given) -> NodeConfig:
 def parse_arguments(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> NodeConfig:
     """Returns the checked configuration for ``raftkv node ARGUMENTS``. Raises `ConfigError` if it is invalid."""
     return Settings(arguments, environment).checked()
-
-
-def settings_given(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Returns the given values of implemented settings, by name. Raises `ConfigError` for an invalid setting."""
-    return Settings(arguments, environment).texts()
-
-
-class Unheeded(NamedTuple):
-    """Flags, variables or file keys that are partly or fully ignored, and the reason."""
-
-    names: tuple[str, ...]
-    reason: str
-
-
-def unheeded(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> list[Unheeded]:
-    """Returns the settings about which an existing member logs a warning. Raises `ConfigError` for an invalid one."""
-    return [
-        Unheeded(finding.names, finding.reason)
-        for finding in Settings(arguments, environment).warnings(bootstrapping=False)
-    ]

@@ -22,7 +22,6 @@ from tests.support.polling import wait_until
 
 LEAK_VARIABLE = "AGEING_KEEPS_COMMIT_DURATIONS"
 LIMITS = {
-    "adr.durations.MAX_RECENT_DURATIONS": 4,
     "backup.archive.archiver.LIST_SECONDS": 2,
     "backup.archive.archiver.PRUNE_SECONDS": 1,
     "backup.archive.segment_writer.MERGE_BYTES": 1024,

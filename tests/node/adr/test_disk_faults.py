@@ -362,7 +362,7 @@ def test_healthy_log_reports_no_errors_backpressure_or_lag(either: Member) -> No
     until(lambda: drained(log))
     stats = log.stats()
     assert (stats["drain_errors"], stats["backpressure_milliseconds"], stats["drain_lag_milliseconds"]) == (0, 0, 0)
-    assert log.take_sync_durations_seconds() != []
+    assert log.sync_durations.count > 0
     log.close()
 
 

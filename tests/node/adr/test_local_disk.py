@@ -99,7 +99,7 @@ def test_d4_appends_during_a_sync_do_not_block_and_are_batched_into_the_next_syn
     assert log.stats()["fences"] == syncs + 2
     assert [found.index for found in log.read_entries(1, 12, MIB)] == [*range(1, 12)]
     log.close()
-    assert len(log.take_buffer_sync_durations_seconds()) == 2
+    assert log.buffer_sync_durations.count == 2
 
 
 @pytest.mark.slow

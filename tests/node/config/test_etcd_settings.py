@@ -6,12 +6,13 @@ import pytest
 from raftkv_node.config.checks import check_founding
 from raftkv_node.config.errors import ConfigError
 from raftkv_node.config.flag import Treatment
-from raftkv_node.config.loading import Settings, parse_arguments, unheeded
+from raftkv_node.config.loading import Settings, parse_arguments
 from raftkv_node.config.table import BY_NAME, SETTINGS
 from raftkv_node.server.datadir.identity import Identity, save
 from raftkv_node.server.lifecycle import main
 
 from tests.support.server.etcd_flag_names import SWITCHES, WITH_VALUE
+from tests.support.server.settings import ignored_settings
 
 THREE = "--initial-cluster=default=http://localhost:2380,b=http://b:2380,c=http://c:2380"
 
@@ -51,14 +52,14 @@ def test_every_boolean_etcd_flag_can_be_set_to_false():
 @pytest.mark.parametrize("flag", [one for one in SETTINGS if one.treatment is Treatment.IGNORED], ids=lambda f: f.name)
 def test_an_ignored_flag_environment_variable_or_config_key_is_reported_with_a_reason(flag):
     for name in flag.names:
-        assert unheeded([f"-{name}=1"], {}) == [((f"--{name}",), flag.help)]
+        assert ignored_settings([f"-{name}=1"], {}) == [((f"--{name}",), flag.help)]
     for variable in flag.variables:
-        assert unheeded([], {variable: "1"}) == [((variable,), flag.help)]
+        assert ignored_settings([], {variable: "1"}) == [((variable,), flag.help)]
     for key in (*flag.names, *flag.keys):
         text = "1"
         for part in reversed(key.split(".") if key in flag.keys else [key]):
             text = f"{{{part}: {text}}}"
-        assert unheeded([in_file(text)], {}) == [((f"etcd.yml: {key}",), flag.help)]
+        assert ignored_settings([in_file(text)], {}) == [((f"etcd.yml: {key}",), flag.help)]
 
 
 def test_empty_values_select_the_defaults():
@@ -117,14 +118,14 @@ def test_allowed_cn_setting_rejects_a_name_that_is_empty_or_has_a_comma(section,
 def test_a_warning_reports_that_the_trusted_ca_does_not_protect_the_metrics_url():
     secure = ["--auto-tls", "--trusted-ca-file=pem", "--listen-client-urls=https://localhost:2379"]
     metrics = "--listen-metrics-urls=https://localhost:2381"
-    ((names, reason),) = unheeded([*secure, metrics], {})
+    ((names, reason),) = ignored_settings([*secure, metrics], {})
     assert names == ("--trusted-ca-file",) and "Set --metrics-client-cert-auth" in reason
-    assert not unheeded([*secure, metrics, "--metrics-client-cert-auth"], {})
-    assert not unheeded([*secure, "--listen-metrics-urls=http://localhost:2381", "--metrics-tls=both"], {})
+    assert not ignored_settings([*secure, metrics, "--metrics-client-cert-auth"], {})
+    assert not ignored_settings([*secure, "--listen-metrics-urls=http://localhost:2381", "--metrics-tls=both"], {})
 
 
 def test_an_unknown_config_file_key_is_reported_even_if_its_value_is_false():
-    ((names, reason),) = unheeded([in_file("enable-grpc-gatway: false")], {})
+    ((names, reason),) = ignored_settings([in_file("enable-grpc-gatway: false")], {})
     assert names == ("etcd.yml: enable-grpc-gatway",)
     assert "did you mean enable-grpc-gateway?" in reason
 
@@ -178,7 +179,7 @@ def test_a_security_setting_that_cannot_be_enforced_is_refused(arguments, messag
 )
 def test_a_flag_that_has_no_effect_in_the_given_configuration_is_accepted_with_one_warning(arguments):
     check_founding(parse(*arguments.split()))
-    assert len(unheeded(arguments.split(), {})) == 1
+    assert len(ignored_settings(arguments.split(), {})) == 1
 
 
 @pytest.mark.parametrize(
@@ -262,7 +263,7 @@ def test_a_likely_mistake_such_as_a_duplicate_key_fails_check_config_but_only_wa
     code, _, error = check_config(capfd, in_file(text))
     assert code == 64 and cause in error
     parse(in_file(text))
-    (warning,) = unheeded([in_file(text)], {})
+    (warning,) = ignored_settings([in_file(text)], {})
     assert warning.reason in error
 
 

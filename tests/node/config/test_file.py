@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 from raftkv_node.config.errors import ConfigError
-from raftkv_node.config.loading import parse_arguments, unheeded
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.config.node_config import NodeConfig
+from tests.support.server.settings import ignored_settings
 
 # The settings of etcd's own sample, some of them filled in.
 _SAMPLE = """
@@ -70,7 +71,7 @@ def test_etcd_sample_config_is_parsed(sample: Path) -> None:
 
 
 def test_settings_without_effect_are_reported(sample: Path) -> None:
-    said = {one.names: one.reason for one in unheeded([f"--config-file={sample}"], {})}
+    said = {one.names: one.reason for one in ignored_settings([f"--config-file={sample}"], {})}
     assert sorted(said) == [
         (f"{sample}: enable-pprof",),
         (f"{sample}: max-snapshots",),
@@ -85,7 +86,7 @@ def test_config_file_overrides_flags_and_variables_with_a_warning(sample: Path) 
     environment = {"ETCD_CONFIG_FILE": str(sample), "ETCD_DATA_DIR": "/elsewhere", "RAFTKV_ZONE": ""}
     config = parse_arguments(arguments, environment)
     assert (config.name, config.data_dir) == ("n1", Path("/var/lib/raftkv"))
-    assert ("--name", "ETCD_DATA_DIR") in [one.names for one in unheeded(arguments, environment)]
+    assert ("--name", "ETCD_DATA_DIR") in [one.names for one in ignored_settings(arguments, environment)]
 
 
 @pytest.mark.parametrize(

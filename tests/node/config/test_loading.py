@@ -8,10 +8,11 @@ from pathlib import Path
 import pytest
 from raftkv_node.config.checks import check_founding
 from raftkv_node.config.errors import ConfigError
-from raftkv_node.config.loading import parse_arguments, unheeded
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.config.reference import flags_markdown
 from raftkv_node.config.table import FLAGS
+from tests.support.server.settings import ignored_settings
 
 DOCS = Path(__file__).parents[3] / "docs" / "reference" / "flags.md"
 
@@ -149,7 +150,7 @@ def test_kubeadm_flags_are_accepted_and_ignored_ones_are_reported(tmp_path: Path
     pem.touch()
     arguments = KUBEADM.format(pem=pem).split()
     assert parse(*arguments).watch_progress_notify_interval == 5
-    ignored = unheeded(arguments, {})
+    ignored = ignored_settings(arguments, {})
     assert [one.names for one in ignored] == [("--snapshot-count",)]
     assert "--log-retention-entries" in ignored[0].reason
     assert parse(*arguments).checks_at_start
@@ -160,7 +161,7 @@ def test_feature_gates_enable_corruption_checks() -> None:
     assert parse("--feature-gates=CompactHashCheck=true,InitialCorruptCheck=false").checks_compactions
     assert parse("--experimental-compact-hash-check-enabled").checks_compactions
     assert parse("--experimental-corrupt-check-time", "4h").corrupt_check_time == 14400
-    (ignored,) = unheeded(["--feature-gates=StopGRPCServiceOnDefrag=true,CompactHashCheck=true"], {})
+    (ignored,) = ignored_settings(["--feature-gates=StopGRPCServiceOnDefrag=true,CompactHashCheck=true"], {})
     assert ignored == (("--feature-gates",), "RaftKV has no feature gate StopGRPCServiceOnDefrag.")
     with pytest.raises(ConfigError, match="'CompactHashCheck' is not of the form name=true"):
         parse("--feature-gates=CompactHashCheck")
@@ -169,7 +170,7 @@ def test_feature_gates_enable_corruption_checks() -> None:
 def test_experimental_flag_name_is_accepted_as_an_alias() -> None:
     assert parse("--experimental-watch-progress-notify-interval", "7s").watch_progress_notify_interval == 7
     assert parse(ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL="8s").watch_progress_notify_interval == 8
-    assert unheeded([], {"ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL": "8s"}) == []
+    assert ignored_settings([], {"ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL": "8s"}) == []
 
 
 def test_progress_notify_interval_has_the_default_and_minimum_of_etcd() -> None:
@@ -192,7 +193,7 @@ def test_ignored_environment_variables_only_cause_warnings() -> None:
         "RAFTKV_QUOTA_BACKEND": "8589934592",
     }
     assert parse(**environment).name == "n1"
-    ignored = {one.names: one.reason for one in unheeded([], environment)}
+    ignored = {one.names: one.reason for one in ignored_settings([], environment)}
     assert list(ignored) == [
         ("ETCD_QUOTA_BACKEND_BYTE",),
         ("ETCD_ROOT_PASSWORD",),
@@ -218,7 +219,7 @@ def test_kubernetes_service_link_variables_cause_a_single_warning() -> None:
         "ETCD_CLIENT_SERVICE_HOST": "10.0.0.2",
     }
     parse(**links)
-    (ignored,) = unheeded([], links)
+    (ignored,) = ignored_settings([], links)
     assert ignored.names == tuple(sorted(links))
     assert "Service" in ignored.reason
 

@@ -11,7 +11,7 @@ import pytest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.errors import DUPLICATE_KEY, EMPTY_KEY, TOO_MANY_OPERATIONS
 from raftkv_node.store.validate import check_txn, is_read_only
-from raftkv_node.store.watch.hub import WatchStream
+from raftkv_node.store.watch.watchers import WatchStream
 
 from tests.support.store.driver import TERM, Driver, batch_of
 from tests.support.store.watches import Watching, ask_progress, create, summary

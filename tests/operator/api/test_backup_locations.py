@@ -9,7 +9,7 @@ import cel
 import jsonschema_rs
 import pytest
 import yaml
-from raftkv_node.backup.storage.locations import check_file
+from raftkv_node.backup.storage.locations import open_storage, split_file
 from raftkv_operator.api.location import MESSAGE_ONE_PLACE, BackupLocation
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import ClusterSpec, Names
@@ -45,7 +45,7 @@ def test_an_s3_location_yields_a_valid_url_without_credentials() -> None:
     assert _env(found)["AWS_SECRET_ACCESS_KEY"] == {"name": "keys", "key": "AWS_SECRET_ACCESS_KEY"}
     assert _env(found)["AWS_EC2_METADATA_DISABLED"] == "true"
     assert found.volumes()[0]["secret"]["secretName"] == "own-ca"
-    check_file(BackupLocation.parse({"s3": S3}).place("one.db"))
+    open_storage(split_file(BackupLocation.parse({"s3": S3}).place("one.db"))[0])
 
 
 @pytest.mark.parametrize(

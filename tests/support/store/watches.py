@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import Event
 from raftkv_node.store.apply.state_machine import ApplyResult
-from raftkv_node.store.watch.hub import WatchHub, WatchStream
+from raftkv_node.store.watch.hub import WatchHub
+from raftkv_node.store.watch.watchers import WatchStream
 
 from tests.support.store.driver import TERM, Driver, batch_of
 from tests.support.store.model import Model

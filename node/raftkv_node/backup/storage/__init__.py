@@ -10,7 +10,6 @@ also accept local paths. A file appears under its name only when it is complete.
 
 from raftkv_node.backup.storage.directory import make_folder
 from raftkv_node.backup.storage.locations import (
-    check_file,
     downloaded,
     is_remote,
     join_place,
@@ -30,7 +29,6 @@ __all__ = [
     "Storage",
     "StorageError",
     "Stored",
-    "check_file",
     "downloaded",
     "is_remote",
     "join_place",

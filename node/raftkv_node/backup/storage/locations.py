@@ -93,11 +93,6 @@ def join_place(directory: str, name: str) -> str:
     return f"{path.rstrip('/')}/{name}{mark}{query}"
 
 
-def check_file(place: str) -> None:
-    """Raises `StorageError` if `place` is not a valid file location. The storage itself is not contacted."""
-    open_storage(split_file(place)[0])
-
-
 def upload(path: Path, place: str) -> None:
     """Stores the local file `path` at `place`. Raises `StorageError` on failure, and leaves no partial file there."""
     directory, name = split_file(place)

@@ -297,11 +297,11 @@ def _log(values: Values, member: Member) -> None:
         }
     )
     values["adr_drain_errors_total"] = {(op,): float(stats[f"drain_errors_{op}"]) for op in ("space", "io", "sync")}
-    values["adr_drain_duration_seconds"] = log.drain_durations.histogram
-    values["adr_drain_fsync_duration_seconds"] = log.sync_durations.histogram
+    values["adr_drain_duration_seconds"] = log.drain_durations
+    values["adr_drain_fsync_duration_seconds"] = log.sync_durations
     on_local_disk = log.medium == Medium.LOCAL_DISK
     syncs = log.buffer_sync_durations if on_local_disk else log.sync_durations
-    values["etcd_disk_wal_fsync_duration_seconds"] = syncs.histogram
+    values["etcd_disk_wal_fsync_duration_seconds"] = syncs
     values["etcd_disk_backend_commit_duration_seconds"] = member.store.backend.commit_seconds
 
 

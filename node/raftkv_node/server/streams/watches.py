@@ -37,10 +37,10 @@ from raftkv_node.store.errors import (
 from raftkv_node.store.mvcc.state import RevisionEvents
 from raftkv_node.store.store import Store
 from raftkv_node.store.watch.codec import FRAGMENT_OVERHEAD_BYTES
-from raftkv_node.store.watch.hub import DEFAULT_PROGRESS_SECONDS, WatchHub, WatchStream
+from raftkv_node.store.watch.hub import DEFAULT_PROGRESS_SECONDS, WatchHub
 from raftkv_node.store.watch.large_revision import HistoryCompacted, PieceJob
 from raftkv_node.store.watch.resync_job import ResyncJob
-from raftkv_node.store.watch.watchers import Watcher
+from raftkv_node.store.watch.watchers import Watcher, WatchStream
 
 STREAM_QUEUE_HIGH_BYTES = 1 << 20
 """High-water mark of a stream's queue. The engine reports when a queue that exceeded it has drained to half of it."""

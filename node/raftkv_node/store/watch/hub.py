@@ -46,8 +46,6 @@ from raftkv_node.store.watch.large_revision_sender import LargeRevisionSender
 from raftkv_node.store.watch.resync_job import ResyncJob, SizeLimits
 from raftkv_node.store.watch.watchers import Group, Output, SyncedWatchers, Watcher, WatchStream, events_exceed
 
-__all__ = ["DEFAULT_PROGRESS_SECONDS", "Group", "WatchHub", "WatchStream", "Watcher"]
-
 DEFAULT_PROGRESS_SECONDS = 600.0
 DEFAULT_STREAM_LIMIT_BYTES = 8 << 20
 DEFAULT_LARGE_REVISION_BYTES = 4 << 20

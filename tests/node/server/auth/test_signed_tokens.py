@@ -21,7 +21,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.config.auth_token import METHODS, AuthToken
 from raftkv_node.config.errors import ConfigError
-from raftkv_node.config.loading import parse_arguments, unheeded
+from raftkv_node.config.loading import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.auth import signed_tokens
 from raftkv_node.server.auth.signed_tokens import SignedTokens
@@ -32,6 +32,7 @@ from raftkv_node.store.errors import EtcdError
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, cluster
+from tests.support.server.settings import ignored_settings
 from tests.support.server.users import READWRITE, Client, add_user, enable, refusal
 
 Code = grpc.StatusCode
@@ -235,7 +236,7 @@ def test_invalid_auth_token_options_are_reported_with_the_reason() -> None:
         with pytest.raises(ConfigError, match="--auth-token: ") as refused:
             parse_arguments([f"--auth-token={text}"], {})
         assert message in str(refused.value)
-    (message,) = unheeded(["--auth-token=jwt,sign-method=HS256,priv-key=k,tll=1h"], {})
+    (message,) = ignored_settings(["--auth-token=jwt,sign-method=HS256,priv-key=k,tll=1h"], {})
     assert message == (("--auth-token",), "Unknown option tll; did you mean ttl?")
 
 

@@ -36,7 +36,8 @@ from raftkv_node.store.errors import StoreCorrupt, StoreError, StoreNewer
 from raftkv_node.store.mvcc import state as mvcc_module
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.store.store import Store
-from raftkv_node.store.watch.hub import WatchHub, WatchStream
+from raftkv_node.store.watch.hub import WatchHub
+from raftkv_node.store.watch.watchers import WatchStream
 
 CLUSTER = 7
 REMOVED = Configuration(voters=frozenset((1,)), members={1: b"one"}, removed=frozenset((4, 5)))

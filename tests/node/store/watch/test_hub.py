@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import Event
-from raftkv_node.store.watch.hub import WatchStream
+from raftkv_node.store.watch.watchers import WatchStream
 
 from tests.support.store.driver import Driver, fast_folder
 from tests.support.store.model import Model
