@@ -20,7 +20,6 @@ NODE = "node/raftkv_node"
 # correctness in every crash state is verified only for the interpreted code.
 COMPILED = (
     "api/kv",
-    "raft/__init__",
     "raft/configuration",
     "raft/core",
     "raft/early_elections",

@@ -12,7 +12,7 @@ import cel
 import jsonschema_rs
 import pytest
 import yaml
-from raftkv_node import adr
+from raftkv_node.adr import errors as log_errors
 from raftkv_node.backup import newest
 from raftkv_node.config.loading import parse_arguments
 from raftkv_node.store.apply import alarms
@@ -267,7 +267,7 @@ def test_the_chart_and_plain_manifests_have_the_same_crd_and_rbac() -> None:
 def test_the_operator_and_the_member_define_the_same_exit_codes() -> None:
     ours = {n: v for n, v in vars(constants).items() if n.startswith("EXIT_") and n != "EXIT_USAGE"}
     assert ours.pop("EXIT_STILL_WRITTEN") == newest.StillWritten.exit_code
-    assert ours == {n: getattr(adr, n) for n in ours}
+    assert ours == {n: getattr(log_errors, n) for n in ours}
 
 
 def test_operator_and_member_use_the_same_id_for_the_alarm_that_deliberately_blocks_writes() -> None:

@@ -14,35 +14,3 @@ All layers share the remaining modules. `commands` defines the contents of a log
 requests before they are proposed, with the errors in `errors`. `encoding` and `ranges` encode records and responses.
 `budget` lets long commands pause.
 """
-
-from raftkv_node.store.apply.state_machine import ApplyResult
-from raftkv_node.store.commands import Batch, decode_batch, encode_batch
-from raftkv_node.store.errors import (
-    CommandError,
-    EtcdError,
-    StoreCorrupt,
-    StoreError,
-    StoreNewer,
-    StoreUnusable,
-    UnknownCommand,
-)
-from raftkv_node.store.mvcc.compaction import PendingCompaction
-from raftkv_node.store.reads.cold import ColdRead
-from raftkv_node.store.store import Store
-
-__all__ = [
-    "ApplyResult",
-    "Batch",
-    "ColdRead",
-    "CommandError",
-    "EtcdError",
-    "PendingCompaction",
-    "Store",
-    "StoreCorrupt",
-    "StoreError",
-    "StoreNewer",
-    "StoreUnusable",
-    "UnknownCommand",
-    "decode_batch",
-    "encode_batch",
-]

@@ -1,6 +1,6 @@
 """Cluster-wide invariants, checked at every step.
 
-Their names are those of `raftkv_node.raft.Invariant` and of the contracts' rules. Unlike a member, the checks see every
+Their names are those of the enum `Invariant` and of the contracts' rules. Unlike a member, the checks see every
 log, every disk and every vote that was sent.
 """
 

@@ -7,7 +7,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from raftkv_node import adr, compiled
+from raftkv_node import compiled
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.volume import Volume
 from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.raft.core import InitialState
@@ -55,7 +58,7 @@ class SimEnvironment(MemberEnvironment):
         self.files = node.files
         self.simulated_volumes: list[Volume] = []
 
-    def open_log(self, options: adr.LogOptions) -> tuple[adr.Log, adr.Recovered]:
+    def open_log(self, options: LogOptions) -> tuple[Log, Recovered]:
         return self._node.open_log(options)
 
     def volumes(self, config: NodeConfig) -> list[Volume]:
@@ -93,7 +96,7 @@ class SimEnvironment(MemberEnvironment):
     def create_peers(self, *_: Any) -> Any:
         return SimPeers(self._node)
 
-    def create_replica(self, raft: Raft, log: adr.Log, peers: Any, *rest: Any) -> Replica:
+    def create_replica(self, raft: Raft, log: Log, peers: Any, *rest: Any) -> Replica:
         workers, metrics, flush = rest
         return self._node.world.replica_class(raft, log, peers.send, workers, metrics, flush, self.clock)
 

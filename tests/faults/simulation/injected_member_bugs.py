@@ -10,7 +10,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from raftkv_node import adr
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.options import LogOptions
+from raftkv_node.adr.records import HardState
 from raftkv_node.adr.segments import Segments
 from raftkv_node.raft.messages import Message
 from raftkv_node.raft.raft import Raft
@@ -60,9 +63,9 @@ class DurableWhenWritten(Replica):
 class LostHardState(MemberNode):
     """Recovery gives the entries, but not the vote, and no term beyond that of the last entry."""
 
-    def open_log(self, options: adr.LogOptions) -> tuple[adr.Log, adr.Recovered]:
+    def open_log(self, options: LogOptions) -> tuple[Log, Recovered]:
         log, found = super().open_log(options)
-        return log, dataclasses.replace(found, hard_state=adr.HardState(found.last_term, 0, found.hard_state.commit))
+        return log, dataclasses.replace(found, hard_state=HardState(found.last_term, 0, found.hard_state.commit))
 
 
 class DurableIndexNeverLowered(SimStore):

@@ -9,8 +9,8 @@ from collections import deque
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from raftkv_node import adr
-from raftkv_node.adr.records import MARK_SNAPSHOT
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.records import CONFIGURATION, ENTRY, HARD_STATE, MARK, MARK_SNAPSHOT, Record
 
 from tests.faults.simulation.checks import Violation
 from tests.support.adr.invariants import ACKNOWLEDGED_IMPLIES_DURABLE, NO_VOTE_TWICE, RECOVERED_IS_PREFIX
@@ -25,16 +25,16 @@ class Durable(NamedTuple):
     base: tuple[int, int] = (0, 0)
     """(index, term) of the snapshot that the entries follow."""
 
-    def after(self, record: adr.Record) -> Durable:
+    def after(self, record: Record) -> Durable:
         kind, _, term, index, payload = record
-        if kind == adr.ENTRY:
+        if kind == ENTRY:
             del self.entries[index - self.base[0] - 1 :]
             self.entries.append((term, payload))
-        elif kind == adr.HARD_STATE:
+        elif kind == HARD_STATE:
             return self._replace(hard_state=(term, int.from_bytes(payload, "little"), index))
-        elif kind == adr.CONFIGURATION:
+        elif kind == CONFIGURATION:
             return self._replace(membership=(term, index, payload))
-        elif kind == adr.MARK and record[1] == MARK_SNAPSHOT:
+        elif kind == MARK and record[1] == MARK_SNAPSHOT:
             return self._replace(base=(index, term), entries=[])
         return self
 
@@ -42,7 +42,7 @@ class Durable(NamedTuple):
     def last_index(self) -> int:
         return self.base[0] + len(self.entries)
 
-    def shows(self, found: adr.Recovered) -> bool:
+    def shows(self, found: Recovered) -> bool:
         """Whether a recovery returned exactly this state. Released entries are not compared."""
         membership = (0, 0, b"") if found.configuration is None else tuple(found.configuration)
         return (
@@ -60,10 +60,10 @@ class DurableLogModel:
 
     def __init__(self) -> None:
         self.durable = Durable((0, 0, 0), [], (0, 0, b""))
-        self.pending: deque[tuple[int, list[adr.Record]]] = deque()
+        self.pending: deque[tuple[int, list[Record]]] = deque()
         """Appended batches with their end LSN, which is 0 if the process died in `append`."""
 
-    def submit(self, batch: Sequence[adr.Record]) -> None:
+    def submit(self, batch: Sequence[Record]) -> None:
         self.pending.append((0, list(batch)))
 
     def appended(self, lsn: int) -> None:
@@ -75,7 +75,7 @@ class DurableLogModel:
             for record in self.pending.popleft()[1]:
                 self.durable = self.durable.after(record)
 
-    def recovered(self, found: adr.Recovered) -> None:
+    def recovered(self, found: Recovered) -> None:
         """RECOVERED_IS_PREFIX (D2, D3): recovery returns all durable records and a prefix of those in flight."""
         state = self.durable
         records = [record for _, batch in self.pending for record in batch]
@@ -93,7 +93,7 @@ class DurableLogModel:
             f"{len(state.entries)} entries, {[term for term, _ in state.entries][-10:]}, {len(records)} under way",
         )
 
-    def _broken_by(self, found: adr.Recovered) -> str:
+    def _broken_by(self, found: Recovered) -> str:
         """Returns the rule that a recovery violates if it matches no allowed state."""
         (term, vote, _), (known_term, known_vote, _) = found.hard_state, self.durable.hard_state
         if term < known_term or (term == known_term and known_vote not in (0, vote)):
@@ -119,6 +119,6 @@ class DurableLogModel:
             return None
         for _, batch in self.pending:
             for kind, what, _, at, _ in batch:
-                if (kind == adr.ENTRY and at <= index) or (kind == adr.MARK and what == MARK_SNAPSHOT and at < index):
+                if (kind == ENTRY and at <= index) or (kind == MARK and what == MARK_SNAPSHOT and at < index):
                     return None
         return base_term if index == base else self.durable.entries[index - base - 1][0]

@@ -15,10 +15,13 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
-from raftkv_node import adr
+from raftkv_node._engine import RingFull
 from raftkv_node.adr.disk_log import DiskLog
 from raftkv_node.adr.local_disk_log import LocalDiskLog
-from raftkv_node.adr.records import MARK_SNAPSHOT
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.options import LogOptions
+from raftkv_node.adr.records import MARK, MARK_SNAPSHOT, Record
 from raftkv_node.adr.ring_log import DrainedLog
 from raftkv_node.config.loading import parse_arguments
 from raftkv_node.config.node_config import NodeConfig
@@ -208,15 +211,15 @@ class MemberNode:
         self.answers = answers
         self.frontend = Frontend(self.member, engine, Queues(Clients(engine, metrics, {}, ())), answers, workers)
 
-    def log_buffer_bytes(self, options: adr.LogOptions) -> int:
+    def log_buffer_bytes(self, options: LogOptions) -> int:
         """Returns the size of the log buffer. In disk mode it limits the data that waits for a flush."""
         if self._disk_mode:
             return 1 << 20
         return LOCAL_DISK_BYTES if options.on_local_disk else RING_BYTES
 
-    def open_log(self, options: adr.LogOptions) -> tuple[adr.Log, adr.Recovered]:
+    def open_log(self, options: LogOptions) -> tuple[Log, Recovered]:
         """Opens the log with production code on the simulated disk."""
-        log, found = adr.Log.open(
+        log, found = Log.open(
             dataclasses.replace(
                 options,
                 files=self.files,
@@ -233,13 +236,13 @@ class MemberNode:
             self.place.durable_lsn = log.durable_lsn
         append = log.append
 
-        def watched(batch: Sequence[adr.Record]) -> int:
-            mark = any(record[:2] == (adr.MARK, MARK_SNAPSHOT) for record in batch)
+        def watched(batch: Sequence[Record]) -> int:
+            mark = any(record[:2] == (MARK, MARK_SNAPSHOT) for record in batch)
             self._crash_point("before install mark" if mark else "before append")
             self.log.submit(batch)
             try:
                 lsn = append(batch)
-            except adr.RingFull:
+            except RingFull:
                 self.log.pending.pop()
                 self.world.checks.count("ring full")
                 raise

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 
-from raftkv_node import adr
+from raftkv_node.adr.open_state import Recovered
 
 from tests.faults.simulation.log_model import Durable, DurableLogModel
 from tests.faults.simulation.member import MemberNode
@@ -25,7 +25,7 @@ class Believing(DurableLogModel):
         """Also counts those entries for commits. The leader's own flush may finish after the disk is lost."""
         return super().has_kept(index, term) or self._former.has_kept(index, term)
 
-    def recovered(self, found: adr.Recovered) -> None:
+    def recovered(self, found: Recovered) -> None:
         entries = [(one.term, one.payload) for one in found.entries]
         membership = (0, 0, b"") if found.configuration is None else tuple(found.configuration)
         self.durable = Durable(tuple(found.hard_state), entries, membership)

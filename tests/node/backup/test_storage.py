@@ -88,7 +88,7 @@ def test_an_upload_whose_source_fails_leaves_no_partial_file(place: str) -> None
 @pytest.mark.slow
 def test_a_killed_upload_leaves_no_visible_file_and_cleanup_deletes_its_temporary_data(place: str) -> None:
     program = (
-        "import sys; from raftkv_node.backup.storage import open_storage;"
+        "import sys; from raftkv_node.backup.storage.locations import open_storage;"
         "open_storage(sys.argv[1]).put('a.db', sys.stdin.buffer)"
     )
     with subprocess.Popen([sys.executable, "-c", program, place], stdin=subprocess.PIPE, env=os.environ) as process:

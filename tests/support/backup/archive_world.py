@@ -9,12 +9,13 @@ from contextlib import ExitStack
 from pathlib import Path
 from tempfile import mkdtemp
 
-from raftkv_node import raft
 from raftkv_node.backup.archive.archiver import Archiver, Plan
 from raftkv_node.backup.archive.cluster_client import ClusterError
 from raftkv_node.backup.archive.replay import Point, restored
 from raftkv_node.backup.storage.storage import NotStored, Storage, Stored
 from raftkv_node.pb import admin_pb2, kv_pb2, rpc_pb2
+from raftkv_node.raft.configuration import Configuration
+from raftkv_node.raft.types import Entry
 from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.store import commands
 from raftkv_node.store.backend.snapshot import SnapshotSource
@@ -22,7 +23,7 @@ from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.store import Store
 
 CLUSTER_ID = 7
-_INITIAL_CONFIGURATION = raft.Configuration(voters=frozenset({1}), members={1: b""}).encode()
+_INITIAL_CONFIGURATION = Configuration(voters=frozenset({1}), members={1: b""}).encode()
 _SEQUENCE = itertools.count(1)
 """Real members start their sequence numbers at random, so no two batches have the same."""
 
@@ -79,7 +80,7 @@ class Cluster:
         self.is_disputed = False
 
     def append(self, data):
-        entry = raft.Entry(self.term, len(self.log) + 1, 0, data)
+        entry = Entry(self.term, len(self.log) + 1, 0, data)
         self.log.append(entry)
         apply_offline(self.store, entry)
 

@@ -22,12 +22,12 @@ from pathlib import Path
 from time import sleep
 from typing import Any, Final
 
-from raftkv_node import raft
 from raftkv_node.adr.errors import Newer as NewerRelease
 from raftkv_node.backup.databases import map_bytes, open_store
 from raftkv_node.backup.errors import writing_to
 from raftkv_node.backup.storage.storage import NotStored, Storage, StorageError
 from raftkv_node.raft.types import CONFIG
+from raftkv_node.raft.types import Entry as RaftEntry
 from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import decode_caller
@@ -445,7 +445,7 @@ def _apply(store: Store, entry: Entry, last_revision: int) -> None:
     while store.backpressure:
         _wait_for_commit(store)
     if not last_revision or entry.type == CONFIG or not entry.data:
-        apply_offline(store, raft.Entry(entry.term, entry.index, entry.type, entry.data))
+        apply_offline(store, RaftEntry(entry.term, entry.index, entry.type, entry.data))
         return
     batch = commands.decode_batch(entry.data)
     store.set_durable_index(entry.index)

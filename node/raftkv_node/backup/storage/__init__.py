@@ -7,35 +7,3 @@
 `open_storage` returns the `Storage` for a directory or prefix. `upload` and `downloaded` transfer a single file, and
 also accept local paths. A file appears under its name only when it is complete.
 """
-
-from raftkv_node.backup.storage.directory import make_folder
-from raftkv_node.backup.storage.locations import (
-    downloaded,
-    is_remote,
-    join_place,
-    local_path,
-    open_storage,
-    remove,
-    split_file,
-    upload,
-)
-
-from .storage import Deleted, Denied, NotStored, Storage, StorageError, Stored
-
-__all__ = [
-    "Deleted",
-    "Denied",
-    "NotStored",
-    "Storage",
-    "StorageError",
-    "Stored",
-    "downloaded",
-    "is_remote",
-    "join_place",
-    "local_path",
-    "make_folder",
-    "open_storage",
-    "remove",
-    "split_file",
-    "upload",
-]

@@ -11,8 +11,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
-from raftkv_node import adr
 from raftkv_node.adr.disk_log import DiskLog
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.open_state import Recovered
+from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.ring_log import DrainedLog
 from raftkv_node.adr.segments import SEGMENT_SUFFIX
 from raftkv_node.api.methods import Method
@@ -89,10 +91,10 @@ class CombinedNode(LeaseNode):
         """Takes effect at the next start."""
         self._config = replace(self._config, newest_disk_patience=parse_arguments([], {}).newest_disk_patience)
 
-    def log_buffer_bytes(self, options: adr.LogOptions) -> int:
+    def log_buffer_bytes(self, options: LogOptions) -> int:
         return options.adr_size_bytes
 
-    def open_log(self, options: adr.LogOptions) -> tuple[adr.Log, adr.Recovered]:
+    def open_log(self, options: LogOptions) -> tuple[Log, Recovered]:
         log, recovered = super().open_log(options)
         recovered.entries.clear()  # Only the checks need them. A real member requests none.
         return log, recovered

@@ -9,7 +9,10 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from raftkv_node import adr
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.options import Identity, LogOptions
+from raftkv_node.adr.records import entry
 from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.raft.configuration import initial_configuration
 from raftkv_node.raft.core import InitialState
@@ -25,25 +28,25 @@ from tests.support.polling import wait_until
 RING_BYTES = 8192 + (16 << 10)
 
 
-def disk_log(directory: Path, member: int) -> adr.Log:
+def disk_log(directory: Path, member: int) -> Log:
     """Opens a log in disk mode. The temporary directory may be a tmpfs, as on Debian 13."""
-    identity = adr.Identity(1, member, member, bytes(16))
-    return adr.Log.open(adr.LogOptions(data_dir=directory, identity=identity, minimum_durability=adr.Level.PROCESS))[0]
+    identity = Identity(1, member, member, bytes(16))
+    return Log.open(LogOptions(data_dir=directory, identity=identity, minimum_durability=Level.PROCESS))[0]
 
 
 def follower(folder: Path) -> tuple[Replica, RingLog, list[Message]]:
     """Returns member 2 of three, with a log buffer that only the test drains."""
     (folder / "data").mkdir()
     (folder / "pmem").mkdir()
-    log, _ = adr.Log.open(
-        adr.LogOptions(
+    log, _ = Log.open(
+        LogOptions(
             data_dir=folder / "data",
-            identity=adr.Identity(1, 2, 2, bytes(16)),
+            identity=Identity(1, 2, 2, bytes(16)),
             adr_path=folder / "pmem",
             adr_size_bytes=RING_BYTES,
             adr_size_limits_bytes=(1 << 10, 1 << 20),
             drain_interval_seconds=3600.0,
-            minimum_durability=adr.Level.PROCESS,
+            minimum_durability=Level.PROCESS,
         )
     )
     assert isinstance(log, RingLog)
@@ -101,7 +104,7 @@ def test_a_follower_that_crashes_while_overwriting_conflicting_entries_does_not_
         replica.step([Message(MessageType.APPEND, 3, 2, 2, 2, 1, commit=4, entries=EntryBlock(newer))])
         replica.advance()
     log.close(clean=False)
-    log, found = adr.Log.open(log._options)
+    log, found = Log.open(log._options)
     log.close(clean=False)
     assert found.hard_state.term == 2
     committed = [one for one in found.entries if one.index <= found.hard_state.commit]
@@ -153,7 +156,7 @@ def test_an_entry_is_read_from_disk_even_if_the_preceding_entry_exceeds_the_read
     """
     log = disk_log(tmp_path, 1)
     try:
-        lsn = log.append([adr.entry(1, index, 0, bytes(200_000)) for index in range(1, 5)])
+        lsn = log.append([entry(1, index, 0, bytes(200_000)) for index in range(1, 5)])
         wait_until("flush", lambda: log.durable_lsn >= lsn)
         members = initial_configuration((1, 2, 3))
         raft = Raft(Config(1, random.Random(1).randint), InitialState(HardState(), 0, 0, members, 0, (), 0))
