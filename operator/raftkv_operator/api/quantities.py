@@ -17,7 +17,7 @@ def quantity(value: str | float) -> Decimal:
     """Returns the exact value of a quantity. Raises ``ValueError`` if ``value`` is not a quantity."""
     from kubernetes.utils import parse_quantity  # imported lazily, so that the plugin's help and completion stay fast
 
-    parsed: Decimal = parse_quantity(str(value))
+    parsed: Decimal = parse_quantity(str(value))  # type: ignore[no-untyped-call]
     # The library also accepts "nan", "inf" and exponents whose value would take minutes to convert to an integer.
     if not parsed.is_finite() or abs(parsed.adjusted()) > _MAX_DIGITS:
         raise ValueError(f"not a quantity: {value!r}")
