@@ -194,7 +194,7 @@ def test_the_logs_command_stops_without_warnings_on_a_broken_pipe(
 ) -> None:
     reader, writer = os.pipe()
     os.close(reader)
-    with open(writer, "w", buffering=1) as closed:
+    with os.fdopen(writer, "w", buffering=1) as closed:
         monkeypatch.setattr("sys.stdout", closed)
         assert main.main(["logs", "demo"]) == main.EXIT_PIPE
     gc.collect()
