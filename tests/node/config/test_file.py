@@ -8,6 +8,7 @@ import pytest
 from raftkv_node.config.errors import ConfigError
 from raftkv_node.config.loading import parse_arguments
 from raftkv_node.config.node_config import NodeConfig
+
 from tests.support.server.settings import ignored_settings
 
 # The settings of etcd's own sample, some of them filled in.

@@ -12,6 +12,7 @@ from raftkv_node.config.loading import parse_arguments
 from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.config.reference import flags_markdown
 from raftkv_node.config.table import FLAGS
+
 from tests.support.server.settings import ignored_settings
 
 DOCS = Path(__file__).parents[3] / "docs" / "reference" / "flags.md"
