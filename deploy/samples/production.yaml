@@ -1,7 +1,8 @@
 # Five voters on hosts with persistent memory mounted (ext4 or xfs, dax=always) at /mnt/pmem0, one member per host.
 # The directory must exist on each host and belong to user 65532.
-# The cluster requires TLS and passwords, admits only the pods labelled app=shop, and is backed up to S3.
-# Before you apply this file, set the storage class and the bucket (twice), and create the Secret orders-backup.
+# The cluster requires TLS and passwords, admits only the pods labelled app=shop, and stores encrypted backups in S3.
+# Before you apply this file, set the storage class and the bucket (twice), and create the Secrets orders-backup and
+# orders-backup-keys (docs/encrypt-backups.md). docs/production.md lists the decisions that this file makes.
 apiVersion: raftkv.dev/v1alpha1
 kind: RaftKVCluster
 metadata:
@@ -9,6 +10,7 @@ metadata:
 spec:
   replicas: 5
   version: 0.9.0
+  deletionProtection: true
   auth:                             # the Secret orders-user-shop holds the application's credentials
     enabled: true                   # without it, server-side apply cannot remove the last user and role
     roles:
@@ -23,7 +25,7 @@ spec:
     metrics:
       - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
   helperPods:
-    resources:                      # verifying a backup takes as much memory as a member
+    resources:                      # verifying a backup or running a drill takes as much memory as a member
       requests: {cpu: 100m, memory: 512Mi}
       limits: {memory: 2Gi}
   bootstrap:
@@ -31,34 +33,24 @@ spec:
       allowEmpty: true              # on the first day, starts empty
       from:
         s3: {bucket: example-backups, path: raftkv/orders, region: eu-central-1, secretName: orders-backup}
-  consensus:
-    maxVoters: 5
-    promoteAfter: 30s
-    heartbeatInterval: 100ms
-    electionTimeout: 1s
+        encryption: {secretName: orders-backup-keys}
+  options:
+    quotaBackendBytes: 2Gi          # holds the data and one retention period of history
+    autoCompaction: {retention: 1h}
   logBuffer:
     medium: PersistentMemory
     size: 64Mi
     minimumDurability: power
-    drain:
-      interval: 100ms
-      size: 8Mi
     source:
       hostPath:
         path: /mnt/pmem0/raftkv
   storage:
     size: 20Gi
-    storageClassName: fast
-    retentionPolicy:
-      whenDeleted: Retain
-      whenScaled: Delete
-  nodeLossPolicy:
-    replaceAfter: 10m
+    storageClassName: fast          # a class with reclaimPolicy: Retain
   resources:
     requests: {cpu: "1", memory: 2Gi}
     limits: {memory: 2Gi}
   scheduling:
-    antiAffinity: Required
     priorityClassName: raftkv-members
     nodeSelector:
       raftkv.dev/pmem: "true"
@@ -76,7 +68,9 @@ spec:
       path: raftkv
       region: eu-central-1
       secretName: orders-backup     # AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; docs/pods.md shows cloud identities
-  archive: {}                       # also store the log, for point-in-time recovery
+    encryption: {secretName: orders-backup-keys}
+  archive:                          # also store the log, for point-in-time recovery
+    drillEvery: 1d                  # restore the archive daily, and compare it with the cluster
 ---
 # Preemption can ignore the disruption budget, so a workload with a higher priority could stop all members at once.
 # This object is cluster-scoped. Several RaftKV clusters can share it.

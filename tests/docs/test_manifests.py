@@ -10,7 +10,8 @@ import re
 import textwrap
 from collections.abc import Iterator
 from copy import deepcopy
-from functools import cache
+from functools import cache, reduce
+from operator import getitem
 from pathlib import Path
 from typing import Any
 
@@ -121,3 +122,14 @@ _CLUSTER = "apiVersion: raftkv.dev/v1alpha1\nkind: RaftKVCluster\nmetadata: {nam
 def test_an_invalid_manifest_is_detected(page: str, error: str) -> None:
     (errors,) = _page_errors(page)
     assert error in " ".join(errors)
+
+
+def test_the_production_sample_sets_each_field_that_the_checklist_names():
+    cluster, schedule, _priority_class = yaml.safe_load_all((ROOT / "deploy/samples/production.yaml").read_text())
+    checklist = (ROOT / "docs/production.md").read_text().partition("## In the manifest")[2].partition("## ")[0]
+    fields = set(re.findall(r"`([a-z][A-Za-z.]+)`", checklist)) - {"power"}
+    assert "deletionProtection" in fields
+    for field in fields:
+        assert reduce(getitem, field.split("."), cluster["spec"]), field
+    assert schedule["spec"]["archive"]["drillEvery"]
+    assert schedule["spec"]["to"]["encryption"] == cluster["spec"]["bootstrap"]["restore"]["from"]["encryption"]
