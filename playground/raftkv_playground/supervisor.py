@@ -536,7 +536,8 @@ class Supervisor:
         for cluster in self._sample_clusters()[:1]:
             name, namespace = cluster["metadata"]["name"], cluster["metadata"].get("namespace", "default")
             self._forward = await port_forward.forward(self.kubeconfig, namespace, name, CLIENT_PORT)
-            login = [str(RAFTKV), "etcdctl-env", name, f"--namespace={namespace}", f"--directory={self.state}/etcdctl"]
+            plugin = str(RAFTKV.with_name("kubectl-raftkv"))
+            login = [plugin, "etcdctl-env", name, f"--namespace={namespace}", f"--directory={self.state}/etcdctl"]
             lines.append(f"export ETCDCTL_ENDPOINTS={host_port(*self._forward.sockets[0].getsockname())}")
             lines.append(f'eval "$({shlex.join(login)})"')
         self._environment.parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""The sample runs in the directories that the playground chooses on this host, and the plugin reaches its members."""
+"""The sample runs in the directories that the playground chooses on this host, and its environment script works."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ def test_the_sample_becomes_ready_without_a_state_directory(tmp_path: Path) -> N
     with subprocess.Popen(command) as playground:
         try:
             wait_until("the end of the startup", lambda: ready.exists() or playground.poll() is not None, 300)
-            top = [RAFTKV, "top", "demo", "--interval=1", "--output=json", "--kubeconfig", ready.read_text().strip()]
+            script = 'source "$0" && test -f "$ETCDCTL_CACERT" && "$1" top demo --interval=1 --output=json'
+            top = ["bash", "-c", script, f"{ready.read_text().strip()}.env", Path(RAFTKV).with_name("kubectl-raftkv")]
             assert len(json.loads(subprocess.check_output(top))["members"]) == 3
         finally:
             playground.terminate()
