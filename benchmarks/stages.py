@@ -498,7 +498,11 @@ def paced(cluster: Cluster, wanted: Wanted) -> Figures:
 _FILLER = """
 import os, sys
 from pathlib import Path
-from raftkv_node.adr import Identity, Level, Log, LogOptions, RingFull, entry, hard_state
+from raftkv_node._engine import RingFull
+from raftkv_node.adr.level import Level
+from raftkv_node.adr.log import Log
+from raftkv_node.adr.options import Identity, LogOptions
+from raftkv_node.adr.records import entry, hard_state
 data, ring, fill = Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3] == "fill"
 options = LogOptions(data_dir=data, adr_path=ring, identity=Identity(1, 1, 1, bytes(16)),
     minimum_durability=Level.PROCESS, drain_interval_seconds=3600, drain_size_bytes=1 << 40, begun=not fill)

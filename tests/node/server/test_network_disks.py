@@ -21,7 +21,7 @@ from tests.support.server.startup_errors import refused
 
 ON_NFS = """import sys
 from pathlib import Path
-from raftkv_node.adr import Environment
+from raftkv_node.adr.environment import Environment
 from raftkv_node.cli import main
 Environment.mountinfo = Path(sys.argv.pop(1))
 sys.exit(main())"""
