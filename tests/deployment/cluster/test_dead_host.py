@@ -108,7 +108,7 @@ def _all_ready(trial: Trial) -> bool:
     """Returns whether the pods are ready too, because the status can be older than they are."""
     pods = trial.kubectl.pods(f"raftkv.dev/cluster={trial.name}")
     ready = [conditions(pod)["Ready"]["status"] for pod in pods] == ["True"] * trial.replicas
-    return ready and trial.status()["phase"] == "Ready" and trial.matches_spec()
+    return ready and trial.status()["phase"] == "Running" and trial.matches_spec()
 
 
 def test_a_dead_host_with_a_member_the_operator_and_the_archiver_needs_no_command(
