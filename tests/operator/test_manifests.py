@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from copy import deepcopy
 from dataclasses import replace
+from functools import reduce
 from pathlib import Path
 from typing import Any
 
@@ -539,10 +540,25 @@ def test_durations_are_parsed_into_milliseconds(text: str, value: int) -> None:
     assert milliseconds(text) == value
 
 
-@pytest.mark.parametrize("text", ["", "1", "s", "1d", "1s ", "-1s", "1.5s"])
-def test_invalid_durations_are_rejected(text: str) -> None:
-    with pytest.raises(ValueError, match="not a duration"):
-        milliseconds(text)
+@pytest.mark.parametrize(
+    ("path", "valid"),
+    [
+        ("consensus.promoteAfter", "30s"),
+        ("consensus.heartbeatInterval", "100ms"),
+        ("consensus.electionTimeout", "1s"),
+        ("logBuffer.drain.interval", "100ms"),
+        ("nodeLossPolicy.replaceAfter", "10m"),
+        ("upgrade.finalizeAfter", "1h"),
+    ],
+)
+def test_the_crd_rejects_invalid_durations(path: str, valid: str) -> None:
+    def errors(text):
+        spec = reduce(lambda value, name: {name: value}, reversed(path.split(".")), text)
+        buffer = {"medium": "Memory", "minimumDurability": "process", **spec.get("logBuffer", {})}
+        return _validate({"replicas": 3, **spec, "logBuffer": buffer})
+
+    assert errors(valid) == []
+    assert [text for text in ("", "1", "s", "1d", "1s ", "-1s", "1.5s") if not errors(text)] == []
 
 
 def test_the_exit_code_and_termination_message_are_read_from_the_pod() -> None:
