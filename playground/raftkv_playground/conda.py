@@ -8,13 +8,14 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 MIRROR_VARIABLE = "CONDA_FORGE_URL"
 INSTALL_SECONDS = 900
-_REASON_CHARACTERS = 200
+_REASON_CHARACTERS = 1000
 
 
 class DownloadError(Exception):
@@ -48,14 +49,19 @@ def installed(package: str, cache: Path) -> Path:
                 )
                 (target / "installed").touch()
     except subprocess.CalledProcessError as error:
-        reason = " ".join(error.stderr.decode(errors="replace").split())[-_REASON_CHARACTERS:]
-        reason = reason or f"exit code {error.returncode}"
+        reason = _summarize(error.stderr.decode(errors="replace")) or f"exit code {error.returncode}"
         raise DownloadError(f"cannot install {package} from conda-forge: {reason}") from error
     except subprocess.TimeoutExpired as error:
         raise DownloadError(f"cannot install {package} within {INSTALL_SECONDS} s") from error
     except OSError as error:
         raise DownloadError(f"cannot install {package} into {cache}: {error}") from error
     return target / "bin"
+
+
+def _summarize(output: str) -> str:
+    """Returns rattler's chain of errors as one line, without repetitions and without a mirror's login."""
+    causes = dict.fromkeys(" ".join(cause.split()) for cause in output.split("Caused by:"))
+    return re.sub(r"(?<=://)[^/\s]*@", "", ": ".join(causes))[:_REASON_CHARACTERS]
 
 
 async def _install(package: str, target: Path) -> None:

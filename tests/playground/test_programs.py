@@ -73,6 +73,17 @@ def test_a_failed_download_prints_one_message_with_the_cause_and_both_remedies()
 
 
 @pytest.mark.slow
+def test_an_unreachable_mirror_is_named_without_its_password(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        mirror = f"127.0.0.1:{refusing.getsockname()[1]}/artifactory/api/conda/remote-repositories/conda-forge"
+        monkeypatch.setenv("CONDA_FORGE_URL", f"http://user:hunter2@{mirror}")
+        with pytest.raises(conda.DownloadError, match=f"{mirror}.*Connection refused") as failure:
+            programs.find()
+    assert "hunter2" not in str(failure.value) and "Caused by" not in str(failure.value)
+
+
+@pytest.mark.slow
 @pytest.mark.usefixtures("empty_mirror")
 @pytest.mark.parametrize(("ci", "outcome"), [("", "1 passed, 1 skipped"), ("true", "1 failed, 1 passed")])
 def test_a_failed_download_skips_only_the_tests_that_need_it_and_fails_them_in_ci(
