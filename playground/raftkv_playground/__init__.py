@@ -1,1 +1,1 @@
-"""The RaftKV playground: a local Kubernetes API, its controllers and process kubelets, in one process tree."""
+"""The RaftKV playground: Kubernetes' control plane, and kubelets that run pods as processes, in one process tree."""

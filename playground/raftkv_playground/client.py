@@ -262,11 +262,9 @@ class ApiClient:
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise ApiError(0, "Unreachable", f"{method} {path}: {str(error) or type(error).__name__}") from error
 
-    def _write_query(self, dry_run: bool = False, manager: str | None = None) -> dict[str, str]:
-        query = {"dryRun": "All"} if dry_run else {}
-        if name := manager or self.field_manager:
-            query["fieldManager"] = name
-        return query
+    def _write_query(self, manager: str | None = None) -> dict[str, str]:
+        name = manager or self.field_manager
+        return {"fieldManager": name} if name else {}
 
     async def get(
         self, resource: Resource, name: str, namespace: str | None = None, *, subresource: str | None = None
@@ -307,9 +305,8 @@ class ApiClient:
         *,
         name: str | None = None,
         subresource: str | None = None,
-        dry_run: bool = False,
     ) -> Object:
-        """Creates an object, or posts to a subresource (``eviction``, ``binding`` or ``token``) of the object ``name``.
+        """Creates an object, or posts to a subresource, such as ``token``, of the object ``name``.
 
         ``apiVersion`` and ``kind`` are filled in for a new object. Raises ``ApiError`` with ``already_exists`` set if
         the name is in use.
@@ -317,7 +314,7 @@ class ApiClient:
         if subresource is None:
             body = {"apiVersion": resource.api_version, "kind": resource.kind, **body}
         response: Object = await self.request(
-            "POST", resource.path(namespace, name, subresource), query=self._write_query(dry_run), body=body
+            "POST", resource.path(namespace, name, subresource), query=self._write_query(), body=body
         )
         return response
 
@@ -328,7 +325,6 @@ class ApiClient:
         namespace: str | None = None,
         *,
         subresource: str | None = None,
-        dry_run: bool = False,
     ) -> Object:
         """Replaces the object that ``body`` names, using PUT.
 
@@ -339,7 +335,7 @@ class ApiClient:
         response: Object = await self.request(
             "PUT",
             resource.path(namespace or metadata.get("namespace"), metadata["name"], subresource),
-            query=self._write_query(dry_run),
+            query=self._write_query(),
             body=body,
         )
         return response
@@ -355,14 +351,13 @@ class ApiClient:
         subresource: str | None = None,
         field_manager: str | None = None,
         force: bool = False,
-        dry_run: bool = False,
     ) -> Object:
         """Patches an object.
 
         ``type="apply"`` selects server-side apply, which requires a field manager. With ``force``, the apply takes
         ownership of conflicting fields. A failed ``test`` in a JSON patch raises ``ApiError`` with code 422.
         """
-        query = self._write_query(dry_run, field_manager)
+        query = self._write_query(field_manager)
         if type == "apply" and force:
             query["force"] = "true"
         response: Object = await self.request(
@@ -382,7 +377,6 @@ class ApiClient:
         *,
         uid: str | None = None,
         grace: int | None = None,
-        propagation: Literal["Background", "Foreground", "Orphan"] | None = None,
         resource_version: str | None = None,
     ) -> Object:
         """Requests deletion of an object. Returns a Status, or the object if finalizers or a grace period keep it.
@@ -397,8 +391,6 @@ class ApiClient:
             options["preconditions"] = preconditions
         if grace is not None:
             options["gracePeriodSeconds"] = grace
-        if propagation:
-            options["propagationPolicy"] = propagation
         response: Object = await self.request("DELETE", resource.path(namespace, name), body=options)
         return response
 

@@ -11,8 +11,6 @@ from decimal import Decimal
 from typing import Any
 
 Object = dict[str, Any]
-Key = tuple[str, str]
-"""Identifies an object as (namespace, name). The namespace is empty for cluster-scoped objects."""
 
 
 def now() -> str:
@@ -27,11 +25,6 @@ def format_time(moment: datetime.datetime) -> str:
 def parse_time(text: str) -> datetime.datetime:
     """Parses a ``metav1.Time`` or ``MicroTime`` into a timezone-aware datetime. Raises ValueError."""
     return datetime.datetime.fromisoformat(text)
-
-
-def key_of(item: Mapping[str, Any]) -> Key:
-    metadata = item["metadata"]
-    return (metadata.get("namespace") or "", metadata["name"])
 
 
 def labels_of(item: Mapping[str, Any]) -> dict[str, str]:
