@@ -25,7 +25,7 @@ from pathlib import Path
 from tests.deployment.hosts import old_binaries, readme
 from tests.deployment.hosts.containers import SHARED, USER, Machine, container, delete_shared
 from tests.deployment.image.build import base_image, missing_prerequisite
-from tools import EXIT_UNAVAILABLE, ROOT, PackageUnavailable
+from tools import EXIT_UNAVAILABLE, ROOT, PackageUnavailable, binaries
 
 _NEWEST_PYTHON = "python=3.15"
 _KILL_ALL = "tests.deployment.hosts.kill_all"
@@ -97,6 +97,7 @@ def gvisor() -> None:
     """Members and the playground under gVisor, on 9p. Debian 12's runsc also lacks a boot ID."""
     if os.geteuid() != 0 or shutil.which("runsc") is None:
         raise PackageUnavailable("gVisor requires root and the package runsc")
+    binaries.control_plane()  # The sandbox has no network for the download.
     with tempfile.TemporaryDirectory() as state:
         sandbox = ("runsc", f"--root={state}", "--network=none", "--ignore-cgroups", "do", "--force-overlay=false")
         for module in (_KILL_ALL, "tests.deployment.e2e.demo"):
