@@ -107,7 +107,7 @@ def parser() -> argparse.ArgumentParser:
     )  # fmt: skip
     up.add_argument(
         "--page-address", default="127.0.0.1", choices=("127.0.0.1", "0.0.0.0"),
-        help="address on which the web page listens. The page has no login, so use 0.0.0.0 only in a container whose "
+        help="address on which the web page listens. The page has no TLS, so use 0.0.0.0 only in a container whose "
         "port is published on the host's 127.0.0.1",
     )  # fmt: skip
     up.add_argument("--log-level", default="INFO", help="log level of the kubelets")

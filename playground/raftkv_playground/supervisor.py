@@ -43,6 +43,7 @@ from raftkv_playground import host_storage, port_forward
 from raftkv_playground.address_blocks import Block, reserve_block
 from raftkv_playground.addresses import host_port
 from raftkv_playground.apply import apply, documents, find_resource
+from raftkv_playground.certificates import write_private
 from raftkv_playground.client import ApiClient, ApiError
 from raftkv_playground.control_plane import CLUSTER_NAME, HOST, RAFTKV, ControlPlane
 from raftkv_playground.janitor import MARKER
@@ -557,7 +558,7 @@ class Supervisor:
             address = await self._page.start(self.options.page_port, self.options.page_address)
         except OSError as error:
             return f"    cannot serve the web page: {error}\n"
-        (self.state / "page").write_text(f"{address}\n")
+        write_private(self.state / "page", f"{address}\n".encode())
         return f"    {address}    (web page with a live view of the cluster)\n"
 
     async def _print_instructions(self) -> None:

@@ -67,6 +67,7 @@ class KubeletServer:
         app = web.Application()
         app.router.add_get("/healthz", _healthy)
         app.router.add_get("/containerLogs/{namespace}/{pod}/{container}", self._logs)
+        app.router.add_route("*", "/{stream:exec|attach|portForward}/{target:.*}", _reject_stream)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
         await self._runner.setup()
         return {host: await self._listen(host) for host in hosts}
@@ -117,3 +118,10 @@ class KubeletServer:
 
 async def _healthy(_request: web.Request) -> web.Response:
     return web.Response(text="ok")
+
+
+async def _reject_stream(_request: web.Request) -> web.Response:
+    """Responds with a Status, because the API server passes only that on to kubectl."""
+    message = "the playground does not support exec, attach or port-forward. Connect to the pod's address directly"
+    status = {"apiVersion": "v1", "kind": "Status", "status": "Failure", "code": 400, "message": message}
+    return web.json_response(status, status=400)

@@ -1,6 +1,6 @@
 """The dashboard's web server, which listens on the loopback interface by default.
 
-The page embeds a secret that the buttons send with each request, which prevents cross-site request forgery. The server
+Every path begins with a random token, which keeps out other users of the machine and other web sites. The server
 also checks the Host header, because other DNS names could be pointed at this address (DNS rebinding).
 """
 
@@ -35,7 +35,7 @@ class Page:
     def __init__(self, kubeconfig: Path, disks: Disks) -> None:
         self._kubeconfig = kubeconfig
         self._disks = disks
-        self._secret = secrets.token_urlsafe(16)
+        self._prefix = f"/{secrets.token_hex(16)}/"
         self._viewers = 0
         self._cluster: Cluster | None = None
         self._problem = ""
@@ -47,16 +47,16 @@ class Page:
     async def start(self, port: int, address: str = HOST) -> str:
         """Starts the server and returns its URL. Raises OSError if the port is in use."""
         app = web.Application(middlewares=[self._guard])
-        app.add_routes(
-            [web.get("/", self._page), web.get("/live", self._live), web.post("/do/{action}", self._run_action)]
-        )
+        app.router.add_get(self._prefix, self._page)
+        app.router.add_get(f"{self._prefix}live", self._live)
+        app.router.add_post(f"{self._prefix}do/{{action}}", self._run_action)
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
         await runner.setup()
         self._stack.push_async_callback(runner.cleanup)
         site = web.TCPSite(runner, address, port)
         await site.start()
         self._port = runner.addresses[0][1]
-        return f"http://{HOST}:{self._port}/"
+        return f"http://{HOST}:{self._port}{self._prefix}"
 
     async def stop(self) -> None:
         """Stops the load generator and the server."""
@@ -65,19 +65,16 @@ class Page:
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Any) -> web.StreamResponse:
+        if not secrets.compare_digest(request.rel_url.raw_path[: len(self._prefix)].encode(), self._prefix.encode()):
+            raise web.HTTPForbidden(text="The token is invalid. Open the address that the playground printed.\n")
         if request.host not in (f"{HOST}:{self._port}", f"localhost:{self._port}"):
-            raise web.HTTPForbidden(text=f"Unexpected Host header. Open http://{HOST}:{self._port}/\n")
-        if request.path != "/" and request.headers.get("Sec-Fetch-Site") == "cross-site":
-            raise web.HTTPForbidden(text="Cross-site requests are not allowed. Open the page directly.\n")
-        if request.method == "POST" and request.headers.get("X-Playground") != self._secret:
-            raise web.HTTPForbidden(text="The request token is invalid. Reload the page.\n")
+            raise web.HTTPForbidden(text=f"Unexpected Host header. Connect to {HOST}:{self._port}.\n")
         response: web.StreamResponse = await handler(request)
         return response
 
     async def _page(self, _: web.Request) -> web.Response:
-        text = _HTML.read_text().replace("{{secret}}", self._secret)
         headers = {"Cache-Control": "no-store", "Content-Security-Policy": "frame-ancestors 'none'"}
-        return web.Response(text=text, content_type="text/html", headers=headers)
+        return web.Response(text=_HTML.read_text(), content_type="text/html", headers=headers)
 
     async def _live(self, request: web.Request) -> web.StreamResponse:
         """Streams the state as server-sent events until the browser disconnects."""

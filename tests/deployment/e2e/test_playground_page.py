@@ -12,6 +12,7 @@ import subprocess
 import urllib.error
 import urllib.request
 from pathlib import Path
+from urllib.parse import urljoin
 
 import pytest
 
@@ -126,7 +127,7 @@ def test_in_the_tutorial_a_stall_stops_writes_only_without_a_log_buffer(tmp_path
 @pytest.mark.sample
 def test_cross_site_requests_are_rejected(live_cluster: Kubectl) -> None:
     address = (live_cluster.folder / "state" / "page").read_text().strip()
-    for headers in ({}, {"X-Playground": "guessed"}, {"Host": "elsewhere.example"}):
-        request = urllib.request.Request(f"{address}do/kill-all", method="POST", headers=headers)
+    for base, headers in (("/", {}), ("/guessed/", {}), ("", {"Host": "elsewhere.example"})):
+        request = urllib.request.Request(urljoin(address, f"{base}do/kill-all"), method="POST", headers=headers)
         with pytest.raises(urllib.error.HTTPError, match="403"):
             urllib.request.urlopen(request, timeout=10)

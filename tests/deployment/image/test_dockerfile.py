@@ -82,14 +82,14 @@ def test_the_image_runs_without_privileges(image: str) -> None:
 
 
 @contextmanager
-def _running(command: str, image: str, volume: str = "") -> Iterator[str]:
-    """Runs a `docker run` of the manual on a free port. Yields its URL, and then checks that it stops cleanly."""
+def _running(command: str, image: str, volume: str = "") -> Iterator[tuple[str, str]]:
+    """Runs a `docker run` of the manual on a free port. Yields its URL and name, and checks that it stops cleanly."""
     (printed,) = re.findall(r" -p 127\.0\.0\.1:(\d+):", command)
     port, name = str(free_ports(1)[0]), f"raftkv-test-{uuid.uuid4().hex}"
-    command = command.replace(printed, port).replace(" raftkv ", f" --name={name} {image} ")
+    command = command.replace(printed, port).replace(" raftkv ", f" --name={name} --env=CONDA_FORGE_URL {image} ")
     with subprocess.Popen(command.replace("raftkv-data", volume).split()) as process:
         try:
-            yield f"http://127.0.0.1:{port}"
+            yield f"http://127.0.0.1:{port}", name
         finally:
             _docker("stop", "-t", "60", name)
     assert process.returncode == 0
@@ -106,9 +106,9 @@ def _fetch(url: str, body: bytes | None = None) -> str:
 def test_the_documented_member_keeps_its_data_in_a_volume(image: str) -> None:
     command, volume = procedures.DOCKER_RUN.steps()[1], f"raftkv-test-{uuid.uuid4().hex}"
     try:
-        with _running(command, image, volume) as url:
+        with _running(command, image, volume) as (url, _):
             _fetch(f"{url}/v3/kv/put", b'{"key": "aw==", "value": "dg=="}')
-        with _running(command, image, volume) as url:
+        with _running(command, image, volume) as (url, _):
             assert json.loads(_fetch(f"{url}/v3/kv/range", b'{"key": "aw=="}'))["kvs"][0]["value"] == "dg=="
     finally:
         _docker("volume", "rm", volume)
@@ -116,8 +116,10 @@ def test_the_documented_member_keeps_its_data_in_a_volume(image: str) -> None:
 
 @pytest.mark.long
 def test_the_documented_playground_serves_its_page_once_the_sample_is_ready(image: str) -> None:
-    with _running(procedures.DOCKER_RUN.steps()[2], image) as url:
-        assert "RaftKV" in _fetch(url)
+    with _running(procedures.DOCKER_RUN.steps()[2], image) as (url, name):
+        printed = re.compile(rf"{re.escape(url)}/\w+/")
+        (address,) = wait_until("the page's address", lambda: printed.findall(_docker("logs", name).stdout), 180)
+        assert "RaftKV" in _fetch(address)
 
 
 def test_the_image_contains_the_third_party_notices(node_image: str) -> None:

@@ -9,13 +9,14 @@ import stat
 import urllib.error
 import urllib.request
 from pathlib import Path
+from urllib.parse import urljoin
 
 import pytest
 import yaml
 from raftkv_playground.janitor import marked_pids
 from raftkv_playground.provisioner import PROVISIONER
 
-from tests.playground.e2e.harness import Playground, eventually
+from tests.playground.e2e.harness import Playground, eventually, fetch
 from tests.playground.e2e.manifests import Object
 
 pytestmark = pytest.mark.slow
@@ -53,6 +54,28 @@ def test_every_port_is_on_loopback_and_requires_credentials(playground: Playgrou
                 assert answer.read() == b"ok"
     assert stat.S_IMODE(playground.kubeconfig.stat().st_mode) == 0o600
     assert stat.S_IMODE(directory.stat().st_mode) == 0o700
+
+
+def test_the_page_requires_the_token_in_its_address(playground: Playground) -> None:
+    assert playground.state is not None
+    address = (playground.state / "page").read_text().strip()
+    assert "RaftKV" in fetch(address)
+    assert stat.S_IMODE((playground.state / "page").stat().st_mode) == 0o600
+    for path in ("/", "/live", "/guessed/", "/guessed/live", "/%C3%A9/"):
+        with pytest.raises(urllib.error.HTTPError, match="403") as refusal:
+            fetch(urljoin(address, path))
+        assert b"Open the address that" in refusal.value.read()
+
+
+@pytest.mark.parametrize("command", ["exec idle -- true", "attach idle", "port-forward idle :8080"])
+def test_a_stream_to_a_pod_is_rejected_with_the_reason(playground: Playground, command: str) -> None:
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "idle"}}
+    playground.apply(pod | {"spec": {"containers": [{"name": "c", "image": "app"}]}})
+    try:
+        playground.kubectl("wait", "pod/idle", "--for=condition=Ready", "--timeout=60s")
+        assert "the playground does not support" in playground.kubectl(*command.split(), check=False)
+    finally:
+        playground.kubectl("delete", "pod/idle", "--timeout=60s")
 
 
 def test_a_second_playground_is_independent_and_survives_the_loss_of_its_control_plane(
