@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import sys
 from collections.abc import Sequence
+from difflib import get_close_matches
+from itertools import takewhile
 from typing import Final
 
 from raftkv_operator.api import constants
@@ -66,12 +69,25 @@ def _run(words: list[str]) -> int:
         return constants.EXIT_USAGE
     try:
         parser = COMMANDS[parser.parse_args(words[:1]).command]()
-        options, unknown = parser.parse_known_args(words[1:])
-        if unknown:  # The value of a misspelled flag may be a password.
-            parser.error(f"unrecognized argument: {unknown[0].partition('=')[0]}")
+        options = _parse(parser, words[1:])
     except SystemExit as end:
         return constants.EXIT_USAGE if end.code else 0
     return _execute(parser.prog, options)
+
+
+def _parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespace:
+    """Parses a command's arguments. An error omits the value of an unknown flag, which may be a password."""
+    flags = parser._option_string_actions
+    # A misspelled flag is reported first, because it may be the reason why an argument seems to be missing.
+    for word in takewhile("--".__ne__, words):
+        name = word.partition("=")[0]
+        if re.fullmatch(r"--[\w-]+", name) and not any(flag.startswith(name) for flag in flags):
+            suggestion = "".join(f"; did you mean {flag}?" for flag in get_close_matches(name, flags, 1))
+            parser.error(f"{name} is not a flag{suggestion}")
+    options, unknown = parser.parse_known_args(words)
+    if unknown:
+        parser.error(f"unrecognized argument: {unknown[0][:2] if unknown[0].startswith('-') else unknown[0]}")
+    return options
 
 
 def _execute(command: str, options: argparse.Namespace) -> int:

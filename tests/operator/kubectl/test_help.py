@@ -39,6 +39,20 @@ def test_a_help_page_has_an_example_that_parses(command, capsys, monkeypatch):
     main.COMMANDS[command]().parse_args(shlex.split(example))
 
 
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("top --intervall=s3cr3t", "--intervall is not a flag; did you mean --interval?"),
+        ("top demo --password s3cr3t", "--password is not a flag"),
+        ("top demo -ps3cr3t", "unrecognized argument: -p"),
+    ],
+)
+def test_an_unknown_flag_is_reported_without_its_value(words, message, capsys):
+    assert main.main(words.split()) == 64
+    error = capsys.readouterr().err
+    assert message in error and "s3cr3t" not in error
+
+
 @pytest.mark.slow
 def test_help_imports_no_command_code():
     code = "import sys; from raftkv_operator.kubectl.main import main; main(['status', '--help'])\n"
