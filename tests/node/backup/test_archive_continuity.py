@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-import importlib
 import random
-import subprocess
-import sys
 import threading
 from contextlib import nullcontext, suppress
-from pathlib import Path
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -19,21 +14,13 @@ from raftkv_node.backup.archive.anchors import Position
 from raftkv_node.backup.archive.cluster_client import ClusterError
 from raftkv_node.backup.archive.continuity import LiveLog, OtherHistory
 from raftkv_node.backup.archive.replay import MixedHistories
-from raftkv_node.backup.archive.segments import ENTRY, Damaged
+from raftkv_node.backup.archive.segments import ENTRY, Damaged, Entry, encode
 from raftkv_node.backup.restore_cli import verify_main
 from raftkv_node.backup.storage.locations import open_storage
 from raftkv_node.backup.storage.storage import StorageError
 
 from tests.support.backup.archive_world import CLUSTER_ID, Endpoints, World, settle
 from tests.support.fixed_seeds import choose_seed
-from tools.releases import commit_of
-
-RENAMED_SINCE_0_2_0 = {
-    "raftkv_node.store.backend import": "raftkv_node.store.backend.database import",
-    "raftkv_node.store.snapshot import": "raftkv_node.store.backend.snapshot import",
-    "commands.holds(": "commands.contains_kind(",
-}
-"""Internal names that the replay module of 0.2.0 uses, and their present names."""
 
 
 @pytest.fixture
@@ -42,32 +29,12 @@ def world(tmp_path):
         yield made
 
 
-@pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    """The archiver and replay modules of 0.2.0, from the repository's history."""
-    package = tmp_path_factory.mktemp("released") / "archive_0_2_0"
-    package.mkdir()
-    tree = f"{commit_of('0.2.0')}:node/raftkv_node/backup/archive"
-    tar = subprocess.run(["git", "archive", tree], cwd=Path(__file__).parents[3], capture_output=True, check=True)
-    subprocess.run(["tar", "-x", "-C", package], input=tar.stdout, check=True)
-    replay = package / "replay.py"
-    for old, new in RENAMED_SINCE_0_2_0.items():
-        replay.write_text(replay.read_text().replace(old, new))
-    with pytest.MonkeyPatch.context() as patch:
-        patch.syspath_prepend(package.parent)
-        # Its client module is replaced by `Endpoints`, so only the exception is needed.
-        patch.setitem(
-            sys.modules, f"{package.name}.members", SimpleNamespace(ClusterError=ClusterError, Members=object)
-        )
-        yield tuple(importlib.import_module(f"{package.name}.{name}") for name in ("archiver", "replay"))
-
-
-def archive_with_0_2_0(released, world, cluster):
-    archiver = released[0].Archiver(Endpoints(cluster), world.storage, released[0].Plan(), lambda _line: None)
-    archiver._begin()
-    archiver._step()
-    if (upload := archiver._thread) is not None:
-        upload.join()
+def store_without_link(world, cluster, first):
+    """Stores the log from the index `first` on as release 0.2.0 did, which wrote no link to the preceding entries."""
+    entries = [Entry(one.index, one.term, one.type, one.data) for one in cluster.log[first - 1 :]]
+    now = Endpoints(cluster).describe()
+    segment = catalogue.Segment(first, now.applied_index, 1, 1, now.revision, now.unix_milliseconds)
+    world.storage.put_bytes(segment.name, encode(CLUSTER_ID, 1, entries))
 
 
 def keys(prefix, count):
@@ -321,15 +288,18 @@ def test_restore_refuses_a_log_segment_of_another_cluster_even_if_the_revisions_
     assert world.restore(own + 1) == (own + 1, first.state)
 
 
-def test_restore_rejects_a_release_0_2_0_archive_that_mixes_two_clusters_until_the_archiver_repairs_it(world, released):
+def test_restore_rejects_a_release_0_2_0_archive_that_mixes_two_clusters_until_the_archiver_repairs_it(world):
     first, second = world.cluster(), world.cluster()
-    archive_with_0_2_0(released, world, first)
+    settle(world.archiver(first))
+    for name in (*world.storage.names(".anchor"), *world.storage.names(".entries")):
+        world.storage.delete(name)
+    in_snapshot = len(first.log)
     first.put(*keys("first", 5))
     for _ in range(3):
         first.mark_time()
-    archive_with_0_2_0(released, world, first)
+    store_without_link(world, first, in_snapshot + 1)
     second.put(*keys("second", 25))
-    archive_with_0_2_0(released, world, second)
+    store_without_link(world, second, len(first.log) + 1)
     for revision in (0, 7, 20):
         with pytest.raises(MixedHistories, match="it ends at revision 26, but replaying it gives 23"):
             world.restore(revision)
