@@ -15,7 +15,7 @@ _TESTS = Path(__file__).parent
 _RULES = [
     *(f"m{number}" for number in range(1, 21)),
     *(f"d{number}" for number in range(1, 34)),
-    *(f"l{number}" for number in range(1, 7)),
+    *(f"l{number}" for number in range(1, 9)),
     *(f"e{number}" for number in range(1, 9)),
 ]
 _ROWS = [f"row_{number}" for number in range(1, 14)]

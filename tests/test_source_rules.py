@@ -106,6 +106,15 @@ def test_no_module_imports_a_test_module() -> None:
     assert [str(path.relative_to(_ROOT)) for path in sources if pattern.search(path.read_text())] == []
 
 
+@pytest.mark.slow
+def test_programs_in_strings_import_only_names_that_exist() -> None:
+    """Linters do not read these programs, and those of benchmarks and long suites rarely run."""
+    pattern = re.compile(r"^from raftkv_[\w.]+ import [\w, ]+$", flags=re.MULTILINE)
+    for path in (path for name in ("tests", "tools", "benchmarks") for path in (_ROOT / name).rglob("*.py")):
+        for statement in pattern.findall(path.read_text()):
+            exec(compile(statement, path, "exec"), {})
+
+
 def _compiled() -> dict[str, str]:
     """Returns the source of each module that is compiled in wheels."""
     listed = re.search(r"^COMPILED = (\(.*?^\))", (_ROOT / "setup.py").read_text(), flags=re.MULTILINE | re.DOTALL)

@@ -264,7 +264,7 @@ def _play_epoch(name: str, epoch: Epoch, settings: Settings, totals: Totals, beg
 
 
 def _play_sick_member(name: str, epoch: Epoch, settings: Settings, totals: Totals) -> None:
-    """Uses a new cluster, because the history cannot record etcdctl's calls. Release 0.5.0 lacks M20."""
+    """Uses a new cluster, because the history cannot record etcdctl's calls."""
     rng = random.Random(f"{name}/sick")
     members = tuple(replace(one, previous_release=False, buffer_mib=4, wal_dir=False) for one in epoch.members)
     with running_cluster(replace(epoch, members=members), settings) as cluster:

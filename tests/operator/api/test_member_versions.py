@@ -19,14 +19,6 @@ RELEASED_FLAGS = {
     path.stem: {flag.removeprefix("--") for flag in json.loads(path.read_text())["flag"]}
     for path in sorted((ROOT / "tests/releases/compat/surface").glob("*.json"))
 }
-NOT_CHECKED_BY_THE_PARSER = {
-    # decide/storage/buffer_change.py checks these, because they also require a finalized upgrade.
-    *("adr-medium", "adr-restorable", "adr-survives-power-loss"),
-    # decide/security/tls_modes.py checks these against the running members.
-    *("client-tls", "metrics-tls", "peer-tls"),
-    # Every new cluster gets these by default, so an error would reject all clusters of version 0.1.0.
-    *("auto-compaction-mode", "auto-compaction-retention"),
-}
 
 
 def passed_flags(spec):
@@ -51,7 +43,7 @@ def test_a_field_is_rejected_for_each_release_that_lacks_its_flag():
     for fields in sample_specs():
         for version, known in RELEASED_FLAGS.items():
             spec = ClusterSpec.parse({"replicas": 3, **fields, "version": version})
-            unknown = passed_flags(spec) - known - NOT_CHECKED_BY_THE_PARSER
+            unknown = passed_flags(spec) - known
             assert not unknown or version in spec.options.validation_error, (
                 f"members of {version} would ignore {unknown}. Check the version in NodeOptions.parse"
             )

@@ -41,8 +41,6 @@ ROOT = Path(raftkv_node.__file__).parents[2]
 COMMANDS = (
     *("adr", "archive", "bench", "contents", "follow", "operator", "playground", "quota"),
     *("snapshot save", "snapshot status", "snapshot restore", "snapshot verify", "snapshot delete", "snapshot list"),
-    *("backup", "certificates", "hibernate", "leave-hosts", "logs", "move-leader", "replace", "report", "restart"),
-    *("status", "top", "wake"),
 )
 BOUNDS = {"minimum": 1, "minLength": 1, "minItems": 1, "maximum": -1, "maxLength": -1, "maxItems": -1}
 """The bounds of a field, and the direction in which each becomes stricter."""
@@ -59,7 +57,8 @@ def surface() -> Surface:
     """Returns the whole public interface of the installed code."""
     return {
         "flag": {f"--{one.name}": {"default": str(one.default), "variables": list(one.variables)} for one in FLAGS},
-        "command": {f"raftkv {name}": command(name) for name in COMMANDS},
+        "command": {f"raftkv {name}": command(name) for name in COMMANDS}
+        | {f"kubectl raftkv {name}": options(build()) for name, build in plugin.COMMANDS.items()},
         "custom resource": resource("RaftKVCluster"),
         "backup resource": {kind: resource(kind) for kind in ("RaftKVBackup", "RaftKVBackupSchedule")},
         "condition or Event reason": {name: {} for name in all_names()},
@@ -91,8 +90,6 @@ class _CapturedParser(Exception):
 
 def command(name: str) -> Surface:
     """Returns a command's options with their defaults, and its subcommands."""
-    if name in plugin.COMMANDS:
-        return options(plugin.COMMANDS[name]())
 
     def take(parser: argparse.ArgumentParser, *_: object) -> None:
         raise _CapturedParser(parser)

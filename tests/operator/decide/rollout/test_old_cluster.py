@@ -61,7 +61,7 @@ def test_the_operator_and_the_member_support_the_same_releases() -> None:
     [{}, {"version": "0.8.0"}, {"version": RELEASE, **OPEN}, {"replicas": 5}, {"options": {"logLevel": "debug"}}],
     ids=str,
 )
-def test_no_edit_changes_the_pods_of_an_old_cluster(edit: Object) -> None:
+def test_l8_no_edit_changes_the_pods_of_an_old_cluster(edit: Object) -> None:
     world = old_cluster()
     before = workloads(world)
     run(world, **edit)
