@@ -33,6 +33,10 @@ def updated(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) ->
         required = required_version(observed.oldest_version)
         text = f"Version {too_old} is too old for this cluster, which requires at least version {required}"
         return Condition(UPDATED, "False", constants.REASON_TOO_OLD, text)
+    return _rollout(spec, observed, old)
+
+
+def _rollout(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> Condition:
     pods = _pods(observed)
     waiting = [pod.name for _, pod in sorted(observed.pods.items()) if observed.template.outdates(pod.template)]
     pending = f"not restarted yet: {', '.join(waiting)}" if waiting else ""
