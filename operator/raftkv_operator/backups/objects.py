@@ -299,7 +299,7 @@ def archive(schedule: Object, to: BackupLocation, spec: ArchiveSpec, cluster: Cl
             "labels": labels,
             "ownerReferences": [_owner(schedule, SCHEDULES)],
         },
-        "spec": helper_pods.deployment_spec(selector, template, cluster.runs_as),
+        "spec": helper_pods.deployment_spec(cluster.spec, selector, template, cluster.runs_as),
     }
 
 

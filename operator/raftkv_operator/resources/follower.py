@@ -69,7 +69,7 @@ def follower(
     }
     annotations = {constants.ANNOTATION_FOLLOWER: plan.encode(), ANNOTATION_CREDENTIALS: credentials}
     template = {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}
-    body = helper_pods.deployment_spec(labels, template, user)
+    body = helper_pods.deployment_spec(spec, labels, template, user)
     return {
         "apiVersion": "apps/v1",
         "kind": "Deployment",

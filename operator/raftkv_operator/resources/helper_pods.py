@@ -64,21 +64,20 @@ def customize(template: Object, user: Object) -> Object:
     return result
 
 
-def deployment_spec(selector: Object, template: Object, user: Object) -> Object:
+def deployment_spec(spec: ClusterSpec, selector: Object, template: Object, user: Object) -> Object:
     """Builds the spec of a Deployment with one helper pod, which leaves a failed host within about a minute.
 
     A new pod does not wait for the old pod to stop, because a pod on a dead host never does. The command must therefore
     be safe to run twice at once. ``user`` is from ``runs_as``.
     """
     template = customize(template, user)
-    # The first matching toleration applies, so the user's take precedence.
-    template["spec"]["tolerations"] = [
-        *template["spec"].get("tolerations", ()),
-        *(
-            {"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}
-            for key, seconds in _FAILED_HOST_SECONDS.items()
-        ),
+    configured = template["spec"].get("tolerations", [])
+    short = [
+        {"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}
+        for key, seconds in _FAILED_HOST_SECONDS.items()
     ]
+    # The first matching toleration applies. Those that are inherited from the members must not keep the pod on a host.
+    template["spec"]["tolerations"] = configured + short if "tolerations" in spec.helper_pods else short + configured
     return {
         "replicas": 1,
         # With a surge, the old pod would keep a ReadWriteOnce claim for which the new pod waits.

@@ -107,6 +107,16 @@ def test_spec_helper_pods_applies_to_the_log_archiver_deployment(backups):
     check_customized(archive["spec"]["template"], leaves_failed_host)
 
 
+def test_an_archiver_leaves_a_failed_host_although_the_members_tolerate_every_taint():
+    world, everything = BackupWorld(), {"operator": "Exists"}
+    world.of(CLUSTERS)["demo"]["spec"]["scheduling"] = {"tolerations": [everything]}
+    world.schedule(archive={})
+    world.run(10)
+    (archive,) = world.of(DEPLOYMENTS).values()
+    *first, last = archive["spec"]["template"]["spec"]["tolerations"]
+    assert ([one["tolerationSeconds"] for one in first], last) == ([0, 30], everything)
+
+
 def test_an_archiver_that_waits_for_its_old_pod_is_updated(backups):
     backups.schedule(archive={})
     backups.run(10)
