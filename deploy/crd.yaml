@@ -54,7 +54,8 @@ spec:
             - rule: >-
                 has(oldSelf.spec.auth) || !has(self.spec.auth) || !has(oldSelf.status) || !has(oldSelf.status.appSecret) ||
                 has(self.spec.auth.users) && self.spec.auth.users.exists(user, user.name == 'app' && (
-                !self.spec.auth.enabled || has(user.roles) && ('root' in user.roles || has(self.spec.auth.roles) &&
+                has(self.spec.auth.enabled) && !self.spec.auth.enabled ||
+                has(user.roles) && ('root' in user.roles || has(self.spec.auth.roles) &&
                 self.spec.auth.roles.exists(role, role.name in user.roles && has(role.permissions)))))
               message: >-
                 spec.auth would cut off the applications that use the default user app. Add
@@ -97,7 +98,7 @@ spec:
                     deletionProtection: false
                 - rule: >-
                     !has(oldSelf.auth) || has(self.auth) || has(self.version) && self.version.matches('^0[.][0-8][.]')
-                    && (!oldSelf.auth.enabled || has(oldSelf.auth.managed) && !oldSelf.auth.managed)
+                    && (has(oldSelf.auth.enabled) && !oldSelf.auth.enabled || has(oldSelf.auth.managed) && !oldSelf.auth.managed)
                   message: >-
                     auth cannot be removed, because removed users would keep their access, or anonymous clients would
                     lose theirs. Server-side apply also removes an auth that has only empty lists. Keep it, or set
@@ -109,10 +110,17 @@ spec:
                     tls cannot be removed, because versions before 0.9.0 would turn TLS off. Keep it, or first set
                     tls.clients: Both
                 - rule: >-
-                    !has(oldSelf.tls) || has(self.tls) || !has(oldSelf.tls.issuerRef) && !has(oldSelf.tls.secretName)
+                    !has(oldSelf.tls) || !has(oldSelf.tls.issuerRef) ||
+                    has(self.tls) && (has(self.tls.issuerRef) || has(self.tls.secretName) || has(self.tls.useOperatorCA))
                   message: >-
-                    tls cannot be removed, because clients would not trust the new certificate. Keep it, or set
-                    tls.clients: Required to switch to the operator's CA
+                    tls.issuerRef cannot be removed, because clients would not trust the new certificate. Keep it, or
+                    set tls.useOperatorCA: true in the same edit
+                - rule: >-
+                    !has(oldSelf.tls) || !has(oldSelf.tls.secretName) ||
+                    has(self.tls) && (has(self.tls.issuerRef) || has(self.tls.secretName) || has(self.tls.useOperatorCA))
+                  message: >-
+                    tls.secretName cannot be removed, because clients would not trust the new certificate. Keep it, or
+                    set tls.useOperatorCA: true in the same edit
                 - rule: >-
                     !has(oldSelf.tls) || !has(oldSelf.tls.clients) || oldSelf.tls.clients != 'Both' || has(self.tls) &&
                     has(self.tls.clients) || has(self.version) && self.version.matches('^0[.][0-8][.]')
@@ -147,6 +155,13 @@ spec:
                   message: >-
                     service.type cannot be removed, because external clients would lose their address. Keep it, or set
                     service.type: ClusterIP
+                - rule: >-
+                    !has(oldSelf.disruptionBudget) || !has(oldSelf.disruptionBudget.singleVoter) ||
+                    oldSelf.disruptionBudget.singleVoter != 'Block' ||
+                    has(self.disruptionBudget) && has(self.disruptionBudget.singleVoter)
+                  message: >-
+                    disruptionBudget.singleVoter cannot be removed, because a drain could then stop the only voter. Keep
+                    it, or set disruptionBudget.singleVoter: Auto
               properties:
                 replicas:
                   description: >-
@@ -1213,6 +1228,8 @@ spec:
                   x-kubernetes-validations:
                     - rule: "!has(self.issuerRef) || !has(self.secretName)"
                       message: tls.issuerRef and tls.secretName are mutually exclusive
+                    - rule: "!has(self.useOperatorCA) || !has(self.issuerRef) && !has(self.secretName)"
+                      message: tls.useOperatorCA cannot be combined with tls.issuerRef or tls.secretName. Remove one of them
                     - rule: has(self.secretName) == has(self.clientSecretName)
                       message: tls.secretName and tls.clientSecretName must be set together
                     - rule: "!has(self.privateKey) || !has(self.secretName)"
@@ -1259,6 +1276,12 @@ spec:
                           description: Key size in bits, which is 256 or 384 for ECDSA, and 2048, 3072 or 4096 for RSA. Defaults to the smallest size.
                           type: integer
                           enum: [256, 384, 2048, 3072, 4096]
+                    useOperatorCA:
+                      description: >-
+                        Confirms the switch to the operator's CA in an edit that removes issuerRef or secretName. It has
+                        no other effect, and a later edit can remove it.
+                      type: boolean
+                      enum: [true]
                     issuerRef:
                       description: >-
                         Reference to a cert-manager issuer that issues the client port's certificates instead of the operator.
@@ -1333,13 +1356,17 @@ spec:
                       message: >-
                         auth.managed cannot be removed, because the operator would replace root's password. Keep it, or
                         set auth.managed: true
+                    - rule: >-
+                        !has(oldSelf.enabled) || oldSelf.enabled || has(self.enabled)
+                      message: >-
+                        auth.enabled cannot be removed, because anonymous clients would be rejected. Keep it, or set
+                        auth.enabled: true
                   properties:
                     enabled:
                       description: >-
                         If true, clients must authenticate. A new or restored cluster rejects clients until the operator
                         has enabled authentication. Defaults to true.
                       type: boolean
-                      default: true
                     managed:
                       description: >-
                         If false, you manage the users with etcdctl. The operator then changes no existing user, role or
@@ -1362,6 +1389,18 @@ spec:
                       items:
                         type: object
                         required: [name]
+                        x-kubernetes-validations:
+                          # Matching the permissions by their keys would exceed the cost limit, so the rule counts them.
+                          - rule: >-
+                              !has(oldSelf.permissions) || !has(self.permissions) ||
+                              size(self.permissions.filter(p, !has(p.access))) <=
+                              size(oldSelf.permissions.filter(p, !has(p.access))) ||
+                              size(self.permissions.filter(p, has(p.access) && p.access != 'ReadWrite')) >=
+                              size(oldSelf.permissions.filter(p, has(p.access) && p.access != 'ReadWrite'))
+                            message: >-
+                              auth.roles[].permissions[].access cannot be removed, because the role could then both read
+                              and write those keys. Keep it, or set auth.roles[].permissions[].access: ReadWrite wherever
+                              this role omits it
                         properties:
                           name: {description: Name of the role., type: string, minLength: 1, maxLength: 63}
                           permissions:
@@ -1377,7 +1416,7 @@ spec:
                                 - rule: "has(self.prefix) != has(self.key) && (has(self.key) || !has(self.rangeEnd))"
                                   message: "auth.roles: a permission must have either prefix, or key with an optional rangeEnd"
                               properties:
-                                access: {description: Type of access to grant. Defaults to ReadWrite., type: string, enum: [Read, Write, ReadWrite], default: ReadWrite}
+                                access: {description: Type of access to grant. Defaults to ReadWrite., type: string, enum: [Read, Write, ReadWrite]}
                                 prefix: {description: Grants access to all keys with this prefix., type: string, maxLength: 1024}
                                 key: {description: "Grants access to this key, or to the range that starts at this key if rangeEnd is set.", type: string, minLength: 1, maxLength: 1024}
                                 rangeEnd: {description: Exclusive end of the range that starts at key., type: string, maxLength: 1024}

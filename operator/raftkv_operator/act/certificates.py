@@ -120,6 +120,6 @@ class CertificateWriter:
                 raise
             text = (
                 "spec.tls.issuerRef requires cert-manager, but the Certificate CRD is not installed. "
-                "Install cert-manager, or remove spec.tls.issuerRef"
+                "Install cert-manager, or replace spec.tls.issuerRef with useOperatorCA: true"
             )
             raise KubeError(404, "NotFound", text) from error

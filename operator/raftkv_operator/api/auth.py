@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Self
 
-from raftkv_operator.api import crd_defaults
 from raftkv_operator.api.access import DEFAULT_AUTH, is_closed_by_default
 
 ROOT: Final = "root"
@@ -28,7 +27,7 @@ class Permission:
     @classmethod
     def parse(cls, group: Mapping[str, str]) -> Self:
         """Parses one entry of a role's ``permissions``: either ``prefix``, or ``key`` with an optional ``rangeEnd``."""
-        access = group.get("access", crd_defaults.AUTH_ROLES_PERMISSIONS_ACCESS)
+        access = group.get("access", "ReadWrite")
         if "prefix" not in group:
             return cls(group["key"].encode(), group.get("rangeEnd", "").encode(), access)
         prefix = group["prefix"].encode()
@@ -164,7 +163,7 @@ class Auth:
         group: Mapping[str, Any] | None = spec.get("auth", DEFAULT_AUTH if is_closed_by_default(version) else None)
         if group is None:
             return None
-        enabled, managed = bool(group.get("enabled", crd_defaults.AUTH_ENABLED)), bool(group.get("managed", True))
+        enabled, managed = bool(group.get("enabled", True)), bool(group.get("managed", True))
         if not enabled and not managed:
             return None
         return cls(

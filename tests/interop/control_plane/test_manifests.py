@@ -255,7 +255,7 @@ def test_helm_4_can_remove_the_last_entry_of_a_field_as_the_manual_describes(ser
     expected = apply(forms)
     apply(entries)
     # A default of another field keeps these objects from becoming empty.
-    assert apply(forms | {name: {} for name in ("auth", "defragmentation", "archive")}) == expected
+    assert apply(forms | {name: {} for name in ("defragmentation", "archive")}) == expected
     # No default helps if the removed entry is the defaulted field itself.
     apply(entries | {"tls": {"clientCertAuth": True}, "auth": {"enabled": False}})
     assert apply(forms) == expected

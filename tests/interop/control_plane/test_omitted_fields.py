@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 Spec = dict[str, Any]
 GROUP = "/apis/raftkv.dev/v1alpha1/namespaces"
 EDITS = {"replace": ("replace",), "client-side": ("apply",), "server-side": ("apply", "--server-side")}
-_REMEDY = re.compile(r"Keep it, or (first )?set (\S+): (.+?)(?: to switch .*| in the same edit)?$")
+_REMEDY = re.compile(r"Keep it, or (first )?set (\S+): (.+?)(?: wherever .*| in the same edit)?$")
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -72,6 +72,9 @@ MESSAGE_OWN_ARGS: Final = (
 )
 MESSAGE_RETENTION: Final = "options.autoCompaction.retention must be a whole number with mode Revision"
 MESSAGE_TLS_SOURCE: Final = "tls.issuerRef and tls.secretName are mutually exclusive"
+MESSAGE_OPERATOR_CA: Final = (
+    "tls.useOperatorCA cannot be combined with tls.issuerRef or tls.secretName. Remove one of them"
+)
 MESSAGE_TLS_SECRETS: Final = "tls.secretName and tls.clientSecretName must be set together"
 MESSAGE_KEY_SOURCE: Final = "tls.privateKey and tls.secretName are mutually exclusive"
 MESSAGE_KEY_SIZE: Final = "tls.privateKey.size must be 256 or 384 for ECDSA, and 2048, 3072 or 4096 for RSA"

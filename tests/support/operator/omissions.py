@@ -37,6 +37,8 @@ def _schedule(field: str, before: str, after: str = "") -> Omission:
 
 
 _SHOP = "auth: {users: [{name: shop%s}]}"
+_ROLE = "auth: {roles: [{name: shop, permissions: [%s]}]}"
+_SECRETS = "secretName: members, clientSecretName: clients"
 _POLICY = "networkPolicy: {clients: []%s}"
 _METRICS = ", metrics: [{namespaceSelector: {matchLabels: {team: monitoring}}}]"
 _BALANCER = "service: {type: LoadBalancer%s}"
@@ -47,11 +49,18 @@ REFUSED = [
     Omission("auth", _SHOP % ""),
     Omission("auth", "auth: {enabled: false}"),
     Omission("auth", "version: 0.8.0, auth: {enabled: true}", "version: 0.8.0"),
+    Omission("auth.enabled", "auth: {enabled: false, managed: false}", "auth: {managed: false}"),
+    Omission("auth.roles[].permissions[].access", _ROLE % "{key: a, access: Read}", _ROLE % "{key: a}"),
+    Omission(
+        "auth.roles[].permissions[].access", _ROLE % "{key: a, access: Write}, {key: b}", _ROLE % "{key: a}, {key: b}"
+    ),
     Omission("auth.managed", "auth: {enabled: true, managed: false}", "auth: {enabled: true}"),
     Omission("auth.users[].clientCertificate", _SHOP % ", clientCertificate: true", _SHOP % ""),
     Omission("tls", "version: 0.8.0, tls: {clients: Required}", "version: 0.8.0"),
-    Omission("tls", "tls: {issuerRef: {name: company}}"),
-    Omission("tls", "tls: {secretName: members, clientSecretName: clients}"),
+    Omission("tls.issuerRef", "tls: {issuerRef: {name: company}}"),
+    Omission("tls.issuerRef", "tls: {clients: Required, issuerRef: {name: company}}", "tls: {clients: Required}"),
+    Omission("tls.secretName", f"tls: {{{_SECRETS}}}"),
+    Omission("tls.secretName", f"tls: {{clients: Required, {_SECRETS}}}", "tls: {clients: Required}"),
     Omission("tls.clients", "tls: {clients: Both}"),
     Omission("tls.clientCertAuth", "tls: {clientCertAuth: true}"),
     Omission("tls.clientCertAuth", "tls: {clients: Required, clientCertAuth: true}", "tls: {clients: Required}"),
@@ -62,6 +71,7 @@ REFUSED = [
     Omission("networkPolicy", _POLICY % _METRICS),
     Omission("networkPolicy.enabled", _POLICY % ", enabled: false", _POLICY % ""),
     Omission("networkPolicy.metrics", _POLICY % _METRICS, _POLICY % ""),
+    Omission("disruptionBudget.singleVoter", "disruptionBudget: {singleVoter: Block}"),
     Omission("service.type", _BALANCER % ""),
     Omission(
         "service.loadBalancerSourceRanges", _BALANCER % ", loadBalancerSourceRanges: [10.0.0.0/8]", _BALANCER % ""
@@ -91,6 +101,14 @@ ACCEPTED = [
     Omission("", "version: 0.8.0, tls: {clients: Both}", "version: 0.8.0"),
     Omission("", _SHOP % "", "auth: {enabled: true, users: []}"),
     Omission("", "tls: {clients: Required, clientCertAuth: false, names: []}"),
+    Omission("", "tls: {useOperatorCA: true}"),
+    Omission("", "tls: {issuerRef: {name: company}}", f"tls: {{{_SECRETS}}}"),
+    Omission("", f"tls: {{{_SECRETS}}}", "tls: {issuerRef: {name: company}}"),
+    Omission("", "auth: {enabled: true, users: [{name: shop}]}", _SHOP % ""),
+    Omission("", _ROLE % "{key: a, access: Read}, {key: b}", _ROLE % "{key: b}"),
+    Omission("", _ROLE % "{key: a, access: Read}", _ROLE % "{key: a, access: Read}, {key: b}"),
+    Omission("", _ROLE % "{key: a, access: ReadWrite}", _ROLE % "{key: a}"),
+    Omission("", "disruptionBudget: {singleVoter: Allow}"),
     Omission("", "audit: {enabled: false, writePrefixes: [/a/]}"),
     Omission("", _POLICY % f", enabled: false{_METRICS}"),
     Omission("", _POLICY % ", metrics: [{namespaceSelector: {}}]", _POLICY % ""),

@@ -207,6 +207,7 @@ RULE_VIOLATIONS = [
         {"replicas": 3, "tls": {"issuerRef": {"name": "x"}, "secretName": "a", "clientSecretName": "b"}},
         crd_messages.MESSAGE_TLS_SOURCE,
     ),
+    ({"replicas": 3, "tls": {"issuerRef": {"name": "x"}, "useOperatorCA": True}}, crd_messages.MESSAGE_OPERATOR_CA),
 ]
 
 SCHEMA_VIOLATIONS = [
