@@ -20,7 +20,7 @@ import signal
 import threading
 import time
 from collections.abc import Coroutine, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import kopf
 
@@ -113,6 +113,7 @@ class WatchSupervisor:
             await kopf.operator(
                 registry=registry,
                 standalone=True,
+                identity=cast("Any", "raftkv-operator"),  # The default fails for a user ID without a name.
                 clusterwide=clusterwide,
                 namespaces=() if clusterwide else self._watched,
                 stop_flag=ended,

@@ -54,6 +54,20 @@ def test_the_operator_waits_for_its_crd_and_survives_its_deletion(api: Api, star
     assert "the custom resource definition is not installed" in operator.log.read_text()
 
 
+def test_the_operator_runs_as_a_user_id_without_a_name(api: Api, tmp_path: Path) -> None:
+    """The chart's ``runAsUser`` can be an ID that the image's /etc/passwd lacks."""
+    nameless = "import getpass; getpass.getuser = {}.popitem; from raftkv_operator import main; exit(main.main())"
+    api.install()
+    body = {"metadata": {"name": NAME}, "spec": {**sample(1), "paused": True}}
+    api.ask(lambda client: client.create(RAFTKV, body, NAMESPACE))
+    operator = Operator(tmp_path / "log", api.config, (), (sys.executable, "-c", nameless))
+    try:
+        wait_until("a phase or an exit", lambda: api.status().get("phase") or operator.process.poll() is not None)
+        assert api.status().get("phase") == "Paused", operator.log.read_text()
+    finally:
+        operator.stop()
+
+
 def test_the_standby_operator_takes_over_when_the_leader_freezes_or_exits(
     api: Api, start: Callable[..., Operator]
 ) -> None:
