@@ -11,7 +11,7 @@ from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.follow.continuity import check_snapshot_continues
 from raftkv_node.follow.leases import send_leases
 from raftkv_node.follow.progress import Progress
-from raftkv_node.follow.target import FOLLOWING, LOADING, Record, Target, in_steps
+from raftkv_node.follow.target import FOLLOWING, LOADING, Overtaken, Record, Target, in_steps
 from raftkv_node.pb import admin_pb2
 from raftkv_node.remote.client import in_pages
 from raftkv_node.store.encoding import main_of
@@ -32,6 +32,7 @@ def load_snapshot(snapshot: SnapshotFile, target: Target, progress: Progress, bu
     progress.log(f"loading a snapshot at revision {snapshot.revision}")
     # The snapshot may fit in the quota only without the history that the source has compacted.
     compacted = max(0, min(snapshot.compact_revision, target.state.revision))
+    newest_revision = max(snapshot.revision, target.state.source_revision)
     target.step(LOADING, source_revision=snapshot.revision, compact_revision=compacted)
     _delete_stale_keys(snapshot, target, buffer)
     leases = {lease: granted for lease, granted, _ in snapshot.leases()}
@@ -44,6 +45,7 @@ def load_snapshot(snapshot: SnapshotFile, target: Target, progress: Progress, bu
     send_leases(target, LOADING, list(missing.ttls.items()))
     for warning in regrant_warnings(missing.lease_of):
         progress.log(warning)
+    _check_no_other_snapshot(target, newest_revision)
     target.step(
         FOLLOWING,
         revision=snapshot.revision,
@@ -60,6 +62,17 @@ def finish_loading(target: Target, progress: Progress, buffer: Path) -> None:
     snapshot = SnapshotFile(buffer / SNAPSHOT)
     check_snapshot_continues(snapshot, target, buffer)
     load_snapshot(snapshot, target, progress, buffer)
+
+
+def _check_no_other_snapshot(target: Target, newest_revision: int) -> None:
+    """Raises `Overtaken` if another process has begun a snapshot after `newest_revision`, or has sent records.
+
+    That process deletes the keys that its snapshot lacks. The position does not reveal those deletions.
+    """
+    position = target.state.position
+    state = target.fetch_state()
+    if state.position != position or state.source_revision > newest_revision:
+        raise Overtaken(f"{target.remote.access.name} is loading the snapshot of another raftkv follow process")
 
 
 def _delete_stale_keys(snapshot: SnapshotFile, target: Target, buffer: Path) -> None:

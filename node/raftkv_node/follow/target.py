@@ -10,7 +10,7 @@ from typing import Any, Final
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
 from raftkv_node.remote.client import Remote, RemoteError, Unreachable
 from raftkv_node.remote.failures import NO_SPACE
-from raftkv_node.store.apply.replica_cluster import PROMOTION_MARK, RecordDigests
+from raftkv_node.store.apply.replica_cluster import PROMOTION_MARK, RecordDigests, record_digests
 from raftkv_node.store.encoding import main_of, record, record_id, tombstone_record
 
 STEP_BYTES: Final = 512 << 10
@@ -112,11 +112,19 @@ class Target:
         while True:
             self.check_not_promoting()
             step.after = self.state.position or bytes(12)
-            position = records[-1][0] if records else step.after
-            if self._send_when_space(step).taken or (self.state.position == position and self.state.phase == phase):
+            if self._send_when_space(step).taken or self._was_applied(step, records):
                 return
             if records or phase != FOLLOWING or self.state.phase != FOLLOWING:
                 raise Overtaken(f"{self.remote.access.name} was advanced by another raftkv follow process")
+
+    def _was_applied(self, step: admin_pb2.FollowStep, records: list[Record]) -> bool:
+        """Returns whether the replica cluster already has a step that it has just ignored."""
+        if (self.state.position, self.state.phase) != (records[-1][0] if records else step.after, step.phase):
+            return False
+        if step.phase != LOADING or not records:
+            return True
+        # A step of another snapshot can end with the same record, although a compaction has removed earlier ones.
+        return list(self.records(step.after + b"\0")) == list(map(record_digests, records))
 
     def keys(self) -> Iterator[Record]:
         """Yields (ID of the key's newest record, key) for every key in the replica cluster."""
