@@ -141,6 +141,7 @@ def test_a_dead_host_with_a_member_the_operator_and_the_archiver_needs_no_comman
             began = time.monotonic()
             trial.wait("another archiver", lambda: bool(archiver_hosts() - {dead}), _LEAVE_SECONDS)
             report("the archiver runs on another host")
+            trial.wait_for_writes()
             trial.wait("the replacement", lambda: lost not in member_hosts(trial) and _all_ready(trial))
             report("the cluster is Ready")
             assert "PodDeletionForced" in trial.events()
