@@ -191,7 +191,9 @@ class PreferredSite(FarWorld):
         assert moved - begin >= 0.6 * SETTLE, "a leader waits before it transfers leadership (clocks drift)"
         self.run_until(begin + 2 * SETTLE + SECOND)
         gap = self.longest_gap(begin + SECOND, begin + 2 * SETTLE)
-        assert gap <= 1.25 * ROUND_TRIP, "about one round trip between the old leader and the new one"
+        # The request to campaign travels home. The votes, the new leader's probe and its first write then each need
+        # the quorum's round trip. The gap is shorter if the old leader's last entries came from other members.
+        assert gap <= ONE_WAY["far", "home"] + 3 * 2 * ONE_WAY["home", "near"]
         self.all_answered()
         before, after = self.took_between(begin, moved - SECOND, 1), self.took_between(moved + SECOND, self.now, 1)
         assert median(after) <= 90
