@@ -2091,7 +2091,7 @@ spec:
                     decreases.
                   type: integer
                   format: int32
-                oldestVersion: {description: Oldest version that the cluster can be rolled back to., type: string}
+                oldestVersion: {description: Oldest version that can read the data. A rollback also requires at least the previous release., type: string}
                 durability:
                   description: >-
                     Durability level of the weakest member (power, kernel or process). It names the failure that an

@@ -8,7 +8,9 @@ from typing import Any, Final
 
 from humanize import naturalsize
 
+from raftkv_operator.api.supported import required_version
 from raftkv_operator.api.types import Object
+from raftkv_operator.api.versions import older
 from raftkv_operator.kubectl.table import Cell, Colour, Column, Screen, plain, table
 from raftkv_operator.observe.timestamps import parse_time
 
@@ -158,9 +160,9 @@ def _remarks(document: Object) -> Iterator[str]:
     if document.get("durability"):
         yield f"Durability level: {document['durability']}"
     if document.get("version"):
-        oldest = document.get("oldestVersion")
-        older = oldest and oldest != document["version"]
-        yield f"Version {document['version']}" + (f"; rollback is possible down to {oldest}" if older else "")
+        oldest = document.get("oldestVersion") and required_version(document["oldestVersion"])
+        can_roll_back = oldest and older(oldest, document["version"])
+        yield f"Version {document['version']}" + (f"; rollback is possible down to {oldest}" if can_roll_back else "")
 
 
 def _members(document: Object, screen: Screen) -> list[str]:

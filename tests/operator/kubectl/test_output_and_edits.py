@@ -65,6 +65,14 @@ def test_status_shows_a_degraded_cluster_with_the_operators_messages() -> None:
     assert "Unschedulable: demo-3: 0/3 nodes" in found
 
 
+@pytest.mark.parametrize(
+    ("version", "line"), [("0.9.0", "Version 0.9.0; rollback is possible down to 0.8.0"), ("0.8.0", "Version 0.8.0")]
+)
+def test_status_offers_no_rollback_beyond_the_previous_release(version, line) -> None:
+    document = document_of(recorded()) | {"version": version, "oldestVersion": "0.5.0"}
+    assert line in shown(document).splitlines()
+
+
 def test_events_in_the_same_second_are_ordered_by_resource_version() -> None:
     record = recorded()
     times = {"lastTimestamp": "2026-12-22T22:53:00Z"}
