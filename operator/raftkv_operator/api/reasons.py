@@ -434,7 +434,7 @@ ACTIONS: Final[Mapping[str, str]] = {
 """Each ``Action.kind``, with the Event that its success causes, if any."""
 
 WAITS: Final = (
-    "CatchUp Certificates Configuration Following Missing Move NoLeader Paused Preparing Quotas Recovery "
+    "CatchUp Certificates Configuration Following Missing Move NoLeader Paused Preparing Recovery "
     "Replace Restart Roles Starting Stop Strangers TokenNotRead Users"
 )
 """Each ``Wait.kind`` that is not also the kind of an action."""
