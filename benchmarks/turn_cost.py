@@ -180,10 +180,10 @@ class Group:
         return self
 
     def _settled(self) -> bool:
+        """Returns whether all members are idle and have finished their start, whose checks add work to each turn."""
         members = [node.member for node in self.nodes]
-        return all(one is not None and one.leader_id and one.opened for one in members) and not any(
-            transport.waits for transport in self._transports
-        )
+        have_started = all(one is not None and one.leader_id and one.opened and not one._catch_up for one in members)
+        return have_started and not any(transport.waits for transport in self._transports)
 
     def __exit__(self, *_: object) -> None:
         for node in self.nodes:

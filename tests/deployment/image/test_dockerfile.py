@@ -144,8 +144,8 @@ def test_the_member_image_runs_member_commands_and_excludes_the_operator(image: 
 
 
 def test_the_operator_image_has_the_operator_status_and_snapshot_commands(operator_image: str) -> None:
-    for words in (("operator", "--help"), ("status", "--help"), ("snapshot", "--help")):
-        done = _docker("run", "--rm", operator_image, *words)
+    for binary, command in (("raftkv", "operator"), ("kubectl-raftkv", "status"), ("raftkv", "snapshot")):
+        done = _docker("run", "--rm", f"--entrypoint={binary}", operator_image, command, "--help")
         assert done.returncode == 0, done.stderr
 
 

@@ -101,7 +101,7 @@ def test_a_spec_edit_resets_the_backoff() -> None:
     _with_a_typo(world)
     _steps(world, loop, 300)
     world.refused = {}
-    world.apply({**sample(3), "version": "0.9.1"})
+    world.apply({**sample(3), "resources": {"requests": {"memory": "2Gi"}}})
     world.writes.clear()
     world.step(loop)
     world.step(loop)

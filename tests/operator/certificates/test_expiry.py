@@ -75,6 +75,7 @@ def follow_runbook(world, loop):
     return statuses
 
 
+@pytest.mark.sample
 def test_the_status_and_the_plugin_show_the_expiry_of_a_ca_that_its_certificates_outlive():
     world, _ = on_day(70)
     assert world.status["tls"]["expires"] == format_time(CA_EXPIRY)

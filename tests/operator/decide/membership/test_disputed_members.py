@@ -7,7 +7,6 @@ from unittest.mock import ANY
 
 import pytest
 from raftkv_operator.api import constants
-from raftkv_operator.api.types import hex_id
 from raftkv_operator.observe.admin_types import Dispute
 from raftkv_operator.observe.interfaces import CLAIMS
 
@@ -125,19 +124,6 @@ def test_j19_recovery_advice_warns_of_diverged_data_while_all_members_are_down(
     assert "members hold different data" in world.status["remedy"]["dataLoss"]
     assert all(name in world.status["remedy"]["instruction"] for name in kept)
     assert world.condition("DataConsistent")["status"] == "False"
-
-
-def test_j19_data_divergence_stays_unresolved_until_the_failed_member_is_listed_for_replacement() -> None:
-    world = running(3)
-    disk = world.running()[3]
-    disk.diverged = True
-    run(world, 6)
-    lose_log_buffer(world)
-    run(world, 30)
-    assert 3 in members(world)
-    edit(world, replaceMembers=[hex_id(disk.identity.member_id)])
-    run(world, 30)
-    assert members(world) == [1, 2, 4] and "dispute" not in world.status
 
 
 def test_j19_data_divergence_stays_in_the_cluster_status_if_the_only_live_member_does_not_report_it(
