@@ -19,7 +19,7 @@ from tests.support.server.force_new_cluster import get, put
 from tests.support.server.processes import Cluster, NodeProcess, channel
 from tools.releases import PREVIOUS
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.interpreted("the imitation replaces methods and constants")]
 
 IMITATION = """
 import sys
