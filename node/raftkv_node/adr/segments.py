@@ -92,6 +92,8 @@ class Segment:
     start_lsn: int
     end_lsn: int
     highest_index: int = 0
+    is_released: bool = False
+    """Whether the log has deleted the file itself. The segment stays in the chain until that deletion is durable."""
 
     def offset(self, lsn: int) -> int:
         return SEGMENT_HEADER_BYTES + lsn - self.start_lsn
@@ -548,7 +550,7 @@ class Segments:
     def missing(self) -> list[Segment]:
         with self._lock:
             chain = list(self._chain)
-        return [segment for segment in chain if self.held.is_missing(segment.path)]
+        return [segment for segment in chain if not segment.is_released and self.held.is_missing(segment.path)]
 
     def save_missing(self, below_index: int, index: LogIndex) -> None:
         """Copies the deleted segments that are open, and releases the others as far as `below_index` allows.
@@ -662,6 +664,7 @@ class Segments:
             # it. Remove the segment from the chain last, so that it is retried first after an error.
             with contextlib.suppress(FileNotFoundError):
                 self._files.unlink(oldest.path)
+            oldest.is_released = True
             self.held.drop(oldest.path)
             self._files.sync_folder(self._directory)
             with self._lock:

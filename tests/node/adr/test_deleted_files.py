@@ -164,6 +164,21 @@ def test_d32_restoring_deleted_segments_can_be_retried_after_an_io_error(member:
     assert indexes_after_a_crash(member, log) == list(range(1, 13))
 
 
+def test_d32_a_segment_whose_release_failed_does_not_count_as_deleted(member: Member) -> None:
+    member.ring = False
+    log = held_log(member)
+    oldest = member.segments()[0]
+    with (
+        patch.object(Files, "sync_folder", side_effect=OSError(errno.EIO, "injected")),
+        pytest.raises(OSError, match="injected"),
+    ):
+        log._segments.release(4, log._index)
+    assert not oldest.exists()
+    assert log.missing_files() == []
+    assert log._segments.release(4, log._index) == 1
+    assert indexes_after_a_crash(member, log) == list(range(4, 10))
+
+
 def test_d32_restoring_a_deleted_segment_does_not_overwrite_another_file_with_its_name(member: Member) -> None:
     log = held_log(member)
     path = member.segments()[-1]
