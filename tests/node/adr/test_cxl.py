@@ -89,7 +89,7 @@ def test_d12_a_member_keeps_starting_on_the_device_without_its_drained_buffer(cx
 
 def test_d12_a_member_that_has_run_on_another_device_needs_the_declaration(cxl: Member) -> None:
     level_at_start(cxl, adr_survives_power_loss=True)
-    cxl.rewrite_manifest(file_system="uuid:another")
+    cxl.rewrite_manifest(file_system="type:another")  # A container may be unable to compare UUIDs.
     with pytest.raises(DurabilityTooLow):
         cxl.open()
 
