@@ -116,13 +116,19 @@ def kill_a_node_process(kubectl: Kubectl) -> None:
         return
     for pid in pids:
         os.kill(pid, signal.SIGKILL)
-    wait_until(f"a restart of {victim}", lambda: _restarts(kubectl, victim) > restarts, _STEP_SECONDS)
-    took = wait_until("three ready members", lambda: settled(kubectl, 3), _STEP_SECONDS)
+    # The cluster's status can still describe the killed process, so only the pod shows that the new one serves.
+    took = wait_until(f"a restart of {victim}", lambda: _is_ready_again(kubectl, victim, restarts), _STEP_SECONDS)
+    took += wait_until("three ready members", lambda: settled(kubectl, 3), _STEP_SECONDS)
     print_progress(f"node process of {victim} killed; ready again after {took:.1f} s")
 
 
 def _restarts(kubectl: Kubectl, pod: str) -> int:
     return int(kubectl.get("pod", pod)["status"]["containerStatuses"][0]["restartCount"])
+
+
+def _is_ready_again(kubectl: Kubectl, pod: str, earlier_restarts: int) -> bool:
+    container = kubectl.get("pod", pod)["status"]["containerStatuses"][0]
+    return bool(container["restartCount"] > earlier_restarts and container["ready"])
 
 
 def delete_and_check_cleanup(kubectl: Kubectl, state: Path) -> None:
