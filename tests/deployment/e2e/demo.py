@@ -18,6 +18,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import Any
 
 from raftkv_playground.supervisor import CONTROL_PLANE
 
@@ -109,7 +110,7 @@ def scale_in(kubectl: Kubectl) -> None:
 def kill_a_node_process(kubectl: Kubectl) -> None:
     """Sends SIGKILL to one member's process. Its pod restarts it with its existing log."""
     victim = next(iter(sorted(member_pods(kubectl))))
-    restarts = _restarts(kubectl, victim)
+    restarts = _container_status(kubectl, victim)["restartCount"]
     pids = processes(rf"raftkv node .*--name[= ]{victim.rsplit('-', 1)[0]}\b", kubectl.folder)
     if not pids:
         print_progress(f"left out: the process of {victim} is not on this machine")
@@ -122,12 +123,12 @@ def kill_a_node_process(kubectl: Kubectl) -> None:
     print_progress(f"node process of {victim} killed; ready again after {took:.1f} s")
 
 
-def _restarts(kubectl: Kubectl, pod: str) -> int:
-    return int(kubectl.get("pod", pod)["status"]["containerStatuses"][0]["restartCount"])
+def _container_status(kubectl: Kubectl, pod: str) -> dict[str, Any]:
+    return dict(kubectl.get("pod", pod)["status"]["containerStatuses"][0])
 
 
 def _is_ready_again(kubectl: Kubectl, pod: str, earlier_restarts: int) -> bool:
-    container = kubectl.get("pod", pod)["status"]["containerStatuses"][0]
+    container = _container_status(kubectl, pod)
     return bool(container["restartCount"] > earlier_restarts and container["ready"])
 
 

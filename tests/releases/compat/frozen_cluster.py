@@ -199,11 +199,6 @@ def wait_for_copy(source: NodeProcess, replica: NodeProcess) -> None:
 class Freezer:
     """Writes the files of one release into `directory`."""
 
-    raftkv = RAFTKV
-    member = Member
-    single_member = NodeProcess
-    kinds = (*DATA, "quotas", "members", "alarms")
-
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
@@ -211,7 +206,7 @@ class Freezer:
         """Returns the contents of `expected.json`."""
         (self.directory / "password").write_text(PASSWORD)
         (self.directory / "n1" / "ring").mkdir(parents=True)
-        with three_members(self.directory, self.member) as cluster, ExitStack() as stack:
+        with three_members(self.directory) as cluster, ExitStack() as stack:
             cluster.wait_for_feature_level()
             first = cluster.members[0]
             fill(first.endpoint, 1)
@@ -220,7 +215,7 @@ class Freezer:
             # The archive's snapshot comes first, so that its segments hold every kind of command.
             flags = [f"--endpoints={first.endpoint}", *login_flags(self.directory)]
             storage = open_storage(str(self.directory / "archive"))
-            stack.enter_context(running([self.raftkv, "archive", f"{self.directory}/archive", "--every=1s", *flags]))
+            stack.enter_context(running([RAFTKV, "archive", f"{self.directory}/archive", "--every=1s", *flags]))
             wait_until("the archive", lambda: any(file.name.endswith(".snapshot") for file in storage.list()))
             self.add_user(root)
             self.set_quota(root)
@@ -228,11 +223,11 @@ class Freezer:
             self.write_keys(root)
             wait_until("the archived log", lambda: catalogue.read(storage).newest().revision == root.revision())
             stack.close()
-            subprocess.run([self.raftkv, "snapshot", "save", f"{self.directory}/snapshot.db", *flags], check=True)
+            subprocess.run([RAFTKV, "snapshot", "save", f"{self.directory}/snapshot.db", *flags], check=True)
             replica = self.replicate(first)
             member_id = root.call("Maintenance.Status", rpc_pb2.StatusRequest()).header.member_id
             root.call("Maintenance.Alarm", rpc_pb2.AlarmRequest(action="ACTIVATE", alarm="NOSPACE", memberID=member_id))
-            expected = {"cluster": root.read(self.kinds), "replica": replica}
+            expected = {"cluster": root.read((*DATA, "quotas", "members", "alarms")), "replica": replica}
             assert cluster.members[2].stop() == 0  # The others are killed, and must replay their logs.
         return expected
 
@@ -267,20 +262,20 @@ class Freezer:
 
     def replicate(self, source: NodeProcess) -> State:
         """Leaves a replica cluster that still follows its source, and returns its state."""
-        with one_member(self.single_member("replica", self.directory / "replica", *free_ports(2))) as replica:
-            with running([self.raftkv, "follow", *follow_flags(source, replica)]):
+        with one_member(NodeProcess("replica", self.directory / "replica", *free_ports(2))) as replica:
+            with running([RAFTKV, "follow", *follow_flags(source, replica)]):
                 wait_for_copy(source, replica)
             state = Session(replica).read((*DATA, "replication"))
             assert replica.stop() == 0
         return state
 
 
-def freeze(into: Path, freezer: type[Freezer] = Freezer) -> None:
+def freeze(into: Path) -> None:
     """Creates the file `into` with the installed release."""
     os.environ["NODE_NAME"] = HOST
     with tempfile.TemporaryDirectory() as scratch:
         directory = Path(scratch)
-        (directory / "expected.json").write_text(json.dumps(freezer(directory).run()))
+        (directory / "expected.json").write_text(json.dumps(Freezer(directory).run()))
         into.parent.mkdir(exist_ok=True)
         with tarfile.open(into, "w:xz", preset=9) as archive:
             for path in sorted(path for pattern in _SAVED for path in directory.glob(pattern)):
