@@ -22,12 +22,12 @@ from contextlib import AbstractContextManager, ExitStack
 from functools import cache
 from pathlib import Path
 
-from tests.deployment.hosts import old_binaries, readme
+from tests.deployment.hosts import old_binaries, readme, workflow
 from tests.deployment.hosts.containers import SHARED, USER, Machine, container, delete_shared
 from tests.deployment.image.build import base_image, missing_prerequisite
 from tools import EXIT_UNAVAILABLE, ROOT, PackageUnavailable, binaries
 
-_NEWEST_PYTHON = "python=3.15"
+_NEWEST_PYTHON = "3.15"
 _KILL_ALL = "tests.deployment.hosts.kill_all"
 _HOST_TESTS = "make test-host demo INTERPRETED=1"
 """The part of `make test` that can depend on a host's limits and file systems."""
@@ -53,13 +53,21 @@ def _machine(*options: str, user: str = USER) -> AbstractContextManager[Machine]
     return container(*options, user=user)
 
 
-def _follow_readme(*options: str, tests: str = _HOST_TESTS) -> str:
-    """Runs both commands in a container. Returns the durability level that the README's manifest gets."""
+def _follow_readme(*options: str, tests: str = _HOST_TESTS) -> None:
+    """Runs both commands in a container."""
     with _machine(*options) as machine:
         machine.run("rm /etc/apt/sources.list", "root")  # Other distributions have no Debian mirror.
-        level = readme.run_example(machine)
+        readme.run_example(machine)
         machine.run(tests)
-    return level
+
+
+def _download_python(machine: Machine, version: str) -> str:
+    """Returns the path of another Python, which stays available to later containers."""
+    prefix = f"/home/{USER}/python{version}"
+    machine.run(f"make binaries; .venv/bin/python -P playground/raftkv_playground/conda.py python={version} {prefix}")
+    # A distribution's Python trusts the system's CAs, which a package mirror may require.
+    machine.run(f"ln -sf /etc/ssl/certs/ca-certificates.crt {prefix}/ssl/cert.pem")
+    return f"{prefix}/bin/python3"
 
 
 def docker() -> None:
@@ -79,7 +87,7 @@ def small() -> None:
 
 
 def nobarrier() -> None:
-    """An ordinary user whose temporary directories are on ext4 without barriers."""
+    """An ordinary user whose temporary directories are on ext4 without barriers, as on GitHub's runners."""
     if os.geteuid() != 0 or not Path("/dev/loop-control").exists():
         raise PackageUnavailable("mounting a file system requires root and loop devices")
     with tempfile.TemporaryDirectory(dir=ROOT / "build") as directory, ExitStack() as cleanup:
@@ -89,8 +97,10 @@ def nobarrier() -> None:
         _run("mount", "-o", "loop,nobarrier", image, mounted)
         cleanup.callback(_run, "umount", mounted)
         mounted.chmod(0o1777)
-        level = _follow_readme(f"--volume={mounted}:/tmp", f"--volume={mounted}:/var/tmp")
-    assert level == "kernel", level
+        with _machine(f"--volume={mounted}:/tmp", f"--volume={mounted}:/var/tmp") as machine:
+            level = readme.run_example(machine)
+            assert level == "kernel", level
+            workflow.run_jobs(machine, _download_python(machine, workflow.RUNNER_PYTHON))
 
 
 def gvisor() -> None:
@@ -126,11 +136,8 @@ def arm64() -> None:
 def python() -> None:
     """The newest Python. It replaces the shared environment, so it runs last."""
     with _machine() as machine:
-        download = f".venv/bin/python -P playground/raftkv_playground/conda.py {_NEWEST_PYTHON} ~/python"
-        machine.run(f"make binaries; {download}; rm -r .venv")
-        # A distribution's Python trusts the system's CAs, which a package mirror may require.
-        machine.run("ln -sf /etc/ssl/certs/ca-certificates.crt ~/python/ssl/cert.pem")
-        machine.run('make lint PYTHON="$HOME/python/bin/python3"')
+        newest = _download_python(machine, _NEWEST_PYTHON)
+        machine.run(f"rm -r .venv; make lint PYTHON={newest}")
     _follow_readme(tests="make test")
 
 
