@@ -409,8 +409,7 @@ cluster-down: venv
 
 ## Compare RaftKV with etcd on each benchmark target. This takes about 30 minutes.
 ## ROWS=NAME,... ROUNDS=N SCALE=0.1 ETCD=BINARY BASELINE=OTHER/build/compiled/bin/raftkv
-## ROWS=everyday measures small, lightly loaded clusters. ROWS=media compares the log buffer media. ROWS=large measures large databases of pods.
-## ROWS=restarts counts the requests that fail during restarts and crashes.
+## ROWS defaults to `published`. docs/internals/performance.md lists the other groups.
 bench: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.compare_with_etcd $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE)) \
 	  $(if $(BASELINE),--baseline $(BASELINE))
@@ -427,9 +426,9 @@ bench-stall: compiled
 	TEST_COMPILED=all $(WITH_COMPILED) $(BIN)/python -m pytest -q --capture=no tests/interop/control_plane/disk_stall_scenarios.py
 
 ## Find the number of Kubernetes nodes that a cluster sustains through two compactions.
-## STORE=adr|disk|etcd MEMBERS=3 P999=10ms ETCD=BINARY
+## STORE=disk|adr|etcd MEMBERS=3 P999=10ms ETCD=BINARY
 bench-nodes: compiled
-	$(WITH_COMPILED) $(BIN)/python -m benchmarks.max_nodes $(or $(STORE),adr) $(if $(MEMBERS),--members $(MEMBERS)) $(if $(P999),--p999 $(P999))
+	$(WITH_COMPILED) $(BIN)/python -m benchmarks.max_nodes $(or $(STORE),disk) $(if $(MEMBERS),--members $(MEMBERS)) $(if $(P999),--p999 $(P999))
 
 ## Measure RaftKV with and without a log buffer, and draw docs/images/log-buffer.svg. This takes about four minutes.
 ## ROUNDS=N. ETCD=BINARY adds etcd.

@@ -1,13 +1,12 @@
 """Measures RaftKV against its benchmark targets, alternating with etcd on one machine and with one load generator.
 
-The kinds of clusters run each stage in alternation (A B A B), usually on a fresh cluster, so that background load
-affects all equally. A result is the median over the rounds, with its spread. A verdict uses the ratio of the medians.
+The kinds of clusters run each stage in alternation (A B A B), on a fresh cluster, so that background load affects
+all equally. A result is the median over the rounds, with its spread. A verdict uses the ratio of the medians.
 Each column has a durability level, which names the worst failure that an acknowledged write survives. Only equal
 guarantees are comparable.
 
-    make bench                            the default rows, which take half an hour on a quiet two-core machine
-    make bench ROWS=puts-1000,one-client  selected rows, in five rounds; ROWS=all for all rows
-    make bench ROWS=everyday              small and lightly loaded clusters, where etcd is closest
+    make bench                            the published rows, which take half an hour on a quiet two-core machine
+    make bench ROWS=all-puts,low-rate     selected rows
     make bench ROWS=restarts              failed requests during restarts and crashes
     make bench BASELINE=DIR/bin/raftkv    compares with another build of RaftKV
     make bench ETCD=/path/to/etcd         compares with that binary instead of Debian's
@@ -28,26 +27,24 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field, replace
-from itertools import chain, product
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 from benchmarks.clusters import command_of, interrupt_on_sigterm
-from benchmarks.engine_baseline import format_baseline, measure_baseline
+from benchmarks.columns import COLUMNS
 from benchmarks.etcd_binary import etcd_directory, etcd_version
 from benchmarks.restarts.targets import restart_table
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import Figures, Wanted
 from benchmarks.target_types import Row, Setup
-from benchmarks.targets import BASELINE_ROWS, COLUMNS, FEATURE_GROUPS, GROUPS, ROWS, STAGES, chosen
+from benchmarks.targets import GROUPS, ROWS, STAGES, chosen
 from tests.support.server.processes import RAFTKV
 from tools import PackageUnavailable
 
 _ROOT = Path(__file__).parents[1]
-_ROUNDS = 2
-_NAMED_ROUNDS = 5
+_ROUNDS = 3
 _FACTORS = {"ms": 1e3, "MB": 1e-6, "MiB": 1 / (1 << 20)}
 """Factors that convert a stage's measurement to the unit of a row."""
 
@@ -59,8 +56,6 @@ class Results:
     samples: dict[str, dict[str, dict[str, list[float]]]] = field(default_factory=dict)
     levels: dict[str, set[str]] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
-    engine_baseline: dict[str, float] = field(default_factory=dict)
-    """The CPU time per call of the engine without Raft, store or log, in microseconds."""
 
     def add(self, stage: str, column: str, figures: dict[str, float]) -> None:
         """Records the measurements of one round."""
@@ -99,26 +94,16 @@ class Judged:
     value: float | None
     """The ratio, or the absolute value if the row has no base. None if it was not measured."""
     verdict: str
-    unsynced: list[float] = field(default_factory=list)
-    """The samples of etcd without fsync, if the row shows them."""
-
-    @property
-    def unsynced_ratio(self) -> float | None:
-        """The ratio of RaftKV to etcd without fsync. None if either was not measured or the target is not a ratio."""
-        if not self.unsynced or not self.subject or self.row.base is None:
-            return None
-        return statistics.median(self.subject) / statistics.median(self.unsynced)
 
 
 def judge(row: Row, results: Results) -> Judged:
     """Compares a row's results with its target."""
     subject = results.of(row, row.subject)
     base = results.of(row, row.base or row.beside) if row.base or row.beside else []
-    unsynced = results.of(row, row.unsynced) if row.unsynced else []
-    if not subject or (row.base is not None and not base):
-        return Judged(row, subject, base, None, "not measured", unsynced)
+    if not subject or ((row.base or row.beside) and not base):
+        return Judged(row, subject, base, None, "not measured")
     value = row.summarize(subject) / (statistics.median(base) if row.base else 1.0)
-    return Judged(row, subject, base, value, row.verdict(value), unsynced)
+    return Judged(row, subject, base, value, row.verdict(value))
 
 
 def measure(rows: list[Row], setup: Setup, rounds: int, scale: float, results: Results) -> None:
@@ -131,38 +116,26 @@ def measure(rows: list[Row], setup: Setup, rounds: int, scale: float, results: R
             column: Wanted(frozenset(row.figure for row in of_stage if column in row.columns), scale)
             for column in columns
         }
-        running: dict[str, Iterator[Figures]] = {}
-        with contextlib.ExitStack() as stack:
-            for number, column in product(range(min(rounds, stage.rounds or rounds)), columns):
-                print(f"{stage_name}, round {number + 1}: {column or 'no cluster'}", file=sys.stderr, flush=True)
-                if column not in running:
-                    started = _rounds(stage_name, column, setup, wanted[column], results)
-                    running[column] = stack.enter_context(contextlib.closing(started))
-                try:
-                    results.add(stage_name, column, next(running[column]))
-                except Exception as error:  # no error should prevent the other stages
-                    del running[column]
-                    results.failures.append(f"{stage_name}, {column}: {error!r}")
-                    print(f"  failed: {error!r}", file=sys.stderr, flush=True)
-                results.failures += [f"{stage_name}, {column}: {note}" for note in wanted[column].notes]
-                wanted[column].notes.clear()
+        for number, column in product(range(min(rounds, stage.rounds or rounds)), columns):
+            print(f"{stage_name}, round {number + 1}: {column}", file=sys.stderr, flush=True)
+            try:
+                results.add(stage_name, column, _round(stage_name, column, setup, wanted[column], results))
+            except Exception as error:  # no error should prevent the other stages
+                results.failures.append(f"{stage_name}, {column}: {error!r}")
+                print(f"  failed: {error!r}", file=sys.stderr, flush=True)
+            results.failures += [f"{stage_name}, {column}: {note}" for note in wanted[column].notes]
+            wanted[column].notes.clear()
 
 
-def _rounds(
-    stage_name: str, column: str, setup: Setup, wanted: Wanted, results: Results
-) -> Generator[Figures, None, None]:
-    """Yields a column's figures, round after round. Only a stage with `repeat` keeps its cluster between rounds."""
+def _round(stage_name: str, column: str, setup: Setup, wanted: Wanted, results: Results) -> Figures:
+    """Measures a stage once, on a fresh cluster."""
     stage = STAGES[stage_name]
-    while stage.alone is not None:
-        yield stage.alone(setup, column, wanted)
-    while True:
-        with COLUMNS[column].make(setup) as cluster:
-            results.take_levels(stage_name, column, cluster.durability_levels())
-            if stage.repeat is not None:
-                yield from stage.repeat(setup, cluster, wanted)
-            assert stage.measure is not None
-            figures = stage.measure(setup)(cluster, wanted)
-        yield figures
+    if stage.alone is not None:
+        return stage.alone(setup, column, wanted)
+    assert stage.measure is not None
+    with COLUMNS[column].make(setup) as cluster:
+        results.take_levels(stage_name, column, cluster.durability_levels())
+        return stage.measure(setup)(cluster, wanted)
 
 
 def baseline_version(baseline: Path | None) -> str:
@@ -192,35 +165,18 @@ def _format_samples(values: list[float], unit: str) -> str:
     return f"{text} {unit}".strip()
 
 
-def _format_ratio(ratio: float | None) -> str:
-    return "-" if ratio is None else f"{ratio:.2f}x"
-
-
 def table(judged: list[Judged]) -> str:
-    """Formats the rows as Markdown. The last columns, etcd without fsync and RaftKV's ratio to it, have no verdict."""
+    """Formats the rows as Markdown."""
     lines = [
-        "| row | figure | baseline | RaftKV | ratio | target | two thirds | verdict | etcd, no fsync | ratio |",
-        "| --- | --- | ---: | ---: | ---: | ---: | ---: | --- | ---: | ---: |",
+        "| row | figure | baseline | RaftKV | ratio | target | verdict |",
+        "| --- | --- | ---: | ---: | ---: | ---: | --- |",
     ]
     for one in judged:
         row = one.row
-        if row.base is None:
-            targets = [f"{row.target:g} {row.unit}".strip(), "-"]
-            ratio = "-"
-        else:
-            targets = [f"{row.target:.2f}x", "-" if row.two_thirds == row.target else f"{row.two_thirds:.2f}x"]
-            ratio = _format_ratio(one.value)
-        if not row.has_target:
-            targets = ["-", "-"]
-        cells = [
-            _format_samples(one.base, row.unit),
-            _format_samples(one.subject, row.unit),
-            ratio,
-            *targets,
-            one.verdict,
-        ]
-        cells += [_format_samples(one.unsynced, row.unit), _format_ratio(one.unsynced_ratio)]
-        lines.append(f"| {row.name} | {row.title} | {' | '.join(cells)} |")
+        ratio = "-" if row.base is None or one.value is None else f"{one.value:.2f}x"
+        target = "-" if row.target is None else f"{row.target:g}{'x' if row.base else ' ' + row.unit}".strip()
+        samples = (_format_samples(values, row.unit) for values in (one.base, one.subject))
+        lines.append(f"| {' | '.join((row.name, row.title, *samples, ratio, target, one.verdict))} |")
     return "\n".join(lines)
 
 
@@ -234,18 +190,15 @@ def _durability(column: str, results: Results) -> str:
 
 def legend(rows: list[Row], results: Results) -> str:
     """Describes the rows' columns, their durability levels, and the columns that each row compares."""
-    used = dict.fromkeys(column for row in rows for column in row.columns if column)
+    used = dict.fromkeys(column for row in rows for column in row.columns)
     lines = [f"- {name}: {COLUMNS[name].title}; durability level: {_durability(name, results)}" for name in used]
     pairs: dict[str, list[str]] = {}
     for row in rows:
-        if row.base and row.subject:
+        if row.base:
             pairs.setdefault(f"{row.subject} relative to {row.base}", []).append(row.name)
         if row.beside:
             pairs.setdefault(f"{row.subject} with {row.beside} for reference", []).append(row.name)
-        if row.unsynced:
-            pairs.setdefault(f"{row.subject} relative to {row.unsynced}, for reference", []).append(row.name)
     lines += [f"- {pair}: {', '.join(names)}" for pair, names in pairs.items()]
-    lines += [f"- {row.name}: {row.note}" for row in rows if row.note]
     return "\n".join(lines)
 
 
@@ -293,21 +246,16 @@ def _save(
                 "subject_samples": one.subject,
                 "ratio": one.value if one.row.base else None,
                 "value": one.value,
-                "bar": one.row.target if one.row.has_target else None,
-                "two_thirds": one.row.two_thirds if one.row.has_target else None,
+                "target": one.row.target,
                 "verdict": one.verdict,
-                "unsynced": one.row.unsynced,
-                "unsynced_samples": one.unsynced,
-                "unsynced_ratio": one.unsynced_ratio,
             }
             for one in judged
         ],
         "samples": results.samples,
         "levels": {column: sorted(found) for column, found in results.levels.items()},
-        "floor": results.engine_baseline,
         "failures": results.failures,
     }
-    path = directory / f"bars-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.json"
+    path = directory / f"results-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.json"
     path.write_text(json.dumps(document, indent=1))
     return path
 
@@ -316,41 +264,28 @@ def main(arguments: list[str]) -> int:
     """Prints the table. Returns 0 if all targets are met, 1 if some are missed, and 2 if some could not be measured."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", default="", help=f"comma-separated names of rows or groups: {', '.join(GROUPS)}")
-    parser.add_argument(
-        "--rounds", type=int, help=f"maximum number of rounds (default: {_ROUNDS}, or {_NAMED_ROUNDS} with --rows)"
-    )
+    parser.add_argument("--rounds", type=int, default=_ROUNDS, help="maximum number of rounds (default: %(default)s)")
     parser.add_argument("--baseline", type=Path, help="bin/raftkv of the build that the baseline rows compare with")
     parser.add_argument(
         "--scale", type=float, default=1.0, help="factor for call and key counts; below 1 for a trial run"
     )
     parser.add_argument("--disk", type=Path, help="directory on the regular disk (default: the temporary directory)")
-    parser.add_argument(
-        "--kept-percent",
-        type=int,
-        default=Setup.kept_percent,
-        choices=range(101),
-        metavar="0-100",
-        help="share of the data that the defragment rows keep (default: %(default)s)",
-    )
     parser.add_argument("--into", type=Path, default=_ROOT / "build" / "bench", help="directory for the results")
     parser.add_argument("--list", action="store_true", help="list the rows and exit")
     options = parser.parse_args(arguments)
     if options.list:
-        print(
-            "\n".join(f"{row.name:20} {row.title}{'' if row.by_default else ' (not run by default)'}" for row in ROWS)
-        )
+        print("\n".join(f"{row.name:30} {row.title}" for row in ROWS.values()))
         return 0
     try:
-        rows = chosen(options.rows or ("baseline" if options.baseline else ""))
-        setup = Setup(etcd_directory(), options.disk, baseline=options.baseline, kept_percent=options.kept_percent)
+        rows = chosen(options.rows or ("baseline" if options.baseline else "published"))
+        setup = Setup(etcd_directory(), options.disk, baseline=options.baseline)
         machine = this_machine() | {"etcd": etcd_version(setup.etcd)}
-        if any(row in BASELINE_ROWS for row in rows):
+        if any(row in GROUPS["baseline"] for row in rows):
             machine["baseline"] = baseline_version(options.baseline)
     except (ValueError, PackageUnavailable) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 2
     interrupt_on_sigterm()
-    rounds = options.rounds or (_NAMED_ROUNDS if options.rows or options.baseline else _ROUNDS)
     results, began = Results(), time.monotonic()
     with contextlib.ExitStack() as stack:
         if any(STAGES[row.stage].slow for row in rows):
@@ -359,15 +294,13 @@ def main(arguments: list[str]) -> int:
                 setup = replace(setup, slow=slow)
             except (NoSlowDisk, AssertionError, subprocess.SubprocessError) as error:
                 results.failures.append(f"cannot mount the slow disk: {error}")
-                rows = [row for row in rows if options.rows or not STAGES[row.stage].slow]
         try:
-            results.engine_baseline = measure_baseline()
-            measure(rows, setup, rounds, options.scale, results)
+            measure(rows, setup, options.rounds, options.scale, results)
         except KeyboardInterrupt:
             results.failures.append("interrupted")
     judged = [judge(row, results) for row in rows]
     seconds = time.monotonic() - began
-    print(f"{table(judged)}\n\n{legend(rows, results)}\n\n{format_baseline(results.engine_baseline)}\n")
+    print(f"{table(judged)}\n\n{legend(rows, results)}\n")
     if events := restart_table(results.samples):
         print(f"{events}\n")
     for failure in results.failures:
@@ -375,8 +308,6 @@ def main(arguments: list[str]) -> int:
     if options.scale < 1:
         print("This trial run is too short for reliable verdicts, because --scale is below 1.")
     print(f"{seconds:.0f} s; samples in {_save(options.into, machine, judged, results, seconds, options.scale)}")
-    if any(one.row.beside and not one.base and one.row in chain(*FEATURE_GROUPS.values()) for one in judged):
-        return 2  # These verdicts ignore etcd, but the published tables need its figures.
     verdicts = {one.verdict for one in judged}
     return 2 if "not measured" in verdicts else 0 if verdicts <= {"met", "no target"} else 1
 

@@ -3,8 +3,8 @@
     python -m benchmarks.max_nodes adr|disk|etcd [--members 3] [--disk DIR] [options of raftkv bench kubernetes]
 
 `adr` is RaftKV with log buffers on tmpfs, and `disk` is RaftKV in disk mode. The benchmark runs
-`raftkv bench kubernetes --nodes max --confirm 12m` against all members. Further options, such as `--p999 50ms`, are
-passed to that command.
+`raftkv bench kubernetes --nodes max --confirm 12m` against all members, with TLS. It logs in as root, because it
+compacts. Further options, such as `--p999 50ms`, are passed to that command.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ def main() -> int:
     interrupt_on_sigterm()
     cluster: Cluster
     if options.store == "etcd":
-        cluster = EtcdCluster(options.members, etcd_directory(), options.disk, _QUOTA)
+        cluster = EtcdCluster(options.members, etcd_directory(), options.disk, _QUOTA, login="password")
     else:
         log_buffers = Path("/dev/shm") if options.store == "adr" else None
-        cluster = RaftKVCluster(options.members, options.disk, log_buffers, _QUOTA)
+        cluster = RaftKVCluster(options.members, options.disk, log_buffers, _QUOTA, login="password")
     with cluster:
         search = ("--nodes", "max", "--confirm", "12m")
-        return cli.main(["kubernetes", "--endpoints", cluster.endpoints(), *search, *passed_on])
+        return cli.main(["kubernetes", *cluster.client_flags("root"), *search, *passed_on])
 
 
 if __name__ == "__main__":

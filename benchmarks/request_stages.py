@@ -17,12 +17,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from raftkv_node.bench import workloads
-from raftkv_node.bench.templates import Message, Placeholders, Shape
+from raftkv_node.bench.templates import Message, Placeholders
 from raftkv_node.bench.workloads import LoadPlan, Operation
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from benchmarks.clusters import PASSWORD, Cluster, enable_auth
-from benchmarks.load_generator import KEY_BYTES, PREFIX, VALUE_BYTES
+from benchmarks.clusters import Cluster
+from benchmarks.load_generator import PREFIX, VALUE_BYTES
 from benchmarks.stages import TICK_SECONDS, Figures, Session, Wanted, busiest_seconds
 from benchmarks.target_types import Setup
 
@@ -84,8 +84,6 @@ class NativeLoad:
     rate: float | None = None
     overwrites: int = 0
     """The number of puts of existing keys after the revision that `plan` receives."""
-    auth: bool = False
-    """Whether a user with a token and a permission for the prefix sends the requests."""
     followers_only: bool = False
     """Whether the leader receives no requests. A lone member still receives them."""
 
@@ -95,11 +93,7 @@ class NativeLoad:
         plan = self.plan(session.target.revision())
         if self.overwrites:
             session.load(workloads.put(), self.in_flight, self.overwrites, seed=78)
-        if self.auth:
-            enable_auth(session.target, {"client": Shape(PREFIX, KEY_BYTES, 0)})
-            _wait_for_commits(cluster, wanted)
-        target = cluster.target_of(*cluster.followers()) if self.followers_only else cluster.target()
-        session.target = target.logged_in("client", PASSWORD) if self.auth else target
+        session.target = cluster.target_of(*cluster.followers()) if self.followers_only else cluster.target()
         paced = {"rate": self.rate} if self.rate else {}
         with _cost(cluster, wanted, wanted.calls(self.requests)) as found:
             result = session.load(plan, self.in_flight, self.requests, seed=79, connections=self.connections, **paced)
@@ -210,7 +204,7 @@ def replay_with_previous(cluster: Cluster, wanted: Wanted) -> Figures:
     session.load(workloads.put(), 100, _REPLAYED_EVENTS, seed=81, value_bytes=_OBJECT_BYTES)
     create = rpc_pb2.WatchCreateRequest(key=PREFIX, range_end=b"\0", start_revision=first, prev_kv=True)
     replays = max(1, int(_REPLAYS * wanted.scale))
-    with session.target.channel() as channel, _cost(cluster, wanted, replays) as found:
+    with cluster.channel() as channel, _cost(cluster, wanted, replays) as found:
         watch = rpc_pb2_grpc.WatchStub(channel).Watch
         for _ in range(replays):
             responses = watch(iter([rpc_pb2.WatchRequest(create_request=create)]), timeout=_TIMEOUT_SECONDS)
@@ -223,7 +217,7 @@ def replay_with_previous(cluster: Cluster, wanted: Wanted) -> Figures:
 
 def time_to_live(cluster: Cluster, wanted: Wanted, *, followers_only: bool = False) -> Figures:
     """Measures sequential LeaseTimeToLive calls to each member, or to each follower."""
-    with cluster.target().channel() as channel:
+    with cluster.channel() as channel:
         lease = rpc_pb2_grpc.LeaseStub(channel).LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=3600), _TIMEOUT_SECONDS)
     request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease.ID)
     plan = LoadPlan([Operation("time-to-live", "/etcdserverpb.Lease/LeaseTimeToLive", lambda _: request)])
@@ -234,7 +228,7 @@ def time_to_live(cluster: Cluster, wanted: Wanted, *, followers_only: bool = Fal
 def page_behind_deleted(cluster: Cluster, wanted: Wanted) -> Figures:
     """Measures a page of a list at a past revision that begins with 60,000 deleted keys, as a list of Events does."""
     keys = [b"/events/%06d" % number for number in range(61_000)]
-    with cluster.target().channel() as channel:
+    with cluster.channel() as channel:
         kv = rpc_pb2_grpc.KVStub(channel)
         for first in range(0, len(keys), 125):
             puts = [{"request_put": {"key": key, "value": bytes(100)}} for key in keys[first : first + 125]]
@@ -243,16 +237,6 @@ def page_behind_deleted(cluster: Cluster, wanted: Wanted) -> Figures:
     request = rpc_pb2.RangeRequest(key=b"/events/", range_end=b"/events0", limit=100, revision=deleted.header.revision)
     plan = LoadPlan([Operation("range", workloads.RANGE, lambda _: request)])
     return NativeLoad(lambda _: plan, 200, 3, 3, keys=100)(cluster, wanted)
-
-
-def auth_cost(load: NativeLoad) -> Callable[[Cluster, Wanted], Figures]:
-    """Returns a stage that divides the CPU time of a load with auth by its CPU time before auth was enabled."""
-
-    def measure(cluster: Cluster, wanted: Wanted) -> Figures:
-        without = load(cluster, wanted)["cpu"]
-        return {"auth-cost": replace(load, auth=True)(cluster, wanted)["cpu"] / without}
-
-    return measure
 
 
 def new_watch(cluster: Cluster, wanted: Wanted) -> Figures:
@@ -269,7 +253,7 @@ def new_watch(cluster: Cluster, wanted: Wanted) -> Figures:
         requests.put(rpc_pb2.WatchRequest(create_request=keys))
 
     existing, seconds = wanted.calls(_WATCHES), []
-    with cluster.target(leader_only=True).channel() as channel:
+    with cluster.channel() as channel:
         kv = rpc_pb2_grpc.KVStub(channel)
         responses = rpc_pb2_grpc.WatchStub(channel).Watch(iter(requests.get, None), timeout=_TIMEOUT_SECONDS)
         try:
@@ -303,11 +287,11 @@ class GoLoad:
         def measure(cluster: Cluster, wanted: Wanted) -> Figures:
             if not tool.exists():
                 raise RuntimeError("etcd's benchmark tool is missing; put it next to the binary that ETCD names")
-            with cluster.target().channel() as channel:
+            with cluster.channel() as channel:
                 existing = rpc_pb2.PutRequest(key=b"existing", value=bytes(VALUE_BYTES))
                 rpc_pb2_grpc.KVStub(channel).Put(existing, timeout=_TIMEOUT_SECONDS)
             requests = wanted.calls(self.requests)
-            command = [str(tool), f"--endpoints={cluster.endpoints()}", *self.arguments.split(), str(requests)]
+            command = [str(tool), *cluster.client_flags(), *self.arguments.split(), str(requests)]
             with _cost(cluster, wanted, requests) as found:
                 done = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT_SECONDS, check=False)
             # The tool exits with 0 even if requests fail.

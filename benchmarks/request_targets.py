@@ -8,21 +8,10 @@ from functools import partial
 from raftkv_node.bench import workloads
 
 from benchmarks import request_stages
-from benchmarks.clusters import EtcdCluster, RaftKVCluster
 from benchmarks.request_stages import GoLoad, NativeLoad
-from benchmarks.target_types import Column, Row, Stage, plain
-
-REQUEST_COLUMNS: dict[str, Column] = {
-    "etcd-small": Column("etcd, three members", "power", lambda s: EtcdCluster(3, s.etcd, s.disk)),
-    "disk-small": Column("RaftKV, three members, disk mode", "power", lambda s: RaftKVCluster(3, s.disk)),
-    "etcd-small-tls": Column("etcd, three members, TLS", "power", lambda s: EtcdCluster(3, s.etcd, s.disk, tls=True)),
-    "disk-small-tls": Column(
-        "RaftKV, three members, disk mode, TLS", "power", lambda s: RaftKVCluster(3, s.disk, tls=True)
-    ),
-}
+from benchmarks.target_types import Row, Stage, plain
 
 _PUTS = NativeLoad(lambda _: workloads.put(), 40_000, in_flight=1000, connections=100, keys=10_000)
-_RENEWALS = replace(_PUTS, plan=lambda _: workloads.cas(), keys=20_000)
 _VALUES = "--key-size 16 --val-size 256"
 
 REQUEST_STAGES: dict[str, Stage] = {
@@ -30,8 +19,7 @@ REQUEST_STAGES: dict[str, Stage] = {
     "all-reads": plain(replace(_PUTS, plan=lambda _: workloads.read(serializable=False, limit=1), requests=80_000)),
     "connections-500": plain(replace(_PUTS, in_flight=500, connections=500, requests=30_000)),
     "prev-kv": plain(replace(_PUTS, plan=request_stages.put_with_previous, requests=30_000)),
-    "tls-auth": plain(replace(_RENEWALS, auth=True, requests=30_000)),
-    "auth-cost": plain(request_stages.auth_cost(replace(_RENEWALS, requests=100_000))),
+    "all-renewals": plain(replace(_PUTS, plan=lambda _: workloads.cas(), keys=20_000, requests=30_000)),
     "general-txn": plain(NativeLoad(request_stages.general_txn, 15_000, keys=10_000)),
     "read-txn": plain(NativeLoad(request_stages.read_txn, 50_000, keys=2_000)),
     "past-range": plain(NativeLoad(request_stages.past_range, 30_000, keys=2_560, overwrites=2_000)),
@@ -76,66 +64,58 @@ _FIGURES = {
 }
 
 
-def _rows(stage: str, title: str, target: float | None, figures: str = "cpu rate ceiling", tls: str = "") -> list[Row]:
+def _rows(
+    stage: str, title: str, target: float | None, figures: str = "cpu rate ceiling", kind: str = "3"
+) -> list[Row]:
     """Returns a row for each figure. `target` applies to the first, which has the stage's name."""
     rows: list[Row] = []
     for figure in figures.split():
         text, unit = _FIGURES[figure]
         name, subject = (f"{stage}-{figure}", "the same") if rows else (stage, title)
         # Go spreads etcd's work over all threads, so its busiest thread is no limit.
-        base = None if figure == "ceiling" else f"etcd-small{tls}"
-        row = Row(
-            name, f"{subject}: {text}", stage, figure, unit, f"disk-small{tls}", base, target or 1.0, unit == "/s"
+        base = None if figure == "ceiling" else f"etcd-{kind}"
+        rows.append(
+            Row(name, f"{subject}: {text}", stage, figure, unit, f"disk-{kind}", base, None if rows else target)
         )
-        rows.append(replace(row, by_default=False, has_target=bool(target) and not rows))
     return rows
 
 
-ORDINARY_ROWS: list[Row] = [
+REQUEST_ROWS: list[Row] = [
     *(
         Row(
             f"written-{rate}",
             f"{rate} puts/s on one member: bytes written to the device per put",
-            *(f"written-{rate}", "written", "B", "disk-1", "etcd-1", target, False),
-            by_default=False,
+            *(f"written-{rate}", "written", "B", "disk-1", "etcd-1", target),
         )
-        for rate, target in ((10, 0.5), (100, 0.7))
+        for rate, target in ((10, 0.5), (100, 1.1))
     ),
-    *_rows("ordinary-mix", "100 requests/s, 40% compare-and-puts of 1 KB, three watches", 0.7, "cpu", "-tls"),
-    *_rows("replay-prev-kv", "replays of 2,000 events with prev_kv", 0.8, "cpu", "-tls"),
-    *_rows("time-to-live", "LeaseTimeToLive, one in flight on each member", 1.2, "cpu", "-tls"),
-    *_rows("follower-ttl", "LeaseTimeToLive, one in flight on each follower", 1.2, "cpu", "-tls"),
-]
-
-REQUEST_ROWS: list[Row] = [
-    *ORDINARY_ROWS,
+    *_rows("ordinary-mix", "100 requests/s, 40% compare-and-puts of 1 KB, three watches", 1.1, "cpu"),
+    *_rows("replay-prev-kv", "replays of 2,000 events with prev_kv", 0.9, "cpu"),
+    *_rows("time-to-live", "LeaseTimeToLive, one in flight on each member", 1.2, "cpu"),
+    *_rows("follower-ttl", "LeaseTimeToLive, one in flight on each follower", 1.2, "cpu"),
     *_rows("all-puts", "puts, 1,000 in flight on 100 connections", 0.25),
     *_rows("all-reads", "linearizable reads, 1,000 in flight on 100 connections", 0.25),
-    *_rows("connections-500", "puts on 500 connections, one in flight on each", None),
-    *_rows("prev-kv", "puts with prev_kv, 1,000 in flight on 100 connections", None),
-    *_rows("tls-auth", "renewals with TLS and auth, 1,000 in flight on 100 connections", None, tls="-tls"),
-    Row(
-        "auth-cost",
-        "CPU per renewal with auth, relative to a renewal without",
-        *("auth-cost", "auth-cost", "x", "disk-small", None, 1.2, False),
-        by_default=False,
-    ),
+    *_rows("connections-500", "puts on 500 connections, one in flight on each", 0.4),
+    *_rows("prev-kv", "puts with prev_kv, 1,000 in flight on 100 connections", 0.25),
+    *_rows("all-renewals", "compare-and-puts, 1,000 in flight on 100 connections", 0.2),
     *_rows("general-txn", "Txns of four comparisons, two puts and a read, 100 in flight", 0.45),
     *_rows("read-txn", "read-only Txns of one cached key, 100 in flight", 0.4),
     *_rows("past-range", "ten cached keys at a past revision, half since overwritten, 100 in flight", 0.5),
     *_rows("keys-only", "the keys of 2,000 values of 100 KB", 1.2, "cpu"),
     *_rows("deleted-page", "100 keys at a past revision, behind 60,000 deleted keys", 2.0, "cpu"),
-    *_rows("low-rate", "100 puts/s", None, "cpu p50"),
+    *_rows("low-rate", "100 puts/s", 1.3, "cpu p50"),
     *_rows("new-watch", "a replaced range watch and a put beside 10,000 overlapping watches", 2.0, "p50"),
 ]
 
-# Except for txn-mixed, these targets guard against regressions. Each is about a fifth above the published ratio.
 GO_ROWS: list[Row] = [
     *_rows("go-put", "benchmark put, 1,000 clients on 100 connections", 0.45),
     *_rows("go-range", "benchmark range, 1,000 clients on 100 connections", 0.55),
     *_rows("go-stm", "benchmark stm, four keys, serializable snapshot, 50 clients", 0.6),
     *_rows("go-txn-put", "benchmark txn-put, 32 puts, 100 clients", 0.55),
     *_rows("go-txn-mixed", "benchmark txn-mixed, puts and ranges of up to 100 keys, 100 clients", 0.4),
-    *_rows("go-lock", "benchmark stm under one lock, 10 clients", None, "cpu rate"),
-    *_rows("go-watch-get", "benchmark watch-get, 2,000 watchers that catch up on 100 events", 0.75, "cpu"),
+    # These two abort on etcd with a password, because a follower rejects a token that it has not yet applied.
+    *_rows("go-lock", "benchmark stm under one lock, 10 clients", 0.9, "cpu rate", "certificate"),
+    *_rows(
+        "go-watch-get", "benchmark watch-get, 2,000 watchers that catch up on 100 events", 0.75, "cpu", "certificate"
+    ),
 ]

@@ -17,7 +17,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -28,9 +27,9 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from benchmarks import pods
 from benchmarks.clusters import Cluster, restore, save
-from benchmarks.kubernetes_stages import Nodes
+from benchmarks.lease_renewals import Nodes
 from benchmarks.load_generator import KEY_BYTES, target_of
-from benchmarks.stages import IDLE_DEADLINE_SECONDS, Figures, Wanted, record_idle_cpus, wait_until_idle
+from benchmarks.stages import IDLE_DEADLINE_SECONDS, Figures, record_idle_cpus, wait_until_idle
 from tests.support.machine import memory_bytes
 from tests.support.server.processes import NodeProcess
 
@@ -107,21 +106,6 @@ class ScaleRun:
                 with self._step("restore"):
                     self._restore(self.store.make(1, directory, flags), backup)
 
-    def repeat(self, cluster: Cluster, backup: Path, wanted: Wanted) -> Iterator[Figures]:
-        """Fills the cluster once. Each round then measures the wanted operations, and leaves the members idle."""
-        record_idle_cpus(cluster)
-        nodes = Nodes(cluster, Wanted(frozenset()), _LEASES, WRITES_PER_SECOND, _TIMEOUT_SECONDS)
-        self._fill(cluster)
-        steps = {"restart": self._restart, "catch-up": self._catch_up, "backup": partial(self._backup, file=backup)}
-        while True:
-            self.figures = {}
-            for name, step in steps.items():
-                if wanted.any([name, f"{name}-p99"]):
-                    step(nodes)
-                    backup.unlink(missing_ok=True)
-                    self._settle(cluster)
-            yield self.figures
-
     def _record(self, figures: Figures) -> None:
         for name, value in figures.items():
             self.figures[name] = value
@@ -165,7 +149,7 @@ class ScaleRun:
 
     def _measure_cluster(self, cluster: Cluster, backup: Path) -> None:
         record_idle_cpus(cluster)
-        nodes = Nodes(cluster, Wanted(frozenset()), _LEASES, WRITES_PER_SECOND, _TIMEOUT_SECONDS)
+        nodes = Nodes(cluster, _LEASES, WRITES_PER_SECOND, _TIMEOUT_SECONDS)
         with self._members_checked(cluster):
             self._fill(cluster)
         baseline_seconds = _BASELINE_SECONDS * min(1.0, self.gigabytes)
@@ -239,8 +223,8 @@ class ScaleRun:
         """Runs an action under the light load. Returns its duration and the p99 (infinite if a write failed)."""
         nodes.target = nodes.cluster.target(leader_only=True)
         measured = nodes.during_renewals(action)
-        while nodes.wanted.notes:
-            self._note(f"{name}: {nodes.wanted.notes.pop()}")
+        while nodes.notes:
+            self._note(f"{name}: {nodes.notes.pop()}")
         return measured
 
     def _restart(self, nodes: Nodes) -> None:

@@ -13,7 +13,7 @@ from benchmarks.clusters import Cluster
 from benchmarks.load_generator import PREFIX, run_plan
 from benchmarks.request_stages import steady_puts
 from benchmarks.stages import Figures, Wanted, record_idle_cpus, wait_until_idle
-from benchmarks.target_types import Row, Stage, StageRows, plain
+from benchmarks.target_types import Row, Stage, StageRows
 from tests.support.machine import memory_bytes
 
 _MILLION = 1_000_000
@@ -32,7 +32,7 @@ def _deletion_bytes_per_key(cluster: Cluster) -> float:
     """Deletes a quarter of the keys in one request, and returns the peak growth of the memory per deleted key."""
     request = rpc_pb2.DeleteRangeRequest(key=PREFIX, range_end=PREFIX + b"4")
     before = peak = _anonymous_bytes(cluster)
-    with cluster.target().channel() as channel, ThreadPoolExecutor(1) as pool:
+    with cluster.channel() as channel, ThreadPoolExecutor(1) as pool:
         deletion = pool.submit(rpc_pb2_grpc.KVStub(channel).DeleteRange, request, _TIMEOUT_SECONDS)
         while not deletion.done():
             peak = max(peak, _anonymous_bytes(cluster))
@@ -66,8 +66,8 @@ def _index_memory(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 SIZING_STAGES: dict[str, Stage] = {
-    "index": plain(_index_memory),
-    "throughput": plain(steady_puts(3000, value_bytes=1000, in_flight=100)),
+    "index": Stage(lambda _: _index_memory, rounds=1),
+    "throughput": Stage(lambda _: steady_puts(3000, value_bytes=1000, in_flight=100), rounds=1),
 }
 
 _index = StageRows("index", "disk-1")

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
 from benchmarks.clusters import Cluster
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import Figures, Wanted
-
-WITHOUT_LOG_BUFFERS = "excludes the log buffers, which use no system memory when they are on persistent memory"
 
 
 @dataclass(frozen=True)
@@ -26,8 +24,6 @@ class Setup:
     """A disk with a configurable flush delay."""
     baseline: Path | None = None
     """The `bin/raftkv` of the build that the baseline rows compare with."""
-    kept_percent: int = 80
-    """The share of the data that the stage `defragment` does not delete."""
 
     def slow_disk(self) -> SlowDisk:
         """Returns the slow disk.
@@ -46,7 +42,7 @@ class Column:
 
     title: str
     durability: str
-    """The level that RaftKV's members are expected to detect, or "nothing" if there is no guarantee."""
+    """The level that RaftKV's members are expected to detect."""
     make: Callable[[Setup], Cluster]
 
 
@@ -61,13 +57,11 @@ class Stage:
     """The maximum number of rounds. If None, the caller decides."""
     slow: bool = False
     """Whether it needs the slow disk."""
-    repeat: Callable[[Setup, Cluster, Wanted], Iterator[Figures]] | None = None
-    """Replaces ``measure`` if filling a cluster takes minutes. It yields each round's figures from the same cluster."""
 
 
-def plain(measure: Callable[[Cluster, Wanted], Figures], rounds: int | None = None) -> Stage:
+def plain(measure: Callable[[Cluster, Wanted], Figures]) -> Stage:
     """Returns a stage that does not depend on the `Setup`."""
-    return Stage(lambda setup: measure, rounds=rounds)
+    return Stage(lambda setup: measure)
 
 
 @dataclass(frozen=True)
@@ -81,56 +75,41 @@ class Row:
     unit: str
     subject: str
     base: str | None
-    target: float
-    more_is_better: bool
-    by_default: bool = True
-    note: str = ""
+    target: float | None
+    """A minimum for rates, and otherwise a maximum. None for a figure that is too noisy, or that follows another."""
     beside: str | None = None
     """A column that is shown next to an absolute value, without a verdict."""
-    unsynced: str | None = None
-    """A column for etcd without fsync, measured in the same stage and shown without a verdict.
-
-    Like a log buffer on tmpfs, it loses acknowledged writes in a power failure.
-    """
-    has_target: bool = True
-    """False for a ratio that is published for reference. Its ``target`` is not used."""
     summarize: Callable[[list[float]], float] = median
     """Reduces the subject's samples to the value that is judged. With ``max``, every round must meet the target."""
 
     @property
     def columns(self) -> list[str]:
         """All columns that must be measured."""
-        every = (self.base, self.beside, self.unsynced, self.subject)
-        return [column for column in every if column is not None]
+        return [column for column in (self.base, self.beside, self.subject) if column is not None]
 
     @property
-    def two_thirds(self) -> float:
-        """Two thirds of the way from 1.0x to the target, or the target itself if it is absolute or worse than 1.0x."""
-        worse = self.target < 1 if self.more_is_better else self.target > 1
-        return self.target if self.base is None or worse else 1 + (self.target - 1) * 2 / 3
+    def more_is_better(self) -> bool:
+        return self.unit == "/s"
 
     def verdict(self, value: float) -> str:
-        """Classifies a ratio or an absolute value as "met", "two thirds", "missed" or "no target"."""
-
-        def reaches(limit: float) -> bool:
-            return value >= limit if self.more_is_better else value <= limit
-
-        if not self.has_target:
+        """Classifies a ratio or an absolute value as "met", "missed" or "no target"."""
+        if self.target is None:
             return "no target"
-        if reaches(self.target):
-            return "met"
-        return "two thirds" if reaches(self.two_thirds) else "missed"
+        is_met = value >= self.target if self.more_is_better else value <= self.target
+        return "met" if is_met else "missed"
 
 
 @dataclass(frozen=True)
 class StageRows:
-    """Creates rows named STAGE-FIGURE, which show absolute values and run only when they are selected."""
+    """Creates rows named STAGE-FIGURE, which show absolute values."""
 
     stage: str
-    subject: str = ""
+    subject: str
     beside: str | None = None
 
-    def __call__(self, figure: str, title: str, unit: str, target: float | None = None, *, more: bool = False) -> Row:
-        """Returns a row. ``target`` is a maximum, or a minimum if ``more`` is set."""
-        row = Row(f"{self.stage}-{figure}", title, self.stage, figure, unit, self.subject, None, target or 0.0, more)
-        return replace(row, by_default=False, beside=self.beside, has_target=target is not None)
+    def __call__(self, figure: str, title: str, unit: str, target: float | None = None) -> Row:
+        return Row(f"{self.stage}-{figure}", title, self.stage, figure, unit, self.subject, None, target, self.beside)
+
+    def ratio(self, figure: str, title: str, unit: str, target: float | None = None) -> Row:
+        """Returns a row that is relative to the column `beside`."""
+        return Row(f"{self.stage}-{figure}", title, self.stage, figure, unit, self.subject, self.beside, target)

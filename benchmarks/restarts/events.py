@@ -11,15 +11,13 @@ from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 
-from raftkv_node.bench.target import Target
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.remote.flags import Endpoint
 
-from benchmarks.clusters import PASSWORD, enable_auth
 from benchmarks.restarts.grpcio_load import grpcio_load
 from benchmarks.restarts.hosts import Host
+from benchmarks.security import PASSWORD, USER, Security
 from tests.support.polling import wait_until
-from tests.support.server.processes import START_SECONDS, channel
+from tests.support.server.processes import START_SECONDS
 from tests.support.steady_client import Report, steady_load
 
 LOGINS = 400
@@ -45,6 +43,7 @@ class Trial:
 
     leader: Host
     followers: list[Host]
+    security: Security
     scale: float
     report: Report = field(default_factory=Report)
     figures: dict[str, float] = field(default_factory=dict)
@@ -54,18 +53,24 @@ class Trial:
     def members(self) -> list[Host]:
         return [*self.followers, self.leader]
 
+    @property
+    def login(self) -> tuple[str, str]:
+        """The flags with which the Go client connects."""
+        return f"-cacert={self.security.ca_file}", f"-user={USER}:{PASSWORD}"
+
     @contextmanager
     def load(self, members: Sequence[Host], *flags: str, grpcio: bool = False) -> Iterator[None]:
         """Runs a client that lists these members' endpoints."""
         endpoints = ",".join(member.endpoint for member in members)
-        with grpcio_load(endpoints) if grpcio else steady_load(endpoints, *flags) as self.report:
+        client = grpcio_load(endpoints, self.security) if grpcio else steady_load(endpoints, *self.login, *flags)
+        with client as self.report:
             time.sleep(_MARGIN_SECONDS)
             yield
             time.sleep(_MARGIN_SECONDS)
 
     def write(self, megabytes: float) -> None:
         """Writes incompressible values through the leader."""
-        with channel(self.leader.endpoint) as connection:
+        with self.security.channel(self.leader.endpoint) as connection:
             stub = rpc_pb2_grpc.KVStub(connection)
             for number in range(round(megabytes * 1e6 * self.scale / _LARGE_VALUE_BYTES)):
                 request = rpc_pb2.PutRequest(key=b"large/%d" % number, value=os.urandom(_LARGE_VALUE_BYTES))
@@ -151,8 +156,7 @@ def _catch_up(trial: Trial, megabytes: int, *, late_dial: bool = False) -> None:
 
 def _log_in(trial: Trial) -> None:
     member, clients = trial.leader, max(1, round(LOGINS * trial.scale))
-    enable_auth(Target((Endpoint(member.endpoint.partition(":")[0], member.client_port),)), {})
-    flags = (f"-user=root:{PASSWORD}", f"-logins={clients}")
+    flags = (*trial.login, f"-logins={clients}")
     with steady_load(member.endpoint, *flags, linger_seconds=LOGIN_SECONDS) as trial.report:
         pass
     trial.figures["left"] = clients - trial.report.succeeded.get("login", 0)

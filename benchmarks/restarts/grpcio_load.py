@@ -14,7 +14,9 @@ from queue import SimpleQueue
 
 import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.remote.client import log_in
 
+from benchmarks.security import PASSWORD, USER, Security
 from tests.support.steady_client import Report
 
 _PUTS_PER_SECOND = 200
@@ -25,12 +27,15 @@ _PUT = rpc_pb2.PutRequest(key=b"steady", value=bytes(256))
 
 
 @contextmanager
-def grpcio_load(endpoints: str) -> Iterator[Report]:
+def grpcio_load(endpoints: str, security: Security) -> Iterator[Report]:
     """Sends puts during the block. The report is filled in afterwards."""
     report, stop = Report(), threading.Event()
-    with grpc.insecure_channel(f"ipv4:{endpoints}", _QUICK_RECONNECTS) as channel, ThreadPoolExecutor(1) as pool:
-        grpc.channel_ready_future(channel).result(_TIMEOUT_SECONDS)
-        sender = pool.submit(_send, rpc_pb2_grpc.KVStub(channel), stop, report)
+    credentials = grpc.ssl_channel_credentials(security.ca_file.read_bytes())
+    with (
+        grpc.secure_channel(f"ipv4:{endpoints}", credentials, _QUICK_RECONNECTS) as channel,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        sender = pool.submit(_send, channel, stop, report)
         try:
             yield report
         finally:
@@ -38,17 +43,23 @@ def grpcio_load(endpoints: str) -> Iterator[Report]:
         sender.result()
 
 
-def _send(stub: rpc_pb2_grpc.KVStub, stop: threading.Event, report: Report) -> None:
+def _send(channel: grpc.Channel, stop: threading.Event, report: Report) -> None:
     finished: SimpleQueue[tuple[float, float, str]] = SimpleQueue()
+    stub, token = rpc_pb2_grpc.KVStub(channel), log_in(channel, USER, PASSWORD)
+    rejected_tokens: set[str] = set()
 
-    def record(sent: float, call: grpc.Future) -> None:
+    def record(sent: float, token: str, call: grpc.Future) -> None:
+        if call.code() == grpc.StatusCode.UNAUTHENTICATED:
+            rejected_tokens.add(token)
         finished.put((sent, time.monotonic(), f"put: {call.details()}" if call.exception() else ""))
 
     began = time.monotonic()
     calls: list[grpc.Future] = []
     while not stop.wait(began + len(calls) / _PUTS_PER_SECOND - time.monotonic()):
-        calls.append(stub.Put.future(_PUT, timeout=_TIMEOUT_SECONDS))
-        calls[-1].add_done_callback(partial(record, time.monotonic()))
+        if token in rejected_tokens:  # Both stores forget their tokens in a restart.
+            token = log_in(channel, USER, PASSWORD)
+        calls.append(stub.Put.future(_PUT, timeout=_TIMEOUT_SECONDS, metadata=[("token", token)]))
+        calls[-1].add_done_callback(partial(record, time.monotonic(), token))
     ended = time.monotonic()
     outcomes = [finished.get() for _ in calls]
     acknowledged = sorted(min(done, ended) for _, done, error in outcomes if not error)

@@ -20,6 +20,8 @@ from tests.support.server.processes import NodeProcess
 ISOLATED = ("unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--fork", "--kill-child")
 """A command prefix. The members, links and mounts disappear when the command exits."""
 _SUBNETS = {"clients": "192.0.2", "peers": "198.51.100"}
+ADDRESSES = [f"{subnet}.{number}" for subnet in _SUBNETS.values() for number in range(1, 6)]
+"""The addresses of up to five members."""
 
 
 def _run(command: str, *paths: Path) -> str:
@@ -57,10 +59,10 @@ class Host(NodeProcess):
 
     @property
     def peer_url(self) -> str:
-        return f"http://{self._address('peers')}:{self.peer_port}"
+        return f"https://{self._address('peers')}:{self.peer_port}"
 
     def command(self) -> list[str]:
-        urls = [f"--{kind}-client-urls=http://{self.endpoint}" for kind in ("listen", "advertise")]
+        urls = [f"--{kind}-client-urls=https://{self.endpoint}" for kind in ("listen", "advertise")]
         return [str(self.etcd), *self.member_flags(), *urls] if self.etcd else [*super().command(), *urls]
 
     def command_prefix(self) -> list[str]:

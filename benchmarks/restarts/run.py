@@ -19,7 +19,8 @@ from pathlib import Path
 
 from benchmarks.etcd_binary import etcd_directory
 from benchmarks.restarts.events import EVENTS, Trial
-from benchmarks.restarts.hosts import ISOLATED, Host, create_network
+from benchmarks.restarts.hosts import ADDRESSES, ISOLATED, Host, create_network
+from benchmarks.security import Security
 from tests.support import steady_client
 from tests.support.server.processes import Cluster
 from tools import ROOT
@@ -57,8 +58,10 @@ def run_isolated(name: str, store: str, etcd: str, directory: str, scale: str) -
     """Runs in the child process. Prints the figures and the errors as JSON."""
     event = EVENTS[name]
     create_network()
-    make = partial(Host, etcd=Path(etcd, "etcd") if store == "etcd" else None)
-    cluster = Cluster(Path(directory), event.members, Path("/run/buffers") if store == "adr" else None, (), make)
+    security = Security(Path(directory), ADDRESSES)
+    make = partial(Host, etcd=Path(etcd, "etcd") if store == "etcd" else None, tls_context=security.context())
+    buffers = Path("/run/buffers") if store == "adr" else None
+    cluster = Cluster(Path(directory), event.members, buffers, tuple(security.flags()), make)
     members = [member for member in cluster.members if isinstance(member, Host)]
     for member in members:
         member.attach()
@@ -69,7 +72,9 @@ def run_isolated(name: str, store: str, etcd: str, directory: str, scale: str) -
     cluster.wait_for_feature_level()
     leader = cluster.leader()
     assert isinstance(leader, Host)
-    trial = Trial(leader, [member for member in members if member is not leader], float(scale))
+    security.enable_auth(leader.endpoint)
+    cluster.wait_healthy()
+    trial = Trial(leader, [member for member in members if member is not leader], security, float(scale))
     event.run(trial)
     report = trial.report
     failed = sum(report.errors.values())

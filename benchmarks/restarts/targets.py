@@ -17,14 +17,18 @@ _WITHOUT_FAILURES = (*_FAST_ELECTIONS, "stop-leader", "stop-follower", "reset", 
 _Samples = Mapping[str, list[float]]
 
 
+def _columns(event: str) -> tuple[str, str]:
+    return f"disk-{EVENTS[event].members}", f"etcd-{EVENTS[event].members}"
+
+
 def _measure(event: str, setup: Setup, column: str, wanted: Wanted) -> Figures:
-    return measure(event, column, setup.etcd, setup.disk, wanted.scale)
+    return measure(event, column.partition("-")[0], setup.etcd, setup.disk, wanted.scale)
 
 
 def _rows(event: str) -> Iterator[Row]:
-    row = StageRows(event, "disk", "etcd")
-    gap = row("gap", f"{EVENTS[event].title}: longest gap between puts", "ms")
-    yield replace(gap, base="etcd", beside=None, target=0.1, has_target=True) if event in _FAST_ELECTIONS else gap
+    row = StageRows(event, *_columns(event))
+    title = f"{EVENTS[event].title}: longest gap between puts"
+    yield row.ratio("gap", title, "ms", 0.1 if event in _FAST_ELECTIONS else None)
     failed = row("failed", "the same: failed requests", "", 0 if event in _WITHOUT_FAILURES else None)
     yield replace(failed, summarize=max)
     if event == "late-dial":
@@ -50,7 +54,7 @@ def restart_table(samples: Mapping[str, Mapping[str, _Samples]]) -> str:
     """Formats the events that both stores have completed. Returns an empty string if there are none."""
     lines = []
     for name, event in EVENTS.items():
-        etcd, ours = (samples.get(name, {}).get(column) for column in ("etcd", "disk"))
+        ours, etcd = (samples.get(name, {}).get(column) for column in _columns(name))
         if etcd and ours:
             cells = (event.title, str(len(ours["gap"])), _gap(etcd), _gap(ours), _failed(etcd), _failed(ours))
             lines.append(f"| {' | '.join(cells)} |")

@@ -1,4 +1,4 @@
-"""The clusters and the stage that compare log buffer media, with one member each."""
+"""The clusters and the stage that compare log buffer media."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from typing import Any
 import pytest
 
 from benchmarks import media_targets, stages
-from benchmarks.media_targets import MEDIA_COLUMNS, MEDIA_ROWS, on_slow_volumes
+from benchmarks.columns import COLUMNS
+from benchmarks.media_targets import MEDIA_ROWS, on_slow_volumes
 from benchmarks.stages import Wanted
 from benchmarks.target_types import Setup
 from tests.support.server.etcd_process import etcd_programs
 
 
 @pytest.fixture
-def setup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Setup:
+def setup(tmp_path: Path) -> Setup:
     """Uses an ordinary directory as the slow disk."""
-    monkeypatch.setattr(media_targets, "_MEMBERS", 1)
     for name in ("fast", "slow"):
         (tmp_path / name).mkdir()
     slow: Any = SimpleNamespace(directory=tmp_path / "slow")
@@ -31,7 +31,7 @@ def setup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Setup:
 def test_benchmark_members_keep_the_log_on_the_fast_disk_and_other_data_on_the_slow_disk(
     column: str, pattern: str, setup: Setup, tmp_path: Path
 ) -> None:
-    with MEDIA_COLUMNS[column].make(setup) as cluster:
+    with COLUMNS[column].make(setup) as cluster:
         assert cluster.members[0].folder.is_relative_to(tmp_path / "slow")
         assert list((tmp_path / "fast").rglob(pattern))
         assert not list((tmp_path / "slow").rglob(pattern))
@@ -42,7 +42,7 @@ def test_benchmark_members_keep_the_log_on_the_fast_disk_and_other_data_on_the_s
 def test_each_benchmark_configuration_starts_members_with_its_log_buffer_medium(
     column: str, medium: str, setup: Setup
 ) -> None:
-    with MEDIA_COLUMNS[column].make(setup) as cluster:
+    with COLUMNS[column].make(setup) as cluster:
         process = cluster.members[0].process
         assert process is not None
         assert f"--adr-medium={medium}" in process.args
@@ -89,5 +89,5 @@ def test_the_slow_volume_benchmark_measures_latency_before_during_and_after_a_di
     found = on_slow_volumes(disk)(cluster, Wanted(frozenset(row.figure for row in MEDIA_ROWS)))
     assert open_loops == [(500.0, 2000, False), (500.0, 1000, True), (500.0, 1000, False)]
     assert {row.figure: found[row.figure] for row in MEDIA_ROWS} == pytest.approx(
-        {"one-client": 0.0005, "puts-100": 1000.0, "stall-p99": 3.0, "catch-up-p99": 1.0}
+        {"one-client": 0.0005, "puts-100": 1000.0, "before": 0.001, "during": 0.003, "after": 0.001}
     )

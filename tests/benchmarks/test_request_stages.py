@@ -10,13 +10,10 @@ from benchmarks.request_targets import GO_STAGES, REQUEST_ROWS, REQUEST_STAGES
 from benchmarks.stages import Wanted
 from benchmarks.target_types import Setup
 
-_FLAGS = ("--minimum-durability", "process", "--bcrypt-cost", "4")
-_WITH_AUTH = ("tls-auth", "auth-cost")
-
 
 @pytest.fixture(scope="module")
 def member():
-    with RaftKVCluster(1, extra=_FLAGS) as cluster:
+    with RaftKVCluster(1, extra=("--minimum-durability", "process"), login="password") as cluster:
         yield cluster
 
 
@@ -25,23 +22,13 @@ def _short_samples(monkeypatch):
     monkeypatch.setattr(request_stages, "_QUIET_SAMPLE_SECONDS", 0.01)
 
 
-def check_figures(stage, cluster):
-    figures = frozenset(row.figure for row in REQUEST_ROWS if row.stage == stage)
-    found = REQUEST_STAGES[stage].measure(None)(cluster, Wanted(figures, 0.002))
-    assert figures and all(found[figure] > 0 for figure in figures)
-
-
-@pytest.mark.parametrize("stage", [name for name in REQUEST_STAGES if name not in (*_WITH_AUTH, "written-10")])
+@pytest.mark.parametrize("stage", [name for name in REQUEST_STAGES if name != "written-10"])
 def test_each_stage_measures_every_value_that_the_report_needs(stage, member):
     if stage == "written-100" and not os.major(member.members[0].data_dir.stat().st_dev):
         pytest.skip("the temporary directory has no block device")
-    check_figures(stage, member)
-
-
-@pytest.mark.parametrize("stage", _WITH_AUTH)
-def test_auth_benchmarks_send_requests_as_a_non_root_user(stage):
-    with RaftKVCluster(1, extra=_FLAGS, tls=stage == "tls-auth") as cluster:
-        check_figures(stage, cluster)
+    figures = frozenset(row.figure for row in REQUEST_ROWS if row.stage == stage)
+    found = REQUEST_STAGES[stage].measure(None)(member, Wanted(figures, 0.002))
+    assert figures and all(found[figure] > 0 for figure in figures)
 
 
 @pytest.mark.parametrize(

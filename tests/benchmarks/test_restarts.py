@@ -19,9 +19,9 @@ from tests.support.steady_client import steady_load
 def test_a_failed_request_in_one_round_misses_the_target_and_appears_in_the_table() -> None:
     results = Results()
     for failed, gap in ((0, 0.01), (2, 0.05), (0, 0.02)):
-        results.add("kill-leader", "disk", {"failed": failed, "requests": 500, "gap": gap})
+        results.add("kill-leader", "disk-3", {"failed": failed, "requests": 500, "gap": gap})
     assert restart_table(results.samples) == ""
-    results.add("kill-leader", "etcd", {"failed": 7, "requests": 500, "gap": 1.0})
+    results.add("kill-leader", "etcd-3", {"failed": 7, "requests": 500, "gap": 1.0})
     assert [judge(row, results).verdict for row in chosen("kill-leader-gap,kill-leader-failed")] == ["met", "missed"]
     assert restart_table(results.samples).endswith("| 3 | 1,000 | 20 (10 to 50) | 7 of 500 | 2 of 1,500 |")
 

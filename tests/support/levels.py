@@ -39,8 +39,7 @@ ONLY_IN_TEST_ALL = (
     # The benchmark harness. The tests of the product's instruction and request counts stay in CI.
     "tests/benchmarks/test_compare_with_etcd.py",
     "tests/benchmarks/test_feature_groups.py",
-    "tests/benchmarks/test_kubernetes_stages.py",
-    "tests/benchmarks/test_large_database_targets.py",
+    "tests/benchmarks/test_pods.py",
     "tests/benchmarks/test_media_targets.py",
     "tests/benchmarks/test_request_stages.py",
     "tests/benchmarks/test_scale.py",
@@ -68,7 +67,6 @@ TIMING = (
     "tests/operator/clients/test_api_connection.py",
     "tests/operator/test_process.py",
     "tests/benchmarks/test_compare_with_etcd.py",
-    "tests/benchmarks/test_kubernetes_stages.py",
     "tests/benchmarks/test_operator_cost.py",
     "tests/playground/e2e/",
     "tests/playground/kubelet/test_processes.py",

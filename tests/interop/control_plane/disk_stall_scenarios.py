@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.etcd_binary import etcd_directory
+from benchmarks.security import Security
 from tests.interop.control_plane.control_plane import START_SECONDS, ApiServer, Process, running
 from tests.interop.control_plane.stalling_disk import StallingDisk, can_stall_disks, stalling_disk
 from tests.support.polling import wait_until
@@ -74,12 +75,12 @@ def table() -> Iterator[list[str]]:
 
 
 @contextmanager
-def _members(store: Store, directory: Path, volume: Path) -> Iterator[list[NodeProcess]]:
-    """Runs three members. Their output goes to the healthy disk."""
-    if store.is_etcd:
-        cluster = Cluster(directory, 3, None, (), partial(EtcdProcess, programs=etcd_directory()))
-    else:
-        cluster = Cluster(directory, 3, None, ("--minimum-durability=process",))
+def _members(store: Store, directory: Path, volume: Path, security: Security) -> Iterator[list[NodeProcess]]:
+    """Runs three members, whose clients log in with a certificate. Their output goes to the healthy disk."""
+    flags = tuple(security.flags())
+    make = partial(EtcdProcess, programs=etcd_directory()) if store.is_etcd else NodeProcess
+    flags += () if store.is_etcd else ("--minimum-durability=process",)
+    cluster = Cluster(directory, 3, None, flags, partial(make, tls_context=security.context()))
     with tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
         for member in cluster.members:
             member.arguments.append(f"--data-dir={volume / member.name}")
@@ -87,15 +88,20 @@ def _members(store: Store, directory: Path, volume: Path) -> Iterator[list[NodeP
             member.arguments += [flag.format_map(places) for flag in store.flags]
         try:
             cluster.start()
+            security.enable_auth(cluster.leader().endpoint)
             yield cluster.members
         finally:
             cluster.kill_all()
 
 
 @contextmanager
-def _control_plane(directory: Path, members: list[NodeProcess]) -> Iterator[tuple[ApiServer, Process]]:
+def _control_plane(
+    directory: Path, members: list[NodeProcess], security: Security
+) -> Iterator[tuple[ApiServer, Process]]:
     """Runs the API server, and a controller manager with the default leader election."""
-    api = ApiServer(directory / "api", [member.endpoint for member in members])
+    user = security.user_certificate
+    login = (f"--etcd-cafile={security.ca_file}", f"--etcd-certfile={user.cert}", f"--etcd-keyfile={user.key}")
+    api = ApiServer(directory / "api", [f"https://{member.endpoint}" for member in members], login)
     flags = [f"--kubeconfig={api.kubectl.kubeconfig}", "--secure-port=0", f"--flex-volume-plugin-dir={directory}/flex"]
     manager = Process("kube-controller-manager", directory, flags)
     with running(api):
@@ -150,7 +156,11 @@ def disk(tmp_path: Path) -> Iterator[StallingDisk]:
 def test_kubernetes_keeps_writing_during_a_disk_stall_if_it_has_log_buffers(
     store: Store, disk: StallingDisk, tmp_path: Path, table: list[str]
 ) -> None:
-    with _members(store, tmp_path, disk.volume) as members, _control_plane(tmp_path, members) as (api, manager):
+    security = Security(tmp_path, by_certificate=True)
+    with (
+        _members(store, tmp_path, disk.volume, security) as members,
+        _control_plane(tmp_path, members, security) as (api, manager),
+    ):
         with disk.stalled(2 * STALL_SECONDS):
             used_bytes = members[0].metric("adr_ring_used_bytes") if store.has_log_buffer else 0
             durations, exited_after = _write_during_stall(api, manager)

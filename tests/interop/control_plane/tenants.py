@@ -2,7 +2,7 @@
 
 One tenant is a real Kubernetes API server, one floods the cluster, and one fills its quota. One writes 100 times a
 second through `raftkv bench`, which measures its latency. The other 16 write slowly and remember every acknowledged
-write. `test_tenants.py` asserts the correctness of a run, and `make bench ROWS=tenants` prints its ratios.
+write. `test_tenants.py` asserts the correctness of a run, and `make bench ROWS=tenants` prints its latencies.
 """
 
 from __future__ import annotations
@@ -85,8 +85,6 @@ class Phase:
     """The measurements of one phase. The reports are those of `raftkv bench --json`."""
 
     measured: dict[str, Any]
-    latencies: dict[str, list[float]]
-    """The durations of acknowledged writes in seconds, by tenant."""
     flooder: dict[str, Any] = field(default_factory=dict)
 
 
@@ -105,10 +103,6 @@ class Tenants:
     def quiet(self, seconds: float) -> Phase:
         """Runs the well-behaved tenants alone."""
         return self._measure(seconds, (KUBERNETES, *STEADY))
-
-    def flood_alone(self, flood: str, seconds: float) -> dict[str, Any]:
-        """Runs the flooder alone, and returns its report."""
-        return self._bench(FLOODER, *FLOODS[flood], *_FLOOD_SHAPE, f"--duration={seconds}s")
 
     def contended(self, flood: str, seconds: float) -> Phase:
         """Runs all tenants together."""
@@ -142,16 +136,9 @@ class Tenants:
         return not error
 
     def _measure(self, seconds: float, writers: Sequence[str]) -> Phase:
-        latencies: dict[str, list[float]] = {tenant: [] for tenant in writers}
-
-        def timed_write(tenant: str) -> None:
-            started = time.monotonic()
-            if self.write(tenant):
-                latencies[tenant].append(time.monotonic() - started)
-
-        with _repeating([partial(timed_write, tenant) for tenant in writers]):
+        with _repeating([partial(self.write, tenant) for tenant in writers]):
             load = ("put", "--rate=100", "--clients=100", "--key-space-size=1000", f"--duration={seconds}s")
-            return Phase(self._bench(MEASURED, *load), latencies)
+            return Phase(self._bench(MEASURED, *load))
 
     def _command(self, tenant: str, *arguments: str) -> list[str]:
         endpoints = ",".join(member.endpoint for member in self.cluster.members)
@@ -167,11 +154,11 @@ class Tenants:
 
 
 @contextmanager
-def _repeating(actions: Sequence[Callable[[], None]]) -> Iterator[None]:
+def _repeating(actions: Sequence[Callable[[], object]]) -> Iterator[None]:
     """Repeats each action on its own thread, at least once. The threads' first runs are spread over one interval."""
     stop = threading.Event()
 
-    def repeat(action: Callable[[], None], delay_seconds: float) -> None:
+    def repeat(action: Callable[[], object], delay_seconds: float) -> None:
         time.sleep(delay_seconds)
         action()
         while not stop.wait(WRITE_INTERVAL_SECONDS):

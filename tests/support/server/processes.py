@@ -89,23 +89,9 @@ class NodeProcess(MemberProcess):
         """Returns the user and system time of each thread."""
         return thread_seconds(self.pid)
 
-    def written_bytes(self) -> int:
-        """Returns the number of bytes that the process has written to disk."""
-        found = re.search(r"^write_bytes: (\d+)", Path(f"/proc/{self.pid}/io").read_text(), re.MULTILINE)
-        assert found is not None
-        return int(found[1])
-
     def resident_bytes(self, *, shared: bool = True) -> int:
         """Returns the process's resident memory. ``shared`` includes its pages on tmpfs (a log buffer)."""
         return memory_bytes(self.pid, "RssAnon", "RssFile", *(["RssShmem"] if shared else []))
-
-    def reset_peak(self) -> None:
-        """Resets the recorded peak of resident memory."""
-        Path(f"/proc/{self.pid}/clear_refs").write_text("5")
-
-    def peak_bytes(self) -> int:
-        """Returns the peak of resident memory since the last reset."""
-        return memory_bytes(self.pid, "VmHWM")
 
     def children_anonymous_bytes(self) -> int:
         """Returns the anonymous memory of the member's child processes, such as the one that writes a snapshot."""
