@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import codecs
+import ctypes
 import os
 import ssl
 from pathlib import Path
 
 from raftkv_node.util.usage import print_error
+
+_MFD_CLOEXEC = 1
 
 Contents = tuple[bytes | None, bytes | None, bytes | None]
 """The CA, the certificate and the key in PEM format."""
@@ -66,7 +69,8 @@ class TlsFiles:
                 raise ValueError(f"{path} is not a PEM file with complete certificates, saved as UTF-8") from None
         if cert is None or key is None:
             return
-        with os.fdopen(os.memfd_create("identity"), "wb", buffering=0) as both:  # `ssl` reads a key only from a file.
+        # `ssl` reads a key only from a file. conda's builds of Python lack `os.memfd_create`.
+        with os.fdopen(ctypes.CDLL(None).memfd_create(b"identity", _MFD_CLOEXEC), "wb", buffering=0) as both:
             both.write(cert + b"\n" + key)
             try:
                 # Without a password, OpenSSL may prompt for one.
