@@ -5,8 +5,8 @@ Theory of operation
 Each pass reads the cluster's objects from the watch cache and queries the members. If the decision is ``Rest`` and the
 status already reflects that, the pass ends without any request to the Kubernetes API. Otherwise the pass reads all
 objects from the API server and decides again. Only that second decision is reported (status, Events) and executed. A
-pass performs at most one action before the next pass starts. A stale cache can therefore cause an extra read, but never
-an action.
+stale cache can therefore cause an extra read, but never an action. A pass performs one action, or several that are
+independent of each other (``decisions.independent``).
 
 A failed action backs off while other actions proceed (``act.backoff``).
 
@@ -172,7 +172,12 @@ class ClusterLoop:
 
         # Act.
         if isinstance(decision, Action):
-            return await self._act(spec, reported, decision) if reported is not None else Pass(decision, 0.0)
+            if reported is None:
+                return Pass(decision, 0.0)
+            for action in (decision, *(one for one in decision.followed_by if one.task not in deferred)):
+                if (result := await self._act(spec, reported, action)) != Pass(action, 0.0):
+                    break
+            return result
         if isinstance(decision, Rest):
             await label_as_current(self.kube, objects)
         return self._settle(spec, observed, decision)

@@ -52,7 +52,7 @@ from raftkv_operator.observe.orphans import Orphan, is_orphan, read_orphans
 from raftkv_operator.observe.probes import Prober
 from raftkv_operator.observe.reader import Objects, observe, read_cluster_identity
 from raftkv_operator.observe.restore_sources import last_backup, located
-from raftkv_operator.observe.secret_reader import SecretReader
+from raftkv_operator.observe.secret_reader import PassSecrets, SecretReader
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.subjects import (
     OwnedObjects,
@@ -88,11 +88,13 @@ class Observer:
     def __post_init__(self) -> None:
         self._additions = WebhookAdditions(self.kube)
         self.kube = cast(Kube, self._additions)
+        self._pass_secrets = PassSecrets(self.kube)
+        reads = cast(Kube, self._pass_secrets)
         self._names = Names(*self.key)
         self._tokens = Tokens()
         self._prober = Prober()
-        self._secrets = SecretReader(self.kube, self._names)
-        self._certificates = CertificateReader(self.kube, self._names)
+        self._secrets = SecretReader(reads, self._names)
+        self._certificates = CertificateReader(reads, self._names)
         self._optional = OptionalReads(self.kube, self.clock)
         self._zones = Zones(self._optional)
         self._hosts = Hosts(self._optional, self.clock)
@@ -100,12 +102,13 @@ class Observer:
         self._destinations = Destinations(self._optional, self.clock)
         self._access_modes = AccessModes(self._optional, self.clock)
         self.disks = DiskReader(self.kube)
-        self._protection = ProtectionReader(self.kube, self._names)
+        self._protection = ProtectionReader(reads, self._names)
         self._follower = FollowerReader(self.kube)
-        self._users = UserReader(self.kube)
+        self._users = UserReader(reads)
 
     async def cached_objects(self) -> Objects | None:
         """Returns the objects from the watch cache. None if it lacks the cluster, or if a Secret has changed."""
+        self._pass_secrets.forget()
         cache = self.cache
         if cache is None or (cluster := cache.cluster(self.key)) is None:
             return None
@@ -114,6 +117,7 @@ class Observer:
 
     async def fresh_objects(self) -> Objects | None:
         """Returns the objects from the API server, or None if the custom resource is gone."""
+        self._pass_secrets.forget()
         namespace, name = self.key
         # List the children first, so that the custom resource is at least as new as the lists. Anything that the
         # cluster identity records after this read did not yet exist when the children were listed.

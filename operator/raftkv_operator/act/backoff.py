@@ -65,7 +65,7 @@ _EXPECTED: Final = (KubeError, MemberError, IneffectiveError)
 def _intent(value: object) -> object:
     """Returns the content of an action without its preconditions, for comparison."""
     if is_dataclass(value):
-        value = {field.name: getattr(value, field.name) for field in fields(value)}
+        value = {field.name: getattr(value, field.name) for field in fields(value) if field.compare}
     if isinstance(value, dict):
         return {key: _intent(item) for key, item in value.items() if key not in _PRECONDITIONS}
     return value

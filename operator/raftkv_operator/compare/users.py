@@ -97,8 +97,6 @@ class UserReader:
     found: AuthProgress = field(default_factory=AuthProgress)
     clock: Callable[[], float] = time.monotonic
     plan: AuthPlan = field(default_factory=AuthPlan)
-    _certificates: dict[str, Object | None] = field(default_factory=dict, repr=False)
-    """The certificate Secrets that this pass has read, by name."""
     _listed: AuthState | None = None
     """The users and roles that this pass has read."""
     _issued: dict[str, tuple[object, Object]] = field(default_factory=dict, repr=False)
@@ -109,7 +107,7 @@ class UserReader:
     def begin_pass(self, *, forget: bool = False) -> None:
         """Discards the last pass's steps. ``forget`` also discards its findings, which may be about earlier data."""
         self.found = AuthProgress() if forget else replace(self.found, due=(), problem="", complete=False)
-        self.plan, self._certificates = AuthPlan(self.plan.assigned), {}
+        self.plan = AuthPlan(self.plan.assigned)
         self._listed = None
 
     async def read(
@@ -268,21 +266,16 @@ class UserReader:
         return problem
 
     async def _tls_data(self, user: str, owner: Owner, present: Object | None, own_certificate: bool) -> Object:
-        shared = await self._certificate_secret(owner, owner.names.client_tls_secret)
+        shared = await self.kube.get(SECRETS, owner.names.namespace, owner.names.client_tls_secret)
         if shared is None or not own_certificate:
             return (shared or {}).get("data") or {}
-        raw_ca = await self._certificate_secret(owner, owner.names.ca_secret)
+        raw_ca = await self.kube.get(SECRETS, owner.names.namespace, owner.names.ca_secret)
         stored, ca = (CertificateSecret.read(raw) if raw is not None else None for raw in (present, raw_ca))
         versions = [raw and raw["metadata"]["resourceVersion"] for raw in (present, shared, raw_ca)]
         if user not in self._issued or self._issued[user][0] != versions:
             found = await asyncio.to_thread(user_certificate, user, stored, CertificateSecret.read(shared), ca)
             self._issued[user] = versions, found
         return self._issued[user][1]
-
-    async def _certificate_secret(self, owner: Owner, name: str) -> Object | None:
-        if name not in self._certificates:
-            self._certificates[name] = await self.kube.get(SECRETS, owner.names.namespace, name)
-        return self._certificates[name]
 
     async def _accounts(self, ready: set[str], cluster_id: int, members: Members, leader: str) -> AuthState:
         token = await self.plan.login(members, leader, ROOT)

@@ -13,11 +13,15 @@ Event that is recorded when the action succeeds. It is empty for minor steps, wh
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import ClassVar
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from typing import ClassVar, Final, TypeVar
 
 from raftkv_operator.api import reasons
 from raftkv_operator.api.remedy import Remedy, with_remedy
+
+MAX_ACTIONS_PER_PASS: Final = 10
+"""Maximum number of independent actions that run on one observation. More would delay the reaction to a fault."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +77,8 @@ class Action:
     While such an action fails, no action after it in rule order runs. Any other failing action backs off and lets the
     following actions run.
     """
+    followed_by: tuple[Action, ...] = field(default=(), kw_only=True, compare=False, repr=False)
+    """Further actions for the same pass. Only ``independent`` sets this."""
 
     @property
     def kind(self) -> str:
@@ -115,6 +121,20 @@ class MemberAction(Action):
     def subject(self) -> str:
         """The member's name."""
         return self.member
+
+
+_Action = TypeVar("_Action", bound=Action)
+
+
+def independent(actions: Iterable[_Action]) -> Iterator[_Action]:
+    """Yields each action with its successors attached, so that they need no observation of their own.
+
+    Each action must remain correct whether or not the others have succeeded, for example because they write different
+    objects.
+    """
+    due = tuple(actions)
+    for index, action in enumerate(due):
+        yield replace(action, followed_by=due[index + 1 : index + MAX_ACTIONS_PER_PASS])
 
 
 RuleResult = Action | Wait | Stall

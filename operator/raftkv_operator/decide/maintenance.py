@@ -9,7 +9,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.access import is_closed_by_default
 from raftkv_operator.decide.actions.objects import ApplyShared, DeleteClaim, DeleteStatefulSet, NoteConfiguration
 from raftkv_operator.decide.cluster_view import ClusterView
-from raftkv_operator.decide.decisions import Action, Wait
+from raftkv_operator.decide.decisions import Action, Wait, independent
 from raftkv_operator.decide.membership.scale_up import annotate_claim
 from raftkv_operator.decide.storage import buffer_claims
 from raftkv_operator.decide.storage.buffer_change import used_buffers
@@ -81,7 +81,7 @@ def restore_annotations(view: ClusterView) -> Action | None:
     return None
 
 
-def record_configuration(view: ClusterView) -> Action | None:
+def record_configuration(view: ClusterView) -> Iterator[Action]:
     """Records on each member's claim the state that is needed if only the claims remain (M3).
 
     That state is the next member number, the members and voters, the oldest version that can be started, the TLS mode
@@ -90,6 +90,10 @@ def record_configuration(view: ClusterView) -> Action | None:
 
     A configuration change that affects only the settings causes no write.
     """
+    return independent(_outdated_records(view))
+
+
+def _outdated_records(view: ClusterView) -> Iterator[Action]:
     conf, cluster_identity, clients = view.configuration, view.cluster_identity, view.spec.stage.clients
     login = ""
     if is_closed_by_default(view.spec.version):
@@ -118,8 +122,7 @@ def record_configuration(view: ClusterView) -> Action | None:
             claim.version,
         )
         if desired is not None and (desired, state) != (recorded, before):
-            return NoteConfiguration(member.number, member.name, claim.uid, desired, *state)
-    return None
+            yield NoteConfiguration(member.number, member.name, claim.uid, desired, *state)
 
 
 def failing(view: ClusterView) -> Wait | None:

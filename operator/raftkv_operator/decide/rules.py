@@ -4,9 +4,10 @@ Theory of operation
 -------------------
 Each rule inspects the spec and the whole observed state. It returns an action, a wait, a stall or nothing. A rule that
 covers several members yields one result for each member that needs one. The operator performs the first action in rule
-order and then observes the cluster again, so no rule acts on state that an earlier action has just changed. If no rule
-has an action, the first stall is the decision, and otherwise the first wait. If there is neither, the cluster matches
-its spec. A member that cannot start therefore never blocks the reconciliation of the others.
+order, with any that its rule declares ``independent``. It then observes the cluster again, so no rule acts on state
+that an earlier action has just changed. If no rule has an action, the first stall is the decision, and otherwise the
+first wait. If there is neither, the cluster matches its spec. A member that cannot start therefore never blocks the
+reconciliation of the others.
 
 A failing action does not block the others either. While it is backing off (``Observed.actions.deferred``), it is
 skipped and the next action runs. The exception is an action marked ``founding``, which writes the cluster identity or

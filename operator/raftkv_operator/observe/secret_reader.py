@@ -9,17 +9,40 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Final
+from typing import Any, Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.auth import ROOT, User
 from raftkv_operator.api.deletion_protection import protection_label
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.certificates.plan import LEAVES, DesiredTls
-from raftkv_operator.observe.interfaces import CLAIMS, SECRETS, Kube
+from raftkv_operator.observe.interfaces import CLAIMS, SECRETS, Kube, Resource
 from raftkv_operator.observe.secrets import SecretView, generated
 
 POLL_INTERVAL: Final = timedelta(seconds=15)
+
+
+class PassSecrets:
+    """Wraps ``Kube`` for the readers of one cluster. They share one read of each Secret until ``forget`` is called."""
+
+    def __init__(self, kube: Kube) -> None:
+        self._kube = kube
+        self._found: dict[tuple[str, str], Object | None] = {}
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._kube, name)
+
+    def forget(self) -> None:
+        """Starts a new pass."""
+        self._found.clear()
+
+    async def get(self, resource: Resource, namespace: str, name: str) -> Object | None:
+        """Returns the object, or None if it does not exist."""
+        if resource is not SECRETS:
+            return await self._kube.get(resource, namespace, name)
+        if (namespace, name) not in self._found:
+            self._found[namespace, name] = await self._kube.get(resource, namespace, name)
+        return self._found[namespace, name]
 
 
 @dataclass

@@ -137,7 +137,7 @@ def test_j20_a_failed_observation_does_not_repeat_the_event_of_a_rejected_action
     history.do(("pass", 20))
     for text in ("connection refused", "connection reset"):
         world.errors["connect"] = text
-        history.do(("pass", 1))
+        history.do(("pass", 2))  # One of them can be a retry, which writes no status.
         assert ERROR in world.status["message"] and text in world.status["message"]
     assert [event["reason"] for event in world.events].count("ReconcileError") == 1
 

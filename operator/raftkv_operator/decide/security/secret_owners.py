@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from raftkv_operator.decide.actions.objects import SetSecretOwners
 from raftkv_operator.decide.cluster_view import ClusterView
-from raftkv_operator.decide.decisions import Action
+from raftkv_operator.decide.decisions import Action, independent
 from raftkv_operator.observe.state import Observed
 
 
@@ -26,9 +26,11 @@ def adopt(view: ClusterView) -> Iterator[Action]:
 def retain(view: ClusterView) -> Iterator[Action]:
     """Adds new claims to the owners of each Secret."""
     claims = _claims(view.observed)
-    for secret in view.observed.security.secrets.values():
-        if secret.controlled and not {uid for _, uid in claims} <= secret.claim_uids:
-            yield SetSecretOwners(secret, claims, controlled=True)
+    return independent(
+        SetSecretOwners(secret, claims, controlled=True)
+        for secret in view.observed.security.secrets.values()
+        if secret.controlled and not {uid for _, uid in claims} <= secret.claim_uids
+    )
 
 
 def release(observed: Observed) -> Iterator[Action]:

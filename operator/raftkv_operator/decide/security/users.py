@@ -5,15 +5,16 @@ Authentication is enabled last, but a rejected step does not prevent it. One bad
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from itertools import groupby
 from typing import Final
 
 from raftkv_operator.api.access import APP
 from raftkv_operator.api.auth import ROOT, Auth, Permission, Step, StepKind, User
 from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.decide.cluster_view import ClusterView
-from raftkv_operator.decide.decisions import Action, Stall, Wait
+from raftkv_operator.decide.decisions import Action, Stall, Wait, independent
 
 MARKER_ROLE: Final = "declared-by-operator"
 """Marker role, without permissions, that is granted to every user declared in ``spec.auth``.
@@ -206,20 +207,27 @@ class ChangeAccounts(Action):
         return _DESCRIPTIONS[self.step.kind].format(self.step)
 
 
+def _changes(due: Iterable[Step]) -> Iterator[Action]:
+    # Only steps of different kinds depend on each other, such as a revocation on the preceding grants.
+    for _, same_kind in groupby(due, lambda step: step.kind):
+        yield from independent(map(ChangeAccounts, same_kind))
+
+
 def revocations(view: ClusterView) -> Iterator[Action]:
     """Yields the steps that reduce access to an open cluster, and the steps before them, ahead of any scaling."""
     due, conf = view.observed.security.auth.due, view.configuration
     # A Secret write precedes each password change.
     if conf is not None and conf.settings.opened and any(step.restricts or step.kind == "WriteSecret" for step in due):
-        yield from map(ChangeAccounts, due)
+        yield from _changes(due)
 
 
 def accounts(view: ClusterView) -> Iterator[Action | Wait | Stall]:
     """Yields the pending changes to users and roles. A step that is backing off does not delay the later ones."""
     if view.observed.security.auth.problem:
         yield Wait("Users", view.observed.security.auth.problem, is_error=True)
-    for step in view.observed.security.auth.due:
-        yield ChangeAccounts(step)
+    due = view.observed.security.auth.due
+    yield from _changes(due)
+    for step in due:
         if step.unknown_role:
             remedy = Remedy("CorrectSpec", "Correct that name, or declare the role in spec.auth.roles")
             yield Stall("UnknownRole", f"user {step.name} has the role {step.role}, which does not exist", remedy)

@@ -67,10 +67,11 @@ def advance(history: ClusterHistory, passes: int = 1) -> None:
 def run_until_deletion_is_due(history: ClusterHistory) -> None:
     """Stops when a second operator has decided to force the deletion, and the first has not done so yet."""
     for _ in range(60):
-        advance(history)
+        history.world.now += timedelta(seconds=9)
         history.do(("decide_and_suspend", 0))
         if history.late is not None and isinstance(history.late[1], ForceDeletePod):
             return
+        history.do(("pass", 1))
     pytest.fail("the deletion is never forced")
 
 
