@@ -43,7 +43,7 @@ def _record_loads(request: pytest.FixtureRequest) -> Iterator[None]:
     REPORT_PROPERTIES.reset(before)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def kubectl(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
     """kubectl against a cluster on which the operator runs."""
     with own_namespace(EXISTING) if EXISTING else playground(tmp_path_factory.mktemp("playground")) as found:
@@ -52,7 +52,7 @@ def kubectl(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
         yield found
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def live_cluster(kubectl: Kubectl) -> Iterator[Kubectl]:
     """The sample cluster of three, ready."""
     kubectl.run("apply", "-f", str(SAMPLE))
