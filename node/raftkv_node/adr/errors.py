@@ -13,7 +13,7 @@ from __future__ import annotations
 from enum import StrEnum
 from pathlib import Path
 
-from raftkv_node import __version__
+import raftkv_node
 
 
 class Refusal(StrEnum):
@@ -112,8 +112,8 @@ class Newer(Unusable):
         writer = f"release {release}" if release else "a newer release"
         start = f"release {oldest or release}" if release else "that release"
         super().__init__(
-            f"{what} ({found}) was written by {writer}, and this release ({__version__}) cannot read it: start "
-            f"{start} or newer; nothing was changed"
+            f"{what} ({found}) was written by {writer}, and this release ({raftkv_node.__version__}) cannot read it: "
+            f"start {start} or newer; nothing was changed"
         )
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from raftkv_node import __version__
+import raftkv_node
 from raftkv_node.adr.errors import REPLACE, Newer, Refusal, Refused
 from raftkv_node.adr.files import Files, check_format, read_document, write_document
 from raftkv_node.adr.manifest import MANIFEST_FILE
@@ -27,7 +27,12 @@ def write_feature_level(files: Files, data_dir: Path, level: int) -> None:
     write_document(
         files,
         data_dir / LEVEL_FILE,
-        {"format": LEVEL_FORMAT, "level": level, "release": __version__, "oldest_release": FIRST_RELEASE[level]},
+        {
+            "format": LEVEL_FORMAT,
+            "level": level,
+            "release": raftkv_node.__version__,
+            "oldest_release": FIRST_RELEASE[level],
+        },
     )
 
 

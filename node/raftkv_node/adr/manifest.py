@@ -8,7 +8,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-from raftkv_node import __version__
+import raftkv_node
 from raftkv_node._engine import crc32c
 from raftkv_node.adr.files import Files, check_format, read_document, write_document
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, GENERATION_LIMIT, LSN_LIMIT, SIZE_LIMIT_BYTES
@@ -95,7 +95,7 @@ def write_manifest(files: Files, directory: Path, manifest: Manifest) -> None:
     """
     document = {"format": MANIFEST_FORMAT, **dataclasses.asdict(manifest)}
     if manifest.local_disk and manifest.state == State.DIRTY:
-        document.update(format=LOCAL_DISK_FORMAT, release=__version__, oldest_release=LOCAL_DISK_RELEASE)
+        document.update(format=LOCAL_DISK_FORMAT, release=raftkv_node.__version__, oldest_release=LOCAL_DISK_RELEASE)
     else:
         del document["local_disk"]
     write_document(files, directory / MANIFEST_FILE, document)

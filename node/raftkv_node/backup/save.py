@@ -42,7 +42,6 @@ from .stored import (
     warn_if_disputed,
     write_result,
 )
-from .verify import verify
 
 Saved = dict[str, Any]
 """The result of a save: `bytes`, `revision` and `quorum`, plus the fields of `verify.Contents` if it was verified."""
@@ -140,7 +139,11 @@ def _save_to(storage: Storage, name: str, access: Access, args: argparse.Namespa
                     f"the cluster is at revision {last}, but {origin.endpoint} is only at {found.revision}; list "
                     "another member first in --endpoints"
                 )
-            contents = asdict(verify(found)) if args.verify else {"revision": found.revision}
+            contents = {"revision": found.revision}
+            if args.verify:
+                from .verify import verify  # It imports the whole store.
+
+                contents = asdict(verify(found))
         progress.begin("storing the snapshot")
         saved = {"bytes": part.stat().st_size, "quorum": origin.quorum, **contents}
         if found.is_disputed:

@@ -11,18 +11,19 @@ import select
 import signal
 import sys
 from collections.abc import Callable, Sequence
-from importlib.metadata import EntryPoint, entry_points
 from importlib.util import find_spec
 from itertools import takewhile
-from typing import TextIO
+from typing import TYPE_CHECKING, TextIO
 
 from raftkv_node import version_line
-from raftkv_node.cli.help import help_page
 from raftkv_node.cli.parsers import adr_parser, salvage_parser, verify_parser
 from raftkv_node.cli.summaries import SUMMARIES
 from raftkv_node.config.errors import EXIT_USAGE
 from raftkv_node.util.suggestions import did_you_mean
 from raftkv_node.util.usage import print_error, redirect_to_devnull, short_usage_errors, table
+
+if TYPE_CHECKING:
+    from importlib.metadata import EntryPoint
 
 Command = Callable[[Sequence[str]], int]
 GROUP = "raftkv.commands"
@@ -172,6 +173,8 @@ def _installed() -> dict[str, EntryPoint]:
 
     The slim images omit some RaftKV packages but keep their entry points.
     """
+    from importlib.metadata import entry_points
+
     return {point.name: point for point in entry_points(group=GROUP) if find_spec(point.module.partition(".")[0])}
 
 
@@ -236,9 +239,12 @@ def _run(words: list[str]) -> int:
     command = OWN_COMMANDS.get(name)
     point = None if command else _installed().get(name)
     asks_for_help = not {"-h", "--help"}.isdisjoint(takewhile(lambda word: word != "--", rest))
-    if (command or point) and asks_for_help and (page := help_page([name, *rest])):
-        print(page)
-        return 0
+    if (command or point) and asks_for_help:
+        from raftkv_node.cli.help import help_page
+
+        if page := help_page([name, *rest]):
+            print(page)
+            return 0
     if point is not None:
         command = point.load()
     if command is None:

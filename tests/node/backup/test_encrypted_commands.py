@@ -8,6 +8,7 @@ import pytest
 from pyrage import x25519
 from raftkv_node import cli
 from raftkv_node.backup import save
+from raftkv_node.backup import verify as verification
 from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.keys import MAX_RECIPIENTS
 from raftkv_node.backup.restore_cli import restore_main, verify_main
@@ -76,13 +77,13 @@ def test_backup_contains_no_plaintext_and_requires_its_key_to_restore(member, re
 
 
 def test_no_temporary_file_at_the_destination_holds_plaintext(member, tmp_path, monkeypatch):
-    seen, verify = [], save.verify
+    seen, verify = [], verification.verify
 
     def inspect(snapshot):
         seen.append([file for file in (tmp_path / "to").rglob("*") if file.is_file() and MARKER in file.read_bytes()])
         return verify(snapshot)
 
-    monkeypatch.setattr(save, "verify", inspect)
+    monkeypatch.setattr(verification, "verify", inspect)
     for flags in ([key_flag(tmp_path / "key")], []):
         assert save.save_main([f"{tmp_path}/to/a.db", f"--endpoints={member.endpoint}", "--verify", *flags]) == 0
     assert [len(files) for files in seen] == [0, 1]

@@ -163,7 +163,7 @@ def test_snapshot_that_fails_verification_is_not_stored(
     def refuse(_source: object) -> None:
         raise StoreCorrupt("a record is in the wrong place")
 
-    monkeypatch.setattr(save, "verify", refuse)
+    monkeypatch.setattr("raftkv_node.backup.verify.verify", refuse)
     flags = ["--verify", "--user=root:pw", "--endpoints", one.members[0].endpoint]
     assert save.save_main([str(tmp_path / "backup.db"), *flags]) == Kind.CHANGED.value
     assert "its data cannot be restored" in capsys.readouterr().err
